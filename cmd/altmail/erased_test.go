@@ -29,6 +29,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 var insecure = &tls.Config{InsecureSkipVerify: true}
@@ -126,7 +127,7 @@ func rob(o *outside, n *demoNode) (th thief) {
 	o.must(os.CopyFS(th.state, os.DirFS(filepath.Join(cfg.DataDir, "state"))))
 	local, _, err := member.LoadLocal(ring)
 	o.must(err)
-	db, err := state.Open(cryptfs.New(vfs.Default, ring.Files()), filepath.Join(o.dir, "thief"), state.Options{})
+	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), filepath.Join(o.dir, "thief"), machine.Options{})
 	o.must(err)
 	defer func() { o.must(db.Close()) }() // after its machines
 	j, err := journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: func(err error) { o.t.Error(err) }})
@@ -137,7 +138,7 @@ func rob(o *outside, n *demoNode) (th thief) {
 		if g == cluster.Directory {
 			continue
 		}
-		m, err := db.Mail(g)
+		m, err := state.Open(db, g)
 		o.must(err)
 		for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
 			o.must(err)
@@ -318,7 +319,7 @@ func TestErased(t *testing.T) {
 	}
 	ring := openRing(o, last)
 	defer ring.Close()
-	if db, err := state.Open(cryptfs.New(vfs.Default, ring.Files()), th.state, state.Options{Logger: slog.New(slog.DiscardHandler)}); err == nil {
+	if db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), th.state, machine.Options{Logger: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Errorf("today's keys open the copy of the state: %v", db.Close())
 	}
 }

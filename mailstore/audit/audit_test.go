@@ -22,7 +22,8 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden bytes")
@@ -62,8 +63,8 @@ func TestGoldenEvent(t *testing.T) {
 	if err != nil || back != sample {
 		t.Errorf("came back as %+v, %v", back, err)
 	}
-	row := state.AuditRow{Seq: 2, Time: 1_800_000_000_000, Node: cluster.NodeID{1}, Sealed: b}
-	first := row.Follow(state.AuditHash{})
+	row := directory.AuditRow{Seq: 2, Time: 1_800_000_000_000, Node: cluster.NodeID{1}, Sealed: b}
+	first := row.Follow(directory.AuditHash{})
 	second := row.Follow(first)
 	golden(t, "chain.hex", []byte(hex.EncodeToString(first[:])+"\n"+hex.EncodeToString(second[:])+"\n"))
 }
@@ -108,7 +109,7 @@ func FuzzEvent(f *testing.F) {
 }
 
 func FuzzHead(f *testing.F) {
-	f.Add(Head{Seq: 5, Hash: state.AuditHash{7}}.String())
+	f.Add(Head{Seq: 5, Hash: directory.AuditHash{7}}.String())
 	f.Fuzz(func(t *testing.T, s string) {
 		if h, err := ParseHead(s); err == nil {
 			if again, err := ParseHead(h.String()); err != nil || again != h {
@@ -122,19 +123,19 @@ func FuzzHead(f *testing.F) {
 type rig struct {
 	*Log
 	t    *testing.T
-	dir  *state.Directory
+	dir  *directory.Machine
 	now  time.Time
 	down error
 }
 
 func newRig(t *testing.T, ring *keyring.Ring, self byte) *rig {
 	t.Helper()
-	db, err := state.Open(vfs.NewMem(), "state", state.Options{Fatal: func(err error) { t.Error(err) }})
+	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{Fatal: func(err error) { t.Error(err) }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := &rig{t: t, now: time.UnixMilli(1_800_000_000_000)}
-	if r.dir, err = db.Directory(); err != nil {
+	if r.dir, err = directory.Open(db); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // ErrNotRecorded means that a request was not executed because its audit record could
@@ -38,7 +38,7 @@ type Config struct {
 	Peers   cluster.Peers
 	Members func() []cluster.NodeID
 
-	Directory *state.Directory
+	Directory *directory.Machine
 	// Propose commits a command of the directory.
 	Propose func(context.Context, *pb.Command) (*pb.Result, error)
 	// Sync returns once the directory here has every acknowledged change.
@@ -175,7 +175,7 @@ func (l *Log) seal(e *Event) (*pb.Audit, error) {
 }
 
 // record opens a row. A mark has no event.
-func record(key *keyring.AuditKey, row *state.AuditRow) (Record, error) {
+func record(key *keyring.AuditKey, row *directory.AuditRow) (Record, error) {
 	r := Record{Seq: row.Seq, Time: time.UnixMilli(int64(row.Time)), Node: row.Node, Mark: len(row.Sealed) == 0}
 	if r.Mark {
 		return r, nil
@@ -202,7 +202,7 @@ func (l *Log) List(ctx context.Context, after uint64, fn func(*Record) bool) err
 		return err
 	}
 	r := l.c.Directory.Read()
-	err = r.Audit(after, func(row *state.AuditRow, bad error) error {
+	err = r.Audit(after, func(row *directory.AuditRow, bad error) error {
 		rec := Record{Seq: row.Seq}
 		if bad == nil {
 			rec, bad = record(key, row)

@@ -12,14 +12,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Head names a record and, by its hash, everything before it. One that is kept
 // where no node can reach it proves later that nothing up to there was changed.
 type Head struct {
 	Seq  uint64
-	Hash state.AuditHash
+	Hash directory.AuditHash
 }
 
 func (h Head) String() string { return fmt.Sprintf("%d:%x", h.Seq, h.Hash[:]) }
@@ -165,7 +165,7 @@ func (l *Log) verify(ctx context.Context, q question) (c Copy, err error) {
 	k := keptHead{head: q.Kept}
 	k.meet(c.End, Dropped)
 	var unread []string
-	faults, err := r.VerifyAudit(func(row *state.AuditRow) error {
+	faults, err := r.VerifyAudit(func(row *directory.AuditRow) error {
 		at := Head{row.Seq, row.Hash}
 		if q.To == nil || row.Seq <= *q.To { // others may have more by now
 			c.End = at

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/rowseal"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // ErrNoDomain means that the domain of an address was not added.
@@ -214,7 +214,7 @@ func (d *Writer) emptiest() (cluster.GroupID, error) {
 	if now := d.cfg.Now(); d.counts == nil || now.Sub(d.countedAt) > countFor {
 		counts := map[cluster.GroupID]int{}
 		r := d.cfg.Directory.Read()
-		err := r.Accounts(func(row *state.DirectoryAccount) error {
+		err := r.Accounts(func(row *directory.AccountRow) error {
 			counts[row.Group]++
 			return nil
 		})
@@ -267,7 +267,7 @@ func (d *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, i
 	if err = errors.Join(err, r.Close()); err != nil {
 		return err
 	}
-	i := slices.IndexFunc(rows, func(c state.CredentialRow) bool { return c.ID == id })
+	i := slices.IndexFunc(rows, func(c directory.CredentialRow) bool { return c.ID == id })
 	if i < 0 {
 		return ErrNoSuch
 	}

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -322,7 +323,7 @@ func TestLostInGroup(t *testing.T) {
 	}
 	var id mailstore.AccountID // which it would have
 	r := s.Directory().Read()
-	err := r.Accounts(func(a *state.DirectoryAccount) error {
+	err := r.Accounts(func(a *directory.AccountRow) error {
 		if lookup.Status(a.Status) == lookup.Opening {
 			id = a.ID
 		}

@@ -8,7 +8,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // finish completes, in both groups, the change that an account's directory row
@@ -33,13 +33,13 @@ func (d *Writer) finish(ctx context.Context, id mailstore.AccountID) error {
 	return nil
 }
 
-func (d *Writer) dirAccount(id mailstore.AccountID) (row state.DirectoryAccount, ok bool, err error) {
+func (d *Writer) dirAccount(id mailstore.AccountID) (row directory.AccountRow, ok bool, err error) {
 	r := d.cfg.Directory.Read()
 	defer func() { err = errors.Join(err, r.Close()) }()
 	return r.Account(id)
 }
 
-func (d *Writer) finishOpening(ctx context.Context, row *state.DirectoryAccount) error {
+func (d *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) error {
 	if err := d.openInGroup(ctx, row); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (d *Writer) finishOpening(ctx context.Context, row *state.DirectoryAccount)
 	return err
 }
 
-func (d *Writer) openInGroup(ctx context.Context, row *state.DirectoryAccount) error {
+func (d *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) error {
 	a, err := d.cfg.Lookup.Open(ctx, row.ID)
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func (d *Writer) openInGroup(ctx context.Context, row *state.DirectoryAccount) e
 
 // finishUpdate copies quota and suspension into the mail group, which decides
 // by its own rows alone (R15).
-func (d *Writer) finishUpdate(ctx context.Context, row *state.DirectoryAccount) error {
+func (d *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
 	frozen := lookup.Status(row.Status) == lookup.Suspended
 	c := &commandpb.UpdateAccount{
 		Account: uint64(row.ID), QuotaBytes: &row.QuotaBytes, QuotaMessages: &row.QuotaMessages, Frozen: &frozen,
@@ -102,7 +102,7 @@ func (d *Writer) finishUpdate(ctx context.Context, row *state.DirectoryAccount) 
 	return nil
 }
 
-func (d *Writer) finishClosing(ctx context.Context, row *state.DirectoryAccount) error {
+func (d *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) error {
 	id := uint64(row.ID)
 	closing := &commandpb.Command{Op: &commandpb.Command_CloseAccount{CloseAccount: &commandpb.CloseAccount{Account: id}}}
 	// An account that its group never heard of leaves a tombstone there too,
@@ -128,7 +128,7 @@ func (d *Writer) finishClosing(ctx context.Context, row *state.DirectoryAccount)
 func (r *Driver) plans(ctx context.Context, all bool) error {
 	rd := r.d.cfg.Directory.Read()
 	var todo, sharing []mailstore.AccountID
-	err := rd.Accounts(func(row *state.DirectoryAccount) error {
+	err := rd.Accounts(func(row *directory.AccountRow) error {
 		switch s := lookup.Status(row.Status); {
 		case s == lookup.Opening || s == lookup.Closing:
 			todo = append(todo, row.ID)
@@ -195,7 +195,7 @@ func (r *Driver) shares(ctx context.Context, id mailstore.AccountID) error {
 
 // differs reports whether an account's mail group has other limits than the
 // directory, or does not know it.
-func (r *Driver) differs(row *state.DirectoryAccount) (differs bool, err error) {
+func (r *Driver) differs(row *directory.AccountRow) (differs bool, err error) {
 	m, ok := r.d.cfg.Mail(row.Group)
 	if !ok {
 		return false, nil

@@ -7,7 +7,7 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // settingResealed names the setting that holds the root key epoch, in decimal, up to
@@ -30,7 +30,7 @@ func (r *Driver) stolen() error {
 		if !rows[i].Stolen {
 			continue
 		}
-		if rows[i].State != state.RootDestroyed {
+		if rows[i].State != directory.RootDestroyed {
 			return nil // accounts are still getting their keys
 		}
 		newest = max(newest, uint64(rows[i].Epoch))
@@ -68,7 +68,7 @@ func (r *Driver) stolen() error {
 func (r *Driver) resealAll(ctx context.Context) (n int, err error) {
 	var ids []mailstore.AccountID
 	rd := r.d.cfg.Directory.Read()
-	err = rd.Accounts(func(row *state.DirectoryAccount) error {
+	err = rd.Accounts(func(row *directory.AccountRow) error {
 		if s := lookup.Status(row.Status); s == lookup.Active || s == lookup.Suspended {
 			ids = append(ids, row.ID)
 		}

@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // propose executes a command of the directory.
@@ -111,7 +111,7 @@ func dropRoot(t *testing.T, l *locked, propose func(*commandpb.Command)) {
 	r := l.s.Directory().Read()
 	defer r.Close()
 	var items []*commandpb.Reseal_Item
-	if err := r.Sealed(func(s state.Sealed) (bool, error) {
+	if err := r.Sealed(func(s directory.Sealed) (bool, error) {
 		if s.Epoch() == 1 {
 			// Only its epoch counts here.
 			v := append([]byte{1, 0, 0, 0, 2}, s.Value[5:]...)

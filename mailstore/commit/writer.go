@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Groups finds the groups as this node takes part in them.
@@ -46,7 +47,7 @@ type Config struct {
 	Lookup  *lookup.Reader
 	Ring    Ring
 	// Directory and Mail are the states on this node.
-	Directory *state.Directory
+	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
 	Logger    *slog.Logger
 	// Timeout is how long a caller without a deadline waits; 5 s. Messages have a

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // actor is a user who is not the account's own.
@@ -170,7 +170,7 @@ func (a *Account) Grants(h mailstore.Hash) (bool, error) {
 // node. Their Granted method lists the mailboxes, if any. Call SyncDirectory first for
 // a current answer.
 func (d *Reader) SharedWith(id mailstore.AccountID) ([]mailstore.AccountID, error) {
-	rows, err := d.shares(id, (*state.DirectoryReader).SharedWith)
+	rows, err := d.shares(id, (*directory.Reader).SharedWith)
 	out := make([]mailstore.AccountID, len(rows))
 	for i := range rows {
 		out[i] = rows[i].Owner
@@ -181,7 +181,7 @@ func (d *Reader) SharedWith(id mailstore.AccountID) ([]mailstore.AccountID, erro
 // SharesOf returns the accounts that one may share mailboxes with, as this node
 // knows them.
 func (d *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error) {
-	rows, err := d.shares(id, (*state.DirectoryReader).SharesOf)
+	rows, err := d.shares(id, (*directory.Reader).SharesOf)
 	out := make([]mailstore.AccountID, len(rows))
 	for i := range rows {
 		out[i] = rows[i].Grantee
@@ -189,7 +189,7 @@ func (d *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error)
 	return out, err
 }
 
-func (d *Reader) shares(id mailstore.AccountID, read func(*state.DirectoryReader, mailstore.AccountID) ([]state.ShareRow, error)) ([]state.ShareRow, error) {
+func (d *Reader) shares(id mailstore.AccountID, read func(*directory.Reader, mailstore.AccountID) ([]directory.ShareRow, error)) ([]directory.ShareRow, error) {
 	r := d.cfg.Directory.Read()
 	defer d.close(r)
 	return read(r, id)

@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // CatchAll is the local part of the address that receives a domain's mail for
@@ -84,7 +84,7 @@ func (d *Reader) Domains() (map[string]int, error) {
 	for _, name := range names {
 		counts[name] = 0
 	}
-	err = r.Accounts(func(row *state.DirectoryAccount) error {
+	err = r.Accounts(func(row *directory.AccountRow) error {
 		i, err := d.info(r, row)
 		for _, address := range i.Addresses {
 			_, domain, _ := SplitAddress(address)
@@ -123,7 +123,7 @@ func (d *Reader) OpenDomainKeys(setting string, sealed []byte) ([]byte, error) {
 }
 
 // domains returns the names of all domains, sorted.
-func (d *Reader) domains(r *state.DirectoryReader) ([]string, error) {
+func (d *Reader) domains(r *directory.Reader) ([]string, error) {
 	rows, err := r.Domains()
 	if err != nil {
 		return nil, err

@@ -5,7 +5,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // AccountInfo is an account as the operator sees it.
@@ -75,7 +75,7 @@ func (d *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 	r := d.cfg.Directory.Read()
 	defer d.close(r)
 	var out []AccountInfo
-	err := r.Accounts(func(row *state.DirectoryAccount) error {
+	err := r.Accounts(func(row *directory.AccountRow) error {
 		if row.ID <= after {
 			return nil
 		}
@@ -92,7 +92,7 @@ func (d *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 	return out, err
 }
 
-func (d *Reader) info(r *state.DirectoryReader, row *state.DirectoryAccount) (AccountInfo, error) {
+func (d *Reader) info(r *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
 		ID: row.ID, Group: row.Group, Status: Status(row.Status),
 		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages,

@@ -11,7 +11,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Login holds the data needed to authenticate a user. It is shared and must not be
@@ -117,7 +117,7 @@ func (d *Reader) LoginAddress(user string) (string, error) {
 }
 
 // complete adds a domain to a local part, as LoginAddress describes.
-func (d *Reader) complete(r *state.DirectoryReader, local string) (key string, err error) {
+func (d *Reader) complete(r *directory.Reader, local string) (key string, err error) {
 	domains, err := d.domains(r)
 	if err != nil {
 		return "", err
@@ -148,7 +148,7 @@ func (d *Reader) complete(r *state.DirectoryReader, local string) (key string, e
 }
 
 // readLogin reads the Login for an address.
-func (d *Reader) readLogin(r *state.DirectoryReader, h mailstore.Hash) (*Login, error) {
+func (d *Reader) readLogin(r *directory.Reader, h mailstore.Hash) (*Login, error) {
 	// Check this first, so that unknown users get the same answer.
 	if hold, _, err := r.Setting(SettingHold); err != nil {
 		return nil, err
@@ -198,7 +198,7 @@ func (d *Reader) Credentials(a *Account) (*Login, error) {
 	return a.login(r, row.Version)
 }
 
-func (a *Account) login(r *state.DirectoryReader, version uint64) (*Login, error) {
+func (a *Account) login(r *directory.Reader, version uint64) (*Login, error) {
 	creds, err := r.Credentials(a.id)
 	if err != nil {
 		return nil, err
@@ -258,7 +258,7 @@ func (c *remembered[T]) put(h mailstore.Hash, at directoryAt, v T) {
 	c.by[h] = v
 }
 
-func (l *Login) fill(a *Account, creds []state.CredentialRow) error {
+func (l *Login) fill(a *Account, creds []directory.CredentialRow) error {
 	for i := range creds {
 		c := &creds[i]
 		text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)

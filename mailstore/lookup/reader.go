@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Groups finds the groups as this node takes part in them.
@@ -40,7 +41,7 @@ type Config struct {
 	// bodies are opened.
 	Search Searcher
 	// Directory and Mail are the states on this node.
-	Directory *state.Directory
+	Directory *directory.Machine
 	Mail      func(cluster.GroupID) (*state.Mail, bool)
 	// Accounts is how many accounts are kept open that no session uses;
 	// 10,000 (about 2 KB each).
@@ -287,7 +288,7 @@ func (d *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
 }
 
 // account returns the account of a directory row, opened.
-func (d *Reader) account(r *state.DirectoryReader, row *state.DirectoryAccount) (*Account, error) {
+func (d *Reader) account(r *directory.Reader, row *directory.AccountRow) (*Account, error) {
 	if len(row.WrappedKeys) == 0 {
 		return nil, mailstore.ErrNoAccount // shredded
 	}
@@ -329,7 +330,7 @@ func (d *Reader) account(r *state.DirectoryReader, row *state.DirectoryAccount) 
 }
 
 // unwrap opens an account's keys.
-func (d *Reader) unwrap(r *state.DirectoryReader, row *state.DirectoryAccount) (*Account, error) {
+func (d *Reader) unwrap(r *directory.Reader, row *directory.AccountRow) (*Account, error) {
 	mail, ok := d.cfg.Mail(row.Group)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, row.Group)

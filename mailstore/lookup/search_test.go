@@ -8,17 +8,18 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // TestIndexedBeforeState: a node that has not yet received the directory must not
 // treat accounts as closed and remove their indexes.
 func TestIndexedBeforeState(t *testing.T) {
-	db, err := state.Open(vfs.NewMem(), "state", state.Options{})
+	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, err := db.Directory()
+	dir, err := directory.Open(db)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/roster"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Config configures a Keeper; all fields are needed.
@@ -94,8 +94,8 @@ func (k *Keeper) Step(ctx context.Context) error {
 	return errors.Join(err, k.lead(ctx, rows))
 }
 
-func (k *Keeper) roots() (rows []state.RootRow, err error) {
-	err = k.Roster.Read(func(r *state.DirectoryReader) error {
+func (k *Keeper) roots() (rows []directory.RootRow, err error) {
+	err = k.Roster.Read(func(r *directory.Reader) error {
 		rows, err = r.Roots()
 		return err
 	})
@@ -104,7 +104,7 @@ func (k *Keeper) roots() (rows []state.RootRow, err error) {
 
 // follow adds all keys that the directory names to this node's keyring and removes
 // destroyed ones.
-func (k *Keeper) follow(ctx context.Context, rows []state.RootRow) error {
+func (k *Keeper) follow(ctx context.Context, rows []directory.RootRow) error {
 	marks, err := k.Ring.RootMarks()
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (k *Keeper) follow(ctx context.Context, rows []state.RootRow) error {
 	for _, row := range rows {
 		e := keyring.Epoch(row.Epoch)
 		mark, held := marks[e]
-		if row.State == state.RootDestroyed {
+		if row.State == directory.RootDestroyed {
 			continue
 		}
 		if held && mark != row.Mark {
@@ -131,7 +131,7 @@ func (k *Keeper) follow(ctx context.Context, rows []state.RootRow) error {
 				continue
 			}
 		}
-		if row.State == state.RootCurrent && k.Ring.CurrentRoot() != e {
+		if row.State == directory.RootCurrent && k.Ring.CurrentRoot() != e {
 			if err := k.Ring.UseRoot(e); err != nil {
 				errs = append(errs, err)
 			}
@@ -139,7 +139,7 @@ func (k *Keeper) follow(ctx context.Context, rows []state.RootRow) error {
 	}
 	for _, row := range rows {
 		e := keyring.Epoch(row.Epoch)
-		if _, held := marks[e]; held && row.State == state.RootDestroyed && e != k.Ring.CurrentRoot() {
+		if _, held := marks[e]; held && row.State == directory.RootDestroyed && e != k.Ring.CurrentRoot() {
 			if err := k.Ring.DropRoot(e); err != nil {
 				errs = append(errs, err)
 				continue
@@ -151,7 +151,7 @@ func (k *Keeper) follow(ctx context.Context, rows []state.RootRow) error {
 }
 
 // fetch asks the other members for a root key.
-func (k *Keeper) fetch(ctx context.Context, row *state.RootRow) error {
+func (k *Keeper) fetch(ctx context.Context, row *directory.RootRow) error {
 	nodes, err := k.Roster.Nodes()
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
 		return 0, err
 	}
 	for _, row := range rows {
-		if row.State == state.RootSpreading {
+		if row.State == directory.RootSpreading {
 			return row.Epoch, nil
 		}
 	}
@@ -210,7 +210,7 @@ func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
 
 // begin makes a key, keeps it, and proposes it as the cluster's next. When
 // another node is faster, follow puts that one's in its place.
-func (k *Keeper) begin(ctx context.Context, rows []state.RootRow, c *pb.BeginRoot) (uint32, error) {
+func (k *Keeper) begin(ctx context.Context, rows []directory.RootRow, c *pb.BeginRoot) (uint32, error) {
 	c.Epoch = rows[len(rows)-1].Epoch + 1
 	marks, err := k.Ring.RootMarks()
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/roster"
 	"altmail.se/altmail/mailstore/rowseal"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 const (
@@ -31,27 +31,27 @@ const (
 )
 
 // lead takes the next step of a change of keys.
-func (k *Keeper) lead(ctx context.Context, rows []state.RootRow) error {
+func (k *Keeper) lead(ctx context.Context, rows []directory.RootRow) error {
 	if len(rows) == 0 {
 		return k.record(ctx)
 	}
 	if last := rows[len(rows)-1]; last.Stolen {
 		c := &pb.BeginRoot{}
-		if last.State == state.RootSpreading {
+		if last.State == directory.RootSpreading {
 			c.Instead = last.Epoch
 		}
 		_, err := k.begin(ctx, rows, c)
 		return err
 	}
 	for i := range rows {
-		if rows[i].State == state.RootSpreading {
+		if rows[i].State == directory.RootSpreading {
 			return k.spread(ctx, rows, &rows[i])
 		}
 	}
 	k.alone = 0
 	var errs []error
 	for _, row := range rows {
-		if row.State == state.RootRetiring {
+		if row.State == directory.RootRetiring {
 			errs = append(errs, k.retire(ctx, &row))
 		}
 	}
@@ -76,7 +76,7 @@ func (k *Keeper) record(ctx context.Context) error {
 
 // spread activates a new key once every member holds it. A node that joins meanwhile
 // receives all keys of a member.
-func (k *Keeper) spread(ctx context.Context, rows []state.RootRow, row *state.RootRow) error {
+func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *directory.RootRow) error {
 	// The list must include every admitted node, or one would not be asked.
 	if err := k.Roster.Sync(ctx); err != nil {
 		return err
@@ -116,7 +116,7 @@ func (k *Keeper) spread(ctx context.Context, rows []state.RootRow, row *state.Ro
 }
 
 // retire reseals the values under an old key and destroys the key once none remain.
-func (k *Keeper) retire(ctx context.Context, row *state.RootRow) error {
+func (k *Keeper) retire(ctx context.Context, row *directory.RootRow) error {
 	epoch := row.Epoch
 	if uint32(k.Ring.CurrentRoot()) <= epoch {
 		return fmt.Errorf("this node has no root key newer than %d", epoch)
@@ -147,9 +147,9 @@ func (k *Keeper) retire(ctx context.Context, row *state.RootRow) error {
 // reseal scans the directory once. found counts the values under the key, and done
 // those it resealed.
 func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, done int, err error) {
-	var todo []state.Sealed
-	if err := k.Roster.Read(func(r *state.DirectoryReader) error {
-		return r.Sealed(func(s state.Sealed) (bool, error) {
+	var todo []directory.Sealed
+	if err := k.Roster.Read(func(r *directory.Reader) error {
+		return r.Sealed(func(s directory.Sealed) (bool, error) {
 			if s.Epoch() == epoch {
 				s.Key, s.Value = bytes.Clone(s.Key), bytes.Clone(s.Value)
 				todo = append(todo, s)
@@ -194,7 +194,7 @@ func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, d
 
 // anew seals a value under the current root key. With renew an account gets a
 // new key for new mail as well.
-func (k *Keeper) anew(s state.Sealed, renew bool) ([]byte, error) {
+func (k *Keeper) anew(s directory.Sealed, renew bool) ([]byte, error) {
 	if renew && s.What == pb.Reseal_ACCOUNT {
 		id := binary.BigEndian.Uint64(s.Key)
 		a, err := k.Ring.UnwrapAccount(id, s.Value)

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/cluster"
@@ -24,7 +23,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/roster"
 	"altmail.se/altmail/mailstore/rowseal"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 const clusterID = "0011.1"
@@ -47,7 +47,7 @@ type fakeNode struct {
 	id      cluster.NodeID
 	ring    *keyring.Ring
 	file    string
-	dir     *state.Directory
+	dir     *directory.Machine
 	keeper  *Keeper
 	handler cluster.Handler
 	applied int
@@ -74,9 +74,9 @@ func newWorld(t *testing.T, nodes int) *world {
 			w.must(ring.AddRoot(1, roots[1]))
 			w.must(ring.SetIndexKey(index))
 		}
-		db, err := state.Open(vfs.NewMem(), "state", state.Options{CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
+		db, err := machine.Open(vfs.NewMem(), "state", machine.Options{CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
 		w.must(err)
-		n.dir, err = db.Directory()
+		n.dir, err = directory.Open(db)
 		w.must(err)
 		t.Cleanup(func() {
 			ps, err := n.dir.Check(context.Background())
@@ -438,7 +438,7 @@ func TestStolen(t *testing.T) {
 			}
 		}
 		rd := n.dir.Read()
-		w.must(rd.Accounts(func(row *state.DirectoryAccount) error {
+		w.must(rd.Accounts(func(row *directory.AccountRow) error {
 			a, err := n.ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
 			if err == nil && len(a.Epochs()) != 2 {
 				t.Errorf("account %s has keys %v", row.ID, a.Epochs())

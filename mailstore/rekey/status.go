@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Local is a node's report on its own keys.
@@ -62,8 +62,8 @@ type Status struct {
 }
 
 // stateNames are as operators read them.
-var stateNames = map[state.RootState]string{
-	state.RootSpreading: "handed out", state.RootCurrent: "current", state.RootRetiring: "retiring",
+var stateNames = map[directory.RootState]string{
+	directory.RootSpreading: "handed out", directory.RootCurrent: "current", directory.RootRetiring: "retiring",
 }
 
 // Status looks at the directory as this node has it, and asks all members.
@@ -73,14 +73,14 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 		return nil, err
 	}
 	out := &Status{Nodes: nodes}
-	err = k.Roster.Read(func(r *state.DirectoryReader) error {
+	err = k.Roster.Read(func(r *directory.Reader) error {
 		rows, err := r.Roots()
 		if err != nil {
 			return err
 		}
 		at := map[uint32]int{}
 		for _, row := range rows {
-			if row.State == state.RootDestroyed {
+			if row.State == directory.RootDestroyed {
 				continue
 			}
 			at[row.Epoch] = len(out.Roots)
@@ -89,13 +89,13 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 				root.Since = time.UnixMilli(int64(row.Since))
 			}
 			for _, n := range nodes {
-				if row.State == state.RootSpreading && !n.Leaving && !n.Holds(row.Epoch, row.Mark) {
+				if row.State == directory.RootSpreading && !n.Leaving && !n.Holds(row.Epoch, row.Mark) {
 					root.Waits = append(root.Waits, n.Name)
 				}
 			}
 			out.Roots = append(out.Roots, root)
 		}
-		return r.Sealed(func(s state.Sealed) (bool, error) {
+		return r.Sealed(func(s directory.Sealed) (bool, error) {
 			if i, ok := at[s.Epoch()]; !ok {
 				return true, ctx.Err()
 			} else if s.What == pb.Reseal_ACCOUNT {
@@ -211,7 +211,7 @@ func (k *Keeper) give(ctx context.Context, to cluster.NodeID, epoch uint32) (key
 		return key, err
 	}
 	member := false
-	if err := k.Roster.Read(func(r *state.DirectoryReader) error {
+	if err := k.Roster.Read(func(r *directory.Reader) error {
 		_, member, err = r.Node(to)
 		return err
 	}); err != nil {

@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Groups gives the directory's group.
@@ -23,7 +23,7 @@ type Groups interface {
 // Roster implements member.Roster. It is safe for concurrent use.
 type Roster struct {
 	groups Groups
-	dir    *state.Directory
+	dir    *directory.Machine
 }
 
 var _ member.Roster = (*Roster)(nil)
@@ -46,7 +46,7 @@ const TokenID = 8
 const timeout = 5 * time.Second
 
 // New returns a Roster over this node's directory.
-func New(g Groups, d *state.Directory) *Roster { return &Roster{g, d} }
+func New(g Groups, d *directory.Machine) *Roster { return &Roster{g, d} }
 
 func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, timeout)
@@ -113,7 +113,7 @@ func (r *Roster) propose(ctx context.Context, id cluster.GroupID, now uint64, c 
 var errNoSuch = errors.New("roster: no such record")
 
 // Read runs f on one consistent view of the directory.
-func (r *Roster) Read(f func(*state.DirectoryReader) error) error {
+func (r *Roster) Read(f func(*directory.Reader) error) error {
 	rd := r.dir.Read()
 	err := f(rd)
 	if cerr := rd.Close(); err == nil {
@@ -124,7 +124,7 @@ func (r *Roster) Read(f func(*state.DirectoryReader) error) error {
 
 // Nodes lists the members as this node knows them.
 func (r *Roster) Nodes() (out []member.Node, err error) {
-	err = r.Read(func(rd *state.DirectoryReader) error {
+	err = r.Read(func(rd *directory.Reader) error {
 		rows, err := rd.Nodes()
 		for _, n := range rows {
 			out = append(out, member.Node{ID: n.ID, Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, Leaving: n.Leaving})
@@ -158,7 +158,7 @@ func (r *Roster) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool)
 
 // Groups lists the mail groups.
 func (r *Roster) Groups() (out []cluster.GroupID, err error) {
-	err = r.Read(func(rd *state.DirectoryReader) error {
+	err = r.Read(func(rd *directory.Reader) error {
 		out, err = rd.Groups()
 		return err
 	})
@@ -194,7 +194,7 @@ func (r *Roster) Token(id []byte) (t member.Token, ok bool, err error) {
 	if err != nil {
 		return t, false, nil // no token has such an id
 	}
-	err = r.Read(func(rd *state.DirectoryReader) error {
+	err = r.Read(func(rd *directory.Reader) error {
 		row, found, err := rd.Token(key)
 		ok = found
 		t = member.Token{Verifier: row.Verifier, Expires: time.UnixMilli(int64(row.Expires)), UsedBy: row.PublicKey}
@@ -227,7 +227,7 @@ func tokenKey(id []byte) (key [16]byte, err error) {
 
 // CA returns the cluster's sealed CA, nil when there is none yet.
 func (r *Roster) CA() (sealed []byte, err error) {
-	err = r.Read(func(rd *state.DirectoryReader) error {
+	err = r.Read(func(rd *directory.Reader) error {
 		row, ok, err := rd.Setting(SettingCA)
 		if ok {
 			sealed = row.Value

@@ -26,6 +26,8 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // mailGroup is the only group on the network; the directory does not change
@@ -183,9 +185,9 @@ type proc struct {
 	cancel context.CancelFunc
 	dead   atomic.Bool
 	port   *port
-	db     *state.DB
+	db     *machine.DB
 	jour   *journal.Journal
-	dir    *state.Directory
+	dir    *directory.Machine
 	mail   *state.Mail
 	bodies *body.Store
 	group  *group.Group
@@ -239,10 +241,10 @@ func (n *node) start() (err error) {
 			p.cancel()
 		}
 	}()
-	if p.db, err = state.Open(fs, "state", state.Options{CacheBytes: 1 << 20, MemTableBytes: 256 << 10, Fatal: fatal}); err != nil {
+	if p.db, err = machine.Open(fs, "state", machine.Options{CacheBytes: 1 << 20, MemTableBytes: 256 << 10, Fatal: fatal}); err != nil {
 		return err
 	}
-	if p.dir, err = p.db.Directory(); err != nil {
+	if p.dir, err = directory.Open(p.db); err != nil {
 		return err
 	}
 	if p.jour, err = openJournal(fs, fatal); err != nil {
@@ -251,7 +253,7 @@ func (n *node) start() (err error) {
 	if err = n.prepare(p); err != nil {
 		return err
 	}
-	if p.mail, err = p.db.Mail(mailGroup); err != nil {
+	if p.mail, err = state.Open(p.db, mailGroup); err != nil {
 		return err
 	}
 	p.mail.OnEvents = func(evs []mailstore.Event) {

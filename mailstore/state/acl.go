@@ -6,6 +6,7 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Limits of access lists (RFC 4314), which every replica enforces alike.
@@ -23,17 +24,17 @@ type ACLRow struct {
 }
 
 func (r *ACLRow) encode(b []byte) []byte {
-	return append(putUint(append(b, rowVersion), uint64(r.Rights)), r.Sealed...)
+	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.Rights)), r.Sealed...)
 }
 
 // decode reads all but the hash; Sealed aliases v.
 func (r *ACLRow) decode(v []byte) error {
-	d := decode(v)
-	n := d.uint()
+	d := machine.Decode(v)
+	n := d.Uint()
 	r.Rights = mailstore.Rights(n)
-	r.Sealed = d.b
-	if d.bad || n == 0 || n > uint64(mailstore.AllRights) {
-		return corrupt("access list")
+	r.Sealed = d.Rest
+	if d.Bad || n == 0 || n > uint64(mailstore.AllRights) {
+		return machine.Corrupt("access list")
 	}
 	return nil
 }
@@ -42,24 +43,26 @@ func (r *ACLRow) decode(v []byte) error {
 // there are entries.
 type aclSum struct{ entries uint64 }
 
-func (r *aclSum) encode(b []byte) []byte { return putUint(append(b, rowVersion), r.entries) }
-
-func (r *aclSum) decode(v []byte) error {
-	d := decode(v)
-	r.entries = d.uint()
-	return d.done("number of access list entries")
+func (r *aclSum) encode(b []byte) []byte {
+	return machine.PutUint(append(b, machine.RowVersion), r.entries)
 }
 
-func (k *keys) acl(b []byte, a mailstore.AccountID, m mailstore.MailboxID, h []byte) []byte {
-	return append(k.mailbox(b, tabACL, a, m), h...)
+func (r *aclSum) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.entries = d.Uint()
+	return d.Done("number of access list entries")
+}
+
+func aclKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.MailboxID, h []byte) []byte {
+	return append(mailboxKey(k, b, tabACL, a, m), h...)
 }
 
 // permitted reports whether the actor has the rights that the command needs on another
 // user's account. It does not distinguish a missing right from a missing mailbox.
-func (m *Mail) permitted(t *tx, account uint64, as *pb.Actor) (bool, error) {
+func (m *Mail) permitted(t *machine.Tx, account uint64, as *pb.Actor) (bool, error) {
 	for _, n := range as.Needs {
 		var row ACLRow
-		_, err := t.get(m.acl(nil, mailstore.AccountID(account), mailstore.MailboxID(n.Mailbox), as.Hash), row.decode)
+		_, err := t.Get(aclKey(&m.Keys, nil, mailstore.AccountID(account), mailstore.MailboxID(n.Mailbox), as.Hash), row.decode)
 		if err != nil || !row.Rights.Has(mailstore.Rights(n.Rights)) {
 			return false, err
 		}
@@ -94,17 +97,17 @@ func actedOn(c *pb.Command) uint64 {
 }
 
 // setACL changes one identifier's rights. It removes an entry that has no rights left.
-func (m *Mail) setACL(t *tx, c *pb.SetACL) (*pb.Result, error) {
+func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if c.Mailbox == 0 {
 		return m.revoke(t, c)
 	}
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
-	key := m.acl(nil, a.ID, b.ID, c.Hash)
+	key := aclKey(&m.Keys, nil, a.ID, b.ID, c.Hash)
 	row := ACLRow{Sealed: c.Sealed}
-	at, found, err := t.fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	at, found, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
 	if err != nil {
 		return nil, err
 	}
@@ -127,19 +130,19 @@ func (m *Mail) setACL(t *tx, c *pb.SetACL) (*pb.Result, error) {
 	switch {
 	case row.Rights == 0:
 		total.entries--
-		err = t.del(key, at)
+		err = t.Delete(key, at)
 	case found:
-		_, err = t.put(key, at, row.encode(nil))
+		_, err = t.Put(key, at, row.encode(nil))
 	default:
 		n, cerr := m.countACL(t, a.ID, b.ID)
 		if cerr != nil {
 			return nil, cerr
 		}
 		if n >= MaxACLPerBox || total.entries >= MaxACL {
-			return code(pb.Code_LIMIT), nil
+			return machine.Code(pb.Code_LIMIT), nil
 		}
 		total.entries++
-		_, err = t.put(key, absent, row.encode(nil))
+		_, err = t.Put(key, machine.Absent, row.encode(nil))
 	}
 	if err == nil {
 		err = m.putACLSum(t, a.ID, total, totalAt)
@@ -155,18 +158,18 @@ func (m *Mail) setACL(t *tx, c *pb.SetACL) (*pb.Result, error) {
 
 // revoke removes all rights of one identifier. It also works in a frozen account,
 // because it is part of closing another account.
-func (m *Mail) revoke(t *tx, c *pb.SetACL) (*pb.Result, error) {
+func (m *Mail) revoke(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	a, err := m.acct(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
 	case a == nil:
-		return code(pb.Code_NO_ACCOUNT), nil
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
 	case a.Closed:
-		return code(pb.Code_GONE), nil
+		return machine.Code(pb.Code_GONE), nil
 	}
 	var boxes []mailstore.MailboxID
-	total, totalAt, err := m.dropACLs(t, a.ID, m.account(nil, tabACL, a.ID), func(box mailstore.MailboxID, h []byte) bool {
+	total, totalAt, err := m.dropACLs(t, a.ID, m.AccountKey(nil, tabACL, a.ID), func(box mailstore.MailboxID, h []byte) bool {
 		if !bytes.Equal(h, c.Hash) {
 			return false
 		}
@@ -189,34 +192,34 @@ func (m *Mail) revoke(t *tx, c *pb.SetACL) (*pb.Result, error) {
 
 // dropACLs removes the entries under prefix for which the callback returns true, and
 // returns the account's new entry count.
-func (m *Mail) dropACLs(t *tx, a mailstore.AccountID, prefix []byte, which func(mailstore.MailboxID, []byte) bool) (total aclSum, at sum, err error) {
+func (m *Mail) dropACLs(t *machine.Tx, a mailstore.AccountID, prefix []byte, which func(mailstore.MailboxID, []byte) bool) (total aclSum, at machine.Sum, err error) {
 	total, at, err = m.aclSum(t, a)
-	if err != nil || at == absent {
+	if err != nil || at == machine.Absent {
 		return total, at, err
 	}
-	skip := len(m.account(nil, tabACL, a))
-	err = t.scan(prefix, func(k, v []byte) (bool, error) {
+	skip := len(m.AccountKey(nil, tabACL, a))
+	err = t.Scan(prefix, func(k, v []byte) (bool, error) {
 		rest := k[skip:]
 		if len(rest) == 0 {
 			return true, nil // the aclSum row
 		}
 		if len(rest) != 4+16 {
-			return false, corrupt("access list key")
+			return false, machine.Corrupt("access list key")
 		}
 		if !which(mailstore.MailboxID(u32at(rest)), rest[4:]) {
 			return true, nil
 		}
 		total.entries--
-		return true, t.del(bytes.Clone(k), t.row(k, v))
+		return true, t.Delete(bytes.Clone(k), t.Hash(k, v))
 	})
 	return total, at, err
 }
 
 // dropACL removes a deleted mailbox's access list (RFC 4314 section 4) immediately,
 // because it is short.
-func (m *Mail) dropACL(t *tx, a mailstore.AccountID, box mailstore.MailboxID) error {
-	total, at, err := m.dropACLs(t, a, m.mailbox(nil, tabACL, a, box), func(mailstore.MailboxID, []byte) bool { return true })
-	if err != nil || at == absent {
+func (m *Mail) dropACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) error {
+	total, at, err := m.dropACLs(t, a, mailboxKey(&m.Keys, nil, tabACL, a, box), func(mailstore.MailboxID, []byte) bool { return true })
+	if err != nil || at == machine.Absent {
 		return err
 	}
 	return m.putACLSum(t, a, total, at)
@@ -224,12 +227,12 @@ func (m *Mail) dropACL(t *tx, a mailstore.AccountID, box mailstore.MailboxID) er
 
 // inherited returns the access list that a new mailbox begins with; ok is false
 // when the account has no room for it.
-func (m *Mail) inherited(t *tx, a mailstore.AccountID, from mailstore.MailboxID) (rows []ACLRow, ok bool, err error) {
+func (m *Mail) inherited(t *machine.Tx, a mailstore.AccountID, from mailstore.MailboxID) (rows []ACLRow, ok bool, err error) {
 	if from == 0 {
 		return nil, true, nil
 	}
-	prefix := m.mailbox(nil, tabACL, a, from)
-	err = t.scan(prefix, func(k, v []byte) (bool, error) {
+	prefix := mailboxKey(&m.Keys, nil, tabACL, a, from)
+	err = t.Scan(prefix, func(k, v []byte) (bool, error) {
 		row := ACLRow{Hash: mailstore.Hash(k[len(prefix):])}
 		err := row.decode(bytes.Clone(v))
 		rows = append(rows, row)
@@ -243,12 +246,12 @@ func (m *Mail) inherited(t *tx, a mailstore.AccountID, from mailstore.MailboxID)
 }
 
 // inherit writes the access list of a new mailbox.
-func (m *Mail) inherit(t *tx, a mailstore.AccountID, box mailstore.MailboxID, rows []ACLRow) error {
+func (m *Mail) inherit(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, rows []ACLRow) error {
 	if len(rows) == 0 {
 		return nil
 	}
 	for i := range rows {
-		if _, err := t.put(m.acl(nil, a, box, rows[i].Hash[:]), absent, rows[i].encode(nil)); err != nil {
+		if _, err := t.Put(aclKey(&m.Keys, nil, a, box, rows[i].Hash[:]), machine.Absent, rows[i].encode(nil)); err != nil {
 			return err
 		}
 	}
@@ -260,25 +263,25 @@ func (m *Mail) inherit(t *tx, a mailstore.AccountID, box mailstore.MailboxID, ro
 	return m.putACLSum(t, a, total, at)
 }
 
-func (m *Mail) countACL(t *tx, a mailstore.AccountID, box mailstore.MailboxID) (n int, err error) {
-	err = t.scan(m.mailbox(nil, tabACL, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
+func (m *Mail) countACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n int, err error) {
+	err = t.Scan(mailboxKey(&m.Keys, nil, tabACL, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
 	return n, err
 }
 
-func (m *Mail) aclSum(t *tx, a mailstore.AccountID) (total aclSum, at sum, err error) {
-	at, _, err = t.fetch(m.account(nil, tabACL, a), total.decode)
+func (m *Mail) aclSum(t *machine.Tx, a mailstore.AccountID) (total aclSum, at machine.Sum, err error) {
+	at, _, err = t.Fetch(m.AccountKey(nil, tabACL, a), total.decode)
 	return total, at, err
 }
 
-func (m *Mail) putACLSum(t *tx, a mailstore.AccountID, total aclSum, at sum) error {
-	key := m.account(nil, tabACL, a)
+func (m *Mail) putACLSum(t *machine.Tx, a mailstore.AccountID, total aclSum, at machine.Sum) error {
+	key := m.AccountKey(nil, tabACL, a)
 	if total.entries == 0 {
-		if at == absent {
+		if at == machine.Absent {
 			return nil
 		}
-		return t.del(key, at)
+		return t.Delete(key, at)
 	}
-	_, err := t.put(key, at, total.encode(nil))
+	_, err := t.Put(key, at, total.encode(nil))
 	return err
 }
 
@@ -286,16 +289,16 @@ func (m *Mail) putACLSum(t *tx, a mailstore.AccountID, total aclSum, at sum) err
 // access list does not have it.
 func (r *Reader) Rights(a mailstore.AccountID, box mailstore.MailboxID, h mailstore.Hash) (mailstore.Rights, error) {
 	var row ACLRow
-	_, err := r.get(r.acl(nil, a, box, h[:]), row.decode)
+	_, err := r.Get(aclKey(&r.Keys, nil, a, box, h[:]), row.decode)
 	return row.Rights, err
 }
 
 // ACL returns the access list of a mailbox in the order of the hashes.
 func (r *Reader) ACL(a mailstore.AccountID, box mailstore.MailboxID) ([]ACLRow, error) {
 	var out []ACLRow
-	err := r.scan(r.mailbox(nil, tabACL, a, box), func(k, v []byte) error {
+	err := r.Scan(mailboxKey(&r.Keys, nil, tabACL, a, box), func(k, v []byte) error {
 		if len(k) != 16 {
-			return corrupt("access list key")
+			return machine.Corrupt("access list key")
 		}
 		row := ACLRow{Hash: mailstore.Hash(k)}
 		if err := row.decode(clone(v)); err != nil {
@@ -309,14 +312,14 @@ func (r *Reader) ACL(a mailstore.AccountID, box mailstore.MailboxID) ([]ACLRow, 
 
 // Granted calls fn for each identifier in each mailbox's access list.
 func (r *Reader) Granted(a mailstore.AccountID, fn func(box mailstore.MailboxID, h mailstore.Hash) error) error {
-	return r.scan(r.account(nil, tabACL, a), func(k, _ []byte) error {
+	return r.Scan(r.AccountKey(nil, tabACL, a), func(k, _ []byte) error {
 		switch len(k) {
 		case 0:
 			return nil // the aclSum row
 		case 4 + 16:
 			return fn(mailstore.MailboxID(u32at(k)), mailstore.Hash(k[4:]))
 		}
-		return corrupt("access list key")
+		return machine.Corrupt("access list key")
 	})
 }
 
@@ -325,35 +328,35 @@ func (a *account) acls() error {
 	c, id := a.c, a.row.ID
 	var got, said aclSum
 	each := make(map[mailstore.MailboxID]int)
-	err := c.scan(c.account(nil, tabACL, id), func(k, v []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabACL, id), func(k, v []byte) error {
 		if len(k) == 0 {
 			return said.decode(v)
 		}
 		if len(k) != 4+16 {
-			return corrupt("access list key")
+			return machine.Corrupt("access list key")
 		}
 		var row ACLRow
 		if err := row.decode(v); err != nil {
-			c.add(1, "account %s: access list: %v", id, err)
+			c.Add(1, "account %s: access list: %v", id, err)
 			return nil
 		}
 		got.entries++
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
 		b := a.boxes[box]
-		c.want(16, a.row.Closed || b != nil && b.row.ID != 0, "account %s: access list of mailbox %d, which does not exist", id, box)
+		c.Want(16, a.row.Closed || b != nil && b.row.ID != 0, "account %s: access list of mailbox %d, which does not exist", id, box)
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	if a.row.Closed {
-		c.want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has access lists", id)
+		c.Want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has access lists", id)
 		return nil
 	}
-	c.want(16, got == said && got.entries <= MaxACL, "account %s: %d access list entries, the sum says %d", id, got.entries, said.entries)
+	c.Want(16, got == said && got.entries <= MaxACL, "account %s: %d access list entries, the sum says %d", id, got.entries, said.entries)
 	for box, n := range each {
-		c.want(16, n <= MaxACLPerBox, "account %s: mailbox %d has %d identifiers", id, box, n)
+		c.Want(16, n <= MaxACLPerBox, "account %s: mailbox %d has %d identifiers", id, box, n)
 	}
 	return nil
 }

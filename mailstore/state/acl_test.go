@@ -10,18 +10,19 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 func setACL(a mailstore.AccountID, box mailstore.MailboxID, user string, mode pb.SetACL_Mode, r mailstore.Rights) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetAcl{SetAcl: &pb.SetACL{
-		Account: uint64(a), Mailbox: uint32(box), Hash: hash(user), Sealed: []byte(user), Mode: mode, Rights: uint32(r),
+		Account: uint64(a), Mailbox: uint32(box), Hash: statetest.Hash(user), Sealed: []byte(user), Mode: mode, Rights: uint32(r),
 	}}}
 }
 
 // as makes a command another user's, who needs rights on a mailbox.
 func as(user string, c *pb.Command, box mailstore.MailboxID, r mailstore.Rights) *pb.Command {
 	if c.As == nil {
-		c.As = &pb.Actor{Hash: hash(user)}
+		c.As = &pb.Actor{Hash: statetest.Hash(user)}
 	}
 	c.As.Needs = append(c.As.Needs, &pb.Actor_Need{Mailbox: uint32(box), Rights: uint32(r)})
 	return c
@@ -151,7 +152,7 @@ func TestACL(t *testing.T) {
 
 	// A new mailbox inherits, a renamed one keeps its own.
 	create := func(name string, from uint32) *pb.Command {
-		return &pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: uint64(alice), Name: nameOf(name), Inherit: from}}}
+		return &pb.Command{Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: uint64(alice), Name: statetest.Name(name), Inherit: from}}}
 	}
 	made := mailstore.MailboxID(r.must(create("a/new", 2)).Mailbox)
 	wants(made, "u:3")
@@ -224,72 +225,4 @@ func TestKeptFlags(t *testing.T) {
 	if got := fmt.Sprint(r.list(alice, 1)); got != "[1 f0c k[]]" {
 		t.Error(got)
 	}
-}
-
-func TestShares(t *testing.T) {
-	r := newDirRig(t)
-	for id := uint64(1); id <= 3; id++ {
-		r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{
-			Id: id, Group: 1, WrappedKeys: []byte("keys"), Address: nameOf(fmt.Sprint("address", id)), Credential: cred(1),
-		}}})
-	}
-	put := func(owner, grantee uint64) *pb.Command {
-		return &pb.Command{Op: &pb.Command_PutShare{PutShare: &pb.PutShare{Owner: owner, Grantee: grantee}}}
-	}
-	remove := func(owner, grantee, version uint64) *pb.Command {
-		return &pb.Command{Op: &pb.Command_RemoveShare{RemoveShare: &pb.RemoveShare{Owner: owner, Grantee: grantee, Version: version}}}
-	}
-	wants := func(id mailstore.AccountID, with, of string) {
-		t.Helper()
-		rd := r.d.Read()
-		defer func() {
-			if err := rd.Close(); err != nil {
-				t.Error(err)
-			}
-		}()
-		a, err := rd.SharedWith(id)
-		if err != nil {
-			t.Error(err)
-		}
-		b, err := rd.SharesOf(id)
-		if err != nil {
-			t.Error(err)
-		}
-		var x, y []mailstore.AccountID
-		for i := range a {
-			x = append(x, a[i].Owner)
-		}
-		for i := range b {
-			y = append(y, b[i].Grantee)
-		}
-		if fmt.Sprint(x) != with || fmt.Sprint(y) != of {
-			t.Errorf("with %v it is %v, of it %v", id, x, y)
-		}
-	}
-	v := r.do(pb.Code_OK, put(1, 2)).Version
-	r.do(pb.Code_OK, put(1, 3))
-	r.do(pb.Code_OK, put(2, 1))
-	wants(1, "[2]", "[2 3]")
-	wants(2, "[1]", "[1]")
-	if again := r.do(pb.Code_OK, put(1, 2)).Version; again <= v {
-		t.Errorf("version %d after %d", again, v)
-	} else {
-		r.do(pb.Code_CONFLICT, remove(1, 2, v))
-		r.do(pb.Code_OK, remove(1, 2, again))
-	}
-	r.do(pb.Code_NO_SUCH, remove(1, 2, v))
-	wants(2, "[]", "[1]")
-	r.do(pb.Code_NO_ACCOUNT, put(1, 9))
-	r.do(pb.Code_NO_ACCOUNT, put(9, 1))
-
-	// What closes neither shares nor is shared with.
-	r.do(pb.Code_OK, put(1, 2))
-	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_SetAccountStatus{SetAccountStatus: &pb.SetAccountStatus{Id: 1, Status: pb.AccountStatus_CLOSING}}})
-	r.do(pb.Code_GONE, put(1, 2))
-	r.do(pb.Code_GONE, put(2, 1))
-	wants(1, "[2]", "[2 3]")
-	r.do(pb.Code_OK, &pb.Command{Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}})
-	wants(1, "[]", "[]")
-	wants(2, "[]", "[]")
-	wants(3, "[]", "[]")
 }

@@ -30,7 +30,7 @@ func benchBoxIn(b *testing.B, n int, fs vfs.FS, dir string) *rig {
 	if len(es) > 0 {
 		r.apply(es...)
 	}
-	if err := r.db.p.Flush(); err != nil {
+	if err := r.db.Pebble().Flush(); err != nil {
 		b.Fatal(err)
 	}
 	return r

@@ -3,42 +3,11 @@ package state
 import (
 	"context"
 	"encoding/binary"
-	"fmt"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
-
-// Problem is one thing Check found. It names ids and counts, never content.
-type Problem struct {
-	Rule int // the number in the list at Check
-	What string
-}
-
-func (p Problem) String() string { return fmt.Sprintf("rule %d: %s", p.Rule, p.What) }
-
-// maxProblems bounds what one Check reports.
-const maxProblems = 1000
-
-// checker walks one snapshot.
-type checker struct {
-	*snapshot
-	ctx      context.Context
-	rest     func() // may be nil
-	problems []Problem
-}
-
-func (c *checker) add(rule int, format string, args ...any) {
-	if len(c.problems) < maxProblems {
-		c.problems = append(c.problems, Problem{rule, fmt.Sprintf(format, args...)})
-	}
-}
-
-func (c *checker) want(rule int, ok bool, format string, args ...any) {
-	if !ok {
-		c.add(rule, format, args...)
-	}
-}
 
 // Check reads a snapshot of the entire mail group and returns violations of these
 // rules:
@@ -77,86 +46,20 @@ func (c *checker) want(rule int, ok bool, format string, args ...any) {
 //  21. remembered keys, their expiry index and their counts match.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
-func (m *Mail) Check(ctx context.Context) (problems []Problem, err error) {
+func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
 	r := m.Read()
-	c := &checker{snapshot: &r.snapshot, ctx: ctx}
-	defer func() {
-		if cerr := r.Close(); err == nil {
-			err = cerr
-		}
-	}()
-	if err := c.rows(&mailTables); err != nil {
-		return nil, err
-	}
-	bodies := make(map[mailstore.BodyID]uint64)
-	for _, step := range []func() error{
+	c, bodies := &checker{m.Checker(ctx, &r.Snapshot)}, make(map[mailstore.BodyID]uint64)
+	return c.Run(
 		func() error { return c.accounts(r, bodies) },
 		func() error { return c.queue(r, bodies) },
 		func() error { return c.bodies(r, bodies) },
-		c.operations,
 		c.lessons,
 		c.memory,
-	} {
-		if err := step(); err != nil {
-			return nil, err
-		}
-	}
-	return c.problems, nil
+	)
 }
 
-// Recompute hashes every row in a snapshot of the group. It returns that digest and
-// the snapshot's running digest and index (R6). The digests differ only if rows
-// changed on disk. rest, if not nil, is called periodically so that the caller can
-// throttle the scan.
-func (m *machine) Recompute(ctx context.Context, rest func()) (got, running cluster.Digest, index uint64, err error) {
-	c := &checker{snapshot: &snapshot{keys: m.keys, efos: m.snapshot()}, ctx: ctx, rest: rest}
-	at, err := c.applied()
-	var s sum
-	if err == nil {
-		s, err = c.total(m.tables)
-	}
-	if cerr := c.Close(); err == nil {
-		err = cerr
-	}
-	return s.digest(), at.sum.digest(), at.index, err
-}
-
-// rows checks rules 1 and 2.
-func (c *checker) rows(tables *[256]bool) error {
-	at, err := c.applied()
-	if err != nil {
-		return err
-	}
-	s, err := c.total(tables)
-	c.want(2, s == at.sum, "the rows give digest %s, the running one is %s", s.digest(), at.sum.digest())
-	return err
-}
-
-// total adds up the hashes of all rows and checks that their tables are known.
-func (c *checker) total(tables *[256]bool) (s sum, err error) {
-	var h hasher
-	n := 0
-	key := append([]byte{}, c.prefix[:]...)
-	err = c.scan(c.prefix[:], func(k, v []byte) error {
-		if n++; n%1024 == 0 {
-			if err := c.ctx.Err(); err != nil {
-				return err
-			}
-			if c.rest != nil {
-				c.rest()
-			}
-		}
-		c.want(1, len(k) > 0 && tables[k[0]], "a row in no known table")
-		if len(k) > 0 && k[0] == tabApplied {
-			c.want(1, len(k) == 1, "a row beside the applied index")
-			return nil
-		}
-		key = append(key[:prefixLen], k...)
-		s.add(h.row(key, v))
-		return nil
-	})
-	return s, err
-}
+// checker checks the rules of a mail group.
+type checker struct{ *machine.Checker }
 
 // account accumulates the totals of one account's rows.
 type account struct {
@@ -197,7 +100,7 @@ func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error 
 				return err
 			}
 		}
-		return c.ctx.Err()
+		return c.Context.Err()
 	})
 	if err != nil {
 		return err
@@ -207,8 +110,8 @@ func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error 
 		tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabContentRefs,
 		tabModSeq, tabVanished, tabThread, tabDying, tabMetadata, tabACL, tabImport, tabValidity, tabMemory, tabMemoryUse, tabScripts, tabScriptText,
 	} {
-		if err := c.scan(c.table(nil, tab), func(k, _ []byte) error {
-			c.want(12, len(k) >= 8 && ids[mailstore.AccountID(binary.BigEndian.Uint64(k))], "a row of no account in table %#x", tab)
+		if err := c.Scan(c.TableKey(nil, tab), func(k, _ []byte) error {
+			c.Want(12, len(k) >= 8 && ids[mailstore.AccountID(binary.BigEndian.Uint64(k))], "a row of no account in table %#x", tab)
 			return nil
 		}); err != nil {
 			return err
@@ -219,7 +122,7 @@ func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error 
 
 func (a *account) mailboxes() error {
 	c, id := a.c, a.row.ID
-	if err := c.scan(c.account(nil, tabDying, id), func(k, _ []byte) error {
+	if err := c.Scan(c.AccountKey(nil, tabDying, id), func(k, _ []byte) error {
 		a.dying[mailstore.MailboxID(u32at(k))] = true
 		return nil
 	}); err != nil {
@@ -240,12 +143,12 @@ func (a *account) mailboxes() error {
 		if a.row.Closed {
 			continue
 		}
-		c.want(10, found && got.ID == row.ID, "account %s: mailbox %d is not found by its name", id, row.ID)
+		c.Want(10, found && got.ID == row.ID, "account %s: mailbox %d is not found by its name", id, row.ID)
 	}
-	err = c.scan(c.account(nil, tabName, id), func(_, _ []byte) error { names++; return nil })
+	err = c.Scan(c.AccountKey(nil, tabName, id), func(_, _ []byte) error { names++; return nil })
 	if !a.row.Closed {
-		c.want(10, names == len(rows), "account %s: %d names for %d mailboxes", id, names, len(rows))
-		c.want(10, a.boxes[Inbox] != nil, "account %s has no INBOX", id)
+		c.Want(10, names == len(rows), "account %s: %d names for %d mailboxes", id, names, len(rows))
+		c.Want(10, a.boxes[Inbox] != nil, "account %s has no INBOX", id)
 	}
 	return err
 }
@@ -258,37 +161,37 @@ func (a *account) keywordRows() error {
 	}
 	for i, k := range rows {
 		a.keywords[k.ID] = true
-		c.want(11, int(k.ID) == i, "account %s: keyword ids are not dense", id)
-		found, err := c.get(c.accountHash(nil, tabKeywordHash, id, k.Hash[:]), func(v []byte) error {
-			d := dec{b: v}
-			if d.uint32() != uint32(k.ID) {
-				d.fail()
+		c.Want(11, int(k.ID) == i, "account %s: keyword ids are not dense", id)
+		found, err := c.Get(c.HashKey(nil, tabKeywordHash, id, k.Hash[:]), func(v []byte) error {
+			d := machine.Decoder{Rest: v}
+			if d.Uint32() != uint32(k.ID) {
+				d.Fail()
 			}
-			return d.done("keyword")
+			return d.Done("keyword")
 		})
 		if err != nil {
 			return err
 		}
-		c.want(11, found, "account %s: keyword %d is not found by its hash", id, k.ID)
+		c.Want(11, found, "account %s: keyword %d is not found by its hash", id, k.ID)
 	}
 	n := 0
-	err = c.scan(c.account(nil, tabKeywordHash, id), func(_, _ []byte) error { n++; return nil })
-	c.want(11, n == len(rows), "account %s: %d keyword hashes for %d keywords", id, n, len(rows))
-	c.want(8, int(a.row.Keywords) == len(rows), "account %s: keyword count %d, has %d", id, a.row.Keywords, len(rows))
+	err = c.Scan(c.AccountKey(nil, tabKeywordHash, id), func(_, _ []byte) error { n++; return nil })
+	c.Want(11, n == len(rows), "account %s: %d keyword hashes for %d keywords", id, n, len(rows))
+	c.Want(8, int(a.row.Keywords) == len(rows), "account %s: keyword count %d, has %d", id, a.row.Keywords, len(rows))
 	return err
 }
 
 func (a *account) messages() error {
 	c, id := a.c, a.row.ID
 	var row MessageRow
-	return c.scan(c.account(nil, tabMessage, id), func(k, v []byte) error {
+	return c.Scan(c.AccountKey(nil, tabMessage, id), func(k, v []byte) error {
 		if len(k) != 8 {
-			return corrupt("message key")
+			return machine.Corrupt("message key")
 		}
 		boxID := mailstore.MailboxID(u32at(k))
 		row.UID = mailstore.UID(u32at(k[4:]))
 		if err := row.decode(v); err != nil {
-			c.add(1, "account %s: message %d/%d: %v", id, boxID, row.UID, err)
+			c.Add(1, "account %s: message %d/%d: %v", id, boxID, row.UID, err)
 			return nil
 		}
 		s := a.contents[row.Content]
@@ -297,18 +200,18 @@ func (a *account) messages() error {
 			a.contents[row.Content] = s
 		}
 		s.messages++
-		c.want(6, s.thread == row.Thread && s.size == row.Size, "account %s: copies of one content differ", id)
+		c.Want(6, s.thread == row.Thread && s.size == row.Size, "account %s: copies of one content differ", id)
 		for _, kw := range row.Keywords {
-			c.want(11, a.row.Closed || a.keywords[kw], "account %s: message %d/%d has an unregistered keyword", id, boxID, row.UID)
+			c.Want(11, a.row.Closed || a.keywords[kw], "account %s: message %d/%d has an unregistered keyword", id, boxID, row.UID)
 		}
-		ok, err := c.get(c.modSeq(nil, id, boxID, row.ModSeq, row.UID), nil)
+		ok, err := c.Get(modSeqKey(&c.Keys, nil, id, boxID, row.ModSeq, row.UID), nil)
 		if err != nil {
 			return err
 		}
-		c.want(5, ok, "account %s: message %d/%d is not in the modification sequence index", id, boxID, row.UID)
+		c.Want(5, ok, "account %s: message %d/%d is not in the modification sequence index", id, boxID, row.UID)
 		b := a.boxes[boxID]
 		if b == nil {
-			c.want(12, a.dying[boxID] || a.dying[0], "account %s: message in mailbox %d, which does not exist", id, boxID)
+			c.Want(12, a.dying[boxID] || a.dying[0], "account %s: message in mailbox %d, which does not exist", id, boxID)
 			a.boxes[boxID] = &box{}
 			b = a.boxes[boxID]
 		}
@@ -338,16 +241,16 @@ func (b *box) count(r *MessageRow) {
 func (a *account) index() error {
 	c, id := a.c, a.row.ID
 	seen := make(map[mailstore.MailboxID]int)
-	err := c.scan(c.account(nil, tabModSeq, id), func(k, _ []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabModSeq, id), func(k, _ []byte) error {
 		if len(k) != 16 {
-			return corrupt("modification sequence key")
+			return machine.Corrupt("modification sequence key")
 		}
 		seen[mailstore.MailboxID(u32at(k))]++
 		return nil
 	})
 	for box, n := range seen {
 		b := a.boxes[box]
-		c.want(5, b != nil && b.modseqs == n, "account %s: mailbox %d has %d modification sequence rows too many or few", id, box, n)
+		c.Want(5, b != nil && b.modseqs == n, "account %s: mailbox %d has %d modification sequence rows too many or few", id, box, n)
 	}
 	return err
 }
@@ -357,14 +260,14 @@ func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
 	threads := make(map[mailstore.Hash]uint64)
 	n := 0
 	var row ContentRow
-	err := c.scan(c.account(nil, tabContent, id), func(k, v []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabContent, id), func(k, v []byte) error {
 		if len(k) != 16 {
-			return corrupt("content key")
+			return machine.Corrupt("content key")
 		}
 		n++
 		row.ID = mailstore.ContentID(k)
 		if err := row.decode(v); err != nil {
-			c.add(1, "account %s: content: %v", id, err)
+			c.Add(1, "account %s: content: %v", id, err)
 			return nil
 		}
 		bodies[row.Body.ID]++
@@ -372,32 +275,32 @@ func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
 			threads[h]++
 		}
 		refs := uint64(1)
-		if _, err := c.get(c.accountHash(nil, tabContentRefs, id, row.ID[:]), func(v []byte) error {
-			d := dec{b: v}
-			refs = d.uint()
-			c.want(6, refs > 1, "account %s: a row for %d references to a content", id, refs)
-			return d.done("content references")
+		if _, err := c.Get(c.HashKey(nil, tabContentRefs, id, row.ID[:]), func(v []byte) error {
+			d := machine.Decoder{Rest: v}
+			refs = d.Uint()
+			c.Want(6, refs > 1, "account %s: a row for %d references to a content", id, refs)
+			return d.Done("content references")
 		}); err != nil {
 			return err
 		}
 		s := a.contents[row.ID]
 		if s == nil {
-			c.add(6, "account %s: a content without a message", id)
+			c.Add(6, "account %s: a content without a message", id)
 			return nil
 		}
-		c.want(6, s.messages == refs, "account %s: a content has %d references and %d messages", id, refs, s.messages)
-		c.want(6, s.size == row.Size && s.thread == row.Thread, "account %s: a message and its content differ", id)
+		c.Want(6, s.messages == refs, "account %s: a content has %d references and %d messages", id, refs, s.messages)
+		c.Want(6, s.size == row.Size && s.thread == row.Thread, "account %s: a message and its content differ", id)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	c.want(6, n == len(a.contents), "account %s: messages name %d contents, there are %d", id, len(a.contents), n)
+	c.Want(6, n == len(a.contents), "account %s: messages name %d contents, there are %d", id, len(a.contents), n)
 	refRows := 0
-	if err := c.scan(c.account(nil, tabContentRefs, id), func(k, _ []byte) error {
+	if err := c.Scan(c.AccountKey(nil, tabContentRefs, id), func(k, _ []byte) error {
 		refRows++
 		s := a.contents[mailstore.ContentID(k)]
-		c.want(6, s != nil, "account %s: references to no content", id)
+		c.Want(6, s != nil, "account %s: references to no content", id)
 		return nil
 	}); err != nil {
 		return err
@@ -408,41 +311,41 @@ func (a *account) contentRows(bodies map[mailstore.BodyID]uint64) error {
 func (a *account) threadRows(want map[mailstore.Hash]uint64) error {
 	c, id := a.c, a.row.ID
 	n := 0
-	err := c.scan(c.account(nil, tabThread, id), func(k, v []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabThread, id), func(k, v []byte) error {
 		n++
 		var t threadRow
 		if err := t.decode(v); err != nil {
-			c.add(1, "account %s: thread: %v", id, err)
+			c.Add(1, "account %s: thread: %v", id, err)
 			return nil
 		}
-		c.want(9, want[mailstore.Hash(k)] == t.refs, "account %s: a thread hash has %d references, contents carry it %d times", id, t.refs, want[mailstore.Hash(k)])
+		c.Want(9, want[mailstore.Hash(k)] == t.refs, "account %s: a thread hash has %d references, contents carry it %d times", id, t.refs, want[mailstore.Hash(k)])
 		return nil
 	})
-	c.want(9, n == len(want), "account %s: %d thread rows for %d hashes", id, n, len(want))
+	c.Want(9, n == len(want), "account %s: %d thread rows for %d hashes", id, n, len(want))
 	return err
 }
 
 func (a *account) vanished() error {
 	c, id := a.c, a.row.ID
-	return c.scan(c.account(nil, tabVanished, id), func(k, v []byte) error {
+	return c.Scan(c.AccountKey(nil, tabVanished, id), func(k, v []byte) error {
 		if len(k) != 12 {
-			return corrupt("vanished key")
+			return machine.Corrupt("vanished key")
 		}
 		var row vanishedRow
 		if err := row.decode(v); err != nil {
-			c.add(1, "account %s: vanished: %v", id, err)
+			c.Add(1, "account %s: vanished: %v", id, err)
 			return nil
 		}
 		boxID := mailstore.MailboxID(u32at(k))
 		b := a.boxes[boxID]
 		if b == nil || b.row.ID == 0 {
-			c.want(12, a.dying[boxID] || a.dying[0], "account %s: vanished UIDs of mailbox %d, which does not exist", id, boxID)
+			c.Want(12, a.dying[boxID] || a.dying[0], "account %s: vanished UIDs of mailbox %d, which does not exist", id, boxID)
 			return nil
 		}
-		c.want(13, len(row.ranges) > 0 && row.ranges[len(row.ranges)-1].Last < b.row.UIDNext, "account %s: mailbox %d: a UID vanished that never was", id, boxID)
-		c.want(13, mailstore.ModSeq(binary.BigEndian.Uint64(k[4:])) <= b.row.HighestModSeq, "account %s: mailbox %d: vanished above HIGHESTMODSEQ", id, boxID)
+		c.Want(13, len(row.ranges) > 0 && row.ranges[len(row.ranges)-1].Last < b.row.UIDNext, "account %s: mailbox %d: a UID vanished that never was", id, boxID)
+		c.Want(13, mailstore.ModSeq(binary.BigEndian.Uint64(k[4:])) <= b.row.HighestModSeq, "account %s: mailbox %d: vanished above HIGHESTMODSEQ", id, boxID)
 		return a.r.Messages(id, boxID, row.ranges, func(m *MessageRow) error {
-			c.add(13, "account %s: mailbox %d: UID %d vanished and is there", id, boxID, m.UID)
+			c.Add(13, "account %s: mailbox %d: UID %d vanished and is there", id, boxID, m.UID)
 			return nil
 		})
 	})
@@ -464,13 +367,13 @@ func (a *account) totals() error {
 			continue
 		}
 		m, s := &b.row, &b.sum
-		c.want(3, m.Exists == s.Exists && m.Unseen == s.Unseen && m.Deleted == s.Deleted && m.Size == s.Size && m.DeletedSize == s.DeletedSize,
+		c.Want(3, m.Exists == s.Exists && m.Unseen == s.Unseen && m.Deleted == s.Deleted && m.Size == s.Size && m.DeletedSize == s.DeletedSize,
 			"account %s: mailbox %d: counts %d/%d/%d, %d/%d bytes; messages give %d/%d/%d, %d/%d", id, boxID,
 			m.Exists, m.Unseen, m.Deleted, m.Size, m.DeletedSize, s.Exists, s.Unseen, s.Deleted, s.Size, s.DeletedSize)
-		c.want(4, b.top < m.UIDNext, "account %s: mailbox %d: UIDNEXT %d, message %d", id, boxID, m.UIDNext, b.top)
-		c.want(4, b.high <= m.HighestModSeq && m.HighestModSeq <= row.ModSeq && m.HighestModSeq > 0,
+		c.Want(4, b.top < m.UIDNext, "account %s: mailbox %d: UIDNEXT %d, message %d", id, boxID, m.UIDNext, b.top)
+		c.Want(4, b.high <= m.HighestModSeq && m.HighestModSeq <= row.ModSeq && m.HighestModSeq > 0,
 			"account %s: mailbox %d: HIGHESTMODSEQ %d, messages up to %d, account %d", id, boxID, m.HighestModSeq, b.high, row.ModSeq)
-		c.want(4, boxID < mailstore.MailboxID(row.NextMailbox) && m.UIDValidity < row.NextValidity, "account %s: mailbox %d: id or UIDVALIDITY not below the counter", id, boxID)
+		c.Want(4, boxID < mailstore.MailboxID(row.NextMailbox) && m.UIDValidity < row.NextValidity, "account %s: mailbox %d: id or UIDVALIDITY not below the counter", id, boxID)
 	}
 	if row.Closed {
 		if !a.dying[0] {
@@ -481,8 +384,8 @@ func (a *account) totals() error {
 						continue
 					}
 				}
-				if err := c.scan(c.account(nil, tab, id), func(_, _ []byte) error {
-					c.add(12, "account %s is closed and purged, and has rows in table %#x", id, tab)
+				if err := c.Scan(c.AccountKey(nil, tab, id), func(_, _ []byte) error {
+					c.Add(12, "account %s is closed and purged, and has rows in table %#x", id, tab)
 					return nil
 				}); err != nil {
 					return err
@@ -491,10 +394,10 @@ func (a *account) totals() error {
 		}
 		return nil
 	}
-	c.want(8, row.UsedBytes == bytes && row.UsedMessages == messages, "account %s: uses %d bytes and %d messages, has %d and %d", id, row.UsedBytes, row.UsedMessages, bytes, messages)
-	c.want(8, row.Mailboxes == boxes, "account %s: %d mailboxes, has %d", id, row.Mailboxes, boxes)
+	c.Want(8, row.UsedBytes == bytes && row.UsedMessages == messages, "account %s: uses %d bytes and %d messages, has %d and %d", id, row.UsedBytes, row.UsedMessages, bytes, messages)
+	c.Want(8, row.Mailboxes == boxes, "account %s: %d mailboxes, has %d", id, row.Mailboxes, boxes)
 	subs, err := a.r.Subscriptions(id)
-	c.want(8, int(row.Subscriptions) == len(subs), "account %s: %d subscriptions, has %d", id, row.Subscriptions, len(subs))
+	c.Want(8, int(row.Subscriptions) == len(subs), "account %s: %d subscriptions, has %d", id, row.Subscriptions, len(subs))
 	return err
 }
 
@@ -503,41 +406,17 @@ func (c *checker) bodies(r *Reader, want map[mailstore.BodyID]uint64) error {
 		return err
 	}
 	n := 0
-	err := c.scan(c.table(nil, tabBody), func(k, v []byte) error {
+	err := c.Scan(c.TableKey(nil, tabBody), func(k, v []byte) error {
 		n++
 		var b bodyRow
 		if err := b.decode(v); err != nil {
-			c.add(1, "body: %v", err)
+			c.Add(1, "body: %v", err)
 			return nil
 		}
 		got := want[cluster.BodyID(k)]
-		c.want(7, got == b.refs && got > 0, "body %x: %d references, named %d times", k[:4], b.refs, got)
+		c.Want(7, got == b.refs && got > 0, "body %x: %d references, named %d times", k[:4], b.refs, got)
 		return nil
 	})
-	c.want(7, n == len(want), "%d body rows for %d bodies", n, len(want))
-	return err
-}
-
-func (c *checker) operations() error {
-	ops := 0
-	if err := c.scan(c.table(nil, tabOp), func(_, v []byte) error {
-		ops++
-		var o opRow
-		return o.decode(v)
-	}); err != nil {
-		return err
-	}
-	ages := 0
-	err := c.scan(c.table(nil, tabOpAge), func(_, v []byte) error {
-		ages++
-		var o opAgeRow
-		if err := o.decode(v); err != nil {
-			return err
-		}
-		found, err := c.get(c.bytes(nil, tabOp, o.op[:]), nil)
-		c.want(14, found, "the age of an operation that is not remembered")
-		return err
-	})
-	c.want(14, ops == ages, "%d operations remembered, %d ages", ops, ages)
+	c.Want(7, n == len(want), "%d body rows for %d bodies", n, len(want))
 	return err
 }

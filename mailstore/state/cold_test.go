@@ -7,6 +7,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // BenchmarkMessagesCold lists a mailbox for the first time after a start.
@@ -14,15 +15,15 @@ func BenchmarkMessagesCold(b *testing.B) {
 	dir := b.TempDir()
 	fs := vfs.Default
 	r := benchBoxIn(b, benchMessages, fs, dir)
-	size := r.db.p.Metrics().DiskSpaceUsage()
+	size := r.db.Pebble().Metrics().DiskSpaceUsage()
 	r.close()
 	var took time.Duration
 	for b.Loop() {
-		db, err := Open(fs, dir, testOptions(b))
+		db, err := machine.Open(fs, dir, testOptions(b))
 		if err != nil {
 			b.Fatal(err)
 		}
-		m, err := db.Mail(1)
+		m, err := Open(db, 1)
 		if err != nil {
 			b.Fatal(err)
 		}

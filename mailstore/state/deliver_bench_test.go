@@ -126,7 +126,7 @@ func TestStateSize(t *testing.T) {
 	if err := d.r.db.Compact(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	size := d.r.db.Metrics().Total().TablesSize
+	size := d.r.db.Pebble().Metrics().Total().TablesSize
 	t.Logf("%d bytes a delivery", size/n)
 	if size/n > 1100 {
 		t.Errorf("%d bytes a delivery", size/n)

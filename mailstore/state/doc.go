@@ -1,7 +1,7 @@
-// Package state holds the deterministic state machines of the mail store: Mail
-// (one per mail group) and Directory (group 0). They execute committed
-// commands in order, keep their rows in one Pebble database per node, and
-// answer readers from consistent snapshots.
+// Package state is the deterministic state machine of a mail group: it executes
+// committed mail commands and answers readers from consistent snapshots. Package
+// machine holds the parts that all groups share, and package directory the commands of
+// group 0.
 //
 // A machine's decisions depend only on its rows and the entry. It reads no clock,
 // random source, other group or body, and a test checks the imports for that.

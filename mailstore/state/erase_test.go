@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // Compaction removes expunged data from every file of the database, including
@@ -24,7 +25,7 @@ func TestErased(t *testing.T) {
 		p.Content.Summary = bytes.Repeat([]byte{byte(i), 7}, 400)
 		r.must(deliver(alice, "", p))
 		if i%10 == 9 { // several logs and tables
-			if err := r.db.p.Flush(); err != nil {
+			if err := r.db.Pebble().Flush(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -75,9 +76,9 @@ func TestErased(t *testing.T) {
 	if len(find(append(canary, 'b'))) == 0 {
 		t.Error("what was not expunged is gone, or hidden by compression")
 	}
-	equal(t, "left", len(r.list(alice, Inbox)), 20)
+	statetest.Equal(t, "left", len(r.list(alice, Inbox)), 20)
 	r.read(func(rd *Reader) {
 		_, found, err := rd.Content(alice, mailstore.ContentID(contentID(2)))
-		equal(t, "content", []any{found, err}, []any{true, nil})
+		statetest.Equal(t, "content", []any{found, err}, []any{true, nil})
 	})
 }

@@ -5,10 +5,11 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // stale reports whether a recipient's script ran on a state that has changed since.
-func (m *Mail) stale(t *tx, to *pb.Deliver_To) (bool, error) {
+func (m *Mail) stale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 	if to.Scripts == nil && to.Filtered == nil {
 		return false, nil
 	}
@@ -28,7 +29,7 @@ func (m *Mail) stale(t *tx, to *pb.Deliver_To) (bool, error) {
 	}
 	for _, c := range to.Filtered.GetChecks() {
 		expires, err := m.expiry(t, a.ID, c.Key)
-		if err != nil || c.Seen != nil && *c.Seen != (expires > m.clock.time) {
+		if err != nil || c.Seen != nil && *c.Seen != (expires > m.EntryTime()) {
 			return true, err
 		}
 	}
@@ -38,7 +39,7 @@ func (m *Mail) stale(t *tx, to *pb.Deliver_To) (bool, error) {
 // filtering is the application of one script's outcome.
 type filtering struct {
 	*Mail
-	t   *tx
+	t   *machine.Tx
 	a   *hotAccount
 	to  *pb.Deliver_To
 	use *memoryUse
@@ -46,7 +47,7 @@ type filtering struct {
 	boxes []mailstore.MailboxID
 }
 
-func (m *Mail) deliverFiltered(t *tx, a *hotAccount, to *pb.Deliver_To) error {
+func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) error {
 	f := &filtering{Mail: m, t: t, a: a, to: to}
 	for _, c := range to.Filtered.Copies {
 		if err := f.store(c, true); err != nil {
@@ -97,7 +98,7 @@ func (f *filtering) send(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	if e.Once != nil {
 		// Without room for its key, a reply would be repeated for every message.
 		expires, err := f.expiry(f.t, f.a.ID, e.Once.Key)
-		if err != nil || expires > f.clock.time || !redirect && f.use.keys >= MaxMemoryKeys {
+		if err != nil || expires > f.EntryTime() || !redirect && f.use.keys >= MaxMemoryKeys {
 			return false, err
 		}
 	}
@@ -114,7 +115,7 @@ func (f *filtering) send(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 		if err != nil {
 			return false, err
 		}
-		counted = expires <= f.clock.time
+		counted = expires <= f.EntryTime()
 	}
 	if counted && f.use.sent >= MaxAutomatic {
 		return false, nil
@@ -169,7 +170,7 @@ func (f *filtering) store(c *pb.Filtered_Copy, incoming bool) error {
 	}
 	// Further copies share the content, as after COPY.
 	shared := ContentRow{ID: mailstore.ContentID(p.Content.Id)} // decode derives Thread from it
-	known, err := t.get(f.accountHash(nil, tabContent, a.ID, p.Content.Id), shared.decode)
+	known, err := t.Get(f.HashKey(nil, tabContent, a.ID, p.Content.Id), shared.decode)
 	if err != nil {
 		return err
 	}
@@ -193,7 +194,7 @@ func (f *filtering) store(c *pb.Filtered_Copy, incoming bool) error {
 
 // resumeForwarding lets redirects leave again after failures have ended them. A user does
 // this by correcting the script.
-func (m *Mail) resumeForwarding(t *tx, a mailstore.AccountID) error {
+func (m *Mail) resumeForwarding(t *machine.Tx, a mailstore.AccountID) error {
 	s, err := m.sender(t, a)
 	if err != nil || s.FailedForwards == 0 {
 		return err

@@ -8,20 +8,21 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // row is a message row together with its hash.
 type row struct {
 	MessageRow
-	at sum
+	at machine.Sum
 }
 
 // rows returns the messages of a mailbox within ranges that keep accepts (nil:
 // all), at most one over MaxAffected.
-func (m *Mail) rows(t *tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool) ([]row, error) {
+func (m *Mail) rows(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool) ([]row, error) {
 	var out []row
 	take := func(k, v []byte) error {
-		r := row{at: t.row(k, v)}
+		r := row{at: t.Hash(k, v)}
 		r.UID = mailstore.UID(binary.BigEndian.Uint32(k[len(k)-4:]))
 		if err := r.decode(v); err != nil {
 			return err
@@ -33,12 +34,12 @@ func (m *Mail) rows(t *tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*Mess
 	}
 	if len(ranges) == 1 && ranges[0].First == ranges[0].Last {
 		// The common case is cheaper without an iterator.
-		key := m.message(nil, b.Account, b.ID, mailstore.UID(ranges[0].First))
-		_, err := t.get(key, func(v []byte) error { return take(key, v) })
+		key := messageKey(&m.Keys, nil, b.Account, b.ID, mailstore.UID(ranges[0].First))
+		_, err := t.Get(key, func(v []byte) error { return take(key, v) })
 		return out, err
 	}
-	prefix := m.mailbox(nil, tabMessage, b.Account, b.ID)
-	it, err := t.iter(prefix, upper(prefix))
+	prefix := mailboxKey(&m.Keys, nil, tabMessage, b.Account, b.ID)
+	it, err := t.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +49,7 @@ func (m *Mail) rows(t *tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*Mess
 			break
 		}
 		if at < r.First {
-			it.SeekGE(m.message(nil, b.Account, b.ID, mailstore.UID(r.First)))
+			it.SeekGE(messageKey(&m.Keys, nil, b.Account, b.ID, mailstore.UID(r.First)))
 		}
 		for ; it.Valid(); it.Next() {
 			k := it.Key()
@@ -60,29 +61,29 @@ func (m *Mail) rows(t *tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*Mess
 				err = take(k, v)
 			}
 			if err != nil || len(out) > MaxAffected {
-				return out, closeIter(it, err)
+				return out, machine.CloseIter(it, err)
 			}
 		}
 		if !it.Valid() {
 			break
 		}
 	}
-	return out, closeIter(it, nil)
+	return out, machine.CloseIter(it, nil)
 }
 
 // storeFlags changes flags where they differ. A STORE that changes nothing
 // gives no new MODSEQ.
-func (m *Mail) storeFlags(t *tx, c *pb.StoreFlags) (*pb.Result, error) {
+func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	rs, err := m.rows(t, b, c.Uids, nil)
 	if err != nil {
 		return nil, err
 	}
 	if len(rs) > MaxAffected {
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
 	if c.UnchangedSince != nil {
@@ -103,7 +104,7 @@ func (m *Mail) storeFlags(t *tx, c *pb.StoreFlags) (*pb.Result, error) {
 		return nil, err
 	}
 	if cd != pb.Code_OK {
-		return code(cd), nil
+		return machine.Code(cd), nil
 	}
 	seq := mailstore.ModSeq(0)
 	for i := range rs {
@@ -135,7 +136,7 @@ func (m *Mail) storeFlags(t *tx, c *pb.StoreFlags) (*pb.Result, error) {
 
 // storeKeywords resolves the keywords of a STORE. Removing one that nobody
 // ever set needs no registration.
-func (m *Mail) storeKeywords(t *tx, a *hotAccount, c *pb.StoreFlags) ([]uint16, pb.Code, error) {
+func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]uint16, pb.Code, error) {
 	if c.KeepKeywords {
 		return nil, pb.Code_OK, nil
 	}
@@ -185,33 +186,33 @@ func apply(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore
 }
 
 // restamp rewrites a message row with new flags and modification sequence.
-func (m *Mail) restamp(t *tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags, kw []uint16) error {
+func (m *Mail) restamp(t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags, kw []uint16) error {
 	if err := m.dropModSeq(t, a, b.ID, r); err != nil {
 		return err
 	}
 	count(b, &r.MessageRow, -1)
 	r.Flags, r.Keywords, r.ModSeq = f, kw, seq
 	count(b, &r.MessageRow, 1)
-	t.kb, t.vb = m.message(t.kb[:0], a, b.ID, r.UID), r.encode(t.vb[:0])
-	if _, err := t.put(t.kb, r.at, t.vb); err != nil {
+	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID), r.encode(t.Value[:0])
+	if _, err := t.Put(t.Key, r.at, t.Value); err != nil {
 		return err
 	}
-	t.kb = m.modSeq(t.kb[:0], a, b.ID, seq, r.UID)
-	_, err := t.put(t.kb, absent, nil)
+	t.Key = modSeqKey(&m.Keys, t.Key[:0], a, b.ID, seq, r.UID)
+	_, err := t.Put(t.Key, machine.Absent, nil)
 	return err
 }
 
-func (m *Mail) dropModSeq(t *tx, a mailstore.AccountID, b mailstore.MailboxID, r *row) error {
-	t.kb = m.modSeq(t.kb[:0], a, b, r.ModSeq, r.UID)
-	return t.del(t.kb, t.row(t.kb, nil))
+func (m *Mail) dropModSeq(t *machine.Tx, a mailstore.AccountID, b mailstore.MailboxID, r *row) error {
+	t.Key = modSeqKey(&m.Keys, t.Key[:0], a, b, r.ModSeq, r.UID)
+	return t.Delete(t.Key, t.Hash(t.Key, nil))
 }
 
 // expunge removes messages. Whether \Deleted is set is decided here, where the
 // order of changes is known, never by the proposer (H16).
-func (m *Mail) expunge(t *tx, c *pb.Expunge) (*pb.Result, error) {
+func (m *Mail) expunge(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}
 	if !c.Any && b.Deleted == 0 {
@@ -224,7 +225,7 @@ func (m *Mail) expunge(t *tx, c *pb.Expunge) (*pb.Result, error) {
 		return nil, err
 	}
 	if len(rs) > MaxAffected {
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	}
 	if len(rs) == 0 {
 		return res, nil
@@ -236,11 +237,11 @@ func (m *Mail) expunge(t *tx, c *pb.Expunge) (*pb.Result, error) {
 
 // remove takes messages out of a mailbox under one modification sequence. With
 // drop their contents lose a reference; a move hands it on instead.
-func (m *Mail) remove(t *tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, drop bool) error {
+func (m *Mail) remove(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, drop bool) error {
 	for i := range rs {
 		r := &rs[i]
-		t.kb = m.message(t.kb[:0], a.ID, b.ID, r.UID)
-		if err := t.del(t.kb, r.at); err != nil {
+		t.Key = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, r.UID)
+		if err := t.Delete(t.Key, r.at); err != nil {
 			return err
 		}
 		if err := m.dropModSeq(t, a.ID, b.ID, r); err != nil {
@@ -263,15 +264,15 @@ func (m *Mail) remove(t *tx, a *hotAccount, b *hotMailbox, rs []row, seq mailsto
 }
 
 // vanish logs the UIDs expunged at seq and merges old log rows (H23).
-func (m *Mail) vanish(t *tx, b *hotMailbox, rs []row, seq mailstore.ModSeq) error {
+func (m *Mail) vanish(t *machine.Tx, b *hotMailbox, rs []row, seq mailstore.ModSeq) error {
 	return m.logVanished(t, b, rangesOf(rs), seq)
 }
 
 // logVanished is vanish for UIDs that need not have had a message here.
-func (m *Mail) logVanished(t *tx, b *hotMailbox, uids []mailstore.Range, seq mailstore.ModSeq) error {
+func (m *Mail) logVanished(t *machine.Tx, b *hotMailbox, uids []mailstore.Range, seq mailstore.ModSeq) error {
 	v := vanishedRow{time: m.now(), ranges: uids}
-	t.kb, t.vb = m.mailboxModSeq(t.kb[:0], tabVanished, b.Account, b.ID, seq), v.encode(t.vb[:0])
-	if _, err := t.put(t.kb, absent, t.vb); err != nil {
+	t.Key, t.Value = mailboxModSeqKey(&m.Keys, t.Key[:0], tabVanished, b.Account, b.ID, seq), v.encode(t.Value[:0])
+	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
 	}
 	for range 2 {
@@ -286,13 +287,13 @@ func (m *Mail) logVanished(t *tx, b *hotMailbox, uids []mailstore.Range, seq mai
 // mergeVanished merges the two oldest log rows that are neither full nor recent, under
 // the later one's modification sequence. A reader between the two may then receive
 // UIDs that it already knows are gone, which RFC 7162 section 3.2.10.1 allows.
-func (m *Mail) mergeVanished(t *tx, b *hotMailbox) (bool, error) {
+func (m *Mail) mergeVanished(t *machine.Tx, b *hotMailbox) (bool, error) {
 	var rows [2]vanishedRow
 	var keys [2][]byte
-	var sums [2]sum
+	var sums [2]machine.Sum
 	n := 0
-	from := m.mailboxModSeq(nil, tabVanished, b.Account, b.ID, b.full)
-	it, err := t.iter(from, upper(m.mailbox(nil, tabVanished, b.Account, b.ID)))
+	from := mailboxModSeqKey(&m.Keys, nil, tabVanished, b.Account, b.ID, b.full)
+	it, err := t.Iter(from, machine.Upper(mailboxKey(&m.Keys, nil, tabVanished, b.Account, b.ID)))
 	if err != nil {
 		return false, err
 	}
@@ -307,10 +308,10 @@ func (m *Mail) mergeVanished(t *tx, b *hotMailbox) (bool, error) {
 		}
 		size += len(v)
 		keys[n] = slices.Clone(it.Key())
-		sums[n] = t.row(keys[n], v)
+		sums[n] = t.Hash(keys[n], v)
 		n++
 	}
-	if err := closeIter(it, err); err != nil {
+	if err := machine.CloseIter(it, err); err != nil {
 		return false, err
 	}
 	if n < 2 || rows[1].time+vanishedAge > m.now() {
@@ -324,11 +325,11 @@ func (m *Mail) mergeVanished(t *tx, b *hotMailbox) (bool, error) {
 		return true, nil
 	}
 	rows[1].ranges = mailstore.MergeRanges(slices.Concat(rows[0].ranges, rows[1].ranges))
-	if err := t.del(keys[0], sums[0]); err != nil {
+	if err := t.Delete(keys[0], sums[0]); err != nil {
 		return false, err
 	}
-	t.vb = rows[1].encode(t.vb[:0])
-	if _, err := t.put(keys[1], sums[1], t.vb); err != nil {
+	t.Value = rows[1].encode(t.Value[:0])
+	if _, err := t.Put(keys[1], sums[1], t.Value); err != nil {
 		return false, err
 	}
 	return true, nil
@@ -336,24 +337,24 @@ func (m *Mail) mergeVanished(t *tx, b *hotMailbox) (bool, error) {
 
 // copy atomically adds messages to another mailbox. With move it removes them from the
 // source in the same step (RFC 6851 section 3.3).
-func (m *Mail) copy(t *tx, c *pb.Copy) (*pb.Result, error) {
+func (m *Mail) copy(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	to, err := m.box(t, a.ID, mailstore.MailboxID(c.Target))
 	if err != nil {
 		return nil, err
 	}
 	if to == nil {
-		return code(pb.Code_NO_MAILBOX), nil
+		return machine.Code(pb.Code_NO_MAILBOX), nil
 	}
 	rs, err := m.rows(t, b, c.Uids, nil)
 	if err != nil {
 		return nil, err
 	}
 	if len(rs) > MaxAffected || !room(to, len(rs)) {
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(to.ID), UidValidity: to.UIDValidity}
 	if len(rs) == 0 {
@@ -365,7 +366,7 @@ func (m *Mail) copy(t *tx, c *pb.Copy) (*pb.Result, error) {
 			size += uint64(rs[i].Size)
 		}
 		if overQuota(a, size, uint64(len(rs)), 0, 0) {
-			return code(pb.Code_OVER_QUOTA), nil
+			return machine.Code(pb.Code_OVER_QUOTA), nil
 		}
 	}
 	seq := m.nextModSeq(a)

@@ -12,25 +12,25 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
-
-const startTime = 1_800_000_000_000 // ms
 
 // rig is a mail machine with a counter of entries.
 type rig struct {
 	tb    testing.TB
-	db    *DB
+	db    *machine.DB
 	m     *Mail
 	index uint64
 	now   uint64
 	ops   uint64
 }
 
-func testOptions(tb testing.TB) Options {
+func testOptions(tb testing.TB) machine.Options {
 	if _, bench := tb.(*testing.B); bench {
-		return Options{}
+		return machine.Options{}
 	}
-	return Options{CacheBytes: 8 << 20, MemTableBytes: 4 << 20}
+	return machine.Options{CacheBytes: 8 << 20, MemTableBytes: 4 << 20}
 }
 
 // newRig opens group 1 in fs. When the test ends the consistency check runs
@@ -39,15 +39,15 @@ func newRig(tb testing.TB, fs vfs.FS) *rig { return newRigIn(tb, fs, "state") }
 
 func newRigIn(tb testing.TB, fs vfs.FS, dir string) *rig {
 	tb.Helper()
-	db, err := Open(fs, dir, testOptions(tb))
+	db, err := machine.Open(fs, dir, testOptions(tb))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	m, err := db.Mail(1)
+	m, err := Open(db, 1)
 	if err != nil {
 		tb.Fatal(err)
 	}
-	r := &rig{tb: tb, db: db, m: m, now: max(startTime, m.Time())}
+	r := &rig{tb: tb, db: db, m: m, now: max(statetest.StartTime, m.Time())}
 	r.index, _ = m.Applied()
 	tb.Cleanup(r.close)
 	return r
@@ -78,21 +78,6 @@ func (r *rig) check() {
 	}
 }
 
-func encode(tb testing.TB, c *pb.Command) []byte {
-	tb.Helper()
-	b, err := command.Encode(c)
-	if err != nil {
-		tb.Fatalf("encode: %v", err)
-	}
-	return b
-}
-
-func opID(n uint64) (op cluster.OpID) {
-	binary.BigEndian.PutUint64(op[8:], n)
-	op[0] = 0xaa
-	return op
-}
-
 // entry makes the next entry, with an operation id of its own.
 func (r *rig) entry(c *pb.Command) cluster.Entry {
 	r.tb.Helper()
@@ -101,7 +86,7 @@ func (r *rig) entry(c *pb.Command) cluster.Entry {
 	r.now += 10
 	return cluster.Entry{
 		Index: r.index, Term: 3, Kind: cluster.KindCommand, Time: r.now, First: r.now,
-		Op: opID(r.ops), Command: encode(r.tb, c),
+		Op: statetest.OpID(r.ops), Command: statetest.Encode(r.tb, c),
 	}
 }
 
@@ -193,19 +178,9 @@ func (r *rig) list(a mailstore.AccountID, id mailstore.MailboxID) (out []string)
 	return out
 }
 
-// hash is a test's stand-in for a keyed hash.
-func hash(s string) []byte {
-	h := make([]byte, 16)
-	copy(h, s)
-	h[15] = byte(len(s))
-	return h
-}
-
-func nameOf(s string) *pb.Name { return &pb.Name{Hash: hash(s), Sealed: []byte("sealed " + s)} }
-
 func kw(names ...string) (out []*pb.Keyword) {
 	for _, n := range names {
-		out = append(out, &pb.Keyword{Hash: hash("kw" + n), Sealed: []byte(n)})
+		out = append(out, &pb.Keyword{Hash: statetest.Hash("kw" + n), Sealed: []byte(n)})
 	}
 	return out
 }
@@ -226,7 +201,7 @@ func placed(n uint64, size uint32, threads ...string) *pb.Placed {
 	p := &pb.Placed{
 		Content: &pb.Content{
 			Id: contentID(n), Body: bodyID(n), BodySize: size/2 + 1, WrappedKey: []byte("a wrapped key of this message"),
-			Summary: []byte("a sealed summary"), Size: size, Threads: [][]byte{{}}, Subject: hash("subject"),
+			Summary: []byte("a sealed summary"), Size: size, Threads: [][]byte{{}}, Subject: statetest.Hash("subject"),
 		},
 		InternalDate: 1_700_000_000 + int64(n), Zone: 60,
 	}
@@ -234,11 +209,11 @@ func placed(n uint64, size uint32, threads ...string) *pb.Placed {
 		if i == 0 {
 			p.Content.Threads[0] = nil
 			if s != "" {
-				p.Content.Threads[0] = hash("t" + s)
+				p.Content.Threads[0] = statetest.Hash("t" + s)
 			}
 			continue
 		}
-		p.Content.Threads = append(p.Content.Threads, hash("t"+s))
+		p.Content.Threads = append(p.Content.Threads, statetest.Hash("t"+s))
 	}
 	return p
 }
@@ -246,7 +221,7 @@ func placed(n uint64, size uint32, threads ...string) *pb.Placed {
 func openAccount(a mailstore.AccountID, boxes ...string) *pb.Command {
 	o := &pb.OpenAccount{Account: uint64(a)}
 	for _, b := range append([]string{"INBOX"}, boxes...) {
-		o.Mailboxes = append(o.Mailboxes, &pb.CreateMailbox{Name: nameOf(b), Subscribe: true})
+		o.Mailboxes = append(o.Mailboxes, &pb.CreateMailbox{Name: statetest.Name(b), Subscribe: true})
 	}
 	return &pb.Command{Op: &pb.Command_OpenAccount{OpenAccount: o}}
 }
@@ -254,7 +229,7 @@ func openAccount(a mailstore.AccountID, boxes ...string) *pb.Command {
 func deliver(a mailstore.AccountID, box string, p *pb.Placed) *pb.Command {
 	to := &pb.Deliver_To{Account: uint64(a), Message: p}
 	if box != "" {
-		to.Mailbox = hash(box)
+		to.Mailbox = statetest.Hash(box)
 	}
 	return &pb.Command{Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{to}}}}
 }

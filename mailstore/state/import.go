@@ -7,17 +7,20 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // importRow identifies the source of an account's import.
 type importRow struct{ source mailstore.Hash }
 
-func (r *importRow) encode(b []byte) []byte { return append(append(b, rowVersion), r.source[:]...) }
+func (r *importRow) encode(b []byte) []byte {
+	return append(append(b, machine.RowVersion), r.source[:]...)
+}
 
 func (r *importRow) decode(v []byte) error {
-	d := decode(v)
-	r.source = d.hash()
-	return d.done("import")
+	d := machine.Decode(v)
+	r.source = d.Hash()
+	return d.Done("import")
 }
 
 // importedRow says how far a mailbox is imported.
@@ -27,14 +30,14 @@ type importedRow struct {
 }
 
 func (r *importedRow) encode(b []byte) []byte {
-	return putBool(putUint(append(b, rowVersion), uint64(r.Last)), r.Kept)
+	return machine.PutBool(machine.PutUint(append(b, machine.RowVersion), uint64(r.Last)), r.Kept)
 }
 
 func (r *importedRow) decode(v []byte) error {
-	d := decode(v)
-	r.Last = mailstore.UID(d.uint32())
-	r.Kept = d.bool()
-	return d.done("imported")
+	d := machine.Decode(v)
+	r.Last = mailstore.UID(d.Uint32())
+	r.Kept = d.Bool()
+	return d.Done("imported")
 }
 
 // firstValidityRow holds the start of the account's UIDVALIDITY counter. Until INBOX
@@ -42,40 +45,40 @@ func (r *importedRow) decode(v []byte) error {
 type firstValidityRow struct{ first uint32 }
 
 func (r *firstValidityRow) encode(b []byte) []byte {
-	return putUint(append(b, rowVersion), uint64(r.first))
+	return machine.PutUint(append(b, machine.RowVersion), uint64(r.first))
 }
 
 func (r *firstValidityRow) decode(v []byte) error {
-	d := decode(v)
-	r.first = d.uint32()
-	return d.done("first UIDVALIDITY")
+	d := machine.Decode(v)
+	r.first = d.Uint32()
+	return d.Done("first UIDVALIDITY")
 }
 
-func (k *keys) validity(b []byte, a mailstore.AccountID, v uint32) []byte {
-	return binary.BigEndian.AppendUint32(k.account(b, tabValidity, a), v)
+func validityKey(k *machine.Keys, b []byte, a mailstore.AccountID, v uint32) []byte {
+	return binary.BigEndian.AppendUint32(k.AccountKey(b, tabValidity, a), v)
 }
 
 // imported is an importedRow and the hash of the row that was read.
 type imported struct {
 	importedRow
-	at sum
+	at machine.Sum
 }
 
-func (m *Mail) imported(t *tx, b *hotMailbox) (imp imported, found bool, err error) {
-	imp.at, found, err = t.fetch(m.mailbox(nil, tabImport, b.Account, b.ID), imp.decode)
+func (m *Mail) imported(t *machine.Tx, b *hotMailbox) (imp imported, found bool, err error) {
+	imp.at, found, err = t.Fetch(mailboxKey(&m.Keys, nil, tabImport, b.Account, b.ID), imp.decode)
 	return imp, found, err
 }
 
 // beginImport allows an import into an account without mail, or one that resumes from
 // the same source. A different source resets the progress of every mailbox.
-func (m *Mail) beginImport(t *tx, c *pb.BeginImport) (*pb.Result, error) {
+func (m *Mail) beginImport(t *machine.Tx, c *pb.BeginImport) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	var row importRow
-	key := m.mailbox(nil, tabImport, a.ID, 0)
-	at, found, err := t.fetch(key, row.decode)
+	key := mailboxKey(&m.Keys, nil, tabImport, a.ID, 0)
+	at, found, err := t.Fetch(key, row.decode)
 	if err != nil {
 		return nil, err
 	}
@@ -84,17 +87,17 @@ func (m *Mail) beginImport(t *tx, c *pb.BeginImport) (*pb.Result, error) {
 		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
 	if a.UsedMessages > 0 && !c.Mix {
-		return code(pb.Code_EXISTS), nil
+		return machine.Code(pb.Code_EXISTS), nil
 	}
 	if found {
 		// One row for each mailbox at most.
-		if _, err := m.purgeRows(t, m.account(nil, tabImport, a.ID), MaxMailboxes+1); err != nil {
+		if _, err := m.purgeRows(t, m.AccountKey(nil, tabImport, a.ID), MaxMailboxes+1); err != nil {
 			return nil, err
 		}
-		at = absent
+		at = machine.Absent
 	}
 	row.source = source
-	_, err = t.put(key, at, row.encode(nil))
+	_, err = t.Put(key, at, row.encode(nil))
 	return &pb.Result{Modseq: uint64(a.ModSeq)}, err
 }
 
@@ -102,17 +105,17 @@ func (m *Mail) beginImport(t *tx, c *pb.BeginImport) (*pb.Result, error) {
 // UIDVALIDITY changes only if no UID was ever assigned, and only to a value that no
 // mailbox of the account ever had. So no later rename can make a client confuse two
 // messages.
-func (m *Mail) adoptMailbox(t *tx, c *pb.AdoptMailbox) (*pb.Result, error) {
+func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
-	found, err := t.get(m.mailbox(nil, tabImport, a.ID, 0), nil)
+	found, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, a.ID, 0), nil)
 	if err != nil {
 		return nil, err
 	}
 	if !found {
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	imp, had, err := m.imported(t, b)
 	if err != nil {
@@ -122,7 +125,7 @@ func (m *Mail) adoptMailbox(t *tx, c *pb.AdoptMailbox) (*pb.Result, error) {
 	if adopt {
 		// Only UIDNEXT shows whether the mailbox had messages that were expunged.
 		if b.UIDNext != 1 || had {
-			return code(pb.Code_CONFLICT), nil
+			return machine.Code(pb.Code_CONFLICT), nil
 		}
 		first, used, err := m.validityUsed(t, a, c.UidValidity)
 		if err == nil && used {
@@ -135,7 +138,7 @@ func (m *Mail) adoptMailbox(t *tx, c *pb.AdoptMailbox) (*pb.Result, error) {
 			return nil, err
 		}
 		if used {
-			return code(pb.Code_EXISTS), nil
+			return machine.Code(pb.Code_EXISTS), nil
 		}
 		if err := m.adopt(t, a, b, c.UidValidity, first); err != nil {
 			return nil, err
@@ -169,8 +172,8 @@ func (m *Mail) adoptMailbox(t *tx, c *pb.AdoptMailbox) (*pb.Result, error) {
 
 // validityUsed reports whether a mailbox of the account has or had a UIDVALIDITY, and
 // where the account's own count began.
-func (m *Mail) validityUsed(t *tx, a *hotAccount, v uint32) (first firstValidityRow, used bool, err error) {
-	_, found, err := t.fetch(m.validity(nil, a.ID, 0), first.decode)
+func (m *Mail) validityUsed(t *machine.Tx, a *hotAccount, v uint32) (first firstValidityRow, used bool, err error) {
+	_, found, err := t.Fetch(validityKey(&m.Keys, nil, a.ID, 0), first.decode)
 	if err != nil {
 		return first, false, err
 	}
@@ -180,30 +183,30 @@ func (m *Mail) validityUsed(t *tx, a *hotAccount, v uint32) (first firstValidity
 			return first, false, err
 		}
 		if in == nil {
-			return first, false, corrupt("an account without INBOX")
+			return first, false, machine.Corrupt("an account without INBOX")
 		}
 		first.first = in.UIDValidity
 	}
 	if v >= first.first && v < a.NextValidity {
 		return first, true, nil
 	}
-	used, err = t.get(m.validity(nil, a.ID, v), nil)
+	used, err = t.Get(validityKey(&m.Keys, nil, a.ID, v), nil)
 	return first, used, err
 }
 
 // giveUp frees a UIDVALIDITY held by a mailbox that never assigned a UID. That mailbox
 // gets the next value, so a new account's own mailboxes do not block adopted ones.
 // giveUp reports whether the value stays used and whether a mailbox holds it.
-func (m *Mail) giveUp(t *tx, a *hotAccount, b *hotMailbox, v uint32) (used, held bool, err error) {
+func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (used, held bool, err error) {
 	if b.UIDValidity == v {
 		return false, true, nil
 	}
 	// Cached rows may not be written yet.
-	if err := m.flush(t); err != nil {
+	if err := m.Flush(t); err != nil {
 		return false, false, err
 	}
 	var ids []mailstore.MailboxID
-	if err := t.scan(m.account(nil, tabMailbox, a.ID), func(k, _ []byte) (bool, error) {
+	if err := t.Scan(m.AccountKey(nil, tabMailbox, a.ID), func(k, _ []byte) (bool, error) {
 		ids = append(ids, mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-4:])))
 		return true, nil
 	}); err != nil {
@@ -234,21 +237,21 @@ func (m *Mail) giveUp(t *tx, a *hotAccount, b *hotMailbox, v uint32) (used, held
 	return true, false, nil
 }
 
-func (m *Mail) adopt(t *tx, a *hotAccount, b *hotMailbox, v uint32, first firstValidityRow) error {
+func (m *Mail) adopt(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, first firstValidityRow) error {
 	once := func(key, row []byte) error {
-		found, err := t.get(key, nil)
+		found, err := t.Get(key, nil)
 		if err == nil && !found {
-			_, err = t.put(key, absent, row)
+			_, err = t.Put(key, machine.Absent, row)
 		}
 		return err
 	}
-	err := once(m.validity(nil, a.ID, 0), first.encode(nil))
+	err := once(validityKey(&m.Keys, nil, a.ID, 0), first.encode(nil))
 	if err == nil {
-		err = once(m.validity(nil, a.ID, v), nil)
+		err = once(validityKey(&m.Keys, nil, a.ID, v), nil)
 	}
 	if err == nil {
 		imp := importedRow{Kept: true}
-		_, err = t.put(m.mailbox(nil, tabImport, a.ID, b.ID), absent, imp.encode(nil))
+		_, err = t.Put(mailboxKey(&m.Keys, nil, tabImport, a.ID, b.ID), machine.Absent, imp.encode(nil))
 	}
 	if err != nil {
 		return err
@@ -264,8 +267,8 @@ func (m *Mail) adopt(t *tx, a *hotAccount, b *hotMailbox, v uint32, first firstV
 
 // mayImport refuses an importing Append if its messages are already stored or their
 // UIDs have been assigned to other messages.
-func (m *Mail) mayImport(t *tx, b *hotMailbox, c *pb.Append) (imported, pb.Code, error) {
-	begun, err := t.get(m.mailbox(nil, tabImport, b.Account, 0), nil)
+func (m *Mail) mayImport(t *machine.Tx, b *hotMailbox, c *pb.Append) (imported, pb.Code, error) {
+	begun, err := t.Get(mailboxKey(&m.Keys, nil, tabImport, b.Account, 0), nil)
 	if err != nil {
 		return imported{}, 0, err
 	}
@@ -274,7 +277,7 @@ func (m *Mail) mayImport(t *tx, b *hotMailbox, c *pb.Append) (imported, pb.Code,
 		return imp, 0, err
 	}
 	if !found {
-		imp.at = absent
+		imp.at = machine.Absent
 	}
 	first, last := mailstore.UID(c.SourceUids[0]), mailstore.UID(c.SourceUids[len(c.SourceUids)-1])
 	switch {
@@ -287,21 +290,21 @@ func (m *Mail) mayImport(t *tx, b *hotMailbox, c *pb.Append) (imported, pb.Code,
 }
 
 // putImported records a mailbox's import progress. Imported messages are not \Recent.
-func (m *Mail) putImported(t *tx, b *hotMailbox, imp imported, last uint32) error {
+func (m *Mail) putImported(t *machine.Tx, b *hotMailbox, imp imported, last uint32) error {
 	imp.Last = mailstore.UID(last)
 	b.RecentFrom = b.UIDNext
-	_, err := t.put(m.mailbox(nil, tabImport, b.Account, b.ID), imp.at, imp.encode(nil))
+	_, err := t.Put(mailboxKey(&m.Keys, nil, tabImport, b.Account, b.ID), imp.at, imp.encode(nil))
 	return err
 }
 
-func (m *Mail) dropImport(t *tx, a mailstore.AccountID, box mailstore.MailboxID) error {
-	key := m.mailbox(nil, tabImport, a, box)
+func (m *Mail) dropImport(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) error {
+	key := mailboxKey(&m.Keys, nil, tabImport, a, box)
 	var row importedRow
-	at, found, err := t.fetch(key, row.decode)
+	at, found, err := t.Fetch(key, row.decode)
 	if err != nil || !found {
 		return err
 	}
-	return t.del(key, at)
+	return t.Delete(key, at)
 }
 
 // Imported returns up to which UID of its source a mailbox has been imported,
@@ -309,7 +312,7 @@ func (m *Mail) dropImport(t *tx, a mailstore.AccountID, box mailstore.MailboxID)
 // that is not imported.
 func (r *Reader) Imported(a mailstore.AccountID, box mailstore.MailboxID) (last mailstore.UID, kept, ok bool, err error) {
 	var row importedRow
-	ok, err = r.get(r.mailbox(nil, tabImport, a, box), row.decode)
+	ok, err = r.Get(mailboxKey(&r.Keys, nil, tabImport, a, box), row.decode)
 	return row.Last, row.Kept, ok, err
 }
 
@@ -317,9 +320,9 @@ func (r *Reader) Imported(a mailstore.AccountID, box mailstore.MailboxID) (last 
 func (a *account) imports() error {
 	c, id := a.c, a.row.ID
 	rows := 0
-	if err := c.scan(c.account(nil, tabImport, id), func(k, v []byte) error {
+	if err := c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {
 		if len(k) != 4 {
-			return corrupt("import key")
+			return machine.Corrupt("import key")
 		}
 		rows++
 		box := mailstore.MailboxID(u32at(k))
@@ -332,22 +335,22 @@ func (a *account) imports() error {
 			return err
 		}
 		b := a.boxes[box]
-		c.want(17, a.row.Closed || b != nil && b.row.ID != 0, "account %s: import of mailbox %d, which does not exist", id, box)
-		c.want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext, "account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
+		c.Want(17, a.row.Closed || b != nil && b.row.ID != 0, "account %s: import of mailbox %d, which does not exist", id, box)
+		c.Want(17, a.row.Closed || !row.Kept || b == nil || row.Last < b.row.UIDNext, "account %s: mailbox %d is imported beyond its UIDNEXT", id, box)
 		return nil
 	}); err != nil {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	adopted := map[uint32]bool{}
 	var first firstValidityRow
-	if err := c.scan(c.account(nil, tabValidity, id), func(k, v []byte) error {
+	if err := c.Scan(c.AccountKey(nil, tabValidity, id), func(k, v []byte) error {
 		if len(k) != 4 {
-			return corrupt("UIDVALIDITY key")
+			return machine.Corrupt("UIDVALIDITY key")
 		}
 		rows++
 		if n := u32at(k); n != 0 {
 			adopted[n] = true
-			c.want(1, len(v) == 0, "account %s: a row of an adopted UIDVALIDITY", id)
+			c.Want(1, len(v) == 0, "account %s: a row of an adopted UIDVALIDITY", id)
 			return nil
 		}
 		return first.decode(v)
@@ -355,18 +358,18 @@ func (a *account) imports() error {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	if a.row.Closed {
-		c.want(12, a.dying[0] || rows == 0, "account %s is closed and purged, and has rows of an import", id)
+		c.Want(12, a.dying[0] || rows == 0, "account %s is closed and purged, and has rows of an import", id)
 		return nil
 	}
-	c.want(17, (first.first != 0) == (len(adopted) > 0), "account %s: the first UIDVALIDITY is recorded without another, or not with it", id)
+	c.Want(17, (first.first != 0) == (len(adopted) > 0), "account %s: the first UIDVALIDITY is recorded without another, or not with it", id)
 	given := map[uint32]mailstore.MailboxID{}
 	for box, b := range a.boxes {
 		v := b.row.UIDValidity
 		if b.row.ID == 0 {
 			continue
 		}
-		c.want(17, given[v] == 0, "account %s: mailboxes %d and %d have one UIDVALIDITY", id, box, given[v])
-		c.want(17, len(adopted) == 0 || adopted[v] || v >= first.first, "account %s: mailbox %d has a UIDVALIDITY from nowhere", id, box)
+		c.Want(17, given[v] == 0, "account %s: mailboxes %d and %d have one UIDVALIDITY", id, box, given[v])
+		c.Want(17, len(adopted) == 0 || adopted[v] || v >= first.first, "account %s: mailbox %d has a UIDVALIDITY from nowhere", id, box)
 		given[v] = box
 	}
 	return nil

@@ -8,10 +8,11 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 func beginImport(a mailstore.AccountID, source string, mix bool) *pb.Command {
-	return &pb.Command{Op: &pb.Command_BeginImport{BeginImport: &pb.BeginImport{Account: uint64(a), Source: hash(source), Mix: mix}}}
+	return &pb.Command{Op: &pb.Command_BeginImport{BeginImport: &pb.BeginImport{Account: uint64(a), Source: statetest.Hash(source), Mix: mix}}}
 }
 
 func adopt(a mailstore.AccountID, box mailstore.MailboxID, validity, next uint32, seq uint64) *pb.Command {
@@ -32,7 +33,7 @@ func importTo(a mailstore.AccountID, box mailstore.MailboxID, keep bool, ps ...*
 
 // genCounted are UIDVALIDITYs that accounts count themselves in TestTwin.
 var genCounted = func() []uint32 {
-	first := uint32(startTime / 1000)
+	first := uint32(statetest.StartTime / 1000)
 	return []uint32{first, first + 1, first + 2, first + 3}
 }()
 
@@ -176,7 +177,7 @@ func TestImport(t *testing.T) {
 	if cerr := before.Close(); err != nil || cerr != nil {
 		t.Fatal(err, cerr)
 	}
-	equal(t, "vanished", vanished, []mailstore.Range{{First: 1, Last: 9}, {First: 11, Last: 19}, {First: 21, Last: 39}})
+	statetest.Equal(t, "vanished", vanished, []mailstore.Range{{First: 1, Last: 9}, {First: 11, Last: 19}, {First: 21, Last: 39}})
 	if got := do(appendTo(alice, 2, placed(6, 5)), pb.Code_OK); got.Stored[0].Uid != 40 {
 		t.Errorf("after the import: %v", got)
 	}

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 func TestGoldenLesson(t *testing.T) {
@@ -18,7 +19,7 @@ func TestGoldenLesson(t *testing.T) {
 		t.Errorf("decoded %+v, %v", got, err)
 	}
 	for n := range b {
-		if _, err := decodeLesson(key, b[:n]); !errors.Is(err, ErrCorrupt) {
+		if _, err := decodeLesson(key, b[:n]); !errors.Is(err, machine.ErrCorrupt) {
 			t.Errorf("cut to %d bytes: %v", n, err)
 		}
 	}

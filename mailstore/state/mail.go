@@ -10,6 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Limits every replica enforces alike. Changing one needs a new feature level.
@@ -45,7 +46,8 @@ const maxFresh = 500_000
 
 // Mail is the machine of one mail group. It implements cluster.Machine.
 type Mail struct {
-	machine
+	machine.Machine
+	db *machine.DB
 
 	// OnEvents receives changes on the apply goroutine after they become visible to
 	// readers. It must not block. Set it before the first Apply.
@@ -88,26 +90,26 @@ type boxKey struct {
 // neither.
 type hotAccount struct {
 	AccountRow
-	at      sum
+	at      machine.Sum
 	dirty   bool
 	scripts *uint64 // ScriptsRow.Changes, once a delivery has read it
 }
 
 type hotMailbox struct {
 	MailboxRow
-	at    sum
+	at    machine.Sum
 	dirty bool
 	gone  bool
 }
 
-// Mail opens the machine of a mail group.
-func (db *DB) Mail(g cluster.GroupID) (*Mail, error) {
+// Open opens the machine of a mail group.
+func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 	if g == cluster.Directory {
 		return nil, fmt.Errorf("state: group %s is the directory", g)
 	}
-	m := &Mail{fresh: make(map[mailstore.BodyID]uint64)}
+	m := &Mail{db: db, fresh: make(map[mailstore.BodyID]uint64)}
 	m.clear()
-	if err := m.init(db, g, m, &mailTables); err != nil {
+	if err := m.Init(db, g, m, tables); err != nil {
 		return nil, err
 	}
 	return m, nil
@@ -119,25 +121,23 @@ func (m *Mail) clear() {
 	m.dirtyAcc, m.dirtyBox, m.events, m.dead, m.queued = nil, nil, nil, nil, nil
 }
 
-func (m *Mail) reset(installed bool) {
+// Reset implements machine.Executor.
+func (m *Mail) Reset() {
 	m.clear()
-	if !installed {
-		return
-	}
 	m.deadMu.Lock()
 	clear(m.fresh)
 	m.deadMu.Unlock()
 	if m.OnEvents != nil {
-		m.OnEvents([]mailstore.Event{{Group: m.group, Reset: true}})
+		m.OnEvents([]mailstore.Event{{Group: m.Group(), Reset: true}})
 	}
 }
 
-// flush writes the dirty rows into the batch.
-func (m *Mail) flush(t *tx) error {
+// Flush writes the dirty rows into the batch.
+func (m *Mail) Flush(t *machine.Tx) error {
 	for _, a := range m.dirtyAcc {
-		t.kb = m.account(t.kb[:0], tabAccount, a.ID)
-		t.vb = a.encode(t.vb[:0])
-		s, err := t.put(t.kb, a.at, t.vb)
+		t.Key = m.AccountKey(t.Key[:0], tabAccount, a.ID)
+		t.Value = a.encode(t.Value[:0])
+		s, err := t.Put(t.Key, a.at, t.Value)
 		if err != nil {
 			return err
 		}
@@ -147,9 +147,9 @@ func (m *Mail) flush(t *tx) error {
 		if b.gone {
 			continue
 		}
-		t.kb = m.mailbox(t.kb[:0], tabMailbox, b.Account, b.ID)
-		t.vb = b.encode(t.vb[:0])
-		s, err := t.put(t.kb, b.at, t.vb)
+		t.Key = mailboxKey(&m.Keys, t.Key[:0], tabMailbox, b.Account, b.ID)
+		t.Value = b.encode(t.Value[:0])
+		s, err := t.Put(t.Key, b.at, t.Value)
 		if err != nil {
 			return err
 		}
@@ -159,9 +159,9 @@ func (m *Mail) flush(t *tx) error {
 	return nil
 }
 
-// committing adds dead bodies to fresh before their rows disappear, so that
+// Committing adds dead bodies to fresh before their rows disappear, so that
 // BodyReferenced finds a body in one of the two until its death is durable.
-func (m *Mail) committing(index uint64) {
+func (m *Mail) Committing(index uint64) {
 	if len(m.dead) == 0 {
 		return
 	}
@@ -172,7 +172,8 @@ func (m *Mail) committing(index uint64) {
 	}
 }
 
-func (m *Mail) committed() {
+// Committed implements machine.Executor.
+func (m *Mail) Committed() {
 	if len(m.accounts) > maxHotAccounts {
 		clear(m.accounts)
 	}
@@ -185,16 +186,16 @@ func (m *Mail) committed() {
 	if full {
 		// No caller has synced, so sync here to bound the set of dead bodies.
 		if _, _, err := m.Sync(); err != nil {
-			m.db.fail(err)
+			m.db.Fail(err)
 		}
 	}
 	dead, events, queued := m.dead, m.events, m.queued
 	m.dead, m.events, m.queued = nil, nil, nil
 	if len(queued) > 0 && m.OnQueue != nil {
-		m.OnQueue(m.group, queued)
+		m.OnQueue(m.Group(), queued)
 	}
 	if len(dead) > 0 && m.OnDead != nil {
-		m.OnDead(m.group, dead)
+		m.OnDead(m.Group(), dead)
 	}
 	if len(events) > 0 && m.OnEvents != nil {
 		m.OnEvents(events)
@@ -203,7 +204,7 @@ func (m *Mail) committed() {
 
 // Sync implements cluster.Machine.
 func (m *Mail) Sync() (index, term uint64, err error) {
-	index, term, err = m.machine.Sync()
+	index, term, err = m.Machine.Sync()
 	if err != nil {
 		return index, term, err
 	}
@@ -222,21 +223,21 @@ func (m *Mail) event(a mailstore.AccountID, box mailstore.MailboxID, seq mailsto
 			return
 		}
 	}
-	m.events = append(m.events, mailstore.Event{Group: m.group, Account: a, Mailbox: box, ModSeq: seq})
+	m.events = append(m.events, mailstore.Event{Group: m.Group(), Account: a, Mailbox: box, ModSeq: seq})
 }
 
 // now is the machine time in seconds.
-func (m *Mail) now() int64 { return int64(m.clock.time / 1000) }
+func (m *Mail) now() int64 { return int64(m.EntryTime() / 1000) }
 
 // acct returns an account's row, or nil. A caller that changes it must call touch.
-func (m *Mail) acct(t *tx, id mailstore.AccountID) (*hotAccount, error) {
+func (m *Mail) acct(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) {
 	if a := m.accounts[id]; a != nil {
 		return a, nil
 	}
 	a := &hotAccount{AccountRow: AccountRow{ID: id}}
-	key := m.account(nil, tabAccount, id)
-	found, err := t.get(key, func(v []byte) error {
-		a.at = t.row(key, v)
+	key := m.AccountKey(nil, tabAccount, id)
+	found, err := t.Get(key, func(v []byte) error {
+		a.at = t.Hash(key, v)
 		return a.decode(v)
 	})
 	if err != nil || !found {
@@ -248,7 +249,7 @@ func (m *Mail) acct(t *tx, id mailstore.AccountID) (*hotAccount, error) {
 
 // open is acct for commands that need an account which is neither closed nor
 // frozen.
-func (m *Mail) open(t *tx, id uint64) (*hotAccount, pb.Code, error) {
+func (m *Mail) open(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
 	a, err := m.acct(t, mailstore.AccountID(id))
 	switch {
 	case err != nil:
@@ -264,7 +265,7 @@ func (m *Mail) open(t *tx, id uint64) (*hotAccount, pb.Code, error) {
 }
 
 // openBox is open together with a mailbox of the account.
-func (m *Mail) openBox(t *tx, id uint64, box uint32) (*hotAccount, *hotMailbox, pb.Code, error) {
+func (m *Mail) openBox(t *machine.Tx, id uint64, box uint32) (*hotAccount, *hotMailbox, pb.Code, error) {
 	a, c, err := m.open(t, id)
 	if err != nil || c != pb.Code_OK {
 		return nil, nil, c, err
@@ -279,16 +280,16 @@ func (m *Mail) openBox(t *tx, id uint64, box uint32) (*hotAccount, *hotMailbox, 
 	return a, b, pb.Code_OK, nil
 }
 
-func (m *Mail) box(t *tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
+func (m *Mail) box(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
 	k := boxKey{a, id}
 	if b := m.boxes[k]; b != nil {
 		return b, nil
 	}
 	b := &hotMailbox{}
 	b.Account, b.ID = a, id
-	key := m.mailbox(nil, tabMailbox, a, id)
-	found, err := t.get(key, func(v []byte) error {
-		b.at = t.row(key, v)
+	key := mailboxKey(&m.Keys, nil, tabMailbox, a, id)
+	found, err := t.Get(key, func(v []byte) error {
+		b.at = t.Hash(key, v)
 		err := b.decode(v)
 		b.Sealed = slices.Clone(b.Sealed)
 		return err
@@ -323,10 +324,11 @@ func (m *Mail) nextModSeq(a *hotAccount) mailstore.ModSeq {
 	return a.ModSeq
 }
 
-func (m *Mail) execute(t *tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+// Execute implements machine.Executor.
+func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	if c.As != nil {
 		if ok, err := m.permitted(t, actedOn(c), c.As); err != nil || !ok {
-			return code(pb.Code_NOT_PERMITTED), err
+			return machine.Code(pb.Code_NOT_PERMITTED), err
 		}
 	}
 	switch o := c.Op.(type) {
@@ -394,6 +396,6 @@ func (m *Mail) execute(t *tx, e *cluster.Entry, c *pb.Command) (*pb.Result, erro
 		return m.setSending(t, o.SetSending)
 	default:
 		// A directory command in a mail group: refused alike everywhere.
-		return code(pb.Code_INVALID), nil
+		return machine.Code(pb.Code_INVALID), nil
 	}
 }

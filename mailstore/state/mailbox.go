@@ -6,11 +6,12 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // openAccount makes an account. Repeated for one that exists it changes
 // nothing; a closed account stays closed, for ids are never reused.
-func (m *Mail) openAccount(t *tx, c *pb.OpenAccount) (*pb.Result, error) {
+func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
 	a, err := m.acct(t, id)
 	if err != nil {
@@ -18,11 +19,11 @@ func (m *Mail) openAccount(t *tx, c *pb.OpenAccount) (*pb.Result, error) {
 	}
 	if a != nil {
 		if a.Closed {
-			return code(pb.Code_GONE), nil
+			return machine.Code(pb.Code_GONE), nil
 		}
 		in, err := m.box(t, id, Inbox)
 		if err != nil || in == nil {
-			return code(pb.Code_NO_MAILBOX), err
+			return machine.Code(pb.Code_NO_MAILBOX), err
 		}
 		return &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(Inbox), UidValidity: in.UIDValidity}, nil
 	}
@@ -44,7 +45,7 @@ func (m *Mail) openAccount(t *tx, c *pb.OpenAccount) (*pb.Result, error) {
 	return &pb.Result{Modseq: uint64(seq), Mailbox: uint32(Inbox), UidValidity: in.UIDValidity}, nil
 }
 
-func (m *Mail) addMailbox(t *tx, a *hotAccount, c *pb.CreateMailbox, seq mailstore.ModSeq) (*hotMailbox, error) {
+func (m *Mail) addMailbox(t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq mailstore.ModSeq) (*hotMailbox, error) {
 	b := &hotMailbox{}
 	b.Account, b.ID = a.ID, mailstore.MailboxID(a.NextMailbox)
 	b.UIDValidity, b.UIDNext, b.RecentFrom, b.HighestModSeq = a.NextValidity, 1, 1, seq
@@ -66,21 +67,21 @@ func (m *Mail) addMailbox(t *tx, a *hotAccount, c *pb.CreateMailbox, seq mailsto
 	return b, m.putSub(t, a, c.Name)
 }
 
-func (m *Mail) putName(t *tx, b *hotMailbox) error {
-	t.kb = m.accountHash(t.kb[:0], tabName, b.Account, b.Hash[:])
-	_, err := t.put(t.kb, absent, putUint(nil, uint64(b.ID)))
+func (m *Mail) putName(t *machine.Tx, b *hotMailbox) error {
+	t.Key = m.HashKey(t.Key[:0], tabName, b.Account, b.Hash[:])
+	_, err := t.Put(t.Key, machine.Absent, machine.PutUint(nil, uint64(b.ID)))
 	return err
 }
 
-func (m *Mail) dropName(t *tx, b *hotMailbox) error {
-	t.kb = m.accountHash(t.kb[:0], tabName, b.Account, b.Hash[:])
-	return t.del(t.kb, t.row(t.kb, putUint(nil, uint64(b.ID))))
+func (m *Mail) dropName(t *machine.Tx, b *hotMailbox) error {
+	t.Key = m.HashKey(t.Key[:0], tabName, b.Account, b.Hash[:])
+	return t.Delete(t.Key, t.Hash(t.Key, machine.PutUint(nil, uint64(b.ID))))
 }
 
 // putSub writes a subscription unless it is there; there is room for it.
-func (m *Mail) putSub(t *tx, a *hotAccount, n *pb.Name) error {
-	key := m.accountHash(nil, tabSub, a.ID, n.Hash)
-	found, err := t.get(key, nil)
+func (m *Mail) putSub(t *machine.Tx, a *hotAccount, n *pb.Name) error {
+	key := m.HashKey(nil, tabSub, a.ID, n.Hash)
+	found, err := t.Get(key, nil)
 	if err != nil || found {
 		return err
 	}
@@ -89,19 +90,19 @@ func (m *Mail) putSub(t *tx, a *hotAccount, n *pb.Name) error {
 	}
 	a.Subscriptions++
 	m.touch(a)
-	_, err = t.put(key, absent, n.Sealed)
+	_, err = t.Put(key, machine.Absent, n.Sealed)
 	return err
 }
 
-func (m *Mail) updateAccount(t *tx, c *pb.UpdateAccount) (*pb.Result, error) {
+func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, error) {
 	a, err := m.acct(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
 	case a == nil:
-		return code(pb.Code_NO_ACCOUNT), nil
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
 	case a.Closed:
-		return code(pb.Code_GONE), nil
+		return machine.Code(pb.Code_GONE), nil
 	}
 	if c.QuotaBytes != nil {
 		a.QuotaBytes = *c.QuotaBytes
@@ -119,7 +120,7 @@ func (m *Mail) updateAccount(t *tx, c *pb.UpdateAccount) (*pb.Result, error) {
 // closeAccount leaves a tombstone that stops later deliveries and a late OpenAccount
 // (H14), and queues the other rows for Purge. An unknown account also gets one,
 // because its OpenAccount may be in flight.
-func (m *Mail) closeAccount(t *tx, c *pb.CloseAccount) (*pb.Result, error) {
+func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
 	a, err := m.acct(t, id)
 	if err != nil {
@@ -130,12 +131,12 @@ func (m *Mail) closeAccount(t *tx, c *pb.CloseAccount) (*pb.Result, error) {
 		m.accounts[id] = a
 	}
 	if a.Closed {
-		return code(pb.Code_OK), nil
+		return machine.Code(pb.Code_OK), nil
 	}
 	seq := m.nextModSeq(a)
 	a.AccountRow = AccountRow{ID: id, ModSeq: seq, Closed: true}
-	t.kb = m.mailbox(t.kb[:0], tabDying, id, 0)
-	if _, err := t.put(t.kb, absent, nil); err != nil {
+	t.Key = mailboxKey(&m.Keys, t.Key[:0], tabDying, id, 0)
+	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return nil, err
 	}
 	m.event(id, 0, seq)
@@ -145,30 +146,30 @@ func (m *Mail) closeAccount(t *tx, c *pb.CloseAccount) (*pb.Result, error) {
 // listChanged reports whether the mailbox list is not what the proposer saw.
 func listChanged(a *hotAccount, list *uint64) bool { return list != nil && *list != a.List }
 
-func (m *Mail) createMailbox(t *tx, c *pb.CreateMailbox) (*pb.Result, error) {
+func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	if listChanged(a, c.List) {
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	_, taken, err := m.named(t, a.ID, c.Name.Hash)
 	if err != nil {
 		return nil, err
 	}
 	if taken {
-		return code(pb.Code_MAILBOX_EXISTS), nil
+		return machine.Code(pb.Code_MAILBOX_EXISTS), nil
 	}
 	if a.Mailboxes >= MaxMailboxes || a.NextMailbox == 1<<32-1 || a.NextValidity == 1<<32-1 {
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	}
 	rows, room, err := m.inherited(t, a.ID, mailstore.MailboxID(c.Inherit))
 	if err != nil {
 		return nil, err
 	}
 	if !room {
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	}
 	seq := m.nextModSeq(a)
 	b, err := m.addMailbox(t, a, c, seq)
@@ -184,29 +185,29 @@ func (m *Mail) createMailbox(t *tx, c *pb.CreateMailbox) (*pb.Result, error) {
 
 // deleteMailbox hides a mailbox immediately. Its inferiors are separate mailboxes and
 // stay; the write API decides whether that is allowed.
-func (m *Mail) deleteMailbox(t *tx, c *pb.DeleteMailbox) (*pb.Result, error) {
+func (m *Mail) deleteMailbox(t *machine.Tx, c *pb.DeleteMailbox) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	if listChanged(a, c.List) {
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	if b.ID == Inbox { // RFC 9051 section 6.3.5
-		return code(pb.Code_NOT_PERMITTED), nil
+		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
 	seq := m.nextModSeq(a)
 	if err := m.dropName(t, b); err != nil {
 		return nil, err
 	}
-	t.kb = m.mailbox(t.kb[:0], tabMailbox, a.ID, b.ID)
-	if b.at != absent {
-		if err := t.del(t.kb, b.at); err != nil {
+	t.Key = mailboxKey(&m.Keys, t.Key[:0], tabMailbox, a.ID, b.ID)
+	if b.at != machine.Absent {
+		if err := t.Delete(t.Key, b.at); err != nil {
 			return nil, err
 		}
 	}
-	t.kb = m.mailbox(t.kb[:0], tabDying, a.ID, b.ID)
-	if _, err := t.put(t.kb, absent, nil); err != nil {
+	t.Key = mailboxKey(&m.Keys, t.Key[:0], tabDying, a.ID, b.ID)
+	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return nil, err
 	}
 	if err := m.dropMetadata(t, a.ID, b.ID); err != nil {
@@ -231,13 +232,13 @@ func (m *Mail) deleteMailbox(t *tx, c *pb.DeleteMailbox) (*pb.Result, error) {
 
 // renameMailboxes gives several mailboxes new names at once; they may swap
 // names. UIDVALIDITY and MODSEQ stay (H23).
-func (m *Mail) renameMailboxes(t *tx, c *pb.RenameMailboxes) (*pb.Result, error) {
+func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	if listChanged(a, c.List) {
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	boxes := make([]*hotMailbox, len(c.Items))
 	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
@@ -246,10 +247,10 @@ func (m *Mail) renameMailboxes(t *tx, c *pb.RenameMailboxes) (*pb.Result, error)
 			return nil, err
 		}
 		if boxes[i] == nil {
-			return code(pb.Code_NO_MAILBOX), nil
+			return machine.Code(pb.Code_NO_MAILBOX), nil
 		}
 		if boxes[i].ID == Inbox {
-			return code(pb.Code_NOT_PERMITTED), nil
+			return machine.Code(pb.Code_NOT_PERMITTED), nil
 		}
 		moving[boxes[i].ID] = true
 	}
@@ -259,7 +260,7 @@ func (m *Mail) renameMailboxes(t *tx, c *pb.RenameMailboxes) (*pb.Result, error)
 			return nil, err
 		}
 		if taken && !moving[holder] {
-			return code(pb.Code_MAILBOX_EXISTS), nil
+			return machine.Code(pb.Code_MAILBOX_EXISTS), nil
 		}
 	}
 	for _, b := range boxes {
@@ -280,14 +281,14 @@ func (m *Mail) renameMailboxes(t *tx, c *pb.RenameMailboxes) (*pb.Result, error)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
-func (m *Mail) subscribe(t *tx, c *pb.Subscribe) (*pb.Result, error) {
+func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
-	key := m.accountHash(nil, tabSub, a.ID, c.Name.Hash)
-	var old sum
-	found, err := t.get(key, func(v []byte) error { old = t.row(key, v); return nil })
+	key := m.HashKey(nil, tabSub, a.ID, c.Name.Hash)
+	var old machine.Sum
+	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil })
 	if err != nil {
 		return nil, err
 	}
@@ -296,12 +297,12 @@ func (m *Mail) subscribe(t *tx, c *pb.Subscribe) (*pb.Result, error) {
 	case found == !c.Remove:
 		return res, nil
 	case c.Remove:
-		if err := t.del(key, old); err != nil {
+		if err := t.Delete(key, old); err != nil {
 			return nil, err
 		}
 		a.Subscriptions--
 	case a.Subscriptions >= MaxSubscriptions:
-		return code(pb.Code_LIMIT), nil
+		return machine.Code(pb.Code_LIMIT), nil
 	default:
 		if err := m.putSub(t, a, c.Name); err != nil {
 			return nil, err
@@ -315,10 +316,10 @@ func (m *Mail) subscribe(t *tx, c *pb.Subscribe) (*pb.Result, error) {
 }
 
 // touchRecent raises the low-water mark of \Recent. It emits no event.
-func (m *Mail) touchRecent(t *tx, c *pb.TouchRecent) (*pb.Result, error) {
+func (m *Mail) touchRecent(t *machine.Tx, c *pb.TouchRecent) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	if to := min(mailstore.UID(c.Uid), b.UIDNext); to > b.RecentFrom {
 		b.RecentFrom = to

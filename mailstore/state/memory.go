@@ -5,6 +5,7 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Limits of what an account's Sieve scripts remember and send. Changing one needs a new
@@ -27,28 +28,28 @@ type memoryUse struct {
 
 	account mailstore.AccountID
 	key     []byte
-	at      sum
+	at      machine.Sum
 }
 
 func (u *memoryUse) encode(b []byte) []byte {
-	return putUint(putUint(putUint(append(b, rowVersion), u.keys), u.day), u.sent)
+	return machine.PutUint(machine.PutUint(machine.PutUint(append(b, machine.RowVersion), u.keys), u.day), u.sent)
 }
 
 func (u *memoryUse) decode(v []byte) error {
-	d := decode(v)
-	u.keys, u.day, u.sent = d.uint(), d.uint(), d.uint()
-	return d.done("memory use")
+	d := machine.Decode(v)
+	u.keys, u.day, u.sent = d.Uint(), d.Uint(), d.Uint()
+	return d.Done("memory use")
 }
 
-func (u *memoryUse) put(t *tx) (err error) {
-	u.at, err = t.put(u.key, u.at, u.encode(nil))
+func (u *memoryUse) put(t *machine.Tx) (err error) {
+	u.at, err = t.Put(u.key, u.at, u.encode(nil))
 	return err
 }
 
-func (m *Mail) memoryUse(t *tx, a mailstore.AccountID) (*memoryUse, error) {
-	u := &memoryUse{account: a, key: m.account(nil, tabMemoryUse, a)}
-	_, err := t.get(u.key, func(v []byte) error { u.at = t.row(u.key, v); return u.decode(v) })
-	if day := m.clock.time / dayMillis; u.day != day {
+func (m *Mail) memoryUse(t *machine.Tx, a mailstore.AccountID) (*memoryUse, error) {
+	u := &memoryUse{account: a, key: m.AccountKey(nil, tabMemoryUse, a)}
+	_, err := t.Get(u.key, func(v []byte) error { u.at = t.Hash(u.key, v); return u.decode(v) })
+	if day := m.EntryTime() / dayMillis; u.day != day {
 		u.day, u.sent = day, 0
 	}
 	return u, err
@@ -56,31 +57,31 @@ func (m *Mail) memoryUse(t *tx, a mailstore.AccountID) (*memoryUse, error) {
 
 func decodeExpiry(into *uint64) func([]byte) error {
 	return func(v []byte) error {
-		d := dec{b: v}
-		*into = d.uint()
-		return d.done("remembered key")
+		d := machine.Decoder{Rest: v}
+		*into = d.Uint()
+		return d.Done("remembered key")
 	}
 }
 
-func (k *keys) memoryAge(expires uint64, a mailstore.AccountID, hash []byte) []byte {
-	return append(binary.BigEndian.AppendUint64(k.u64(nil, tabMemoryAge, expires), uint64(a)), hash...)
+func memoryAgeKey(k *machine.Keys, expires uint64, a mailstore.AccountID, hash []byte) []byte {
+	return append(binary.BigEndian.AppendUint64(k.NumberKey(nil, tabMemoryAge, expires), uint64(a)), hash...)
 }
 
 // expiry returns the state time at which a key expires, or 0 for an unknown key.
-func (m *Mail) expiry(t *tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
-	_, err = t.get(m.accountHash(nil, tabMemory, a, hash), decodeExpiry(&expires))
+func (m *Mail) expiry(t *machine.Tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
+	_, err = t.Get(m.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires))
 	return expires, err
 }
 
 // Expiry returns the state time at which a remembered key expires, or 0.
 func (r *Reader) Expiry(a mailstore.AccountID, hash mailstore.Hash) (expires uint64, err error) {
-	_, err = r.get(r.accountHash(nil, tabMemory, a, hash[:]), decodeExpiry(&expires))
+	_, err = r.Get(r.HashKey(nil, tabMemory, a, hash[:]), decodeExpiry(&expires))
 	return expires, err
 }
 
 // memorize writes a mark, which may be nil, unless the account has limit other keys. The
 // caller writes u.
-func (m *Mail) memorize(t *tx, u *memoryUse, mark *pb.Filtered_Mark, limit uint64) error {
+func (m *Mail) memorize(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, limit uint64) error {
 	if mark.GetSeconds() == 0 {
 		return nil
 	}
@@ -94,25 +95,25 @@ func (m *Mail) memorize(t *tx, u *memoryUse, mark *pb.Filtered_Mark, limit uint6
 		}
 	}
 	u.keys++
-	expires := m.clock.time + 1000*uint64(mark.Seconds)
-	if _, err := t.put(m.accountHash(nil, tabMemory, u.account, mark.Key), absent, putUint(nil, expires)); err != nil {
+	expires := m.EntryTime() + 1000*uint64(mark.Seconds)
+	if _, err := t.Put(m.HashKey(nil, tabMemory, u.account, mark.Key), machine.Absent, machine.PutUint(nil, expires)); err != nil {
 		return err
 	}
-	_, err = t.put(m.memoryAge(expires, u.account, mark.Key), absent, nil)
+	_, err = t.Put(memoryAgeKey(&m.Keys, expires, u.account, mark.Key), machine.Absent, nil)
 	return err
 }
 
 // dropKey removes a key. The caller writes u.
-func (m *Mail) dropKey(t *tx, u *memoryUse, hash []byte, expires uint64) error {
-	key, age := m.accountHash(nil, tabMemory, u.account, hash), m.memoryAge(expires, u.account, hash)
+func (m *Mail) dropKey(t *machine.Tx, u *memoryUse, hash []byte, expires uint64) error {
+	key, age := m.HashKey(nil, tabMemory, u.account, hash), memoryAgeKey(&m.Keys, expires, u.account, hash)
 	u.keys--
-	if err := t.del(key, t.row(key, putUint(nil, expires))); err != nil {
+	if err := t.Delete(key, t.Hash(key, machine.PutUint(nil, expires))); err != nil {
 		return err
 	}
-	return t.del(age, t.row(age, nil))
+	return t.Delete(age, t.Hash(age, nil))
 }
 
-func (m *Mail) purgeKey(t *tx, a mailstore.AccountID, hash []byte, expires uint64) error {
+func (m *Mail) purgeKey(t *machine.Tx, a mailstore.AccountID, hash []byte, expires uint64) error {
 	u, err := m.memoryUse(t, a)
 	if err != nil {
 		return err
@@ -126,17 +127,17 @@ func (m *Mail) purgeKey(t *tx, a mailstore.AccountID, hash []byte, expires uint6
 // splitAge reads a key of tabMemoryAge without its prefix.
 func splitAge(k []byte) (expires uint64, a mailstore.AccountID, hash []byte, err error) {
 	if len(k) != 8+8+16 {
-		return 0, 0, nil, corrupt("expiry of a remembered key")
+		return 0, 0, nil, machine.Corrupt("expiry of a remembered key")
 	}
 	return binary.BigEndian.Uint64(k), mailstore.AccountID(binary.BigEndian.Uint64(k[8:])), k[16:], nil
 }
 
 // expireMemory removes up to limit expired keys.
-func (m *Mail) expireMemory(t *tx, limit int) (n int, err error) {
-	p := m.table(nil, tabMemoryAge)
-	err = t.scan(p, func(k, _ []byte) (bool, error) {
+func (m *Mail) expireMemory(t *machine.Tx, limit int) (n int, err error) {
+	p := m.TableKey(nil, tabMemoryAge)
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		expires, a, hash, err := splitAge(k[len(p):])
-		if err != nil || n >= limit || expires > m.clock.time {
+		if err != nil || n >= limit || expires > m.EntryTime() {
 			return false, err
 		}
 		n++
@@ -146,9 +147,9 @@ func (m *Mail) expireMemory(t *tx, limit int) (n int, err error) {
 }
 
 // purgeMemory removes up to limit keys of a closed account.
-func (m *Mail) purgeMemory(t *tx, a mailstore.AccountID, limit int) (n int, err error) {
-	p := m.account(nil, tabMemory, a)
-	err = t.scan(p, func(k, v []byte) (bool, error) {
+func (m *Mail) purgeMemory(t *machine.Tx, a mailstore.AccountID, limit int) (n int, err error) {
+	p := m.AccountKey(nil, tabMemory, a)
+	err = t.Scan(p, func(k, v []byte) (bool, error) {
 		var expires uint64
 		if err := decodeExpiry(&expires)(v); err != nil || n >= limit {
 			return false, err
@@ -161,48 +162,48 @@ func (m *Mail) purgeMemory(t *tx, a mailstore.AccountID, limit int) (n int, err 
 
 // memoryExpired reports whether Purge has keys to remove.
 func (r *Reader) memoryExpired() (bool, error) {
-	var now clockRow
-	if _, err := r.get(r.table(nil, tabClock), now.decode); err != nil || now.time <= purgeSlack {
+	now, err := r.Time()
+	if err != nil || now <= purgeSlack {
 		return false, err
 	}
-	it, err := r.iter(r.table(nil, tabMemoryAge), r.u64(nil, tabMemoryAge, now.time-purgeSlack))
+	it, err := r.Iter(r.TableKey(nil, tabMemoryAge), r.NumberKey(nil, tabMemoryAge, now-purgeSlack))
 	if err != nil {
 		return false, err
 	}
 	found := it.First()
-	return found, closeIter(it, nil)
+	return found, machine.CloseIter(it, nil)
 }
 
 // memory checks rule 21.
 func (c *checker) memory() error {
 	counts, unindexed := map[mailstore.AccountID]uint64{}, 0
-	if err := c.scan(c.table(nil, tabMemory), func(_, _ []byte) error { unindexed++; return nil }); err != nil {
+	if err := c.Scan(c.TableKey(nil, tabMemory), func(_, _ []byte) error { unindexed++; return nil }); err != nil {
 		return err
 	}
-	if err := c.scan(c.table(nil, tabMemoryAge), func(k, _ []byte) error {
+	if err := c.Scan(c.TableKey(nil, tabMemoryAge), func(k, _ []byte) error {
 		want, a, hash, err := splitAge(k)
 		if err != nil {
 			return err
 		}
 		var expires uint64
-		_, err = c.get(c.accountHash(nil, tabMemory, a, hash), decodeExpiry(&expires))
-		c.want(21, expires == want, "account %s: a key expires at %d, its index says %d", a, expires, want)
+		_, err = c.Get(c.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires))
+		c.Want(21, expires == want, "account %s: a key expires at %d, its index says %d", a, expires, want)
 		counts[a]++
 		unindexed--
 		return err
 	}); err != nil {
 		return err
 	}
-	err := c.scan(c.table(nil, tabMemoryUse), func(k, v []byte) error {
+	err := c.Scan(c.TableKey(nil, tabMemoryUse), func(k, v []byte) error {
 		var u memoryUse
 		if len(k) != 8 || u.decode(v) != nil {
-			return corrupt("memory use")
+			return machine.Corrupt("memory use")
 		}
 		a := mailstore.AccountID(binary.BigEndian.Uint64(k))
-		c.want(21, u.keys == counts[a] && u.keys <= MaxMemoryKeys, "account %s has %d keys and counts %d", a, counts[a], u.keys)
+		c.Want(21, u.keys == counts[a] && u.keys <= MaxMemoryKeys, "account %s has %d keys and counts %d", a, counts[a], u.keys)
 		delete(counts, a)
 		return nil
 	})
-	c.want(21, unindexed == 0 && len(counts) == 0, "%d keys have no index, and %d accounts no count", unindexed, len(counts))
+	c.Want(21, unindexed == 0 && len(counts) == 0, "%d keys have no index, and %d accounts no count", unindexed, len(counts))
 	return err
 }

@@ -5,6 +5,7 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Limits of annotations (RFC 5464), which every replica enforces alike.
@@ -22,16 +23,16 @@ type MetadataRow struct {
 }
 
 func (r *MetadataRow) encode(b []byte) []byte {
-	return append(putUint(append(b, rowVersion), uint64(r.ModSeq)), r.Sealed...)
+	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.ModSeq)), r.Sealed...)
 }
 
 // decode reads all but the hash; Sealed aliases v.
 func (r *MetadataRow) decode(v []byte) error {
-	d := decode(v)
-	r.ModSeq = mailstore.ModSeq(d.uint())
-	r.Sealed = d.b
-	if d.bad || len(r.Sealed) == 0 {
-		return corrupt("metadata")
+	d := machine.Decode(v)
+	r.ModSeq = mailstore.ModSeq(d.Uint())
+	r.Sealed = d.Rest
+	if d.Bad || len(r.Sealed) == 0 {
+		return machine.Corrupt("metadata")
 	}
 	return nil
 }
@@ -43,29 +44,29 @@ type metadataSum struct {
 }
 
 func (r *metadataSum) encode(b []byte) []byte {
-	return putUint(putUint(append(b, rowVersion), r.entries), r.bytes)
+	return machine.PutUint(machine.PutUint(append(b, machine.RowVersion), r.entries), r.bytes)
 }
 
 func (r *metadataSum) decode(v []byte) error {
-	d := decode(v)
-	r.entries = d.uint()
-	r.bytes = d.uint()
-	return d.done("sum of metadata")
+	d := machine.Decode(v)
+	r.entries = d.Uint()
+	r.bytes = d.Uint()
+	return d.Done("sum of metadata")
 }
 
-func (k *keys) metadata(b []byte, a mailstore.AccountID, m mailstore.MailboxID, h []byte) []byte {
-	return append(k.mailbox(b, tabMetadata, a, m), h...)
+func metadataKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.MailboxID, h []byte) []byte {
+	return append(mailboxKey(k, b, tabMetadata, a, m), h...)
 }
 
 // setMetadata changes annotations of a mailbox or, with mailbox 0, of the
 // account.
-func (m *Mail) setMetadata(t *tx, c *pb.SetMetadata) (*pb.Result, error) {
+func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err == nil && cd == pb.Code_OK && c.Mailbox != 0 {
 		a, _, cd, err = m.openBox(t, c.Account, c.Mailbox)
 	}
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	box := mailstore.MailboxID(c.Mailbox)
 	total, totalAt, err := m.metadataSum(t, a.ID)
@@ -73,12 +74,12 @@ func (m *Mail) setMetadata(t *tx, c *pb.SetMetadata) (*pb.Result, error) {
 		return nil, err
 	}
 	// Read each existing entry and compute the new totals.
-	had := make([]sum, len(c.Entries))
+	had := make([]machine.Sum, len(c.Entries))
 	after, changes, more := total, false, uint64(0)
 	for i, e := range c.Entries {
-		key := m.metadata(nil, a.ID, box, e.Hash)
-		found, err := t.get(key, func(v []byte) error {
-			had[i] = t.row(key, v)
+		key := metadataKey(&m.Keys, nil, a.ID, box, e.Hash)
+		found, err := t.Get(key, func(v []byte) error {
+			had[i] = t.Hash(key, v)
 			var old MetadataRow
 			err := old.decode(v)
 			after.entries--
@@ -101,7 +102,7 @@ func (m *Mail) setMetadata(t *tx, c *pb.SetMetadata) (*pb.Result, error) {
 		return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 	}
 	if after.bytes > total.bytes && after.bytes > MaxMetadataBytes {
-		return code(pb.Code_OVER_QUOTA), nil
+		return machine.Code(pb.Code_OVER_QUOTA), nil
 	}
 	if more > 0 && after.entries > total.entries {
 		n, err := m.countMetadata(t, a.ID, box)
@@ -109,18 +110,18 @@ func (m *Mail) setMetadata(t *tx, c *pb.SetMetadata) (*pb.Result, error) {
 			return nil, err
 		}
 		if n+after.entries-total.entries > MaxMetadataPerBox {
-			return code(pb.Code_LIMIT), nil
+			return machine.Code(pb.Code_LIMIT), nil
 		}
 	}
 	seq := m.nextModSeq(a)
 	for i, e := range c.Entries {
-		t.kb = m.metadata(t.kb[:0], a.ID, box, e.Hash)
+		t.Key = metadataKey(&m.Keys, t.Key[:0], a.ID, box, e.Hash)
 		switch {
 		case len(e.Sealed) > 0:
-			t.vb = (&MetadataRow{ModSeq: seq, Sealed: e.Sealed}).encode(t.vb[:0])
-			_, err = t.put(t.kb, had[i], t.vb)
-		case had[i] != absent:
-			err = t.del(t.kb, had[i])
+			t.Value = (&MetadataRow{ModSeq: seq, Sealed: e.Sealed}).encode(t.Value[:0])
+			_, err = t.Put(t.Key, had[i], t.Value)
+		case had[i] != machine.Absent:
+			err = t.Delete(t.Key, had[i])
 		}
 		if err != nil {
 			return nil, err
@@ -133,48 +134,48 @@ func (m *Mail) setMetadata(t *tx, c *pb.SetMetadata) (*pb.Result, error) {
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
-func (m *Mail) metadataSum(t *tx, a mailstore.AccountID) (total metadataSum, at sum, err error) {
-	key := m.account(nil, tabMetadata, a)
-	_, err = t.get(key, func(v []byte) error {
-		at = t.row(key, v)
+func (m *Mail) metadataSum(t *machine.Tx, a mailstore.AccountID) (total metadataSum, at machine.Sum, err error) {
+	key := m.AccountKey(nil, tabMetadata, a)
+	_, err = t.Get(key, func(v []byte) error {
+		at = t.Hash(key, v)
 		return total.decode(v)
 	})
 	return total, at, err
 }
 
-func (m *Mail) putMetadataSum(t *tx, a mailstore.AccountID, total metadataSum, at sum) error {
-	t.kb = m.account(t.kb[:0], tabMetadata, a)
+func (m *Mail) putMetadataSum(t *machine.Tx, a mailstore.AccountID, total metadataSum, at machine.Sum) error {
+	t.Key = m.AccountKey(t.Key[:0], tabMetadata, a)
 	if total == (metadataSum{}) {
-		if at == absent {
+		if at == machine.Absent {
 			return nil
 		}
-		return t.del(t.kb, at)
+		return t.Delete(t.Key, at)
 	}
-	t.vb = total.encode(t.vb[:0])
-	_, err := t.put(t.kb, at, t.vb)
+	t.Value = total.encode(t.Value[:0])
+	_, err := t.Put(t.Key, at, t.Value)
 	return err
 }
 
-func (m *Mail) countMetadata(t *tx, a mailstore.AccountID, box mailstore.MailboxID) (n uint64, err error) {
-	err = t.scan(m.mailbox(nil, tabMetadata, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
+func (m *Mail) countMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) (n uint64, err error) {
+	err = t.Scan(mailboxKey(&m.Keys, nil, tabMetadata, a, box), func(_, _ []byte) (bool, error) { n++; return true, nil })
 	return n, err
 }
 
 // dropMetadata removes the annotations of a mailbox that is deleted: they are
 // few.
-func (m *Mail) dropMetadata(t *tx, a mailstore.AccountID, box mailstore.MailboxID) error {
+func (m *Mail) dropMetadata(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID) error {
 	total, totalAt, err := m.metadataSum(t, a)
-	if err != nil || totalAt == absent {
+	if err != nil || totalAt == machine.Absent {
 		return err
 	}
-	err = t.scan(m.mailbox(nil, tabMetadata, a, box), func(k, v []byte) (bool, error) {
+	err = t.Scan(mailboxKey(&m.Keys, nil, tabMetadata, a, box), func(k, v []byte) (bool, error) {
 		var row MetadataRow
 		if err := row.decode(v); err != nil {
 			return false, err
 		}
 		total.entries--
 		total.bytes -= uint64(len(row.Sealed))
-		return true, t.del(append([]byte(nil), k...), t.row(k, v))
+		return true, t.Delete(append([]byte(nil), k...), t.Hash(k, v))
 	})
 	if err != nil {
 		return err
@@ -186,9 +187,9 @@ func (m *Mail) dropMetadata(t *tx, a mailstore.AccountID, box mailstore.MailboxI
 // in the order of their hashes.
 func (r *Reader) Metadata(a mailstore.AccountID, box mailstore.MailboxID) ([]MetadataRow, error) {
 	var out []MetadataRow
-	err := r.scan(r.mailbox(nil, tabMetadata, a, box), func(k, v []byte) error {
+	err := r.Scan(mailboxKey(&r.Keys, nil, tabMetadata, a, box), func(k, v []byte) error {
 		if len(k) != 16 {
-			return corrupt("metadata key")
+			return machine.Corrupt("metadata key")
 		}
 		row := MetadataRow{Hash: mailstore.Hash(k)}
 		if err := row.decode(clone(v)); err != nil {
@@ -205,16 +206,16 @@ func (a *account) metadata() error {
 	c, id := a.c, a.row.ID
 	var got, said metadataSum
 	each := make(map[mailstore.MailboxID]int)
-	err := c.scan(c.account(nil, tabMetadata, id), func(k, v []byte) error {
+	err := c.Scan(c.AccountKey(nil, tabMetadata, id), func(k, v []byte) error {
 		if len(k) == 0 {
 			return said.decode(v)
 		}
 		if len(k) != 4+16 {
-			return corrupt("metadata key")
+			return machine.Corrupt("metadata key")
 		}
 		var row MetadataRow
 		if err := row.decode(v); err != nil {
-			c.add(1, "account %s: metadata: %v", id, err)
+			c.Add(1, "account %s: metadata: %v", id, err)
 			return nil
 		}
 		got.entries++
@@ -222,20 +223,20 @@ func (a *account) metadata() error {
 		box := mailstore.MailboxID(u32at(k))
 		each[box]++
 		b := a.boxes[box]
-		c.want(15, a.row.Closed || box == 0 || b != nil && b.row.ID != 0, "account %s: metadata of mailbox %d, which does not exist", id, box)
-		c.want(15, a.row.Closed || row.ModSeq <= a.row.ModSeq, "account %s: metadata above the account's modification sequence", id)
+		c.Want(15, a.row.Closed || box == 0 || b != nil && b.row.ID != 0, "account %s: metadata of mailbox %d, which does not exist", id, box)
+		c.Want(15, a.row.Closed || row.ModSeq <= a.row.ModSeq, "account %s: metadata above the account's modification sequence", id)
 		return nil
 	})
 	if err != nil {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	if a.row.Closed {
-		c.want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has metadata", id)
+		c.Want(12, a.dying[0] || got.entries == 0, "account %s is closed and purged, and has metadata", id)
 		return nil
 	}
-	c.want(15, got == said, "account %s: %d annotations of %d bytes, the sum says %d of %d", id, got.entries, got.bytes, said.entries, said.bytes)
+	c.Want(15, got == said, "account %s: %d annotations of %d bytes, the sum says %d of %d", id, got.entries, got.bytes, said.entries, said.bytes)
 	for box, n := range each {
-		c.want(15, n <= MaxMetadataPerBox, "account %s: mailbox %d has %d annotations", id, box, n)
+		c.Want(15, n <= MaxMetadataPerBox, "account %s: mailbox %d has %d annotations", id, box, n)
 	}
 	return nil
 }

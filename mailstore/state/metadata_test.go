@@ -10,13 +10,14 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // setMetadata sets entries, given as names and values in turn; "" removes one.
 func setMetadata(a mailstore.AccountID, box mailstore.MailboxID, pairs ...string) *pb.Command {
 	c := &pb.SetMetadata{Account: uint64(a), Mailbox: uint32(box)}
 	for i := 0; i < len(pairs); i += 2 {
-		c.Entries = append(c.Entries, &pb.SetMetadata_Entry{Hash: nameOf(pairs[i]).Hash, Sealed: []byte(pairs[i+1])})
+		c.Entries = append(c.Entries, &pb.SetMetadata_Entry{Hash: statetest.Name(pairs[i]).Hash, Sealed: []byte(pairs[i+1])})
 	}
 	return &pb.Command{Op: &pb.Command_SetMetadata{SetMetadata: c}}
 }

@@ -7,11 +7,12 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // purge removes the rows of deleted mailboxes and closed accounts, expired queue
 // history and old operations, up to a number of records, oldest ids first.
-func (m *Mail) purge(t *tx, c *pb.Purge) (*pb.Result, error) {
+func (m *Mail) purge(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 	left := int(c.Limit)
 	more := false
 	for left > 0 {
@@ -53,20 +54,20 @@ func (m *Mail) purge(t *tx, c *pb.Purge) (*pb.Result, error) {
 	if left == 0 {
 		// Whether one is left must not depend on whether this node has looked at
 		// the oldest since it started.
-		if err := m.findHead(t); err != nil {
+		if err := m.FindHead(t); err != nil {
 			return nil, err
 		}
 	}
-	ops, err := m.forget(t, left)
+	ops, err := m.Forget(t, left)
 	return &pb.Result{More: more || ops}, err
 }
 
-func (m *Mail) firstDying(t *tx) (a mailstore.AccountID, box mailstore.MailboxID, found bool, err error) {
-	p := m.table(nil, tabDying)
-	err = t.scan(p, func(k, _ []byte) (bool, error) {
+func (m *Mail) firstDying(t *machine.Tx) (a mailstore.AccountID, box mailstore.MailboxID, found bool, err error) {
+	p := m.TableKey(nil, tabDying)
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
 		k = k[len(p):]
 		if len(k) != 12 {
-			return false, corrupt("dying queue")
+			return false, machine.Corrupt("dying queue")
 		}
 		a, box, found = mailstore.AccountID(binary.BigEndian.Uint64(k)), mailstore.MailboxID(binary.BigEndian.Uint32(k[8:])), true
 		return false, nil
@@ -76,12 +77,12 @@ func (m *Mail) firstDying(t *tx) (a mailstore.AccountID, box mailstore.MailboxID
 
 // purgeOne removes up to limit records of a dying mailbox or account, and its
 // place in the queue when nothing is left.
-func (m *Mail) purgeOne(t *tx, a mailstore.AccountID, box mailstore.MailboxID, limit int) (n int, done bool, err error) {
-	messages := m.mailbox(nil, tabMessage, a, box)
-	plain := [][]byte{m.mailbox(nil, tabVanished, a, box)}
+func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, limit int) (n int, done bool, err error) {
+	messages := mailboxKey(&m.Keys, nil, tabMessage, a, box)
+	plain := [][]byte{mailboxKey(&m.Keys, nil, tabVanished, a, box)}
 	if box == 0 {
 		// Flush the cached rows, so that they can be removed like the others.
-		if err := m.flush(t); err != nil {
+		if err := m.Flush(t); err != nil {
 			return 0, false, err
 		}
 		for k := range m.boxes {
@@ -89,10 +90,10 @@ func (m *Mail) purgeOne(t *tx, a mailstore.AccountID, box mailstore.MailboxID, l
 				delete(m.boxes, k)
 			}
 		}
-		messages = m.account(nil, tabMessage, a)
+		messages = m.AccountKey(nil, tabMessage, a)
 		plain = nil
 		for _, tab := range []byte{tabVanished, tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMetadata, tabACL, tabImport, tabValidity, tabMemoryUse, tabScripts, tabScriptText} {
-			plain = append(plain, m.account(nil, tab, a))
+			plain = append(plain, m.AccountKey(nil, tab, a))
 		}
 	}
 	if n, err = m.purgeMessages(t, a, messages, limit); err != nil {
@@ -117,22 +118,22 @@ func (m *Mail) purgeOne(t *tx, a mailstore.AccountID, box mailstore.MailboxID, l
 	if n >= limit {
 		return n, false, nil
 	}
-	key := m.mailbox(nil, tabDying, a, box)
-	return n + 1, true, t.del(key, t.row(key, nil))
+	key := mailboxKey(&m.Keys, nil, tabDying, a, box)
+	return n + 1, true, t.Delete(key, t.Hash(key, nil))
 }
 
-func (m *Mail) purgeMessages(t *tx, a mailstore.AccountID, prefix []byte, limit int) (int, error) {
+func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int) (int, error) {
 	type victim struct {
 		key []byte
 		box mailstore.MailboxID
 		row row
 	}
 	var vs []victim
-	err := t.scan(prefix, func(k, v []byte) (bool, error) {
+	err := t.Scan(prefix, func(k, v []byte) (bool, error) {
 		if len(vs) == limit {
 			return false, nil
 		}
-		w := victim{key: slices.Clone(k), row: row{at: t.row(k, v)}}
+		w := victim{key: slices.Clone(k), row: row{at: t.Hash(k, v)}}
 		w.box = mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-8:]))
 		w.row.UID = mailstore.UID(binary.BigEndian.Uint32(k[len(k)-4:]))
 		if err := w.row.decode(v); err != nil {
@@ -146,7 +147,7 @@ func (m *Mail) purgeMessages(t *tx, a mailstore.AccountID, prefix []byte, limit 
 	}
 	for i := range vs {
 		w := &vs[i]
-		if err := t.del(w.key, w.row.at); err != nil {
+		if err := t.Delete(w.key, w.row.at); err != nil {
 			return i, err
 		}
 		if err := m.dropModSeq(t, a, w.box, &w.row); err != nil {
@@ -159,28 +160,28 @@ func (m *Mail) purgeMessages(t *tx, a mailstore.AccountID, prefix []byte, limit 
 	return len(vs), nil
 }
 
-func (m *Mail) purgeRows(t *tx, prefix []byte, limit int) (int, error) {
+func (m *Mail) purgeRows(t *machine.Tx, prefix []byte, limit int) (int, error) {
 	n := 0
-	err := t.scan(prefix, func(k, v []byte) (bool, error) {
+	err := t.Scan(prefix, func(k, v []byte) (bool, error) {
 		if n == limit {
 			return false, nil
 		}
 		n++
-		return true, t.del(slices.Clone(k), t.row(k, v))
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})
 	return n, err
 }
 
-func (m *Mail) openHandoff(t *tx, c *pb.OpenHandoff) (*pb.Result, error) {
-	key := m.bytes(nil, tabHandoff, c.Id)
-	found, err := t.get(key, nil)
+func (m *Mail) openHandoff(t *machine.Tx, c *pb.OpenHandoff) (*pb.Result, error) {
+	key := m.IDKey(nil, tabHandoff, c.Id)
+	found, err := t.Get(key, nil)
 	if err != nil {
 		return nil, err
 	}
 	if found {
-		return code(pb.Code_EXISTS), nil
+		return machine.Code(pb.Code_EXISTS), nil
 	}
-	h := HandoffRow{Time: m.clock.time, Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}}
+	h := HandoffRow{Time: m.EntryTime(), Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}}
 	for _, it := range c.Items {
 		h.Items = append(h.Items, HandoffItem{
 			Group: cluster.GroupID(it.Group), Op: cluster.OpID(it.Op), Command: it.Command,
@@ -189,57 +190,57 @@ func (m *Mail) openHandoff(t *tx, c *pb.OpenHandoff) (*pb.Result, error) {
 	if err := m.refBody(t, h.Body.ID, h.Body.Size); err != nil {
 		return nil, err
 	}
-	_, err = t.put(key, absent, h.encode(nil))
-	return code(pb.Code_OK), err
+	_, err = t.Put(key, machine.Absent, h.encode(nil))
+	return machine.Code(pb.Code_OK), err
 }
 
-func (m *Mail) closeHandoff(t *tx, c *pb.CloseHandoff) (*pb.Result, error) {
-	key := m.bytes(nil, tabHandoff, c.Id)
+func (m *Mail) closeHandoff(t *machine.Tx, c *pb.CloseHandoff) (*pb.Result, error) {
+	key := m.IDKey(nil, tabHandoff, c.Id)
 	var h HandoffRow
-	var old sum
-	found, err := t.get(key, func(v []byte) error { old = t.row(key, v); return h.decode(v) })
+	var old machine.Sum
+	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return h.decode(v) })
 	if err != nil {
 		return nil, err
 	}
 	if !found {
-		return code(pb.Code_NO_SUCH), nil
+		return machine.Code(pb.Code_NO_SUCH), nil
 	}
-	if err := t.del(key, old); err != nil {
+	if err := t.Delete(key, old); err != nil {
 		return nil, err
 	}
-	return code(pb.Code_OK), m.unrefBody(t, h.Body.ID)
+	return machine.Code(pb.Code_OK), m.unrefBody(t, h.Body.ID)
 }
 
 // bodyLost records that no member has a body, so that nodes stop waiting for it (R9).
 // Its messages stay.
-func (m *Mail) bodyLost(t *tx, c *pb.BodyLost) (*pb.Result, error) {
-	key := m.bytes(nil, tabBody, c.Body)
+func (m *Mail) bodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
+	key := m.IDKey(nil, tabBody, c.Body)
 	var r bodyRow
-	var old sum
-	found, err := t.get(key, func(v []byte) error { old = t.row(key, v); return r.decode(v) })
+	var old machine.Sum
+	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return r.decode(v) })
 	if err != nil {
 		return nil, err
 	}
 	if !found {
-		return code(pb.Code_NO_SUCH), nil
+		return machine.Code(pb.Code_NO_SUCH), nil
 	}
 	r.lost = true
-	_, err = t.put(key, old, r.encode(nil))
-	return code(pb.Code_OK), err
+	_, err = t.Put(key, old, r.encode(nil))
+	return machine.Code(pb.Code_OK), err
 }
 
 // jump raises every counter that clients remember, in one step (R23, H18): it
 // is the first command after a loss, and its cost does not matter.
-func (m *Mail) jump(t *tx, c *pb.Jump) (*pb.Result, error) {
-	if err := m.flush(t); err != nil {
+func (m *Mail) jump(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
+	if err := m.Flush(t); err != nil {
 		return nil, err
 	}
 	var accounts []mailstore.AccountID
-	err := t.scan(m.table(nil, tabAccount), func(k, _ []byte) (bool, error) {
-		if len(k) != prefixLen+1+8 {
-			return false, corrupt("account key")
+	err := t.Scan(m.TableKey(nil, tabAccount), func(k, _ []byte) (bool, error) {
+		if len(k) != machine.PrefixLen+1+8 {
+			return false, machine.Corrupt("account key")
 		}
-		accounts = append(accounts, mailstore.AccountID(binary.BigEndian.Uint64(k[prefixLen+1:])))
+		accounts = append(accounts, mailstore.AccountID(binary.BigEndian.Uint64(k[machine.PrefixLen+1:])))
 		return true, nil
 	})
 	if err != nil {
@@ -251,10 +252,10 @@ func (m *Mail) jump(t *tx, c *pb.Jump) (*pb.Result, error) {
 		}
 	}
 	// The lost history may have delivered these entries already.
-	return code(pb.Code_OK), m.holdAll(t, 0, mailstore.HoldRestored)
+	return machine.Code(pb.Code_OK), m.holdAll(t, 0, mailstore.HoldRestored)
 }
 
-func (m *Mail) jumpAccount(t *tx, id mailstore.AccountID, c *pb.Jump) error {
+func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) error {
 	a, err := m.acct(t, id)
 	if err != nil || a == nil || a.Closed {
 		return err
@@ -265,7 +266,7 @@ func (m *Mail) jumpAccount(t *tx, id mailstore.AccountID, c *pb.Jump) error {
 	a.List += c.Modseqs
 	seq := m.nextModSeq(a)
 	var boxes []mailstore.MailboxID
-	err = t.scan(m.account(nil, tabMailbox, id), func(k, _ []byte) (bool, error) {
+	err = t.Scan(m.AccountKey(nil, tabMailbox, id), func(k, _ []byte) (bool, error) {
 		boxes = append(boxes, mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-4:])))
 		return true, nil
 	})

@@ -6,6 +6,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Constants of the outbound queue. Changing one needs a new feature level.
@@ -28,20 +29,20 @@ const (
 // entry and sender are rows with the hash that they have in the batch.
 type entry struct {
 	*EntryRow
-	at sum
+	at machine.Sum
 }
 
 type sender struct {
 	SenderRow
 	key []byte
-	at  sum
+	at  machine.Sum
 }
 
 // entry returns an entry of the queue, or nil.
-func (m *Mail) entry(t *tx, id []byte) (e *entry, err error) {
-	key := m.bytes(nil, tabQueue, id)
-	_, err = t.get(key, func(v []byte) (err error) {
-		e = &entry{at: t.row(key, v)}
+func (m *Mail) entry(t *machine.Tx, id []byte) (e *entry, err error) {
+	key := m.IDKey(nil, tabQueue, id)
+	_, err = t.Get(key, func(v []byte) (err error) {
+		e = &entry{at: t.Hash(key, v)}
 		e.EntryRow, err = decodeEntry(key, v)
 		return err
 	})
@@ -49,25 +50,25 @@ func (m *Mail) entry(t *tx, id []byte) (e *entry, err error) {
 }
 
 // sender returns an account's row with the counters of the current day.
-func (m *Mail) sender(t *tx, a mailstore.AccountID) (*sender, error) {
-	s := &sender{key: m.account(nil, tabSender, a)}
-	_, err := t.get(s.key, func(v []byte) error { s.at = t.row(s.key, v); return s.decode(v) })
-	if day := uint32(m.clock.time / dayMillis); s.Day != day {
+func (m *Mail) sender(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
+	s := &sender{key: m.AccountKey(nil, tabSender, a)}
+	_, err := t.Get(s.key, func(v []byte) error { s.at = t.Hash(s.key, v); return s.decode(v) })
+	if day := uint32(m.EntryTime() / dayMillis); s.Day != day {
 		s.Day, s.Recipients, s.New, s.Unknowns = day, 0, 0, 0
 	}
 	return s, err
 }
 
-func (s *sender) put(t *tx) (err error) {
-	t.vb = s.encode(t.vb[:0])
-	s.at, err = t.put(s.key, s.at, t.vb)
+func (s *sender) put(t *machine.Tx) (err error) {
+	t.Value = s.encode(t.Value[:0])
+	s.at, err = t.Put(s.key, s.at, t.Value)
 	return err
 }
 
 // putEntry writes an entry. If no recipient is pending, it moves the entry to the
 // history, which destroys its key and releases its body.
-func (m *Mail) putEntry(t *tx, e *entry) error {
-	key := m.bytes(nil, tabQueue, e.ID[:])
+func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
+	key := m.IDKey(nil, tabQueue, e.ID[:])
 	if !e.pending() {
 		s, err := m.sender(t, e.Account)
 		if err != nil {
@@ -81,46 +82,46 @@ func (m *Mail) putEntry(t *tx, e *entry) error {
 		if err := m.unrefBody(t, e.Body.ID); err != nil {
 			return err
 		}
-		if err := t.del(key, e.at); err != nil {
+		if err := t.Delete(key, e.at); err != nil {
 			return err
 		}
-		e.Done, e.Open, e.Claimed, e.Hold, e.Due = true, false, false, mailstore.NotHeld, m.clock.time
-		key, e.at = m.bytes(key[:0], tabSent, e.ID[:]), absent
+		e.Done, e.Open, e.Claimed, e.Hold, e.Due = true, false, false, mailstore.NotHeld, m.EntryTime()
+		key, e.at = m.IDKey(key[:0], tabSent, e.ID[:]), machine.Absent
 	}
 	m.queued = append(m.queued, e.Schedule)
-	t.vb = e.encode(t.vb[:0])
-	_, err := t.put(key, e.at, t.vb)
+	t.Value = e.encode(t.Value[:0])
+	_, err := t.Put(key, e.at, t.Value)
 	return err
 }
 
 // countKnown changes the number of entries that name a recipient, and returns the
 // number before.
-func (m *Mail) countKnown(t *tx, a mailstore.AccountID, h mailstore.Hash, by int) (before uint64, err error) {
-	key, old := m.accountHash(nil, tabKnown, a, h[:]), absent
-	if _, err := t.get(key, func(v []byte) error {
-		d := dec{b: v}
-		old, before = t.row(key, v), d.uint()
-		return d.done("known recipient")
+func (m *Mail) countKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash, by int) (before uint64, err error) {
+	key, old := m.HashKey(nil, tabKnown, a, h[:]), machine.Absent
+	if _, err := t.Get(key, func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		old, before = t.Hash(key, v), d.Uint()
+		return d.Done("known recipient")
 	}); err != nil {
 		return 0, err
 	}
 	if n := before + uint64(by); n != 0 {
-		_, err = t.put(key, old, putUint(nil, n))
+		_, err = t.Put(key, old, machine.PutUint(nil, n))
 		return before, err
 	}
-	return before, t.del(key, old)
+	return before, t.Delete(key, old)
 }
 
-func (m *Mail) enqueue(t *tx, c *pb.Enqueue) (*pb.Result, error) {
+func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	a, cd, err := m.open(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	for _, e := range c.Entries {
 		for _, tab := range []byte{tabQueue, tabSent} {
 			// A handoff may repeat the command after its operation id has expired.
-			if found, err := t.get(m.bytes(nil, tab, e.Id), nil); err != nil || found {
-				return code(pb.Code_OK), err
+			if found, err := t.Get(m.IDKey(nil, tab, e.Id), nil); err != nil || found {
+				return machine.Code(pb.Code_OK), err
 			}
 		}
 	}
@@ -129,10 +130,10 @@ func (m *Mail) enqueue(t *tx, c *pb.Enqueue) (*pb.Result, error) {
 		return nil, err
 	}
 	if cd := s.admit(c); cd != pb.Code_OK {
-		return code(cd), nil
+		return machine.Code(cd), nil
 	}
 	wasOver := s.over(c.Limits)
-	schedule := mailstore.Schedule{Account: a.ID, Created: m.clock.time, Due: m.clock.time, Node: cluster.NodeID(c.Node)}
+	schedule := mailstore.Schedule{Account: a.ID, Created: m.EntryTime(), Due: m.EntryTime(), Node: cluster.NodeID(c.Node)}
 	if c.Pass {
 		schedule.Passes = 1
 	}
@@ -213,41 +214,41 @@ func (s *sender) over(l *pb.Enqueue_Limits) bool {
 }
 
 // freeze holds an account's present and future entries. The caller writes s.
-func (m *Mail) freeze(t *tx, a mailstore.AccountID, s *sender, why mailstore.Hold) error {
+func (m *Mail) freeze(t *machine.Tx, a mailstore.AccountID, s *sender, why mailstore.Hold) error {
 	s.Frozen = why
 	return m.holdAll(t, a, why)
 }
 
 // eachEntry calls change for the entries of an account, or of all accounts if a is 0,
 // and writes them.
-func (m *Mail) eachEntry(t *tx, a mailstore.AccountID, change func(*entry)) error {
-	return t.scan(m.table(nil, tabQueue), func(k, v []byte) (bool, error) {
+func (m *Mail) eachEntry(t *machine.Tx, a mailstore.AccountID, change func(*entry)) error {
+	return t.Scan(m.TableKey(nil, tabQueue), func(k, v []byte) (bool, error) {
 		row, err := decodeEntry(k, v)
 		if err != nil || a != 0 && row.Account != a {
 			return true, err
 		}
-		e := &entry{row, t.row(k, v)}
+		e := &entry{row, t.Hash(k, v)}
 		change(e)
 		return true, m.putEntry(t, e)
 	})
 }
 
-func (m *Mail) holdAll(t *tx, a mailstore.AccountID, why mailstore.Hold) error {
+func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold) error {
 	return m.eachEntry(t, a, func(e *entry) {
 		if e.Hold == mailstore.NotHeld {
 			e.Hold = why
 		}
 		if why == mailstore.HoldRestored && e.Open {
 			// No node of the former cluster can finish its attempt.
-			e.Open, e.Claimed, e.Due = false, false, m.clock.time
+			e.Open, e.Claimed, e.Due = false, false, m.EntryTime()
 		}
 	})
 }
 
 // closeSender drops the entries of a closed account, whose keys are about to go.
-func (m *Mail) closeSender(t *tx, a mailstore.AccountID) error {
+func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
 	s, err := m.sender(t, a)
-	if err != nil || s.at == absent {
+	if err != nil || s.at == machine.Absent {
 		return err
 	}
 	if err := m.eachEntry(t, a, (*entry).drop); err != nil {
@@ -256,7 +257,7 @@ func (m *Mail) closeSender(t *tx, a mailstore.AccountID) error {
 	if s, err = m.sender(t, a); err != nil {
 		return err
 	}
-	return t.del(s.key, s.at)
+	return t.Delete(s.key, s.at)
 }
 
 // drop fails the pending recipients without a reply.
@@ -268,13 +269,13 @@ func (e *entry) drop() {
 	}
 }
 
-func (m *Mail) begin(t *tx, c *pb.Begin) (*pb.Result, error) {
+func (m *Mail) begin(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	e, err := m.entry(t, c.Id)
 	if err != nil || e == nil {
-		return code(pb.Code_NO_SUCH), err
+		return machine.Code(pb.Code_NO_SUCH), err
 	}
-	res := &pb.Result{Code: pb.Code_CONFLICT, Time: m.clock.time}
-	if e.Hold != mailstore.NotHeld || e.Due > m.clock.time {
+	res := &pb.Result{Code: pb.Code_CONFLICT, Time: m.EntryTime()}
+	if e.Hold != mailstore.NotHeld || e.Due > m.EntryTime() {
 		return res, nil
 	}
 	if e.Open {
@@ -285,7 +286,7 @@ func (m *Mail) begin(t *tx, c *pb.Begin) (*pb.Result, error) {
 		e.Hold = mailstore.HoldCrashed
 	} else {
 		e.Attempts++
-		e.Node, e.Due, e.Urgent = cluster.NodeID(c.Node), m.clock.time+c.Wait, false
+		e.Node, e.Due, e.Urgent = cluster.NodeID(c.Node), m.EntryTime()+c.Wait, false
 		res.Attempt = e.Attempts
 	}
 	res.Code = pb.Code_OK
@@ -294,30 +295,30 @@ func (m *Mail) begin(t *tx, c *pb.Begin) (*pb.Result, error) {
 
 // claim is the only guard against a second delivery (P10). Begin refuses an entry
 // that is not due, so no other attempt starts while the claim lasts.
-func (m *Mail) claim(t *tx, c *pb.Claim) (*pb.Result, error) {
+func (m *Mail) claim(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
 	e, err := m.entry(t, c.Id)
 	if err != nil || e == nil {
-		return code(pb.Code_NO_SUCH), err
+		return machine.Code(pb.Code_NO_SUCH), err
 	}
 	if !e.Open || e.Attempts != c.Attempt || e.Hold != mailstore.NotHeld || c.Renew && e.Claimed {
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	e.Claimed, e.Due = !c.Renew, m.clock.time+c.Wait
-	return code(pb.Code_OK), m.putEntry(t, e)
+	e.Claimed, e.Due = !c.Renew, m.EntryTime()+c.Wait
+	return machine.Code(pb.Code_OK), m.putEntry(t, e)
 }
 
 // sending reports whether the final dot may be on its way.
-func (m *Mail) sending(e *entry) bool { return e.Claimed && e.Due > m.clock.time }
+func (m *Mail) sending(e *entry) bool { return e.Claimed && e.Due > m.EntryTime() }
 
-func (m *Mail) finish(t *tx, c *pb.Finish) (*pb.Result, error) {
+func (m *Mail) finish(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	e, err := m.entry(t, c.Id)
 	switch {
 	case err != nil || e == nil:
-		return code(pb.Code_NO_SUCH), err
+		return machine.Code(pb.Code_NO_SUCH), err
 	case slices.ContainsFunc(c.Recipients, func(r *pb.Finish_Recipient) bool { return int(r.Index) >= len(e.Recipients) }):
-		return code(pb.Code_INVALID), nil
+		return machine.Code(pb.Code_INVALID), nil
 	case c.Attempt > e.Attempts, c.Attempt == 0 && m.sending(e):
-		return code(pb.Code_CONFLICT), nil
+		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	current := c.Attempt == 0 || c.Attempt == e.Attempts && e.Open
 	var changed [mailstore.Failed + 1]int
@@ -330,15 +331,15 @@ func (m *Mail) finish(t *tx, c *pb.Finish) (*pb.Result, error) {
 	}
 	if !current {
 		if changed[mailstore.Delivered] == 0 {
-			return code(pb.Code_CONFLICT), nil
+			return machine.Code(pb.Code_CONFLICT), nil
 		}
 		if e.Open && !e.Claimed {
 			// The newer attempt still names the delivered recipients, so end it.
-			e.Open, e.Lost, e.Due = false, 0, m.clock.time
+			e.Open, e.Lost, e.Due = false, 0, m.EntryTime()
 		}
-		return code(pb.Code_OK), m.putEntry(t, e)
+		return machine.Code(pb.Code_OK), m.putEntry(t, e)
 	}
-	e.Open, e.Claimed, e.Lost, e.Due, e.Noticed = false, false, 0, m.clock.time+c.Wait, e.Noticed || c.Delayed
+	e.Open, e.Claimed, e.Lost, e.Due, e.Noticed = false, false, 0, m.EntryTime()+c.Wait, e.Noticed || c.Delayed
 	if e.Passes++; !c.Pass {
 		e.Passes = 0
 	}
@@ -352,14 +353,14 @@ func (m *Mail) finish(t *tx, c *pb.Finish) (*pb.Result, error) {
 		return nil, err
 	}
 	if c.Attempt == 0 || c.Neutral || !e.Forward && c.Unknown == 0 {
-		return code(pb.Code_OK), nil
+		return machine.Code(pb.Code_OK), nil
 	}
 	return m.judge(t, e, c.Unknown, changed[mailstore.Delivered] > 0, changed[mailstore.Failed] > 0)
 }
 
 // judge counts failures against the entry's account. Too many freeze the account or
 // end its forwarding.
-func (m *Mail) judge(t *tx, e *entry, unknown uint32, delivered, failed bool) (res *pb.Result, err error) {
+func (m *Mail) judge(t *machine.Tx, e *entry, unknown uint32, delivered, failed bool) (res *pb.Result, err error) {
 	s, err := m.sender(t, e.Account)
 	if err != nil {
 		return nil, err
@@ -384,7 +385,7 @@ func (m *Mail) judge(t *tx, e *entry, unknown uint32, delivered, failed bool) (r
 	return res, s.put(t)
 }
 
-func (m *Mail) changeQueue(t *tx, c *pb.ChangeQueue) (*pb.Result, error) {
+func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error) {
 	res := &pb.Result{}
 	for _, id := range c.Ids {
 		e, err := m.entry(t, id)
@@ -401,7 +402,7 @@ func (m *Mail) changeQueue(t *tx, c *pb.ChangeQueue) (*pb.Result, error) {
 		case c.Action == pb.ChangeQueue_RELEASE && held, c.Action == pb.ChangeQueue_TRY && !held && !e.Open:
 			e.Hold, e.Lost, e.Passes, e.Urgent = mailstore.NotHeld, 0, 0, true
 			if !e.Open {
-				e.Due = m.clock.time
+				e.Due = m.EntryTime()
 			}
 		case c.Action == pb.ChangeQueue_DROP && !m.sending(e):
 			e.drop()
@@ -416,10 +417,10 @@ func (m *Mail) changeQueue(t *tx, c *pb.ChangeQueue) (*pb.Result, error) {
 	return res, nil
 }
 
-func (m *Mail) setSending(t *tx, c *pb.SetSending) (*pb.Result, error) {
+func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
 	a, err := m.acct(t, mailstore.AccountID(c.Account))
 	if err != nil || a == nil || a.Closed {
-		return code(pb.Code_NO_ACCOUNT), err
+		return machine.Code(pb.Code_NO_ACCOUNT), err
 	}
 	s, err := m.sender(t, a.ID)
 	if err != nil {
@@ -438,14 +439,14 @@ func (m *Mail) setSending(t *tx, c *pb.SetSending) (*pb.Result, error) {
 	} else if c.Frozen != nil {
 		s.Frozen, s.Recipients, s.New, s.Unknowns = mailstore.NotHeld, 0, 0, 0
 	}
-	return code(pb.Code_OK), s.put(t)
+	return machine.Code(pb.Code_OK), s.put(t)
 }
 
 // purgeSent removes up to limit expired entries from the history.
-func (m *Mail) purgeSent(t *tx, limit int) (n int, err error) {
-	err = t.scan(m.table(nil, tabSent), func(k, v []byte) (bool, error) {
+func (m *Mail) purgeSent(t *machine.Tx, limit int) (n int, err error) {
+	err = t.Scan(m.TableKey(nil, tabSent), func(k, v []byte) (bool, error) {
 		e, err := decodeEntry(k, v)
-		if err != nil || n == limit || e.Created+historyAge > m.clock.time {
+		if err != nil || n == limit || e.Created+historyAge > m.EntryTime() {
 			return false, err
 		}
 		n++
@@ -457,7 +458,7 @@ func (m *Mail) purgeSent(t *tx, limit int) (n int, err error) {
 				return false, err
 			}
 		}
-		return true, t.del(slices.Clone(k), t.row(k, v))
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})
 	return n, err
 }

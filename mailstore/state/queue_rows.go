@@ -6,6 +6,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // EntryRow is an entry of the outbound queue or of its history.
@@ -38,50 +39,50 @@ func (e *EntryRow) pending() bool {
 }
 
 func (e *EntryRow) encode(b []byte) []byte {
-	b = putUint(putUint(putUint(append(b, rowVersion), uint64(e.Account)), e.Created), e.Due)
-	b = append(putUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
+	b = machine.PutUint(machine.PutUint(machine.PutUint(append(b, machine.RowVersion), uint64(e.Account)), e.Created), e.Due)
+	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
 	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Open, e.Claimed} {
-		b = putBool(b, flag)
+		b = machine.PutBool(b, flag)
 	}
-	b = putUint(putUint(b, uint64(e.Attempts)), uint64(e.Lost))
+	b = machine.PutUint(machine.PutUint(b, uint64(e.Attempts)), uint64(e.Lost))
 	if !e.Done {
-		b = putBytes(putUint(append(b, e.Body.ID[:]...), uint64(e.Body.Size)), e.Key)
+		b = machine.PutBytes(machine.PutUint(append(b, e.Body.ID[:]...), uint64(e.Body.Size)), e.Key)
 	}
-	b = putBytes(putUint(b, uint64(e.Size)), e.Envelope)
+	b = machine.PutBytes(machine.PutUint(b, uint64(e.Size)), e.Envelope)
 	for _, r := range e.Recipients {
-		b = putBytes(append(append(b, r.Hash[:]...), byte(r.Status)), r.Reply)
+		b = machine.PutBytes(append(append(b, r.Hash[:]...), byte(r.Status)), r.Reply)
 	}
 	return b
 }
 
 // decode fills all fields but ID. The sealed values alias v.
 func (e *EntryRow) decode(v []byte) error {
-	d := decode(v)
-	e.Account, e.Created, e.Due = mailstore.AccountID(d.uint()), d.uint(), d.uint()
-	e.Node, e.Passes, e.Hold = cluster.NodeID(d.hash()), d.uint32(), d.hold()
+	d := machine.Decode(v)
+	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
+	e.Node, e.Passes, e.Hold = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d)
 	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Open, &e.Claimed} {
-		*flag = d.bool()
+		*flag = d.Bool()
 	}
-	e.Attempts, e.Lost = d.uint32(), d.uint32()
+	e.Attempts, e.Lost = d.Uint32(), d.Uint32()
 	if !e.Done {
-		copy(e.Body.ID[:], d.take(len(e.Body.ID)))
-		e.Body.Size, e.Key = d.uint32(), d.bytes()
+		copy(e.Body.ID[:], d.Take(len(e.Body.ID)))
+		e.Body.Size, e.Key = d.Uint32(), d.Bytes()
 	}
-	e.Size, e.Envelope = d.uint32(), d.bytes()
-	for len(d.b) > 0 {
-		r := EntryRecipient{Hash: d.hash(), Status: mailstore.SendStatus(d.byte()), Reply: d.bytes()}
+	e.Size, e.Envelope = d.Uint32(), d.Bytes()
+	for len(d.Rest) > 0 {
+		r := EntryRecipient{Hash: d.Hash(), Status: mailstore.SendStatus(d.Byte()), Reply: d.Bytes()}
 		if r.Status > mailstore.Failed {
-			d.fail()
+			d.Fail()
 		}
 		e.Recipients = append(e.Recipients, r)
 	}
-	return d.done("queue entry")
+	return d.Done("queue entry")
 }
 
-func (d *dec) hold() mailstore.Hold {
-	h := mailstore.Hold(d.byte())
+func decodeHold(d *machine.Decoder) mailstore.Hold {
+	h := mailstore.Hold(d.Byte())
 	if h > mailstore.HoldCrashed {
-		d.fail()
+		d.Fail()
 	}
 	return h
 }
@@ -108,26 +109,26 @@ func (s *SenderRow) counters() [7]*uint32 {
 }
 
 func (s *SenderRow) encode(b []byte) []byte {
-	b = putUint(append(b, rowVersion, byte(s.Frozen)), s.Bytes)
+	b = machine.PutUint(append(b, machine.RowVersion, byte(s.Frozen)), s.Bytes)
 	for _, n := range s.counters() {
-		b = putUint(b, uint64(*n))
+		b = machine.PutUint(b, uint64(*n))
 	}
 	return b
 }
 
 func (s *SenderRow) decode(v []byte) error {
-	d := decode(v)
-	s.Frozen, s.Bytes = d.hold(), d.uint()
+	d := machine.Decode(v)
+	s.Frozen, s.Bytes = decodeHold(&d), d.Uint()
 	for _, n := range s.counters() {
-		*n = d.uint32()
+		*n = d.Uint32()
 	}
-	return d.done("sender")
+	return d.Done("sender")
 }
 
 // Entry returns an entry of the queue. It does not search the history.
 func (r *Reader) Entry(id mailstore.EntryID) (e EntryRow, found bool, err error) {
 	e.ID = id
-	found, err = r.get(r.bytes(nil, tabQueue, id[:]), func(v []byte) error { return e.decode(clone(v)) })
+	found, err = r.Get(r.IDKey(nil, tabQueue, id[:]), func(v []byte) error { return e.decode(clone(v)) })
 	return e, found, err
 }
 
@@ -138,7 +139,7 @@ func (r *Reader) Queue(history bool, after mailstore.EntryID, fn func(*EntryRow)
 	if history {
 		tab = tabSent
 	}
-	it, err := r.iter(append(r.bytes(nil, tab, after[:]), 0), upper(r.table(nil, tab)))
+	it, err := r.Iter(append(r.IDKey(nil, tab, after[:]), 0), machine.Upper(r.TableKey(nil, tab)))
 	if err != nil {
 		return err
 	}
@@ -152,32 +153,31 @@ func (r *Reader) Queue(history bool, after mailstore.EntryID, fn func(*EntryRow)
 			more, err = fn(e)
 		}
 	}
-	return closeIter(it, err)
+	return machine.CloseIter(it, err)
 }
 
 // decodeEntry returns a copy of the row with the given complete key.
 func decodeEntry(key, v []byte) (*EntryRow, error) {
 	e := new(EntryRow)
-	if len(key) != prefixLen+1+len(e.ID) {
-		return nil, corrupt("queue key")
+	if len(key) != machine.PrefixLen+1+len(e.ID) {
+		return nil, machine.Corrupt("queue key")
 	}
-	copy(e.ID[:], key[prefixLen+1:])
+	copy(e.ID[:], key[machine.PrefixLen+1:])
 	return e, e.decode(clone(v))
 }
 
 // Sender returns an account's settings and counters of sending.
 func (r *Reader) Sender(a mailstore.AccountID) (s SenderRow, err error) {
-	_, err = r.get(r.account(nil, tabSender, a), s.decode)
+	_, err = r.Get(r.AccountKey(nil, tabSender, a), s.decode)
 	return s, err
 }
 
 // historyExpired reports whether the oldest finished entry is due for Purge.
 func (r *Reader) historyExpired() (old bool, err error) {
 	err = r.Queue(true, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
-		var now clockRow
-		_, err := r.get(r.table(nil, tabClock), now.decode)
+		now, err := r.Time()
 		// The slack lets one Purge remove many entries.
-		old = e.Created+historyAge+purgeSlack <= now.time
+		old = e.Created+historyAge+purgeSlack <= now
 		return false, err
 	})
 	return old, err
@@ -189,10 +189,10 @@ func (c *checker) queue(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 	known := map[string]uint64{}
 	for _, history := range []bool{false, true} {
 		if err := r.Queue(history, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
-			c.want(18, e.Done == history && e.pending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
+			c.Want(18, e.Done == history && e.pending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
 			for _, to := range e.Recipients {
 				if !e.Forward {
-					known[string(c.accountHash(nil, tabKnown, e.Account, to.Hash[:])[prefixLen+1:])]++
+					known[string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])]++
 				}
 			}
 			if !history {
@@ -202,30 +202,30 @@ func (c *checker) queue(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 				s.Bytes += uint64(e.Size)
 				senders[e.Account] = s
 			}
-			return true, c.ctx.Err()
+			return true, c.Context.Err()
 		}); err != nil {
 			return err
 		}
 	}
-	if err := c.scan(c.table(nil, tabSender), func(k, v []byte) error {
+	if err := c.Scan(c.TableKey(nil, tabSender), func(k, v []byte) error {
 		var s SenderRow
 		if len(k) != 8 || s.decode(v) != nil {
-			return corrupt("sender")
+			return machine.Corrupt("sender")
 		}
 		id := mailstore.AccountID(binary.BigEndian.Uint64(k))
 		want := senders[id]
 		delete(senders, id)
-		c.want(18, s.Entries == want.Entries && s.Bytes == want.Bytes, "account %s counts %d queue entries and has %d", id, s.Entries, want.Entries)
+		c.Want(18, s.Entries == want.Entries && s.Bytes == want.Bytes, "account %s counts %d queue entries and has %d", id, s.Entries, want.Entries)
 		return nil
 	}); err != nil {
 		return err
 	}
-	err := c.scan(c.table(nil, tabKnown), func(k, v []byte) error {
-		d := dec{b: v}
-		c.want(18, d.uint() == known[string(k)], "a known recipient has the wrong count")
+	err := c.Scan(c.TableKey(nil, tabKnown), func(k, v []byte) error {
+		d := machine.Decoder{Rest: v}
+		c.Want(18, d.Uint() == known[string(k)], "a known recipient has the wrong count")
 		delete(known, string(k))
-		return d.done("known recipient")
+		return d.Done("known recipient")
 	})
-	c.want(18, len(senders)+len(known) == 0, "%d senders and %d known recipients have no row", len(senders), len(known))
+	c.Want(18, len(senders)+len(known) == 0, "%d senders and %d known recipients have no row", len(senders), len(known))
 	return err
 }

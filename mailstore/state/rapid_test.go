@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // dump writes all a twin's account shows.
@@ -195,7 +196,7 @@ func (g *gen) account() mailstore.AccountID { return mailstore.AccountID(g.int("
 func (g *gen) box() mailstore.MailboxID { return mailstore.MailboxID(g.int("mailbox", 1, 5)) }
 
 func (g *gen) name() *pb.Name {
-	return nameOf(rapid.SampledFrom(genNames).Draw(g.T, "name"))
+	return statetest.Name(rapid.SampledFrom(genNames).Draw(g.T, "name"))
 }
 
 func (g *gen) words() []*pb.Keyword {
@@ -235,7 +236,7 @@ func (g *gen) command() *pb.Command {
 	if actedOn(c) == 0 || len(c.GetAppend().GetSourceUids()) > 0 || g.int("another", 0, 3) != 0 {
 		return c
 	}
-	c.As = &pb.Actor{Hash: hash(rapid.SampledFrom(genUsers).Draw(g.T, "actor"))}
+	c.As = &pb.Actor{Hash: statetest.Hash(rapid.SampledFrom(genUsers).Draw(g.T, "actor"))}
 	for range g.int("needs", 1, 2) {
 		c.As.Needs = append(c.As.Needs, &pb.Actor_Need{Mailbox: uint32(g.box()), Rights: uint32(1 << g.int("right", 0, 2))})
 	}
@@ -298,7 +299,7 @@ func (g *gen) owners() *pb.Command {
 	case 18:
 		r := &pb.RenameMailboxes{Account: uint64(a)}
 		for i, n := range rapid.Permutation(genNames[1:]).Draw(g.T, "names")[:g.int("items", 1, 2)] {
-			r.Items = append(r.Items, &pb.RenameMailboxes_Item{Mailbox: uint32(g.int("box", 2, 3) + 2*i), Name: nameOf(n)})
+			r.Items = append(r.Items, &pb.RenameMailboxes_Item{Mailbox: uint32(g.int("box", 2, 3) + 2*i), Name: statetest.Name(n)})
 		}
 		return &pb.Command{Op: &pb.Command_RenameMailboxes{RenameMailboxes: r}}
 	case 19:
@@ -382,7 +383,7 @@ func TestTwin(t *testing.T) {
 					rt.Fatal(err)
 				}
 				var err error
-				if two.m, err = two.db.Mail(1); err != nil {
+				if two.m, err = Open(two.db, 1); err != nil {
 					rt.Fatal(err)
 				}
 			}

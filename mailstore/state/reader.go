@@ -3,102 +3,21 @@ package state
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"slices"
-
-	"github.com/cockroachdb/pebble/v2"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
-
-// snapshot is a consistent view of one group. It is an eventually-file-only
-// snapshot because a plain one would show what an install swaps in under it
-// (R20).
-type snapshot struct {
-	keys
-	efos *pebble.EventuallyFileOnlySnapshot
-}
-
-func (m *machine) snapshot() *pebble.EventuallyFileOnlySnapshot {
-	return m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: upper(m.prefix[:])}})
-}
-
-// Index returns the applied index the reader shows, 0 when that cannot be
-// read.
-func (s *snapshot) Index() uint64 {
-	at, err := s.applied()
-	if err != nil {
-		return 0
-	}
-	return at.index
-}
-
-func (s *snapshot) applied() (appliedRow, error) {
-	var at appliedRow
-	_, err := s.get(s.table(nil, tabApplied), at.decode)
-	return at, err
-}
-
-// Close releases the reader.
-func (s *snapshot) Close() error {
-	if err := s.efos.Close(); err != nil {
-		return fmt.Errorf("state: close reader: %w", err)
-	}
-	return nil
-}
-
-func (s *snapshot) get(key []byte, fn func(v []byte) error) (bool, error) {
-	return dbGet(s.efos, key, fn)
-}
-
-func (s *snapshot) iter(lower, upper []byte) (*pebble.Iterator, error) {
-	it, err := s.efos.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return nil, fmt.Errorf("state: scan: %w", err)
-	}
-	return it, nil
-}
-
-// scan calls fn for each row under prefix with what follows prefix in its key.
-func (s *snapshot) scan(prefix []byte, fn func(rest, v []byte) error) error {
-	it, err := s.iter(prefix, upper(prefix))
-	if err != nil {
-		return err
-	}
-	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		var v []byte
-		if v, err = it.ValueAndErr(); err == nil {
-			err = fn(it.Key()[len(prefix):], v)
-		}
-	}
-	return closeIter(it, err)
-}
-
-// Wholes returns which nodes were logged to hold every live body of the group
-// (true) or not to (false).
-func (s *snapshot) Wholes() (map[cluster.NodeID]bool, error) {
-	out := make(map[cluster.NodeID]bool)
-	err := s.scan(s.table(nil, tabWhole), func(k, v []byte) error {
-		d := dec{b: v}
-		whole := d.bool()
-		if len(k) != 16 {
-			return corrupt("wholeness")
-		}
-		out[cluster.NodeID(k)] = whole
-		return d.done("wholeness")
-	})
-	return out, err
-}
 
 // Reader is a consistent, short-lived view of a mail group. It pins tables on
 // the disk: close it after one client command (R17). Safe for one goroutine at
 // a time.
-type Reader struct{ snapshot }
+type Reader struct{ machine.Snapshot }
 
 // Read opens a reader of the currently applied state.
 func (m *Mail) Read() *Reader {
-	return &Reader{snapshot{keys: m.keys, efos: m.snapshot()}}
+	return &Reader{m.Snapshot()}
 }
 
 func u32at(k []byte) uint32 { return binary.BigEndian.Uint32(k) }
@@ -106,7 +25,7 @@ func u32at(k []byte) uint32 { return binary.BigEndian.Uint32(k) }
 // Account returns an account. A closed one is returned as such.
 func (r *Reader) Account(a mailstore.AccountID) (AccountRow, bool, error) {
 	row := AccountRow{ID: a}
-	found, err := r.get(r.account(nil, tabAccount, a), row.decode)
+	found, err := r.Get(r.AccountKey(nil, tabAccount, a), row.decode)
 	return row, found, err
 }
 
@@ -114,17 +33,17 @@ func (r *Reader) Account(a mailstore.AccountID) (AccountRow, bool, error) {
 func (r *Reader) Mailbox(a mailstore.AccountID, id mailstore.MailboxID) (MailboxRow, bool, error) {
 	row := MailboxRow{Account: a}
 	row.ID = id
-	found, err := r.get(r.mailbox(nil, tabMailbox, a, id), func(v []byte) error { return row.decode(clone(v)) })
+	found, err := r.Get(mailboxKey(&r.Keys, nil, tabMailbox, a, id), func(v []byte) error { return row.decode(clone(v)) })
 	return row, found, err
 }
 
 // MailboxByName returns the mailbox with the name of this hash.
 func (r *Reader) MailboxByName(a mailstore.AccountID, h mailstore.Hash) (MailboxRow, bool, error) {
 	var id mailstore.MailboxID
-	found, err := r.get(r.accountHash(nil, tabName, a, h[:]), func(v []byte) error {
-		d := dec{b: v}
-		id = mailstore.MailboxID(d.uint32())
-		return d.done("name")
+	found, err := r.Get(r.HashKey(nil, tabName, a, h[:]), func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		id = mailstore.MailboxID(d.Uint32())
+		return d.Done("name")
 	})
 	if err != nil || !found {
 		return MailboxRow{}, false, err
@@ -135,7 +54,7 @@ func (r *Reader) MailboxByName(a mailstore.AccountID, h mailstore.Hash) (Mailbox
 // Mailboxes returns all mailboxes of an account in the order of their ids.
 func (r *Reader) Mailboxes(a mailstore.AccountID) ([]MailboxRow, error) {
 	var out []MailboxRow
-	err := r.scan(r.account(nil, tabMailbox, a), func(k, v []byte) error {
+	err := r.Scan(r.AccountKey(nil, tabMailbox, a), func(k, v []byte) error {
 		row := MailboxRow{Account: a}
 		row.ID = mailstore.MailboxID(u32at(k))
 		if err := row.decode(clone(v)); err != nil {
@@ -150,9 +69,9 @@ func (r *Reader) Mailboxes(a mailstore.AccountID) ([]MailboxRow, error) {
 // Subscriptions returns the subscribed names, whether or not they exist.
 func (r *Reader) Subscriptions(a mailstore.AccountID) ([]NameRow, error) {
 	var out []NameRow
-	err := r.scan(r.account(nil, tabSub, a), func(k, v []byte) error {
+	err := r.Scan(r.AccountKey(nil, tabSub, a), func(k, v []byte) error {
 		if len(k) != 16 {
-			return corrupt("subscription")
+			return machine.Corrupt("subscription")
 		}
 		out = append(out, NameRow{Hash: mailstore.Hash(k), Sealed: clone(v)})
 		return nil
@@ -164,9 +83,9 @@ func (r *Reader) Subscriptions(a mailstore.AccountID) ([]NameRow, error) {
 // which are 0, 1, 2 and so on.
 func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 	var out []KeywordRow
-	err := r.scan(r.account(nil, tabKeyword, a), func(k, v []byte) error {
+	err := r.Scan(r.AccountKey(nil, tabKeyword, a), func(k, v []byte) error {
 		if len(k) != 2 || len(v) < 16 {
-			return corrupt("keyword")
+			return machine.Corrupt("keyword")
 		}
 		v = clone(v)
 		out = append(out, KeywordRow{ID: binary.BigEndian.Uint16(k), NameRow: NameRow{Hash: mailstore.Hash(v[:16]), Sealed: v[16:]}})
@@ -178,13 +97,13 @@ func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 // Messages calls fn for the messages of a mailbox within ranges, which ascend
 // and do not overlap, by ascending UID. The row is reused between calls.
 func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges []mailstore.Range, fn func(*MessageRow) error) error {
-	prefix := r.mailbox(nil, tabMessage, a, box)
-	it, err := r.iter(prefix, upper(prefix))
+	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
+	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
 	var row MessageRow
-	key := r.message(nil, a, box, 0)
+	key := messageKey(&r.Keys, nil, a, box, 0)
 	at, on := mailstore.UID(0), false
 	for _, g := range ranges {
 		if !on || at < g.First {
@@ -205,14 +124,14 @@ func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges
 				err = fn(&row)
 			}
 			if err != nil {
-				return closeIter(it, err)
+				return machine.CloseIter(it, err)
 			}
 		}
 		if !it.Valid() {
 			break
 		}
 	}
-	return closeIter(it, nil)
+	return machine.CloseIter(it, nil)
 }
 
 // UIDs returns the UIDs of a mailbox, ascending.
@@ -240,39 +159,39 @@ func (r *Reader) UIDs(a mailstore.AccountID, box mailstore.MailboxID) ([]mailsto
 // UIDRuns returns a mailbox's UIDs as contiguous runs; exists is its message count. It
 // takes two seeks if the UIDs have no gaps, and otherwise scans the keys.
 func (r *Reader) UIDRuns(a mailstore.AccountID, box mailstore.MailboxID, exists uint32) ([]mailstore.Range, error) {
-	prefix := r.mailbox(nil, tabMessage, a, box)
-	it, err := r.iter(prefix, upper(prefix))
+	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
+	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return nil, err
 	}
 	at := func() mailstore.UID { return mailstore.UID(u32at(it.Key()[len(prefix):])) }
 	if !it.Last() {
-		return nil, closeIter(it, nil)
+		return nil, machine.CloseIter(it, nil)
 	}
 	last := at()
 	if !it.First() {
-		return nil, closeIter(it, nil)
+		return nil, machine.CloseIter(it, nil)
 	}
 	if first := at(); uint64(last)-uint64(first)+1 == uint64(exists) {
 		// The count equals the size of the range, so there are no gaps.
-		return []mailstore.Range{{First: first, Last: last}}, closeIter(it, nil)
+		return []mailstore.Range{{First: first, Last: last}}, machine.CloseIter(it, nil)
 	}
 	var out mailstore.UIDSet
 	for ok := true; ok; ok = it.Next() {
 		out = out.Add(at())
 	}
-	return out, closeIter(it, nil)
+	return out, machine.CloseIter(it, nil)
 }
 
 // Changed calls fn for the messages whose modification sequence is greater
 // than since, by ascending UID. It finds them by the modification sequence
 // index, not in the mailbox. The row is reused.
 func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since mailstore.ModSeq, fn func(*MessageRow) error) error {
-	prefix := r.mailbox(nil, tabModSeq, a, box)
+	prefix := mailboxKey(&r.Keys, nil, tabModSeq, a, box)
 	if since == 1<<64-1 {
 		return nil
 	}
-	it, err := r.iter(r.mailboxModSeq(nil, tabModSeq, a, box, since+1), upper(prefix))
+	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, since+1), machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
@@ -280,25 +199,25 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since m
 	for ok := it.First(); ok; ok = it.Next() {
 		uids = append(uids, mailstore.UID(u32at(it.Key()[len(prefix)+8:])))
 	}
-	if err := closeIter(it, nil); err != nil || len(uids) == 0 {
+	if err := machine.CloseIter(it, nil); err != nil || len(uids) == 0 {
 		return err
 	}
 	slices.Sort(uids)
-	prefix = r.mailbox(nil, tabMessage, a, box)
-	if it, err = r.iter(prefix, upper(prefix)); err != nil {
+	prefix = mailboxKey(&r.Keys, nil, tabMessage, a, box)
+	if it, err = r.Iter(prefix, machine.Upper(prefix)); err != nil {
 		return err
 	}
 	var row MessageRow
-	key := r.message(nil, a, box, 0)
+	key := messageKey(&r.Keys, nil, a, box, 0)
 	for i, u := range uids {
 		// The next row is most often the one.
 		if i == 0 || !it.Next() || mailstore.UID(u32at(it.Key()[len(prefix):])) != u {
 			binary.BigEndian.PutUint32(key[len(prefix):], uint32(u))
 			if !it.SeekGE(key) || mailstore.UID(u32at(it.Key()[len(prefix):])) != u {
-				if err := closeIter(it, nil); err != nil {
+				if err := machine.CloseIter(it, nil); err != nil {
 					return err
 				}
-				return corrupt("modification sequence without message")
+				return machine.Corrupt("modification sequence without message")
 			}
 		}
 		v, err := it.ValueAndErr()
@@ -310,10 +229,10 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since m
 			err = fn(&row)
 		}
 		if err != nil {
-			return closeIter(it, err)
+			return machine.CloseIter(it, err)
 		}
 	}
-	return closeIter(it, nil)
+	return machine.CloseIter(it, nil)
 }
 
 // Vanished returns the UIDs that were expunged with a modification sequence
@@ -322,8 +241,8 @@ func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since 
 	if since == 1<<64-1 {
 		return nil, nil
 	}
-	prefix := r.mailbox(nil, tabVanished, a, box)
-	it, err := r.iter(r.mailboxModSeq(nil, tabVanished, a, box, since+1), upper(prefix))
+	prefix := mailboxKey(&r.Keys, nil, tabVanished, a, box)
+	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, since+1), machine.Upper(prefix))
 	if err != nil {
 		return nil, err
 	}
@@ -336,7 +255,7 @@ func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since 
 		}
 		all = append(all, row.ranges...)
 	}
-	if err := closeIter(it, err); err != nil {
+	if err := machine.CloseIter(it, err); err != nil {
 		return nil, err
 	}
 	return mailstore.MergeRanges(all), nil
@@ -358,13 +277,13 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 	if !slices.IsSortedFunc(order, compare) {
 		slices.SortFunc(order, compare)
 	}
-	prefix := r.account(nil, tabContent, a)
-	it, err := r.iter(prefix, upper(prefix))
+	prefix := r.AccountKey(nil, tabContent, a)
+	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
 	var row ContentRow
-	key := r.accountHash(nil, tabContent, a, make([]byte, 16))
+	key := r.HashKey(nil, tabContent, a, make([]byte, 16))
 	on := false // on a row, or past the last one
 	for _, i := range order {
 		id := ids[i][:]
@@ -398,17 +317,17 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 			err = fn(int(i), &row)
 		}
 		if err != nil {
-			return closeIter(it, err)
+			return machine.CloseIter(it, err)
 		}
 	}
-	return closeIter(it, nil)
+	return machine.CloseIter(it, nil)
 }
 
 // ContentsAfter calls fn for an account's contents that come after one, in the
 // order of their ids. The row and its slices are valid during the call.
 func (r *Reader) ContentsAfter(a mailstore.AccountID, after mailstore.ContentID, fn func(*ContentRow) error) error {
-	prefix := r.account(nil, tabContent, a)
-	it, err := r.iter(append(r.accountHash(nil, tabContent, a, after[:]), 0), upper(prefix))
+	prefix := r.AccountKey(nil, tabContent, a)
+	it, err := r.Iter(append(r.HashKey(nil, tabContent, a, after[:]), 0), machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
@@ -416,7 +335,7 @@ func (r *Reader) ContentsAfter(a mailstore.AccountID, after mailstore.ContentID,
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		id := it.Key()[len(prefix):]
 		if len(id) != len(row.ID) {
-			return closeIter(it, corrupt("content key"))
+			return machine.CloseIter(it, machine.Corrupt("content key"))
 		}
 		var v []byte
 		if v, err = it.ValueAndErr(); err != nil {
@@ -427,28 +346,28 @@ func (r *Reader) ContentsAfter(a mailstore.AccountID, after mailstore.ContentID,
 			err = fn(&row)
 		}
 	}
-	return closeIter(it, err)
+	return machine.CloseIter(it, err)
 }
 
 // Content returns one content.
 func (r *Reader) Content(a mailstore.AccountID, id mailstore.ContentID) (ContentRow, bool, error) {
 	row := ContentRow{ID: id}
-	found, err := r.get(r.accountHash(nil, tabContent, a, id[:]), func(v []byte) error { return row.decode(clone(v)) })
+	found, err := r.Get(r.HashKey(nil, tabContent, a, id[:]), func(v []byte) error { return row.decode(clone(v)) })
 	return row, found, err
 }
 
 // Thread returns the thread a hash of a Message-ID leads to.
 func (r *Reader) Thread(a mailstore.AccountID, h mailstore.Hash) (mailstore.ContentID, bool, error) {
 	var row threadRow
-	found, err := r.get(r.accountHash(nil, tabThread, a, h[:]), row.decode)
+	found, err := r.Get(r.HashKey(nil, tabThread, a, h[:]), row.decode)
 	return row.thread, found, err
 }
 
 // Handoffs calls fn for each open handoff; the row is fn's to keep.
 func (r *Reader) Handoffs(fn func(*HandoffRow) error) error {
-	return r.scan(r.table(nil, tabHandoff), func(k, v []byte) error {
+	return r.Scan(r.TableKey(nil, tabHandoff), func(k, v []byte) error {
 		if len(k) != 16 {
-			return corrupt("handoff")
+			return machine.Corrupt("handoff")
 		}
 		h := HandoffRow{ID: [16]byte(k)}
 		if err := h.decode(clone(v)); err != nil {
@@ -461,20 +380,20 @@ func (r *Reader) Handoffs(fn func(*HandoffRow) error) error {
 // Handoff returns one open handoff.
 func (r *Reader) Handoff(id [16]byte) (HandoffRow, bool, error) {
 	h := HandoffRow{ID: id}
-	found, err := r.get(r.bytes(nil, tabHandoff, id[:]), func(v []byte) error { return h.decode(clone(v)) })
+	found, err := r.Get(r.IDKey(nil, tabHandoff, id[:]), func(v []byte) error { return h.decode(clone(v)) })
 	return h, found, err
 }
 
 // NeedsPurge reports whether deleted mailboxes, closed accounts or expired queue
 // history are left for Purge.
 func (r *Reader) NeedsPurge() (bool, error) {
-	p := r.table(nil, tabDying)
-	it, err := r.iter(p, upper(p))
+	p := r.TableKey(nil, tabDying)
+	it, err := r.Iter(p, machine.Upper(p))
 	if err != nil {
 		return false, err
 	}
 	found := it.First()
-	if err := closeIter(it, nil); err != nil || found {
+	if err := machine.CloseIter(it, nil); err != nil || found {
 		return found, err
 	}
 	if old, err := r.memoryExpired(); err != nil || old {
@@ -485,9 +404,9 @@ func (r *Reader) NeedsPurge() (bool, error) {
 
 // Accounts calls fn for each account of the group, closed ones included.
 func (r *Reader) Accounts(fn func(*AccountRow) error) error {
-	return r.scan(r.table(nil, tabAccount), func(k, v []byte) error {
+	return r.Scan(r.TableKey(nil, tabAccount), func(k, v []byte) error {
 		if len(k) != 8 {
-			return corrupt("account key")
+			return machine.Corrupt("account key")
 		}
 		row := AccountRow{ID: mailstore.AccountID(binary.BigEndian.Uint64(k))}
 		if err := row.decode(v); err != nil {
@@ -503,7 +422,7 @@ func (r *Reader) Accounts(fn func(*AccountRow) error) error {
 func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
 	// In this order: a body that dies meanwhile is found in fresh, or was
 	// found in the rows.
-	found, err := dbGet(m.db.p, m.bytes(nil, tabBody, id[:]), nil)
+	found, err := machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), nil)
 	if err != nil || found {
 		return found, err
 	}
@@ -517,7 +436,7 @@ func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
 // will.
 func (m *Mail) BodyLost(id mailstore.BodyID) (bool, error) {
 	var row bodyRow
-	_, err := dbGet(m.db.p, m.bytes(nil, tabBody, id[:]), row.decode)
+	_, err := machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
 	return row.lost, err
 }
 
@@ -525,13 +444,13 @@ func (m *Mail) BodyLost(id mailstore.BodyID) (bool, error) {
 // as lost, in the order of their ids.
 func (m *Mail) LiveBodies(fn func(cluster.BodyRef) error) error {
 	r := m.Read()
-	err := r.scan(r.table(nil, tabBody), func(k, v []byte) error {
+	err := r.Scan(r.TableKey(nil, tabBody), func(k, v []byte) error {
 		var b bodyRow
 		if err := b.decode(v); err != nil {
 			return err
 		}
 		if len(k) != 32 {
-			return corrupt("body key")
+			return machine.Corrupt("body key")
 		}
 		if b.lost {
 			return nil

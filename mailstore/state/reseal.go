@@ -6,26 +6,27 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // resealMail replaces sealed keys and summaries. The messages do not change, so it
 // assigns no MODSEQ and also works in a frozen account.
-func (m *Mail) resealMail(t *tx, c *pb.ResealMail) (*pb.Result, error) {
+func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
 	a, err := m.acct(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
 	case a == nil:
-		return code(pb.Code_NO_ACCOUNT), nil
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
 	case a.Closed:
-		return code(pb.Code_GONE), nil
+		return machine.Code(pb.Code_GONE), nil
 	}
 	n := uint64(0)
 	for _, it := range c.Items {
-		row, old := ContentRow{ID: mailstore.ContentID(it.Content)}, absent
-		key := m.accountHash(nil, tabContent, a.ID, it.Content)
-		found, err := t.get(key, func(v []byte) error {
-			old = t.row(key, v)
+		row, old := ContentRow{ID: mailstore.ContentID(it.Content)}, machine.Absent
+		key := m.HashKey(nil, tabContent, a.ID, it.Content)
+		found, err := t.Get(key, func(v []byte) error {
+			old = t.Hash(key, v)
 			return row.decode(slices.Clone(v))
 		})
 		if err != nil {
@@ -35,7 +36,7 @@ func (m *Mail) resealMail(t *tx, c *pb.ResealMail) (*pb.Result, error) {
 			continue
 		}
 		row.WrappedKey, row.Summary = it.WrappedKey, it.Summary
-		if _, err := t.put(key, old, row.encode(nil)); err != nil {
+		if _, err := t.Put(key, old, row.encode(nil)); err != nil {
 			return nil, err
 		}
 		n++

@@ -7,6 +7,7 @@ import (
 
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 func TestResealMail(t *testing.T) {
@@ -42,17 +43,17 @@ func TestResealMail(t *testing.T) {
 	}
 	// One that somebody else sealed again, and one that is gone, are left alone.
 	res := r.must(cmd(alice, item(0, string(all[0].WrappedKey)), item(1, "another key"), gone))
-	equal(t, "replaced", res.Version, uint64(1))
+	statetest.Equal(t, "replaced", res.Version, uint64(1))
 	now := rows(mailstore.ContentID{})
 	want := all[0]
 	want.WrappedKey, want.Summary = []byte("new key"), []byte("new summary")
-	equal(t, "replaced", now[0], want)
-	equal(t, "left alone", now[1:], all[1:])
-	equal(t, "the account", r.acct(alice), before)
+	statetest.Equal(t, "replaced", now[0], want)
+	statetest.Equal(t, "left alone", now[1:], all[1:])
+	statetest.Equal(t, "the account", r.acct(alice), before)
 
-	equal(t, "no account", r.do(cmd(bob, item(0, "x"))).Code, pb.Code_NO_ACCOUNT)
+	statetest.Equal(t, "no account", r.do(cmd(bob, item(0, "x"))).Code, pb.Code_NO_ACCOUNT)
 	r.must(&pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(alice), Frozen: new(true)}}})
-	equal(t, "frozen", r.must(cmd(alice, item(1, string(all[1].WrappedKey)))).Version, uint64(1))
+	statetest.Equal(t, "frozen", r.must(cmd(alice, item(1, string(all[1].WrappedKey)))).Version, uint64(1))
 	r.must(&pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}})
-	equal(t, "closed", r.do(cmd(alice, item(0, "x"))).Code, pb.Code_GONE)
+	statetest.Equal(t, "closed", r.do(cmd(alice, item(0, "x"))).Code, pb.Code_GONE)
 }

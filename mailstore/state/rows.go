@@ -1,10 +1,9 @@
 package state
 
 import (
-	"encoding/binary"
-
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // NameRow is a name the state cannot read: a keyed hash and the sealed text.
@@ -42,44 +41,44 @@ type AccountRow struct {
 }
 
 func (a *AccountRow) encode(b []byte) []byte {
-	b = append(b, rowVersion)
-	b = putUint(b, a.QuotaBytes)
-	b = putUint(b, a.QuotaMessages)
-	b = putUint(b, a.UsedBytes)
-	b = putUint(b, a.UsedMessages)
-	b = putUint(b, uint64(a.NextMailbox))
-	b = putUint(b, uint64(a.NextValidity))
-	b = putUint(b, uint64(a.ModSeq))
-	b = putUint(b, a.List)
-	b = putUint(b, uint64(a.Keywords))
-	b = putUint(b, uint64(a.Mailboxes))
-	b = putUint(b, uint64(a.Subscriptions))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, a.QuotaBytes)
+	b = machine.PutUint(b, a.QuotaMessages)
+	b = machine.PutUint(b, a.UsedBytes)
+	b = machine.PutUint(b, a.UsedMessages)
+	b = machine.PutUint(b, uint64(a.NextMailbox))
+	b = machine.PutUint(b, uint64(a.NextValidity))
+	b = machine.PutUint(b, uint64(a.ModSeq))
+	b = machine.PutUint(b, a.List)
+	b = machine.PutUint(b, uint64(a.Keywords))
+	b = machine.PutUint(b, uint64(a.Mailboxes))
+	b = machine.PutUint(b, uint64(a.Subscriptions))
 	b = append(b, a.Newest[:]...)
-	b = putBool(b, a.Frozen)
-	return putBool(b, a.Closed)
+	b = machine.PutBool(b, a.Frozen)
+	return machine.PutBool(b, a.Closed)
 }
 
 func (a *AccountRow) decode(v []byte) error {
-	d := decode(v)
-	a.QuotaBytes = d.uint()
-	a.QuotaMessages = d.uint()
-	a.UsedBytes = d.uint()
-	a.UsedMessages = d.uint()
-	a.NextMailbox = d.uint32()
-	a.NextValidity = d.uint32()
-	a.ModSeq = mailstore.ModSeq(d.uint())
-	a.List = d.uint()
-	kw := d.uint()
+	d := machine.Decode(v)
+	a.QuotaBytes = d.Uint()
+	a.QuotaMessages = d.Uint()
+	a.UsedBytes = d.Uint()
+	a.UsedMessages = d.Uint()
+	a.NextMailbox = d.Uint32()
+	a.NextValidity = d.Uint32()
+	a.ModSeq = mailstore.ModSeq(d.Uint())
+	a.List = d.Uint()
+	kw := d.Uint()
 	if kw > MaxKeywordsPerAccount {
-		d.fail()
+		d.Fail()
 	}
 	a.Keywords = uint16(kw)
-	a.Mailboxes = d.uint32()
-	a.Subscriptions = d.uint32()
-	a.Newest = d.content()
-	a.Frozen = d.bool()
-	a.Closed = d.bool()
-	return d.done("account")
+	a.Mailboxes = d.Uint32()
+	a.Subscriptions = d.Uint32()
+	a.Newest = d.ContentID()
+	a.Frozen = d.Bool()
+	a.Closed = d.Bool()
+	return d.Done("account")
 }
 
 // MailboxRow is a mailbox with its name sealed.
@@ -92,39 +91,39 @@ type MailboxRow struct {
 }
 
 func (m *MailboxRow) encode(b []byte) []byte {
-	b = append(b, rowVersion)
-	b = putUint(b, uint64(m.UIDValidity))
-	b = putUint(b, uint64(m.UIDNext))
-	b = putUint(b, uint64(m.HighestModSeq))
-	b = putUint(b, uint64(m.Exists))
-	b = putUint(b, uint64(m.Unseen))
-	b = putUint(b, uint64(m.Deleted))
-	b = putUint(b, m.Size)
-	b = putUint(b, m.DeletedSize)
-	b = putUint(b, uint64(m.RecentFrom))
-	b = putUint(b, uint64(m.full))
+	b = append(b, machine.RowVersion)
+	b = machine.PutUint(b, uint64(m.UIDValidity))
+	b = machine.PutUint(b, uint64(m.UIDNext))
+	b = machine.PutUint(b, uint64(m.HighestModSeq))
+	b = machine.PutUint(b, uint64(m.Exists))
+	b = machine.PutUint(b, uint64(m.Unseen))
+	b = machine.PutUint(b, uint64(m.Deleted))
+	b = machine.PutUint(b, m.Size)
+	b = machine.PutUint(b, m.DeletedSize)
+	b = machine.PutUint(b, uint64(m.RecentFrom))
+	b = machine.PutUint(b, uint64(m.full))
 	b = append(b, byte(m.SpecialUse))
 	b = append(b, m.Hash[:]...)
-	return putBytes(b, m.Sealed)
+	return machine.PutBytes(b, m.Sealed)
 }
 
 // decode leaves the ids, which are in the key, alone; Sealed aliases v.
 func (m *MailboxRow) decode(v []byte) error {
-	d := decode(v)
-	m.UIDValidity = d.uint32()
-	m.UIDNext = mailstore.UID(d.uint32())
-	m.HighestModSeq = mailstore.ModSeq(d.uint())
-	m.Exists = d.uint32()
-	m.Unseen = d.uint32()
-	m.Deleted = d.uint32()
-	m.Size = d.uint()
-	m.DeletedSize = d.uint()
-	m.RecentFrom = mailstore.UID(d.uint32())
-	m.full = mailstore.ModSeq(d.uint())
-	m.SpecialUse = mailstore.SpecialUse(d.byte())
-	m.Hash = d.hash()
-	m.Sealed = d.bytes()
-	return d.done("mailbox")
+	d := machine.Decode(v)
+	m.UIDValidity = d.Uint32()
+	m.UIDNext = mailstore.UID(d.Uint32())
+	m.HighestModSeq = mailstore.ModSeq(d.Uint())
+	m.Exists = d.Uint32()
+	m.Unseen = d.Uint32()
+	m.Deleted = d.Uint32()
+	m.Size = d.Uint()
+	m.DeletedSize = d.Uint()
+	m.RecentFrom = mailstore.UID(d.Uint32())
+	m.full = mailstore.ModSeq(d.Uint())
+	m.SpecialUse = mailstore.SpecialUse(d.Byte())
+	m.Hash = d.Hash()
+	m.Sealed = d.Bytes()
+	return d.Done("mailbox")
 }
 
 // MessageRow is one message of a mailbox.
@@ -142,12 +141,12 @@ type MessageRow struct {
 }
 
 func (m *MessageRow) encode(b []byte) []byte {
-	b = append(b, rowVersion, byte(m.Flags))
-	b = putUint(b, uint64(m.ModSeq))
-	b = putInt(b, m.InternalDate)
-	b = putInt(b, int64(m.Zone))
-	b = putInt(b, m.SaveDate)
-	b = putUint(b, uint64(m.Size))
+	b = append(b, machine.RowVersion, byte(m.Flags))
+	b = machine.PutUint(b, uint64(m.ModSeq))
+	b = machine.PutInt(b, m.InternalDate)
+	b = machine.PutInt(b, int64(m.Zone))
+	b = machine.PutInt(b, m.SaveDate)
+	b = machine.PutUint(b, uint64(m.Size))
 	b = append(b, m.Content[:]...)
 	if m.Thread == m.Content {
 		b = append(b, 0)
@@ -157,9 +156,9 @@ func (m *MessageRow) encode(b []byte) []byte {
 	last := uint16(0)
 	for i, k := range m.Keywords {
 		if i == 0 {
-			b = putUint(b, uint64(k))
+			b = machine.PutUint(b, uint64(k))
 		} else {
-			b = putUint(b, uint64(k-last-1))
+			b = machine.PutUint(b, uint64(k-last-1))
 		}
 		last = k
 	}
@@ -168,35 +167,35 @@ func (m *MessageRow) encode(b []byte) []byte {
 
 // decode reads all but the UID, which is in the key. It reuses m.Keywords.
 func (m *MessageRow) decode(v []byte) error {
-	d := decode(v)
-	m.Flags = mailstore.Flags(d.byte())
-	m.ModSeq = mailstore.ModSeq(d.uint())
-	m.InternalDate = d.int()
-	zone := d.int()
+	d := machine.Decode(v)
+	m.Flags = mailstore.Flags(d.Byte())
+	m.ModSeq = mailstore.ModSeq(d.Uint())
+	m.InternalDate = d.Int()
+	zone := d.Int()
 	if m.Zone = int32(zone); int64(m.Zone) != zone {
-		d.fail()
+		d.Fail()
 	}
-	m.SaveDate = d.int()
-	m.Size = d.uint32()
-	m.Content = d.content()
+	m.SaveDate = d.Int()
+	m.Size = d.Uint32()
+	m.Content = d.ContentID()
 	m.Thread = m.Content
-	if d.bool() {
-		if m.Thread = d.content(); m.Thread == m.Content {
-			d.fail()
+	if d.Bool() {
+		if m.Thread = d.ContentID(); m.Thread == m.Content {
+			d.Fail()
 		}
 	}
 	m.Keywords = m.Keywords[:0]
 	next := uint64(0)
-	for !d.bad && len(d.b) > 0 {
-		delta := d.uint()
+	for !d.Bad && len(d.Rest) > 0 {
+		delta := d.Uint()
 		if delta >= MaxKeywordsPerAccount || next+delta >= MaxKeywordsPerAccount {
-			d.fail()
+			d.Fail()
 			break
 		}
 		m.Keywords = append(m.Keywords, uint16(next+delta))
 		next += delta + 1
 	}
-	return d.done("message")
+	return d.Done("message")
 }
 
 // ContentRow is the immutable part of an account's copy of a message.
@@ -227,12 +226,12 @@ func (c *ContentRow) encode(b []byte) []byte {
 	if c.Thread != c.ID {
 		bits |= 4
 	}
-	b = append(b, rowVersion, bits)
+	b = append(b, machine.RowVersion, bits)
 	b = append(b, c.Body.ID[:]...)
-	b = putUint(b, uint64(c.Body.Size))
-	b = putUint(b, uint64(c.Size))
-	b = putBytes(b, c.WrappedKey)
-	b = putUint(b, uint64(len(c.Threads)))
+	b = machine.PutUint(b, uint64(c.Body.Size))
+	b = machine.PutUint(b, uint64(c.Size))
+	b = machine.PutBytes(b, c.WrappedKey)
+	b = machine.PutUint(b, uint64(len(c.Threads)))
 	for i := range c.Threads {
 		b = append(b, c.Threads[i][:]...)
 	}
@@ -247,34 +246,34 @@ func (c *ContentRow) encode(b []byte) []byte {
 
 // decode reads all but the id. Slices of bytes alias v; Threads is reused.
 func (c *ContentRow) decode(v []byte) error {
-	d := decode(v)
-	bits := d.byte()
+	d := machine.Decode(v)
+	bits := d.Byte()
 	if bits > 7 {
-		d.fail()
+		d.Fail()
 	}
 	c.Own, c.HasSubject = bits&1 != 0, bits&2 != 0
-	copy(c.Body.ID[:], d.take(len(c.Body.ID)))
-	c.Body.Size = d.uint32()
-	c.Size = d.uint32()
-	c.WrappedKey = d.bytes()
-	n := d.uint()
+	copy(c.Body.ID[:], d.Take(len(c.Body.ID)))
+	c.Body.Size = d.Uint32()
+	c.Size = d.Uint32()
+	c.WrappedKey = d.Bytes()
+	n := d.Uint()
 	c.Threads = c.Threads[:0]
-	for ; n > 0 && !d.bad; n-- {
-		c.Threads = append(c.Threads, d.hash())
+	for ; n > 0 && !d.Bad; n-- {
+		c.Threads = append(c.Threads, d.Hash())
 	}
 	c.Subject = mailstore.Hash{}
 	if c.HasSubject {
-		c.Subject = d.hash()
+		c.Subject = d.Hash()
 	}
 	c.Thread = c.ID
 	if bits&4 != 0 {
-		if c.Thread = d.content(); c.Thread == c.ID {
-			d.fail()
+		if c.Thread = d.ContentID(); c.Thread == c.ID {
+			d.Fail()
 		}
 	}
-	c.Summary = d.b
-	if d.bad {
-		return corrupt("content")
+	c.Summary = d.Rest
+	if d.Bad {
+		return machine.Corrupt("content")
 	}
 	return nil
 }
@@ -287,14 +286,14 @@ type threadRow struct {
 }
 
 func (t *threadRow) encode(b []byte) []byte {
-	return append(putUint(append(b, rowVersion), t.refs), t.thread[:]...)
+	return append(machine.PutUint(append(b, machine.RowVersion), t.refs), t.thread[:]...)
 }
 
 func (t *threadRow) decode(v []byte) error {
-	d := decode(v)
-	t.refs = d.uint()
-	t.thread = d.content()
-	return d.done("thread")
+	d := machine.Decode(v)
+	t.refs = d.Uint()
+	t.thread = d.ContentID()
+	return d.Done("thread")
 }
 
 // bodyRow counts what refers to a body in this group.
@@ -305,16 +304,16 @@ type bodyRow struct {
 }
 
 func (r *bodyRow) encode(b []byte) []byte {
-	b = putUint(append(b, rowVersion), r.refs)
-	return putBool(putUint(b, uint64(r.size)), r.lost)
+	b = machine.PutUint(append(b, machine.RowVersion), r.refs)
+	return machine.PutBool(machine.PutUint(b, uint64(r.size)), r.lost)
 }
 
 func (r *bodyRow) decode(v []byte) error {
-	d := decode(v)
-	r.refs = d.uint()
-	r.size = d.uint32()
-	r.lost = d.bool()
-	return d.done("body")
+	d := machine.Decode(v)
+	r.refs = d.Uint()
+	r.size = d.Uint32()
+	r.lost = d.Bool()
+	return d.Done("body")
 }
 
 // vanishedRow is one row of a mailbox's vanished log.
@@ -324,125 +323,34 @@ type vanishedRow struct {
 }
 
 func (r *vanishedRow) encode(b []byte) []byte {
-	b = putInt(append(b, rowVersion), r.time)
+	b = machine.PutInt(append(b, machine.RowVersion), r.time)
 	next := mailstore.UID(0)
 	for _, g := range r.ranges {
-		b = putUint(b, uint64(g.First-next))
-		b = putUint(b, uint64(g.Last-g.First))
+		b = machine.PutUint(b, uint64(g.First-next))
+		b = machine.PutUint(b, uint64(g.Last-g.First))
 		next = g.Last
 	}
 	return b
 }
 
 func (r *vanishedRow) decode(v []byte) error {
-	d := decode(v)
-	r.time = d.int()
+	d := machine.Decode(v)
+	r.time = d.Int()
 	r.ranges = r.ranges[:0]
 	next := uint64(0)
-	for !d.bad && len(d.b) > 0 {
-		lead := d.uint()
-		span := d.uint()
+	for !d.Bad && len(d.Rest) > 0 {
+		lead := d.Uint()
+		span := d.Uint()
 		first := next + lead
 		last := first + span
 		if lead == 0 || lead > 1<<32 || span > 1<<32 || last > 1<<32-1 {
-			d.fail()
+			d.Fail()
 			break
 		}
 		r.ranges = append(r.ranges, mailstore.Range{First: mailstore.UID(first), Last: mailstore.UID(last)})
 		next = last
 	}
-	return d.done("vanished")
-}
-
-// clockRow holds a group's time and its command and operation counters.
-type clockRow struct {
-	time      uint64 // greatest entry time, ms
-	commands  uint64 // commands executed
-	forgotten uint64 // time of the newest operation whose id was forgotten
-	firstOp   uint64 // sequence of the oldest remembered operation
-	level     uint32
-}
-
-func (c *clockRow) encode(b []byte) []byte {
-	b = putUint(append(b, rowVersion), c.time)
-	b = putUint(b, c.commands)
-	b = putUint(b, c.forgotten)
-	b = putUint(b, c.firstOp)
-	return putUint(b, uint64(c.level))
-}
-
-func (c *clockRow) decode(v []byte) error {
-	d := decode(v)
-	c.time = d.uint()
-	c.commands = d.uint()
-	c.forgotten = d.uint()
-	c.firstOp = d.uint()
-	c.level = d.uint32()
-	return d.done("clock")
-}
-
-// opRow remembers an operation: where it was executed and what it answered.
-type opRow struct {
-	index  uint64
-	result []byte
-}
-
-func (o *opRow) encode(b []byte) []byte {
-	return append(putUint(append(b, rowVersion), o.index), o.result...)
-}
-
-func (o *opRow) decode(v []byte) error {
-	d := decode(v)
-	o.index = d.uint()
-	o.result = d.b
-	if d.bad {
-		return corrupt("operation")
-	}
-	return nil
-}
-
-// opAgeRow orders operations by age, so that they are forgotten in order.
-type opAgeRow struct {
-	op   cluster.OpID
-	time uint64 // ms
-}
-
-func (o *opAgeRow) encode(b []byte) []byte {
-	return putUint(append(append(b, rowVersion), o.op[:]...), o.time)
-}
-
-func (o *opAgeRow) decode(v []byte) error {
-	d := decode(v)
-	copy(o.op[:], d.take(len(o.op)))
-	o.time = d.uint()
-	return d.done("operation age")
-}
-
-// appliedRow holds the group's applied position. It is the only row outside the
-// digest.
-type appliedRow struct {
-	index, term uint64
-	sum         sum
-}
-
-func (a *appliedRow) encode(b []byte) []byte {
-	b = append(b, rowVersion)
-	b = binary.BigEndian.AppendUint64(b, a.index)
-	b = binary.BigEndian.AppendUint64(b, a.term)
-	d := a.sum.digest()
-	return append(b, d[:]...)
-}
-
-func (a *appliedRow) decode(v []byte) error {
-	d := decode(v)
-	if f := d.take(16); f != nil {
-		a.index = binary.BigEndian.Uint64(f)
-		a.term = binary.BigEndian.Uint64(f[8:])
-	}
-	if f := d.take(16); f != nil {
-		a.sum = sum{binary.BigEndian.Uint64(f), binary.BigEndian.Uint64(f[8:])}
-	}
-	return d.done("applied index")
+	return d.Done("vanished")
 }
 
 // HandoffItem is one command kept for another group.
@@ -462,32 +370,32 @@ type HandoffRow struct {
 }
 
 func (h *HandoffRow) encode(b []byte) []byte {
-	b = putUint(append(b, rowVersion), h.Time)
+	b = machine.PutUint(append(b, machine.RowVersion), h.Time)
 	b = append(b, h.Body.ID[:]...)
-	b = putUint(b, uint64(h.Body.Size))
-	b = putUint(b, uint64(len(h.Items)))
+	b = machine.PutUint(b, uint64(h.Body.Size))
+	b = machine.PutUint(b, uint64(len(h.Items)))
 	for i := range h.Items {
 		it := &h.Items[i]
-		b = putUint(b, uint64(it.Group))
+		b = machine.PutUint(b, uint64(it.Group))
 		b = append(b, it.Op[:]...)
-		b = putBytes(b, it.Command)
+		b = machine.PutBytes(b, it.Command)
 	}
 	return b
 }
 
 // decode reads all but the id; commands alias v.
 func (h *HandoffRow) decode(v []byte) error {
-	d := decode(v)
-	h.Time = d.uint()
-	copy(h.Body.ID[:], d.take(len(h.Body.ID)))
-	h.Body.Size = d.uint32()
+	d := machine.Decode(v)
+	h.Time = d.Uint()
+	copy(h.Body.ID[:], d.Take(len(h.Body.ID)))
+	h.Body.Size = d.Uint32()
 	h.Items = h.Items[:0]
-	for n := d.uint(); n > 0 && !d.bad; n-- {
+	for n := d.Uint(); n > 0 && !d.Bad; n-- {
 		var it HandoffItem
-		it.Group = cluster.GroupID(d.uint32())
-		copy(it.Op[:], d.take(len(it.Op)))
-		it.Command = d.bytes()
+		it.Group = cluster.GroupID(d.Uint32())
+		copy(it.Op[:], d.Take(len(it.Op)))
+		it.Command = d.Bytes()
 		h.Items = append(h.Items, it)
 	}
-	return d.done("handoff")
+	return d.Done("handoff")
 }

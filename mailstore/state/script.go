@@ -7,6 +7,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Limits of an account's Sieve scripts, which every replica enforces alike. Changing
@@ -59,39 +60,39 @@ func (r *ScriptsRow) sizes() (current, all uint64) {
 }
 
 func (r *ScriptsRow) encode(b []byte) []byte {
-	b = putUint(append(b, rowVersion), r.Changes)
+	b = machine.PutUint(append(b, machine.RowVersion), r.Changes)
 	for _, s := range r.Scripts {
-		b = putBool(putBytes(append(b, s.Hash[:]...), s.Name), s.Active)
-		b = putUint(b, uint64(len(s.Versions)))
+		b = machine.PutBool(machine.PutBytes(append(b, s.Hash[:]...), s.Name), s.Active)
+		b = machine.PutUint(b, uint64(len(s.Versions)))
 		for _, v := range s.Versions {
-			b = putUint(append(putUint(putUint(b, v.Number), v.Time), v.Text[:]...), v.Size)
+			b = machine.PutUint(append(machine.PutUint(machine.PutUint(b, v.Number), v.Time), v.Text[:]...), v.Size)
 		}
 	}
 	return b
 }
 
 func (r *ScriptsRow) decode(v []byte) error {
-	d := decode(v)
-	*r = ScriptsRow{Changes: d.uint()}
-	for len(d.b) > 0 {
-		s := ScriptRow{Hash: d.hash(), Name: clone(d.bytes()), Active: d.bool()}
-		n := d.uint()
+	d := machine.Decode(v)
+	*r = ScriptsRow{Changes: d.Uint()}
+	for len(d.Rest) > 0 {
+		s := ScriptRow{Hash: d.Hash(), Name: clone(d.Bytes()), Active: d.Bool()}
+		n := d.Uint()
 		if n < 1 || n > MaxScriptVersions {
-			return corrupt("scripts")
+			return machine.Corrupt("scripts")
 		}
 		for range n {
-			s.Versions = append(s.Versions, ScriptVersion{Number: d.uint(), Time: d.uint(), Text: d.hash(), Size: d.uint()})
+			s.Versions = append(s.Versions, ScriptVersion{Number: d.Uint(), Time: d.Uint(), Text: d.Hash(), Size: d.Uint()})
 		}
 		r.Scripts = append(r.Scripts, s)
 	}
-	return d.done("scripts")
+	return d.Done("scripts")
 }
 
 // scripts returns an account's row and its hash. A missing row is an empty one.
-func (m *Mail) scripts(t *tx, a mailstore.AccountID) (row ScriptsRow, at sum, err error) {
-	key := m.account(nil, tabScripts, a)
-	_, err = t.get(key, func(v []byte) error {
-		at = t.row(key, v)
+func (m *Mail) scripts(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at machine.Sum, err error) {
+	key := m.AccountKey(nil, tabScripts, a)
+	_, err = t.Get(key, func(v []byte) error {
+		at = t.Hash(key, v)
 		return row.decode(v)
 	})
 	return row, at, err
@@ -99,17 +100,17 @@ func (m *Mail) scripts(t *tx, a mailstore.AccountID) (row ScriptsRow, at sum, er
 
 // editScripts lets edit change an account's row, and stores the row if edit succeeds.
 // An edit that refuses must not have written anything.
-func (m *Mail) editScripts(t *tx, e *cluster.Entry, account uint64, edit func(*ScriptsRow) (pb.Code, error)) (*pb.Result, error) {
+func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, account uint64, edit func(*ScriptsRow) (pb.Code, error)) (*pb.Result, error) {
 	a, cd, err := m.open(t, account)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	row, at, err := m.scripts(t, a.ID)
 	if err != nil {
 		return nil, err
 	}
 	if cd, err := edit(&row); err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	row.Changes++
 	a.scripts = nil
@@ -117,7 +118,7 @@ func (m *Mail) editScripts(t *tx, e *cluster.Entry, account uint64, edit func(*S
 		return nil, err
 	}
 	m.scriptsAt.Store(e.Index)
-	_, err = t.put(m.account(nil, tabScripts, a.ID), at, row.encode(nil))
+	_, err = t.Put(m.AccountKey(nil, tabScripts, a.ID), at, row.encode(nil))
 	return &pb.Result{Version: row.Changes}, err
 }
 
@@ -126,13 +127,13 @@ func (m *Mail) editScripts(t *tx, e *cluster.Entry, account uint64, edit func(*S
 // scripts that were read at this index or later are current, until an install.
 func (m *Mail) ScriptsChangedAt() uint64 { return m.scriptsAt.Load() }
 
-func (m *Mail) putScript(t *tx, row *ScriptsRow, c *pb.PutScript) (pb.Code, error) {
+func (m *Mail) putScript(t *machine.Tx, row *ScriptsRow, c *pb.PutScript) (pb.Code, error) {
 	a := mailstore.AccountID(c.Account)
-	key := m.accountHash(nil, tabScriptText, a, c.TextId)
-	if found, err := t.get(key, nil); err != nil || found {
+	key := m.HashKey(nil, tabScriptText, a, c.TextId)
+	if found, err := t.Get(key, nil); err != nil || found {
 		return pb.Code_EXISTS, err
 	}
-	v := ScriptVersion{Number: 1, Time: m.clock.time, Text: mailstore.Hash(c.TextId), Size: uint64(len(c.Text))}
+	v := ScriptVersion{Number: 1, Time: m.EntryTime(), Text: mailstore.Hash(c.TextId), Size: uint64(len(c.Text))}
 	i := row.Find(mailstore.Hash(c.Hash))
 	switch {
 	case i >= 0:
@@ -160,7 +161,7 @@ func (m *Mail) putScript(t *tx, row *ScriptsRow, c *pb.PutScript) (pb.Code, erro
 		}
 		s.Versions = s.Versions[1:]
 	}
-	_, err := t.put(key, absent, c.Text)
+	_, err := t.Put(key, machine.Absent, c.Text)
 	return pb.Code_OK, err
 }
 
@@ -174,16 +175,16 @@ func (r *ScriptsRow) oldest() (oldest *ScriptRow) {
 	return oldest
 }
 
-func (m *Mail) dropTexts(t *tx, a mailstore.AccountID, versions []ScriptVersion) error {
+func (m *Mail) dropTexts(t *machine.Tx, a mailstore.AccountID, versions []ScriptVersion) error {
 	for _, v := range versions {
-		if _, err := m.purgeRows(t, m.accountHash(nil, tabScriptText, a, v.Text[:]), 1); err != nil {
+		if _, err := m.purgeRows(t, m.HashKey(nil, tabScriptText, a, v.Text[:]), 1); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (m *Mail) changeScript(t *tx, row *ScriptsRow, c *pb.ChangeScript) (pb.Code, error) {
+func (m *Mail) changeScript(t *machine.Tx, row *ScriptsRow, c *pb.ChangeScript) (pb.Code, error) {
 	i := -1
 	if len(c.Hash) > 0 {
 		if i = row.Find(mailstore.Hash(c.Hash)); i < 0 {
@@ -213,18 +214,18 @@ func (m *Mail) changeScript(t *tx, row *ScriptsRow, c *pb.ChangeScript) (pb.Code
 
 // Scripts returns an account's scripts, in the order of their creation.
 func (r *Reader) Scripts(a mailstore.AccountID) (row ScriptsRow, err error) {
-	_, err = r.get(r.account(nil, tabScripts, a), row.decode)
+	_, err = r.Get(r.AccountKey(nil, tabScripts, a), row.decode)
 	return row, err
 }
 
 // ScriptText returns the sealed text of a version that Scripts has listed.
 func (r *Reader) ScriptText(a mailstore.AccountID, id mailstore.Hash) (sealed []byte, err error) {
-	found, err := r.get(r.accountHash(nil, tabScriptText, a, id[:]), func(v []byte) error {
+	found, err := r.Get(r.HashKey(nil, tabScriptText, a, id[:]), func(v []byte) error {
 		sealed = clone(v)
 		return nil
 	})
 	if err == nil && !found {
-		err = corrupt("a script has no text")
+		err = machine.Corrupt("a script has no text")
 	}
 	return sealed, err
 }
@@ -237,14 +238,14 @@ func (a *account) scripts() error {
 		return fmt.Errorf("account %s: %w", id, err)
 	}
 	texts := make(map[string]uint64)
-	if err := c.scan(c.account(nil, tabScriptText, id), func(k, v []byte) error {
+	if err := c.Scan(c.AccountKey(nil, tabScriptText, id), func(k, v []byte) error {
 		texts[string(k)] = uint64(len(v))
 		return nil
 	}); err != nil {
 		return err
 	}
 	if a.row.Closed {
-		c.want(12, a.dying[0] || row.Changes == 0 && len(texts) == 0, "account %s is closed and purged, and has scripts", id)
+		c.Want(12, a.dying[0] || row.Changes == 0 && len(texts) == 0, "account %s is closed and purged, and has scripts", id)
 		return nil
 	}
 	active := 0
@@ -252,15 +253,15 @@ func (a *account) scripts() error {
 		if s.Active {
 			active++
 		}
-		c.want(19, row.Find(s.Hash) == i, "account %s: two scripts have one name", id)
+		c.Want(19, row.Find(s.Hash) == i, "account %s: two scripts have one name", id)
 		for _, v := range s.Versions {
-			c.want(19, texts[string(v.Text[:])] == v.Size, "account %s: the text of a script is missing or has another size", id)
+			c.Want(19, texts[string(v.Text[:])] == v.Size, "account %s: the text of a script is missing or has another size", id)
 			delete(texts, string(v.Text[:]))
 		}
 	}
 	_, all := row.sizes()
-	c.want(19, len(texts) == 0, "account %s: %d texts belong to no script", id, len(texts))
-	c.want(19, active <= 1 && len(row.Scripts) <= MaxScripts && all <= MaxScriptBytes,
+	c.Want(19, len(texts) == 0, "account %s: %d texts belong to no script", id, len(texts))
+	c.Want(19, active <= 1 && len(row.Scripts) <= MaxScripts && all <= MaxScriptBytes,
 		"account %s: %d scripts of %d bytes, %d of them active", id, len(row.Scripts), all, active)
 	return nil
 }

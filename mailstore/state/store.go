@@ -7,16 +7,17 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 const maxUID = 1<<32 - 1
 
 // deliver stores a message for each recipient independently and reports a result for
 // each (H14). It does not check quotas.
-func (m *Mail) deliver(t *tx, c *pb.Deliver) (*pb.Result, error) {
+func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 	for _, to := range c.To {
 		if stale, err := m.stale(t, to); err != nil || stale {
-			return code(pb.Code_STALE), err
+			return machine.Code(pb.Code_STALE), err
 		}
 	}
 	stored := make([]pb.Stored, len(c.To))
@@ -30,7 +31,7 @@ func (m *Mail) deliver(t *tx, c *pb.Deliver) (*pb.Result, error) {
 	return res, nil
 }
 
-func (m *Mail) deliverTo(t *tx, to *pb.Deliver_To, out *pb.Stored) error {
+func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error {
 	a, err := m.acct(t, mailstore.AccountID(to.Account))
 	if err != nil {
 		return err
@@ -70,7 +71,7 @@ func (m *Mail) deliverTo(t *tx, to *pb.Deliver_To, out *pb.Stored) error {
 }
 
 // boxOrInbox returns the mailbox that takes a delivery, or nil if not even INBOX has room.
-func (m *Mail) boxOrInbox(t *tx, a *hotAccount, hash []byte) (*hotMailbox, error) {
+func (m *Mail) boxOrInbox(t *machine.Tx, a *hotAccount, hash []byte) (*hotMailbox, error) {
 	b, err := m.boxByHash(t, a.ID, hash)
 	if err == nil && (b == nil || b.UIDNext == maxUID) {
 		b, err = m.box(t, a.ID, Inbox)
@@ -82,7 +83,7 @@ func (m *Mail) boxOrInbox(t *tx, a *hotAccount, hash []byte) (*hotMailbox, error
 }
 
 // boxByHash finds a mailbox by the hash of its name; nil when there is none.
-func (m *Mail) boxByHash(t *tx, a mailstore.AccountID, hash []byte) (*hotMailbox, error) {
+func (m *Mail) boxByHash(t *machine.Tx, a mailstore.AccountID, hash []byte) (*hotMailbox, error) {
 	if len(hash) == 0 {
 		return nil, nil
 	}
@@ -97,29 +98,29 @@ func (m *Mail) boxByHash(t *tx, a mailstore.AccountID, hash []byte) (*hotMailbox
 }
 
 // named looks a mailbox up in the name index.
-func (m *Mail) named(t *tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
-	t.kb = m.accountHash(t.kb[:0], tabName, a, hash)
-	found, err = t.get(t.kb, func(v []byte) error {
-		d := dec{b: v}
-		id = mailstore.MailboxID(d.uint32())
-		return d.done("name")
+func (m *Mail) named(t *machine.Tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
+	t.Key = m.HashKey(t.Key[:0], tabName, a, hash)
+	found, err = t.Get(t.Key, func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		id = mailstore.MailboxID(d.Uint32())
+		return d.Done("name")
 	})
 	return id, found, err
 }
 
-func (m *Mail) contentKnown(t *tx, a *hotAccount, id []byte) (bool, error) {
+func (m *Mail) contentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, error) {
 	if string(id) > string(a.Newest[:]) {
 		return false, nil
 	}
-	t.kb = m.accountHash(t.kb[:0], tabContent, a.ID, id)
-	return t.get(t.kb, nil)
+	t.Key = m.HashKey(t.Key[:0], tabContent, a.ID, id)
+	return t.Get(t.Key, nil)
 }
 
 // append adds messages to a mailbox, all or none.
-func (m *Mail) append(t *tx, c *pb.Append) (*pb.Result, error) {
+func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	var old []row
 	from := b
@@ -129,7 +130,7 @@ func (m *Mail) append(t *tx, c *pb.Append) (*pb.Result, error) {
 				return nil, err
 			}
 			if from == nil {
-				return code(pb.Code_NO_MAILBOX), nil
+				return machine.Code(pb.Code_NO_MAILBOX), nil
 			}
 		}
 		// RFC 8508 section 3.5: a message that is gone is not replaced.
@@ -137,17 +138,17 @@ func (m *Mail) append(t *tx, c *pb.Append) (*pb.Result, error) {
 			return nil, err
 		}
 		if len(old) == 0 {
-			return code(pb.Code_NO_SUCH), nil
+			return machine.Code(pb.Code_NO_SUCH), nil
 		}
 	}
 	if cd, err := m.mayAppend(t, a, b, c.Messages, old); err != nil || cd != pb.Code_OK {
-		return code(cd), err
+		return machine.Code(cd), err
 	}
 	var imp imported
 	if len(c.SourceUids) > 0 {
 		var cd pb.Code
 		if imp, cd, err = m.mayImport(t, b, c); err != nil || cd != pb.Code_OK {
-			return code(cd), err
+			return machine.Code(cd), err
 		}
 	}
 	seq := m.nextModSeq(a)
@@ -189,7 +190,7 @@ func (m *Mail) append(t *tx, c *pb.Append) (*pb.Result, error) {
 
 // mayAppend decides everything that can refuse an Append before it changes a
 // row.
-func (m *Mail) mayAppend(t *tx, a *hotAccount, b *hotMailbox, ps []*pb.Placed, old []row) (pb.Code, error) {
+func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.Placed, old []row) (pb.Code, error) {
 	var size uint64
 	seen := make(map[string]bool, len(ps))
 	for _, p := range ps {
@@ -232,7 +233,7 @@ func overQuota(a *hotAccount, addBytes, addMessages, freeBytes, freeMessages uin
 }
 
 // place adds a new message with its content to a mailbox.
-func (m *Mail) place(t *tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq) (mailstore.UID, error) {
+func (m *Mail) place(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq) (mailstore.UID, error) {
 	c := p.Content
 	id := mailstore.ContentID(c.Id)
 	thread, err := m.thread(t, a.ID, id, c.Threads)
@@ -262,7 +263,7 @@ func (m *Mail) place(t *tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mail
 }
 
 // insert adds a message row under the mailbox's next UID.
-func (m *Mail) insert(t *tx, a *hotAccount, b *hotMailbox, row *MessageRow) error {
+func (m *Mail) insert(t *machine.Tx, a *hotAccount, b *hotMailbox, row *MessageRow) error {
 	b.UIDNext++
 	b.HighestModSeq = row.ModSeq
 	count(b, row, 1)
@@ -270,12 +271,12 @@ func (m *Mail) insert(t *tx, a *hotAccount, b *hotMailbox, row *MessageRow) erro
 	a.UsedBytes += uint64(row.Size)
 	a.UsedMessages++
 	m.touch(a)
-	t.kb, t.vb = m.message(t.kb[:0], a.ID, b.ID, row.UID), row.encode(t.vb[:0])
-	if _, err := t.put(t.kb, absent, t.vb); err != nil {
+	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.UID), row.encode(t.Value[:0])
+	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
 	}
-	t.kb = m.modSeq(t.kb[:0], a.ID, b.ID, row.ModSeq, row.UID)
-	if _, err := t.put(t.kb, absent, nil); err != nil {
+	t.Key = modSeqKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.ModSeq, row.UID)
+	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return err
 	}
 	m.event(a.ID, b.ID, row.ModSeq)
@@ -297,7 +298,7 @@ func count(b *hotMailbox, row *MessageRow, sign int) {
 	}
 }
 
-func (m *Mail) putContent(t *tx, a mailstore.AccountID, c *pb.Content, thread mailstore.ContentID) error {
+func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, thread mailstore.ContentID) error {
 	row := ContentRow{
 		ID: mailstore.ContentID(c.Id), Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize},
 		Size: c.Size, Thread: thread, WrappedKey: c.WrappedKey, Summary: c.Summary,
@@ -309,8 +310,8 @@ func (m *Mail) putContent(t *tx, a mailstore.AccountID, c *pb.Content, thread ma
 	if len(c.Subject) > 0 {
 		row.HasSubject, row.Subject = true, mailstore.Hash(c.Subject)
 	}
-	t.kb, t.vb = m.accountHash(t.kb[:0], tabContent, a, c.Id), row.encode(t.vb[:0])
-	_, err := t.put(t.kb, absent, t.vb)
+	t.Key, t.Value = m.HashKey(t.Key[:0], tabContent, a, c.Id), row.encode(t.Value[:0])
+	_, err := t.Put(t.Key, machine.Absent, t.Value)
 	return err
 }
 
@@ -330,15 +331,15 @@ func distinct(hs [][]byte) [][]byte {
 // known (its own id first: an answer may have come before it), or a new one
 // named after itself. All its hashes then lead to that thread, unless they
 // lead elsewhere already.
-func (m *Mail) thread(t *tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
+func (m *Mail) thread(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
 	hashes = distinct(hashes)
 	rows := make([]threadRow, len(hashes))
-	sums := make([]sum, len(hashes))
+	sums := make([]machine.Sum, len(hashes))
 	thread, known := id, false
 	for i, h := range hashes {
-		t.kb = m.accountHash(t.kb[:0], tabThread, a, h)
-		found, err := t.get(t.kb, func(v []byte) error {
-			sums[i] = t.row(t.kb, v)
+		t.Key = m.HashKey(t.Key[:0], tabThread, a, h)
+		found, err := t.Get(t.Key, func(v []byte) error {
+			sums[i] = t.Hash(t.Key, v)
 			return rows[i].decode(v)
 		})
 		if err != nil {
@@ -353,66 +354,66 @@ func (m *Mail) thread(t *tx, a mailstore.AccountID, id mailstore.ContentID, hash
 			rows[i].thread = thread
 		}
 		rows[i].refs++
-		t.kb, t.vb = m.accountHash(t.kb[:0], tabThread, a, h), rows[i].encode(t.vb[:0])
-		if _, err := t.put(t.kb, sums[i], t.vb); err != nil {
+		t.Key, t.Value = m.HashKey(t.Key[:0], tabThread, a, h), rows[i].encode(t.Value[:0])
+		if _, err := t.Put(t.Key, sums[i], t.Value); err != nil {
 			return thread, err
 		}
 	}
 	return thread, nil
 }
 
-func (m *Mail) refBody(t *tx, id mailstore.BodyID, size uint32) error {
-	key := m.bytes(t.kb[:0], tabBody, id[:])
-	t.kb = key
-	row, old := bodyRow{size: size}, absent
-	if _, err := t.get(key, func(v []byte) error { old = t.row(key, v); return row.decode(v) }); err != nil {
+func (m *Mail) refBody(t *machine.Tx, id mailstore.BodyID, size uint32) error {
+	key := m.IDKey(t.Key[:0], tabBody, id[:])
+	t.Key = key
+	row, old := bodyRow{size: size}, machine.Absent
+	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return row.decode(v) }); err != nil {
 		return err
 	}
 	row.refs++
-	t.vb = row.encode(t.vb[:0])
-	_, err := t.put(key, old, t.vb)
+	t.Value = row.encode(t.Value[:0])
+	_, err := t.Put(key, old, t.Value)
 	return err
 }
 
-func (m *Mail) unrefBody(t *tx, id mailstore.BodyID) error {
-	key := m.bytes(t.kb[:0], tabBody, id[:])
-	t.kb = key
+func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
+	key := m.IDKey(t.Key[:0], tabBody, id[:])
+	t.Key = key
 	var row bodyRow
-	old := absent
-	found, err := t.get(key, func(v []byte) error { old = t.row(key, v); return row.decode(v) })
+	old := machine.Absent
+	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return row.decode(v) })
 	if err != nil {
 		return err
 	}
 	if !found || row.refs == 0 {
-		return corrupt("body without references")
+		return machine.Corrupt("body without references")
 	}
 	if row.refs--; row.refs == 0 {
 		m.dead = append(m.dead, id)
-		return t.del(key, old)
+		return t.Delete(key, old)
 	}
-	t.vb = row.encode(t.vb[:0])
-	_, err = t.put(key, old, t.vb)
+	t.Value = row.encode(t.Value[:0])
+	_, err = t.Put(key, old, t.Value)
 	return err
 }
 
 // dropContent removes one reference to a content. After the last one it removes the
 // content and its dependent rows.
-func (m *Mail) dropContent(t *tx, a mailstore.AccountID, id mailstore.ContentID) error {
+func (m *Mail) dropContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID) error {
 	more, err := m.refContent(t, a, id, -1)
 	if err != nil || more {
 		return err
 	}
-	key := m.accountHash(nil, tabContent, a, id[:])
+	key := m.HashKey(nil, tabContent, a, id[:])
 	c := ContentRow{ID: id}
-	var old sum
-	found, err := t.get(key, func(v []byte) error { old = t.row(key, v); return c.decode(v) })
+	var old machine.Sum
+	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return c.decode(v) })
 	if err != nil {
 		return err
 	}
 	if !found {
-		return corrupt("message without content")
+		return machine.Corrupt("message without content")
 	}
-	if err := t.del(key, old); err != nil {
+	if err := t.Delete(key, old); err != nil {
 		return err
 	}
 	for _, h := range c.Threads {
@@ -425,62 +426,62 @@ func (m *Mail) dropContent(t *tx, a mailstore.AccountID, id mailstore.ContentID)
 
 // refContent changes the number of messages that share a content, which has a
 // row only while it is over one, and reports whether any is left.
-func (m *Mail) refContent(t *tx, a mailstore.AccountID, id mailstore.ContentID, by int) (left bool, err error) {
-	t.kb = m.accountHash(t.kb[:0], tabContentRefs, a, id[:])
-	n, old := uint64(1), absent
-	if _, err := t.get(t.kb, func(v []byte) error {
-		old = t.row(t.kb, v)
-		d := dec{b: v}
-		n = d.uint()
-		return d.done("content references")
+func (m *Mail) refContent(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, by int) (left bool, err error) {
+	t.Key = m.HashKey(t.Key[:0], tabContentRefs, a, id[:])
+	n, old := uint64(1), machine.Absent
+	if _, err := t.Get(t.Key, func(v []byte) error {
+		old = t.Hash(t.Key, v)
+		d := machine.Decoder{Rest: v}
+		n = d.Uint()
+		return d.Done("content references")
 	}); err != nil {
 		return false, err
 	}
 	n += uint64(by)
 	if n <= 1 {
-		if old != absent {
-			err = t.del(t.kb, old)
+		if old != machine.Absent {
+			err = t.Delete(t.Key, old)
 		}
 		return n == 1, err
 	}
-	t.vb = putUint(t.vb[:0], n)
-	_, err = t.put(t.kb, old, t.vb)
+	t.Value = machine.PutUint(t.Value[:0], n)
+	_, err = t.Put(t.Key, old, t.Value)
 	return true, err
 }
 
-func (m *Mail) dropThread(t *tx, a mailstore.AccountID, h mailstore.Hash) error {
-	t.kb = m.accountHash(t.kb[:0], tabThread, a, h[:])
+func (m *Mail) dropThread(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash) error {
+	t.Key = m.HashKey(t.Key[:0], tabThread, a, h[:])
 	var row threadRow
-	var old sum
-	found, err := t.get(t.kb, func(v []byte) error { old = t.row(t.kb, v); return row.decode(v) })
+	var old machine.Sum
+	found, err := t.Get(t.Key, func(v []byte) error { old = t.Hash(t.Key, v); return row.decode(v) })
 	if err != nil {
 		return err
 	}
 	if !found || row.refs == 0 {
-		return corrupt("thread without references")
+		return machine.Corrupt("thread without references")
 	}
 	if row.refs--; row.refs == 0 {
-		return t.del(t.kb, old)
+		return t.Delete(t.Key, old)
 	}
-	t.vb = row.encode(t.vb[:0])
-	_, err = t.put(t.kb, old, t.vb)
+	t.Value = row.encode(t.Value[:0])
+	_, err = t.Put(t.Key, old, t.Value)
 	return err
 }
 
 // keywordID finds a keyword in the account's registry.
-func (m *Mail) keywordID(t *tx, a mailstore.AccountID, hash []byte) (id uint16, found bool, err error) {
-	t.kb = m.accountHash(t.kb[:0], tabKeywordHash, a, hash)
-	found, err = t.get(t.kb, func(v []byte) error {
-		d := dec{b: v}
-		id = uint16(d.uint32())
-		return d.done("keyword")
+func (m *Mail) keywordID(t *machine.Tx, a mailstore.AccountID, hash []byte) (id uint16, found bool, err error) {
+	t.Key = m.HashKey(t.Key[:0], tabKeywordHash, a, hash)
+	found, err = t.Get(t.Key, func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		id = uint16(d.Uint32())
+		return d.Done("keyword")
 	})
 	return id, found, err
 }
 
 // mayRegister answers LIMIT when registering the keywords would overflow the
 // account's registry.
-func (m *Mail) mayRegister(t *tx, a *hotAccount, lists func(func([]*pb.Keyword) bool)) (pb.Code, error) {
+func (m *Mail) mayRegister(t *machine.Tx, a *hotAccount, lists func(func([]*pb.Keyword) bool)) (pb.Code, error) {
 	var fresh map[string]bool
 	for ks := range lists {
 		for _, k := range ks {
@@ -505,7 +506,7 @@ func (m *Mail) mayRegister(t *tx, a *hotAccount, lists func(func([]*pb.Keyword) 
 // register returns the ids of keywords, ascending, and registers new ones
 // while there is room: a delivery goes without the rest. The result is valid
 // until the next call.
-func (m *Mail) register(t *tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error) {
+func (m *Mail) register(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error) {
 	m.kw = m.kw[:0]
 	for _, k := range ks {
 		id, found, err := m.keywordID(t, a.ID, k.Hash)
@@ -519,12 +520,12 @@ func (m *Mail) register(t *tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error
 			id = a.Keywords
 			a.Keywords++
 			m.touch(a)
-			t.kb = m.accountHash(t.kb[:0], tabKeywordHash, a.ID, k.Hash)
-			if _, err := t.put(t.kb, absent, putUint(nil, uint64(id))); err != nil {
+			t.Key = m.HashKey(t.Key[:0], tabKeywordHash, a.ID, k.Hash)
+			if _, err := t.Put(t.Key, machine.Absent, machine.PutUint(nil, uint64(id))); err != nil {
 				return nil, err
 			}
-			t.kb = m.keyword(t.kb[:0], a.ID, id)
-			if _, err := t.put(t.kb, absent, append(append([]byte{}, k.Hash...), k.Sealed...)); err != nil {
+			t.Key = keywordKey(&m.Keys, t.Key[:0], a.ID, id)
+			if _, err := t.Put(t.Key, machine.Absent, append(append([]byte{}, k.Hash...), k.Sealed...)); err != nil {
 				return nil, err
 			}
 		}

@@ -10,27 +10,9 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
-
-// stream copies a view into a stage in small blocks.
-func stream(tb testing.TB, v cluster.View, s cluster.Stage) {
-	tb.Helper()
-	for {
-		block, next, done, err := v.Read(s.Next(), minBlock)
-		if err != nil {
-			tb.Fatal(err)
-		}
-		if err := s.Write(block); err != nil {
-			tb.Fatal(err)
-		}
-		if string(s.Next()) != string(next) {
-			tb.Fatalf("stage continues at %x, view at %x", s.Next(), next)
-		}
-		if done {
-			return
-		}
-	}
-}
 
 func fill(r *rig, n int) {
 	r.must(openAccount(alice, "Archive"))
@@ -77,13 +59,13 @@ func TestInstallUnderLoad(t *testing.T) {
 			}
 		}
 	})
-	stream(t, v, stage)
+	statetest.Stream(t, v, stage)
 	wg.Wait()
 	want := v.Digest()
-	if err := stage.Install(); !errors.Is(err, ErrStage) {
+	if err := stage.Install(); !errors.Is(err, machine.ErrStage) {
 		t.Fatalf("an install without a proof of the digest: %v", err)
 	}
-	if err := stage.Verify(cluster.Digest{1}); !errors.Is(err, ErrBadBlock) {
+	if err := stage.Verify(cluster.Digest{1}); !errors.Is(err, machine.ErrBadBlock) {
 		t.Fatalf("a wrong digest was accepted: %v", err)
 	}
 	if err := stage.Verify(want); err != nil {
@@ -99,8 +81,8 @@ func TestInstallUnderLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, idx := dst.m.Digest()
-	equal(t, "installed", []any{got, idx, dst.m.Durable()}, []any{want, at, at})
-	equal(t, "reset events", events, 1)
+	statetest.Equal(t, "installed", []any{got, idx, dst.m.Durable()}, []any{want, at, at})
+	statetest.Equal(t, "reset events", events, 1)
 	if _, found, err := before.Account(bob); err != nil || !found {
 		t.Errorf("a reader from before the install lost its view: %v %v", found, err)
 	}
@@ -113,68 +95,6 @@ func TestInstallUnderLoad(t *testing.T) {
 	dst.apply(more...)
 	a, ai := src.m.Digest()
 	b, bi := dst.m.Digest()
-	equal(t, "after the same entries", []any{b, bi}, []any{a, ai})
+	statetest.Equal(t, "after the same entries", []any{b, bi}, []any{a, ai})
 	dst.index = src.index
-}
-
-func TestStageRefuses(t *testing.T) {
-	src := newRig(t, vfs.NewMem())
-	fill(src, 60)
-	v, err := src.m.View()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := v.Close(); err != nil {
-			t.Error(err)
-		}
-	}()
-	block, next, done, err := v.Read(nil, minBlock)
-	if err != nil || done {
-		t.Fatalf("want more than one block: %v %v", done, err)
-	}
-	second, _, _, err := v.Read(next, minBlock)
-	if err != nil {
-		t.Fatal(err)
-	}
-	dst := newRig(t, vfs.NewMem())
-	s, err := dst.m.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
-	for i := range block {
-		bad := append([]byte{}, block...)
-		bad[i] ^= 0x10
-		if err := s.Write(bad); !errors.Is(err, ErrBadBlock) {
-			t.Fatalf("a block with byte %d flipped: %v", i, err)
-		}
-	}
-	if s.Next() != nil {
-		t.Fatal("a refused block moved the stage")
-	}
-	if err := s.Write(second); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Write(block); !errors.Is(err, ErrBadBlock) {
-		t.Errorf("an older block: %v", err)
-	}
-	// A second stage discards the first.
-	s2, err := dst.m.Stage(v.Index())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Write(second); !errors.Is(err, ErrStage) {
-		t.Errorf("a discarded stage: %v", err)
-	}
-	stream(t, v, s2)
-	if err := s2.Verify(v.Digest()); err != nil {
-		t.Fatal(err)
-	}
-	for range 200 { // the machine overtakes the stage
-		dst.index++
-		dst.apply(cluster.Entry{Index: dst.index, Term: 1, Kind: cluster.KindConfig})
-	}
-	if err := s2.Install(); !errors.Is(err, ErrStage) {
-		t.Errorf("an install that lowers the applied index: %v", err)
-	}
 }

@@ -26,6 +26,8 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // MailGroups is how many mail groups a stack has.
@@ -40,11 +42,11 @@ type Stack struct {
 	Search *Search
 	Ring   *keyring.Ring
 	Bodies *body.Store
-	State  *state.DB
+	State  *machine.DB
 
 	t      testing.TB
 	groups map[cluster.GroupID]*Group
-	dir    *state.Directory
+	dir    *directory.Machine
 	mails  map[cluster.GroupID]*state.Mail
 
 	mu      sync.Mutex
@@ -144,14 +146,14 @@ func (s *Stack) openRing() {
 
 func (s *Stack) openState(fs vfs.FS) {
 	var err error
-	s.State, err = state.Open(fs, "state", state.Options{
+	s.State, err = machine.Open(fs, "state", machine.Options{
 		Fatal: func(err error) { s.t.Errorf("state: %v", err) },
 	})
 	s.must(err)
-	s.dir, err = s.State.Directory()
+	s.dir, err = directory.Open(s.State)
 	s.must(err)
 	for g := cluster.GroupID(1); g <= MailGroups; g++ {
-		m, err := s.State.Mail(g)
+		m, err := state.Open(s.State, g)
 		s.must(err)
 		m.OnEvents = func(evs []mailstore.Event) {
 			for i := range evs {
@@ -243,7 +245,7 @@ func (s *Stack) Check() {
 	s.report(cluster.Directory, problems, err)
 }
 
-func (s *Stack) report(id cluster.GroupID, problems []state.Problem, err error) {
+func (s *Stack) report(id cluster.GroupID, problems []machine.Problem, err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Errorf("checking group %v: %v", id, err)
@@ -305,7 +307,7 @@ func (s *Stack) MailState(id cluster.GroupID) (*state.Mail, bool) {
 }
 
 // Directory returns the state of the directory.
-func (s *Stack) Directory() *state.Directory { return s.dir }
+func (s *Stack) Directory() *directory.Machine { return s.dir }
 
 // Unavailable cuts all groups off from their majority, or heals them.
 func (s *Stack) Unavailable(on bool) {

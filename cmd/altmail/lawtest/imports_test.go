@@ -135,6 +135,24 @@ var law = []rule{
 		from:  []string{"mailstore/state/..."},
 		never: []string{"time", "math/rand/...", "net/...", "os/...", "crypto/rand"},
 		why:   "every replica must apply an entry identically, without clock, randomness or host access",
+		except: map[string]string{
+			"mailstore/state/statetest -> os":           "test helpers read golden files",
+			"mailstore/state/statetest -> math/rand/v2": "test helpers draw commands",
+		},
+	},
+	{
+		name:  "the state imports neither keys nor replication",
+		from:  []string{"mailstore/state/..."},
+		never: []string{"./crypto/...", "./cluster/..."},
+		but:   []string{"./cluster"},
+		why:   "a machine's decisions depend only on its rows and the entry (R15)",
+	},
+	{
+		name:  "the generic machine and the directory know no mail commands",
+		from:  []string{"mailstore/state/machine", "mailstore/state/directory"},
+		never: []string{"./mailstore/state"},
+		why:   "a group reads only its own state (R15)",
+		tests: true,
 	},
 	{
 		name:  "the command schema is deterministic",

@@ -10,11 +10,11 @@ import (
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/backup/source"
 	"altmail.se/altmail/mailstore/backup/wire"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // newBackup creates the server that provides backups to grant holders.
-func (n *Node) newBackup(id member.Identity, dir *state.Directory) *source.Server {
+func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Server {
 	return source.New(source.Config{
 		Cluster: id.Cluster, Node: id.Node, Name: id.Name, CACert: id.CA, Ring: n.ring,
 		Groups: n.node.Mail, Group: n.node.Group, Bodies: n.bodies,

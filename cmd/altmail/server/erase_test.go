@@ -17,7 +17,8 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // TestRotate rotates keys repeatedly. Stored data stays readable across a restart, and
@@ -27,12 +28,12 @@ func TestRotate(t *testing.T) {
 	ring := newRing(t)
 	defer ring.Close()
 	states := filepath.Join(dir, "state")
-	open := func() (*state.DB, *state.Directory) {
-		db, err := state.Open(cryptfs.New(vfs.Default, ring.Files()), states, state.Options{})
+	open := func() (*machine.DB, *directory.Machine) {
+		db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), states, machine.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		d, err := db.Directory()
+		d, err := directory.Open(db)
 		if err != nil {
 			t.Fatal(err)
 		}

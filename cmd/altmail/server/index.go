@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/frontend/fulltext"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/search"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // index keeps the search index up to date, in the background.
@@ -58,7 +58,7 @@ func renewIndex(ctx context.Context, ring *keyring.Ring, x *search.Index) error 
 // reads the whole index; with mail, it compares the index with the messages.
 func (s *states) checkIndex(ctx context.Context, x *search.Index, ring *keyring.Ring, mail search.Mail, read bool, out *adminpb.CheckResponse) error {
 	r := s.directory().Read()
-	err := r.Accounts(func(row *state.DirectoryAccount) error {
+	err := r.Accounts(func(row *directory.AccountRow) error {
 		if len(row.WrappedKeys) == 0 {
 			return nil // shredded: any remains of its index are unreadable
 		}

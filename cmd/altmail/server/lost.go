@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // suspectFile marks a state that was found damaged at run time. The next start might
@@ -26,7 +26,7 @@ func lostState(cfg *config.Config) string { return stateDir(cfg) + ".damaged" }
 // suspect wraps die so that it first marks the state as damaged, if that is the cause.
 func suspect(cfg *config.Config, die func(error)) func(error) {
 	return func(err error) {
-		if state.IsDamage(err) {
+		if machine.IsDamage(err) {
 			err = errors.Join(err, os.WriteFile(suspectFile(cfg), nil, 0o600), datadir.Sync(cfg.DataDir))
 		}
 		die(err)
@@ -36,10 +36,10 @@ func suspect(cfg *config.Config, die func(error)) func(error) {
 // openState opens the state of all groups. If the state is damaged, it moves it aside,
 // calls found and creates an empty one; the groups keep their logs and fetch the state
 // from other nodes. A node without peers keeps its damaged state and does not start.
-func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o state.Options, found func()) (*state.DB, error) {
+func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
 	o.Verify = true
-	open := func() (*state.DB, error) {
-		return state.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), o)
+	open := func() (*machine.DB, error) {
+		return machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), o)
 	}
 	_, err := os.Stat(suspectFile(cfg))
 	switch {
@@ -49,7 +49,7 @@ func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o sta
 		if err == nil {
 			o.Logger.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
 		}
-		if err == nil || !state.IsDamage(err) {
+		if err == nil || !machine.IsDamage(err) {
 			return db, err
 		}
 		o.Logger.Error("the state is damaged", "err", err)

@@ -77,7 +77,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_journal_written_bytes_total", "Bytes written to the journal.", j.Bytes)
 	count("altmail_journal_waits_total", "Times that the journal was full and waited for an owner.", j.Waits)
 	gauge("altmail_journal_held_bytes", "Bytes of records that are not in their own files yet.", float64(j.Held))
-	m := c.n.db.Metrics()
+	m := c.n.db.Pebble().Metrics()
 	gauge("altmail_state_disk_bytes", "Size of the state database.", float64(m.DiskSpaceUsage()))
 	x := c.n.search.Stats()
 	count("altmail_search_queries_total", "Text searches answered from the index.", x.Searches)

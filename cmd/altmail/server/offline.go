@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // offline are the stores of a node that does not run. Its lock is held.
@@ -41,8 +42,8 @@ func openOffline(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupI
 		}
 	}()
 	die := func(err error) { o.failed = errors.Join(o.failed, err) }
-	db, err := state.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), state.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, Verify: true})
-	if state.IsDamage(err) {
+	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, Verify: true})
+	if machine.IsDamage(err) {
 		return o, fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
 	}
 	if err != nil {

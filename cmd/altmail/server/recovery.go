@@ -17,7 +17,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/roster"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Recovery turns a node of a cluster that lost its majority into the first node of a
@@ -194,7 +194,7 @@ func (r *Recovery) adopt(o *offline) (sum restore.Adopted, err error) {
 // succession returns the proofs that show former nodes that this incarnation took
 // over. If the directory already has the new CA, an earlier run has stored the proofs
 // there.
-func (r *Recovery) succession(rd *state.DirectoryReader) ([]byte, error) {
+func (r *Recovery) succession(rd *directory.Reader) ([]byte, error) {
 	ca, _, err := rd.Setting(roster.SettingCA)
 	if err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // RestoreOptions controls Restore.
@@ -100,7 +100,7 @@ func clearRestore(cfg *config.Config) error {
 func adopt(s *states, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, hold string, of time.Time) (sum restore.Adopted, err error) {
 	known := map[mailstore.AccountID]bool{}
 	r := s.directory().Read()
-	err = r.Accounts(func(a *state.DirectoryAccount) error {
+	err = r.Accounts(func(a *directory.AccountRow) error {
 		known[a.ID] = a.Status != pb.AccountStatus_CLOSED
 		return nil
 	})

@@ -20,13 +20,15 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // states holds the state machines of the groups on this node. It implements
 // body.Liveness.
 type states struct {
 	mu   sync.RWMutex
-	dir  *state.Directory
+	dir  *directory.Machine
 	mail map[cluster.GroupID]*state.Mail
 }
 
@@ -41,9 +43,9 @@ type hooks struct {
 }
 
 // open opens the machine of a group.
-func (s *states) open(db *state.DB, g cluster.GroupID, h hooks) (cluster.Machine, error) {
+func (s *states) open(db *machine.DB, g cluster.GroupID, h hooks) (cluster.Machine, error) {
 	if g == cluster.Directory {
-		d, err := db.Directory()
+		d, err := directory.Open(db)
 		if err != nil {
 			return nil, err
 		}
@@ -53,7 +55,7 @@ func (s *states) open(db *state.DB, g cluster.GroupID, h hooks) (cluster.Machine
 		s.mu.Unlock()
 		return d, nil
 	}
-	m, err := db.Mail(g)
+	m, err := state.Open(db, g)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +70,7 @@ func (s *states) open(db *state.DB, g cluster.GroupID, h hooks) (cluster.Machine
 	return m, nil
 }
 
-func (s *states) directory() *state.Directory {
+func (s *states) directory() *directory.Machine {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.dir
@@ -150,7 +152,7 @@ func (s *states) arrived() error {
 // every body they refer to; without, it looks whether each is there.
 func (s *states) check(ctx context.Context, bodies *body.Store, read bool) (*adminpb.CheckResponse, error) {
 	out := &adminpb.CheckResponse{}
-	add := func(g cluster.GroupID, ps []state.Problem) {
+	add := func(g cluster.GroupID, ps []machine.Problem) {
 		for _, p := range ps {
 			out.Problems = append(out.Problems, fmt.Sprintf("group %s: rule %d: %s", g, p.Rule, p.What))
 		}
@@ -167,9 +169,9 @@ func (s *states) check(ctx context.Context, bodies *body.Store, read bool) (*adm
 		return nil, err
 	}
 	add(cluster.Directory, ps)
-	var accounts []state.DirectoryAccount
+	var accounts []directory.AccountRow
 	rd := dir.Read()
-	err = rd.Accounts(func(a *state.DirectoryAccount) error {
+	err = rd.Accounts(func(a *directory.AccountRow) error {
 		accounts = append(accounts, *a)
 		return nil
 	})

@@ -14,11 +14,12 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // TestArrived: a group without a state yet is not taken for an empty one.
 func TestArrived(t *testing.T) {
-	db, err := state.Open(vfs.NewMem(), "state", state.Options{})
+	db, err := machine.Open(vfs.NewMem(), "state", machine.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +72,7 @@ func TestDamagedStateIsKept(t *testing.T) {
 	self := member.Node{ID: cluster.NodeID{1}}
 	alone := member.Identity{Node: self.ID, Peers: []member.Node{self}}
 	several := member.Identity{Node: self.ID, Peers: []member.Node{self, {ID: cluster.NodeID{2}}}}
-	o := state.Options{Logger: slog.New(slog.DiscardHandler)}
+	o := machine.Options{Logger: slog.New(slog.DiscardHandler)}
 	open := func(id member.Identity) error {
 		db, err := openState(cfg, ring, id, o, func() {})
 		if err != nil {

@@ -54,6 +54,7 @@ import (
 	"altmail.se/altmail/mailstore/roster"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Node is a node with everything it runs.
@@ -68,7 +69,7 @@ type Node struct {
 	data    *Data
 	ring    *keyring.Ring
 	local   *member.Local
-	db      *state.DB
+	db      *machine.DB
 	journal *journal.Journal
 	states  states
 	bodies  *body.Store
@@ -117,7 +118,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	id := local.Identity()
 	n.states.mail = map[cluster.GroupID]*state.Mail{}
 
-	n.db, err = openState(cfg, ring, id, state.Options{
+	n.db, err = openState(cfg, ring, id, machine.Options{
 		CacheBytes: int64(cfg.Store.Cache), Logger: log, Fatal: die,
 	}, func() { n.damaged(group.AlarmDamaged, cluster.Directory) })
 	if err != nil {

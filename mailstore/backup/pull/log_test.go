@@ -16,6 +16,8 @@ import (
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 func withLogs(o *pull.Options) { o.Logs = true }
@@ -157,14 +159,14 @@ func TestLogEndsInSnapshot(t *testing.T) {
 
 	src := k.source(st, res.Snapshot.Since.String())
 	k.must(src.Until(context.Background(), res.Snapshot, time.Now().Add(time.Hour)))
-	db, err := state.Open(vfs.NewMem(), "replayed", state.Options{})
+	db, err := machine.Open(vfs.NewMem(), "replayed", machine.Options{})
 	k.must(err)
 	for i, g := range src.Groups() {
 		var m cluster.Machine
 		if g.Group == 0 {
-			m, err = db.Directory()
+			m, err = directory.Open(db)
 		} else {
-			m, err = db.Mail(cluster.GroupID(g.Group))
+			m, err = state.Open(db, cluster.GroupID(g.Group))
 		}
 		k.must(err)
 		k.must(src.Install(context.Background(), i, m, func(int, int) {}))

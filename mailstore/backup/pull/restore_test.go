@@ -23,12 +23,14 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // restored is what a repository was restored into.
 type restored struct {
-	db      *state.DB
-	dir     *state.Directory
+	db      *machine.DB
+	dir     *directory.Machine
 	mails   map[cluster.GroupID]*state.Mail
 	missing map[cluster.GroupID]restore.Missing
 	sum     restore.Adopted
@@ -51,7 +53,7 @@ func (k *kit) restore(src *restore.Source) *restored {
 	ctx := context.Background()
 	r := &restored{mails: map[cluster.GroupID]*state.Mail{}, missing: map[cluster.GroupID]restore.Missing{}}
 	var err error
-	r.db, err = state.Open(vfs.NewMem(), "restored", state.Options{Fatal: func(err error) { k.t.Error(err) }})
+	r.db, err = machine.Open(vfs.NewMem(), "restored", machine.Options{Fatal: func(err error) { k.t.Error(err) }})
 	k.must(err)
 	closed := map[mailstore.AccountID]bool{}
 	k.t.Cleanup(func() {
@@ -65,16 +67,16 @@ func (k *kit) restore(src *restore.Source) *restored {
 	for i, g := range src.Groups() {
 		quiet := func(int, int) {}
 		if g.Group == 0 {
-			r.dir, err = r.db.Directory()
+			r.dir, err = directory.Open(r.db)
 			k.must(err)
 			k.must(src.Install(ctx, i, r.dir, quiet))
 			rd := r.dir.Read()
-			k.must(rd.Accounts(func(a *state.DirectoryAccount) error { known[a.ID] = len(a.WrappedKeys) > 0; return nil }))
+			k.must(rd.Accounts(func(a *directory.AccountRow) error { known[a.ID] = len(a.WrappedKeys) > 0; return nil }))
 			k.must(rd.Close())
 			continue
 		}
 		id := cluster.GroupID(g.Group)
-		m, err := r.db.Mail(id)
+		m, err := state.Open(r.db, id)
 		k.must(err)
 		r.mails[id] = m
 		k.must(src.Install(ctx, i, m, quiet))
@@ -328,9 +330,9 @@ func TestRestoreDamaged(t *testing.T) {
 	}
 	flip(t, dir, src.Repo, repo.KindSealed, repo.IDs(src.Snap.Parts[0].Chunks)[0])
 	bad := k.source(st, "latest")
-	db, err := state.Open(vfs.NewMem(), "x", state.Options{})
+	db, err := machine.Open(vfs.NewMem(), "x", machine.Options{})
 	k.must(err)
-	d, err := db.Directory()
+	d, err := directory.Open(db)
 	k.must(err)
 	if err := bad.Install(context.Background(), 0, d, func(int, int) {}); !errors.Is(err, repo.ErrDamaged) {
 		t.Errorf("got %v", err)

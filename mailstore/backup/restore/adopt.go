@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/roster"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // How far a restore advances the counters, so that no value issued after the snapshot
@@ -65,20 +66,20 @@ type Adopted struct {
 // AdoptDirectory turns the directory into that of a new incarnation with one node. It
 // removes former members, join tokens bound to them and backup grants. closed holds
 // the accounts that are closed in their mail group.
-func AdoptDirectory(d *state.Directory, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
+func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
 	n := f.Node
 	r := d.Read()
 	nodes, err := r.Nodes()
 	var closing []mailstore.AccountID
 	if err == nil {
-		err = r.Accounts(func(a *state.DirectoryAccount) error {
+		err = r.Accounts(func(a *directory.AccountRow) error {
 			if closed[a.ID] && a.Status < pb.AccountStatus_CLOSING {
 				closing = append(closing, a.ID)
 			}
 			return nil
 		})
 	}
-	grants, granted := state.SettingRow{}, false
+	grants, granted := directory.SettingRow{}, false
 	if err == nil {
 		grants, granted, err = r.Setting(grant.Setting)
 	}

@@ -18,6 +18,8 @@ import (
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Reader reads messages out of a snapshot as the read API of a node would. It keeps
@@ -26,8 +28,8 @@ import (
 type Reader struct {
 	src   *Source
 	ring  *keyring.Ring
-	db    *state.DB
-	dir   *state.Directory
+	db    *machine.DB
+	dir   *directory.Machine
 	mails map[cluster.GroupID]*state.Mail
 	store *lookup.Reader
 	tell  func(done, all int)
@@ -57,10 +59,10 @@ func NewReader(ctx context.Context, src *Source, dir string, tell func(done, all
 	if err := TakeKeys(r.ring, &src.Head); err != nil {
 		return nil, err
 	}
-	if r.db, err = state.Open(cryptfs.New(vfs.Default, r.ring.Files()), filepath.Join(dir, "state"), state.Options{}); err != nil {
+	if r.db, err = machine.Open(cryptfs.New(vfs.Default, r.ring.Files()), filepath.Join(dir, "state"), machine.Options{}); err != nil {
 		return nil, err
 	}
-	if r.dir, err = r.db.Directory(); err != nil {
+	if r.dir, err = directory.Open(r.db); err != nil {
 		return nil, err
 	}
 	i, err := src.index(cluster.Directory)
@@ -120,7 +122,7 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 	}
 	rd := r.dir.Read()
 	addr, found, err := rd.AddressByHash(h)
-	var row state.DirectoryAccount
+	var row directory.AccountRow
 	if err == nil && found {
 		row, found, err = rd.Account(addr.Account)
 	}
@@ -135,7 +137,7 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 		if err != nil {
 			return nil, err
 		}
-		m, err := r.db.Mail(row.Group)
+		m, err := state.Open(r.db, row.Group)
 		if err != nil {
 			return nil, err
 		}

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // later describes the logs to replay on top of a source's snapshot.
@@ -123,11 +124,11 @@ func (s *Source) needed(ctx context.Context, i int, m cluster.Machine) (list []r
 	if err != nil {
 		return nil, nil, err
 	}
-	rows, ok := v.(state.RowView)
+	rows, ok := v.(machine.RowView)
 	if !ok {
 		return nil, nil, errors.Join(fmt.Errorf("restore: a view of type %T", v), v.Close())
 	}
-	err = rows.Bodies(func(ref cluster.BodyRef) error {
+	err = state.BodiesIn(rows, func(ref cluster.BodyRef) error {
 		id := repo.ID(ref.ID)
 		list = append(list, repo.Body{ID: id, Size: ref.Size})
 		if !copied[id] {

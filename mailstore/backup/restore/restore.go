@@ -14,7 +14,8 @@ import (
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Source is a snapshot that can be read.
@@ -106,7 +107,7 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, tell fun
 		if err := s.replay(ctx, i, m); err != nil {
 			return fmt.Errorf("restore: group %d: %w", g.Group, err)
 		}
-		if d, ok := m.(*state.Directory); ok {
+		if d, ok := m.(*directory.Machine); ok {
 			return s.keyed(d)
 		}
 	}
@@ -117,9 +118,9 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, tell fun
 var ErrKeyGone = errors.New("the root key changed twice between two snapshots, and the key for this time is in neither; choose an earlier or a later time")
 
 // keyed returns an error if no available root key opens the accounts.
-func (s *Source) keyed(d *state.Directory) error {
+func (s *Source) keyed(d *directory.Machine) error {
 	r := d.Read()
-	err := r.Sealed(func(v state.Sealed) (bool, error) {
+	err := r.Sealed(func(v directory.Sealed) (bool, error) {
 		if _, ok := s.Head.Roots[v.Epoch()]; !ok && (v.What == pb.Reseal_ACCOUNT || v.What == pb.Reseal_DOMAIN) {
 			return false, ErrKeyGone
 		}
@@ -143,7 +144,7 @@ func (s *Source) fill(ctx context.Context, i int, st cluster.Stage, tell func(do
 		if err != nil {
 			return err
 		}
-		if err := st.Write(state.Block(records)); err != nil {
+		if err := st.Write(machine.Block(records)); err != nil {
 			return err
 		}
 		tell(n+1, len(ids))

@@ -19,7 +19,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Times of a session.
@@ -74,7 +74,7 @@ type Config struct {
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
 	// Directory holds the grants.
-	Directory *state.Directory
+	Directory *directory.Machine
 	// Audit, if set, records that the holder of a grant begins or continues a pull.
 	// Nothing is served if it fails.
 	Audit func(ctx context.Context, grant string, begins bool) error

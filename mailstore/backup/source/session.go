@@ -24,6 +24,8 @@ import (
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
 )
 
 var (
@@ -55,7 +57,7 @@ type session struct {
 // pinned is one group at one index. The session's mutex guards it.
 type pinned struct {
 	id    cluster.GroupID
-	view  state.RowView
+	view  machine.RowView
 	level uint32
 
 	chunks    []chunk
@@ -159,7 +161,7 @@ func (s *Server) pin(id cluster.GroupID) (*pinned, error) {
 	if err != nil {
 		return nil, err
 	}
-	rv, ok := v.(state.RowView)
+	rv, ok := v.(machine.RowView)
 	if !ok {
 		return nil, errors.Join(fmt.Errorf("source: a view of type %T", v), v.Close())
 	}
@@ -297,7 +299,7 @@ func (p *pinned) walk(after []byte, fn func(from []byte, rows int, records []byt
 			from = append(from[:0:0], last...)
 			records, rows = records[:0], 0
 		}
-		records = state.AppendRecord(records, key, row)
+		records = machine.AppendRecord(records, key, row)
 		rows++
 		last = append(last[:0], key...)
 		return true, nil
@@ -373,7 +375,7 @@ func (s *Server) sealOne(w http.ResponseWriter, x *session, p *pinned, n uint32,
 		from = nil
 	}
 	if err := p.view.Rows(from, func(key, row []byte) (bool, error) {
-		records = state.AppendRecord(records, key, row)
+		records = machine.AppendRecord(records, key, row)
 		rows++
 		return rows < c.rows, nil
 	}); err != nil {
@@ -414,7 +416,7 @@ func (s *Server) bodies(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 		}
 		var err error
 		if p.id != cluster.Directory {
-			err = p.view.Bodies(func(ref cluster.BodyRef) error {
+			err = state.BodiesIn(p.view, func(ref cluster.BodyRef) error {
 				n++
 				size += int64(ref.Size)
 				if piece = append(piece, repo.Body{ID: repo.ID(ref.ID), Size: ref.Size}); len(piece) == listPiece {
@@ -472,7 +474,7 @@ func (s *Server) finish(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 	x.mu.Lock()
 	core.Head = x.head
 	whole := x.head != [32]byte{}
-	end, err := state.AuditHeadIn(x.groups[0].view)
+	end, err := directory.AuditHeadIn(x.groups[0].view)
 	if err != nil {
 		x.mu.Unlock()
 		return err

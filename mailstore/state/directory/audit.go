@@ -1,0 +1,365 @@
+package directory
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"altmail.se/altmail/cluster"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+const (
+	// DefaultAuditDays is the default retention of audit records.
+	DefaultAuditDays = 400
+	// MaxAuditRecords limits the log. Beyond it the oldest records are dropped early and
+	// counted.
+	MaxAuditRecords = 200_000
+	// auditExpire is the most old records dropped per new record.
+	auditExpire = 4
+
+	auditDay = 24 * 60 * 60 * 1000 // ms
+)
+
+// AuditHash is the hash of a record and, through it, of all before it.
+type AuditHash [sha256.Size]byte
+
+// AuditRow is a record of the audit log.
+type AuditRow struct {
+	Seq  uint64         // from 1; gaps occur only before a mark
+	Time uint64         // ms, of the entry
+	Node cluster.NodeID // the node that received the request
+	Hash AuditHash
+	// Sealed is the proposer's sealed event. It is empty in a mark, which the state adds
+	// when the cluster resumes from an older state. The records after that state are
+	// lost, and their numbers are not reused.
+	Sealed []byte
+}
+
+func (r *AuditRow) encode(b []byte) []byte {
+	b = machine.PutUint(append(b, machine.RowVersion), r.Time)
+	b = append(b, r.Node[:]...)
+	b = append(b, r.Hash[:]...)
+	return append(b, r.Sealed...)
+}
+
+func (r *AuditRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Time = d.Uint()
+	copy(r.Node[:], d.Take(len(r.Node)))
+	copy(r.Hash[:], d.Take(len(r.Hash)))
+	r.Sealed = d.Rest
+	if d.Bad {
+		return machine.Corrupt("audit record")
+	}
+	return nil
+}
+
+// Follow returns the record's hash, given that of the previous record.
+func (r *AuditRow) Follow(before AuditHash) (h AuditHash) {
+	s := sha256.New()
+	s.Write([]byte("altmail audit 1"))
+	s.Write(before[:])
+	var b [16]byte
+	binary.BigEndian.PutUint64(b[:], r.Seq)
+	binary.BigEndian.PutUint64(b[8:], r.Time)
+	s.Write(b[:])
+	s.Write(r.Node[:])
+	s.Write(r.Sealed)
+	s.Sum(h[:0])
+	return h
+}
+
+// AuditHead holds the start and end of the retained audit log.
+type AuditHead struct {
+	Seq  uint64 // of the newest record; 0: there never was one
+	Hash AuditHash
+	// Base is the newest record that was dropped, and BaseHash its hash: the
+	// checkpoint that the oldest one kept follows from.
+	Base     uint64
+	BaseHash AuditHash
+	Records  uint64 // kept
+	Early    uint64 // dropped before their time, for lack of room
+	Days     uint32 // how long records are kept; 0: DefaultAuditDays
+}
+
+func (h *AuditHead) encode(b []byte) []byte {
+	b = append(machine.PutUint(append(b, machine.RowVersion), h.Seq), h.Hash[:]...)
+	b = append(machine.PutUint(b, h.Base), h.BaseHash[:]...)
+	return machine.PutUint(machine.PutUint(machine.PutUint(b, h.Records), h.Early), uint64(h.Days))
+}
+
+func (h *AuditHead) decode(v []byte) error {
+	d := machine.Decode(v)
+	h.Seq = d.Uint()
+	copy(h.Hash[:], d.Take(len(h.Hash)))
+	h.Base = d.Uint()
+	copy(h.BaseHash[:], d.Take(len(h.BaseHash)))
+	h.Records = d.Uint()
+	h.Early = d.Uint()
+	h.Days = d.Uint32()
+	return d.Done("end of the audit log")
+}
+
+// Keep is for how long records are kept, in ms.
+func (h *AuditHead) Keep() uint64 {
+	if h.Days == 0 {
+		return DefaultAuditDays * auditDay
+	}
+	return uint64(h.Days) * auditDay
+}
+
+// drops reports whether the oldest record must be dropped at machine time now, and
+// whether that is early. The newest record is never dropped.
+func (h *AuditHead) drops(r *AuditRow, now uint64) (drop, early bool) {
+	old := r.Time+h.Keep() < now
+	return r.Seq != h.Seq && (old || h.Records > MaxAuditRecords), !old
+}
+
+// audit executes the wrapped command and adds the record if the command changed
+// something.
+func (d *Machine) audit(t *machine.Tx, e *cluster.Entry, c *pb.Audit) (*pb.Result, error) {
+	res := machine.Code(pb.Code_OK)
+	if c.Command != nil {
+		var err error
+		if res, err = d.dispatch(t, e, c.Command); err != nil || res.Code != pb.Code_OK {
+			return res, err
+		}
+	}
+	seq, err := d.record(t, 0, cluster.NodeID(c.Node), c.Sealed)
+	if c.Command == nil {
+		res.Version = seq
+	}
+	return res, err
+}
+
+// record adds a record after skipping some numbers, and drops old ones.
+func (d *Machine) record(t *machine.Tx, skip uint64, node cluster.NodeID, sealed []byte) (uint64, error) {
+	h, at, err := d.auditHead(t)
+	if err != nil {
+		return 0, err
+	}
+	row := AuditRow{Seq: h.Seq + 1 + skip, Time: d.EntryTime(), Node: node, Sealed: sealed}
+	row.Hash = row.Follow(h.Hash)
+	if _, err := t.Put(d.NumberKey(nil, tabAudit, row.Seq), machine.Absent, row.encode(nil)); err != nil {
+		return 0, err
+	}
+	h.Seq, h.Hash = row.Seq, row.Hash
+	h.Records++
+	if _, err := d.dropAudit(t, &h, auditExpire); err != nil {
+		return 0, err
+	}
+	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	return row.Seq, err
+}
+
+func (d *Machine) auditHead(t *machine.Tx) (h AuditHead, at machine.Sum, err error) {
+	at, _, err = t.Fetch(d.TableKey(nil, tabAuditHead), h.decode)
+	return h, at, err
+}
+
+// dropAudit drops up to limit records that are too old or too many, never the
+// newest one, and reports whether there are more such.
+func (d *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, err error) {
+	it, err := t.Iter(d.NumberKey(nil, tabAudit, h.Base+1), machine.Upper(d.TableKey(nil, tabAudit)))
+	if err != nil {
+		return false, err
+	}
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		var v []byte
+		if v, err = it.ValueAndErr(); err != nil {
+			break
+		}
+		row := AuditRow{Seq: binary.BigEndian.Uint64(it.Key()[machine.PrefixLen+1:])}
+		if err = row.decode(v); err != nil {
+			break
+		}
+		drop, early := h.drops(&row, d.EntryTime())
+		if !drop {
+			break
+		}
+		if limit--; limit < 0 {
+			more = true
+			break
+		}
+		if early {
+			h.Early++
+		}
+		h.Base, h.BaseHash = row.Seq, row.Hash
+		h.Records--
+		err = t.Delete(bytes.Clone(it.Key()), t.Hash(it.Key(), v))
+	}
+	return more, machine.CloseIter(it, err)
+}
+
+// keepAudit sets the retention. Records that are now too old are dropped as new ones
+// arrive, and by Purge.
+func (d *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) {
+	h, at, err := d.auditHead(t)
+	if err != nil {
+		return nil, err
+	}
+	h.Days = c.Days
+	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	return machine.Code(pb.Code_OK), err
+}
+
+// purge forgets old operations and drops old records of the audit log.
+func (d *Machine) purge(t *machine.Tx, limit int) (*pb.Result, error) {
+	more, err := d.Forget(t, limit)
+	if err != nil {
+		return nil, err
+	}
+	h, at, err := d.auditHead(t)
+	if err != nil || h.Records == 0 {
+		return &pb.Result{More: more}, err
+	}
+	again, err := d.dropAudit(t, &h, limit)
+	if err != nil {
+		return nil, err
+	}
+	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	return &pb.Result{More: more || again}, err
+}
+
+// AuditHead returns where the audit log ends.
+func (r *Reader) AuditHead() (h AuditHead, err error) {
+	_, err = r.Get(r.TableKey(nil, tabAuditHead), h.decode)
+	return h, err
+}
+
+// NeedsPurge reports whether records of the audit log are left for Purge.
+func (r *Reader) NeedsPurge() (old bool, err error) {
+	h, err := r.AuditHead()
+	if err != nil || h.Records < 2 {
+		return false, err
+	}
+	now, err := r.Time()
+	if err != nil {
+		return false, err
+	}
+	oldest := errors.New("the oldest")
+	err = r.Audit(h.Base, func(row *AuditRow, bad error) error {
+		if bad == nil {
+			old, _ = h.drops(row, now)
+		}
+		return oldest
+	})
+	if errors.Is(err, oldest) {
+		err = nil
+	}
+	return old, err
+}
+
+// AuditHeadIn returns where the audit log ended in a view of the directory.
+func AuditHeadIn(v machine.RowView) (h AuditHead, err error) {
+	err = v.Rows([]byte{tabAuditHead - 1, 0xff}, func(key, row []byte) (bool, error) {
+		if len(key) == 1 && key[0] == tabAuditHead {
+			return false, h.decode(row)
+		}
+		return len(key) > 0 && key[0] < tabAuditHead, nil
+	})
+	return h, err
+}
+
+// Audit calls fn in order for each record numbered above after. For a damaged record
+// it passes only the number and an error.
+func (r *Reader) Audit(after uint64, fn func(*AuditRow, error) error) error {
+	it, err := r.Iter(r.NumberKey(nil, tabAudit, after+1), machine.Upper(r.TableKey(nil, tabAudit)))
+	if err != nil {
+		return err
+	}
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		var v []byte
+		if v, err = it.ValueAndErr(); err != nil {
+			break
+		}
+		k := it.Key()[machine.PrefixLen+1:]
+		if len(k) != 8 {
+			err = machine.Corrupt("audit key")
+			break
+		}
+		row := AuditRow{Seq: binary.BigEndian.Uint64(k)}
+		if bad := row.decode(bytes.Clone(v)); bad != nil {
+			err = fn(&AuditRow{Seq: row.Seq}, bad)
+		} else {
+			err = fn(&row, nil)
+		}
+	}
+	return machine.CloseIter(it, err)
+}
+
+// AuditFault is a place where the audit log was altered or damaged.
+type AuditFault struct {
+	Seq  uint64 // the record, or the first one that is missing
+	What string
+}
+
+func (f AuditFault) String() string { return fmt.Sprintf("record %d %s", f.Seq, f.What) }
+
+// VerifyAudit reads the whole audit log, follows its chain from the checkpoint
+// to the end, and calls fn for each record that can be read. It returns at most
+// maxProblems faults.
+func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err error) {
+	h, err := r.AuditHead()
+	if err != nil {
+		return nil, err
+	}
+	fault := func(seq uint64, format string, args ...any) {
+		if len(faults) < machine.MaxProblems {
+			faults = append(faults, AuditFault{seq, fmt.Sprintf(format, args...)})
+		}
+	}
+	last, hash, known, n := h.Base, h.BaseHash, true, uint64(0)
+	err = r.Audit(0, func(row *AuditRow, bad error) error {
+		n++
+		if bad != nil {
+			fault(row.Seq, "can not be read")
+			last, known = row.Seq, false
+			return nil
+		}
+		switch mark := len(row.Sealed) == 0; {
+		case row.Seq <= h.Base:
+			fault(row.Seq, "is there although it was dropped")
+			return nil
+		case row.Seq == last+2 && !mark:
+			fault(last+1, "is missing")
+			known = false
+		case row.Seq != last+1 && !mark:
+			fault(last+1, "is missing, and all to %d", row.Seq-1)
+			known = false
+		}
+		if known && row.Follow(hash) != row.Hash {
+			fault(row.Seq, "does not follow from record %d: one of the two was changed", last)
+		}
+		last, hash, known = row.Seq, row.Hash, true
+		return fn(row)
+	})
+	if err != nil {
+		return faults, err
+	}
+	switch {
+	case last < h.Seq:
+		fault(last+1, "is missing, and all to %d, the newest", h.Seq)
+	case last > h.Seq:
+		fault(last, "is beyond the end of the log, which is %d", h.Seq)
+	case known && hash != h.Hash:
+		fault(last, "is not the one that the log ended with")
+	}
+	if len(faults) == 0 && n != h.Records {
+		fault(last, "is the newest of %d, not of %d", n, h.Records)
+	}
+	return faults, nil
+}
+
+// audit checks rule 7.
+func (c *checker) audit(r *Reader) error {
+	faults, err := r.VerifyAudit(func(*AuditRow) error { return c.Context.Err() })
+	for _, f := range faults {
+		c.Add(7, "audit log: %s", f)
+	}
+	return err
+}

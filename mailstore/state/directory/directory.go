@@ -1,0 +1,569 @@
+package directory
+
+import (
+	"bytes"
+	"slices"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// MaxCredentials and MaxAddresses bound what one account has in the directory.
+const (
+	MaxCredentials = 100
+	MaxAddresses   = 1000
+)
+
+// Machine is the machine of group 0: nodes, accounts, addresses, credentials
+// and policy. It implements cluster.Machine.
+type Machine struct {
+	machine.Machine
+
+	// OnChange is called on the apply goroutine after a change becomes visible to
+	// readers. It must not block. Set it before the first Apply.
+	OnChange func(index uint64)
+
+	index   uint64
+	changed bool
+}
+
+var _ cluster.Machine = (*Machine)(nil)
+
+// Open opens the machine of group 0.
+func Open(db *machine.DB) (*Machine, error) {
+	d := &Machine{}
+	if err := d.Init(db, cluster.Directory, d, tables); err != nil {
+		return nil, err
+	}
+	return d, nil
+}
+
+// Flush implements machine.Executor.
+func (d *Machine) Flush(*machine.Tx) error { return nil }
+
+// Committing implements machine.Executor.
+func (d *Machine) Committing(index uint64) { d.index = index }
+
+// Committed implements machine.Executor.
+func (d *Machine) Committed() {
+	if d.changed && d.OnChange != nil {
+		d.OnChange(d.index)
+	}
+	d.changed = false
+}
+
+// Reset implements machine.Executor.
+func (d *Machine) Reset() {
+	d.changed = false
+	if d.OnChange != nil {
+		index, _ := d.Applied()
+		d.OnChange(index)
+	}
+}
+
+// Execute implements machine.Executor.
+func (d *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+	res, err := d.dispatch(t, e, c)
+	if err == nil && res.Code == pb.Code_OK {
+		d.changed = true
+	}
+	return res, err
+}
+
+func (d *Machine) dispatch(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+	if lost, err := d.sealedForNobody(t, c); err != nil || lost {
+		return machine.Code(pb.Code_CONFLICT), err
+	}
+	switch o := c.Op.(type) {
+	case *pb.Command_PutNode:
+		return d.putNode(t, o.PutNode)
+	case *pb.Command_RemoveNode:
+		return d.removeNode(t, o.RemoveNode)
+	case *pb.Command_PutToken:
+		return d.putToken(t, o.PutToken)
+	case *pb.Command_UseToken:
+		return d.useToken(t, o.UseToken)
+	case *pb.Command_PutDomain:
+		return d.set(t, d.IDKey(nil, tabDomain, o.PutDomain.Domain.Hash), o.PutDomain.Domain.Sealed)
+	case *pb.Command_RemoveDomain:
+		return d.drop(t, d.IDKey(nil, tabDomain, o.RemoveDomain.Hash))
+	case *pb.Command_PutGroup:
+		return d.set(t, d.groupKey(o.PutGroup.Group), nil)
+	case *pb.Command_PutSetting:
+		return d.putSetting(t, o.PutSetting)
+	case *pb.Command_AddAccount:
+		return d.addAccount(t, o.AddAccount)
+	case *pb.Command_SetAccountStatus:
+		return d.setStatus(t, o.SetAccountStatus)
+	case *pb.Command_SetQuota:
+		return d.setQuota(t, o.SetQuota)
+	case *pb.Command_SetCredential:
+		return d.setCredential(t, o.SetCredential)
+	case *pb.Command_RemoveCredential:
+		return d.removeCredential(t, o.RemoveCredential)
+	case *pb.Command_AddAddress:
+		return d.addAddress(t, o.AddAddress)
+	case *pb.Command_RemoveAddress:
+		return d.removeAddress(t, o.RemoveAddress)
+	case *pb.Command_ShredAccount:
+		return d.shredAccount(t, o.ShredAccount)
+	case *pb.Command_PutShare:
+		return d.putShare(t, e, o.PutShare)
+	case *pb.Command_RemoveShare:
+		return d.removeShare(t, o.RemoveShare)
+	case *pb.Command_BeginRoot:
+		return d.beginRoot(t, o.BeginRoot)
+	case *pb.Command_UseRoot:
+		return d.useRoot(t, o.UseRoot)
+	case *pb.Command_Reseal:
+		return d.reseal(t, o.Reseal)
+	case *pb.Command_DropRoot:
+		return d.dropRoot(t, o.DropRoot)
+	case *pb.Command_Jump:
+		// Of the directory's counters, only the numbers of audit records are
+		// remembered elsewhere.
+		_, err := d.record(t, uint64(o.Jump.Uids), cluster.NodeID{}, nil)
+		return machine.Code(pb.Code_OK), err
+	case *pb.Command_Purge:
+		return d.purge(t, int(o.Purge.Limit))
+	case *pb.Command_Audit:
+		return d.audit(t, e, o.Audit)
+	case *pb.Command_KeepAudit:
+		return d.keepAudit(t, o.KeepAudit)
+	default:
+		return machine.Code(pb.Code_INVALID), nil
+	}
+}
+
+// set writes a row whether or not there is one.
+func (d *Machine) set(t *machine.Tx, key, value []byte) (*pb.Result, error) {
+	old, _, err := t.Fetch(key, nil)
+	if err != nil {
+		return nil, err
+	}
+	_, err = t.Put(key, old, value)
+	return machine.Code(pb.Code_OK), err
+}
+
+// drop removes a row that must be there.
+func (d *Machine) drop(t *machine.Tx, key []byte) (*pb.Result, error) {
+	old, found, err := t.Fetch(key, nil)
+	if err != nil {
+		return nil, err
+	}
+	if !found {
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	return machine.Code(pb.Code_OK), t.Delete(key, old)
+}
+
+func (d *Machine) groupKey(g uint32) []byte {
+	return append(d.TableKey(nil, tabGroup), byte(g>>24), byte(g>>16), byte(g>>8), byte(g))
+}
+
+func (d *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
+	key := d.IDKey(nil, tabNode, c.Id)
+	var old NodeRow
+	at, found, err := t.Fetch(key, func(v []byte) error { return old.decode(bytes.Clone(v)) })
+	if err != nil {
+		return nil, err
+	}
+	nameKey := d.IDKey(nil, tabNodeName, []byte(c.Name))
+	var holder []byte
+	_, taken, err := t.Fetch(nameKey, func(v []byte) error { holder = bytes.Clone(v); return nil })
+	if err != nil {
+		return nil, err
+	}
+	if taken && !bytes.Equal(holder, c.Id) || c.ExpectNew && found {
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	if !c.ExpectNew && !found { // an update must not bring back an evicted node
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	if found && old.Name != c.Name {
+		k := d.IDKey(nil, tabNodeName, []byte(old.Name))
+		if err := t.Delete(k, t.Hash(k, c.Id)); err != nil {
+			return nil, err
+		}
+	}
+	if !taken {
+		if _, err := t.Put(nameKey, machine.Absent, c.Id); err != nil {
+			return nil, err
+		}
+	}
+	// Members admit each other by this row before any group can hold an election, so it
+	// must survive a power loss without help from other nodes.
+	t.Sync = true
+	n := NodeRow{Name: c.Name, Address: c.Address, PublicKey: c.PublicKey, Level: c.Level, Leaving: c.Leaving}
+	_, err = t.Put(key, at, n.encode(nil))
+	return machine.Code(pb.Code_OK), err
+}
+
+func (d *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error) {
+	key := d.IDKey(nil, tabNode, c.Id)
+	var n NodeRow
+	at, found, err := t.Fetch(key, func(v []byte) error { return n.decode(bytes.Clone(v)) })
+	if err != nil {
+		return nil, err
+	}
+	if !found {
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	nameKey := d.IDKey(nil, tabNodeName, []byte(n.Name))
+	if err := t.Delete(nameKey, t.Hash(nameKey, c.Id)); err != nil {
+		return nil, err
+	}
+	if c.Stolen {
+		// With the node's state and root key, a thief can forge a proof for any token
+		// (H6).
+		if err := d.dropRows(t, d.TableKey(nil, tabToken)); err != nil {
+			return nil, err
+		}
+		if err := d.rootsStolen(t); err != nil {
+			return nil, err
+		}
+	} else if err := d.dropTokensOf(t, n.PublicKey); err != nil {
+		return nil, err
+	}
+	return machine.Code(pb.Code_OK), t.Delete(key, at)
+}
+
+// dropTokensOf removes the tokens bound to a node's key: with one that has not
+// expired an evicted node could join again and be given the keys (H6).
+func (d *Machine) dropTokensOf(t *machine.Tx, publicKey []byte) error {
+	return t.Scan(d.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
+		var row TokenRow
+		if err := row.decode(v); err != nil {
+			return false, err
+		}
+		if len(row.PublicKey) == 0 || !bytes.Equal(row.PublicKey, publicKey) {
+			return true, nil
+		}
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
+	})
+}
+
+func (d *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
+	key := d.IDKey(nil, tabToken, c.Id)
+	_, found, err := t.Fetch(key, nil)
+	if err != nil {
+		return nil, err
+	}
+	if found {
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	if err := d.dropStaleTokens(t); err != nil {
+		return nil, err
+	}
+	_, err = t.Put(key, machine.Absent, (&TokenRow{Verifier: c.Verifier, Expires: c.Expires}).encode(nil))
+	return machine.Code(pb.Code_OK), err
+}
+
+// dropStaleTokens removes expired tokens, which bounds the table.
+func (d *Machine) dropStaleTokens(t *machine.Tx) error {
+	return t.Scan(d.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
+		var row TokenRow
+		if err := row.decode(v); err != nil {
+			return false, err
+		}
+		if row.Expires >= d.EntryTime() {
+			return true, nil
+		}
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
+	})
+}
+
+// useToken binds a token to the first public key that uses it. The same key
+// may repeat that until the token expires; another is refused (H19).
+func (d *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
+	key := d.IDKey(nil, tabToken, c.Id)
+	var row TokenRow
+	at, found, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	switch {
+	case err != nil:
+		return nil, err
+	case !found:
+		return machine.Code(pb.Code_NO_SUCH), nil
+	case row.Expires < d.EntryTime():
+		return machine.Code(pb.Code_EXPIRED), nil
+	case len(row.PublicKey) > 0 && !bytes.Equal(row.PublicKey, c.PublicKey):
+		return machine.Code(pb.Code_NOT_PERMITTED), nil
+	}
+	row.PublicKey = c.PublicKey
+	_, err = t.Put(key, at, row.encode(nil))
+	return machine.Code(pb.Code_OK), err
+}
+
+func (d *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error) {
+	key := d.IDKey(nil, tabSetting, []byte(c.Name))
+	var row SettingRow
+	at, _, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	if err != nil {
+		return nil, err
+	}
+	if c.Expect != nil && *c.Expect != row.Version {
+		return &pb.Result{Code: pb.Code_CONFLICT, Version: row.Version}, nil
+	}
+	row.Version++
+	row.Value = c.Value
+	_, err = t.Put(key, at, row.encode(nil))
+	return &pb.Result{Version: row.Version}, err
+}
+
+// fetchAccount reads an account for an update. at is absent if there is none.
+func (d *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at machine.Sum, found bool, err error) {
+	row.ID = mailstore.AccountID(id)
+	at, found, err = t.Fetch(d.NumberKey(nil, tabDirAccount, id), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	return row, at, found, err
+}
+
+// putAccount writes an account back; caches compare the version.
+func (d *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) error {
+	row.Version++
+	_, err := t.Put(d.AccountKey(nil, tabDirAccount, row.ID), at, row.encode(nil))
+	return err
+}
+
+// addAccount makes an account in status OPENING. Repeating the same one is no
+// error, so that the plan over both groups can be taken up again (H14).
+func (d *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
+	row, _, found, err := d.fetchAccount(t, c.Id)
+	if err != nil {
+		return nil, err
+	}
+	owner, taken, err := d.owner(t, c.Address.Hash)
+	if err != nil {
+		return nil, err
+	}
+	if found {
+		if taken && owner == row.ID && row.Group == cluster.GroupID(c.Group) && row.Status != pb.AccountStatus_CLOSED {
+			return machine.Code(pb.Code_OK), nil
+		}
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	if taken {
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	row.Group = cluster.GroupID(c.Group)
+	row.Status = pb.AccountStatus_OPENING
+	row.WrappedKeys = c.WrappedKeys
+	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
+	row.Created = d.EntryTime()
+	row.Main = mailstore.Hash(c.Address.Hash)
+	row.Credentials, row.Addresses = 1, 1
+	if err := d.bindAddress(t, row.ID, c.Address); err != nil {
+		return nil, err
+	}
+	if _, err := t.Put(d.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
+		return nil, err
+	}
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, machine.Absent)
+}
+
+// owner returns the account an address belongs to.
+func (d *Machine) owner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
+	var row AddressRow
+	_, taken, err = t.Fetch(d.IDKey(nil, tabAddress, hash), row.decode)
+	return row.Account, taken, err
+}
+
+func (d *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
+	if _, err := t.Put(d.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
+		return err
+	}
+	_, err := t.Put(d.HashKey(nil, tabAccAddress, a, n.Hash), machine.Absent, nil)
+	return err
+}
+
+func (d *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byte) error {
+	key := d.IDKey(nil, tabAddress, hash)
+	at, found, err := t.Fetch(key, nil)
+	if err != nil {
+		return err
+	}
+	if !found {
+		return machine.Corrupt("address of an account")
+	}
+	if err := t.Delete(key, at); err != nil {
+		return err
+	}
+	key = d.HashKey(nil, tabAccAddress, a, hash)
+	return t.Delete(key, t.Hash(key, nil))
+}
+
+// openAccount is fetchAccount for commands on accounts that are not closed.
+func (d *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum, pb.Code, error) {
+	row, at, found, err := d.fetchAccount(t, id)
+	switch {
+	case err != nil:
+		return row, at, 0, err
+	case !found:
+		return row, at, pb.Code_NO_ACCOUNT, nil
+	case row.Status >= pb.AccountStatus_CLOSING:
+		return row, at, pb.Code_GONE, nil
+	}
+	return row, at, pb.Code_OK, nil
+}
+
+// setStatus changes an account's status. Setting the current status succeeds
+// regardless of from, because plans are repeated.
+func (d *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, error) {
+	row, at, found, err := d.fetchAccount(t, c.Id)
+	switch {
+	case err != nil:
+		return nil, err
+	case !found:
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
+	case row.Status == c.Status:
+		return machine.Code(pb.Code_OK), nil
+	case len(c.From) > 0 && !slices.Contains(c.From, row.Status):
+		return machine.Code(pb.Code_CONFLICT), nil
+	case row.Status >= pb.AccountStatus_CLOSING && c.Status < row.Status:
+		return machine.Code(pb.Code_GONE), nil // closing is irreversible
+	}
+	row.Status = c.Status
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+func (d *Machine) setQuota(t *machine.Tx, c *pb.SetQuota) (*pb.Result, error) {
+	row, at, cd, err := d.openAccount(t, c.Id)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+func (d *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
+	row, at, cd, err := d.openAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	if c.Version != nil && *c.Version != row.Version {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	key := d.HashKey(nil, tabCredential, row.ID, c.Credential.Id)
+	old, found, err := t.Fetch(key, nil)
+	if err != nil {
+		return nil, err
+	}
+	if !found && c.Existing {
+		return machine.Code(pb.Code_NO_SUCH), nil
+	}
+	if !found && !c.Only && row.Credentials >= MaxCredentials {
+		return machine.Code(pb.Code_LIMIT), nil
+	}
+	if c.Only {
+		if err := d.dropRows(t, d.AccountKey(nil, tabCredential, row.ID)); err != nil {
+			return nil, err
+		}
+		old, found, row.Credentials = machine.Absent, false, 0
+	}
+	if !found {
+		row.Credentials++
+	}
+	if _, err := t.Put(key, old, credentialOf(c.Credential).encode(nil)); err != nil {
+		return nil, err
+	}
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+func (d *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.Result, error) {
+	row, at, cd, err := d.openAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	res, err := d.drop(t, d.HashKey(nil, tabCredential, row.ID, c.Id))
+	if err != nil || res.Code != pb.Code_OK {
+		return res, err
+	}
+	row.Credentials--
+	return res, d.putAccount(t, &row, at)
+}
+
+func (d *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error) {
+	row, at, cd, err := d.openAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	owner, taken, err := d.owner(t, c.Address.Hash)
+	switch {
+	case err != nil:
+		return nil, err
+	case taken && owner == row.ID:
+		return machine.Code(pb.Code_OK), nil
+	case taken:
+		return machine.Code(pb.Code_EXISTS), nil
+	case row.Addresses >= MaxAddresses:
+		return machine.Code(pb.Code_LIMIT), nil
+	}
+	if err := d.bindAddress(t, row.ID, c.Address); err != nil {
+		return nil, err
+	}
+	row.Addresses++
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+func (d *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result, error) {
+	row, at, cd, err := d.openAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	owner, taken, err := d.owner(t, c.Hash)
+	switch {
+	case err != nil:
+		return nil, err
+	case !taken || owner != row.ID:
+		return machine.Code(pb.Code_NO_SUCH), nil
+	case string(row.Main[:]) == string(c.Hash):
+		return machine.Code(pb.Code_NOT_PERMITTED), nil // an account keeps its main address
+	}
+	if err := d.unbindAddress(t, row.ID, c.Hash); err != nil {
+		return nil, err
+	}
+	row.Addresses--
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+// shredAccount destroys a closing account's keys, credentials, addresses and share
+// records. The row stays, because ids are never reused.
+func (d *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, error) {
+	row, at, found, err := d.fetchAccount(t, c.Id)
+	switch {
+	case err != nil:
+		return nil, err
+	case !found:
+		return machine.Code(pb.Code_NO_ACCOUNT), nil
+	case row.Status < pb.AccountStatus_CLOSING:
+		return machine.Code(pb.Code_NOT_PERMITTED), nil
+	}
+	p := d.AccountKey(nil, tabAccAddress, row.ID)
+	var hashes [][]byte
+	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
+		hashes = append(hashes, bytes.Clone(k[len(p):]))
+		return true, nil
+	}); err != nil {
+		return nil, err
+	}
+	for _, h := range hashes {
+		if err := d.unbindAddress(t, row.ID, h); err != nil {
+			return nil, err
+		}
+	}
+	if err := d.dropRows(t, d.AccountKey(nil, tabCredential, row.ID)); err != nil {
+		return nil, err
+	}
+	if err := d.dropShares(t, row.ID); err != nil {
+		return nil, err
+	}
+	row.WrappedKeys, row.Credentials, row.Addresses, row.Main = nil, 0, 0, mailstore.Hash{}
+	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+}
+
+func (d *Machine) dropRows(t *machine.Tx, prefix []byte) error {
+	return t.Scan(prefix, func(k, v []byte) (bool, error) {
+		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
+	})
+}

@@ -1,0 +1,398 @@
+package directory
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strings"
+
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// RootState is the lifecycle stage of a root key. Frozen.
+type RootState byte
+
+// The states, in the order a key goes through them.
+const (
+	RootSpreading RootState = 1 // members fetch it; nothing is sealed under it
+	RootCurrent   RootState = 2
+	RootRetiring  RootState = 3 // its values are being resealed
+	RootDestroyed RootState = 4 // nothing needs it: members drop it
+)
+
+// RootRow is what the directory knows of a root key; the key is in the
+// members' keyrings alone.
+type RootRow struct {
+	Epoch   uint32
+	State   RootState
+	Mark    [16]byte // identifies the key
+	Created uint64   // ms
+	Since   uint64   // ms; when it became current, 0 before
+	// Stolen is set if a stolen node had the key. It must be replaced, and accounts
+	// resealed from it get new keys for new mail.
+	Stolen bool
+}
+
+func (r *RootRow) encode(b []byte) []byte {
+	b = machine.PutUint(append(b, machine.RowVersion), uint64(r.State))
+	b = append(b, r.Mark[:]...)
+	return machine.PutBool(machine.PutUint(machine.PutUint(b, r.Created), r.Since), r.Stolen)
+}
+
+func (r *RootRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	s := d.Uint()
+	if s < uint64(RootSpreading) || s > uint64(RootDestroyed) {
+		d.Fail()
+	}
+	r.State = RootState(s)
+	r.Mark = d.Hash()
+	r.Created = d.Uint()
+	r.Since = d.Uint()
+	r.Stolen = d.Bool()
+	return d.Done("root key")
+}
+
+// accountSettings is a name prefix of settings sealed under an account's keys.
+const accountSettings = "imap/mask/"
+
+// sealedByAccount reports whether a setting is sealed under an account's keys. All
+// others are sealed under a root key. Names in "account/" need command.LevelQueue.
+func sealedByAccount(name string) bool {
+	return strings.HasPrefix(name, accountSettings) || strings.HasPrefix(name, "account/")
+}
+
+// sealedEpoch returns the key epoch in a value sealed by crypto/keyring, or 0 if v is
+// not such a value.
+func sealedEpoch(v []byte) uint32 {
+	if len(v) < 5 || v[0] != 1 {
+		return 0
+	}
+	return binary.BigEndian.Uint32(v[1:])
+}
+
+func rootKey(k *machine.Keys, epoch uint32) []byte {
+	return binary.BigEndian.AppendUint32(k.TableKey(nil, tabRoot), epoch)
+}
+
+// sealedForNobody reports whether a command carries a value sealed under a destroyed
+// root key. Its proposer was behind, and the value could never be opened.
+func (d *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
+	var sealed []byte
+	switch o := c.Op.(type) {
+	case *pb.Command_Reseal:
+		for _, it := range o.Reseal.Items {
+			if lost, err := d.destroyed(t, it.Sealed); err != nil || lost {
+				return lost, err
+			}
+		}
+	case *pb.Command_AddAccount:
+		sealed = o.AddAccount.WrappedKeys
+	case *pb.Command_PutDomain:
+		sealed = o.PutDomain.Domain.Sealed
+	case *pb.Command_PutToken:
+		sealed = o.PutToken.Verifier
+	case *pb.Command_PutSetting:
+		if !sealedByAccount(o.PutSetting.Name) {
+			sealed = o.PutSetting.Value
+		}
+	}
+	return d.destroyed(t, sealed)
+}
+
+// destroyed reports whether a value is sealed under a root key that is destroyed.
+func (d *Machine) destroyed(t *machine.Tx, sealed []byte) (bool, error) {
+	e := sealedEpoch(sealed)
+	if e == 0 {
+		return false, nil
+	}
+	var row RootRow
+	found, err := t.Get(rootKey(&d.Keys, e), row.decode)
+	return found && row.State == RootDestroyed, err
+}
+
+// roots reads the root keys for change, in the order of their epochs.
+func (d *Machine) roots(t *machine.Tx) (rows []RootRow, at []machine.Sum, err error) {
+	err = t.Scan(d.TableKey(nil, tabRoot), func(k, v []byte) (bool, error) {
+		row := RootRow{Epoch: binary.BigEndian.Uint32(k[machine.PrefixLen+1:])}
+		rows, at = append(rows, row), append(at, t.Hash(k, v))
+		return true, rows[len(rows)-1].decode(v)
+	})
+	return rows, at, err
+}
+
+func (d *Machine) putRoot(t *machine.Tx, row *RootRow, old machine.Sum) error {
+	_, err := t.Put(rootKey(&d.Keys, row.Epoch), old, row.encode(nil))
+	return err
+}
+
+func (d *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) {
+	rows, at, err := d.roots(t)
+	if err != nil {
+		return nil, err
+	}
+	next := RootRow{Epoch: c.Epoch, State: RootSpreading, Mark: [16]byte(c.Mark), Created: c.Created}
+	if next.Created == 0 {
+		next.Created = d.EntryTime()
+	}
+	if i := slices.IndexFunc(rows, func(r RootRow) bool { return r.Epoch == c.Epoch }); i >= 0 {
+		if rows[i].Mark == next.Mark {
+			return machine.Code(pb.Code_OK), nil
+		}
+		return machine.Code(pb.Code_EXISTS), nil
+	}
+	if c.Current != (len(rows) == 0) || len(rows) > 0 && c.Epoch < rows[len(rows)-1].Epoch {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	if c.Current {
+		next.State, next.Since = RootCurrent, next.Created
+	}
+	for i := range rows {
+		if rows[i].State != RootSpreading {
+			continue
+		}
+		if rows[i].Epoch != c.Instead {
+			return machine.Code(pb.Code_CONFLICT), nil
+		}
+		// Nothing was ever sealed under it.
+		rows[i].State = RootDestroyed
+		if err := d.putRoot(t, &rows[i], at[i]); err != nil {
+			return nil, err
+		}
+	}
+	return machine.Code(pb.Code_OK), d.putRoot(t, &next, machine.Absent)
+}
+
+// rootsStolen marks every root key as stolen.
+func (d *Machine) rootsStolen(t *machine.Tx) error {
+	rows, at, err := d.roots(t)
+	for i := range rows {
+		if err != nil || rows[i].State == RootDestroyed || rows[i].Stolen {
+			continue
+		}
+		rows[i].Stolen = true
+		err = d.putRoot(t, &rows[i], at[i])
+	}
+	return err
+}
+
+func (d *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
+	rows, at, err := d.roots(t)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(rows, func(r RootRow) bool { return r.Epoch == c.Epoch })
+	switch {
+	case i < 0:
+		return machine.Code(pb.Code_NO_SUCH), nil
+	case rows[i].State == RootCurrent:
+		return machine.Code(pb.Code_OK), nil
+	case rows[i].State != RootSpreading:
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	for j := range rows {
+		switch {
+		case j == i:
+			rows[j].State, rows[j].Since = RootCurrent, d.EntryTime()
+		case rows[j].State == RootCurrent:
+			rows[j].State = RootRetiring
+		default:
+			continue
+		}
+		if err := d.putRoot(t, &rows[j], at[j]); err != nil {
+			return nil, err
+		}
+	}
+	return machine.Code(pb.Code_OK), nil
+}
+
+// dropRoot checks every sealed value itself, because the proposer's view may be stale
+// and destroying a key too early loses mail.
+func (d *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
+	row := RootRow{Epoch: c.Epoch}
+	at, found, err := t.Fetch(rootKey(&d.Keys, c.Epoch), row.decode)
+	switch {
+	case err != nil:
+		return nil, err
+	case !found:
+		return machine.Code(pb.Code_NO_SUCH), nil
+	case row.State == RootDestroyed:
+		return machine.Code(pb.Code_OK), nil
+	case row.State != RootRetiring:
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	used := false
+	if err := scanSealed(d.Keys, t.Scan, func(s Sealed) (bool, error) {
+		used = sealedEpoch(s.Value) == c.Epoch
+		return !used, nil
+	}); err != nil {
+		return nil, err
+	}
+	if used {
+		return machine.Code(pb.Code_CONFLICT), nil
+	}
+	// Members destroy the key after applying this, so a crash must not bring back an
+	// earlier state that needs it.
+	t.Sync = true
+	row.State = RootDestroyed
+	return machine.Code(pb.Code_OK), d.putRoot(t, &row, at)
+}
+
+// reseal replaces the values that are unchanged since the proposer read them.
+// Resealing an account's keys does not count as a change of the account.
+func (d *Machine) reseal(t *machine.Tx, c *pb.Reseal) (*pb.Result, error) {
+	n := uint64(0)
+	for _, it := range c.Items {
+		row, key := sealedRow(d.Keys, it.What, it.Key)
+		if row == nil {
+			return machine.Code(pb.Code_INVALID), nil
+		}
+		same := false
+		at, found, err := t.Fetch(key, func(v []byte) error {
+			err := row.decode(bytes.Clone(v))
+			same = err == nil && bytes.Equal(*row.sealed(), it.Old)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+		if !found || !same {
+			continue
+		}
+		*row.sealed() = it.Sealed
+		if _, err := t.Put(key, at, row.encode(nil)); err != nil {
+			return nil, err
+		}
+		n++
+	}
+	return &pb.Result{Version: n}, nil
+}
+
+// Sealed is a value of the directory under a root key.
+type Sealed struct {
+	What  pb.Reseal_What
+	Key   []byte // as Reseal names it
+	Value []byte
+}
+
+// Epoch returns the root key's epoch that the value names.
+func (s Sealed) Epoch() uint32 { return sealedEpoch(s.Value) }
+
+// sealer is a row with a value under a root key.
+type sealer interface {
+	encode([]byte) []byte
+	decode([]byte) error
+	sealed() *[]byte
+}
+
+func (r *AccountRow) sealed() *[]byte { return &r.WrappedKeys }
+
+func (r *TokenRow) sealed() *[]byte { return &r.Verifier }
+
+func (r *SettingRow) sealed() *[]byte { return &r.Value }
+
+// domainRow is a domain's, which is nothing but its sealed name.
+type domainRow struct{ name []byte }
+
+func (r *domainRow) encode(b []byte) []byte { return append(b, r.name...) }
+
+func (r *domainRow) decode(v []byte) error { r.name = v; return nil }
+
+func (r *domainRow) sealed() *[]byte { return &r.name }
+
+// sealedTables are all places of the directory with values under a root key.
+var sealedTables = []struct {
+	what  pb.Reseal_What
+	table byte
+	row   func() sealer
+}{
+	{pb.Reseal_ACCOUNT, tabDirAccount, func() sealer { return &AccountRow{} }},
+	{pb.Reseal_DOMAIN, tabDomain, func() sealer { return &domainRow{} }},
+	{pb.Reseal_TOKEN, tabToken, func() sealer { return &TokenRow{} }},
+	{pb.Reseal_SETTING, tabSetting, func() sealer { return &SettingRow{} }},
+}
+
+func sealedRow(k machine.Keys, what pb.Reseal_What, id []byte) (sealer, []byte) {
+	for _, s := range sealedTables {
+		if s.what == what {
+			return s.row(), k.IDKey(nil, s.table, id)
+		}
+	}
+	return nil, nil
+}
+
+// scanSealed calls fn for each value under a root key until it returns false.
+// Key and value are only good during the call.
+func scanSealed(k machine.Keys, scan func(prefix []byte, fn func(k, v []byte) (bool, error)) error, fn func(Sealed) (bool, error)) error {
+	more := true
+	for _, s := range sealedTables {
+		row := s.row()
+		if err := scan(k.TableKey(nil, s.table), func(key, v []byte) (bool, error) {
+			id := key[machine.PrefixLen+1:]
+			if s.what == pb.Reseal_SETTING && sealedByAccount(string(id)) {
+				return true, nil
+			}
+			err := row.decode(v)
+			if err == nil && len(*row.sealed()) > 0 {
+				more, err = fn(Sealed{s.what, id, *row.sealed()})
+			}
+			return more, err
+		}); err != nil || !more {
+			return err
+		}
+	}
+	return nil
+}
+
+// Roots returns the root keys in the order of their epochs.
+func (r *Reader) Roots() ([]RootRow, error) {
+	var out []RootRow
+	err := r.Scan(r.TableKey(nil, tabRoot), func(k, v []byte) error {
+		if len(k) != 4 {
+			return machine.Corrupt("root key's epoch")
+		}
+		out = append(out, RootRow{Epoch: binary.BigEndian.Uint32(k)})
+		return out[len(out)-1].decode(v)
+	})
+	return out, err
+}
+
+// Sealed calls fn for each value under a root key until it returns false. Key
+// and value are only good during the call.
+func (r *Reader) Sealed(fn func(Sealed) (bool, error)) error {
+	return scanSealed(r.Keys, func(prefix []byte, each func(k, v []byte) (bool, error)) error {
+		stop := errors.New("enough")
+		err := r.Scan(prefix, func(k, v []byte) error {
+			more, err := each(append(prefix[:len(prefix):len(prefix)], k...), v)
+			if err == nil && !more {
+				err = stop
+			}
+			return err
+		})
+		if err == stop {
+			err = nil
+		}
+		return err
+	}, fn)
+}
+
+func (c *checker) roots(r *Reader) error {
+	rows, err := r.Roots()
+	if err != nil {
+		return err
+	}
+	count := map[RootState]int{}
+	destroyed := map[uint32]bool{}
+	for _, row := range rows {
+		count[row.State]++
+		destroyed[row.Epoch] = row.State == RootDestroyed
+	}
+	c.Want(7, len(rows) == 0 || count[RootCurrent] == 1, "%d current root keys", count[RootCurrent])
+	c.Want(7, count[RootSpreading] <= 1, "%d root keys are handed out", count[RootSpreading])
+	return r.Sealed(func(s Sealed) (bool, error) {
+		c.Want(7, !destroyed[s.Epoch()], "a value (%s) is sealed under root key %d, which is destroyed", s.What, s.Epoch())
+		return true, c.Context.Err()
+	})
+}

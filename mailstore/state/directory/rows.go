@@ -1,0 +1,206 @@
+package directory
+
+import (
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// Tables of the directory. Frozen: the bytes are on disk and in snapshots. Package machine
+// uses 00, 01, 0f, 10 and 13.
+const (
+	tabNode       = 0x40 // node id
+	tabNodeName   = 0x41 // name → node id
+	tabToken      = 0x42 // token id
+	tabDomain     = 0x43 // domain hash → sealed
+	tabDirAccount = 0x44 // account
+	tabAddress    = 0x45 // address hash → account, sealed
+	tabAccAddress = 0x46 // account, address hash → nothing
+	tabGroup      = 0x47 // group u32 → nothing
+	tabSetting    = 0x48 // name
+	tabCredential = 0x49 // account, credential id
+	tabShare      = 0x4a // grantee, owner → version
+	tabShared     = 0x4b // owner, grantee → nothing
+	tabAudit      = 0x4c // number u64: records of the audit log
+	tabAuditHead  = 0x4d // where it begins and ends
+	tabRoot       = 0x50 // root key's epoch u32
+)
+
+var tables = []byte{
+	tabNode, tabNodeName, tabToken, tabDomain, tabDirAccount, tabAddress, tabAccAddress, tabGroup,
+	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRoot,
+}
+
+// Domain is a domain that mail is taken for: a keyed hash and the sealed name.
+type Domain struct {
+	Hash   mailstore.Hash
+	Sealed []byte
+}
+
+// NodeRow is a member of the cluster.
+type NodeRow struct {
+	ID        cluster.NodeID
+	Name      string
+	Address   string // host:port of the cluster port
+	PublicKey []byte // SubjectPublicKeyInfo of its certificate
+	Level     uint32 // newest feature level it supports
+	Leaving   bool
+}
+
+func (n *NodeRow) encode(b []byte) []byte {
+	b = machine.PutBytes(append(b, machine.RowVersion), []byte(n.Name))
+	b = machine.PutBytes(b, []byte(n.Address))
+	b = machine.PutBytes(b, n.PublicKey)
+	b = machine.PutUint(b, uint64(n.Level))
+	return machine.PutBool(b, n.Leaving)
+}
+
+func (n *NodeRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	n.Name = string(d.Bytes())
+	n.Address = string(d.Bytes())
+	n.PublicKey = d.Bytes()
+	n.Level = d.Uint32()
+	n.Leaving = d.Bool()
+	return d.Done("node")
+}
+
+// TokenRow is a join token's verifier.
+type TokenRow struct {
+	ID        [16]byte
+	Verifier  []byte // sealed
+	Expires   uint64 // ms
+	PublicKey []byte // the key it is bound to; empty: not used yet
+}
+
+func (r *TokenRow) encode(b []byte) []byte {
+	b = machine.PutBytes(append(b, machine.RowVersion), r.Verifier)
+	return machine.PutBytes(machine.PutUint(b, r.Expires), r.PublicKey)
+}
+
+func (r *TokenRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Verifier = d.Bytes()
+	r.Expires = d.Uint()
+	r.PublicKey = d.Bytes()
+	return d.Done("token")
+}
+
+// SettingRow is a named, sealed cluster setting.
+type SettingRow struct {
+	Name    string
+	Version uint64 // raised by every change, from 1
+	Value   []byte
+}
+
+func (r *SettingRow) encode(b []byte) []byte {
+	return append(machine.PutUint(append(b, machine.RowVersion), r.Version), r.Value...)
+}
+
+func (r *SettingRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Version = d.Uint()
+	r.Value = d.Rest
+	if d.Bad {
+		return machine.Corrupt("setting")
+	}
+	return nil
+}
+
+// AccountRow is an account as the directory knows it.
+type AccountRow struct {
+	ID            mailstore.AccountID
+	Group         cluster.GroupID
+	Status        pb.AccountStatus
+	WrappedKeys   []byte // empty once shredded
+	QuotaBytes    uint64
+	QuotaMessages uint64
+	Created       uint64         // ms
+	Main          mailstore.Hash // of its main address
+	Version       uint64         // raised by every change of the account, its credentials or addresses
+	Credentials   uint32
+	Addresses     uint32
+}
+
+func (r *AccountRow) encode(b []byte) []byte {
+	b = machine.PutUint(append(b, machine.RowVersion), uint64(r.Group))
+	b = machine.PutUint(b, uint64(r.Status))
+	b = machine.PutBytes(b, r.WrappedKeys)
+	b = machine.PutUint(b, r.QuotaBytes)
+	b = machine.PutUint(b, r.QuotaMessages)
+	b = machine.PutUint(b, r.Created)
+	b = append(b, r.Main[:]...)
+	b = machine.PutUint(b, r.Version)
+	b = machine.PutUint(b, uint64(r.Credentials))
+	return machine.PutUint(b, uint64(r.Addresses))
+}
+
+func (r *AccountRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Group = cluster.GroupID(d.Uint32())
+	s := d.Uint()
+	if s > uint64(pb.AccountStatus_CLOSED) {
+		d.Fail()
+	}
+	r.Status = pb.AccountStatus(s)
+	r.WrappedKeys = d.Bytes()
+	r.QuotaBytes = d.Uint()
+	r.QuotaMessages = d.Uint()
+	r.Created = d.Uint()
+	r.Main = d.Hash()
+	r.Version = d.Uint()
+	r.Credentials = d.Uint32()
+	r.Addresses = d.Uint32()
+	return d.Done("directory account")
+}
+
+// AddressRow maps an address to its account.
+type AddressRow struct {
+	Hash    mailstore.Hash
+	Account mailstore.AccountID
+	Sealed  []byte
+}
+
+func (r *AddressRow) encode(b []byte) []byte {
+	return append(machine.PutUint(append(b, machine.RowVersion), uint64(r.Account)), r.Sealed...)
+}
+
+func (r *AddressRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Account = mailstore.AccountID(d.Uint())
+	r.Sealed = d.Rest
+	if d.Bad {
+		return machine.Corrupt("address")
+	}
+	return nil
+}
+
+// CredentialRow is one way to log in to an account.
+type CredentialRow struct {
+	ID       [16]byte
+	Scope    string // "": everything
+	Label    []byte // sealed
+	Verifier []byte // sealed
+	Created  uint64 // ms
+}
+
+func credentialOf(c *pb.Credential) *CredentialRow {
+	return &CredentialRow{ID: [16]byte(c.Id), Scope: c.Scope, Label: c.Label, Verifier: c.Verifier, Created: c.Created}
+}
+
+func (r *CredentialRow) encode(b []byte) []byte {
+	b = machine.PutBytes(append(b, machine.RowVersion), []byte(r.Scope))
+	b = machine.PutBytes(b, r.Label)
+	b = machine.PutBytes(b, r.Verifier)
+	return machine.PutUint(b, r.Created)
+}
+
+func (r *CredentialRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Scope = string(d.Bytes())
+	r.Label = d.Bytes()
+	r.Verifier = d.Bytes()
+	r.Created = d.Uint()
+	return d.Done("credential")
+}

@@ -1,0 +1,171 @@
+package machine
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	iofs "io/fs"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster"
+)
+
+var errDamaged = errors.New("the state database is damaged")
+
+// IsDamage reports whether err means that the database files are corrupted. A crash, a
+// power loss or a failed read or write is not damage.
+func IsDamage(err error) bool {
+	var fromFS interface{ Damage() }
+	return errors.Is(err, errDamaged) || errors.As(err, &fromFS) || pebble.IsCorruptionError(err)
+}
+
+// openError classifies an error of pebble.Open. Pebble has no error values for
+// a truncated table or options file; TestDamagedFiles depends on these texts.
+func openError(err error) error {
+	if IsDamage(err) || errors.Is(err, iofs.ErrNotExist) ||
+		strings.Contains(err.Error(), "object size mismatch") || strings.Contains(err.Error(), "name from file") {
+		return fmt.Errorf("%w: %w", errDamaged, err)
+	}
+	return fmt.Errorf("state: open database: %w", err)
+}
+
+// lengthFS is a file system that can authenticate the lengths of files: cryptfs.
+type lengthFS interface {
+	WithLengths(dir string, match func(name string) bool) (vfs.FS, error)
+	LengthRecord(name string) (of string, ok bool)
+}
+
+func isLog(name string) bool { return strings.HasSuffix(name, ".log") }
+
+// guardFiles looks for missing files that Pebble would not miss, and returns the
+// file system that Pebble should use.
+func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
+	names, err := fs.List(dir)
+	if err != nil {
+		return nil, fmt.Errorf("state: list files: %w", err)
+	}
+	has := func(prefix string) bool {
+		return slices.ContainsFunc(names, func(n string) bool { return strings.HasPrefix(n, prefix) })
+	}
+	// The options file is the last file of a new database. Without the manifest
+	// marker Pebble would start an empty database and delete all tables.
+	for _, marker := range []string{"marker.manifest.", "marker.format-version."} {
+		if has("OPTIONS-") && !has(marker) {
+			return nil, fmt.Errorf("%w: the file %s* is missing", errDamaged, marker)
+		}
+	}
+	lengths, ok := fs.(lengthFS)
+	if !ok {
+		return orderedMarkers{fs}, nil
+	}
+	// A crash in Open can leave no log, but then it leaves no record of one either.
+	// The previous release removes logs without their records, but writes newer logs.
+	for _, name := range names {
+		of, ok := lengths.LengthRecord(name)
+		notOlder := func(n string) bool { return isLog(n) && (len(n) > len(of) || len(n) == len(of) && n >= of) }
+		if ok && isLog(of) && !slices.ContainsFunc(names, notOlder) {
+			return nil, fmt.Errorf("%w: the file %s is missing", errDamaged, of)
+		}
+	}
+	// Pebble accepts a truncated log or manifest as the result of a crash. The
+	// manifest has the lengths of the tables.
+	fs, err = lengths.WithLengths(dir, func(name string) bool { return isLog(name) || strings.HasPrefix(name, "MANIFEST-") })
+	if err != nil {
+		return nil, fmt.Errorf("state: remove old length records: %w", err)
+	}
+	return orderedMarkers{fs}, nil
+}
+
+// orderedMarkers syncs the directory before a marker is created or removed.
+// Pebble creates a manifest, creates its marker and removes the old marker with
+// one sync at the end. If a power loss kept only a later step, the database would
+// look as if a file were missing.
+type orderedMarkers struct{ vfs.FS }
+
+func (fs orderedMarkers) barrier(name string) error {
+	if !strings.HasPrefix(fs.PathBase(name), "marker.") {
+		return nil
+	}
+	d, err := fs.OpenDir(fs.PathDir(name))
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
+// Create implements vfs.FS.
+func (fs orderedMarkers) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if err := fs.barrier(name); err != nil {
+		return nil, err
+	}
+	return fs.FS.Create(name, category)
+}
+
+// Remove implements vfs.FS.
+func (fs orderedMarkers) Remove(name string) error {
+	if err := fs.barrier(name); err != nil {
+		return err
+	}
+	return fs.FS.Remove(name)
+}
+
+// verify compares the rows of every group with the group's recorded digest.
+func (db *DB) verify() error {
+	it, err := db.p.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceReplicated}, UpperBound: []byte{spaceReplicated + 1}})
+	if err != nil {
+		return fmt.Errorf("state: scan: %w", err)
+	}
+	var groups []cluster.GroupID
+	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {
+		g := cluster.GroupID(binary.BigEndian.Uint32(it.Key()[1:]))
+		groups = append(groups, g)
+		ok = it.SeekGE(Upper(groupPrefix(g)))
+	}
+	if err := CloseIter(it, nil); err != nil {
+		return err
+	}
+	errs := make([]error, len(groups))
+	var wg sync.WaitGroup
+	for i, g := range groups {
+		wg.Go(func() {
+			m := &Machine{Keys: newKeys(g), db: db}
+			got, want, index, err := m.Recompute(context.Background(), nil)
+			if err == nil && got != want {
+				err = fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
+			}
+			errs[i] = err
+		})
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// deferDamage keeps damage that is found while Open runs, so that Open returns
+// it and the process need not end. It reports whether it kept err.
+func (db *DB) deferDamage(err error) bool {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if !db.verifying || !IsDamage(err) {
+		return false
+	}
+	db.damage = fmt.Errorf("%w: %w", errDamaged, err)
+	return true
+}
+
+// verified takes the result of verify and adds the damage kept by deferDamage.
+// After a success, damage is fatal again.
+func (db *DB) verified(err error) error {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if db.damage != nil {
+		err = db.damage
+	}
+	db.verifying = err != nil
+	return err
+}

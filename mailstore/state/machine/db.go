@@ -1,0 +1,285 @@
+package machine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"strings"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/bloom"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster"
+)
+
+// pebbleFormat is pinned: a newer Pebble must not make a data directory that
+// the previous release cannot open (P8).
+const pebbleFormat = pebble.FormatTableFormatV6
+
+// Options configure a DB. The zero value works.
+type Options struct {
+	CacheBytes    int64 // block cache; 0: 64 MiB
+	MemTableBytes int   // one memtable; 0: 16 MiB
+	Logger        *slog.Logger
+	// Verify makes Open read every row and compare each group with its recorded
+	// digest. Open then returns any damage (see IsDamage) instead of calling Fatal.
+	Verify bool
+	// Fatal is called, at most once, when the database can not be trusted to
+	// write any more: the process should end (a failed fsync is never retried
+	// on the same file). It may be called from any goroutine.
+	Fatal func(error)
+}
+
+// DB is the one Pebble database of a node, which holds the machines of all its
+// groups.
+type DB struct {
+	p     *pebble.DB
+	fs    vfs.FS
+	dir   string
+	stage string // where states to be installed are staged
+	opts  Options
+	log   *slog.Logger
+	fatal sync.Once
+
+	mu        sync.Mutex
+	machines  map[cluster.GroupID]*Machine
+	verifying bool  // Open has not finished verifying
+	damage    error // found while verifying
+}
+
+// Open opens or makes the database in dir. Anything staged and not installed
+// is removed.
+func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
+	if opts.CacheBytes == 0 {
+		opts.CacheBytes = 64 << 20
+	}
+	if opts.MemTableBytes == 0 {
+		opts.MemTableBytes = 16 << 20
+	}
+	if opts.Logger == nil {
+		opts.Logger = slog.New(slog.DiscardHandler)
+	}
+	db := &DB{
+		fs: fs, dir: dir, stage: fs.PathJoin(dir, "stage"), opts: opts, log: opts.Logger,
+		machines: make(map[cluster.GroupID]*Machine), verifying: opts.Verify,
+	}
+	if err := fs.MkdirAll(dir, 0o700); err != nil {
+		return nil, fmt.Errorf("state: make %s: %w", fs.PathBase(dir), err)
+	}
+	if err := removeStage(fs, db.stage); err != nil {
+		return nil, err
+	}
+	guarded, err := guardFiles(fs, dir)
+	if err != nil {
+		return nil, err
+	}
+	cache := pebble.NewCache(opts.CacheBytes)
+	defer cache.Unref()
+	po := &pebble.Options{
+		FS:                    guarded,
+		Cache:                 cache,
+		FormatMajorVersion:    pebbleFormat,
+		MemTableSize:          uint64(opts.MemTableBytes),
+		L0CompactionThreshold: 4,
+		// Applies come in bursts; extra memtables absorb writes during a flush.
+		MemTableStopWritesThreshold: 4,
+		L0StopWritesThreshold:       40,
+		LBaseMaxBytes:               64 << 20,
+		MaxOpenFiles:                2000,
+		BytesPerSync:                1 << 20,
+		WALBytesPerSync:             0,
+		Cleaner:                     eraser{},
+		// Start a new manifest as soon as the old one is larger than a fresh one would be,
+		// so that Compact leaves none under an old file key.
+		MaxManifestFileSize: 1,
+		Logger:              pebbleLog{db},
+		EventListener: &pebble.EventListener{
+			BackgroundError: db.backgroundError,
+			DiskSlow: func(i pebble.DiskSlowInfo) {
+				db.log.Warn("state: slow disk", "op", i.OpType.String(), "took", i.Duration)
+			},
+			WriteStallBegin: func(i pebble.WriteStallBeginInfo) {
+				db.log.Warn("state: writes stall", "reason", i.Reason)
+			},
+			DataCorruption: func(i pebble.DataCorruptionInfo) {
+				db.Fail(fmt.Errorf("state: damaged table: %w", i.Details))
+			},
+		},
+	}
+	for i := range po.Levels {
+		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		po.Levels[i].BlockSize = tableBlock
+	}
+	p, err := pebble.Open(dir, po)
+	if err != nil {
+		return nil, openError(err)
+	}
+	db.p = p
+	if opts.Verify {
+		if err := db.verified(db.verify()); err != nil {
+			return nil, errors.Join(err, db.Close())
+		}
+	}
+	return db, nil
+}
+
+// tableBlock is the unit of reading and compression. With Pebble's default of 4 KiB,
+// listing a mailbox pays the overhead of many blocks (DESIGN.md).
+const tableBlock = 16 << 10
+
+// Close closes the database. Machines, readers and views must be closed.
+func (db *DB) Close() error {
+	if err := db.p.Close(); err != nil {
+		return fmt.Errorf("state: close database: %w", err)
+	}
+	return nil
+}
+
+// Compact rewrites every range of every group, so that deleted rows leave the disk
+// (P6, R17). It may take long; it stops when ctx ends.
+func (db *DB) Compact(ctx context.Context) error {
+	// A write-ahead log is removed once its content is flushed.
+	if err := db.p.Flush(); err != nil {
+		return fmt.Errorf("state: flush: %w", err)
+	}
+	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceLocal + 1}, true); err != nil {
+		return fmt.Errorf("state: compact: %w", err)
+	}
+	return db.renewOptions()
+}
+
+// renewOptions rewrites Pebble's options file, so that it needs no old key. Pebble
+// itself does so only when it opens the database.
+func (db *DB) renewOptions() error {
+	names, err := db.fs.List(db.dir)
+	if err != nil {
+		return fmt.Errorf("state: renew options: %w", err)
+	}
+	for _, name := range names {
+		if !strings.HasPrefix(name, "OPTIONS-") {
+			continue
+		}
+		// Pebble removes a leftover of this name.
+		path, temp := db.fs.PathJoin(db.dir, name), db.fs.PathJoin(db.dir, "temporary.000000.dbtmp")
+		if err := vfs.Copy(db.fs, path, temp); errors.Is(err, fs.ErrNotExist) {
+			continue // the file of the previous start, which Pebble deletes in the background
+		} else if err != nil {
+			return fmt.Errorf("state: renew options: %w", err)
+		}
+		if err := db.fs.Rename(temp, path); err != nil {
+			return fmt.Errorf("state: renew options: %w", err)
+		}
+	}
+	d, err := db.fs.OpenDir(db.dir)
+	if err != nil {
+		return fmt.Errorf("state: renew options: %w", err)
+	}
+	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+		return fmt.Errorf("state: renew options: %w", err)
+	}
+	return nil
+}
+
+// Pebble returns the underlying database, for metrics and single reads. A write to it
+// bypasses the digest.
+func (db *DB) Pebble() *pebble.DB { return db.p }
+
+// claim registers the machine of a group: there is one at a time.
+func (db *DB) claim(m *Machine) error {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if db.machines[m.group] != nil {
+		return fmt.Errorf("state: group %s is open already", m.group)
+	}
+	db.machines[m.group] = m
+	return nil
+}
+
+func (db *DB) release(m *Machine) {
+	db.mu.Lock()
+	defer db.mu.Unlock()
+	if db.machines[m.group] == m {
+		delete(db.machines, m.group)
+	}
+}
+
+// Fail reports an error after which the database cannot be trusted (Options.Fatal).
+func (db *DB) Fail(err error) {
+	if db.deferDamage(err) {
+		return
+	}
+	db.fatal.Do(func() {
+		db.log.Error("state: the database failed", "err", err)
+		if db.opts.Fatal != nil {
+			db.opts.Fatal(err)
+		}
+	})
+}
+
+// backgroundError handles a failed flush or compaction. The cause may be a failed
+// fsync, so the file cannot be trusted. Cancellation is harmless.
+func (db *DB) backgroundError(err error) {
+	if errors.Is(err, pebble.ErrCancelledCompaction) || errors.Is(err, context.Canceled) {
+		return
+	}
+	db.Fail(fmt.Errorf("state: background write: %w", err))
+}
+
+// eraser removes obsolete files immediately. Pebble's own cleaner keeps a few
+// write-ahead logs for reuse, so expunged data would stay in them while the node is
+// idle (P6). Pebble keeps none if the cleaner needs file contents, which
+// ArchiveCleaner declares. Clean and String come from DeleteCleaner, which is embedded
+// less deeply.
+type eraser struct {
+	pebble.DeleteCleaner
+	keepsNoLogs
+}
+
+type keepsNoLogs struct{ pebble.ArchiveCleaner }
+
+// pebbleLog passes Pebble's own messages on. They carry file names and sizes,
+// no keys.
+type pebbleLog struct{ db *DB }
+
+func (l pebbleLog) Infof(format string, args ...any) {
+	l.db.log.Debug("pebble: " + fmt.Sprintf(format, args...))
+}
+
+func (l pebbleLog) Errorf(format string, args ...any) {
+	l.db.log.Error("pebble: " + fmt.Sprintf(format, args...))
+}
+
+// Fatalf is where Pebble gives up, for example after a failed WAL sync. It
+// must not return.
+func (l pebbleLog) Fatalf(format string, args ...any) {
+	err := fmt.Errorf("state: pebble: "+format, args...)
+	l.db.Fail(err)
+	panic(err)
+}
+
+// Drop durably removes this node's state of a group, so that the node can rejoin after
+// losing the group's log. The group must not be open.
+func (db *DB) Drop(g cluster.GroupID) error {
+	db.mu.Lock()
+	open := db.machines[g] != nil
+	db.mu.Unlock()
+	if open {
+		return fmt.Errorf("state: group %s is open", g)
+	}
+	b := db.p.NewBatch()
+	for _, space := range []byte{spaceReplicated, spaceLocal} {
+		prefix := groupPrefix(g)
+		prefix[0] = space
+		if err := b.DeleteRange(prefix, Upper(prefix), nil); err != nil {
+			return fmt.Errorf("state: drop group %s: %w", g, err)
+		}
+	}
+	if err := b.Commit(pebble.Sync); err != nil {
+		return fmt.Errorf("state: drop group %s: %w", g, err)
+	}
+	return nil
+}

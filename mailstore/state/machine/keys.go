@@ -1,0 +1,74 @@
+package machine
+
+import (
+	"encoding/binary"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+)
+
+// The first byte of every key. Frozen: the keys are on disk.
+const (
+	spaceReplicated = 0x01 // group u32, table u8, ...: the state of a group
+	spaceLocal      = 0x02 // group u32, kind u8, ...: facts of this node only
+)
+
+// Kinds of node-local rows.
+const localCheck = 0x01 // index u64 → digest at that check
+
+// Tables of every group. Frozen: the bytes are on disk and in snapshots.
+const (
+	tabApplied = 0x00 // index, term, digest; never part of the digest or a view
+	tabClock   = 0x01
+	tabOp      = 0x0f // operation id → result
+	tabOpAge   = 0x10 // sequence u64 → operation id, time
+	tabWhole   = 0x13 // node id → whole
+)
+
+// PrefixLen is the number of bytes before the table in a key.
+const PrefixLen = 1 + 4
+
+func groupPrefix(g cluster.GroupID) []byte {
+	return binary.BigEndian.AppendUint32([]byte{spaceReplicated}, uint32(g))
+}
+
+func localPrefix(g cluster.GroupID, kind byte) []byte {
+	return append(binary.BigEndian.AppendUint32([]byte{spaceLocal}, uint32(g)), kind)
+}
+
+// Keys builds the keys of one group. Methods append to b, which callers reuse.
+type Keys struct{ prefix [PrefixLen]byte }
+
+func newKeys(g cluster.GroupID) Keys { return Keys{prefix: [PrefixLen]byte(groupPrefix(g))} }
+
+// TableKey appends the prefix of table t.
+func (k *Keys) TableKey(b []byte, t byte) []byte { return append(append(b, k.prefix[:]...), t) }
+
+// IDKey appends the key of an id.
+func (k *Keys) IDKey(b []byte, t byte, id []byte) []byte { return append(k.TableKey(b, t), id...) }
+
+// NumberKey appends the key of a number.
+func (k *Keys) NumberKey(b []byte, t byte, n uint64) []byte {
+	return binary.BigEndian.AppendUint64(k.TableKey(b, t), n)
+}
+
+// AccountKey appends the key of an account.
+func (k *Keys) AccountKey(b []byte, t byte, a mailstore.AccountID) []byte {
+	return k.NumberKey(b, t, uint64(a))
+}
+
+// HashKey appends the key of a hash within an account.
+func (k *Keys) HashKey(b []byte, t byte, a mailstore.AccountID, h []byte) []byte {
+	return append(k.AccountKey(b, t, a), h...)
+}
+
+// Upper returns the smallest key above every key that begins with p.
+func Upper(p []byte) []byte {
+	out := append([]byte(nil), p...)
+	for i := len(out) - 1; i >= 0; i-- {
+		if out[i]++; out[i] != 0 {
+			return out[:i+1]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,571 @@
+package machine
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/command"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+)
+
+const (
+	// opWindow and opCommands bound the memory of operation ids: one is
+	// forgotten only when both have passed (R13).
+	opWindow   = 24 * 60 * 60 * 1000 // ms
+	opCommands = 100_000
+	opExpire   = 4 // forgotten per command, at most
+
+	keptChecks = 1024 // digests of past checks kept, node-locally
+)
+
+var errStopped = errors.New("state: machine is stopped")
+
+// Executor is the part of a machine that knows commands.
+type Executor interface {
+	// Execute changes rows through t. An error stops the machine; client mistakes are
+	// result codes. A refused command changes nothing.
+	Execute(t *Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error)
+	// Flush writes the cached decoded rows.
+	Flush(t *Tx) error
+	// Committing is called just before the rows of an Apply become visible,
+	// Committed once they are.
+	Committing(index uint64)
+	Committed()
+	// Reset forgets everything cached, because an install has replaced the rows.
+	Reset()
+}
+
+// Machine is what the machines of all groups share: the applied index, the
+// memory of operations, the clock, the digest.
+type Machine struct {
+	Keys
+	db     *DB
+	group  cluster.GroupID
+	exec   Executor
+	tables [256]bool // the tables that may hold rows
+
+	// Owned by the goroutine that applies.
+	t        Tx
+	clock    clockRow
+	clockSum Sum
+	head     uint64 // time of the oldest remembered operation; 0: not known
+
+	stats counters
+
+	mu      sync.Mutex // guards what follows; never held while waiting
+	at      appliedRow
+	durable uint64
+	time    uint64
+	level   uint32
+	stopped error
+	stage   *stage
+	checks  []uint64 // indexes of stored check digests, ascending
+}
+
+// Init opens the machine of group g, whose executor keeps rows in the given tables.
+func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) error {
+	m.Keys, m.db, m.group, m.exec = newKeys(g), db, g, exec
+	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge, tabWhole}, tables...) {
+		m.tables[t] = true
+	}
+	m.t.Keys = m.Keys
+	if err := db.claim(m); err != nil {
+		return err
+	}
+	err := m.load()
+	if err == nil {
+		err = m.loadChecks()
+	}
+	if err != nil {
+		m.t.seen.close()
+		db.release(m)
+		return fmt.Errorf("state: open group %s: %w", g, err)
+	}
+	// Open flushed and synced all recovered data before it returned.
+	m.durable = m.at.index
+	return nil
+}
+
+// load reads the rows a machine keeps in memory.
+func (m *Machine) load() error {
+	var at appliedRow
+	if _, err := Get(m.db.p, m.TableKey(nil, tabApplied), at.decode); err != nil {
+		return err
+	}
+	clock, clockSum := clockRow{level: 1}, Absent
+	key := m.TableKey(nil, tabClock)
+	if _, err := Get(m.db.p, key, func(v []byte) error {
+		clockSum = m.t.Hash(key, v)
+		return clock.decode(v)
+	}); err != nil {
+		return err
+	}
+	if clock.level > command.Level {
+		return fmt.Errorf("%w: the group is at level %d, this build has %d", command.ErrLevel, clock.level, command.Level)
+	}
+	m.t.seen.close()
+	s, err := watch(m.db.p, m.Keys, func(err error) { m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err) })
+	if err != nil {
+		return fmt.Errorf("state: size of tables: %w", err)
+	}
+	m.t.seen = s
+	m.clock, m.clockSum, m.head = clock, clockSum, 0
+	m.t.sum = at.sum
+	m.mu.Lock()
+	m.at, m.time, m.level = at, clock.time, clock.level
+	m.mu.Unlock()
+	return nil
+}
+
+// Get is Tx.Get against a reader.
+func Get(r pebble.Reader, key []byte, fn func(v []byte) error) (bool, error) {
+	v, closer, err := r.Get(key)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("state: read: %w", err)
+	}
+	if fn != nil {
+		err = fn(v)
+	}
+	if cerr := closer.Close(); err == nil && cerr != nil {
+		err = fmt.Errorf("state: read: %w", cerr)
+	}
+	return true, err
+}
+
+// Group returns the machine's group.
+func (m *Machine) Group() cluster.GroupID { return m.group }
+
+// EntryTime returns the state time of the entry being executed, in milliseconds. Only
+// an executor may call it.
+func (m *Machine) EntryTime() uint64 { return m.clock.time }
+
+// EntryLevel is EntryTime for the feature level.
+func (m *Machine) EntryLevel() uint32 { return m.clock.level }
+
+// Applied implements cluster.Machine.
+func (m *Machine) Applied() (index, term uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.at.index, m.at.term
+}
+
+// Durable implements cluster.Machine.
+func (m *Machine) Durable() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.durable
+}
+
+// Time implements cluster.Machine.
+func (m *Machine) Time() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.time
+}
+
+// Level returns the group's feature level.
+func (m *Machine) Level() uint32 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.level
+}
+
+// Digest implements cluster.Machine.
+func (m *Machine) Digest() (cluster.Digest, uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.at.sum.digest(), m.at.index
+}
+
+// Sync implements cluster.Machine. It syncs the write-ahead log, which makes all
+// previously applied entries durable.
+func (m *Machine) Sync() (index, term uint64, err error) {
+	m.mu.Lock()
+	at := m.at
+	m.mu.Unlock()
+	if err := m.db.p.LogData(nil, pebble.Sync); err != nil {
+		return 0, 0, fmt.Errorf("state: sync: %w", err)
+	}
+	m.mu.Lock()
+	m.durable = max(m.durable, at.index)
+	m.mu.Unlock()
+	return at.index, at.term, nil
+}
+
+// Close implements cluster.Machine.
+func (m *Machine) Close() error {
+	m.mu.Lock()
+	m.stopped = errStopped
+	st := m.stage
+	m.stage = nil
+	m.mu.Unlock()
+	m.t.seen.close()
+	m.db.release(m)
+	if st != nil {
+		return st.Abort()
+	}
+	return nil
+}
+
+// Stats counts what a machine did since it was opened.
+type Stats struct {
+	Batches  uint64 // calls of Apply that advanced the applied index
+	Entries  uint64 // entries executed, of any kind
+	Skipped  uint64 // entries at or below the applied index
+	Commands uint64 // commands executed
+	Refused  uint64 // of these, answered with a code other than OK
+	Repeated uint64 // commands answered from the memory of operations
+	Expired  uint64 // commands too old to be executed
+}
+
+type counters struct {
+	batches, entries, skipped, commands, refused, repeated, expired atomic.Uint64
+}
+
+// Stats returns the counters. They are read one by one.
+func (m *Machine) Stats() Stats {
+	s := &m.stats
+	return Stats{
+		Batches: s.batches.Load(), Entries: s.entries.Load(), Skipped: s.skipped.Load(), Commands: s.commands.Load(),
+		Refused: s.refused.Load(), Repeated: s.repeated.Load(), Expired: s.expired.Load(),
+	}
+}
+
+// Apply implements cluster.Machine.
+func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
+	m.mu.Lock()
+	at, stopped := m.at, m.stopped
+	before := at.index
+	m.mu.Unlock()
+	if stopped != nil {
+		return nil, stopped
+	}
+	t := &m.t
+	t.seen.grow()
+	t.batch, t.Sync = m.db.p.NewIndexedBatch(), false
+	results, err := m.run(t, &at, entries)
+	if err == nil && at.index > before {
+		at.sum = t.sum
+		t.Key, t.Value = m.TableKey(t.Key[:0], tabApplied), at.encode(t.Value[:0])
+		if err = t.batch.Set(t.Key, t.Value, nil); err == nil {
+			m.exec.Committing(at.index)
+			how := pebble.NoSync
+			if t.Sync {
+				how = pebble.Sync
+			}
+			err = m.db.p.Apply(t.batch, how)
+		}
+	}
+	if cerr := t.batch.Close(); err == nil {
+		err = cerr
+	}
+	t.batch = nil
+	if err != nil {
+		// The caches may reflect part of the failed batch and must not be used again.
+		err = fmt.Errorf("state: group %s stopped after index %d: %w", m.group, m.applied(), err)
+		m.mu.Lock()
+		m.stopped = err
+		m.mu.Unlock()
+		return nil, err
+	}
+	m.mu.Lock()
+	m.at, m.time, m.level = at, m.clock.time, m.clock.level
+	m.mu.Unlock()
+	if at.index > before {
+		m.stats.batches.Add(1)
+	}
+	m.exec.Committed()
+	return results, nil
+}
+
+func (m *Machine) applied() uint64 {
+	i, _ := m.Applied()
+	return i
+}
+
+// run executes entries into the batch and advances at.
+func (m *Machine) run(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
+	results := make([]cluster.Result, len(entries))
+	for i := range entries {
+		e := &entries[i]
+		if e.Index <= at.index {
+			results[i].Skipped = true
+			m.stats.skipped.Add(1)
+			continue
+		}
+		m.clock.time = max(m.clock.time, e.Time)
+		at.index, at.term = e.Index, e.Term
+		m.stats.entries.Add(1)
+		switch e.Kind {
+		case cluster.KindCommand:
+			v, err := m.command(t, e)
+			if err != nil {
+				return nil, fmt.Errorf("index %d: %w", e.Index, err)
+			}
+			results[i].Value = v
+		case cluster.KindEpoch, cluster.KindConfig:
+		case cluster.KindCheck:
+			if err := m.flush(t); err != nil {
+				return nil, err
+			}
+			d := t.sum.digest()
+			results[i].Value = d[:]
+			if err := m.keepCheck(t, e.Index, d); err != nil {
+				return nil, err
+			}
+		default:
+			return nil, fmt.Errorf("index %d: %w: entry kind %d", e.Index, command.ErrLevel, e.Kind)
+		}
+	}
+	return results, m.flush(t)
+}
+
+// flush makes the batch hold every row as it is after the last entry.
+func (m *Machine) flush(t *Tx) error {
+	if err := m.exec.Flush(t); err != nil {
+		return err
+	}
+	t.Key, t.Value = m.TableKey(t.Key[:0], tabClock), m.clock.encode(t.Value[:0])
+	s, err := t.Put(t.Key, m.clockSum, t.Value)
+	m.clockSum = s
+	return err
+}
+
+// command executes one command once, and answers a repeated one as before.
+func (m *Machine) command(t *Tx, e *cluster.Entry) ([]byte, error) {
+	named := e.Op != cluster.OpID{}
+	if named {
+		var old []byte
+		found, err := t.Get(m.IDKey(nil, tabOp, e.Op[:]), func(v []byte) error {
+			var o opRow
+			err := o.decode(v)
+			old = append([]byte{}, o.result...)
+			return err
+		})
+		if err != nil || found {
+			m.stats.repeated.Add(1)
+			return old, err
+		}
+		if m.expired(e.First) {
+			m.stats.expired.Add(1)
+			return command.EncodeResult(&pb.Result{Code: pb.Code_EXPIRED})
+		}
+	}
+	res, err := m.decodeAndExecute(t, e)
+	if err != nil {
+		return nil, err
+	}
+	v, err := command.EncodeResult(res)
+	if err != nil {
+		return nil, err
+	}
+	m.clock.commands++
+	m.stats.commands.Add(1)
+	if res.Code != pb.Code_OK {
+		m.stats.refused.Add(1)
+	}
+	// A stale command changed nothing. Its proposer decides again under the same id, so
+	// exactly one of the decisions is applied.
+	if named && res.Code != pb.Code_STALE {
+		if err := m.remember(t, e, v); err != nil {
+			return nil, err
+		}
+	}
+	if _, err := m.Forget(t, opExpire); err != nil {
+		return nil, err
+	}
+	return v, nil
+}
+
+func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) {
+	c, err := command.Decode(e.Command)
+	switch {
+	case errors.Is(err, command.ErrMalformed):
+		return Code(pb.Code_INVALID), nil
+	case err != nil:
+		return nil, err
+	}
+	if l := c.GetSetLevel().GetLevel(); l > command.Level {
+		return nil, fmt.Errorf("%w: the group rises to level %d, this build has %d", command.ErrLevel, l, command.Level)
+	}
+	if command.Validate(c) != nil {
+		return Code(pb.Code_INVALID), nil
+	}
+	if c.Level > m.clock.level {
+		return Code(pb.Code_LEVEL), nil
+	}
+	switch o := c.Op.(type) {
+	case *pb.Command_SetLevel:
+		m.clock.level = max(m.clock.level, o.SetLevel.Level)
+		return Code(pb.Code_OK), nil
+	case *pb.Command_SetWhole:
+		return m.setWhole(t, o.SetWhole)
+	}
+	return m.exec.Execute(t, e, c)
+}
+
+// Code returns a result that has only a code.
+func Code(c pb.Code) *pb.Result { return &pb.Result{Code: c} }
+
+// expired reports whether an operation first tried at machine time first may
+// have been executed and forgotten since. Whatever was executed after the
+// newest forgotten operation is still remembered, so an unknown operation that
+// began later was never executed. Half the window is the further margin of R13.
+func (m *Machine) expired(first uint64) bool {
+	if m.clock.forgotten > 0 && first <= m.clock.forgotten {
+		return true
+	}
+	return first > 0 && first+opWindow/2 < m.clock.time
+}
+
+func (m *Machine) remember(t *Tx, e *cluster.Entry, result []byte) error {
+	t.Key, t.Value = m.IDKey(t.Key[:0], tabOp, e.Op[:]), (&opRow{e.Index, result}).encode(t.Value[:0])
+	if _, err := t.Put(t.Key, Absent, t.Value); err != nil {
+		return err
+	}
+	if m.clock.firstOp == 0 {
+		m.clock.firstOp = m.clock.commands
+	}
+	t.Key = m.NumberKey(t.Key[:0], tabOpAge, m.clock.commands)
+	t.Value = (&opAgeRow{e.Op, m.clock.time}).encode(t.Value[:0])
+	_, err := t.Put(t.Key, Absent, t.Value)
+	return err
+}
+
+// Forget drops up to limit operations that are old both by time and by count,
+// and reports whether there are more such.
+func (m *Machine) Forget(t *Tx, limit int) (more bool, err error) {
+	c := &m.clock
+	for n := 0; c.firstOp != 0 && c.firstOp+opCommands <= c.commands; n++ {
+		if m.head != 0 && m.head+opWindow > c.time {
+			return false, nil
+		}
+		if n == limit {
+			return true, nil
+		}
+		key := m.NumberKey(nil, tabOpAge, c.firstOp)
+		var row opAgeRow
+		var s Sum
+		found, err := t.Get(key, func(v []byte) error {
+			s = t.Hash(key, v)
+			return row.decode(v)
+		})
+		if err != nil {
+			return false, err
+		}
+		if !found { // a command without an operation id
+			c.firstOp++
+			continue
+		}
+		if m.head = row.time; row.time+opWindow > c.time {
+			return false, nil
+		}
+		if err := t.Delete(key, s); err != nil {
+			return false, err
+		}
+		if err := m.forgetOp(t, row.op); err != nil {
+			return false, err
+		}
+		c.forgotten = max(c.forgotten, row.time)
+		c.firstOp++
+		m.head = 0
+	}
+	return false, nil
+}
+
+// FindHead looks at the oldest remembered operation if that is not known.
+func (m *Machine) FindHead(t *Tx) error {
+	if m.head != 0 || m.clock.firstOp == 0 {
+		return nil
+	}
+	var row opAgeRow
+	_, err := t.Get(m.NumberKey(nil, tabOpAge, m.clock.firstOp), row.decode)
+	m.head = row.time
+	return err
+}
+
+func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
+	key := m.IDKey(nil, tabOp, op[:])
+	var s Sum
+	found, err := t.Get(key, func(v []byte) error { s = t.Hash(key, v); return nil })
+	if err != nil {
+		return err
+	}
+	if !found {
+		return Corrupt("operation age without operation")
+	}
+	return t.Delete(key, s)
+}
+
+func (m *Machine) setWhole(t *Tx, c *pb.SetWhole) (*pb.Result, error) {
+	key := m.IDKey(nil, tabWhole, c.Node)
+	old := Absent
+	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil }); err != nil {
+		return nil, err
+	}
+	_, err := t.Put(key, old, PutBool(nil, c.Whole))
+	return Code(pb.Code_OK), err
+}
+
+// Check digests are node-local. They record this node's digest at an index, for the
+// leader to query later (R5, R6).
+
+func (m *Machine) checkKey(index uint64) []byte {
+	return binary.BigEndian.AppendUint64(localPrefix(m.group, localCheck), index)
+}
+
+func (m *Machine) keepCheck(t *Tx, index uint64, d cluster.Digest) error {
+	if err := t.batch.Set(m.checkKey(index), d[:], nil); err != nil {
+		return fmt.Errorf("state: write: %w", err)
+	}
+	m.mu.Lock()
+	m.checks = append(m.checks, index)
+	drop := uint64(0)
+	if len(m.checks) > keptChecks {
+		drop = m.checks[0]
+		m.checks = m.checks[1:]
+	}
+	m.mu.Unlock()
+	if drop != 0 {
+		if err := t.batch.Delete(m.checkKey(drop), nil); err != nil {
+			return fmt.Errorf("state: delete: %w", err)
+		}
+	}
+	return nil
+}
+
+func (m *Machine) loadChecks() error {
+	p := localPrefix(m.group, localCheck)
+	it, err := m.db.p.NewIter(&pebble.IterOptions{LowerBound: p, UpperBound: Upper(p)})
+	if err != nil {
+		return fmt.Errorf("state: scan: %w", err)
+	}
+	m.checks = nil
+	for ok := it.First(); ok; ok = it.Next() {
+		if k := it.Key(); len(k) == len(p)+8 {
+			m.checks = append(m.checks, binary.BigEndian.Uint64(k[len(p):]))
+		}
+	}
+	return CloseIter(it, nil)
+}
+
+// CheckDigest returns the digest this node had at the check at index, if it
+// still knows.
+func (m *Machine) CheckDigest(index uint64) (d cluster.Digest, ok bool, err error) {
+	ok, err = Get(m.db.p, m.checkKey(index), func(v []byte) error {
+		if copy(d[:], v) != len(d) {
+			return Corrupt("check digest")
+		}
+		return nil
+	})
+	return d, ok, err
+}

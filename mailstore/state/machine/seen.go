@@ -1,0 +1,188 @@
+package machine
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/cespare/xxhash/v2"
+	"github.com/cockroachdb/pebble/v2"
+)
+
+// Most lookups in Apply are for new operation, body and thread ids, and Pebble
+// searches every memtable to answer them. seen keeps all keys of these adjacent tables
+// in a Bloom filter to avoid that search. It skips only lookups that would find
+// nothing.
+const (
+	seenFirst = tabOp - 2 // the threads and bodies of a mail group
+	seenLast  = tabOp
+)
+
+// Sizes of a filter, in keys. It has 16 bits for each: about one in 300 new
+// keys is looked up all the same. A group that has more keys than seenMost goes
+// without, so that memory is bounded at 16 MiB.
+const (
+	seenLeast = 1 << 16
+	seenMost  = 1 << 23
+	seenBits  = 16
+	// seenRow is about what a row of these tables takes on disk.
+	seenRow = 40
+	// seenPiece limits the rows that one iterator reads, because a long-lived iterator
+	// keeps erased data on disk.
+	seenPiece = 1 << 15
+)
+
+// seen belongs to the goroutine that applies; only its filters are shared with
+// the ones that fill them.
+type seen struct {
+	db        *pebble.DB
+	keys      Keys
+	cur, next *filter // next is larger and will take cur's place once it is full
+	stop      atomic.Bool
+	fills     sync.WaitGroup
+	missed    func(error) // called if a filter cannot be filled
+}
+
+// filter is a Bloom filter with all probes of a key in one line of the
+// processor's cache.
+type filter struct {
+	lines [][8]uint64
+	room  int64
+	n     atomic.Int64
+	ready atomic.Bool // it has every key of the database
+}
+
+func newFilter(room int64) *filter {
+	return &filter{lines: make([][8]uint64, room*seenBits/512), room: room}
+}
+
+// probe returns the line of a key and its four bits there.
+func (f *filter) probe(key []byte) (line *[8]uint64, bits uint64) {
+	h := xxhash.Sum64(key[PrefixLen:])
+	return &f.lines[(h>>32)*uint64(len(f.lines))>>32], h * 0x9e3779b97f4a7c15 >> 28
+}
+
+func (f *filter) add(key []byte) {
+	line, bits := f.probe(key)
+	fresh := false
+	for range 4 {
+		bit := uint64(1) << (bits & 63)
+		fresh = atomic.OrUint64(&line[bits>>6&7], bit)&bit == 0 || fresh
+		bits >>= 9
+	}
+	if fresh {
+		f.n.Add(1)
+	}
+}
+
+func (f *filter) has(key []byte) bool {
+	line, bits := f.probe(key)
+	for range 4 {
+		if atomic.LoadUint64(&line[bits>>6&7])&(1<<(bits&63)) == 0 {
+			return false
+		}
+		bits >>= 9
+	}
+	return true
+}
+
+func seenTable(key []byte) bool {
+	return key[PrefixLen] >= seenFirst && key[PrefixLen] <= seenLast
+}
+
+// watch starts tracking a group's keys. From then on, every written key must go
+// through add.
+func watch(db *pebble.DB, k Keys, missed func(error)) (*seen, error) {
+	s := &seen{db: db, keys: k, missed: missed}
+	size, err := db.EstimateDiskUsage(k.TableKey(nil, seenFirst), k.TableKey(nil, seenLast+1))
+	if err != nil {
+		return nil, err
+	}
+	room := int64(seenLeast)
+	for room < int64(size/seenRow)*2 {
+		room *= 2
+	}
+	if room <= seenMost {
+		s.cur = newFilter(room)
+		s.fill(s.cur)
+	}
+	return s, nil
+}
+
+// close stops the goroutines that fill filters and waits for them.
+func (s *seen) close() {
+	if s != nil {
+		s.stop.Store(true)
+		s.fills.Wait()
+	}
+}
+
+// add notes a key that is being written.
+func (s *seen) add(key []byte) {
+	if s.cur == nil || !seenTable(key) {
+		return
+	}
+	s.cur.add(key)
+	if s.next != nil {
+		s.next.add(key)
+	}
+}
+
+// grow starts a larger filter when the current one is full. It is called before an
+// Apply writes, because fill sees only committed rows.
+func (s *seen) grow() {
+	switch {
+	case s.cur == nil:
+	case s.next != nil:
+		if s.next.ready.Load() {
+			s.cur, s.next = s.next, nil
+		}
+	case s.cur.n.Load() <= s.cur.room || !s.cur.ready.Load():
+	case s.cur.room >= seenMost:
+		s.cur = nil
+	default:
+		s.next = newFilter(min(s.cur.room*4, seenMost))
+		s.fill(s.next)
+	}
+}
+
+// absent reports that a row is surely not there.
+func (s *seen) absent(key []byte) bool {
+	return s.cur != nil && seenTable(key) && s.cur.ready.Load() && !s.cur.has(key)
+}
+
+// fill adds the database's keys in the background. Concurrent writes go through add
+// first, so no key is missed.
+func (s *seen) fill(f *filter) {
+	from, to := s.keys.TableKey(nil, seenFirst), s.keys.TableKey(nil, seenLast+1)
+	s.fills.Go(func() {
+		for from != nil {
+			var err error
+			if from, err = s.piece(f, from, to); err != nil {
+				s.missed(err)
+				return
+			}
+			if s.stop.Load() {
+				return
+			}
+		}
+		f.ready.Store(true)
+	})
+}
+
+// piece adds the keys from one on and returns where to go on, nil at the end.
+func (s *seen) piece(f *filter, from, to []byte) ([]byte, error) {
+	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
+	if err != nil {
+		return nil, err
+	}
+	n := 0
+	var next []byte
+	for ok := it.First(); ok; ok = it.Next() {
+		if n++; n > seenPiece || n%1024 == 0 && s.stop.Load() {
+			next = append(next, it.Key()...)
+			break
+		}
+		f.add(it.Key())
+	}
+	return next, CloseIter(it, nil)
+}

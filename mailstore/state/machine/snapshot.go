@@ -1,0 +1,98 @@
+package machine
+
+import (
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Index returns the applied index the reader shows, 0 when that cannot be
+// read.
+func (s *Snapshot) Index() uint64 {
+	at, err := s.applied()
+	if err != nil {
+		return 0
+	}
+	return at.index
+}
+
+func (s *Snapshot) applied() (appliedRow, error) {
+	var at appliedRow
+	_, err := s.Get(s.TableKey(nil, tabApplied), at.decode)
+	return at, err
+}
+
+// Time returns the state time that the snapshot shows, in milliseconds.
+func (s *Snapshot) Time() (uint64, error) {
+	var c clockRow
+	_, err := s.Get(s.TableKey(nil, tabClock), c.decode)
+	return c.time, err
+}
+
+// Close releases the reader.
+func (s *Snapshot) Close() error {
+	if err := s.efos.Close(); err != nil {
+		return fmt.Errorf("state: close reader: %w", err)
+	}
+	return nil
+}
+
+// Get is Tx.Get for a snapshot.
+func (s *Snapshot) Get(key []byte, fn func(v []byte) error) (bool, error) {
+	return Get(s.efos, key, fn)
+}
+
+// Iter opens an iterator, which CloseIter closes.
+func (s *Snapshot) Iter(lower, upper []byte) (*pebble.Iterator, error) {
+	it, err := s.efos.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	if err != nil {
+		return nil, fmt.Errorf("state: scan: %w", err)
+	}
+	return it, nil
+}
+
+// Scan calls fn for each row under prefix with what follows prefix in its key.
+func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
+	it, err := s.Iter(prefix, Upper(prefix))
+	if err != nil {
+		return err
+	}
+	for ok := it.First(); ok && err == nil; ok = it.Next() {
+		var v []byte
+		if v, err = it.ValueAndErr(); err == nil {
+			err = fn(it.Key()[len(prefix):], v)
+		}
+	}
+	return CloseIter(it, err)
+}
+
+// Wholes returns which nodes were logged to hold every live body of the group
+// (true) or not to (false).
+func (s *Snapshot) Wholes() (map[cluster.NodeID]bool, error) {
+	out := make(map[cluster.NodeID]bool)
+	err := s.Scan(s.TableKey(nil, tabWhole), func(k, v []byte) error {
+		d := Decoder{Rest: v}
+		whole := d.Bool()
+		if len(k) != 16 {
+			return Corrupt("wholeness")
+		}
+		out[cluster.NodeID(k)] = whole
+		return d.Done("wholeness")
+	})
+	return out, err
+}
+
+// Snapshot is a consistent view of one group. It is an eventually-file-only
+// Snapshot because a plain one would show what an install swaps in under it
+// (R20).
+type Snapshot struct {
+	Keys
+	efos *pebble.EventuallyFileOnlySnapshot
+}
+
+// Snapshot opens a snapshot of the currently applied state.
+func (m *Machine) Snapshot() Snapshot {
+	return Snapshot{m.Keys, m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})}
+}
