@@ -286,427 +286,427 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 	baseURL = strings.TrimRight(baseURL, "/")
 	adminMethods := adminpb.File_admin_proto.Services().ByName("Admin").Methods()
 	return &adminClient{
-		clusterStatus: connect.NewClient[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse](
+		clusterStatus: newClient[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse](
 			httpClient,
 			baseURL+AdminClusterStatusProcedure,
 			connect.WithSchema(adminMethods.ByName("ClusterStatus")),
 			connect.WithClientOptions(opts...),
 		),
-		createToken: connect.NewClient[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse](
+		createToken: newClient[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse](
 			httpClient,
 			baseURL+AdminCreateTokenProcedure,
 			connect.WithSchema(adminMethods.ByName("CreateToken")),
 			connect.WithClientOptions(opts...),
 		),
-		leave: connect.NewClient[adminpb.LeaveRequest, adminpb.LeaveResponse](
+		leave: newClient[adminpb.LeaveRequest, adminpb.LeaveResponse](
 			httpClient,
 			baseURL+AdminLeaveProcedure,
 			connect.WithSchema(adminMethods.ByName("Leave")),
 			connect.WithClientOptions(opts...),
 		),
-		evict: connect.NewClient[adminpb.EvictRequest, adminpb.EvictResponse](
+		evict: newClient[adminpb.EvictRequest, adminpb.EvictResponse](
 			httpClient,
 			baseURL+AdminEvictProcedure,
 			connect.WithSchema(adminMethods.ByName("Evict")),
 			connect.WithClientOptions(opts...),
 		),
-		transfer: connect.NewClient[adminpb.TransferRequest, adminpb.TransferResponse](
+		transfer: newClient[adminpb.TransferRequest, adminpb.TransferResponse](
 			httpClient,
 			baseURL+AdminTransferProcedure,
 			connect.WithSchema(adminMethods.ByName("Transfer")),
 			connect.WithClientOptions(opts...),
 		),
-		compareReplicas: connect.NewClient[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse](
+		compareReplicas: newClient[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse](
 			httpClient,
 			baseURL+AdminCompareReplicasProcedure,
 			connect.WithSchema(adminMethods.ByName("CompareReplicas")),
 			connect.WithClientOptions(opts...),
 		),
-		openLogins: connect.NewClient[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse](
+		openLogins: newClient[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse](
 			httpClient,
 			baseURL+AdminOpenLoginsProcedure,
 			connect.WithSchema(adminMethods.ByName("OpenLogins")),
 			connect.WithClientOptions(opts...),
 		),
-		addAccount: connect.NewClient[adminpb.AddAccountRequest, adminpb.Account](
+		addAccount: newClient[adminpb.AddAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminAddAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		listAccounts: connect.NewClient[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse](
+		listAccounts: newClient[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse](
 			httpClient,
 			baseURL+AdminListAccountsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAccounts")),
 			connect.WithClientOptions(opts...),
 		),
-		showAccount: connect.NewClient[adminpb.ShowAccountRequest, adminpb.Account](
+		showAccount: newClient[adminpb.ShowAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminShowAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		setPassword: connect.NewClient[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse](
+		setPassword: newClient[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse](
 			httpClient,
 			baseURL+AdminSetPasswordProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPassword")),
 			connect.WithClientOptions(opts...),
 		),
-		setQuota: connect.NewClient[adminpb.SetQuotaRequest, adminpb.Account](
+		setQuota: newClient[adminpb.SetQuotaRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetQuotaProcedure,
 			connect.WithSchema(adminMethods.ByName("SetQuota")),
 			connect.WithClientOptions(opts...),
 		),
-		setMask: connect.NewClient[adminpb.SetMaskRequest, adminpb.Account](
+		setMask: newClient[adminpb.SetMaskRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSetMaskProcedure,
 			connect.WithSchema(adminMethods.ByName("SetMask")),
 			connect.WithClientOptions(opts...),
 		),
-		shareMailbox: connect.NewClient[adminpb.ShareMailboxRequest, adminpb.Share](
+		shareMailbox: newClient[adminpb.ShareMailboxRequest, adminpb.Share](
 			httpClient,
 			baseURL+AdminShareMailboxProcedure,
 			connect.WithSchema(adminMethods.ByName("ShareMailbox")),
 			connect.WithClientOptions(opts...),
 		),
-		listShares: connect.NewClient[adminpb.ListSharesRequest, adminpb.ListSharesResponse](
+		listShares: newClient[adminpb.ListSharesRequest, adminpb.ListSharesResponse](
 			httpClient,
 			baseURL+AdminListSharesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListShares")),
 			connect.WithClientOptions(opts...),
 		),
-		suspendAccount: connect.NewClient[adminpb.SuspendAccountRequest, adminpb.Account](
+		suspendAccount: newClient[adminpb.SuspendAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminSuspendAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("SuspendAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		resumeAccount: connect.NewClient[adminpb.ResumeAccountRequest, adminpb.Account](
+		resumeAccount: newClient[adminpb.ResumeAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminResumeAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ResumeAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		closeAccount: connect.NewClient[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse](
+		closeAccount: newClient[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse](
 			httpClient,
 			baseURL+AdminCloseAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("CloseAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		lockAccount: connect.NewClient[adminpb.LockAccountRequest, adminpb.LockAccountResponse](
+		lockAccount: newClient[adminpb.LockAccountRequest, adminpb.LockAccountResponse](
 			httpClient,
 			baseURL+AdminLockAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("LockAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		unlockAccount: connect.NewClient[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse](
+		unlockAccount: newClient[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse](
 			httpClient,
 			baseURL+AdminUnlockAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("UnlockAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		beginImport: connect.NewClient[adminpb.BeginImportRequest, adminpb.BeginImportResponse](
+		beginImport: newClient[adminpb.BeginImportRequest, adminpb.BeginImportResponse](
 			httpClient,
 			baseURL+AdminBeginImportProcedure,
 			connect.WithSchema(adminMethods.ByName("BeginImport")),
 			connect.WithClientOptions(opts...),
 		),
-		openImport: connect.NewClient[adminpb.OpenImportRequest, adminpb.ImportPlace](
+		openImport: newClient[adminpb.OpenImportRequest, adminpb.ImportPlace](
 			httpClient,
 			baseURL+AdminOpenImportProcedure,
 			connect.WithSchema(adminMethods.ByName("OpenImport")),
 			connect.WithClientOptions(opts...),
 		),
-		importMessages: connect.NewClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse](
+		importMessages: newClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse](
 			httpClient,
 			baseURL+AdminImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("ImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		listImportMailboxes: connect.NewClient[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse](
+		listImportMailboxes: newClient[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse](
 			httpClient,
 			baseURL+AdminListImportMailboxesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListImportMailboxes")),
 			connect.WithClientOptions(opts...),
 		),
-		listImportMessages: connect.NewClient[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse](
+		listImportMessages: newClient[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse](
 			httpClient,
 			baseURL+AdminListImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		hashImportMessages: connect.NewClient[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse](
+		hashImportMessages: newClient[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse](
 			httpClient,
 			baseURL+AdminHashImportMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("HashImportMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		updateImport: connect.NewClient[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse](
+		updateImport: newClient[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse](
 			httpClient,
 			baseURL+AdminUpdateImportProcedure,
 			connect.WithSchema(adminMethods.ByName("UpdateImport")),
 			connect.WithClientOptions(opts...),
 		),
-		finishImport: connect.NewClient[adminpb.FinishImportRequest, adminpb.ImportPlace](
+		finishImport: newClient[adminpb.FinishImportRequest, adminpb.ImportPlace](
 			httpClient,
 			baseURL+AdminFinishImportProcedure,
 			connect.WithSchema(adminMethods.ByName("FinishImport")),
 			connect.WithClientOptions(opts...),
 		),
-		importSubscriptions: connect.NewClient[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse](
+		importSubscriptions: newClient[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse](
 			httpClient,
 			baseURL+AdminImportSubscriptionsProcedure,
 			connect.WithSchema(adminMethods.ByName("ImportSubscriptions")),
 			connect.WithClientOptions(opts...),
 		),
-		exportAccount: connect.NewClient[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse](
+		exportAccount: newClient[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse](
 			httpClient,
 			baseURL+AdminExportAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("ExportAccount")),
 			connect.WithClientOptions(opts...),
 		),
-		listScripts: connect.NewClient[adminpb.ScriptRequest, adminpb.ListScriptsResponse](
+		listScripts: newClient[adminpb.ScriptRequest, adminpb.ListScriptsResponse](
 			httpClient,
 			baseURL+AdminListScriptsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListScripts")),
 			connect.WithClientOptions(opts...),
 		),
-		getScript: connect.NewClient[adminpb.ScriptRequest, adminpb.Script](
+		getScript: newClient[adminpb.ScriptRequest, adminpb.Script](
 			httpClient,
 			baseURL+AdminGetScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("GetScript")),
 			connect.WithClientOptions(opts...),
 		),
-		putScript: connect.NewClient[adminpb.PutScriptRequest, adminpb.Notes](
+		putScript: newClient[adminpb.PutScriptRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminPutScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("PutScript")),
 			connect.WithClientOptions(opts...),
 		),
-		activateScript: connect.NewClient[adminpb.ScriptRequest, adminpb.Notes](
+		activateScript: newClient[adminpb.ScriptRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminActivateScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("ActivateScript")),
 			connect.WithClientOptions(opts...),
 		),
-		testScript: connect.NewClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse](
+		testScript: newClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse](
 			httpClient,
 			baseURL+AdminTestScriptProcedure,
 			connect.WithSchema(adminMethods.ByName("TestScript")),
 			connect.WithClientOptions(opts...),
 		),
-		addDomain: connect.NewClient[adminpb.DomainRequest, adminpb.Notes](
+		addDomain: newClient[adminpb.DomainRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminAddDomainProcedure,
 			connect.WithSchema(adminMethods.ByName("AddDomain")),
 			connect.WithClientOptions(opts...),
 		),
-		listDomains: connect.NewClient[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse](
+		listDomains: newClient[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse](
 			httpClient,
 			baseURL+AdminListDomainsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListDomains")),
 			connect.WithClientOptions(opts...),
 		),
-		removeDomain: connect.NewClient[adminpb.DomainRequest, adminpb.Notes](
+		removeDomain: newClient[adminpb.DomainRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminRemoveDomainProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveDomain")),
 			connect.WithClientOptions(opts...),
 		),
-		domainRecords: connect.NewClient[adminpb.DomainRequest, adminpb.DomainRecordsResponse](
+		domainRecords: newClient[adminpb.DomainRequest, adminpb.DomainRecordsResponse](
 			httpClient,
 			baseURL+AdminDomainRecordsProcedure,
 			connect.WithSchema(adminMethods.ByName("DomainRecords")),
 			connect.WithClientOptions(opts...),
 		),
-		rotateDKIM: connect.NewClient[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse](
+		rotateDKIM: newClient[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse](
 			httpClient,
 			baseURL+AdminRotateDKIMProcedure,
 			connect.WithSchema(adminMethods.ByName("RotateDKIM")),
 			connect.WithClientOptions(opts...),
 		),
-		setPostmaster: connect.NewClient[adminpb.SetPostmasterRequest, adminpb.Notes](
+		setPostmaster: newClient[adminpb.SetPostmasterRequest, adminpb.Notes](
 			httpClient,
 			baseURL+AdminSetPostmasterProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPostmaster")),
 			connect.WithClientOptions(opts...),
 		),
-		addAddress: connect.NewClient[adminpb.AddAddressRequest, adminpb.AddAddressResponse](
+		addAddress: newClient[adminpb.AddAddressRequest, adminpb.AddAddressResponse](
 			httpClient,
 			baseURL+AdminAddAddressProcedure,
 			connect.WithSchema(adminMethods.ByName("AddAddress")),
 			connect.WithClientOptions(opts...),
 		),
-		pseudonym: connect.NewClient[adminpb.PseudonymRequest, adminpb.PseudonymResponse](
+		pseudonym: newClient[adminpb.PseudonymRequest, adminpb.PseudonymResponse](
 			httpClient,
 			baseURL+AdminPseudonymProcedure,
 			connect.WithSchema(adminMethods.ByName("Pseudonym")),
 			connect.WithClientOptions(opts...),
 		),
-		listAddresses: connect.NewClient[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse](
+		listAddresses: newClient[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse](
 			httpClient,
 			baseURL+AdminListAddressesProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAddresses")),
 			connect.WithClientOptions(opts...),
 		),
-		removeAddress: connect.NewClient[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse](
+		removeAddress: newClient[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse](
 			httpClient,
 			baseURL+AdminRemoveAddressProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveAddress")),
 			connect.WithClientOptions(opts...),
 		),
-		listQueue: connect.NewClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
+		listQueue: newClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
 			httpClient,
 			baseURL+AdminListQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("ListQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		tryQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		tryQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminTryQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("TryQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		holdQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		holdQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminHoldQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("HoldQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		releaseQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		releaseQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminReleaseQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("ReleaseQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		bounceQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		bounceQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminBounceQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("BounceQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		deleteQueue: connect.NewClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
+		deleteQueue: newClient[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse](
 			httpClient,
 			baseURL+AdminDeleteQueueProcedure,
 			connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 			connect.WithClientOptions(opts...),
 		),
-		showSending: connect.NewClient[adminpb.ShowSendingRequest, adminpb.Sending](
+		showSending: newClient[adminpb.ShowSendingRequest, adminpb.Sending](
 			httpClient,
 			baseURL+AdminShowSendingProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowSending")),
 			connect.WithClientOptions(opts...),
 		),
-		setSending: connect.NewClient[adminpb.SetSendingRequest, adminpb.Sending](
+		setSending: newClient[adminpb.SetSendingRequest, adminpb.Sending](
 			httpClient,
 			baseURL+AdminSetSendingProcedure,
 			connect.WithSchema(adminMethods.ByName("SetSending")),
 			connect.WithClientOptions(opts...),
 		),
-		showForward: connect.NewClient[adminpb.ShowForwardRequest, adminpb.Forward](
+		showForward: newClient[adminpb.ShowForwardRequest, adminpb.Forward](
 			httpClient,
 			baseURL+AdminShowForwardProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowForward")),
 			connect.WithClientOptions(opts...),
 		),
-		setForward: connect.NewClient[adminpb.SetForwardRequest, adminpb.Forward](
+		setForward: newClient[adminpb.SetForwardRequest, adminpb.Forward](
 			httpClient,
 			baseURL+AdminSetForwardProcedure,
 			connect.WithSchema(adminMethods.ByName("SetForward")),
 			connect.WithClientOptions(opts...),
 		),
-		showSenders: connect.NewClient[adminpb.Senders, adminpb.Senders](
+		showSenders: newClient[adminpb.Senders, adminpb.Senders](
 			httpClient,
 			baseURL+AdminShowSendersProcedure,
 			connect.WithSchema(adminMethods.ByName("ShowSenders")),
 			connect.WithClientOptions(opts...),
 		),
-		setSenders: connect.NewClient[adminpb.Senders, adminpb.Senders](
+		setSenders: newClient[adminpb.Senders, adminpb.Senders](
 			httpClient,
 			baseURL+AdminSetSendersProcedure,
 			connect.WithSchema(adminMethods.ByName("SetSenders")),
 			connect.WithClientOptions(opts...),
 		),
-		grantBackup: connect.NewClient[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse](
+		grantBackup: newClient[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse](
 			httpClient,
 			baseURL+AdminGrantBackupProcedure,
 			connect.WithSchema(adminMethods.ByName("GrantBackup")),
 			connect.WithClientOptions(opts...),
 		),
-		revokeBackup: connect.NewClient[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse](
+		revokeBackup: newClient[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse](
 			httpClient,
 			baseURL+AdminRevokeBackupProcedure,
 			connect.WithSchema(adminMethods.ByName("RevokeBackup")),
 			connect.WithClientOptions(opts...),
 		),
-		listBackupGrants: connect.NewClient[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse](
+		listBackupGrants: newClient[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse](
 			httpClient,
 			baseURL+AdminListBackupGrantsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
 			connect.WithClientOptions(opts...),
 		),
-		restoreMessages: connect.NewClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse](
+		restoreMessages: newClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse](
 			httpClient,
 			baseURL+AdminRestoreMessagesProcedure,
 			connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 			connect.WithClientOptions(opts...),
 		),
-		listAudit: connect.NewClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
+		listAudit: newClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
 			httpClient,
 			baseURL+AdminListAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("ListAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		verifyAudit: connect.NewClient[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse](
+		verifyAudit: newClient[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse](
 			httpClient,
 			baseURL+AdminVerifyAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		keepAudit: connect.NewClient[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse](
+		keepAudit: newClient[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse](
 			httpClient,
 			baseURL+AdminKeepAuditProcedure,
 			connect.WithSchema(adminMethods.ByName("KeepAudit")),
 			connect.WithClientOptions(opts...),
 		),
-		listSessions: connect.NewClient[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse](
+		listSessions: newClient[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse](
 			httpClient,
 			baseURL+AdminListSessionsProcedure,
 			connect.WithSchema(adminMethods.ByName("ListSessions")),
 			connect.WithClientOptions(opts...),
 		),
-		kickSessions: connect.NewClient[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse](
+		kickSessions: newClient[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse](
 			httpClient,
 			baseURL+AdminKickSessionsProcedure,
 			connect.WithSchema(adminMethods.ByName("KickSessions")),
 			connect.WithClientOptions(opts...),
 		),
-		keyStatus: connect.NewClient[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse](
+		keyStatus: newClient[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse](
 			httpClient,
 			baseURL+AdminKeyStatusProcedure,
 			connect.WithSchema(adminMethods.ByName("KeyStatus")),
 			connect.WithClientOptions(opts...),
 		),
-		rotateKeys: connect.NewClient[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse](
+		rotateKeys: newClient[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse](
 			httpClient,
 			baseURL+AdminRotateKeysProcedure,
 			connect.WithSchema(adminMethods.ByName("RotateKeys")),
 			connect.WithClientOptions(opts...),
 		),
-		setKeySource: connect.NewClient[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse](
+		setKeySource: newClient[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse](
 			httpClient,
 			baseURL+AdminSetKeySourceProcedure,
 			connect.WithSchema(adminMethods.ByName("SetKeySource")),
 			connect.WithClientOptions(opts...),
 		),
-		check: connect.NewClient[adminpb.CheckRequest, adminpb.CheckResponse](
+		check: newClient[adminpb.CheckRequest, adminpb.CheckResponse](
 			httpClient,
 			baseURL+AdminCheckProcedure,
 			connect.WithSchema(adminMethods.ByName("Check")),
 			connect.WithClientOptions(opts...),
 		),
-		stats: connect.NewClient[adminpb.StatsRequest, adminpb.StatsResponse](
+		stats: newClient[adminpb.StatsRequest, adminpb.StatsResponse](
 			httpClient,
 			baseURL+AdminStatsProcedure,
 			connect.WithSchema(adminMethods.ByName("Stats")),
@@ -717,77 +717,77 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 
 // adminClient implements AdminClient.
 type adminClient struct {
-	clusterStatus       *connect.Client[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse]
-	createToken         *connect.Client[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse]
-	leave               *connect.Client[adminpb.LeaveRequest, adminpb.LeaveResponse]
-	evict               *connect.Client[adminpb.EvictRequest, adminpb.EvictResponse]
-	transfer            *connect.Client[adminpb.TransferRequest, adminpb.TransferResponse]
-	compareReplicas     *connect.Client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
-	openLogins          *connect.Client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
-	addAccount          *connect.Client[adminpb.AddAccountRequest, adminpb.Account]
-	listAccounts        *connect.Client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
-	showAccount         *connect.Client[adminpb.ShowAccountRequest, adminpb.Account]
-	setPassword         *connect.Client[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse]
-	setQuota            *connect.Client[adminpb.SetQuotaRequest, adminpb.Account]
-	setMask             *connect.Client[adminpb.SetMaskRequest, adminpb.Account]
-	shareMailbox        *connect.Client[adminpb.ShareMailboxRequest, adminpb.Share]
-	listShares          *connect.Client[adminpb.ListSharesRequest, adminpb.ListSharesResponse]
-	suspendAccount      *connect.Client[adminpb.SuspendAccountRequest, adminpb.Account]
-	resumeAccount       *connect.Client[adminpb.ResumeAccountRequest, adminpb.Account]
-	closeAccount        *connect.Client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
-	lockAccount         *connect.Client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
-	unlockAccount       *connect.Client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
-	beginImport         *connect.Client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
-	openImport          *connect.Client[adminpb.OpenImportRequest, adminpb.ImportPlace]
-	importMessages      *connect.Client[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
-	listImportMailboxes *connect.Client[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse]
-	listImportMessages  *connect.Client[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse]
-	hashImportMessages  *connect.Client[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse]
-	updateImport        *connect.Client[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse]
-	finishImport        *connect.Client[adminpb.FinishImportRequest, adminpb.ImportPlace]
-	importSubscriptions *connect.Client[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse]
-	exportAccount       *connect.Client[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse]
-	listScripts         *connect.Client[adminpb.ScriptRequest, adminpb.ListScriptsResponse]
-	getScript           *connect.Client[adminpb.ScriptRequest, adminpb.Script]
-	putScript           *connect.Client[adminpb.PutScriptRequest, adminpb.Notes]
-	activateScript      *connect.Client[adminpb.ScriptRequest, adminpb.Notes]
-	testScript          *connect.Client[adminpb.TestScriptRequest, adminpb.TestScriptResponse]
-	addDomain           *connect.Client[adminpb.DomainRequest, adminpb.Notes]
-	listDomains         *connect.Client[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse]
-	removeDomain        *connect.Client[adminpb.DomainRequest, adminpb.Notes]
-	domainRecords       *connect.Client[adminpb.DomainRequest, adminpb.DomainRecordsResponse]
-	rotateDKIM          *connect.Client[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse]
-	setPostmaster       *connect.Client[adminpb.SetPostmasterRequest, adminpb.Notes]
-	addAddress          *connect.Client[adminpb.AddAddressRequest, adminpb.AddAddressResponse]
-	pseudonym           *connect.Client[adminpb.PseudonymRequest, adminpb.PseudonymResponse]
-	listAddresses       *connect.Client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
-	removeAddress       *connect.Client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
-	listQueue           *connect.Client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
-	tryQueue            *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	holdQueue           *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	releaseQueue        *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	bounceQueue         *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	deleteQueue         *connect.Client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
-	showSending         *connect.Client[adminpb.ShowSendingRequest, adminpb.Sending]
-	setSending          *connect.Client[adminpb.SetSendingRequest, adminpb.Sending]
-	showForward         *connect.Client[adminpb.ShowForwardRequest, adminpb.Forward]
-	setForward          *connect.Client[adminpb.SetForwardRequest, adminpb.Forward]
-	showSenders         *connect.Client[adminpb.Senders, adminpb.Senders]
-	setSenders          *connect.Client[adminpb.Senders, adminpb.Senders]
-	grantBackup         *connect.Client[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse]
-	revokeBackup        *connect.Client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
-	listBackupGrants    *connect.Client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
-	restoreMessages     *connect.Client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
-	listAudit           *connect.Client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
-	verifyAudit         *connect.Client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
-	keepAudit           *connect.Client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
-	listSessions        *connect.Client[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse]
-	kickSessions        *connect.Client[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse]
-	keyStatus           *connect.Client[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse]
-	rotateKeys          *connect.Client[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse]
-	setKeySource        *connect.Client[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse]
-	check               *connect.Client[adminpb.CheckRequest, adminpb.CheckResponse]
-	stats               *connect.Client[adminpb.StatsRequest, adminpb.StatsResponse]
+	clusterStatus       *client[adminpb.ClusterStatusRequest, adminpb.ClusterStatusResponse]
+	createToken         *client[adminpb.CreateTokenRequest, adminpb.CreateTokenResponse]
+	leave               *client[adminpb.LeaveRequest, adminpb.LeaveResponse]
+	evict               *client[adminpb.EvictRequest, adminpb.EvictResponse]
+	transfer            *client[adminpb.TransferRequest, adminpb.TransferResponse]
+	compareReplicas     *client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
+	openLogins          *client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
+	addAccount          *client[adminpb.AddAccountRequest, adminpb.Account]
+	listAccounts        *client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
+	showAccount         *client[adminpb.ShowAccountRequest, adminpb.Account]
+	setPassword         *client[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse]
+	setQuota            *client[adminpb.SetQuotaRequest, adminpb.Account]
+	setMask             *client[adminpb.SetMaskRequest, adminpb.Account]
+	shareMailbox        *client[adminpb.ShareMailboxRequest, adminpb.Share]
+	listShares          *client[adminpb.ListSharesRequest, adminpb.ListSharesResponse]
+	suspendAccount      *client[adminpb.SuspendAccountRequest, adminpb.Account]
+	resumeAccount       *client[adminpb.ResumeAccountRequest, adminpb.Account]
+	closeAccount        *client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
+	lockAccount         *client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
+	unlockAccount       *client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
+	beginImport         *client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
+	openImport          *client[adminpb.OpenImportRequest, adminpb.ImportPlace]
+	importMessages      *client[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
+	listImportMailboxes *client[adminpb.ListImportMailboxesRequest, adminpb.ListImportMailboxesResponse]
+	listImportMessages  *client[adminpb.ListImportMessagesRequest, adminpb.ListImportMessagesResponse]
+	hashImportMessages  *client[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse]
+	updateImport        *client[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse]
+	finishImport        *client[adminpb.FinishImportRequest, adminpb.ImportPlace]
+	importSubscriptions *client[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse]
+	exportAccount       *client[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse]
+	listScripts         *client[adminpb.ScriptRequest, adminpb.ListScriptsResponse]
+	getScript           *client[adminpb.ScriptRequest, adminpb.Script]
+	putScript           *client[adminpb.PutScriptRequest, adminpb.Notes]
+	activateScript      *client[adminpb.ScriptRequest, adminpb.Notes]
+	testScript          *client[adminpb.TestScriptRequest, adminpb.TestScriptResponse]
+	addDomain           *client[adminpb.DomainRequest, adminpb.Notes]
+	listDomains         *client[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse]
+	removeDomain        *client[adminpb.DomainRequest, adminpb.Notes]
+	domainRecords       *client[adminpb.DomainRequest, adminpb.DomainRecordsResponse]
+	rotateDKIM          *client[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse]
+	setPostmaster       *client[adminpb.SetPostmasterRequest, adminpb.Notes]
+	addAddress          *client[adminpb.AddAddressRequest, adminpb.AddAddressResponse]
+	pseudonym           *client[adminpb.PseudonymRequest, adminpb.PseudonymResponse]
+	listAddresses       *client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
+	removeAddress       *client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
+	listQueue           *client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
+	tryQueue            *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	holdQueue           *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	releaseQueue        *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	bounceQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	deleteQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	showSending         *client[adminpb.ShowSendingRequest, adminpb.Sending]
+	setSending          *client[adminpb.SetSendingRequest, adminpb.Sending]
+	showForward         *client[adminpb.ShowForwardRequest, adminpb.Forward]
+	setForward          *client[adminpb.SetForwardRequest, adminpb.Forward]
+	showSenders         *client[adminpb.Senders, adminpb.Senders]
+	setSenders          *client[adminpb.Senders, adminpb.Senders]
+	grantBackup         *client[adminpb.GrantBackupRequest, adminpb.GrantBackupResponse]
+	revokeBackup        *client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
+	listBackupGrants    *client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
+	restoreMessages     *client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
+	listAudit           *client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
+	verifyAudit         *client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
+	keepAudit           *client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
+	listSessions        *client[adminpb.ListSessionsRequest, adminpb.ListSessionsResponse]
+	kickSessions        *client[adminpb.KickSessionsRequest, adminpb.KickSessionsResponse]
+	keyStatus           *client[adminpb.KeyStatusRequest, adminpb.KeyStatusResponse]
+	rotateKeys          *client[adminpb.RotateKeysRequest, adminpb.RotateKeysResponse]
+	setKeySource        *client[adminpb.SetKeySourceRequest, adminpb.SetKeySourceResponse]
+	check               *client[adminpb.CheckRequest, adminpb.CheckResponse]
+	stats               *client[adminpb.StatsRequest, adminpb.StatsResponse]
 }
 
 // ClusterStatus calls altmail.admin.v1.Admin.ClusterStatus.
@@ -902,7 +902,7 @@ func (c *adminClient) OpenImport(ctx context.Context, req *connect.Request[admin
 
 // ImportMessages calls altmail.admin.v1.Admin.ImportMessages.
 func (c *adminClient) ImportMessages(ctx context.Context) *connect.ClientStreamForClient[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse] {
-	return c.importMessages.CallClientStream(ctx)
+	return streaming(c.importMessages).CallClientStream(ctx)
 }
 
 // ListImportMailboxes calls altmail.admin.v1.Admin.ListImportMailboxes.
@@ -937,7 +937,7 @@ func (c *adminClient) ImportSubscriptions(ctx context.Context, req *connect.Requ
 
 // ExportAccount calls altmail.admin.v1.Admin.ExportAccount.
 func (c *adminClient) ExportAccount(ctx context.Context, req *connect.Request[adminpb.ExportAccountRequest]) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error) {
-	return c.exportAccount.CallServerStream(ctx, req)
+	return streaming(c.exportAccount).CallServerStream(ctx, req)
 }
 
 // ListScripts calls altmail.admin.v1.Admin.ListScripts.
@@ -962,7 +962,7 @@ func (c *adminClient) ActivateScript(ctx context.Context, req *connect.Request[a
 
 // TestScript calls altmail.admin.v1.Admin.TestScript.
 func (c *adminClient) TestScript(ctx context.Context) *connect.ClientStreamForClient[adminpb.TestScriptRequest, adminpb.TestScriptResponse] {
-	return c.testScript.CallClientStream(ctx)
+	return streaming(c.testScript).CallClientStream(ctx)
 }
 
 // AddDomain calls altmail.admin.v1.Admin.AddDomain.
@@ -1092,7 +1092,7 @@ func (c *adminClient) ListBackupGrants(ctx context.Context, req *connect.Request
 
 // RestoreMessages calls altmail.admin.v1.Admin.RestoreMessages.
 func (c *adminClient) RestoreMessages(ctx context.Context) *connect.ClientStreamForClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse] {
-	return c.restoreMessages.CallClientStream(ctx)
+	return streaming(c.restoreMessages).CallClientStream(ctx)
 }
 
 // ListAudit calls altmail.admin.v1.Admin.ListAudit.
@@ -1240,133 +1240,133 @@ type AdminHandler interface {
 // and JSON codecs. They also support gzip compression.
 func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, http.Handler) {
 	adminMethods := adminpb.File_admin_proto.Services().ByName("Admin").Methods()
-	adminClusterStatusHandler := connect.NewUnaryHandler(
+	adminClusterStatusHandler := newUnaryHandler(
 		AdminClusterStatusProcedure,
 		svc.ClusterStatus,
 		connect.WithSchema(adminMethods.ByName("ClusterStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCreateTokenHandler := connect.NewUnaryHandler(
+	adminCreateTokenHandler := newUnaryHandler(
 		AdminCreateTokenProcedure,
 		svc.CreateToken,
 		connect.WithSchema(adminMethods.ByName("CreateToken")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminLeaveHandler := connect.NewUnaryHandler(
+	adminLeaveHandler := newUnaryHandler(
 		AdminLeaveProcedure,
 		svc.Leave,
 		connect.WithSchema(adminMethods.ByName("Leave")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminEvictHandler := connect.NewUnaryHandler(
+	adminEvictHandler := newUnaryHandler(
 		AdminEvictProcedure,
 		svc.Evict,
 		connect.WithSchema(adminMethods.ByName("Evict")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTransferHandler := connect.NewUnaryHandler(
+	adminTransferHandler := newUnaryHandler(
 		AdminTransferProcedure,
 		svc.Transfer,
 		connect.WithSchema(adminMethods.ByName("Transfer")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCompareReplicasHandler := connect.NewUnaryHandler(
+	adminCompareReplicasHandler := newUnaryHandler(
 		AdminCompareReplicasProcedure,
 		svc.CompareReplicas,
 		connect.WithSchema(adminMethods.ByName("CompareReplicas")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminOpenLoginsHandler := connect.NewUnaryHandler(
+	adminOpenLoginsHandler := newUnaryHandler(
 		AdminOpenLoginsProcedure,
 		svc.OpenLogins,
 		connect.WithSchema(adminMethods.ByName("OpenLogins")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAccountHandler := connect.NewUnaryHandler(
+	adminAddAccountHandler := newUnaryHandler(
 		AdminAddAccountProcedure,
 		svc.AddAccount,
 		connect.WithSchema(adminMethods.ByName("AddAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAccountsHandler := connect.NewUnaryHandler(
+	adminListAccountsHandler := newUnaryHandler(
 		AdminListAccountsProcedure,
 		svc.ListAccounts,
 		connect.WithSchema(adminMethods.ByName("ListAccounts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowAccountHandler := connect.NewUnaryHandler(
+	adminShowAccountHandler := newUnaryHandler(
 		AdminShowAccountProcedure,
 		svc.ShowAccount,
 		connect.WithSchema(adminMethods.ByName("ShowAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetPasswordHandler := connect.NewUnaryHandler(
+	adminSetPasswordHandler := newUnaryHandler(
 		AdminSetPasswordProcedure,
 		svc.SetPassword,
 		connect.WithSchema(adminMethods.ByName("SetPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetQuotaHandler := connect.NewUnaryHandler(
+	adminSetQuotaHandler := newUnaryHandler(
 		AdminSetQuotaProcedure,
 		svc.SetQuota,
 		connect.WithSchema(adminMethods.ByName("SetQuota")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetMaskHandler := connect.NewUnaryHandler(
+	adminSetMaskHandler := newUnaryHandler(
 		AdminSetMaskProcedure,
 		svc.SetMask,
 		connect.WithSchema(adminMethods.ByName("SetMask")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShareMailboxHandler := connect.NewUnaryHandler(
+	adminShareMailboxHandler := newUnaryHandler(
 		AdminShareMailboxProcedure,
 		svc.ShareMailbox,
 		connect.WithSchema(adminMethods.ByName("ShareMailbox")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListSharesHandler := connect.NewUnaryHandler(
+	adminListSharesHandler := newUnaryHandler(
 		AdminListSharesProcedure,
 		svc.ListShares,
 		connect.WithSchema(adminMethods.ByName("ListShares")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSuspendAccountHandler := connect.NewUnaryHandler(
+	adminSuspendAccountHandler := newUnaryHandler(
 		AdminSuspendAccountProcedure,
 		svc.SuspendAccount,
 		connect.WithSchema(adminMethods.ByName("SuspendAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminResumeAccountHandler := connect.NewUnaryHandler(
+	adminResumeAccountHandler := newUnaryHandler(
 		AdminResumeAccountProcedure,
 		svc.ResumeAccount,
 		connect.WithSchema(adminMethods.ByName("ResumeAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCloseAccountHandler := connect.NewUnaryHandler(
+	adminCloseAccountHandler := newUnaryHandler(
 		AdminCloseAccountProcedure,
 		svc.CloseAccount,
 		connect.WithSchema(adminMethods.ByName("CloseAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminLockAccountHandler := connect.NewUnaryHandler(
+	adminLockAccountHandler := newUnaryHandler(
 		AdminLockAccountProcedure,
 		svc.LockAccount,
 		connect.WithSchema(adminMethods.ByName("LockAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUnlockAccountHandler := connect.NewUnaryHandler(
+	adminUnlockAccountHandler := newUnaryHandler(
 		AdminUnlockAccountProcedure,
 		svc.UnlockAccount,
 		connect.WithSchema(adminMethods.ByName("UnlockAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminBeginImportHandler := connect.NewUnaryHandler(
+	adminBeginImportHandler := newUnaryHandler(
 		AdminBeginImportProcedure,
 		svc.BeginImport,
 		connect.WithSchema(adminMethods.ByName("BeginImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminOpenImportHandler := connect.NewUnaryHandler(
+	adminOpenImportHandler := newUnaryHandler(
 		AdminOpenImportProcedure,
 		svc.OpenImport,
 		connect.WithSchema(adminMethods.ByName("OpenImport")),
@@ -1378,37 +1378,37 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("ImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListImportMailboxesHandler := connect.NewUnaryHandler(
+	adminListImportMailboxesHandler := newUnaryHandler(
 		AdminListImportMailboxesProcedure,
 		svc.ListImportMailboxes,
 		connect.WithSchema(adminMethods.ByName("ListImportMailboxes")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListImportMessagesHandler := connect.NewUnaryHandler(
+	adminListImportMessagesHandler := newUnaryHandler(
 		AdminListImportMessagesProcedure,
 		svc.ListImportMessages,
 		connect.WithSchema(adminMethods.ByName("ListImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminHashImportMessagesHandler := connect.NewUnaryHandler(
+	adminHashImportMessagesHandler := newUnaryHandler(
 		AdminHashImportMessagesProcedure,
 		svc.HashImportMessages,
 		connect.WithSchema(adminMethods.ByName("HashImportMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminUpdateImportHandler := connect.NewUnaryHandler(
+	adminUpdateImportHandler := newUnaryHandler(
 		AdminUpdateImportProcedure,
 		svc.UpdateImport,
 		connect.WithSchema(adminMethods.ByName("UpdateImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminFinishImportHandler := connect.NewUnaryHandler(
+	adminFinishImportHandler := newUnaryHandler(
 		AdminFinishImportProcedure,
 		svc.FinishImport,
 		connect.WithSchema(adminMethods.ByName("FinishImport")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminImportSubscriptionsHandler := connect.NewUnaryHandler(
+	adminImportSubscriptionsHandler := newUnaryHandler(
 		AdminImportSubscriptionsProcedure,
 		svc.ImportSubscriptions,
 		connect.WithSchema(adminMethods.ByName("ImportSubscriptions")),
@@ -1420,25 +1420,25 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("ExportAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListScriptsHandler := connect.NewUnaryHandler(
+	adminListScriptsHandler := newUnaryHandler(
 		AdminListScriptsProcedure,
 		svc.ListScripts,
 		connect.WithSchema(adminMethods.ByName("ListScripts")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminGetScriptHandler := connect.NewUnaryHandler(
+	adminGetScriptHandler := newUnaryHandler(
 		AdminGetScriptProcedure,
 		svc.GetScript,
 		connect.WithSchema(adminMethods.ByName("GetScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPutScriptHandler := connect.NewUnaryHandler(
+	adminPutScriptHandler := newUnaryHandler(
 		AdminPutScriptProcedure,
 		svc.PutScript,
 		connect.WithSchema(adminMethods.ByName("PutScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminActivateScriptHandler := connect.NewUnaryHandler(
+	adminActivateScriptHandler := newUnaryHandler(
 		AdminActivateScriptProcedure,
 		svc.ActivateScript,
 		connect.WithSchema(adminMethods.ByName("ActivateScript")),
@@ -1450,151 +1450,151 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("TestScript")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddDomainHandler := connect.NewUnaryHandler(
+	adminAddDomainHandler := newUnaryHandler(
 		AdminAddDomainProcedure,
 		svc.AddDomain,
 		connect.WithSchema(adminMethods.ByName("AddDomain")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListDomainsHandler := connect.NewUnaryHandler(
+	adminListDomainsHandler := newUnaryHandler(
 		AdminListDomainsProcedure,
 		svc.ListDomains,
 		connect.WithSchema(adminMethods.ByName("ListDomains")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveDomainHandler := connect.NewUnaryHandler(
+	adminRemoveDomainHandler := newUnaryHandler(
 		AdminRemoveDomainProcedure,
 		svc.RemoveDomain,
 		connect.WithSchema(adminMethods.ByName("RemoveDomain")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDomainRecordsHandler := connect.NewUnaryHandler(
+	adminDomainRecordsHandler := newUnaryHandler(
 		AdminDomainRecordsProcedure,
 		svc.DomainRecords,
 		connect.WithSchema(adminMethods.ByName("DomainRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRotateDKIMHandler := connect.NewUnaryHandler(
+	adminRotateDKIMHandler := newUnaryHandler(
 		AdminRotateDKIMProcedure,
 		svc.RotateDKIM,
 		connect.WithSchema(adminMethods.ByName("RotateDKIM")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetPostmasterHandler := connect.NewUnaryHandler(
+	adminSetPostmasterHandler := newUnaryHandler(
 		AdminSetPostmasterProcedure,
 		svc.SetPostmaster,
 		connect.WithSchema(adminMethods.ByName("SetPostmaster")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminAddAddressHandler := connect.NewUnaryHandler(
+	adminAddAddressHandler := newUnaryHandler(
 		AdminAddAddressProcedure,
 		svc.AddAddress,
 		connect.WithSchema(adminMethods.ByName("AddAddress")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminPseudonymHandler := connect.NewUnaryHandler(
+	adminPseudonymHandler := newUnaryHandler(
 		AdminPseudonymProcedure,
 		svc.Pseudonym,
 		connect.WithSchema(adminMethods.ByName("Pseudonym")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAddressesHandler := connect.NewUnaryHandler(
+	adminListAddressesHandler := newUnaryHandler(
 		AdminListAddressesProcedure,
 		svc.ListAddresses,
 		connect.WithSchema(adminMethods.ByName("ListAddresses")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRemoveAddressHandler := connect.NewUnaryHandler(
+	adminRemoveAddressHandler := newUnaryHandler(
 		AdminRemoveAddressProcedure,
 		svc.RemoveAddress,
 		connect.WithSchema(adminMethods.ByName("RemoveAddress")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListQueueHandler := connect.NewUnaryHandler(
+	adminListQueueHandler := newUnaryHandler(
 		AdminListQueueProcedure,
 		svc.ListQueue,
 		connect.WithSchema(adminMethods.ByName("ListQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminTryQueueHandler := connect.NewUnaryHandler(
+	adminTryQueueHandler := newUnaryHandler(
 		AdminTryQueueProcedure,
 		svc.TryQueue,
 		connect.WithSchema(adminMethods.ByName("TryQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminHoldQueueHandler := connect.NewUnaryHandler(
+	adminHoldQueueHandler := newUnaryHandler(
 		AdminHoldQueueProcedure,
 		svc.HoldQueue,
 		connect.WithSchema(adminMethods.ByName("HoldQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminReleaseQueueHandler := connect.NewUnaryHandler(
+	adminReleaseQueueHandler := newUnaryHandler(
 		AdminReleaseQueueProcedure,
 		svc.ReleaseQueue,
 		connect.WithSchema(adminMethods.ByName("ReleaseQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminBounceQueueHandler := connect.NewUnaryHandler(
+	adminBounceQueueHandler := newUnaryHandler(
 		AdminBounceQueueProcedure,
 		svc.BounceQueue,
 		connect.WithSchema(adminMethods.ByName("BounceQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminDeleteQueueHandler := connect.NewUnaryHandler(
+	adminDeleteQueueHandler := newUnaryHandler(
 		AdminDeleteQueueProcedure,
 		svc.DeleteQueue,
 		connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowSendingHandler := connect.NewUnaryHandler(
+	adminShowSendingHandler := newUnaryHandler(
 		AdminShowSendingProcedure,
 		svc.ShowSending,
 		connect.WithSchema(adminMethods.ByName("ShowSending")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetSendingHandler := connect.NewUnaryHandler(
+	adminSetSendingHandler := newUnaryHandler(
 		AdminSetSendingProcedure,
 		svc.SetSending,
 		connect.WithSchema(adminMethods.ByName("SetSending")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowForwardHandler := connect.NewUnaryHandler(
+	adminShowForwardHandler := newUnaryHandler(
 		AdminShowForwardProcedure,
 		svc.ShowForward,
 		connect.WithSchema(adminMethods.ByName("ShowForward")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetForwardHandler := connect.NewUnaryHandler(
+	adminSetForwardHandler := newUnaryHandler(
 		AdminSetForwardProcedure,
 		svc.SetForward,
 		connect.WithSchema(adminMethods.ByName("SetForward")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminShowSendersHandler := connect.NewUnaryHandler(
+	adminShowSendersHandler := newUnaryHandler(
 		AdminShowSendersProcedure,
 		svc.ShowSenders,
 		connect.WithSchema(adminMethods.ByName("ShowSenders")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetSendersHandler := connect.NewUnaryHandler(
+	adminSetSendersHandler := newUnaryHandler(
 		AdminSetSendersProcedure,
 		svc.SetSenders,
 		connect.WithSchema(adminMethods.ByName("SetSenders")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminGrantBackupHandler := connect.NewUnaryHandler(
+	adminGrantBackupHandler := newUnaryHandler(
 		AdminGrantBackupProcedure,
 		svc.GrantBackup,
 		connect.WithSchema(adminMethods.ByName("GrantBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRevokeBackupHandler := connect.NewUnaryHandler(
+	adminRevokeBackupHandler := newUnaryHandler(
 		AdminRevokeBackupProcedure,
 		svc.RevokeBackup,
 		connect.WithSchema(adminMethods.ByName("RevokeBackup")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListBackupGrantsHandler := connect.NewUnaryHandler(
+	adminListBackupGrantsHandler := newUnaryHandler(
 		AdminListBackupGrantsProcedure,
 		svc.ListBackupGrants,
 		connect.WithSchema(adminMethods.ByName("ListBackupGrants")),
@@ -1606,61 +1606,61 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListAuditHandler := connect.NewUnaryHandler(
+	adminListAuditHandler := newUnaryHandler(
 		AdminListAuditProcedure,
 		svc.ListAudit,
 		connect.WithSchema(adminMethods.ByName("ListAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminVerifyAuditHandler := connect.NewUnaryHandler(
+	adminVerifyAuditHandler := newUnaryHandler(
 		AdminVerifyAuditProcedure,
 		svc.VerifyAudit,
 		connect.WithSchema(adminMethods.ByName("VerifyAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKeepAuditHandler := connect.NewUnaryHandler(
+	adminKeepAuditHandler := newUnaryHandler(
 		AdminKeepAuditProcedure,
 		svc.KeepAudit,
 		connect.WithSchema(adminMethods.ByName("KeepAudit")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminListSessionsHandler := connect.NewUnaryHandler(
+	adminListSessionsHandler := newUnaryHandler(
 		AdminListSessionsProcedure,
 		svc.ListSessions,
 		connect.WithSchema(adminMethods.ByName("ListSessions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKickSessionsHandler := connect.NewUnaryHandler(
+	adminKickSessionsHandler := newUnaryHandler(
 		AdminKickSessionsProcedure,
 		svc.KickSessions,
 		connect.WithSchema(adminMethods.ByName("KickSessions")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminKeyStatusHandler := connect.NewUnaryHandler(
+	adminKeyStatusHandler := newUnaryHandler(
 		AdminKeyStatusProcedure,
 		svc.KeyStatus,
 		connect.WithSchema(adminMethods.ByName("KeyStatus")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminRotateKeysHandler := connect.NewUnaryHandler(
+	adminRotateKeysHandler := newUnaryHandler(
 		AdminRotateKeysProcedure,
 		svc.RotateKeys,
 		connect.WithSchema(adminMethods.ByName("RotateKeys")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminSetKeySourceHandler := connect.NewUnaryHandler(
+	adminSetKeySourceHandler := newUnaryHandler(
 		AdminSetKeySourceProcedure,
 		svc.SetKeySource,
 		connect.WithSchema(adminMethods.ByName("SetKeySource")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminCheckHandler := connect.NewUnaryHandler(
+	adminCheckHandler := newUnaryHandler(
 		AdminCheckProcedure,
 		svc.Check,
 		connect.WithSchema(adminMethods.ByName("Check")),
 		connect.WithHandlerOptions(opts...),
 	)
-	adminStatsHandler := connect.NewUnaryHandler(
+	adminStatsHandler := newUnaryHandler(
 		AdminStatsProcedure,
 		svc.Stats,
 		connect.WithSchema(adminMethods.ByName("Stats")),
