@@ -42,6 +42,8 @@ type fetchBatch struct {
 	env      message.Envelope
 	index    message.Index
 	fields   []byte // room for header fields
+
+	structures structures
 }
 
 var batches = sync.Pool{New: func() any { return new(fetchBatch) }}
@@ -61,6 +63,7 @@ func (b *fetchBatch) reset() {
 	keep := fetchBatch{
 		out: memory{b.out.b[:0]}, seen: b.seen[:0], room: b.room[:0], ids: b.ids[:0], gathered: b.gathered,
 		content: b.content, env: b.env, index: b.index, fields: b.fields[:0],
+		structures: structures{text: b.structures.text[:0]},
 	}
 	if cap(keep.out.b) > maxKept {
 		keep.out = memory{}
@@ -103,9 +106,12 @@ func (b *fetchBatch) work() {
 		limit = maxBody
 	}
 	for len(b.rows) > 0 && len(b.out.b) < limit && b.err == nil {
-		if b.f.need == needBody {
+		switch {
+		case b.f.need == needBody:
 			b.err = b.whole(&b.out, &b.rows[0])
-		} else {
+		case len(b.structures.recalled) > 0:
+			b.replay(&b.rows[0])
+		default:
 			b.err = b.summary(&b.rows[0])
 		}
 		if errors.Is(b.err, errStream) {
@@ -179,8 +185,10 @@ func (b *fetchBatch) find() error {
 			for i := range b.rows {
 				b.ids = append(b.ids, b.rows[i].Content)
 			}
-			if err := v.Gather(&b.gathered, b.ids); err != nil {
-				return err
+			if !b.recall(v) {
+				if err := v.Gather(&b.gathered, b.ids); err != nil {
+					return err
+				}
 			}
 		}
 	}
@@ -282,12 +290,16 @@ func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 		}
 		b.meter.Step()
+		start := len(out)
 		if out, err = b.small(out, &b.f.atts[i], m, o); err != nil {
 			// Nothing of this message is in the buffer yet.
 			return b.skip(m, err)
 		}
 		if len(out)-len(b.out.b) > maxOut {
 			return errStream
+		}
+		if isStructure(b.f.atts[i].Item) {
+			b.record(out[start:])
 		}
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))
