@@ -49,6 +49,10 @@ func (g *Group) upkeep() {
 					g.yield(r)
 				}
 			}
+		case <-g.shrinkSoon:
+			if err := g.shrink(); err != nil && g.ctx.Err() == nil {
+				g.o.Log.Warn("could not shrink the Raft log", "err", err)
+			}
 		case <-check:
 			g.checkNow()
 		case <-log.C:
