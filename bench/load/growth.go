@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"altmail.se/altmail/bench/corpus"
 )
 
@@ -56,9 +58,10 @@ type GrowthPoint struct {
 	// FillRate is the delivery rate while filling the mailbox.
 	FillRate   float64 `json:"fill_rate,omitempty"`
 	GrowPer    float64 `json:"grow_ms_per_account,omitempty"`
-	First      float64 `json:"select_first_ms"` // SELECT for the first time since it grew, median of the addresses
-	Again      float64 `json:"select_again_ms"` // median of the later ones, each on a new connection
-	RSS        []int64 `json:"rss_bytes"`       // of each process, the largest first
+	First      float64 `json:"select_first_ms"`      // SELECT for the first time since it grew, median of the addresses
+	Again      float64 `json:"select_again_ms"`      // median of the later ones, each on a new connection
+	Restart    float64 `json:"restart_ms,omitempty"` // from kill -9 of a node to its first SELECT, median
+	RSS        []int64 `json:"rss_bytes"`            // of each process, the largest first
 	PSS        []int64 `json:"pss_bytes"`
 	Disk       int64   `json:"disk_bytes"` // allocated, of all data directories
 	DataDirs   int     `json:"data_dirs"`
@@ -190,7 +193,47 @@ func (g *growth) stage(ctx context.Context, st GrowthStage) (GrowthPoint, error)
 		return p, err
 	}
 	p.BytesTotal = g.raw
-	return p, g.sizes(&p)
+	if err := g.sizes(&p); err != nil || g.t.Nodes == nil {
+		return p, err
+	}
+	var took []float64
+	for i := range g.o.Rounds {
+		t, err := g.restart(ctx, i%len(g.t.IMAP.Addrs))
+		if err != nil {
+			return p, fmt.Errorf("restart: %w", err)
+		}
+		took = append(took, t)
+	}
+	p.Restart = median(took)
+	return p, nil
+}
+
+// restart kills a node, starts it again and returns the milliseconds from the kill until
+// the node has answered a login and a SELECT of the large mailbox.
+func (g *growth) restart(ctx context.Context, node int) (took float64, err error) {
+	began := time.Now()
+	if err := g.t.Nodes.Kill(node); err != nil {
+		return 0, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 10*opTimeout)
+	defer cancel()
+	work, ctx := errgroup.WithContext(ctx)
+	work.Go(func() error { return g.t.Nodes.Restart(ctx, node) })
+	work.Go(func() error {
+		for {
+			_, err := g.selectOnce(ctx, g.t.IMAP.Addrs[node])
+			if took = ms(time.Since(began)); err == nil {
+				return nil
+			}
+			select {
+			case <-ctx.Done():
+				return err
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	})
+	err = work.Wait()
+	return took, err
 }
 
 // count returns how many messages the large mailbox has.

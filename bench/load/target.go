@@ -70,7 +70,7 @@ type Target struct {
 	DataDirs []string
 	// InsecureTLS accepts any certificate: for servers on loopback.
 	InsecureTLS bool
-	// Nodes can be killed by Failover; nil elsewhere.
+	// Nodes can be killed by Failover and Growth; nil elsewhere.
 	Nodes Nodes
 }
 

@@ -11,8 +11,8 @@ import (
 
 	"altmail.se/altmail/bench/load"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
 type benchGrowthCmd struct {
@@ -115,8 +115,8 @@ func writePoints(path string, ps []load.GrowthPoint) error {
 	return os.WriteFile(path, append(b, '\n'), 0o600)
 }
 
-// growWorkers is the number of accounts created concurrently. Each costs the server a
-// password derivation and two sequential commands.
+// growWorkers is the number of accounts created concurrently. Each costs the server two
+// sequential commands.
 const growWorkers = 16
 
 // grow ensures that the demo has the first n bench accounts. Only the first account's
@@ -138,6 +138,11 @@ func (d *demoNodes) grow(ctx context.Context, had []load.Account, n int) ([]load
 			break
 		}
 	}
+	// All new accounts share one verifier, which saves a password derivation each.
+	verifier, err := passwd.NewVerifier([]byte(had[0].Password))
+	if err != nil {
+		return nil, err
+	}
 	out := make([]load.Account, max(n, len(had)))
 	copy(out, had)
 	todo := make(chan int)
@@ -147,7 +152,7 @@ func (d *demoNodes) grow(ctx context.Context, had []load.Account, n int) ([]load
 	for range growWorkers {
 		wg.Go(func() {
 			for i := range todo {
-				if err := addBenchAccount(ctx, a, out[i]); err != nil {
+				if _, err := unary(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode()}); err != nil {
 					cancel(fmt.Errorf("%s: %w", out[i].Address, err))
 					return
 				}
@@ -175,8 +180,3 @@ feed:
 }
 
 func benchAddress(i int) string { return fmt.Sprintf("bench%d@altmail.example", i) }
-
-func addBenchAccount(ctx context.Context, a adminpbconnect.AdminClient, acct load.Account) error {
-	_, err := unary(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: acct.Address, Password: []byte(acct.Password)})
-	return err
-}

@@ -16,6 +16,10 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
+// verifyAtStart is the size of the largest state that every start reads completely, in
+// about 0.15 s. That saves a small node the restart after damage.
+const verifyAtStart = 32 << 20
+
 // suspectFile marks a state that was found damaged at run time. The next start might
 // not read the damaged part.
 func suspectFile(cfg *config.Config) string { return stateDir(cfg) + ".suspect" }
@@ -37,7 +41,7 @@ func suspect(cfg *config.Config, die func(error)) func(error) {
 // calls found and creates an empty one; the groups keep their logs and fetch the state
 // from other nodes. A node without peers keeps its damaged state and does not start.
 func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
-	o.Verify = true
+	o.VerifyUpTo = verifyAtStart
 	open := func() (*machine.DB, error) {
 		return machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), o)
 	}
@@ -46,7 +50,7 @@ func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o mac
 	case errors.Is(err, os.ErrNotExist):
 		begun := time.Now()
 		db, err := open()
-		if err == nil {
+		if err == nil && db.Verified() {
 			o.Logger.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
 		}
 		if err == nil || !machine.IsDamage(err) {
@@ -83,6 +87,20 @@ func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o mac
 		return nil, err
 	}
 	return open()
+}
+
+// verifyLater reads a state that openState did not read completely. Damage ends the
+// process, and the next start replaces the state.
+func (n *Node) verifyLater() {
+	if n.db.Verified() {
+		return
+	}
+	begun := time.Now()
+	if err := n.db.Verify(n.ctx, throttled(n.ctx)); err == nil {
+		n.log.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
+	} else if n.ctx.Err() == nil {
+		n.db.Fail(err)
+	}
 }
 
 // forgetState removes a state that was moved aside, because its content must be erased

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -42,7 +43,7 @@ func openOffline(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupI
 		}
 	}()
 	die := func(err error) { o.failed = errors.Join(o.failed, err) }
-	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, Verify: true})
+	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, VerifyUpTo: math.MaxInt64})
 	if machine.IsDamage(err) {
 		return o, fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
 	}

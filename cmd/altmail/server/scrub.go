@@ -19,21 +19,26 @@ const (
 	maxRest = 100 * time.Millisecond
 )
 
-// scrub rereads all data on this node's disk once a week and repairs damage. It
-// throttles itself to work a fifth of the time.
+// scrub rereads all data on this node's disk once a week and repairs damage.
 func (n *Node) scrub() {
 	n.chore(scrubFact, scrubEvery, "could not finish verifying the disk", func(ctx context.Context) error {
 		begun := time.Now()
-		worked := begun
-		_, err := n.scrubOnce(ctx, func() {
-			pause(ctx, min(4*time.Since(worked), maxRest))
-			worked = time.Now()
-		})
+		_, err := n.scrubOnce(ctx, throttled(ctx))
 		if err == nil {
 			n.log.Info("finished verifying the disk", "took", time.Since(begun).Round(time.Second))
 		}
 		return err
 	})
+}
+
+// throttled returns a function that pauses its caller, so that it works a fifth of the
+// time.
+func throttled(ctx context.Context) func() {
+	worked := time.Now()
+	return func() {
+		pause(ctx, min(4*time.Since(worked), maxRest))
+		worked = time.Now()
+	}
 }
 
 // scrubOnce verifies the state, log and bodies of every group and returns the damage

@@ -467,6 +467,7 @@ func (n *Node) Start() error {
 	n.startJunk()
 	n.bg.Go(n.erase)
 	n.bg.Go(n.shrink)
+	n.bg.Go(n.verifyLater)
 	n.bg.Go(n.scrub)
 	n.bg.Go(n.recordDamage)
 

@@ -1,19 +1,14 @@
 package machine
 
 import (
-	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	iofs "io/fs"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-
-	"altmail.se/altmail/cluster"
 )
 
 var errDamaged = errors.New("the state database is damaged")
@@ -92,7 +87,11 @@ func (fs orderedMarkers) barrier(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), "marker.") {
 		return nil
 	}
-	d, err := fs.OpenDir(fs.PathDir(name))
+	return syncDir(fs, fs.PathDir(name))
+}
+
+func syncDir(fs vfs.FS, dir string) error {
+	d, err := fs.OpenDir(dir)
 	if err != nil {
 		return err
 	}
@@ -115,37 +114,6 @@ func (fs orderedMarkers) Remove(name string) error {
 	return fs.FS.Remove(name)
 }
 
-// verify compares the rows of every group with the group's recorded digest.
-func (db *DB) verify() error {
-	it, err := db.p.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceReplicated}, UpperBound: []byte{spaceReplicated + 1}})
-	if err != nil {
-		return fmt.Errorf("state: scan: %w", err)
-	}
-	var groups []cluster.GroupID
-	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {
-		g := cluster.GroupID(binary.BigEndian.Uint32(it.Key()[1:]))
-		groups = append(groups, g)
-		ok = it.SeekGE(Upper(groupPrefix(g)))
-	}
-	if err := CloseIter(it, nil); err != nil {
-		return err
-	}
-	errs := make([]error, len(groups))
-	var wg sync.WaitGroup
-	for i, g := range groups {
-		wg.Go(func() {
-			m := &Machine{Keys: newKeys(g), db: db}
-			got, want, index, err := m.Recompute(context.Background(), nil)
-			if err == nil && got != want {
-				err = fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
-			}
-			errs[i] = err
-		})
-	}
-	wg.Wait()
-	return errors.Join(errs...)
-}
-
 // deferDamage keeps damage that is found while Open runs, so that Open returns
 // it and the process need not end. It reports whether it kept err.
 func (db *DB) deferDamage(err error) bool {
@@ -158,7 +126,7 @@ func (db *DB) deferDamage(err error) bool {
 	return true
 }
 
-// verified takes the result of verify and adds the damage kept by deferDamage.
+// verified takes the result of verifyAtOpen and adds the damage kept by deferDamage.
 // After a success, damage is fatal again.
 func (db *DB) verified(err error) error {
 	db.mu.Lock()

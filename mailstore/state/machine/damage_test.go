@@ -17,9 +17,9 @@ import (
 )
 
 // reopen opens the encrypted database in under and returns the digest of group 1.
-func reopen(t *testing.T, under vfs.FS, verify bool) (d cluster.Digest, err error) {
+func reopen(t *testing.T, under vfs.FS, verifyUpTo int64) (d cluster.Digest, err error) {
 	db, err := Open(cryptfs.New(under, oneKey{}), "state", Options{
-		CacheBytes: 1 << 20, MemTableBytes: 256 << 10, Verify: verify, Fatal: func(err error) { t.Errorf("Fatal: %v", err) },
+		CacheBytes: 1 << 20, MemTableBytes: 256 << 10, VerifyUpTo: verifyUpTo, Fatal: func(err error) { t.Errorf("Fatal: %v", err) },
 	})
 	if err != nil {
 		return d, err
@@ -84,7 +84,7 @@ func TestDamagedFiles(t *testing.T) {
 				editFile(t, fs, name, func(b []byte) []byte { return b[:max(0, len(b)-cut)] })
 			}
 			for range 2 {
-				if got, err := reopen(t, fs, false); !IsDamage(err) && (err != nil || got != want) {
+				if got, err := reopen(t, fs, 0); !IsDamage(err) && (err != nil || got != want) {
 					t.Errorf("%s cut by %d: digest %s, want %s; error %v", name, cut, got, want, err)
 				}
 			}
@@ -106,11 +106,11 @@ func TestVerifyAtOpen(t *testing.T) {
 			editFile(t, flipped, name, func(b []byte) []byte { b[200] ^= 1; return b })
 		}
 	}
-	if got, err := reopen(t, old, true); err != nil || got != want {
+	if got, err := reopen(t, old, 1<<30); err != nil || got != want {
 		t.Errorf("without length records: digest %s, want %s; error %v", got, want, err)
 	}
 	for what, fs := range map[string]vfs.FS{"truncated manifest": cut, "flipped bit in a table": flipped} {
-		if _, err := reopen(t, fs, true); !IsDamage(err) {
+		if _, err := reopen(t, fs, 1<<30); !IsDamage(err) {
 			t.Errorf("%s: got %v, want damage", what, err)
 		}
 	}
@@ -148,7 +148,7 @@ func TestCrashIsNotDamage(t *testing.T) {
 	}
 	for i, disk := range disks {
 		files := disk.String()
-		if _, err := reopen(t, disk, true); err != nil {
+		if _, err := reopen(t, disk, 1<<30); err != nil {
 			t.Fatalf("crash %d of %d: %v\n%s", i, len(disks), err, files)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
@@ -25,9 +26,10 @@ type Options struct {
 	CacheBytes    int64 // block cache; 0: 64 MiB
 	MemTableBytes int   // one memtable; 0: 16 MiB
 	Logger        *slog.Logger
-	// Verify makes Open read every row and compare each group with its recorded
-	// digest. Open then returns any damage (see IsDamage) instead of calling Fatal.
-	Verify bool
+	// VerifyUpTo, if positive, makes Open call Verify unless the tables have more bytes
+	// and no file is in doubt. Open then returns any damage that it finds (see IsDamage)
+	// instead of calling Fatal.
+	VerifyUpTo int64
 	// Fatal is called, at most once, when the database can not be trusted to
 	// write any more: the process should end (a failed fsync is never retried
 	// on the same file). It may be called from any goroutine.
@@ -44,6 +46,7 @@ type DB struct {
 	opts  Options
 	log   *slog.Logger
 	fatal sync.Once
+	whole atomic.Bool // see Verified
 
 	mu        sync.Mutex
 	machines  map[cluster.GroupID]*Machine
@@ -65,12 +68,16 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 	}
 	db := &DB{
 		fs: fs, dir: dir, stage: fs.PathJoin(dir, "stage"), opts: opts, log: opts.Logger,
-		machines: make(map[cluster.GroupID]*Machine), verifying: opts.Verify,
+		machines: make(map[cluster.GroupID]*Machine), verifying: opts.VerifyUpTo > 0,
 	}
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("state: make %s: %w", fs.PathBase(dir), err)
 	}
 	if err := removeStage(fs, db.stage); err != nil {
+		return nil, err
+	}
+	doubt, err := noteDoubt(fs, dir)
+	if err != nil {
 		return nil, err
 	}
 	guarded, err := guardFiles(fs, dir)
@@ -119,8 +126,8 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 		return nil, openError(err)
 	}
 	db.p = p
-	if opts.Verify {
-		if err := db.verified(db.verify()); err != nil {
+	if opts.VerifyUpTo > 0 {
+		if err := db.verified(db.verifyAtOpen(doubt)); err != nil {
 			return nil, errors.Join(err, db.Close())
 		}
 	}
@@ -181,11 +188,7 @@ func (db *DB) renewOptions() error {
 			return fmt.Errorf("state: renew options: %w", err)
 		}
 	}
-	d, err := db.fs.OpenDir(db.dir)
-	if err != nil {
-		return fmt.Errorf("state: renew options: %w", err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+	if err := syncDir(db.fs, db.dir); err != nil {
 		return fmt.Errorf("state: renew options: %w", err)
 	}
 	return nil

@@ -257,6 +257,10 @@ func (s *stage) Install() error {
 	if err := p.LogData(nil, pebble.Sync); err != nil {
 		return s.m.halt(fmt.Errorf("state: sync install: %w", err))
 	}
+	// A flush retires the log, so filesComplete notices a manifest that lost the ingest.
+	if err := p.Flush(); err != nil {
+		return s.m.halt(fmt.Errorf("state: flush install: %w", err))
+	}
 	if err := s.m.installed(s.index); err != nil {
 		return s.m.halt(err)
 	}

@@ -1,0 +1,158 @@
+package machine
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/record"
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/cluster"
+)
+
+// doubtFile is an empty file. It marks a database that may have lost rows and has not
+// been verified since. Pebble's Open rewrites the files that showed the possible loss.
+const doubtFile = "UNVERIFIED"
+
+// noteDoubt reports whether the database in dir may have lost rows, and records that
+// durably. It must run before any file is changed.
+func noteDoubt(fs vfs.FS, dir string) (bool, error) {
+	names, err := fs.List(dir)
+	if err != nil {
+		return false, fmt.Errorf("state: list files: %w", err)
+	}
+	if !slices.Contains(names, doubtFile) && filesComplete(fs, dir, names) {
+		return false, nil
+	}
+	f, err := fs.Create(fs.PathJoin(dir, doubtFile), vfs.WriteCategoryUnspecified)
+	if err == nil {
+		err = errors.Join(f.Close(), syncDir(fs, dir))
+	}
+	if err != nil {
+		return false, fmt.Errorf("state: mark the database as unverified: %w", err)
+	}
+	return true, nil
+}
+
+// filesComplete reports whether the manifest is readable to its end and every log that
+// it has not flushed exists. Pebble checks neither: it would apply newer logs on top of
+// the gap. An error counts as false, and Pebble's Open then reports it.
+func filesComplete(fs vfs.FS, dir string, names []string) bool {
+	desc, err := pebble.Peek(dir, fs)
+	if err != nil || !desc.Exists {
+		return err == nil
+	}
+	if lengths, ok := fs.(lengthFS); ok {
+		for _, name := range names {
+			if of, ok := lengths.LengthRecord(name); ok && isLog(of) && !slices.Contains(names, of) {
+				return false
+			}
+		}
+	}
+	f, err := fs.Open(desc.ManifestFilename)
+	if err != nil {
+		return false
+	}
+	oldest, err := oldestLog(f)
+	return errors.Join(err, f.Close()) == nil && slices.Contains(names, fmt.Sprintf("%06d.log", oldest))
+}
+
+// oldestLog returns the number of the oldest log that a manifest has not flushed.
+// Pebble does not export its decoder. A record begins with two optional fields, each
+// after its tag: the comparer's name and that number.
+func oldestLog(manifest io.Reader) (oldest uint64, err error) {
+	const tagComparer, tagLog = 1, 2
+	for records := record.NewReader(manifest, 0); ; {
+		r, err := records.Next()
+		if err == io.EOF {
+			return oldest, nil
+		} else if err != nil {
+			return 0, err
+		}
+		b, err := io.ReadAll(r)
+		if err != nil {
+			return 0, err
+		}
+		d := Decoder{Rest: b}
+		tag := d.Byte()
+		if tag == tagComparer {
+			d.Bytes()
+			tag = d.Byte()
+		}
+		if tag == tagLog {
+			oldest = d.Uint()
+		}
+	}
+}
+
+// verifyAtOpen verifies a database that is small or in doubt. Of any other it opens
+// every table, because Pebble does not report a damaged file header as corruption.
+func (db *DB) verifyAtOpen(doubt bool) error {
+	large := db.p.Metrics().Total().TablesSize > db.opts.VerifyUpTo
+	if large {
+		// Until the first flush the manifest names a log that Pebble never creates, and
+		// the next start would be in doubt.
+		if err := db.p.Flush(); err != nil {
+			return fmt.Errorf("state: flush: %w", err)
+		}
+	}
+	if large && !doubt {
+		if _, err := db.p.SSTables(pebble.WithProperties()); err != nil {
+			return fmt.Errorf("state: open tables: %w", err)
+		}
+		return nil
+	}
+	if err := db.Verify(context.Background(), nil); err != nil || !doubt {
+		return err
+	}
+	if err := db.fs.Remove(db.fs.PathJoin(db.dir, doubtFile)); err != nil {
+		return fmt.Errorf("state: mark the database as verified: %w", err)
+	}
+	return nil
+}
+
+// Verified reports whether Verify has succeeded, in Open or later.
+func (db *DB) Verified() bool { return db.whole.Load() }
+
+// Verify compares the rows of every group with the group's recorded digest. If rest is
+// not nil, it reads one group at a time and calls rest periodically.
+func (db *DB) Verify(ctx context.Context, rest func()) error {
+	it, err := db.p.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceReplicated}, UpperBound: []byte{spaceReplicated + 1}})
+	if err != nil {
+		return fmt.Errorf("state: scan: %w", err)
+	}
+	var groups []cluster.GroupID
+	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {
+		g := cluster.GroupID(binary.BigEndian.Uint32(it.Key()[1:]))
+		groups = append(groups, g)
+		ok = it.SeekGE(Upper(groupPrefix(g)))
+	}
+	if err := CloseIter(it, nil); err != nil {
+		return err
+	}
+	var work errgroup.Group
+	if rest != nil {
+		work.SetLimit(1)
+	}
+	for _, g := range groups {
+		work.Go(func() error {
+			m := &Machine{Keys: newKeys(g), db: db}
+			got, want, index, err := m.Recompute(ctx, rest)
+			if err == nil && got != want {
+				err = fmt.Errorf("%w: the rows of group %s do not match the digest recorded at index %d", errDamaged, g, index)
+			}
+			return err
+		})
+	}
+	if err := work.Wait(); err != nil {
+		return err
+	}
+	db.whole.Store(true)
+	return nil
+}
