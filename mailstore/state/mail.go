@@ -109,6 +109,7 @@ func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 	}
 	m := &Mail{db: db, fresh: make(map[mailstore.BodyID]uint64)}
 	m.clear()
+	m.Cache(tabAccount, tabMailbox, tabMessage)
 	if err := m.Init(db, g, m, tables); err != nil {
 		return nil, err
 	}

@@ -97,12 +97,23 @@ func (r *Reader) Keywords(a mailstore.AccountID) ([]KeywordRow, error) {
 // Messages calls fn for the messages of a mailbox within ranges, which ascend
 // and do not overlap, by ascending UID. The row is reused between calls.
 func (r *Reader) Messages(a mailstore.AccountID, box mailstore.MailboxID, ranges []mailstore.Range, fn func(*MessageRow) error) error {
+	var row MessageRow
+	if len(ranges) == 1 && ranges[0].First == ranges[0].Last {
+		// One row is cheaper without an iterator.
+		row.UID = ranges[0].First
+		_, err := r.Get(messageKey(&r.Keys, nil, a, box, row.UID), func(v []byte) error {
+			if err := row.decode(v); err != nil {
+				return err
+			}
+			return fn(&row)
+		})
+		return err
+	}
 	prefix := mailboxKey(&r.Keys, nil, tabMessage, a, box)
 	it, err := r.Iter(prefix, machine.Upper(prefix))
 	if err != nil {
 		return err
 	}
-	var row MessageRow
 	key := messageKey(&r.Keys, nil, a, box, 0)
 	at, on := mailstore.UID(0), false
 	for _, g := range ranges {

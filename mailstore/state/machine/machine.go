@@ -56,7 +56,8 @@ type Machine struct {
 	clockSum Sum
 	head     uint64 // time of the oldest remembered operation; 0: not known
 
-	stats counters
+	recent recent
+	stats  counters
 
 	mu      sync.Mutex // guards what follows; never held while waiting
 	at      appliedRow
@@ -74,7 +75,7 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge, tabWhole}, tables...) {
 		m.tables[t] = true
 	}
-	m.t.Keys = m.Keys
+	m.t.Keys, m.t.recent = m.Keys, &m.recent
 	if err := db.claim(m); err != nil {
 		return err
 	}
@@ -251,7 +252,7 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	}
 	t := &m.t
 	t.seen.grow()
-	t.batch, t.Sync = m.db.p.NewIndexedBatch(), false
+	t.batch, t.before, t.Sync = m.db.p.NewIndexedBatch(), before, false
 	results, err := m.run(t, &at, entries)
 	if err == nil && at.index > before {
 		at.sum = t.sum

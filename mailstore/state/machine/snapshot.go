@@ -41,7 +41,7 @@ func (s *Snapshot) Close() error {
 
 // Get is Tx.Get for a snapshot.
 func (s *Snapshot) Get(key []byte, fn func(v []byte) error) (bool, error) {
-	return Get(s.efos, key, fn)
+	return s.recent.get(s.efos, s.least, key, fn)
 }
 
 // Iter opens an iterator, which CloseIter closes.
@@ -89,10 +89,14 @@ func (s *Snapshot) Wholes() (map[cluster.NodeID]bool, error) {
 // (R20).
 type Snapshot struct {
 	Keys
-	efos *pebble.EventuallyFileOnlySnapshot
+	efos   *pebble.EventuallyFileOnlySnapshot
+	recent *recent
+	least  uint64 // the snapshot includes the entries up to this index, and perhaps more
 }
 
 // Snapshot opens a snapshot of the currently applied state.
 func (m *Machine) Snapshot() Snapshot {
-	return Snapshot{m.Keys, m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})}
+	least := m.applied()
+	efos := m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
+	return Snapshot{m.Keys, efos, &m.recent, least}
 }

@@ -250,6 +250,7 @@ func (s *stage) Install() error {
 	}
 	p := s.m.db.p
 	span := pebble.KeyRange{Start: s.prefix[:], End: Upper(s.prefix[:])}
+	s.m.recent.clear()
 	if _, err := p.IngestAndExcise(context.Background(), append([]string{applied}, s.files...), nil, nil, span); err != nil {
 		return s.m.halt(fmt.Errorf("state: install: %w", err))
 	}

@@ -1,7 +1,6 @@
 package machine
 
 import (
-	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -14,11 +13,13 @@ import (
 type Tx struct {
 	Keys
 	hasher
-	batch *pebble.Batch
-	seen  *seen
-	sum   Sum
-	Key   []byte // scratch for keys
-	Value []byte // scratch for values
+	batch  *pebble.Batch
+	before uint64 // the applied index before the batch
+	recent *recent
+	seen   *seen
+	sum    Sum
+	Key    []byte // scratch for keys
+	Value  []byte // scratch for values
 	// Sync makes the batch durable before it counts as applied.
 	Sync bool
 }
@@ -32,20 +33,7 @@ func (t *Tx) Get(key []byte, fn func(v []byte) error) (bool, error) {
 	if t.seen.absent(key) {
 		return false, nil
 	}
-	v, closer, err := t.batch.Get(key)
-	if errors.Is(err, pebble.ErrNotFound) {
-		return false, nil
-	}
-	if err != nil {
-		return false, fmt.Errorf("state: read: %w", err)
-	}
-	if fn != nil {
-		err = fn(v)
-	}
-	if cerr := closer.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("state: read: %w", cerr)
-	}
-	return true, err
+	return t.recent.get(t.batch, t.before+1, key, fn)
 }
 
 // Put writes a row over the one whose hash is old, or absent. It returns the
@@ -55,6 +43,7 @@ func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 	t.sum.remove(old)
 	t.sum.add(s)
 	t.seen.add(key)
+	t.recent.put(t.before, key, value)
 	if err := t.batch.Set(key, value, nil); err != nil {
 		return s, fmt.Errorf("state: write: %w", err)
 	}
@@ -64,6 +53,7 @@ func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 // Delete removes the row whose hash is old.
 func (t *Tx) Delete(key []byte, old Sum) error {
 	t.sum.remove(old)
+	t.recent.delete(key)
 	if err := t.batch.Delete(key, nil); err != nil {
 		return fmt.Errorf("state: delete: %w", err)
 	}
