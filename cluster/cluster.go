@@ -169,6 +169,9 @@ type Gate interface {
 	// node or is proven to be gone. Until then, or until ctx ends, it waits for pushes
 	// and pulls from peers, starting with the node from.
 	Ensure(ctx context.Context, group GroupID, from NodeID, index uint64, refs []BodyRef) error
+	// Present reports whether Ensure would succeed at once because this node has the
+	// bodies.
+	Present(group GroupID, refs []BodyRef) bool
 	// Backfill queues bodies of a committed entry to be fetched; the node is
 	// not whole until they are here.
 	Backfill(group GroupID, index uint64, refs []BodyRef)

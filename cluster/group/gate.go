@@ -3,6 +3,7 @@ package group
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/errgroup"
@@ -42,11 +43,15 @@ func (g *Group) admit(req *raft.AppendEntriesRequest) ([]held, error) {
 	for i, w := range want {
 		pins[i] = held{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
 	}
+	missing := slices.DeleteFunc(slices.Clone(want), func(w refsOf) bool { return g.o.Gate.Present(g.o.Group, w.refs) })
+	if len(missing) == 0 {
+		return pins, nil
+	}
 	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.GateWait)
 	defer cancel()
 	done := g.trans.waits(&gateWait{req.Term, want[len(want)-1].index, cancel})
 	from := nodeOf(raft.ServerID(req.RPCHeader.ID))
-	err := g.ensure(ctx, from, want)
+	err := g.ensure(ctx, from, missing)
 	if committed := done(); err != nil {
 		g.pins.drop(pins)
 		if committed {

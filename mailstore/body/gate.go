@@ -67,6 +67,22 @@ func (s *Store) Ensure(ctx context.Context, group cluster.GroupID, from cluster.
 	}
 }
 
+// Present implements cluster.Gate.
+func (s *Store) Present(group cluster.GroupID, refs []cluster.BodyRef) bool {
+	g := s.known(group)
+	if g == nil || s.failure() != nil {
+		return false
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, r := range refs {
+		if _, ok := g.locate(r.ID); !ok {
+			return false
+		}
+	}
+	return true
+}
+
 // register returns nil when every body is here or proven gone; otherwise a
 // waiter for the rest.
 func (g *group) register(index uint64, refs []cluster.BodyRef) (*waiter, []cluster.BodyRef) {

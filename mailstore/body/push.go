@@ -3,6 +3,7 @@ package body
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -231,8 +232,8 @@ func (l *lane) run() {
 	}
 }
 
-// take dequeues the next bundle, which holds bodies of one group. If the queue is
-// empty, it unregisters the runner.
+// take dequeues the oldest body and as many of its group as fit in a bundle. If the
+// queue is empty, it unregisters the runner.
 func (l *lane) take() []*pushJob {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -240,21 +241,15 @@ func (l *lane) take() []*pushJob {
 		l.running--
 		return nil
 	}
-	n, total := 0, 0
-	for n < len(l.queue) && n < maxItems {
-		j := l.queue[n]
-		if n > 0 && (j.group != l.queue[0].group || total+len(j.data) > pushBundle) {
-			break
+	var jobs []*pushJob
+	total := 0
+	l.queue = slices.DeleteFunc(l.queue, func(j *pushJob) bool {
+		if len(jobs) > 0 && (j.group != jobs[0].group || len(jobs) == maxItems || total+len(j.data) > pushBundle) {
+			return false
 		}
-		total += len(j.data)
-		n++
-	}
-	jobs := append([]*pushJob(nil), l.queue[:n]...)
-	clear(l.queue[:n])
-	l.queue = l.queue[n:]
-	if len(l.queue) == 0 {
-		l.queue = nil
-	}
+		jobs, total = append(jobs, j), total+len(j.data)
+		return true
+	})
 	return jobs
 }
 

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"sync"
 
 	"altmail.se/altmail/cluster"
 )
@@ -69,23 +68,25 @@ func pushState(err error) byte {
 // commit if they fit.
 func (g *group) putMany(ctx context.Context, items []pushItem) []error {
 	errs := make([]error, len(items))
-	put := func(i int) {
-		if sha256.Sum256(items[i].data) != items[i].id {
+	valid := make([]pushItem, 0, len(items))
+	for i, it := range items {
+		if sha256.Sum256(it.data) != it.id {
 			g.s.stats.badHash.Add(1)
 			errs[i] = fmt.Errorf("%w: bytes do not match their id", errFormat)
-			return
+		} else if len(it.data) <= MaxBody {
+			valid = append(valid, it)
 		}
-		errs[i] = g.put(ctx, items[i].id, items[i].data, putMember)
 	}
-	if len(items) == 1 {
-		put(0)
-		return errs
+	_, err := g.store(ctx, valid, putMember)
+	for i, it := range items {
+		switch {
+		case errs[i] != nil, g.has(it.id):
+		case err != nil:
+			errs[i] = err
+		default: // too large, or another call is writing it
+			errs[i] = g.put(ctx, it.id, it.data, putMember)
+		}
 	}
-	var wg sync.WaitGroup
-	for i := range items {
-		wg.Go(func() { put(i) })
-	}
-	wg.Wait()
 	return errs
 }
 

@@ -1,6 +1,7 @@
 package body
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -333,30 +334,42 @@ func (s *Store) PutVerified(ctx context.Context, group cluster.GroupID, id clust
 }
 
 func (g *group) put(ctx context.Context, id cluster.BodyID, data []byte, class putClass) error {
-	s := g.s
 	if len(data) > MaxBody {
 		return fmt.Errorf("body: %d bytes: %w", len(data), cluster.ErrTooLarge)
 	}
-	if done, err := g.join(ctx, id); done {
-		return err
-	}
-	if err := s.space.admit(class); err != nil {
-		return err
-	}
-	weight := min(int64(len(data))+recHeaderLen, s.opts.MaxQueued)
-	if err := s.queued.Acquire(ctx, weight); err != nil {
-		return fmt.Errorf("body: waiting to write: %w", err)
-	}
-	defer s.queued.Release(weight)
-	r := &request{id: id, data: data, crc: crc32.Checksum(data, castagnoli), class: class, done: make(chan struct{})}
 	for {
 		if done, err := g.join(ctx, id); done {
 			return err
 		}
-		if ok, err := g.write(ctx, r); err != nil || ok {
+		if stored, err := g.store(ctx, []pushItem{{id, data}}, class); err != nil || stored > 0 {
 			return err
 		}
 	}
+}
+
+// store writes bodies in as few batches as possible. It skips those that are here or
+// being written, and returns the number of the others and their first error.
+func (g *group) store(ctx context.Context, items []pushItem, class putClass) (int, error) {
+	s := g.s
+	if err := s.space.admit(class); err != nil {
+		return 0, err
+	}
+	weight := int64(0)
+	rs := make([]*request, len(items))
+	for i, it := range items {
+		weight += int64(len(it.data)) + recHeaderLen
+		rs[i] = &request{id: it.id, data: it.data, crc: crc32.Checksum(it.data, castagnoli), class: class, done: make(chan struct{})}
+	}
+	weight = min(weight, s.opts.MaxQueued)
+	if err := s.queued.Acquire(ctx, weight); err != nil {
+		return 0, fmt.Errorf("body: waiting to write: %w", err)
+	}
+	defer s.queued.Release(weight)
+	rs, err := g.write(rs)
+	for _, r := range rs {
+		err = cmp.Or(err, g.await(ctx, r))
+	}
+	return len(rs), err
 }
 
 // Has reports whether the body is durable on this node.

@@ -45,22 +45,27 @@ func (g *group) admit(r *request) (bool, error) {
 	return true, nil
 }
 
-// write combines enqueue and await. If no writer is active, the caller writes, which
-// saves three goroutine switches. The writer goroutine handles requests queued
-// meanwhile.
-func (g *group) write(ctx context.Context, r *request) (bool, error) {
+// write queues requests and returns those that it has queued, for await. It skips a
+// body that has come meanwhile. If no writer is active, the caller writes, which saves
+// three goroutine switches. The writer goroutine handles requests queued meanwhile.
+func (g *group) write(rs []*request) (queued []*request, err error) {
 	g.mu.Lock()
-	if ok, err := g.admit(r); !ok {
-		g.mu.Unlock()
-		return false, err
+	first := !g.writing && len(g.queue) == 0
+	for _, r := range rs {
+		var ok bool
+		if ok, err = g.admit(r); err != nil {
+			break
+		} else if ok {
+			queued = append(queued, r)
+			g.s.space.spent.Add(recHeaderLen + int64(len(r.data)))
+		}
 	}
-	g.s.space.spent.Add(recHeaderLen + int64(len(r.data)))
-	if g.writing || len(g.queue) > 1 {
-		if !g.writing {
+	if !first || len(queued) == 0 {
+		if !g.writing && len(g.queue) > 0 {
 			g.wake()
 		}
 		g.mu.Unlock()
-		return true, g.await(ctx, r)
+		return queued, err
 	}
 	g.writing = true
 	batch, rotate := g.take()
@@ -75,7 +80,7 @@ func (g *group) write(ctx context.Context, r *request) (bool, error) {
 	if later != nil {
 		later()
 	}
-	return true, r.err
+	return queued, err
 }
 
 func (g *group) wake() {

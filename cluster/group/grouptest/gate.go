@@ -17,7 +17,6 @@ type Gate struct {
 	missing  map[cluster.BodyID]bool
 	full     bool
 	notWhole bool
-	ensured  int
 }
 
 // NewGate returns a gate that has nothing.
@@ -47,14 +46,21 @@ func (g *Gate) Missing() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.mi
 // Pinned returns how many bodies are pinned.
 func (g *Gate) Pinned() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.pins) }
 
-// Ensured returns how often Ensure was called.
-func (g *Gate) Ensured() int { g.mu.Lock(); defer g.mu.Unlock(); return g.ensured }
+// Present implements cluster.Gate. A body without a pin counts as absent, so that
+// Ensure reports the mistake.
+func (g *Gate) Present(_ cluster.GroupID, refs []cluster.BodyRef) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, r := range refs {
+		if g.pins[r.ID] == 0 || !g.have[r.ID] {
+			return false
+		}
+	}
+	return true
+}
 
 // Ensure implements cluster.Gate.
 func (g *Gate) Ensure(ctx context.Context, _ cluster.GroupID, _ cluster.NodeID, _ uint64, refs []cluster.BodyRef) error {
-	g.mu.Lock()
-	g.ensured++
-	g.mu.Unlock()
 	for {
 		g.mu.Lock()
 		changed := g.changed
