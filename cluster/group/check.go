@@ -195,7 +195,7 @@ func (g *Group) compare(ctx context.Context, index uint64, lead bool) error {
 					ch <- vote{node, d, true}
 					return
 				}
-				t := time.NewTimer(g.o.Tuning.Commit)
+				t := time.NewTimer(g.o.Tuning.retry())
 				select {
 				case <-t.C:
 				case <-actx.Done():

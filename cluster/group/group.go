@@ -39,6 +39,8 @@ type Group struct {
 	life sync.Mutex
 	raft atomic.Pointer[raft.Raft]
 	done chan struct{} // closed when the instance has ended
+	// reloading serializes changes of the instance's settings.
+	reloading sync.Mutex
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -348,6 +350,7 @@ func (g *Group) start() error {
 	g.raft.Store(r)
 	done := make(chan struct{})
 	g.done = done
+	g.spawn(func() { g.keepTime(r, done) })
 	g.spawn(func() {
 		defer r.DeregisterObserver(obs)
 		for {

@@ -21,6 +21,7 @@ type peerReport struct {
 	whole   bool
 	room    bool
 	held    bool // its state is being repaired
+	patient bool // it needs a heartbeat only every Tuning.beat
 	term    uint64
 	last    uint64
 	applied uint64
@@ -131,6 +132,7 @@ const (
 	flagRoom
 	flagInTerm
 	flagHeld
+	flagPatient
 )
 
 const reportSize = 1 + 1 + 8*5
@@ -155,7 +157,8 @@ func (g *Group) ask(ctx context.Context, s raft.Server, term uint64) bool {
 	p := &peerReport{
 		at: sent, offset: theirs.Sub(wall.Add(took / 2)), server: raft.ServerID(resp[reportSize:]),
 		voter: flags&flagVoter != 0, whole: flags&flagWhole != 0, room: flags&flagRoom != 0, held: flags&flagHeld != 0,
-		term: u(0), last: u(1), applied: u(2), durable: u(3),
+		patient: flags&flagPatient != 0,
+		term:    u(0), last: u(1), applied: u(2), durable: u(3),
 	}
 	g.health.mu.Lock()
 	if old := g.health.peers[node]; old == nil || old.at.Before(sent) {
@@ -174,7 +177,7 @@ func (g *Group) handleConfirm(_ context.Context, _ cluster.NodeID, req []byte) (
 	if err != nil {
 		return nil, err
 	}
-	var flags byte
+	flags := byte(flagPatient)
 	if hasVote(r.GetConfiguration().Configuration(), g.self) {
 		flags |= flagVoter
 	}

@@ -2,6 +2,7 @@ package group
 
 import (
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -18,46 +19,24 @@ const awayAfter = 2
 // holdLook is how often a held append checks whether it is still needed.
 const holdLook = 50 * time.Millisecond
 
-// reach tracks which members answer this leader's heartbeats, and when each last
-// accepted an append.
+// retryFirst and retryMost bound the pause before a failed append is sent again.
+const (
+	retryFirst = 10 * time.Millisecond
+	retryMost  = 500 * time.Millisecond
+)
+
+// reach tracks which members answer this leader's heartbeats.
 type reach struct {
 	mu   sync.Mutex
 	miss map[raft.ServerID]*missed
-	took map[raft.ServerID]taking
+	next map[raft.ServerID]time.Time // when the next heartbeat is due, after a successful one
 }
 
-// taking is the time and term of an accepted append.
-type taking struct {
-	at   time.Time
-	term uint64
-}
-
-// spareShare divides the heartbeat timeout to give the time for which an accepted
-// append replaces a heartbeat (they are one message in section 5.2 of the Raft paper).
-// Raft sends a heartbeat every tenth to fifth of the timeout.
-const spareShare = 10
-
-// taken records whether a member accepted an append in this leader's term.
-func (r *reach) taken(id raft.ServerID, term uint64, yes bool) {
+// due returns the time of a member's next heartbeat. It is zero after a failure.
+func (r *reach) due(id raft.ServerID) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !yes {
-		delete(r.took, id)
-		return
-	}
-	if r.took == nil {
-		r.took = map[raft.ServerID]taking{}
-	}
-	r.took[id] = taking{time.Now(), term}
-}
-
-// spare reports whether a heartbeat can be skipped because the member has just
-// accepted an append of the same term.
-func (r *reach) spare(id raft.ServerID, term uint64, within time.Duration) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	t, ok := r.took[id]
-	return ok && t.term == term && time.Since(t.at) < within
+	return r.next[id]
 }
 
 type missed struct {
@@ -65,10 +44,17 @@ type missed struct {
 	back chan struct{} // closed when it answers again
 }
 
-// told records the result of a heartbeat.
-func (r *reach) told(id raft.ServerID, err error) {
+// told records the result of a heartbeat, and when the next one is due if it succeeded.
+func (r *reach) told(id raft.ServerID, next time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	maps.DeleteFunc(r.next, func(other raft.ServerID, at time.Time) bool { return other == id || time.Since(at) > 0 })
+	if err == nil {
+		if r.next == nil {
+			r.next = map[raft.ServerID]time.Time{}
+		}
+		r.next[id] = next
+	}
 	m := r.miss[id]
 	switch {
 	case err == nil && m != nil:
@@ -100,7 +86,6 @@ func (r *reach) forget(id raft.ServerID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.miss, id)
-	delete(r.took, id)
 }
 
 // hold delays an append to an unreachable member until it answers heartbeats again.
@@ -120,15 +105,47 @@ func (t *transport) hold(id raft.ServerID, term uint64) error {
 		case <-t.stop:
 			return errAway
 		case <-tick.C:
-			r := t.g.raft.Load()
-			if r == nil || r.State() != raft.Leader || r.CurrentTerm() != term {
-				return errAway // the leadership or the membership has ended
-			}
-			servers := r.GetConfiguration().Configuration().Servers
-			if !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id }) {
-				t.reach.forget(id)
+			if t.replicates(id, term) == nil {
 				return errAway
 			}
 		}
+	}
+}
+
+// replicates returns the raft instance if it still leads in term and id is still a
+// member, and otherwise nil.
+func (t *transport) replicates(id raft.ServerID, term uint64) *raft.Raft {
+	r := t.g.leaderIn(term)
+	if r == nil {
+		return nil
+	}
+	servers := r.GetConfiguration().Configuration().Servers
+	if !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id }) {
+		t.reach.forget(id)
+		return nil
+	}
+	return r
+}
+
+// insist repeats an append until the member answers it, or until the leadership or the
+// membership ends. Raft would repeat it only with the next entry or after the commit
+// timeout, which is long.
+func (t *transport) insist(id raft.ServerID, args *raft.AppendEntriesRequest, send func() error) error {
+	for wait := retryFirst; ; wait = min(2*wait, retryMost) {
+		err := send()
+		if err == nil || !t.pause(wait, args.Term) {
+			return err
+		}
+		r := t.replicates(id, args.Term)
+		if r == nil {
+			return err
+		}
+		// The member's gate lets committed entries pass (rule R9). The index counts only
+		// if this node still leads after reading it.
+		commit := r.CommitIndex()
+		if t.g.leaderIn(args.Term) != r || t.g.silent() {
+			return err
+		}
+		args.LeaderCommitIndex = t.g.mayTell(commit)
 	}
 }

@@ -8,8 +8,6 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
-
-	"altmail.se/altmail/cluster"
 )
 
 // TestAwayIsNoFailure: an append to an unreachable member is held and sent as soon as
@@ -80,11 +78,11 @@ func TestHoldEnds(t *testing.T) {
 	// No heartbeats go to these members, so the test controls their state.
 	const stranger = raft.ServerID("stranger")
 	failed := errors.New("refused")
-	tr.reach.told(stranger, failed)
+	tr.reach.told(stranger, time.Time{}, failed)
 	if tr.reach.away(stranger) != nil {
 		t.Error("away after one heartbeat")
 	}
-	tr.reach.told(stranger, failed)
+	tr.reach.told(stranger, time.Time{}, failed)
 	if err := tr.hold(stranger, term); !errors.Is(err, errAway) {
 		t.Errorf("no member: %v", err)
 	}
@@ -121,37 +119,4 @@ func (w *world) others(a, b *testNode) *testNode {
 		}
 	}
 	return nil
-}
-
-// TestAppendsAreHeartbeats: a member that has just taken an append is sent no
-// heartbeat, one that has not is.
-func TestAppendsAreHeartbeats(t *testing.T) {
-	tune := fastTuning()
-	tune.Heartbeat = time.Hour // of which a tenth counts
-	w := newWorld(t, 1, tune)
-	w.nodes[0].open(true, false)
-	tr := w.nodes[0].g.trans
-	stranger := raft.ServerID(ServerName(cluster.NodeID{9}, 0)) // unreachable
-	beat := func(term uint64) error {
-		var resp raft.AppendEntriesResponse
-		err := tr.AppendEntries(stranger, raft.ServerAddress(stranger), &raft.AppendEntriesRequest{Term: term}, &resp)
-		if err == nil && (!resp.Success || resp.Term != term) {
-			t.Errorf("answered %+v", resp)
-		}
-		return err
-	}
-	if beat(3) == nil {
-		t.Error("no heartbeat to a member that has taken nothing")
-	}
-	tr.reach.taken(stranger, 3, true)
-	if err := beat(3); err != nil {
-		t.Errorf("a heartbeat behind an append: %v", err)
-	}
-	if beat(4) == nil {
-		t.Error("an append of another term stands for a heartbeat")
-	}
-	tr.reach.taken(stranger, 3, false)
-	if beat(3) == nil {
-		t.Error("no heartbeat to a member that refused an append")
-	}
 }

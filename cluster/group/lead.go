@@ -111,14 +111,12 @@ func (g *Group) silent() bool {
 // watchDisk ends the process when the log's disk hangs for too long.
 func (g *Group) watchDisk() {
 	limit := g.o.Tuning.ExitAfter
-	t := time.NewTicker(max(limit/20, time.Millisecond))
-	defer t.Stop()
 	h := hang{seen: time.Now()}
 	for {
 		select {
 		case <-g.ctx.Done():
 			return
-		case <-t.C:
+		case <-cluster.Tick(max(limit/20, time.Millisecond)):
 			if d := h.look(time.Now(), g.store.Busy(), limit); d > limit {
 				g.fatal(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", d.Round(time.Millisecond)))
 				return

@@ -36,7 +36,7 @@ type notices struct {
 // told is the notice state of one member.
 type told struct {
 	index     uint64 // highest commit index sent to it
-	up        bool   // the newest append to it, or notice, was answered
+	up        bool   // the newest append, heartbeat or notice to it was answered
 	appending bool   // an append is under way
 	calling   bool   // a notice is under way
 }
@@ -86,6 +86,22 @@ func (n *notices) appended(id cluster.NodeID, taken bool, index, now uint64) {
 		p.index = max(p.index, index)
 	}
 	behind := taken && p.index < now
+	n.mu.Unlock()
+	if behind {
+		n.committed()
+	}
+}
+
+// probed records the result of a heartbeat. A member that answers gets a notice if it
+// lacks one. A member that does not may be restarting, and then forgets the commit
+// index. now is the current index.
+func (n *notices) probed(id cluster.NodeID, answered bool, now uint64) {
+	n.mu.Lock()
+	p := n.peer(id)
+	if p.up = answered; !answered {
+		p.index = 0
+	}
+	behind := answered && p.index < now
 	n.mu.Unlock()
 	if behind {
 		n.committed()
@@ -202,7 +218,7 @@ func (g *Group) notify(to cluster.NodeID, p *told, term, index uint64) {
 	defer n.mu.Unlock()
 	p.calling = false
 	if err != nil {
-		// Raft's appends detect its return and carry the commit index.
+		// The next append or heartbeat that it answers enables notices again.
 		p.up = false
 		g.stats.noticesLost.Add(1)
 		g.o.Log.Debug("commit notice not taken", "node", to, "err", err)

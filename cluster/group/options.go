@@ -80,10 +80,10 @@ type testSwitches struct {
 
 // Tuning are the times and sizes of a group; zero means the default.
 type Tuning struct {
-	Heartbeat time.Duration // leader silence that starts an election (400 ms)
-	Election  time.Duration // election timeout of a candidate (400 ms)
-	Lease     time.Duration // a leader without a majority for so long steps down (350 ms)
-	Commit    time.Duration // idle followers get the commit index every 1-2 times this (250 ms)
+	Heartbeat time.Duration // leader silence that starts an election (600 ms)
+	Election  time.Duration // election timeout of a candidate (600 ms)
+	Lease     time.Duration // a leader without a majority for so long steps down (600 ms)
+	Commit    time.Duration // idle followers get an empty append every 1-2 times this (2 s)
 
 	GateWait   time.Duration // how long an append may wait for bodies (5 s)
 	CallWait   time.Duration // one call between nodes (2 s)
@@ -126,10 +126,10 @@ func def[T comparable](v *T, d T) {
 }
 
 func (t *Tuning) fill() {
-	def(&t.Heartbeat, 400*time.Millisecond)
+	def(&t.Heartbeat, 2*cluster.Beat)
 	def(&t.Election, t.Heartbeat)
-	def(&t.Lease, t.Heartbeat*7/8)
-	def(&t.Commit, 250*time.Millisecond)
+	def(&t.Lease, t.Heartbeat)
+	def(&t.Commit, 2*time.Second)
 	def(&t.GateWait, 5*time.Second)
 	def(&t.CallWait, 2*time.Second)
 	def(&t.Health, 2*time.Second)
@@ -152,6 +152,9 @@ func (t *Tuning) fill() {
 	def(&t.ForwardWindow, 4)
 	def(&t.MaxAppend, 256)
 }
+
+// retry returns the pause before a repair or a digest check looks again.
+func (t *Tuning) retry() time.Duration { return min(t.Commit, 250*time.Millisecond) }
 
 func (o *Options) check() error {
 	if o.Stream == nil || o.Router == nil || o.Fatal == nil {

@@ -69,7 +69,7 @@ func (g *Group) replace(ctx context.Context, f snapshot.Fetched) error {
 		if g.fetch.offered.Load() > g.store.Durable() {
 			return g.replaceAll(f)
 		}
-		t := time.NewTimer(g.o.Tuning.Commit)
+		t := time.NewTimer(g.o.Tuning.retry())
 		select {
 		case <-t.C:
 		case <-ctx.Done():
@@ -108,7 +108,7 @@ func (g *Group) rebuild() {
 	defer g.fetch.end()
 	defer g.fetch.repairing.Store(false)
 	marker, _ := g.snaps.Newest()
-	pause := g.o.Tuning.Commit
+	pause := g.o.Tuning.retry()
 	for {
 		// Use the log's configuration, because the members in the marker's may all have
 		// left.

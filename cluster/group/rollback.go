@@ -1,6 +1,7 @@
 package group
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -285,21 +286,23 @@ func (v vetted) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, 
 	return v.StreamLayer.Dial(addr, timeout)
 }
 
-// poll exchanges lineages with all other members.
-func (g *Group) poll() {
+// poll exchanges lineages with all other members and reports whether all answered.
+func (g *Group) poll() bool {
 	r := g.raft.Load()
 	if r == nil {
-		return
+		return false
 	}
 	servers := r.GetConfiguration().Configuration().Servers
 	g.memory.retain(servers)
 	var wg sync.WaitGroup
-	var reached atomic.Bool
+	var reached, missed atomic.Bool
 	for _, s := range servers {
 		if s.ID != g.self {
 			wg.Go(func() {
 				if g.exchange(nodeOf(s.ID)) == nil {
 					reached.Store(true)
+				} else {
+					missed.Store(true)
 				}
 			})
 		}
@@ -309,13 +312,27 @@ func (g *Group) poll() {
 	if reached.Load() || len(servers) <= 1 {
 		g.memory.polled.Store(true)
 	}
+	return !missed.Load()
 }
 
+// restingPolls is how many polls in a row a member may skip while its lineage stays the
+// same.
+const restingPolls = 4
+
 // watchLineage polls the members, ends the restrictions on a member that has
-// caught up, and saves the lineage.
+// caught up, and saves the lineage. While the group has a leader, it seldom repeats a
+// lineage that all members have. It polls as soon as the leader is lost.
 func (g *Group) watchLineage() {
-	for {
-		g.poll()
+	var known []byte // the lineage that all members have
+	for skipped := 0; ; {
+		var changed <-chan struct{}
+		next := g.change()
+		own, err := g.lineageMessage()
+		if _, led := g.Leader(); led && err == nil && skipped < restingPolls && bytes.Equal(own, known) {
+			skipped, changed = skipped+1, next
+		} else if skipped, known = 0, nil; g.poll() {
+			known = own
+		}
 		pause := g.o.Tuning.Health
 		if !g.caughtUp() || !g.memory.polled.Load() {
 			pause = min(pause, g.o.Tuning.Heartbeat/4)
@@ -326,7 +343,8 @@ func (g *Group) watchLineage() {
 		select {
 		case <-g.ctx.Done():
 			return
-		case <-time.After(pause):
+		case <-cluster.Tick(pause):
+		case <-changed:
 		}
 	}
 }
@@ -426,9 +444,25 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	})
 }
 
-// RequestPreVote is the same for a pre-vote.
+// RequestPreVote is the same for a pre-vote. A member refuses until its own timeout has
+// expired, so a refused request is repeated once after that. Otherwise the follower
+// with the longest log would lose an election timeout whenever it campaigns first.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	return t.campaign(position{args.LastLogTerm, args.LastLogIndex}, func() error {
-		return t.NetworkTransport.RequestPreVote(id, target, args, resp)
-	})
+	ask := func() error {
+		return t.campaign(position{args.LastLogTerm, args.LastLogIndex}, func() error {
+			return t.NetworkTransport.RequestPreVote(id, target, args, resp)
+		})
+	}
+	if err := ask(); err != nil || resp.Granted || resp.Term > args.Term {
+		return err
+	}
+	select {
+	case <-time.After(t.g.o.Tuning.jitter() * 5 / 4):
+	case <-t.g.ctx.Done():
+		return nil
+	}
+	if r := t.g.raft.Load(); r == nil || r.State() != raft.Candidate || r.CurrentTerm() >= args.Term {
+		return nil
+	}
+	return ask()
 }

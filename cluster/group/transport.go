@@ -111,14 +111,13 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 		}
 	}
 	if heartbeat(args) {
-		if t.reach.spare(id, args.Term, t.g.o.Tuning.Heartbeat/spareShare) {
-			*resp = raft.AppendEntriesResponse{Term: args.Term, Success: true}
-			return nil
-		}
-		err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-		t.reach.told(id, err)
-		return err
+		return t.sendHeartbeat(id, target, args, resp)
 	}
+	return t.insist(id, args, func() error { return t.sendAppend(id, target, args, resp) })
+}
+
+// sendAppend makes one attempt to send an append.
+func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if err := t.hold(id, args.Term); err != nil {
 		return err
 	}
@@ -129,7 +128,6 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
 		t.g.memory.acknowledged(id, tells(args))
 	}
-	t.reach.taken(id, args.Term, taken)
 	t.g.notices.appended(node, taken, tells(args), t.g.appliedIndex())
 	return err
 }

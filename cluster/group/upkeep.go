@@ -14,12 +14,7 @@ import (
 // digests and trims the log and markers.
 func (g *Group) upkeep() {
 	t := g.o.Tuning
-	sync := time.NewTicker(t.SyncEvery)
-	look := time.NewTicker(t.Health)
-	log := time.NewTicker(t.Upkeep)
-	defer sync.Stop()
-	defer look.Stop()
-	defer log.Stop()
+	sync, look, log := cluster.Tick(t.SyncEvery), cluster.Tick(t.Health), cluster.Tick(t.Upkeep)
 	var check <-chan time.Time
 	if t.CheckEvery > 0 {
 		c := time.NewTicker(t.CheckEvery)
@@ -30,14 +25,16 @@ func (g *Group) upkeep() {
 		select {
 		case <-g.ctx.Done():
 			return
-		case <-sync.C:
+		case <-sync:
+			sync = cluster.Tick(t.SyncEvery)
 			if g.down() == nil && g.o.Machine.Durable() < g.appliedIndex() {
 				if _, _, err := g.syncMachine(); err != nil {
 					return // the group has been stopped
 				}
 			}
 			g.pins.durable(g.o.Machine.Durable())
-		case <-look.C:
+		case <-look:
+			look = cluster.Tick(t.Health)
 			if err := g.source.Sweep(time.Now()); err != nil {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
@@ -55,7 +52,8 @@ func (g *Group) upkeep() {
 			}
 		case <-check:
 			g.checkNow()
-		case <-log.C:
+		case <-log:
+			log = cluster.Tick(t.Upkeep)
 			if g.leading() == 0 {
 				// Followers also trim their logs by the other members' applied indexes.
 				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
@@ -99,14 +97,11 @@ func (g *Group) Trim() error {
 	if r == nil || g.down() != nil {
 		return nil
 	}
-	rc := r.ReloadableConfig()
-	if n := g.trailing(); n != rc.TrailingLogs {
-		rc.TrailingLogs = n
-		if err := r.ReloadConfig(rc); err != nil {
-			return err
-		}
+	trailing := g.trailing()
+	if err := g.reload(r, func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing }); err != nil {
+		return err
 	}
-	due, err := g.markerDue(rc.TrailingLogs)
+	due, err := g.markerDue(trailing)
 	if err != nil {
 		return err
 	}
@@ -115,7 +110,7 @@ func (g *Group) Trim() error {
 			return err
 		}
 	}
-	if err := g.truncate(rc.TrailingLogs); err != nil {
+	if err := g.truncate(trailing); err != nil {
 		return err
 	}
 	if past(g.store.Made(), g.o.Tuning.CompactEvery) {

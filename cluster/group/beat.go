@@ -1,0 +1,124 @@
+package group
+
+import (
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Raft's timers are random, so each one wakes an idle process separately. This file
+// moves heartbeats and their supervision to common ticks; see "Times" in DESIGN.md.
+
+// beat returns the interval between heartbeats to a member that answers.
+func (t *Tuning) beat() time.Duration { return t.Heartbeat / 2 }
+
+// jitter returns the longest random delay that a follower adds to the heartbeat
+// timeout, so that two followers seldom campaign at the same moment.
+func (t *Tuning) jitter() time.Duration { return t.Heartbeat / 4 }
+
+// slowdown lengthens raft's timeouts on a follower while keepTime supervises the leader.
+const slowdown = 50
+
+// sendHeartbeat sends a heartbeat at the first tick after the previous one. It does not
+// wait if the previous one failed, or if the member runs an older version, which has a
+// shorter timeout.
+func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+	g, node := t.g, nodeOf(id)
+	if p, _ := g.health.get(node); p.patient && !t.pause(time.Until(t.reach.due(id)), args.Term) {
+		return errNotLeader
+	}
+	sent := time.Now()
+	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+	t.reach.told(id, sent.Add(cluster.Until(sent, g.o.Tuning.beat())), err)
+	g.notices.probed(node, err == nil, g.appliedIndex())
+	return err
+}
+
+// pause waits for d. It returns false as soon as this node does not lead in term.
+func (t *transport) pause(d time.Duration, term uint64) bool {
+	if d <= 0 {
+		return true
+	}
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	for {
+		changed := t.g.change()
+		if t.g.leaderIn(term) == nil {
+			return false
+		}
+		select {
+		case <-timer.C:
+			return true
+		case <-changed:
+		case <-t.g.ctx.Done():
+			return false
+		}
+	}
+}
+
+// leaderIn returns the raft instance if it leads in term, and otherwise nil.
+func (g *Group) leaderIn(term uint64) *raft.Raft {
+	if r := g.raft.Load(); r != nil && r.State() == raft.Leader && r.CurrentTerm() == term {
+		return r
+	}
+	return nil
+}
+
+// keepTime steers raft's timers at every tick, until done is closed. Raft acts at once
+// when its heartbeat timeout is lowered: a follower checks its last contact, and a
+// leader ends the pauses between its heartbeats.
+//
+// A follower checks only every one to two timeouts by itself, so it would notice a
+// silent leader up to three timeouts late. It therefore runs with long timeouts until
+// the leader is overdue. Raft alone then decides whether to campaign.
+//
+// A leader's pause would end between two ticks. Ending it at the tick moves the whole
+// wait into sendHeartbeat. If raft's main loop is busy, the pause ends by itself.
+func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
+	t := &g.o.Tuning
+	set := func(extra time.Duration) error {
+		return g.reload(r, func(c *raft.ReloadableConfig) {
+			c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat+extra, t.Election+extra
+		})
+	}
+	heard, timeout := time.Now(), t.Heartbeat+rand.N(t.jitter())
+	for {
+		changed := g.change()
+		if at := r.LastContact(); at.After(heard) {
+			heard, timeout = at, t.Heartbeat+rand.N(t.jitter())
+		}
+		wait, left := cluster.Until(time.Now(), t.beat()), timeout-time.Since(heard)
+		var err error
+		switch state := r.State(); {
+		case state == raft.Leader:
+			err = errors.Join(set(time.Nanosecond), set(0))
+		case state == raft.Follower && left > 0:
+			wait, err = min(wait, left), set(slowdown*t.Heartbeat)
+		default:
+			err = set(0)
+		}
+		if err != nil {
+			g.fatal(err)
+			return
+		}
+		select {
+		case <-time.After(wait):
+		case <-changed:
+		case <-done:
+			return
+		}
+	}
+}
+
+// reload changes settings of a running raft instance.
+func (g *Group) reload(r *raft.Raft, change func(*raft.ReloadableConfig)) error {
+	g.reloading.Lock()
+	defer g.reloading.Unlock()
+	c := r.ReloadableConfig()
+	change(&c)
+	return r.ReloadConfig(c)
+}
