@@ -17,6 +17,9 @@ import (
 // nothing kicks the Manager.
 const tick = time.Second
 
+// restTick replaces tick while all members answer and no group changes.
+const restTick = 6 * time.Second
+
 // followUp replaces tick for one tick after a change, because a join takes several
 // changes in a row.
 const followUp = tick / 10
@@ -25,10 +28,12 @@ const followUp = tick / 10
 const stepTimeout = 10 * time.Second
 
 func (m *Manager) run(ctx context.Context) {
-	t := time.NewTicker(tick)
-	defer t.Stop()
 	var warned time.Time
-	for {
+	for failed := false; ; {
+		every := tick
+		if m.resting.Load() && !failed && !m.spread.pending(m.now()) {
+			every = restTick
+		}
 		var again <-chan time.Time
 		if time.Since(m.changed) < tick {
 			again = time.After(followUp)
@@ -36,11 +41,12 @@ func (m *Manager) run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-cluster.Tick(every):
 		case <-m.kick:
 		case <-again:
 		}
-		if err := m.step(ctx); err != nil && ctx.Err() == nil {
+		err := m.step(ctx)
+		if failed = err != nil; failed && ctx.Err() == nil {
 			level := slog.LevelDebug
 			if time.Since(warned) >= outageRepeat {
 				level, warned = slog.LevelWarn, time.Now()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -168,6 +169,8 @@ type Manager struct {
 	now func() time.Time
 	// process is random and distinguishes this process from a clone of the node.
 	process string
+	// resting is set while all members answer and no group changes.
+	resting atomic.Bool
 
 	// Only run touches these.
 	shutOut int       // ticks in a row

@@ -57,9 +57,7 @@ func (r NodeReport) group(g cluster.GroupID) (GroupReport, bool) {
 // Report says what this node hosts.
 func (m *Manager) Report() NodeReport {
 	r := NodeReport{Node: m.Self, Process: m.process, Name: m.Local.Identity().Name, Version: m.Version, Level: m.Level, Public: m.Public}
-	for _, g := range m.Host.Replicas() {
-		r.Groups = append(r.Groups, g.Report())
-	}
+	r.Groups = m.groupReports()
 	if m.Degraded != nil {
 		r.Degraded = m.Degraded()
 	}
@@ -67,6 +65,13 @@ func (m *Manager) Report() NodeReport {
 		r.Degraded = append(r.Degraded, warning)
 	}
 	return r
+}
+
+func (m *Manager) groupReports() (reports []GroupReport) {
+	for _, g := range m.Host.Replicas() {
+		reports = append(reports, g.Report())
+	}
+	return reports
 }
 
 // call runs an operation on a node, this one included.

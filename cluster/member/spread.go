@@ -70,6 +70,16 @@ func (s *spread) due(now time.Time, g cluster.GroupID, term uint64, target clust
 		(s.last.IsZero() || now.Sub(s.last) >= pace)
 }
 
+// pending reports whether a hand-over only waits for its time.
+func (s *spread) pending(now time.Time) bool {
+	for g, t := range s.led {
+		if !t.target.IsZero() && !now.Before(s.until[g]) {
+			return true
+		}
+	}
+	return false
+}
+
 // gave notes a hand-over, before its outcome is known.
 func (s *spread) gave(now time.Time, g cluster.GroupID) {
 	if s.given == nil {

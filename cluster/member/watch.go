@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -30,20 +31,42 @@ type outage struct {
 // watch logs outages and stops a clone. It runs beside step, which can block for
 // a long time without a majority.
 func (m *Manager) watch(ctx context.Context) {
-	t := time.NewTicker(tick)
-	defer t.Stop()
 	var o outage
+	var rest []GroupReport // this node's groups when the cluster was found at rest
+	var due <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
-			m.observe(ctx, &o)
+		case <-due:
+		case <-cluster.Tick(tick):
+			if rest != nil && slices.Equal(rest, m.groupReports()) {
+				continue
+			}
+		}
+		rest, due = m.observe(ctx, &o), nil
+		if rest != nil {
+			due = cluster.Tick(restTick)
+		}
+		if m.resting.Swap(rest != nil) && rest == nil {
+			m.Kick()
 		}
 	}
 }
 
-func (m *Manager) observe(ctx context.Context, o *outage) {
+// atRest reports whether a member runs the same groups as this node and has nothing to
+// catch up on.
+func atRest(own []GroupReport, r NodeReport) bool {
+	return len(r.Groups) == len(own) && !slices.ContainsFunc(own, func(g GroupReport) bool {
+		theirs, ok := r.group(g.Group)
+		return !ok || theirs.Leader != g.Leader || theirs.Applied != g.Applied || !theirs.Whole || theirs.Alarm != ""
+	})
+}
+
+// observe polls the members and logs outages. If the cluster is at rest, it returns the
+// reports of this node's groups.
+func (m *Manager) observe(ctx context.Context, o *outage) (rest []GroupReport) {
+	rest = m.groupReports()
 	leaderless := false
 	for _, r := range m.Host.Replicas() {
 		_, led := r.Leader()
@@ -51,14 +74,18 @@ func (m *Manager) observe(ctx context.Context, o *outage) {
 	}
 	// Leaders never connect to a clone.
 	if leaderless && m.stopIfClone(ctx) {
-		return
+		return nil
 	}
 	var silent []cluster.NodeID
 	peers := m.Local.Identity().Peers
 	reports := m.reportsOf(ctx, peers)
 	for _, n := range peers {
-		if _, ok := reports[n.ID]; !ok {
+		r, ok := reports[n.ID]
+		if !ok {
 			silent = append(silent, n.ID)
+		}
+		if leaderless || !ok || n.Leaving || !atRest(rest, r) {
+			rest = nil
 		}
 	}
 	now := m.now()
@@ -83,6 +110,7 @@ func (m *Manager) observe(ctx context.Context, o *outage) {
 			log.Error("no leader reaches this node: mail and changes are refused here; check cluster.advertise, the firewall and altmail cluster status", "advertise", m.Address)
 		}
 	}
+	return rest
 }
 
 // stopIfClone asks the other members whether they reach a different process

@@ -73,3 +73,29 @@ func TestMovedBeforeDirectory(t *testing.T) {
 		t.Errorf("address %s, %v", w.nodes[2].Address, err)
 	}
 }
+
+// The members are polled less often only while nothing is left to do.
+func TestRest(t *testing.T) {
+	w := newWorld(t, 1, 2)
+	f := w.cluster(3)
+	rests := func() bool { return f[2].m.observe(t.Context(), new(outage)) != nil }
+	if !rests() {
+		t.Error("a healthy cluster does not rest")
+	}
+	if f[1].down = true; rests() {
+		t.Error("the cluster rests while a member is missing")
+	}
+	own := []GroupReport{{Group: 1, Leader: "a", Applied: 7, Whole: true}}
+	for name, change := range map[string]func(*GroupReport){
+		"another group":  func(g *GroupReport) { g.Group++ },
+		"another leader": func(g *GroupReport) { g.Leader = "" },
+		"behind":         func(g *GroupReport) { g.Applied-- },
+		"lacks bodies":   func(g *GroupReport) { g.Whole = false },
+		"in alarm":       func(g *GroupReport) { g.Alarm = "damaged" },
+	} {
+		g := own[0]
+		if change(&g); atRest(own, NodeReport{Groups: []GroupReport{g}}) {
+			t.Errorf("at rest: %s", name)
+		}
+	}
+}

@@ -397,8 +397,9 @@ func (c *clientConn) readFrame() error {
 // count as progress, and the server sends kindAlive while it reads the frame. The
 // server relies on the pings too.
 func (c *clientConn) keepAlive() {
-	tick := time.NewTicker(c.t.cfg.ping)
-	defer tick.Stop()
+	// Each interval ends on a beat, so a ping needs no wake-up of its own.
+	step := c.t.cfg.ping / 10
+	least := c.t.cfg.ping - step/2
 	raw := c.c.raw
 	var ping ticket
 	silent := 0 // intervals since the ping went out
@@ -416,7 +417,7 @@ func (c *clientConn) keepAlive() {
 		}
 		in, out := raw.in.Load(), raw.out.Load()
 		select {
-		case <-tick.C:
+		case <-time.After(least + cluster.Until(time.Now().Add(least), step)):
 		case <-c.ended:
 			return
 		case <-c.t.ctx.Done():

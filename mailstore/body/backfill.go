@@ -298,8 +298,6 @@ func (s *Store) wakeFill() {
 // fillLoop runs the backfill of all groups until ctx ends.
 func (s *Store) fillLoop(ctx context.Context) {
 	slots := make(chan struct{}, backfillGroups)
-	t := time.NewTicker(backfillRest)
-	defer t.Stop()
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for {
@@ -321,7 +319,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-cluster.Tick(backfillRest):
 		case <-s.fillKick:
 		}
 	}

@@ -37,13 +37,11 @@ func (s *Store) run(ctx context.Context) {
 }
 
 func (s *Store) every(ctx context.Context, d time.Duration, f func(context.Context)) {
-	t := time.NewTicker(d)
-	defer t.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-cluster.Tick(d):
 			f(ctx)
 		}
 	}

@@ -67,10 +67,8 @@ func (d *Writer) Wake() {
 
 // Run works until ctx ends.
 func (r *Driver) Run(ctx context.Context) {
-	tick := time.NewTicker(r.Every)
-	defer tick.Stop()
 	for woken := false; ; {
-		pause, ready := tick.C, (<-chan time.Time)(nil)
+		var ready <-chan time.Time
 		if r.step(ctx, woken) {
 			ready = time.After(r.PurgePause)
 		}
@@ -78,7 +76,7 @@ func (r *Driver) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-pause:
+		case <-cluster.Tick(r.Every):
 		case <-ready:
 		case <-r.d.wake:
 			woken = true

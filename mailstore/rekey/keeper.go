@@ -54,8 +54,6 @@ const tick = 2 * time.Second
 
 // Run works until ctx ends.
 func (k *Keeper) Run(ctx context.Context) {
-	t := time.NewTicker(tick)
-	defer t.Stop()
 	for {
 		if err := k.Step(ctx); err != nil && ctx.Err() == nil {
 			k.Log.Warn("key maintenance did not finish; will retry", "err", err)
@@ -63,7 +61,7 @@ func (k *Keeper) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-t.C:
+		case <-cluster.Tick(tick):
 		case <-k.kick:
 		}
 	}

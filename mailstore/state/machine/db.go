@@ -117,6 +117,9 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 			},
 		},
 	}
+	// The default scheduler wakes ten times a second to see whether more compactions may
+	// run at once. That limit is constant here, so this one differs only by that timer.
+	po.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	for i := range po.Levels {
 		po.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 		po.Levels[i].BlockSize = tableBlock
