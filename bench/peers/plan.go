@@ -40,9 +40,9 @@ func needed(peer, work string) bool {
 
 // dear reports whether a measurement is too slow to be worthwhile. mail_crypt reopens
 // each message forevery ENVELOPE, and disk use for text is compared for only two
-// peers.
+// peers. The CPU use at rest has a target only for three altmail nodes.
 func dear(peer, work string) bool {
-	return work == "disk.text" || strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed")
+	return work == "disk.text" || work == "idle.cpu" || strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed")
 }
 
 // patience limits how long one read workload is repeated.
@@ -82,6 +82,8 @@ func (o *Options) guess(j job, only bool) time.Duration {
 			sum += readTime(w.Name)
 		}
 		return time.Duration(float64(sum) * float64(o.Messages) / 10_000)
+	case j.name == "idle.cpu":
+		return 3 * o.restTime()
 	case j.name == "idle.memory":
 		return 5*time.Second + time.Duration(o.Idle)*connectTime
 	case j.name == "disk."+string(corpus.Text):

@@ -54,7 +54,7 @@ func TestScope(t *testing.T) {
 		first, next int
 		without     string
 	}{
-		{"altmail-3", 24, 18, ""},
+		{"altmail-3", 25, 19, ""},
 		{"dovecot-sdbox-zstd", 24, 0, ""},
 		{"dovecot-sdbox-zstd-crypt", 13, 4, "read."},
 		{"dovecot-maildir", 23, 5, ""},
@@ -68,7 +68,7 @@ func TestScope(t *testing.T) {
 	}
 	full := &Options{Rounds: 5, Messages: 10_000, Full: true}
 	chosen := &Options{Rounds: 5, Messages: 10_000, Works: []string{"read"}}
-	if n := len(measuredOf(full, 3, "dovecot-sdbox-zstd-crypt")); n != 22 {
+	if n := len(measuredOf(full, 3, "dovecot-sdbox-zstd-crypt")); n != 23 {
 		t.Errorf("full: %d works in a later round", n)
 	}
 	if n := len(measuredOf(chosen, 3, "dovecot-sdbox-zstd-crypt")); n != len(reads) {
@@ -76,7 +76,7 @@ func TestScope(t *testing.T) {
 	}
 }
 
-// TestEstimate checks that a comparison is estimated at about 45 minutes, that
+// TestEstimate checks that a comparison is estimated at about 50 minutes, that
 // measured durations correct the estimate, and that finished jobs are excluded.
 func TestEstimate(t *testing.T) {
 	o := Options{Rounds: 5, Duration: 4 * time.Second, Messages: 10_000, Idle: 500, Repeat: 5, Peers: Names}
@@ -89,7 +89,7 @@ func TestEstimate(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Log(whole)
-	if whole < 25*time.Minute || whole > 50*time.Minute {
+	if whole < 25*time.Minute || whole > 55*time.Minute {
 		t.Errorf("%s", whole)
 	}
 	if slow, err := c.left(1, progressed{time.Minute, 2 * time.Minute}); err != nil || slow != 2*whole {

@@ -77,7 +77,7 @@ func jobs(messages int) []job {
 	for _, c := range []int{1, 16} {
 		out = append(out, storeJob(c))
 	}
-	out = append(out, idleJob(), loginJob(8), memoryJob(), diskJob(corpus.Text, 3*messages), diskJob(corpus.Mixed, messages), readJob(messages))
+	out = append(out, idleJob(), loginJob(8), restJob(), memoryJob(), diskJob(corpus.Text, 3*messages), diskJob(corpus.Mixed, messages), readJob(messages))
 	return out
 }
 
@@ -166,6 +166,24 @@ func idleJob() job {
 			Options: s.options(1), Source: s.mail(corpus.Text, w.Name), IMAPNode: len(s.target.IMAP.Addrs) - 1,
 		})
 	})
+}
+
+// restTime is how long idle.cpu measures. It first waits twice as long, because a new
+// cluster spreads its leaders in its first 20 s.
+func (o *Options) restTime() time.Duration { return min(3*o.Duration, 10*time.Second) }
+
+func restJob() job {
+	w := report.Work{Name: "idle.cpu", Title: "CPU without clients", Metrics: []report.Metric{report.IdleCPU, report.IdleBusiest}}
+	return job{name: w.Name, stage: empty, works: []report.Work{w}, run: func(ctx context.Context, s *server) ([]report.Run, error) {
+		began := time.Now()
+		all, busiest, err := load.IdleCPU(ctx, s.target, 2*s.opts.restTime(), s.opts.restTime())
+		if err != nil {
+			return nil, err
+		}
+		return []report.Run{{Work: w.Name, Start: began, Values: map[string]float64{
+			report.IdleCPU.Name: 100 * all / float64(max(len(s.target.DataDirs), 1)), report.IdleBusiest.Name: 100 * busiest,
+		}}}, nil
+	}}
 }
 
 func memoryJob() job {

@@ -64,6 +64,8 @@ var (
 	CPU         = Metric{"cpu_ms_per_op", "server CPU ms/op", false, 2}
 	ClientShare = Metric{"client_share", "client's part of the CPU", false, 2}
 	PSS         = Metric{"pss_kb", "KB a connection (PSS)", false, 1}
+	IdleCPU     = Metric{"idle_cpu_percent", "% of a core per node", false, 2}
+	IdleBusiest = Metric{"idle_busiest_percent", "busiest process", false, 2}
 	DiskPerRaw  = Metric{"disk_per_raw", "bytes allocated per raw byte and node", false, 3}
 	DiskGrowth  = Metric{"disk_growth", "without what an empty server takes", false, 3}
 	Settled     = Metric{"settled_rate", "op/s until settled", true, 0}

@@ -156,6 +156,7 @@ func Targets() []Target {
 	add(Target{Text: "its tail", Peer: three, Work: "idle.exists", Metric: P99, Limit: 50})
 	add(Target{Text: "logins, TLS, 8 connections", Peer: three, Work: "login.c8", Metric: Rate, Against: zstd, Limit: 5})
 	add(Target{Text: "logins, TLS, 8 connections", Peer: three, Work: "login.c8", Metric: Rate, Against: cyrusImp, Limit: 1})
+	add(Target{Text: "CPU of an idle node", Peer: three, Work: "idle.cpu", Metric: IdleCPU, Limit: 0.5})
 	add(Target{Text: "memory per idle TLS IMAP connection", Peer: three, Work: "idle.memory", Metric: PSS, Limit: 40})
 	add(Target{Text: "disk per raw byte and node, mixed", Peer: three, Work: "disk.mixed", Metric: DiskPerRaw, Against: zstd, Limit: 0.95})
 	add(Target{Text: "disk per raw byte and node, text", Peer: three, Work: "disk.text", Metric: DiskPerRaw, Against: zstd, Limit: 0.7})
