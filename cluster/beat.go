@@ -6,19 +6,17 @@ import "time"
 // costs more than most periodic tasks do, so these tasks run on a beat too.
 const Beat = 300 * time.Millisecond
 
-// Until returns the time from now to the next multiple of period on the wall clock.
-// The result is positive and at most period, even if the clock jumps. A period above
-// Beat is rounded down to whole beats.
+// Until returns the time from now to the last beat within period. Beats are the
+// multiples of Beat on the wall clock, or the multiples of period if that is shorter.
+// The result is positive and at most period, even if the clock jumps.
 func Until(now time.Time, period time.Duration) time.Duration {
-	if period > Beat {
-		period = period.Truncate(Beat)
-	}
-	return period - now.Sub(now.Truncate(period))
+	end := now.Add(period)
+	return period - end.Sub(end.Truncate(min(period, Beat)))
 }
 
-// Tick returns a channel that receives once, at the next multiple of period (see
-// Until). All tasks of a node that wait in this way share their wake-ups, and so do
-// nodes whose clocks agree.
+// Tick returns a channel that receives once, at the last beat within period. All tasks
+// of a node that wait in this way share their wake-ups, and so do nodes whose clocks
+// agree.
 func Tick(period time.Duration) <-chan time.Time {
 	return time.After(Until(time.Now(), period))
 }

@@ -11,14 +11,11 @@ func TestUntil(t *testing.T) {
 		for _, offset := range []time.Duration{0, 1, Beat - 1, Beat, 1234 * time.Millisecond, -100 * 365 * 24 * time.Hour} {
 			now := start.Add(offset)
 			wait := Until(now, period)
-			if wait <= 0 || wait > period {
+			if wait <= max(0, period-Beat) || wait > period {
 				t.Errorf("period %s, offset %s: waits %s", period, offset, wait)
 			}
 			if end := now.Add(wait); period >= Beat && !end.Equal(end.Truncate(Beat)) {
 				t.Errorf("period %s, offset %s: ends between two beats", period, offset)
-			}
-			if again := Until(now.Add(wait), period); again <= period-Beat {
-				t.Errorf("period %s, offset %s: the next wait is %s", period, offset, again)
 			}
 		}
 	}
