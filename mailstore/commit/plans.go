@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -128,23 +130,31 @@ func (d *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 func (r *Driver) plans(ctx context.Context, all bool) error {
 	rd := r.d.cfg.Directory.Read()
 	var todo, sharing []mailstore.AccountID
-	err := rd.Accounts(func(row *directory.AccountRow) error {
+	var owners map[mailstore.AccountID]bool
+	if all {
+		var err error
+		if owners, err = rd.Owners(); err != nil {
+			return errors.Join(err, rd.Close())
+		}
+	}
+	copies := map[cluster.GroupID]map[mailstore.AccountID]copied{}
+	err := rd.Accounts(func(row *directory.AccountRow) (err error) {
 		switch s := lookup.Status(row.Status); {
 		case s == lookup.Opening || s == lookup.Closing:
 			todo = append(todo, row.ID)
 		case all && (s == lookup.Active || s == lookup.Suspended):
-			differs, err := r.differs(row)
-			if err != nil {
-				return err
+			in, read := copies[row.Group]
+			if !read {
+				if in, err = r.copies(row.Group); err != nil {
+					return err
+				}
+				copies[row.Group] = in
 			}
-			if differs {
+			c, known := in[row.ID]
+			if in != nil && !c.closed && (!known || c != copied{row.QuotaBytes, row.QuotaMessages, s == lookup.Suspended, false}) {
 				todo = append(todo, row.ID)
 			}
-			shares, err := rd.SharesOf(row.ID)
-			if err != nil {
-				return err
-			}
-			if len(shares) > 0 {
+			if owners[row.ID] {
 				sharing = append(sharing, row.ID)
 			}
 		}
@@ -193,19 +203,23 @@ func (r *Driver) shares(ctx context.Context, id mailstore.AccountID) error {
 	return nil
 }
 
-// differs reports whether an account's mail group has other limits than the
-// directory, or does not know it.
-func (r *Driver) differs(row *directory.AccountRow) (differs bool, err error) {
-	m, ok := r.d.cfg.Mail(row.Group)
+// copied holds the values that a mail group copies from an account in the directory.
+type copied struct {
+	quotaBytes, quotaMessages uint64
+	frozen, closed            bool
+}
+
+// copies reads all accounts of a mail group in one scan, which is much faster than a
+// lookup for each. It returns nil if this node does not have the group.
+func (r *Driver) copies(g cluster.GroupID) (map[mailstore.AccountID]copied, error) {
+	m, ok := r.d.cfg.Mail(g)
 	if !ok {
-		return false, nil
+		return nil, nil
 	}
-	rd := m.Read()
-	defer func() { err = errors.Join(err, rd.Close()) }()
-	acc, ok, err := rd.Account(row.ID)
-	if err != nil || !ok || acc.Closed {
-		return !ok, err
-	}
-	frozen := lookup.Status(row.Status) == lookup.Suspended
-	return acc.QuotaBytes != row.QuotaBytes || acc.QuotaMessages != row.QuotaMessages || acc.Frozen != frozen, nil
+	rd, out := m.Read(), map[mailstore.AccountID]copied{}
+	err := rd.Accounts(func(a *state.AccountRow) error {
+		out[a.ID] = copied{a.QuotaBytes, a.QuotaMessages, a.Frozen, a.Closed}
+		return nil
+	})
+	return out, errors.Join(err, rd.Close())
 }
