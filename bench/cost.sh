@@ -15,13 +15,15 @@ demo=(--demo --demo-dir "$dir/demo" --bin "$bin")
 "$bench" "$@" "${demo[@]}" --duration 9s --json >"$dir/result" &
 run=$!
 
-# counters prints the nodes' read calls, write calls, bytes sent to the disk and
-# journal syncs.
+# counters prints the nodes' read calls and write calls, the KiB that the machine sent
+# to its disks, and the journal syncs. A process's own write_bytes is no use here: it
+# counts a whole large folio for each small write.
 counters() {
 	{
 		for p in ${pids//,/ }; do cat "/proc/$p/io"; done
+		cat /proc/vmstat
 		find "$dir/demo" -name admin.sock -exec curl -s --unix-socket {} http://node/metrics \;
-	} | awk '{ n[$1] += $2 } END { printf "%.0f %.0f %.0f %.0f\n", n["syscr:"], n["syscw:"], n["write_bytes:"], n["altmail_journal_syncs_total"] }'
+	} | awk '{ n[$1] += $2 } END { printf "%.0f %.0f %.0f %.0f\n", n["syscr:"], n["syscw:"], n["pgpgout"], n["altmail_journal_syncs_total"] }'
 }
 syncs=0
 until ((syncs > 1000)); do # the load has begun
@@ -75,5 +77,5 @@ END {
 	split(before, a, " "); split(after, b, " ")
 	ops = rate * (b[1] - a[1])
 	printf "read calls\t%.1f\nwrite calls\t%.1f\n", (b[2] - a[2]) / ops, (b[3] - a[3]) / ops
-	printf "KB to disk\t%.1f\njournal syncs\t%.2f\n", (b[4] - a[4]) / ops / 1000, (b[5] - a[5]) / ops
+	printf "KiB to disk\t%.1f\njournal syncs\t%.2f\n", (b[4] - a[4]) / ops, (b[5] - a[5]) / ops
 }'
