@@ -42,15 +42,26 @@ func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 
 // filesComplete reports whether the manifest is readable to its end and every log that
 // it has not flushed exists. Pebble checks neither: it would apply newer logs on top of
-// the gap. An error counts as false, and Pebble's Open then reports it.
+// the gap. A truncated log leaves a gap too, so all logs but the newest need a length
+// record. An error counts as false, and Pebble's Open then reports it.
 func filesComplete(fs vfs.FS, dir string, names []string) bool {
 	desc, err := pebble.Peek(dir, fs)
 	if err != nil || !desc.Exists {
 		return err == nil
 	}
 	if lengths, ok := fs.(lengthFS); ok {
+		recorded := map[string]bool{}
 		for _, name := range names {
-			if of, ok := lengths.LengthRecord(name); ok && isLog(of) && !slices.Contains(names, of) {
+			if of, ok := lengths.LengthRecord(name); ok && isLog(of) {
+				if !slices.Contains(names, of) {
+					return false
+				}
+				recorded[of] = true
+			}
+		}
+		for _, name := range names {
+			newer := func(n string) bool { return isLog(n) && (len(n) > len(name) || len(n) == len(name) && n > name) }
+			if isLog(name) && !recorded[name] && slices.ContainsFunc(names, newer) {
 				return false
 			}
 		}

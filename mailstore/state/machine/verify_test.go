@@ -12,24 +12,33 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
 
+// heldTables blocks compactions until release is closed, and flushes too once flushes
+// is set. Otherwise the files of a copy would depend on how far a compaction has got.
+type heldTables struct {
+	vfs.FS
+	flushes atomic.Bool
+	release chan struct{}
+}
+
+func (fs *heldTables) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == "pebble-compaction" || fs.flushes.Load() && strings.HasSuffix(name, ".sst") {
+		<-fs.release
+	}
+	return fs.FS.Create(name, category)
+}
+
 // killedState returns copies of a database whose process was killed after several flushes
 // and an install, with rows in three logs, and the names of its files.
 func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 	mem := vfs.NewCrashableMem()
-	var hold atomic.Bool
-	release := make(chan struct{})
-	r := newRig(t, cryptfs.New(errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if hold.Load() && op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst") {
-			<-release
-		}
-		return nil
-	})), oneKey{}))
+	held := &heldTables{FS: mem, release: make(chan struct{})}
+	defer close(held.release)
+	r := newRig(t, cryptfs.New(held, oneKey{}))
 	src := newRig(t, vfs.NewMem())
 	fill(src, 20)
 	v, err := src.m.View()
@@ -45,7 +54,7 @@ func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 		case i < 2:
 			statetest.NoError(t, r.db.p.Flush())
 		case i < 4:
-			hold.Store(true)
+			held.flushes.Store(true)
 			_, err = r.db.p.AsyncFlush()
 			statetest.NoError(t, err)
 		}
@@ -56,7 +65,6 @@ func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 	statetest.NoError(t, syncDir(mem, "state"))
 	all := vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}
 	killed := mem.CrashClone(all)
-	close(release)
 	names, err = killed.List("state")
 	statetest.NoError(t, err)
 	slices.Sort(names)
@@ -118,6 +126,13 @@ func TestLargeStateNeverHasWrongRows(t *testing.T) {
 		for at := 0; at < size; at += size/8 + 1 {
 			try(fmt.Sprint(name, " flipped at ", at), func(fs *vfs.MemFS) {
 				editFile(t, fs, name, func(b []byte) []byte { b[at] ^= 4; return b })
+			})
+		}
+		if isLog(name) {
+			// The runbook tells the operator of a single node to remove the length records.
+			try(name+" emptied", func(fs *vfs.MemFS) {
+				editFile(t, fs, name, func(b []byte) []byte { return b[:cryptfs.HeaderSize] })
+				statetest.NoError(t, fs.Remove("state/synced."+name+".len"))
 			})
 		}
 		if !strings.HasPrefix(name, "MANIFEST-") {
