@@ -90,16 +90,21 @@ func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o mac
 }
 
 // verifyLater reads a state that openState did not read completely. Damage ends the
-// process, and the next start replaces the state.
+// process, and the next start replaces the state. A failed read does not: the state
+// would stay, and the node would end again after every start.
 func (n *Node) verifyLater() {
 	if n.db.Verified() {
 		return
 	}
 	begun := time.Now()
-	if err := n.db.Verify(n.ctx, throttled(n.ctx)); err == nil {
+	switch err := n.db.Verify(n.ctx, throttled(n.ctx)); {
+	case err == nil:
 		n.log.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
-	} else if n.ctx.Err() == nil {
+	case n.ctx.Err() != nil:
+	case machine.IsDamage(err):
 		n.db.Fail(err)
+	default:
+		n.log.Error("could not finish verifying the state; check this disk", "err", err)
 	}
 }
 

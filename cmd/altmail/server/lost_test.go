@@ -1,11 +1,15 @@
 package server
 
 import (
+	"errors"
 	"log/slog"
+	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -23,6 +27,33 @@ func TestVerifyLater(t *testing.T) {
 	(&Node{ctx: t.Context(), db: db, log: slog.New(slog.DiscardHandler)}).verifyLater()
 	if !machine.IsDamage(fatal) {
 		t.Errorf("Fatal got %v, want damage", fatal)
+	}
+	if err := db.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A failed read is not damage, and a restart would only meet it again.
+func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
+	var failing atomic.Bool
+	fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if failing.Load() && op.Kind == errorfs.OpFileReadAt && strings.HasSuffix(op.Path, ".sst") {
+			return errorfs.ErrInjected
+		}
+		return nil
+	}))
+	db, err := machine.Open(fs, "state", machine.Options{Fatal: func(err error) { t.Errorf("Fatal: %v", err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), db.Flush()); err != nil {
+		t.Fatal(err)
+	}
+	failing.Store(true)
+	var log strings.Builder
+	(&Node{ctx: t.Context(), db: db, log: slog.New(slog.NewTextHandler(&log, nil))}).verifyLater()
+	if !strings.Contains(log.String(), "could not finish verifying") {
+		t.Errorf("the log has %q", log.String())
 	}
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
