@@ -29,7 +29,7 @@ const (
 // returns ErrDamaged if the file is shorter. These files must not be renamed.
 //
 // It removes records whose file is gone.
-// Package state, which imports no cryptography, calls it through an interface.
+// Package machine, which imports no cryptography, calls it through an interface.
 func (fs *fileSystem) WithLengths(dir string, match func(name string) bool) (vfs.FS, error) {
 	l := &lengthFS{fileSystem: fs, match: match}
 	names, err := fs.List(dir)

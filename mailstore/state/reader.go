@@ -314,7 +314,7 @@ func (r *Reader) Contents(a mailstore.AccountID, ids []mailstore.ContentID, fn f
 			}
 		}
 		if !it.Valid() {
-			break // closeIter distinguishes an error from the end
+			break // CloseIter distinguishes an error from the end
 		}
 		if cmp != 0 {
 			continue

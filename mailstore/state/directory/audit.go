@@ -302,7 +302,7 @@ func (f AuditFault) String() string { return fmt.Sprintf("record %d %s", f.Seq, 
 
 // VerifyAudit reads the whole audit log, follows its chain from the checkpoint
 // to the end, and calls fn for each record that can be read. It returns at most
-// maxProblems faults.
+// machine.MaxProblems faults.
 func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err error) {
 	h, err := r.AuditHead()
 	if err != nil {
