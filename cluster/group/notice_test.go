@@ -192,12 +192,11 @@ func TestNoticeMeansNoMore(t *testing.T) {
 	}
 }
 
-// TestNoticeBeyondLog: a notice past the end of a follower's log commits the whole log
-// if that leader wrote it. Later entries may wait a long time for a body.
-func TestNoticeBeyondLog(t *testing.T) {
+// untold returns a leader and a follower that is not told of any further commit.
+func untold(t *testing.T) (w *world, l, f *testNode) {
 	tune := fastTuning()
 	tune.Heartbeat = 500 * time.Millisecond // a busy machine shall not elect
-	w := newWorld(t, 3, tune)
+	w = newWorld(t, 3, tune)
 	var limit atomic.Uint64 // highest commit index that appends may carry
 	limit.Store(math.MaxUint64)
 	for _, n := range w.nodes {
@@ -209,8 +208,47 @@ func TestNoticeBeyondLog(t *testing.T) {
 	}
 	w.start()
 	w.same()
-	l, f := w.leader(), w.followers()[0]
+	l, f = w.leader(), w.followers()[0]
 	limit.Store(l.g.appliedIndex())
+	return w, l, f
+}
+
+// TestNoticeDuringAppend: raft refuses a notice for a log that ends in an older term.
+// If the log has grown by then, the notice is injected again.
+func TestNoticeDuringAppend(t *testing.T) {
+	w, l, f := untold(t)
+	grow := func() uint64 {
+		index := l.must("set a 1").Index
+		w.eventually("the entry", func() bool { return f.g.raft.Load().LastIndex() >= index })
+		return index
+	}
+	// The test answers this transport in raft's place.
+	tr := newTransport(f.g, nil, nil)
+	defer close(tr.stop)
+	n := commitNotice{leader: l.g.self, term: l.g.term(), index: grow() + 7}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		tr.learn(n)
+	}()
+	for range 2 {
+		select {
+		case rpc := <-tr.out:
+			grow()
+			rpc.Respond(new(raft.AppendEntriesResponse), nil)
+		case <-done:
+			if f.g.term() == n.term {
+				t.Error("the notice was dropped")
+			}
+			return
+		}
+	}
+}
+
+// TestNoticeBeyondLog: a notice past the end of a follower's log commits the whole log
+// if that leader wrote it. Later entries may wait a long time for a body.
+func TestNoticeBeyondLog(t *testing.T) {
+	w, l, f := untold(t)
 	out := l.must("set a 1")
 	w.eventually("the entry", func() bool { return f.g.lastIndex() >= out.Index })
 	if i := f.g.appliedIndex(); i >= out.Index {

@@ -338,7 +338,8 @@ func (t *transport) inject() {
 			t.mu.Lock()
 			same := t.known == n
 			t.mu.Unlock()
-			if same {
+			// An append that was stored meanwhile has left its injection to this one.
+			if same && min(n.index, r.LastIndex()) == index {
 				return
 			}
 		}
