@@ -15,17 +15,21 @@ func withBodies(refs ...cluster.BodyRef) cluster.Proposal {
 	return cluster.Proposal{Op: newOp(), Command: []byte("set body yes"), Bodies: refs}
 }
 
+// heldHeartbeat is the timeout for tests in which only heartbeats renew the lease. The
+// leader then survives a stall of half that time.
+const heldHeartbeat = slowness * 600 * time.Millisecond
+
 // TestGateHoldsAppends: an entry is acknowledged only by nodes that have its
 // bodies; heartbeats go on meanwhile, so nobody elects.
 func TestGateHoldsAppends(t *testing.T) {
 	tune := fastTuning()
-	tune.GateWait = 100 * time.Millisecond
+	tune.GateWait, tune.Heartbeat = 100*time.Millisecond, heldHeartbeat
 	w := newWorld(t, 3, tune)
 	w.start()
 	l, f := w.leader(), w.followers()
 	term := l.g.term()
 	l.gate.Put(body(1).ID)
-	if out, err := l.proposeOp(500*time.Millisecond, withBodies(body(1))); !errors.Is(err, cluster.ErrUnavailable) {
+	if out, err := l.proposeOp(2*tune.Heartbeat, withBodies(body(1))); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Fatalf("committed although only the leader has the body: %+v, %v", out, err)
 	}
 	if l.m.Get("body") != "" {
@@ -53,7 +57,7 @@ func TestGateHoldsAppends(t *testing.T) {
 // patient starts nodes that wait for ever for a body that only the leader has.
 func patient(t *testing.T) (w *world, leader *testNode, followers []*testNode) {
 	tune := fastTuning()
-	tune.GateWait = time.Hour
+	tune.GateWait, tune.Heartbeat = time.Hour, heldHeartbeat
 	w = newWorld(t, 3, tune)
 	w.start()
 	leader, followers = w.leader(), w.followers()

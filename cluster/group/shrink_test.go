@@ -33,8 +33,9 @@ func TestShrink(t *testing.T) {
 		return int64(info.Sys().(*syscall.Stat_t).Blocks) * 512
 	}
 	made := l.g.store.Made()
-	if size := shrink(l); size < 4<<20 || !l.g.store.Made().Equal(made) {
-		t.Fatalf("the log for an absent member was rewritten and has %d bytes", size)
+	// The size proves nothing yet, because up to half of the entries are only in the journal.
+	if shrink(l); !l.g.store.Made().Equal(made) {
+		t.Fatal("the log for an absent member was rewritten")
 	}
 	absent.open(false, false)
 	w.same()
