@@ -42,7 +42,7 @@ func (n *testNode) lose(release func()) {
 func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone bool) {
 	tune := fastTuning()
 	tune.SyncEvery, tune.SilentAfter = time.Hour, time.Hour
-	w := newWorld(t, 3, tune)
+	w := newQuietWorld(t, 3, tune)
 	var late atomic.Pointer[testNode] // gets no entries
 	var sent atomic.Int64             // to the others
 	for _, n := range w.nodes {
@@ -136,6 +136,7 @@ func TestPowerLossUnsynced(t *testing.T) {
 		{"follower answers early", early{ack: true}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			guarded := c.off == (early{})
 			for range 5 {
 				answered, applied, gone := cutShort(t, c.off, c.leader)

@@ -39,7 +39,7 @@ func TestGuardTransportType(t *testing.T) {
 // and proposes an entry to it after the first one. It reports whether node 0 accepted
 // the entry under the new term.
 func deposed(t *testing.T, fast bool) bool {
-	w := newWorld(t, 3, fastTuning())
+	w := newQuietWorld(t, 3, fastTuning())
 	old := w.nodes[0]
 	cut := make(chan struct{})
 	isCut := func() bool {
@@ -151,14 +151,20 @@ func deposed(t *testing.T, fast bool) bool {
 // (G1). Without it, it refuses.
 func TestGuardHeartbeats(t *testing.T) {
 	t.Run("guarded", func(t *testing.T) {
+		t.Parallel()
 		if deposed(t, false) {
 			t.Fatal("a deposed leader took an entry")
 		}
 	})
 	t.Run("unguarded", func(t *testing.T) {
-		if !deposed(t, true) {
-			t.Fatal("the scenario does not show the defect any more: the guard is not tested")
+		t.Parallel()
+		// Any other event that wakes raft's main loop at the right moment hides the defect.
+		for range 6 {
+			if deposed(t, true) {
+				return
+			}
 		}
+		t.Fatal("the scenario does not show the defect any more: the guard is not tested")
 	})
 }
 
