@@ -20,17 +20,16 @@ func TestAwayIsNoFailure(t *testing.T) {
 	away := w.nodes[2]
 	id := raft.ServerID(ServerName(away.id, 0))
 	for _, n := range w.nodes[:2] {
-		n.test.onAppend = func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error {
-			if !heartbeat(req) && gone.Load() && string(target) == string(id) {
+		n.test.onAttempt = func(target raft.ServerID) {
+			if gone.Load() && target == id {
 				calls.Add(1)
 			}
-			return nil
 		}
 	}
 	w.start()
 	w.nodes[0].must("set a 1")
-	// The append is held for 1.25 s; otherwise raft would retry after 1/3, 2/3 and 1.25
-	// s. A new leader starts over, so the result counts only if the leader stays.
+	// The append is held for 1.25 s; otherwise it would be repeated at least twice.
+	// A new leader starts over, so the result counts only if the leader stays.
 	for attempt := 0; ; attempt++ {
 		away.kill()
 		gone.Store(true)

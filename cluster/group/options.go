@@ -73,6 +73,7 @@ type testSwitches struct {
 	noLineage      bool // without guard G13, like an older version
 	early          early
 	onAppend       func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error
+	onAttempt      func(raft.ServerID) // an append, or its repetition, goes to the network
 	onInstall      func(step string) error
 	onStart        func(*Group) // called after raft starts, before the group records the instance
 	onForward      func() error // fails a forward in place of the network

@@ -121,6 +121,9 @@ func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args
 	if err := t.hold(id, args.Term); err != nil {
 		return err
 	}
+	if f := t.g.o.test.onAttempt; f != nil {
+		f(id)
+	}
 	node := nodeOf(id)
 	t.g.notices.appending(node)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
