@@ -73,11 +73,14 @@ func (g *group) putMany(ctx context.Context, items []pushItem) []error {
 		if sha256.Sum256(it.data) != it.id {
 			g.s.stats.badHash.Add(1)
 			errs[i] = fmt.Errorf("%w: bytes do not match their id", errFormat)
-		} else if len(it.data) <= MaxBody {
+		} else if len(it.data) <= MaxBody && !g.has(it.id) {
 			valid = append(valid, it)
 		}
 	}
-	_, err := g.store(ctx, valid, putMember)
+	var err error
+	if len(valid) > 0 {
+		_, err = g.store(ctx, valid, putMember)
+	}
 	for i, it := range items {
 		switch {
 		case errs[i] != nil, g.has(it.id):
