@@ -150,7 +150,7 @@ func (b *fetchBatch) direct() error {
 	uids := b.uids
 	b.uids = nil
 	err := v.Messages(s.box.id, uids, func(m *mailstore.Message) error {
-		if b.row(m); len(b.out.b) < maxOut {
+		if b.row(m, nil); len(b.out.b) < maxOut {
 			return nil
 		}
 		b.uids = uids.After(m.UID)
@@ -212,8 +212,9 @@ func (b *fetchBatch) begin(w sink, m *mailstore.Message) (out []byte, ok bool) {
 	return b.f.s.beginFetch(w.Buf(), seq, m.UID), true
 }
 
-// row answers the items that need no content.
-func (b *fetchBatch) row(m *mailstore.Message) {
+// row answers the items that need no content. structure is the rendered BODY or
+// BODYSTRUCTURE item, if the FETCH has one.
+func (b *fetchBatch) row(m *mailstore.Message, structure []byte) {
 	out, ok := b.begin(&b.out, m)
 	if !ok {
 		return
@@ -222,7 +223,11 @@ func (b *fetchBatch) row(m *mailstore.Message) {
 		if i > 0 {
 			out = append(out, ' ')
 		}
-		out = b.item(out, &b.f.atts[i], m)
+		if a := &b.f.atts[i]; isStructure(a.Item) {
+			out = append(out, structure...)
+		} else {
+			out = b.item(out, a, m)
+		}
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))
 }

@@ -80,23 +80,8 @@ func (b *fetchBatch) record(item []byte) {
 func (b *fetchBatch) replay(m *mailstore.Message) {
 	s := &b.structures
 	end := 4 + be.BigEndian.Uint32(s.recalled)
-	item := s.recalled[4:end]
+	b.row(m, s.recalled[4:end])
 	s.recalled = s.recalled[end:]
-	out, ok := b.begin(&b.out, m)
-	if !ok {
-		return
-	}
-	for i := range b.f.atts {
-		if i > 0 {
-			out = append(out, ' ')
-		}
-		if a := &b.f.atts[i]; isStructure(a.Item) {
-			out = append(out, item...)
-		} else {
-			out = b.item(out, a, m)
-		}
-	}
-	b.out.SetBuf(append(out, ")\r\n"...))
 }
 
 func isStructure(it imapwire.FetchItem) bool {
