@@ -15,7 +15,7 @@ import (
 // between attempts.
 func TestAwayIsNoFailure(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
-	var calls atomic.Int64
+	var calls, beats atomic.Int64
 	var gone atomic.Bool
 	away := w.nodes[2]
 	id := raft.ServerID(ServerName(away.id, 0))
@@ -25,10 +25,16 @@ func TestAwayIsNoFailure(t *testing.T) {
 				calls.Add(1)
 			}
 		}
+		n.test.onAppend = func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error {
+			if heartbeat(req) && string(target) == string(id) {
+				beats.Add(1)
+			}
+			return nil
+		}
 	}
 	w.start()
 	w.nodes[0].must("set a 1")
-	// The append is held for 1.25 s; otherwise it would be repeated at least twice.
+	// Without the hold, the append would be repeated during twelve failed heartbeats.
 	// A new leader starts over, so the result counts only if the leader stays.
 	for attempt := 0; ; attempt++ {
 		away.kill()
@@ -39,9 +45,13 @@ func TestAwayIsNoFailure(t *testing.T) {
 		w.eventually("the member to count as away", func() bool {
 			return leader.g.trans.reach.away(id) != nil || leader.g.term() != term
 		})
-		time.Sleep(150 * time.Millisecond) // past the pause of the last attempt before
+		heartbeats := func(n int64) {
+			n += beats.Load()
+			w.eventually("failed heartbeats", func() bool { return beats.Load() >= n })
+		}
+		heartbeats(3) // an attempt may have passed the hold just before
 		before := calls.Load()
-		time.Sleep(1250 * time.Millisecond)
+		heartbeats(12)
 		after := calls.Load()
 		leader.must("set c %d", attempt)
 		same := leader.g.term() == term
@@ -55,7 +65,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 			return
 		}
 		if attempt == 5 {
-			t.Fatal("no leader stays for two seconds")
+			t.Fatal("no leader stays for fifteen heartbeats")
 		}
 	}
 }

@@ -16,6 +16,9 @@ import (
 
 const tabToy = seenFirst
 
+// deleteRow is the value that makes a toy delete the row.
+const deleteRow = "delete"
+
 // toy is the smallest executor: PutSetting writes one row.
 type toy struct{ Machine }
 
@@ -27,7 +30,9 @@ func openToy(db *DB, g cluster.GroupID) (*toy, error) {
 func (m *toy) Execute(t *Tx, _ *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	key := m.IDKey(nil, tabToy, []byte(c.GetPutSetting().GetName()))
 	old, _, err := t.Fetch(key, nil)
-	if err == nil {
+	if err == nil && string(c.GetPutSetting().GetValue()) == deleteRow {
+		err = t.Delete(key, old)
+	} else if err == nil {
 		_, err = t.Put(key, old, c.GetPutSetting().GetValue())
 	}
 	return Code(pb.Code_OK), err

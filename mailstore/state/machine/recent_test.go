@@ -79,3 +79,13 @@ func TestInstallDropsRecentRows(t *testing.T) {
 	s := dst.m.Snapshot()
 	statetest.NoError(t, errors.Join(sameAsDatabase(&s, 4), s.Close(), v.Close()))
 }
+
+func TestDeleteDropsRecentRow(t *testing.T) {
+	r := newRig(t, vfs.NewMem())
+	r.m.Cache(tabToy)
+	r.must(putValue(0, []byte("deleted")))
+	r.must(putValue(0, []byte(deleteRow)))
+	s := r.m.Snapshot()
+	statetest.NoError(t, errors.Join(sameAsDatabase(&s, 1), s.Close()))
+	statetest.Equal(t, "rows", r.rows(tabToy), 0)
+}
