@@ -21,8 +21,8 @@ type Options struct {
 	Fatal func(error)
 	// Logger receives the findings of Open. It may be nil.
 	Logger *slog.Logger
-	// SegmentSize is the size of one file; 4 MiB. Segments is how many there
-	// may be; 16. When all hold records that are not in their own files yet,
+	// SegmentSize is the size of one file; 2 MiB. Segments is how many there
+	// may be; 32. When all hold records that are not in their own files yet,
 	// Append waits. Three or four are enough for a busy node.
 	SegmentSize int64
 	Segments    int
@@ -114,10 +114,10 @@ func (o *Options) fill() error {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.SegmentSize == 0 {
-		o.SegmentSize = 4 << 20
+		o.SegmentSize = 2 << 20
 	}
 	if o.Segments == 0 {
-		o.Segments = 16
+		o.Segments = 32
 	}
 	if o.Linger == 0 {
 		o.Linger = 2 * time.Millisecond

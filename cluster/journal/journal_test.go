@@ -478,3 +478,22 @@ func openDisk(b *testing.B) *Journal {
 	must(b, j.Settle())
 	return j
 }
+
+// TestKeepsFileSize: the journal of a release with larger files keeps their size, also
+// for new files, and replays a record that would not fit a file of today's size.
+func TestKeepsFileSize(t *testing.T) {
+	fs := vfs.NewMem()
+	rec := bytes.Repeat([]byte{7}, 3<<20)
+	for _, o := range []Options{{SegmentSize: 4 << 20}, {}} {
+		j := open(t, fs, o)
+		tk, err := stream(t, j, 1, nil).Append(rec)
+		must(t, err)
+		must(t, tk.Wait())
+		must(t, j.Close())
+	}
+	j := open(t, fs, Options{})
+	if got := replay(t, j, 1); len(got) != 2 || !bytes.Equal(got[0], rec) || !bytes.Equal(got[1], rec) {
+		t.Errorf("replayed %d records, want both unchanged", len(got))
+	}
+	must(t, j.Close())
+}
