@@ -19,10 +19,10 @@ const (
 
 // Sizes of a filter, in keys. It has 16 bits for each: about one in 300 new
 // keys is looked up all the same. A group that has more keys than seenMost goes
-// without, so that memory is bounded at 16 MiB.
+// without, so that memory is bounded at 64 MiB.
 const (
 	seenLeast = 1 << 16
-	seenMost  = 1 << 23
+	seenMost  = 1 << 25
 	seenBits  = 16
 	// seenRow is about what a row of these tables takes on disk.
 	seenRow = 40
