@@ -26,6 +26,9 @@ func TestDemoCheck(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if groups, err := c.Groups(ctx, c.Nodes[0]); err != nil || len(groups) != 2 {
+		t.Errorf("%d groups, want the directory and one mail group: %v", len(groups), err)
+	}
 	if err := c.Nodes[1].Kill(); err != nil {
 		t.Fatal(err)
 	}

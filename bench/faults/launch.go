@@ -2,6 +2,7 @@ package faults
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -27,6 +28,9 @@ type Launch struct {
 	Seed  uint64
 	// Accounts is how many mail accounts are made.
 	Accounts int
+	// MailGroups is the number of mail groups. 0 means three, unlike altmail's default,
+	// so that tests cover handoffs and several leaders.
+	MailGroups int
 	// Plain selects loopback ports instead of network namespaces, which rules out
 	// network faults.
 	Plain bool
@@ -77,7 +81,7 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 		}
 		c.Nodes = append(c.Nodes, n)
 		if i == 0 {
-			if out, _, err := c.CLI(ctx, n, "cluster", "init"); err != nil {
+			if out, _, err := c.CLI(ctx, n, "cluster", "init", "--mail-groups", fmt.Sprint(cmp.Or(l.MailGroups, 3))); err != nil {
 				return fmt.Errorf("%w\n%s", err, out)
 			}
 			if err := c.Serve(ctx, n); err != nil {

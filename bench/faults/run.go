@@ -129,7 +129,7 @@ func (r *trial) all(ctx context.Context) (err error) {
 	l := Launch{
 		Bin: r.o.Bin, Dir: r.o.Dir, Nodes: r.o.Nodes, Seed: r.o.Seed, Accounts: r.o.Accounts, Plain: r.o.Plain,
 		LogEntries: r.o.LogEntries, EraseWithin: r.o.Erase, Log: r.o.Log,
-		Disks: r.disks, DiskRules: rules,
+		Disks: r.disks, DiskRules: rules, MailGroups: []int{1, 3}[r.o.Seed%2],
 	}
 	if r.o.Nordic {
 		l.Wires = lan.Nordic

@@ -37,7 +37,7 @@ type clusterCmd struct {
 
 type clusterInitCmd struct {
 	configFlag
-	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. It cannot be changed later." default:"3"`
+	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. It cannot be changed later." default:"1"`
 }
 
 func (c *clusterInitCmd) Run(e *env) error {
