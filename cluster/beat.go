@@ -6,6 +6,13 @@ import "time"
 // costs more than most periodic tasks do, so these tasks run on a beat too.
 const Beat = 300 * time.Millisecond
 
+// MaxRoundTrip is the longest round trip between nodes that the timeouts allow for.
+const MaxRoundTrip = 300 * time.Millisecond
+
+// CallTimeout bounds one small call between nodes. A call on a new connection takes four
+// round trips (TCP, TLS, hello, call), and a read index in its handler two more.
+const CallTimeout = 6*MaxRoundTrip + 200*time.Millisecond
+
 // Until returns the time from now to the last beat within period. Beats are the
 // multiples of Beat on the wall clock, or the multiples of period if that is shorter.
 // The result is positive and at most period, even if the clock jumps.

@@ -25,6 +25,7 @@ var (
 	ErrGone = errors.New("cluster: body is gone")
 	// ErrNotHere: the body is not on that node.
 	ErrNotHere = errors.New("cluster: body not here")
-	// ErrClock: this node's clock differs too much from the majority's.
+	// ErrClock: the leader's clock differs too much from the majority's. Only a leader of
+	// an older version refuses for this reason.
 	ErrClock = errors.New("this node's clock differs too much from the other nodes' clocks")
 )

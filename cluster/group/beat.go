@@ -82,14 +82,20 @@ func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 	t := &g.o.Tuning
 	set := func(extra time.Duration) error {
 		return g.reload(r, func(c *raft.ReloadableConfig) {
-			c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat+extra, t.Election+extra
+			// A vote on a new connection takes four round trips.
+			c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat+extra, t.Election+extra+4*g.health.roundTrip()
 		})
 	}
-	heard, timeout := time.Now(), t.Heartbeat+rand.N(t.jitter())
+	// Two followers split the vote if they campaign within half a round trip.
+	silence := func() time.Duration {
+		roundTrip := g.health.roundTrip()
+		return t.Heartbeat + 2*roundTrip + rand.N(t.jitter()+2*roundTrip)
+	}
+	heard, timeout := time.Now(), silence()
 	for {
 		changed := g.change()
 		if at := r.LastContact(); at.After(heard) {
-			heard, timeout = at, t.Heartbeat+rand.N(t.jitter())
+			heard, timeout = at, silence()
 		}
 		wait, left := cluster.Until(time.Now(), t.beat()), timeout-time.Since(heard)
 		var err error

@@ -4,12 +4,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/cluster"
 )
 
 func TestLeaderClock(t *testing.T) {
 	now := time.UnixMilli(1_000_000)
 	c := leaderClock{wall: func() time.Time { return now }}
-	c.begin(500_000)
+	c.begin(500_000, true)
 	if s := c.stamp(); s != 1_000_000 {
 		t.Fatalf("stamp %d", s)
 	}
@@ -22,7 +24,7 @@ func TestLeaderClock(t *testing.T) {
 	if s := c.stamp(); s < last {
 		t.Fatalf("the stamp went back from %d to %d", last, s)
 	}
-	c.begin(5_000_000) // the machine is ahead of this wall clock
+	c.begin(5_000_000, true) // the machine is ahead of this wall clock
 	if s := c.stamp(); s < 5_000_000 {
 		t.Fatalf("stamp %d below the machine's time", s)
 	}
@@ -34,7 +36,7 @@ func TestLeaderClockCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		behind := 10 * time.Hour
 		c := leaderClock{wall: func() time.Time { return time.Now().Add(-behind) }}
-		c.begin(0)
+		c.begin(0, true)
 		behind = 0
 		before := c.stamp()
 		time.Sleep(time.Hour)
@@ -53,7 +55,7 @@ func TestLeaderClockCatchesUp(t *testing.T) {
 func TestLeaderClockGoesOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := leaderClock{wall: time.Now}
-		c.begin(uint64(time.Now().Add(2 * time.Hour).UnixMilli()))
+		c.begin(uint64(time.Now().Add(2*time.Hour).UnixMilli()), true)
 		before := c.stamp()
 		time.Sleep(time.Minute)
 		if passed := time.Duration(c.stamp()-before) * time.Millisecond; passed != 30*time.Second {
@@ -71,7 +73,7 @@ func TestLeaderClockStaysBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		off := 2 * time.Hour
 		c := leaderClock{wall: func() time.Time { return time.Now().Add(off) }}
-		c.begin(0)
+		c.begin(0, true)
 		lead := func(d time.Duration) {
 			for range d / time.Minute {
 				time.Sleep(time.Minute)
@@ -93,4 +95,113 @@ func TestLeaderClockStaysBound(t *testing.T) {
 		off = 24 * time.Hour
 		passes(2*time.Minute + 2*clockStep)
 	})
+}
+
+// skewClocks sets the wall clocks of nodes to an offset.
+func skewClocks(offset time.Duration, nodes ...*testNode) {
+	for _, n := range nodes {
+		n.setWall(func() time.Time { return time.Now().Add(offset) })
+	}
+}
+
+// entryLead returns how far a new entry's time is ahead of the real time.
+func (w *world) entryLead() time.Duration {
+	w.t.Helper()
+	l := w.leader()
+	l.must("set a 1")
+	return time.Until(time.UnixMilli(int64(l.m.Time())))
+}
+
+// restartAll kills all nodes and starts them with an offset on their clocks.
+func (w *world) restartAll(offset time.Duration) {
+	for _, n := range w.nodes {
+		n.kill()
+	}
+	skewClocks(offset, w.nodes...)
+	for _, n := range w.nodes {
+		n.open(false, false)
+	}
+}
+
+// TestWrongClockHandsOver: a leader hands over if a majority agrees on another time.
+func TestWrongClockHandsOver(t *testing.T) {
+	w := newWorld(t, 3, fastTuning())
+	w.start()
+	l := w.leader()
+	skewClocks(20*time.Hour, l)
+	w.eventually("another leader", func() bool { return w.leader() != l })
+	if lead := w.entryLead(); lead > time.Hour || !l.alarmed(AlarmClock) {
+		t.Errorf("entry time is %s ahead; alarm: %t", lead, l.alarmed(AlarmClock))
+	}
+}
+
+// TestClocksWithoutMajority: the group serves under one leader although no two clocks
+// of its live nodes agree.
+func TestClocksWithoutMajority(t *testing.T) {
+	w := newWorld(t, 3, fastTuning())
+	w.start()
+	w.same()
+	l, f := w.leader(), w.followers()
+	skewClocks(-45*time.Second, f[0])
+	skewClocks(20*time.Hour, f[1])
+	l.g.look(t.Context())
+	if _, err := l.propose(20*time.Second, "set a 1"); err != nil {
+		t.Fatalf("three different clocks: %v", err)
+	}
+	term := l.g.term()
+	l.kill()
+	for _, n := range f {
+		if _, err := n.propose(20*time.Second, "set a 2"); err != nil {
+			t.Fatalf("after %d terms: %v", n.g.term()-term, err)
+		}
+	}
+	if lead := w.entryLead(); lead > time.Hour {
+		t.Errorf("entry time is %s ahead", lead)
+	}
+}
+
+// TestAllClocksJump: neither a change of the leader nor a restart lets entry time follow
+// a jump of all clocks (H21). The operator can confirm the jump.
+func TestAllClocksJump(t *testing.T) {
+	const years = 2 * 365 * 24 * time.Hour
+	w := newWorld(t, 3, fastTuning())
+	w.start()
+	w.entryLead()
+	w.same()
+	for _, jump := range []time.Duration{20 * time.Hour, years} {
+		skewClocks(jump, w.nodes...)
+		l := w.leader()
+		w.eventually("another leader", func() bool {
+			return w.leader() != l || l.g.TransferLeadership(t.Context(), cluster.NodeID{}) == nil
+		})
+		if lead := w.entryLead(); lead > time.Hour {
+			t.Fatalf("after a jump of %s and a new leader, entry time is %s ahead", jump, lead)
+		}
+	}
+	w.restartAll(years)
+	if lead := w.entryLead(); lead > time.Hour {
+		t.Fatalf("after a restart, entry time is %s ahead", lead)
+	}
+	for _, n := range w.nodes {
+		if lead := time.Until(n.g.Now()); lead > time.Hour {
+			t.Errorf("Now is %s ahead", lead)
+		}
+	}
+	w.eventually("report of the lag", func() bool { return w.leader().g.Status().ClockLag > years-time.Hour })
+	w.eventually("confirmation", func() bool { return w.leader().g.ConfirmTime(t.Context()) == nil })
+	if lead := w.entryLead(); lead < years-time.Hour {
+		t.Errorf("after the confirmation, entry time is %s ahead", lead)
+	}
+}
+
+// TestClockAfterDowntime: entry time skips the hours in which all nodes were off.
+func TestClockAfterDowntime(t *testing.T) {
+	w := newWorld(t, 3, fastTuning())
+	w.start()
+	w.entryLead()
+	w.same()
+	w.restartAll(20 * time.Hour)
+	if lead := w.entryLead(); lead < 19*time.Hour {
+		t.Errorf("entry time advanced by %s", lead)
+	}
 }

@@ -3,6 +3,8 @@ package group
 import (
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster"
 )
 
 // TestEndWhileYielding: a hand-over during raft's shutdown does not block Close,
@@ -15,7 +17,9 @@ func TestEndWhileYielding(t *testing.T) {
 	g, r, ended := n.g, n.g.raft.Load(), n.g.done
 	g.spawn(func() {
 		<-ended
-		g.yield(r)
+		if g.handOver(r, cluster.NodeID{}) == nil {
+			t.Error("a stopped instance handed over")
+		}
 	})
 	closed := make(chan error, 1)
 	go func() { closed <- g.Close() }()

@@ -14,8 +14,9 @@ import (
 	port "altmail.se/altmail/cluster/transport"
 )
 
-// forwardPatience is how long the leader lets a forward wait for its slowest
-// operation before it answers "still under way" for it.
+// forwardPatience is how long a forward waits for an operation that the leader cannot
+// submit yet, for example because its body is missing. The leader then answers "still
+// under way" for it, so that it does not delay the others.
 const forwardPatience = 100 * time.Millisecond
 
 // forwarder sends this node's proposals to the leader in batches. The next batch
@@ -246,18 +247,21 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 		work[i] = g.begin(octx, from, ops[i].p)
 		cancel()
 	}
-	patience := time.NewTimer(forwardPatience)
-	defer patience.Stop()
-	late := false
+	// A submitted operation takes a round trip or two. Answering early would add another.
+	patience, cancel := context.WithTimeout(ctx, forwardPatience)
+	defer cancel()
+	commit, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
+	defer cancel()
 	size := 0
 	for i, o := range work {
-		if !late {
-			select {
-			case <-o.done:
-			case <-patience.C:
-				late = true
-			case <-ctx.Done():
-				late = true
+		select {
+		case <-o.done:
+		case <-patience.Done():
+			if o.submitted.Load() {
+				select {
+				case <-o.done:
+				case <-commit.Done():
+				}
 			}
 		}
 		select {
@@ -271,6 +275,7 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 			}
 		default:
 			as[i].code = codePending
+			g.inflight.keep(ops[i].p.Op, o, &g.o.Tuning)
 		}
 	}
 	if term != 0 {

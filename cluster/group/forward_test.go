@@ -70,6 +70,9 @@ func TestForwardPending(t *testing.T) {
 			}
 			w.eventually("the change", func() bool { return l.g.appliedIndex() > before })
 			happened.Add(1)
+			l.g.inflight.mu.Lock()
+			clear(l.g.inflight.kept) // as if the follower were away for longer
+			l.g.inflight.mu.Unlock()
 			for _, n := range w.nodes {
 				n.gate.SetFull(true)
 			}

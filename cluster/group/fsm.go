@@ -117,6 +117,7 @@ func (f *fsm) apply(logs []*raft.Log, out []applied) error {
 	}
 	index, term := last.Index, last.Term
 	g.memory.applied(position{haveTerm, have}, f.entries)
+	g.clock.observe(g.o.Machine.Time(), term == g.term())
 	clear(f.entries)
 	g.applied.advance(index, term)
 	if g.leadTerm.Load() != 0 {

@@ -59,6 +59,7 @@ type Group struct {
 	fwd      forwarder
 	health   health
 	asked    asked
+	callback callback
 	checks   checks
 	fetch    fetching
 	notices  notices
@@ -179,8 +180,10 @@ func newGroup(o Options) *Group {
 	g.fsm = &fsm{g: g}
 	g.lane = lane{propose: g.offer, life: g.ctx.Done(), full: make(chan struct{}, 1)}
 	g.inflight.ops = make(map[cluster.OpID]*op)
+	g.inflight.kept = make(map[cluster.OpID]*keptOp)
 	g.health.peers = make(map[cluster.NodeID]*peerReport)
 	g.clock.wall = o.Wall
+	g.clock.observe(o.Machine.Time(), false)
 	g.notices.wake = make(chan struct{}, 1)
 	g.notices.peers = make(map[cluster.NodeID]*told)
 	g.readIdx.round = g.readRound

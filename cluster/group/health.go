@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"sync"
 	"time"
 
@@ -26,6 +27,12 @@ type peerReport struct {
 	last    uint64
 	applied uint64
 	durable uint64
+
+	shutOut  bool // it can call a majority, but not the leader of its term
+	refusing bool // it leads, but would refuse a proposal with a body
+	// took is the duration of the call. roundTrip is the shorter of the last two, because
+	// a single call may include a dial or a stall.
+	took, roundTrip time.Duration
 }
 
 // health holds the status of the other members. The leader polls them regularly;
@@ -74,56 +81,32 @@ func (h *health) roomy(g *Group) bool {
 	return full <= (voters-1)/2
 }
 
-// clockAgreed returns nil if a majority of the voters, including this one, have
-// reported a clock close to this node's since the given time. Silent voters do not
-// count. It runs before an epoch entry, whose stamp comes from this node's clock.
-func (h *health) clockAgreed(g *Group, since time.Time) error {
+// voterReports returns the reports of the other voters that were asked since the given
+// time, and how many voters, including this one, form a majority.
+func (g *Group) voterReports(since time.Time) (reports []peerReport, majority int) {
 	r := g.raft.Load()
 	if r == nil {
-		return errNotLeader
+		return nil, math.MaxInt
 	}
-	voters, near := 0, 0
-	for _, s := range r.GetConfiguration().Configuration().Servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
-		if s.ID == g.self {
-			near++
-		} else if p, ok := h.get(nodeOf(s.ID)); ok && !p.at.Before(since) && p.offset.Abs() <= g.o.Tuning.ClockSlack {
-			near++
+	conf := r.GetConfiguration().Configuration()
+	for _, s := range conf.Servers {
+		if p, ok := g.health.get(nodeOf(s.ID)); ok && s.Suffrage == raft.Voter && p.server == s.ID && !p.at.Before(since) {
+			reports = append(reports, p)
 		}
 	}
-	if near < voters/2+1 {
-		return cluster.ErrClock
-	}
-	return nil
+	return reports, countVoters(conf)/2 + 1
 }
 
-// clockOK returns ErrClock if a majority of the voters has clocks too far from
-// this node's (rule R13).
-func (h *health) clockOK(g *Group) error {
-	r := g.raft.Load()
-	if r == nil {
-		return errNotLeader
-	}
-	voters, far := 0, 0
-	for _, s := range r.GetConfiguration().Configuration().Servers {
-		if s.Suffrage != raft.Voter {
-			continue
-		}
-		voters++
-		if s.ID == g.self {
-			continue
-		}
-		if p, ok := h.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && p.offset.Abs() > g.o.Tuning.ClockSlack {
-			far++
+// roundTrip returns the round trip to the farthest member, at most cluster.MaxRoundTrip.
+func (h *health) roundTrip() (longest time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, p := range h.peers {
+		if time.Since(p.at) < reportAge {
+			longest = max(longest, p.roundTrip)
 		}
 	}
-	if far >= voters/2+1 {
-		return cluster.ErrClock
-	}
-	return nil
+	return min(longest, cluster.MaxRoundTrip)
 }
 
 const (
@@ -133,6 +116,8 @@ const (
 	flagInTerm
 	flagHeld
 	flagPatient
+	flagShutOut
+	flagRefusing
 )
 
 const reportSize = 1 + 1 + 8*5
@@ -159,17 +144,29 @@ func (g *Group) ask(ctx context.Context, s raft.Server, term uint64) bool {
 		voter: flags&flagVoter != 0, whole: flags&flagWhole != 0, room: flags&flagRoom != 0, held: flags&flagHeld != 0,
 		patient: flags&flagPatient != 0,
 		term:    u(0), last: u(1), applied: u(2), durable: u(3),
+		shutOut: flags&flagShutOut != 0, refusing: flags&flagRefusing != 0, took: took,
 	}
 	g.health.mu.Lock()
-	if old := g.health.peers[node]; old == nil || old.at.Before(sent) {
+	if old := g.health.peers[node]; old == nil {
+		g.health.peers[node] = p
+	} else if old.at.Before(sent) {
+		p.roundTrip = min(took, old.took)
 		g.health.peers[node] = p
 	}
 	g.health.mu.Unlock()
 	return p.voter && flags&flagInTerm != 0 && p.term == term && p.server == s.ID
 }
 
+// pollMember returns a member's present status, and false if it does not answer.
+func (g *Group) pollMember(ctx context.Context, id raft.ServerID) (peerReport, bool) {
+	polled := time.Now()
+	g.ask(ctx, raft.Server{ID: id}, g.term())
+	p, ok := g.health.get(nodeOf(id))
+	return p, ok && !p.at.Before(polled)
+}
+
 // handleConfirm returns this node's status and whether it is in the given term.
-func (g *Group) handleConfirm(_ context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
+func (g *Group) handleConfirm(_ context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 	if len(req) != 9 || req[0] != wireVersion {
 		return nil, fmt.Errorf("%w: confirm", errWire)
 	}
@@ -189,6 +186,12 @@ func (g *Group) handleConfirm(_ context.Context, _ cluster.NodeID, req []byte) (
 	}
 	if g.fetch.repairing.Load() {
 		flags |= flagHeld
+	}
+	if g.leading() != 0 && g.checkAccepting() != nil {
+		flags |= flagRefusing
+	}
+	if id, leader := g.leader(); leader == from && g.callBack(id, r.CurrentTerm()) {
+		flags |= flagShutOut
 	}
 	last := g.store.Durable()
 	applied := g.appliedIndex()

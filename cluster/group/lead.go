@@ -3,7 +3,6 @@ package group
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -12,9 +11,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// takeOver prepares a new leader to serve: it checks its clock against a majority and
-// applies an epoch entry (rule R7). Only then is IsLeader true. It returns on success
-// or when the leadership ends.
+// takeOver prepares a new leader to serve: it applies an epoch entry (rule R7). Only
+// then is IsLeader true. It returns on success or when the leadership ends.
 func (g *Group) takeOver(r *raft.Raft) {
 	term := r.CurrentTerm()
 	mine := func() bool {
@@ -35,12 +33,9 @@ func (g *Group) takeOver(r *raft.Raft) {
 			}
 			return
 		}
-		if errors.Is(err, cluster.ErrClock) {
-			g.yield(r)
-		}
 		if g.fetch.repairing.Load() {
 			// This node cannot apply an epoch entry until its state is rebuilt.
-			if err := g.handOver(r); err != nil {
+			if err := g.handOver(r, cluster.NodeID{}); err != nil {
 				g.o.Log.Warn("could not transfer leadership while this node's state is being replaced", "err", err)
 			}
 		}
@@ -56,18 +51,10 @@ func (g *Group) takeOver(r *raft.Raft) {
 	}
 }
 
-// yield gives up the leadership when this node's clock is far from the majority's.
-// Merely refusing proposals would block all writes until the clock is fixed.
-func (g *Group) yield(r *raft.Raft) {
-	g.alarm(Alarm{Kind: AlarmClock})
-	if err := g.handOver(r); err != nil {
-		g.o.Log.Warn("this node's clock is wrong, and it could not transfer leadership", "err", err)
-	}
-}
-
-// handOver transfers the leadership to the most up-to-date voter.
-func (g *Group) handOver(r *raft.Raft) error {
-	s, err := g.heir(g.ctx, r, cluster.NodeID{})
+// handOver transfers the leadership to a voter, or for the zero id to the most
+// up-to-date one.
+func (g *Group) handOver(r *raft.Raft, to cluster.NodeID) error {
+	s, err := g.heir(g.ctx, r, to)
 	if err != nil {
 		return err
 	}
@@ -82,16 +69,13 @@ func (g *Group) epoch(r *raft.Raft, term uint64) error {
 	if err := g.confirm(ctx, r, term); err != nil {
 		return fmt.Errorf("epoch: %w", err)
 	}
-	if g.health.clockAgreed(g, start) != nil {
+	if !g.clockAgreed(0, start) {
 		// The voters that confirmed the term may not be those whose clocks agree.
 		lctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
 		g.look(lctx)
 		cancel()
-		if err := g.health.clockAgreed(g, start); err != nil {
-			return err
-		}
 	}
-	g.clock.begin(g.o.Machine.Time())
+	g.clock.begin(g.o.Machine.Time(), g.clockAgreed(0, start))
 	buf := appendEntry(nil, &cluster.Entry{Kind: cluster.KindEpoch})
 	_, _, _, err := g.applyTo(r, term, buf)
 	return err
@@ -155,6 +139,7 @@ type AlarmKind string
 // The kinds of alarm.
 const (
 	AlarmClock      AlarmKind = "clock"            // this node's clock is far from the majority's
+	AlarmPortClosed AlarmKind = "port-closed"      // members cannot call this leader
 	AlarmDiverged   AlarmKind = "state-differs"    // this node's state differs from the majority's
 	AlarmNoMajority AlarmKind = "no-common-state"  // no value of the digest has a majority: read-only
 	AlarmDamaged    AlarmKind = "state-damaged"    // this node's stored state is corrupt
@@ -170,7 +155,8 @@ const (
 
 // alarmTexts are the log messages of the alarms.
 var alarmTexts = map[AlarmKind]string{
-	AlarmClock:      "this node's clock differs from the other nodes' clocks: check time synchronization",
+	AlarmClock:      "this node's clock differs from the other nodes' clocks, so it hands over leadership: check time synchronization",
+	AlarmPortClosed: "other nodes cannot reach this node's cluster port, so it hands over leadership: check the firewall and cluster.advertise",
 	AlarmDiverged:   "this node's state differs from the majority's and will be replaced",
 	AlarmNoMajority: "no majority of the nodes has the same state; changes are refused: run altmail check on each node",
 	AlarmDamaged:    "this node's state is damaged and will be copied from another node",

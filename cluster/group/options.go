@@ -132,7 +132,7 @@ func (t *Tuning) fill() {
 	def(&t.Lease, t.Heartbeat)
 	def(&t.Commit, 2*time.Second)
 	def(&t.GateWait, 5*time.Second)
-	def(&t.CallWait, 2*time.Second)
+	def(&t.CallWait, cluster.CallTimeout)
 	def(&t.Health, 2*time.Second)
 	def(&t.SyncEvery, 10*time.Second)
 	def(&t.SnapshotThreshold, 20_000)

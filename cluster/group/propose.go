@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -120,9 +121,49 @@ func (g *Group) attempt(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 type inflight struct {
 	mu  sync.Mutex
 	ops map[cluster.OpID]*op
+	// kept holds the operations that a follower was told are pending, until it asks again.
+	kept map[cluster.OpID]*keptOp
+}
+
+type keptOp struct {
+	*op
+	expiry *time.Timer
+}
+
+// keep holds an operation for the follower's next forward, which takes a round trip. If
+// the operation ends meanwhile, that forward gets its result and proposes nothing.
+// Beyond the bound it proposes again, and the machine repeats its first result (R13).
+func (f *inflight) keep(id cluster.OpID, o *op, t *Tuning) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if int64(len(f.kept)) >= t.ProposeCount {
+		return
+	}
+	k := &keptOp{op: o}
+	k.expiry = time.AfterFunc(2*t.CallWait, func() {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if f.kept[id] == k {
+			delete(f.kept, id)
+		}
+	})
+	f.kept[id] = k
+}
+
+// join returns the running or kept operation with an id, or nil. A kept result is given
+// out once, because a stale command leaves its id free for another. mu is held.
+func (f *inflight) join(id cluster.OpID) *op {
+	if k := f.kept[id]; k != nil {
+		k.expiry.Stop()
+		delete(f.kept, id)
+		return k.op
+	}
+	return f.ops[id]
 }
 
 type op struct {
+	submitted atomic.Bool // it waits only for raft
+
 	once sync.Once
 	done chan struct{}
 	out  cluster.Outcome
@@ -174,7 +215,7 @@ func (o *op) wait(ctx context.Context) (cluster.Outcome, error) {
 // bytes of p are not used after it returns.
 func (g *Group) begin(ctx context.Context, from cluster.NodeID, p cluster.Proposal) *op {
 	g.inflight.mu.Lock()
-	if o := g.inflight.ops[p.Op]; o != nil {
+	if o := g.inflight.join(p.Op); o != nil {
 		g.inflight.mu.Unlock()
 		return o
 	}
@@ -194,7 +235,7 @@ func (g *Group) begin(ctx context.Context, from cluster.NodeID, p cluster.Propos
 	}
 	id := p.Op
 	go func() {
-		out, term, err := g.run(limit, from, buf, bodies)
+		out, term, err := g.run(o, limit, from, buf, bodies)
 		g.inflight.finish(id, o, out, term, err)
 	}()
 	return o
@@ -211,6 +252,7 @@ func (g *Group) quick(id cluster.OpID, o *op, buf []byte) bool {
 		g.slots.Release(1)
 		return false
 	}
+	o.submitted.Store(true)
 	g.lane.add(&offer{buf: buf, done: func(res cluster.Result, index, term uint64, err error) {
 		g.room.Release(size)
 		g.slots.Release(1)
@@ -221,9 +263,6 @@ func (g *Group) quick(id cluster.OpID, o *op, buf []byte) bool {
 
 // mayNot returns why this leader must not take proposals, nil if it may.
 func (g *Group) mayNot() error {
-	if err := g.health.clockOK(g); err != nil {
-		return err
-	}
 	if g.checks.readOnly.Load() {
 		return fmt.Errorf("%w: no state has a majority", errNotLeader)
 	}
@@ -231,7 +270,7 @@ func (g *Group) mayNot() error {
 }
 
 // run takes an encoded entry through raft on this leader.
-func (g *Group) run(limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef) (out cluster.Outcome, term uint64, err error) {
+func (g *Group) run(o *op, limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef) (out cluster.Outcome, term uint64, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
 	size := min(int64(len(buf)), g.o.Tuning.ProposeBytes)
@@ -265,6 +304,7 @@ func (g *Group) run(limit time.Duration, from cluster.NodeID, buf []byte, bodies
 		return out, 0, err
 	}
 	ended := make(chan struct{})
+	o.submitted.Store(true)
 	g.lane.add(&offer{buf: buf, done: func(res cluster.Result, index, at uint64, lerr error) {
 		out, term, err = cluster.Outcome{Index: index, Value: res.Value}, at, lerr
 		close(ended)

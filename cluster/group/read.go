@@ -196,3 +196,32 @@ func (g *Group) confirm(ctx context.Context, r *raft.Raft, term uint64) error {
 	}
 	return nil
 }
+
+// CheckReady returns nil if a proposal from this node can commit: the node reaches a
+// leader that has a majority and accepts proposals, and the entries in the leader's log
+// get committed and applied here. It writes nothing.
+func (g *Group) CheckReady(ctx context.Context) error {
+	if err := g.ReadIndex(ctx); err != nil {
+		return err
+	}
+	last, refusing := g.store.Durable(), g.checkAccepting() != nil
+	if id, node := g.leader(); id != g.self {
+		p, ok := g.pollMember(ctx, id)
+		if !ok {
+			return fmt.Errorf("%w: the leader %s does not answer", cluster.ErrUnavailable, node)
+		}
+		last, refusing = p.last, p.refusing
+	}
+	if refusing {
+		return fmt.Errorf("%w: the leader refuses new mail; see altmail cluster status", cluster.ErrUnavailable)
+	}
+	return g.WaitApplied(ctx, last)
+}
+
+// checkAccepting returns why this leader would refuse a proposal with a body, or nil.
+func (g *Group) checkAccepting() error {
+	if !g.health.roomy(g) {
+		return cluster.ErrNoRoom
+	}
+	return g.mayNot()
+}

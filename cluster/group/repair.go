@@ -43,7 +43,7 @@ func (g *Group) repair(ctx context.Context, source cluster.NodeID) (err error) {
 	g.fetch.repairing.Store(true)
 	defer g.fetch.repairing.Store(false)
 	if r := g.raft.Load(); r != nil && r.State() == raft.Leader {
-		if err := g.handOver(r); err != nil {
+		if err := g.handOver(r, cluster.NodeID{}); err != nil {
 			return fmt.Errorf("group: repair: the leadership can't be handed over: %w", err)
 		}
 	}

@@ -457,7 +457,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 		return err
 	}
 	select {
-	case <-time.After(t.g.o.Tuning.jitter() * 5 / 4):
+	case <-time.After(t.g.o.Tuning.jitter()*5/4 + t.g.health.roundTrip()):
 	case <-t.g.ctx.Done():
 		return nil
 	}

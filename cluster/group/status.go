@@ -34,6 +34,8 @@ type Status struct {
 	Check       CheckResult
 	Members     []MemberStatus
 	Failed      error
+	// ClockLag is how far entry time is behind this node's clock; 0 below a minute.
+	ClockLag time.Duration
 }
 
 // MemberStatus is one member as the leader last saw it. On other nodes only
@@ -53,6 +55,7 @@ func (g *Group) Status() Status {
 		Group: g.o.Group, Role: "stopped", Serving: g.IsLeader(), Term: g.term(),
 		Applied: g.appliedIndex(), Durable: g.o.Machine.Durable(), LastContact: -1, Past: g.memory.past(),
 		Whole: g.whole(), Repairing: g.fetch.repairing.Load(), ReadOnly: g.checks.readOnly.Load(),
+		ClockLag: g.clock.lag(),
 	}
 	if g.fetch.active() {
 		s.Fetching = g.fetch.bytes.Load()

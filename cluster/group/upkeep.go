@@ -15,6 +15,7 @@ import (
 func (g *Group) upkeep() {
 	t := g.o.Tuning
 	sync, look, log := cluster.Tick(t.SyncEvery), cluster.Tick(t.Health), cluster.Tick(t.Upkeep)
+	var yielded time.Time
 	var check <-chan time.Time
 	if t.CheckEvery > 0 {
 		c := time.NewTicker(t.CheckEvery)
@@ -39,11 +40,12 @@ func (g *Group) upkeep() {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
 			if g.leading() != 0 {
+				polled := time.Now()
 				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
 				g.look(ctx)
 				cancel()
-				if r := g.raft.Load(); r != nil && errors.Is(g.health.clockOK(g), cluster.ErrClock) {
-					g.yield(r)
+				if polled.Sub(yielded) > yieldPolls*t.Health && g.yieldIfUnfit(polled) {
+					yielded = time.Now()
 				}
 			}
 		case <-g.shrinkSoon:

@@ -8,6 +8,7 @@ import (
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -22,11 +23,18 @@ type Net struct {
 	nodes map[cluster.NodeID]*Node
 	cut   map[[2]cluster.NodeID]bool
 	conns map[*conn][2]cluster.NodeID
+	// closed holds the pairs (caller, callee) of ClosePort.
+	closed map[[2]cluster.NodeID]bool
+
+	roundTrip atomic.Int64 // nanoseconds
 }
 
 // NewNet returns a network without nodes.
 func NewNet() *Net {
-	return &Net{nodes: map[cluster.NodeID]*Node{}, cut: map[[2]cluster.NodeID]bool{}, conns: map[*conn][2]cluster.NodeID{}}
+	return &Net{
+		nodes: map[cluster.NodeID]*Node{}, cut: map[[2]cluster.NodeID]bool{}, closed: map[[2]cluster.NodeID]bool{},
+		conns: map[*conn][2]cluster.NodeID{},
+	}
 }
 
 // Node is one node on a Net; it implements cluster.Peers.
@@ -69,6 +77,35 @@ func (n *Net) Cut(a, b cluster.NodeID) {
 	}
 }
 
+// ClosePort drops what caller sends to the port of callee, as a firewall does: its calls
+// get no answer, and its streams fail. The calls and streams of callee still work.
+func (n *Net) ClosePort(caller, callee cluster.NodeID) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.closed[pair(caller, callee)] = true
+	for c, p := range n.conns {
+		if p == pair(caller, callee) {
+			c.Conn.Close()
+		}
+	}
+}
+
+func (n *Net) portClosed(caller, callee cluster.NodeID) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.closed[pair(caller, callee)]
+}
+
+// SetRoundTrip makes every call, and every exchange on a stream, take d longer.
+func (n *Net) SetRoundTrip(d time.Duration) { n.roundTrip.Store(int64(d)) }
+
+// delayOneWay waits for half a round trip.
+func (n *Net) delayOneWay() {
+	if d := time.Duration(n.roundTrip.Load()); d > 0 {
+		<-time.After(d / 2)
+	}
+}
+
 // Isolate cuts a node from all others, both ways.
 func (n *Net) Isolate(a cluster.NodeID) {
 	for _, b := range n.ids() {
@@ -84,6 +121,7 @@ func (n *Net) Heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	clear(n.cut)
+	clear(n.closed)
 }
 
 func (n *Net) ids() (ids []cluster.NodeID) {
@@ -141,6 +179,10 @@ func (x *Node) Handle(m cluster.Method, h cluster.Handler) {
 
 // Call implements cluster.Peers.
 func (x *Node) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, req ...[]byte) ([]byte, error) {
+	if x.n.portClosed(x.id, to) {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	y := x.n.reach(x.id, to)
 	x.mu.Lock()
 	down := x.down
@@ -164,7 +206,9 @@ func (x *Node) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, re
 	ch := make(chan result, 1)
 	go func() {
 		buf := bytes.Join(req, nil)
+		x.n.delayOneWay()
 		b, err := h(ctx, x.id, buf)
+		x.n.delayOneWay()
 		clear(buf) // the request is valid only during the call
 		ch <- result{b, err}
 	}()
@@ -189,6 +233,17 @@ type stream struct {
 type conn struct {
 	net.Conn
 	n *Net
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	c.n.delayOneWay()
+	return c.Conn.Write(p)
+}
+
+func (c *conn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.n.delayOneWay()
+	return n, err
 }
 
 func (c *conn) Close() error {
@@ -218,7 +273,7 @@ func (s *stream) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn,
 		return nil, err
 	}
 	y := s.x.n.reach(s.x.id, id)
-	if y == nil || s.x.n.reach(id, s.x.id) == nil {
+	if y == nil || s.x.n.reach(id, s.x.id) == nil || s.x.n.portClosed(s.x.id, id) {
 		return nil, errCut
 	}
 	y.mu.Lock()
