@@ -297,7 +297,7 @@ func (m *Manager) gone(ctx context.Context, known []Node, listed bool) bool {
 	return m.shutOut >= refusedTimes
 }
 
-// Greet calls every known member once, for at most a second. The handshakes reveal,
+// Greet calls every known member once, with a short timeout. The handshakes reveal,
 // before this node serves any client, whether a later incarnation of the cluster has
 // taken over. A node that was evicted while it was down also learns that here.
 func (m *Manager) Greet(ctx context.Context) {
@@ -326,7 +326,7 @@ const (
 
 func (m *Manager) ask(ctx context.Context, id cluster.NodeID, listed bool) stance {
 	call := func(op string, arg, out any) error {
-		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 		defer cancel()
 		return m.call(ctx, id, op, arg, out)
 	}

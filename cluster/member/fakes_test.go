@@ -322,6 +322,10 @@ func (r fakeReplica) Report() GroupReport {
 	return out
 }
 
+func (r fakeReplica) CheckReady(context.Context) error  { return nil }
+func (r fakeReplica) ConfirmTime(context.Context) error { return nil }
+func (r fakeReplica) Now() time.Time                    { return time.Now() }
+
 func (r fakeReplica) CheckDigests(context.Context) (DigestReport, error) {
 	return DigestReport{Group: r.g, Index: 9, Agree: 3}, nil
 }

@@ -405,7 +405,7 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 	}
 	var reply joinReply
 	if req.Query != nil {
-		ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 		defer cancel()
 		listed, err := m.listed(ctx, *req.Query)
 		reply.Removed = err == nil && !listed

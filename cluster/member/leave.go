@@ -92,10 +92,12 @@ func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeI
 	ch := make(chan answer, len(nodes))
 	for _, n := range nodes {
 		go func() {
-			cctx, cancel := context.WithTimeout(ctx, time.Second)
+			cctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 			defer cancel()
 			a := answer{id: n.ID}
+			sent, wall := time.Now(), m.now()
 			a.ok = m.call(cctx, n.ID, "report", nil, &a.r) == nil
+			a.r.ClockOffset = clockOffset(a.r.Time, wall, time.Since(sent))
 			ch <- a
 		}()
 	}
@@ -206,7 +208,7 @@ func (m *Manager) inNoGroup(ctx context.Context) bool {
 				continue
 			}
 			var counted bool
-			cctx, cancel := context.WithTimeout(ctx, time.Second)
+			cctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 			err := m.call(cctx, id, "counts", countsArg{g, m.Self}, &counted)
 			cancel()
 			leaders++

@@ -85,6 +85,12 @@ type Replica interface {
 	Report() GroupReport
 	// CheckDigests logs a check and returns every voter's digest at its index.
 	CheckDigests(ctx context.Context) (DigestReport, error)
+	// CheckReady returns nil if a proposal from this node can commit.
+	CheckReady(ctx context.Context) error
+	// Now is the wall clock, held back if it has jumped ahead of entry time (H21).
+	Now() time.Time
+	// ConfirmTime moves entry time forward to the wall clock. Only the leader can.
+	ConfirmTime(ctx context.Context) error
 }
 
 // GroupReport is one node's view of one group.
@@ -100,6 +106,9 @@ type GroupReport struct {
 	Last     uint64          `json:"last"`
 	Whole    bool            `json:"whole"`
 	Alarm    string          `json:"alarm,omitempty"`
+	// ClockLag is how far entry time is behind the leader's clock, in whole minutes. Other
+	// nodes report 0.
+	ClockLag time.Duration `json:"clock_lag,omitempty"`
 }
 
 // DigestReport compares the voters of a group at one index.
@@ -171,6 +180,9 @@ type Manager struct {
 	process string
 	// resting is set while all members answer and no group changes.
 	resting atomic.Bool
+	// unreachable and skew are the results of the last poll of the members.
+	unreachable atomic.Pointer[[]cluster.NodeID]
+	skew        atomic.Int64 // nanoseconds
 
 	// Only run touches these.
 	shutOut int       // ticks in a row

@@ -2,18 +2,15 @@ package member
 
 import (
 	"context"
-	"time"
 
 	"altmail.se/altmail/cluster"
 )
-
-const queryTimeout = 2 * time.Second
 
 // WasRemoved reports whether a member at one of the addresses confirms, with a
 // majority, that node is not in the cluster. It needs no key, only the
 // fingerprint of the cluster's CA. Silence and errors prove nothing.
 func WasRemoved(ctx context.Context, node cluster.NodeID, ca [32]byte, addrs ...string) bool {
-	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 	defer cancel()
 	answers := make(chan bool, len(addrs))
 	for _, addr := range addrs {

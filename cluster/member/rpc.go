@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"altmail.se/altmail/cluster"
 )
@@ -30,6 +31,12 @@ type NodeReport struct {
 	// Degraded lists the node's problems outside its groups.
 	Degraded []string `json:"ailing,omitempty"` // the name is frozen: older members read it
 	Public   Public   `json:"public,omitzero"`
+	// Unreachable lists the members that have not answered this node for some seconds.
+	Unreachable []cluster.NodeID `json:"unreachable,omitempty"`
+	// Time is the node's wall clock; zero from an older version.
+	Time time.Time `json:"time,omitzero"`
+	// ClockOffset is how far that clock is at least ahead of the asking node's.
+	ClockOffset time.Duration `json:"-"`
 }
 
 // Public describes how a node appears to servers outside the cluster.
@@ -57,7 +64,10 @@ func (r NodeReport) group(g cluster.GroupID) (GroupReport, bool) {
 // Report says what this node hosts.
 func (m *Manager) Report() NodeReport {
 	r := NodeReport{Node: m.Self, Process: m.process, Name: m.Local.Identity().Name, Version: m.Version, Level: m.Level, Public: m.Public}
-	r.Groups = m.groupReports()
+	r.Groups, r.Time = m.groupReports(), m.now().UTC()
+	if ids := m.unreachable.Load(); ids != nil {
+		r.Unreachable = *ids
+	}
 	if m.Degraded != nil {
 		r.Degraded = m.Degraded()
 	}
@@ -161,6 +171,18 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 			return nil, err
 		}
 		out = d
+	case "confirm-time":
+		var id cluster.GroupID
+		if err := json.Unmarshal(r.Arg, &id); err != nil {
+			return nil, err
+		}
+		g, ok := m.Host.Replica(id)
+		if !ok || !g.IsLeader() {
+			return nil, cluster.ErrRefused
+		}
+		if err := g.ConfirmTime(ctx); err != nil {
+			return nil, err
+		}
 	case "counts":
 		var a countsArg
 		if err := json.Unmarshal(r.Arg, &a); err != nil {

@@ -109,6 +109,14 @@ func preferred(g cluster.GroupID, servers []Server, nodes []Node, reports map[cl
 		}
 	}
 	slices.SortFunc(voters, func(a, b Server) int { return slices.Compare(a.Node[:], b.Node[:]) })
+	oneWay := map[cluster.NodeID]bool{} // neither end of such a link can lead all nodes
+	for caller, r := range reports {
+		for _, callee := range r.Unreachable {
+			if _, answers := reports[callee]; answers {
+				oneWay[caller], oneWay[callee] = true, true
+			}
+		}
+	}
 	var degraded cluster.NodeID
 	for i := range voters {
 		s := voters[(int(uint64(g)%uint64(len(voters)))+i)%len(voters)]
@@ -116,6 +124,7 @@ func preferred(g cluster.GroupID, servers []Server, nodes []Node, reports map[cl
 		gr, answers := reports[s.Node].group(g)
 		switch {
 		case !member || n.Leaving || !answers || gr.ServerID != s.ID || !caughtUp(gr, leader):
+		case oneWay[s.Node]:
 		case len(reports[s.Node].Degraded) == 0:
 			return s.Node, true
 		case degraded.IsZero():
@@ -199,7 +208,7 @@ func (m *Manager) holdEverywhere(ctx context.Context, groups []cluster.GroupID) 
 	var wg sync.WaitGroup
 	for _, n := range nodes {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 			defer cancel()
 			if err := m.call(ctx, n.ID, "hold", groups, nil); err != nil {
 				m.Log.Debug("node not told to hold leadership", "node", n.ID, "err", err)

@@ -34,6 +34,7 @@ func TestPreferred(t *testing.T) {
 		{name: "lags", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Applied = 10 }, want: 3},
 		{name: "alarms", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Alarm = "bad" }, want: 3},
 		{name: "began anew", g: 1, set: func(w *world) { w.on[nid(2)].inc[1] = 2 }, want: 3},
+		{name: "port closed to one", g: 1, set: func(w *world) { w.on[nid(3)].m.unreachable.Store(&[]cluster.NodeID{nid(2)}) }, want: 1},
 		{name: "full disk", g: 1, set: func(w *world) { w.ail(2) }, want: 3},
 		{name: "all disks full", g: 1, set: func(w *world) { w.ail(1, 2, 3) }, want: 2},
 		{name: "two are ill", g: 1, set: func(w *world) { w.on[nid(2)].down, w.on[nid(3)].down = true, true }, want: 1},

@@ -28,10 +28,17 @@ type outage struct {
 	reported   bool      // its end must be logged
 }
 
+// observations is what watch remembers between two polls.
+type observations struct {
+	outage
+	silentSince  map[cluster.NodeID]time.Time
+	clocksLogged time.Time // zero while the clocks are right
+}
+
 // watch logs outages and stops a clone. It runs beside step, which can block for
 // a long time without a majority.
 func (m *Manager) watch(ctx context.Context) {
-	var o outage
+	var o observations
 	var rest []GroupReport // this node's groups when the cluster was found at rest
 	var due <-chan time.Time
 	for {
@@ -65,7 +72,7 @@ func atRest(own []GroupReport, r NodeReport) bool {
 
 // observe polls the members and logs outages. If the cluster is at rest, it returns the
 // reports of this node's groups.
-func (m *Manager) observe(ctx context.Context, o *outage) (rest []GroupReport) {
+func (m *Manager) observe(ctx context.Context, o *observations) (rest []GroupReport) {
 	rest = m.groupReports()
 	leaderless := false
 	for _, r := range m.Host.Replicas() {
@@ -89,15 +96,17 @@ func (m *Manager) observe(ctx context.Context, o *outage) (rest []GroupReport) {
 		}
 	}
 	now := m.now()
+	m.noteSilent(o, silent, now)
+	m.noteClocks(o, reports, now)
 	switch {
 	case ctx.Err() != nil:
 	case !leaderless && len(silent) == 0:
 		if o.reported {
 			m.Log.Info("outage over: all nodes answer and every group has a leader")
 		}
-		*o = outage{}
+		o.outage = outage{}
 	case o.since.IsZero() || o.leaderless != leaderless:
-		*o = outage{since: now, leaderless: leaderless, reported: o.reported}
+		o.outage = outage{since: now, leaderless: leaderless, reported: o.reported}
 	case now.Sub(o.since) >= outageGrace && now.Sub(o.logged) >= outageRepeat:
 		o.logged, o.reported = now, true
 		log := m.Log.With("missing", strings.Join(m.Local.Names(silent), ","), "since", o.since.Format(time.RFC3339))
@@ -113,10 +122,39 @@ func (m *Manager) observe(ctx context.Context, o *outage) (rest []GroupReport) {
 	return rest
 }
 
+// noteSilent records the members that have been silent for longer than a restart takes.
+func (m *Manager) noteSilent(o *observations, silent []cluster.NodeID, now time.Time) {
+	since := map[cluster.NodeID]time.Time{}
+	var unreachable []cluster.NodeID
+	for _, id := range silent {
+		if since[id] = o.silentSince[id]; since[id].IsZero() {
+			since[id] = now
+		} else if now.Sub(since[id]) >= outageGrace {
+			unreachable = append(unreachable, id)
+		}
+	}
+	o.silentSince = since
+	m.unreachable.Store(&unreachable)
+}
+
+// OneWayProblems returns a line for cluster status for each node that answers here but
+// not to another node.
+func OneWayProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
+	for _, caller := range reports {
+		for _, id := range caller.Unreachable {
+			if callee, answers := reports[id]; answers {
+				lines = append(lines, fmt.Sprintf("%s cannot reach the cluster port of %s: check the firewalls, the route and cluster.advertise", caller.Name, callee.Name))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
 // stopIfClone asks the other members whether they reach a different process
 // under this node's id. If one does, it stops this process and returns true.
 func (m *Manager) stopIfClone(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 2*cluster.CallTimeout) // the handler calls in turn
 	defer cancel()
 	peers := m.Local.Identity().Peers
 	answers := make(chan bool, len(peers))
@@ -139,7 +177,7 @@ func (m *Manager) stopIfClone(ctx context.Context) bool {
 // isClone reports whether a process other than the caller answers at the
 // caller's registered address.
 func (m *Manager) isClone(ctx context.Context, from cluster.NodeID, process string) bool {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 	defer cancel()
 	var r NodeReport
 	if m.call(ctx, from, "report", nil, &r) != nil || r.Process == process {

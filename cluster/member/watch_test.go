@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cluster"
 )
 
 func TestOutageLog(t *testing.T) {
@@ -12,7 +14,7 @@ func TestOutageLog(t *testing.T) {
 	f := w.cluster(3)
 	var log strings.Builder
 	f[2].m.Log = slog.New(slog.NewTextHandler(&log, nil))
-	var o outage
+	var o observations
 	for _, step := range []struct {
 		leaderDown, otherDown bool
 		seconds, lines        int
@@ -36,6 +38,61 @@ func TestOutageLog(t *testing.T) {
 	}
 }
 
+// TestOneWayProblems: every node's status names a link that fails in one direction.
+func TestOneWayProblems(t *testing.T) {
+	w := newWorld(t)
+	f := w.cluster(3)
+	var o observations
+	for _, step := range []struct {
+		silent []cluster.NodeID
+		after  time.Duration
+		want   string
+	}{
+		{[]cluster.NodeID{nid(1)}, 0, ""},
+		{[]cluster.NodeID{nid(1)}, outageGrace, "node3 cannot reach the cluster port of node1"},
+		{nil, time.Second, ""},
+	} {
+		w.advance(step.after)
+		f[2].m.noteSilent(&o, step.silent, f[2].m.now())
+		got, _, _ := strings.Cut(strings.Join(OneWayProblems(f[1].m.Reports(t.Context())), ""), ":")
+		if got != step.want {
+			t.Errorf("%+v: %q", step, got)
+		}
+	}
+}
+
+// TestClockSkew: status, log and metric report a clock that is more than 5 s off.
+func TestClockSkew(t *testing.T) {
+	w := newWorld(t)
+	f := w.cluster(3)
+	var log strings.Builder
+	f[2].m.Log = slog.New(slog.NewTextHandler(&log, nil))
+	var o observations
+	right := f[0].m.now
+	for _, step := range []struct {
+		offset       time.Duration
+		status, logs string
+	}{
+		{-4 * time.Second, "", ""},
+		{-5 * time.Second, "the clocks differ by 5s (node1 -5s, node2 +0s, node3 +0s)", "a clock is wrong"},
+		{-45 * time.Second, "the clocks differ by 45s (node1 -45s, node2 +0s, node3 +0s)", ""},
+		{0, "", "the clocks agree again"},
+	} {
+		log.Reset()
+		f[0].m.now = func() time.Time { return right().Add(step.offset) }
+		f[2].m.observe(t.Context(), &o)
+		status, _, _ := strings.Cut(strings.Join(ClockProblems(f[1].m.Reports(t.Context())), ""), ":")
+		if status != step.status || f[2].m.ClockSkew() != -step.offset ||
+			!strings.Contains(log.String(), step.logs) || step.logs == "" && log.Len() > 0 {
+			t.Errorf("%+v: status %q, skew %s, log %q", step, status, f[2].m.ClockSkew(), &log)
+		}
+	}
+	now := time.Now()
+	if slow := clockOffset(now.Add(9*time.Second), now, 10*time.Second); slow != 0 {
+		t.Errorf("a slow call counts as an offset of %s", slow)
+	}
+}
+
 func TestClone(t *testing.T) {
 	w := newWorld(t)
 	f := w.cluster(3)
@@ -50,7 +107,7 @@ func TestClone(t *testing.T) {
 	}
 	// With an unchanged configuration, the only sign is that no leader calls.
 	clone.m.Address, f[0].down = home, true
-	clone.m.observe(t.Context(), new(outage))
+	clone.m.observe(t.Context(), new(observations))
 	if stopped != 2 || f[2].m.stopIfClone(t.Context()) {
 		t.Error("the wrong process was stopped")
 	}
@@ -78,7 +135,7 @@ func TestMovedBeforeDirectory(t *testing.T) {
 func TestRest(t *testing.T) {
 	w := newWorld(t, 1, 2)
 	f := w.cluster(3)
-	rests := func() bool { return f[2].m.observe(t.Context(), new(outage)) != nil }
+	rests := func() bool { return f[2].m.observe(t.Context(), new(observations)) != nil }
 	if !rests() {
 		t.Error("a healthy cluster does not rest")
 	}

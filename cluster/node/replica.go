@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"strings"
+	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/group"
@@ -68,6 +69,9 @@ func (r *replica) Report() member.GroupReport {
 		Group: s.Group, ServerID: r.ServerID(), Leads: s.Serving,
 		Term: s.Term, Commit: s.Commit, Applied: s.Applied, Whole: s.Whole,
 		First: s.First, Last: s.Last,
+	}
+	if s.Serving {
+		rep.ClockLag = s.ClockLag.Truncate(time.Minute)
 	}
 	if !s.Leader.IsZero() {
 		rep.Leader = s.Leader.String()

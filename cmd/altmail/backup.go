@@ -417,7 +417,7 @@ type backupPruneCmd struct {
 	jsonFlag
 	KeepDaily  int      `help:"Keep one snapshot per day for this many days."`
 	KeepWeekly int      `help:"Keep one snapshot per week for this many weeks."`
-	KeepWithin duration `help:"Keep all snapshots newer than this, such as 36h or 14d."`
+	KeepWithin duration `help:"Keep all snapshots within this time of the newest one, such as 36h or 14d."`
 	DryRun     bool     `help:"Show what would be removed, and remove nothing." short:"n"`
 	Quiet      bool     `help:"Print only the result." short:"q"`
 }

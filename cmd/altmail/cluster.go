@@ -23,16 +23,17 @@ import (
 
 // clusterCmd groups the cluster commands.
 type clusterCmd struct {
-	Init     clusterInitCmd     `cmd:"" help:"Make this node the first of a new cluster."`
-	Token    clusterTokenCmd    `cmd:"" help:"Print a one-time token for a new node."`
-	Join     clusterJoinCmd     `cmd:"" help:"Make this node a member of a running cluster."`
-	Status   clusterStatusCmd   `cmd:"" help:"Show nodes, leaders and problems. Exits 3 if something needs attention."`
-	Leave    clusterLeaveCmd    `cmd:"" help:"Remove this node from the cluster and stop it."`
-	Evict    clusterEvictCmd    `cmd:"" help:"Remove a dead or stolen node from the cluster."`
-	Transfer clusterTransferCmd `cmd:"" help:"Hand leadership to another node."`
-	Compare  clusterCompareCmd  `cmd:"" help:"Check that all nodes hold the same data."`
-	Open     clusterOpenCmd     `cmd:"" help:"Let users log in after a restore or a recover."`
-	Recover  clusterRecoverCmd  `cmd:"" help:"Rebuild the cluster from one node after the majority is permanently lost."`
+	Init        clusterInitCmd        `cmd:"" help:"Make this node the first of a new cluster."`
+	Token       clusterTokenCmd       `cmd:"" help:"Print a one-time token for a new node."`
+	Join        clusterJoinCmd        `cmd:"" help:"Make this node a member of a running cluster."`
+	Status      clusterStatusCmd      `cmd:"" help:"Show nodes, leaders and problems. Exits 3 if something needs attention."`
+	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
+	Evict       clusterEvictCmd       `cmd:"" help:"Remove a dead or stolen node from the cluster."`
+	Transfer    clusterTransferCmd    `cmd:"" help:"Hand leadership to another node."`
+	Compare     clusterCompareCmd     `cmd:"" help:"Check that all nodes hold the same data."`
+	Open        clusterOpenCmd        `cmd:"" help:"Let users log in after a restore or a recover."`
+	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the clocks are right after they jumped ahead, or after all nodes were off for more than a day."`
+	Recover     clusterRecoverCmd     `cmd:"" help:"Rebuild the cluster from one node after the majority is permanently lost."`
 }
 
 type clusterInitCmd struct {
@@ -422,6 +423,27 @@ func (c *clusterTransferCmd) Run(e *env) error {
 		return nil
 	}
 	fmt.Fprintf(e.stdout, "handed over: group %s\n", strings.Join(gs, ", "))
+	return nil
+}
+
+type clusterConfirmTimeCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *clusterConfirmTimeCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := unary(e.ctx, a.ConfirmTime, &adminpb.ConfirmTimeRequest{})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	fmt.Fprintf(e.stdout, "the cluster's time is %s\n", time.UnixMilli(r.Time).UTC().Format(time.RFC3339))
 	return nil
 }
 

@@ -32,15 +32,20 @@ func (s *Server) find(ctx context.Context, address string) (lookup.AccountInfo, 
 	return i, audit.About(ctx, i.ID, address)
 }
 
+// checkMajority brings the directory up to date. It detects a missing majority early, even
+// if the rest of the call may take longer.
+func (s *Server) checkMajority(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.c.Lookup.SyncDirectory(ctx)
+}
+
 // resolve returns the account of an address linearizably, regardless of status.
 func (s *Server) resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
 	if _, _, ok := strings.Cut(address, "@"); !ok {
 		return lookup.AccountInfo{}, reworded{mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org"}
 	}
-	// Detect a missing majority early, even if the rest of the call may take longer.
-	soon, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	if err := s.c.Lookup.SyncDirectory(soon); err != nil {
+	if err := s.checkMajority(ctx); err != nil {
 		return lookup.AccountInfo{}, err
 	}
 	i, err := s.c.Lookup.AccountByAddress(address)
@@ -84,11 +89,15 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 	if err != nil {
 		return nil, fail(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
 	if strings.HasPrefix(r.Msg.Address, lookup.CatchAll+"@") {
 		return nil, invalidName(r.Msg.Address, errors.New("a catch-all cannot be a main address; use altmail address add"))
 	}
+	if err := s.checkMajority(ctx); err != nil {
+		return nil, fail(err)
+	}
+	// A new account in a new domain takes about ten commits and read indexes.
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
 	first := false
 	notes, err := s.withDomain(ctx, r.Msg.Address, keys, func() error {
 		if err := s.c.Lookup.SyncDirectory(ctx); err != nil {

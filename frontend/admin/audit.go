@@ -60,6 +60,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminLeaveProcedure:           changes("cluster leave", ""),
 	adminpbconnect.AdminEvictProcedure:           changes("cluster evict", "node"),
 	adminpbconnect.AdminTransferProcedure:        acts("cluster transfer", "node"),
+	adminpbconnect.AdminConfirmTimeProcedure:     acts("cluster confirm-time", ""),
 	adminpbconnect.AdminOpenLoginsProcedure:      changes("cluster open", ""),
 
 	adminpbconnect.AdminListSessionsProcedure:   reads("shows addresses and where clients are, and nobody's mail"),

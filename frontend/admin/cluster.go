@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sort"
 	"time"
 
@@ -114,6 +115,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			out.Problems = append(out.Problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s", n.Name, n.Address))
 		}
 	}
+	out.Problems = slices.Concat(out.Problems, member.OneWayProblems(reports), member.ClockProblems(reports))
 	if s.c.Problems != nil {
 		out.Problems = append(out.Problems, s.c.Problems()...)
 	}
@@ -230,6 +232,20 @@ func (s *Server) Transfer(ctx context.Context, r *connect.Request[adminpb.Transf
 		out.Groups = append(out.Groups, uint32(id))
 	}
 	return connect.NewResponse(out), nil
+}
+
+// ConfirmTime moves the time of all groups forward to the clocks (H21).
+func (s *Server) ConfirmTime(ctx context.Context, _ *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	m := s.c.Members
+	if err := m.ConfirmTime(ctx); err != nil {
+		return nil, fail(err)
+	}
+	if err := m.Roster.Sync(ctx); err != nil {
+		return nil, fail(err)
+	}
+	return connect.NewResponse(&adminpb.ConfirmTimeResponse{Time: m.Roster.Time().UnixMilli()}), nil
 }
 
 // CompareReplicas compares the digests of all replicas at one index per group.

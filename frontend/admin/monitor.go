@@ -81,7 +81,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 }
 
 // metrics adds the cluster's status to the node's own metrics. Gathering it asks
-// the other nodes, which takes at most a second.
+// the other nodes, which takes at most two seconds.
 func (s *Server) metrics() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{

@@ -67,9 +67,12 @@ func (d *Reader) mail(g cluster.GroupID) (*state.Mail, error) {
 	return m, nil
 }
 
-// Time returns the state time of a mail group in milliseconds since the Unix epoch:
+// Time returns the state time of a group in milliseconds since the Unix epoch:
 // the time of the last entry applied here, or 0 if this node lacks the group.
 func (d *Reader) Time(g cluster.GroupID) uint64 {
+	if g == cluster.Directory {
+		return d.cfg.Directory.Time()
+	}
 	if m, ok := d.cfg.Mail(g); ok {
 		return m.Time()
 	}

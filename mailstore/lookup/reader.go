@@ -377,16 +377,13 @@ func (d *Reader) renewed(id mailstore.AccountID, e keyring.Epoch) (*keyring.Acco
 	if err != nil || k.Epoch() >= e {
 		return k, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), renewTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), d.cfg.Timeout)
 	defer cancel()
 	if err := d.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
 	return read()
 }
-
-// renewTimeout bounds the wait for the directory's newest keys.
-const renewTimeout = 2 * time.Second
 
 // Forget closes the keys of an account that no session uses. Sessions that
 // hold the account keep it.

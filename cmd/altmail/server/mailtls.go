@@ -11,6 +11,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -107,6 +109,18 @@ func (n *Node) probes() []admin.Probe {
 				}
 			}
 			return nil
+		}},
+		{Name: "commit", Ask: func(ctx context.Context) error {
+			var groups errgroup.Group
+			for _, r := range n.node.Replicas() {
+				groups.Go(func() error {
+					if err := r.CheckReady(ctx); err != nil {
+						return fmt.Errorf("group %s: %w", r.ID(), err)
+					}
+					return nil
+				})
+			}
+			return groups.Wait()
 		}},
 		{Name: "applied", Ask: func(context.Context) error {
 			for _, r := range n.node.Replicas() {

@@ -27,7 +27,7 @@ func (n *Node) reportConfig(enabled bool) daily.Config {
 	return daily.Config{
 		Store: shard.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}, Log: n.log, Cluster: n.local.Identity().Cluster,
 		Leader: func() bool { return enabled && n.leadsDirectory() },
-		From:   n.reportFrom, Send: n.sendReport,
+		From:   n.reportFrom, Send: n.sendReport, Now: n.clusterTime,
 	}
 }
 

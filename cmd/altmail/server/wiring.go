@@ -298,6 +298,15 @@ func (r resolver) Addr(id cluster.NodeID) (string, error) {
 	return r.n.members.Addr(id)
 }
 
+// clusterTime returns the wall clock's time, unless that has jumped ahead of the
+// directory's entry time (H21).
+func (n *Node) clusterTime() time.Time {
+	if r, ok := n.node.Replica(cluster.Directory); ok {
+		return r.Now()
+	}
+	return n.clock.now()
+}
+
 // others lists the other members of a group.
 func (n *Node) others(g cluster.GroupID) []cluster.NodeID {
 	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })

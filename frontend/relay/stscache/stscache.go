@@ -15,8 +15,10 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/relay/outbound"
 	"altmail.se/altmail/frontend/relay/shard"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // maxPolicy limits the text of a policy, so that a few domains cannot fill a shard.
@@ -33,13 +35,14 @@ type entry struct {
 
 // Cache implements outbound.PolicyCache.
 type Cache struct {
-	table *shard.Table[[]entry]
-	log   *slog.Logger
+	table  *shard.Table[[]entry]
+	lookup *lookup.Reader
+	log    *slog.Logger
 }
 
 // New returns a node's view of the cache.
 func New(store shard.Store, log *slog.Logger) *Cache {
-	return &Cache{shard.New[[]entry](store, "sts"), log}
+	return &Cache{shard.New[[]entry](store, "sts"), store.Lookup, log}
 }
 
 // Get returns the domain's policy from this node's state, unless it has expired.
@@ -77,7 +80,8 @@ func (c *Cache) Put(ctx context.Context, domain string, p outbound.Policy) error
 		if slices.ContainsFunc(*entries, next.repeats) {
 			return
 		}
-		now := time.Now().Unix()
+		// A jump of the clock must not remove other domains' policies (H21).
+		now := min(time.Now().Unix(), int64(c.lookup.Time(cluster.Directory)/1000))
 		*entries = slices.DeleteFunc(*entries, func(e entry) bool { return e.Domain == domain || e.Expires <= now })
 		if size <= maxPolicy {
 			*entries = append(*entries, next)

@@ -20,8 +20,12 @@ type Keep struct {
 }
 
 // Choose sorts snapshots, oldest first, into those that stay and those that
-// go. Days and weeks are those of UTC.
+// go. Days and weeks are those of UTC. Ages count from the newest snapshot if that is
+// before now, so that a jump of this machine's clock removes nothing.
 func (k Keep) Choose(all []*Snapshot, now time.Time) (stay, leave []*Snapshot) {
+	if len(all) > 0 && all[len(all)-1].Time().Before(now) {
+		now = all[len(all)-1].Time()
+	}
 	keep := map[ID]bool{}
 	days, weeks := map[string]bool{}, map[string]bool{}
 	for i, s := range slices.Backward(all) {

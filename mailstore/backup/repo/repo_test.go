@@ -362,6 +362,9 @@ func TestKeep(t *testing.T) {
 		s.ID[0], s.ID[1] = byte(h), byte(h>>8)
 		all = append(all, s)
 	}
+	if stay, _ := (Keep{Within: 12 * time.Hour}).Choose(all, now.AddDate(2, 0, 0)); len(stay) != 3 {
+		t.Errorf("after a jump of the clock, %d snapshots stay", len(stay))
+	}
 	dates := func(k Keep) (out []string) {
 		stay, leave := k.Choose(all, now)
 		if len(stay)+len(leave) != len(all) {

@@ -49,6 +49,8 @@ const (
 	AdminEvictProcedure = "/altmail.admin.v1.Admin/Evict"
 	// AdminTransferProcedure is the fully-qualified name of the Admin's Transfer RPC.
 	AdminTransferProcedure = "/altmail.admin.v1.Admin/Transfer"
+	// AdminConfirmTimeProcedure is the fully-qualified name of the Admin's ConfirmTime RPC.
+	AdminConfirmTimeProcedure = "/altmail.admin.v1.Admin/ConfirmTime"
 	// AdminCompareReplicasProcedure is the fully-qualified name of the Admin's CompareReplicas RPC.
 	AdminCompareReplicasProcedure = "/altmail.admin.v1.Admin/CompareReplicas"
 	// AdminOpenLoginsProcedure is the fully-qualified name of the Admin's OpenLogins RPC.
@@ -195,6 +197,8 @@ type AdminClient interface {
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	// ConfirmTime lets the cluster's time follow a jump of all clocks.
+	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
 	// OpenLogins lets users in again after a restore or a recover.
 	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
@@ -314,6 +318,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminTransferProcedure,
 			connect.WithSchema(adminMethods.ByName("Transfer")),
+			connect.WithClientOptions(opts...),
+		),
+		confirmTime: newClient[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse](
+			httpClient,
+			baseURL+AdminConfirmTimeProcedure,
+			connect.WithSchema(adminMethods.ByName("ConfirmTime")),
 			connect.WithClientOptions(opts...),
 		),
 		compareReplicas: newClient[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse](
@@ -722,6 +732,7 @@ type adminClient struct {
 	leave               *client[adminpb.LeaveRequest, adminpb.LeaveResponse]
 	evict               *client[adminpb.EvictRequest, adminpb.EvictResponse]
 	transfer            *client[adminpb.TransferRequest, adminpb.TransferResponse]
+	confirmTime         *client[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse]
 	compareReplicas     *client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
 	openLogins          *client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
 	addAccount          *client[adminpb.AddAccountRequest, adminpb.Account]
@@ -813,6 +824,11 @@ func (c *adminClient) Evict(ctx context.Context, req *connect.Request[adminpb.Ev
 // Transfer calls altmail.admin.v1.Admin.Transfer.
 func (c *adminClient) Transfer(ctx context.Context, req *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
 	return c.transfer.CallUnary(ctx, req)
+}
+
+// ConfirmTime calls altmail.admin.v1.Admin.ConfirmTime.
+func (c *adminClient) ConfirmTime(ctx context.Context, req *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
+	return c.confirmTime.CallUnary(ctx, req)
 }
 
 // CompareReplicas calls altmail.admin.v1.Admin.CompareReplicas.
@@ -1153,6 +1169,8 @@ type AdminHandler interface {
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	// ConfirmTime lets the cluster's time follow a jump of all clocks.
+	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
 	// OpenLogins lets users in again after a restore or a recover.
 	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
@@ -1268,6 +1286,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminTransferProcedure,
 		svc.Transfer,
 		connect.WithSchema(adminMethods.ByName("Transfer")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminConfirmTimeHandler := newUnaryHandler(
+		AdminConfirmTimeProcedure,
+		svc.ConfirmTime,
+		connect.WithSchema(adminMethods.ByName("ConfirmTime")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminCompareReplicasHandler := newUnaryHandler(
@@ -1678,6 +1702,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminEvictHandler.ServeHTTP(w, r)
 		case AdminTransferProcedure:
 			adminTransferHandler.ServeHTTP(w, r)
+		case AdminConfirmTimeProcedure:
+			adminConfirmTimeHandler.ServeHTTP(w, r)
 		case AdminCompareReplicasProcedure:
 			adminCompareReplicasHandler.ServeHTTP(w, r)
 		case AdminOpenLoginsProcedure:
@@ -1837,6 +1863,10 @@ func (UnimplementedAdminHandler) Evict(context.Context, *connect.Request[adminpb
 
 func (UnimplementedAdminHandler) Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Transfer is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ConfirmTime is not implemented"))
 }
 
 func (UnimplementedAdminHandler) CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error) {
