@@ -136,8 +136,6 @@ func (d *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	if a.Locked() && mode != Remove && rights != 0 {
 		return fmt.Errorf("%w: mail locked with a password cannot be shared", mailstore.ErrNotPermitted)
 	}
-	ctx, cancel := d.deadline(ctx)
-	defer cancel()
 	s := a.Keys().SealIdentifier(who)
 	c := &commandpb.Command{Op: &commandpb.Command_SetAcl{SetAcl: &commandpb.SetACL{
 		Account: uint64(a.ID()), Mailbox: uint32(box), Hash: s.Hash[:], Sealed: s.Sealed, Mode: pbMode, Rights: uint32(rights),

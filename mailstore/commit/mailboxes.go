@@ -35,8 +35,6 @@ func (d *Writer) Create(ctx context.Context, a *lookup.Account, name string, use
 	if clean == lookup.Inbox {
 		return 0, mailstore.ErrMailboxExists
 	}
-	ctx, cancel := d.deadline(ctx)
-	defer cancel()
 	// The name itself is decided when the command is applied. Superiors come
 	// first, so that a failure in between leaves whole, if empty, mailboxes.
 	up, err := d.createSuperiors(ctx, a, clean)
@@ -62,7 +60,8 @@ func (d *Writer) create(ctx context.Context, a *lookup.Account, clean string, up
 }
 
 // createSuperiors makes the mailboxes above a clean name that are not there, and
-// returns the one right above it, 0 if there is none.
+// returns the one right above it, 0 if there is none. Each takes a commit with a time
+// limit of its own, because distant nodes need a second for one.
 func (d *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean string) (above mailstore.MailboxID, err error) {
 	for _, up := range lookup.Superiors(clean) {
 		m, err := a.Mailbox(up)
@@ -172,8 +171,6 @@ func (d *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string)
 		}
 		return d.renameInbox(ctx, a, dst)
 	}
-	ctx, cancel := d.deadline(ctx)
-	defer cancel()
 	return retry(func() error {
 		if err := a.Sync(ctx); err != nil {
 			return err

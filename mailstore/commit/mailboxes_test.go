@@ -237,6 +237,21 @@ func TestRenameInboxSlowly(t *testing.T) {
 	wantList(t, a, "old", "1 one")
 }
 
+// Each missing superior has the time limit to itself, as distant nodes need.
+func TestCreateSuperiorsSlowly(t *testing.T) {
+	t.Parallel()
+	s := storetest.NewWith(t, storetest.Options{Timeout: 2 * time.Second})
+	a := s.Account("anna@example.org", "pw")
+	s.Solo(a.Group()).Delay(300 * time.Millisecond)
+	defer s.Solo(a.Group()).Delay(0)
+	if _, err := s.Commit.Create(ctx, a, "a/b/c/d/e/f/g", 0); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Commit.Rename(ctx, a, "a", "t/u/v/w/x/y/z"); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // A list changed between reading it and the command is read again (H16).
 func TestRenameConflict(t *testing.T) {
 	s := storetest.New(t)
