@@ -2,24 +2,30 @@ package faults
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
 	"net/http"
 	"net/url"
 	"path/filepath"
+	"strings"
 	"time"
 )
 
 // clockKinds skew clocks. They need a binary with the build tag faults, whose admin
 // socket accepts an offset and a drift.
-var clockKinds = []kind{{name: "clock", tag: true, play: playClock}}
+var clockKinds = []kind{
+	{name: "clock", tag: true, play: playClock},
+	{name: "clockskew", tag: true, play: playClockSkew},
+	{name: "clockjump", tag: true, play: playClockJump},
+}
 
-// clockURL is the clock endpoint on the admin socket.
-const clockURL = "http://node/faults/clock"
+// clockPath is the clock endpoint on the admin socket.
+const clockPath = "/faults/clock"
 
-// askClock sends one request about a node's clock and returns its status.
-func (n *Node) askClock(ctx context.Context, method string, q url.Values) (int, error) {
+// askSocket sends one request to a node's admin socket and returns its status.
+func (n *Node) askSocket(ctx context.Context, method, target string) (int, error) {
 	socket := filepath.Join(filepath.Dir(n.Config), "admin.sock")
 	c := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -27,8 +33,8 @@ func (n *Node) askClock(ctx context.Context, method string, q url.Values) (int, 
 			var d net.Dialer
 			return d.DialContext(ctx, "unix", socket)
 		},
-	}, Timeout: 5 * time.Second}
-	req, err := http.NewRequestWithContext(ctx, method, clockURL+"?"+q.Encode(), nil)
+	}, Timeout: 10 * time.Second}
+	req, err := http.NewRequestWithContext(ctx, method, "http://node"+target, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -41,7 +47,7 @@ func (n *Node) askClock(ctx context.Context, method string, q url.Values) (int, 
 
 // clocks reports whether the binary supports clock faults.
 func (c *Cluster) clocks(ctx context.Context) (bool, error) {
-	code, err := c.Nodes[0].askClock(ctx, http.MethodGet, nil)
+	code, err := c.Nodes[0].askSocket(ctx, http.MethodGet, clockPath)
 	return code == http.StatusOK, err
 }
 
@@ -57,18 +63,77 @@ func playClock(ctx context.Context, f *field, rng *rand.Rand) error {
 	drift := []float64{0, 0, 0.01, 1, -0.5}[rng.IntN(5)]
 	over := f.rec.fault(fmt.Sprintf("the clock of %s jumps by %s and drifts by %g", n.Name, offset.Round(time.Millisecond), drift))
 	defer over()
-	set := func(q url.Values) error {
-		sctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		defer cancel()
-		code, err := n.askClock(sctx, http.MethodPost, q)
-		if err == nil && code != http.StatusOK && code != http.StatusNoContent {
-			err = fmt.Errorf("%s: its clock can not be set: status %d", n.Name, code)
-		}
-		return err
-	}
-	if err := set(url.Values{"offset": {offset.String()}, "drift": {fmt.Sprint(drift)}}); err != nil {
+	if err := n.skewClock(offset, drift); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, time.Second, 12*time.Second))
-	return set(nil)
+	return n.skewClock(0, 0)
+}
+
+// skewClock sets the offset of a node's clock, and its drift in seconds per second.
+func (n *Node) skewClock(offset time.Duration, drift float64) error {
+	q := url.Values{"offset": {offset.String()}, "drift": {fmt.Sprint(drift)}}
+	code, err := n.askSocket(context.Background(), http.MethodPost, clockPath+"?"+q.Encode())
+	if err == nil && code != http.StatusOK {
+		err = fmt.Errorf("%s: its clock can not be set: status %d", n.Name, code)
+	}
+	return err
+}
+
+// takeRunning reserves n nodes and restarts those that a disk fault has ended.
+func (f *field) takeRunning(ctx context.Context, rng *rand.Rand, n int) ([]*Node, func(), error) {
+	nodes, release, err := f.take(ctx, rng, n, nil)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, n := range nodes {
+		if err := f.mend(n); err != nil {
+			release()
+			return nil, nil, err
+		}
+	}
+	return nodes, release, nil
+}
+
+// playClockSkew kills a node while the clock of another is wrong. The rest must serve.
+func playClockSkew(ctx context.Context, f *field, rng *rand.Rand) error {
+	nodes, release, err := f.takeRunning(ctx, rng, 2)
+	if err != nil {
+		return atEnd(err)
+	}
+	defer release()
+	skewed, killed := nodes[0], nodes[1]
+	offset := []time.Duration{-45 * time.Second, 45 * time.Second, -3 * time.Hour, 3 * time.Hour}[rng.IntN(4)]
+	over := f.rec.fault(fmt.Sprintf("kill -9 %s while the clock of %s is %s off", killed.Name, skewed.Name, offset))
+	defer over()
+	if err := errors.Join(skewed.skewClock(offset, 0), killed.Kill()); err != nil {
+		return err
+	}
+	nap(ctx, between(rng, 2*time.Second, 8*time.Second))
+	return errors.Join(f.c.waitReady(f.c.without(killed)), skewed.skewClock(0, 0), f.revive(killed))
+}
+
+// playClockJump sets all clocks two years ahead and changes the leaders. Entry time must
+// not follow, or the next record would expire the audit log.
+func playClockJump(ctx context.Context, f *field, rng *rand.Rand) error {
+	nodes, release, err := f.takeRunning(ctx, rng, len(f.c.Nodes))
+	if err != nil {
+		return atEnd(err)
+	}
+	defer release()
+	over := f.rec.fault("all clocks jump by two years")
+	defer over()
+	var errs []error
+	for _, n := range nodes {
+		errs = append(errs, n.skewClock(2*365*24*time.Hour, 0))
+	}
+	errs = append(errs, playTransfer(ctx, f, rng), playTransfer(ctx, f, rng))
+	for _, n := range nodes {
+		errs = append(errs, n.skewClock(0, 0))
+	}
+	// The command needs a majority, which a slow link may deny for a moment.
+	if out, _, err := f.c.CLI(ctx, nodes[0], "audit", "verify"); err == nil && strings.Contains(out, "dropped") {
+		errs = append(errs, fmt.Errorf("the jump has expired audit records: %s", out))
+	}
+	return errors.Join(errs...)
 }

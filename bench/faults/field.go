@@ -207,7 +207,8 @@ func (f *field) calm() {
 	f.lay(f.c.launch.wire)
 }
 
-// lay sets each wire's rule by the indexes of its hosts. Cut wires stay cut.
+// lay sets each wire's rule by the indexes of its hosts. Cut wires stay cut, and
+// closed ports closed.
 func (f *field) lay(rule func(i, j int) lan.Rule) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -216,7 +217,7 @@ func (f *field) lay(rule func(i, j int) lan.Rule) {
 		for j, b := range hosts {
 			if a != b {
 				r := rule(i, j)
-				r.Cut = f.cut[wire{a, b}] > 0
+				r.Cut, r.ClosedPort = f.cut[wire{a, b}] > 0, f.c.net.Rule(a, b).ClosedPort
 				f.c.net.Set(a, b, r)
 			}
 		}
@@ -265,7 +266,7 @@ func kinds() []kind {
 		{name: "stranger", play: playStranger},
 		{name: "killall", play: playKillAll},
 		{name: "hostileuser", play: playHostileUser},
-	}, diskKinds, memberKinds, clockKinds)
+	}, diskKinds, memberKinds, linkKinds, clockKinds)
 }
 
 // revive restarts a stopped node. A failure to start is a finding.
@@ -389,7 +390,7 @@ func playPair(ctx context.Context, f *field, rng *rand.Rand) error {
 		return atEnd(err)
 	}
 	defer release()
-	others := slices.DeleteFunc(slices.Clone(f.c.Nodes), func(x *Node) bool { return x == n })
+	others := f.c.without(n)
 	o := others[rng.IntN(len(others))]
 	wires := []wire{{n.host, o.host}, {o.host, n.host}}
 	text := fmt.Sprintf("cut %s and %s apart", n.Name, o.Name)

@@ -111,6 +111,9 @@ func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
 	return err
 }
 
+// clusterPort is the cluster port of every node in a simulated network.
+const clusterPort = 7190
+
 // Make writes the configuration of a node that has not joined yet. In a simulated
 // network the node runs on host, or on a new host if host is nil.
 func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node, error) {
@@ -130,7 +133,7 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node,
 			}
 		}
 		n.host = h
-		for i, port := range []int{7190, 25, 587, 465, 24, 143, 993} {
+		for i, port := range []int{clusterPort, 25, 587, 465, 24, 143, 993} {
 			*addrs[i] = fmt.Sprintf("%s:%d", h.Addr, port)
 		}
 	} else {

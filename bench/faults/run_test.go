@@ -26,10 +26,10 @@ var (
 // sets groups the fault kinds that affect the same component and run together.
 var sets = map[string]string{
 	"processes": "kill stop restart transfer majority killall hostileuser",
-	"wires":     "isolate oneway pair flap slownet",
+	"wires":     "isolate oneway pair flap slownet farnet leaderport",
 	"disks":     "power powerall diskfull slowfsync failfsync failread statefile",
 	"members":   "lostdisk joinleave wipe rollback",
-	"clocks":    "clock stranger",
+	"clocks":    "clock clockskew clockjump stranger",
 }
 
 // play runs faults in a scratch directory, which is kept when they broke

@@ -290,7 +290,7 @@ func (n *Network) read(h *Host) {
 			continue
 		}
 		at, times := wires[to.index].pass(r, time.Now(), size)
-		if times == 0 {
+		if times == 0 || r.blocks(p.b[:size]) {
 			n.dropped.Add(1)
 			continue
 		}

@@ -1,6 +1,7 @@
 package lan
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -12,6 +13,8 @@ import (
 type Rule struct {
 	// Cut drops everything.
 	Cut bool
+	// ClosedPort, unless 0, drops the TCP packets for that port, as a firewall does.
+	ClosedPort uint16
 	// Delay is a packet's transit time. Up to Jitter is added without reordering
 	// packets.
 	Delay, Jitter time.Duration
@@ -37,6 +40,7 @@ func (r Rule) String() string {
 		}
 	}
 	say(r.Cut, "cut")
+	say(r.ClosedPort != 0, "port %d closed", r.ClosedPort)
 	say(r.Delay > 0 || r.Jitter > 0, "%s+%s", r.Delay, r.Jitter)
 	say(r.Loss > 0, "loss %.3g", r.Loss)
 	say(r.Duplicate > 0, "dup %.3g", r.Duplicate)
@@ -50,6 +54,13 @@ func (r Rule) String() string {
 
 // plain reports whether packets may pass without any treatment.
 func (r *Rule) plain() bool { return *r == Rule{} }
+
+// blocks reports whether an IPv4 packet is for the closed port.
+func (r *Rule) blocks(packet []byte) bool {
+	const tcp = 6
+	header := 4 * int(packet[0]&0x0f)
+	return r.ClosedPort != 0 && packet[9] == tcp && len(packet) >= header+4 && binary.BigEndian.Uint16(packet[header+2:]) == r.ClosedPort
+}
 
 // wire is one direction between two hosts; used by the reader of the sending
 // host alone.

@@ -1,0 +1,78 @@
+package faults
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/bench/faults/lan"
+)
+
+// linkKinds are the faults of links between cities.
+var linkKinds = []kind{
+	{name: "farnet", lan: true, play: playFarNet},
+	{name: "leaderport", lan: true, play: playLeaderPort},
+}
+
+// playFarNet gives all wires a round trip of 100 to 300 ms for a while.
+func playFarNet(ctx context.Context, f *field, rng *rand.Rand) error {
+	far := lan.Rule{Delay: min(between(rng, 50*time.Millisecond, 180*time.Millisecond), 150*time.Millisecond)}
+	over := f.rec.fault("all wires " + far.String())
+	defer over()
+	f.lay(func(int, int) lan.Rule { return far })
+	nap(ctx, between(rng, 5*time.Second, 20*time.Second))
+	f.lay(f.c.launch.wire)
+	return nil
+}
+
+// playLeaderPort drops the packets for the cluster port of a node, which leads half the
+// time. Its own connections still work. Another node must become ready.
+func playLeaderPort(ctx context.Context, f *field, rng *rand.Rand) error {
+	n, release, err := f.victim(ctx, rng)
+	if err != nil {
+		return atEnd(err)
+	}
+	defer release()
+	over := f.rec.fault("the cluster port of " + n.Name + " is closed")
+	defer over()
+	f.setClosedPort(n, clusterPort)
+	defer f.setClosedPort(n, 0)
+	nap(ctx, between(rng, time.Second, 12*time.Second))
+	return f.c.waitReady(f.c.without(n))
+}
+
+// setClosedPort closes a node's port to all other hosts; 0 opens it again.
+func (f *field) setClosedPort(n *Node, port uint16) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, w := range f.wiresOf(n, false, true) {
+		r := f.c.net.Rule(w.from, w.to)
+		r.ClosedPort = port
+		f.c.net.Set(w.from, w.to, r)
+	}
+}
+
+// without returns the nodes other than n.
+func (c *Cluster) without(n *Node) []*Node {
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(x *Node) bool { return x == n })
+}
+
+// waitReady waits until one of the nodes reports that it can commit. The limit allows
+// for concurrent faults and a busy machine.
+func (c *Cluster) waitReady(nodes []*Node) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	err := c.Wait(ctx, func() (bool, error) {
+		return slices.ContainsFunc(nodes, func(n *Node) bool {
+			code, err := n.askSocket(ctx, http.MethodGet, "/readyz")
+			return err == nil && code == http.StatusOK
+		}), nil
+	})
+	if err != nil {
+		return fmt.Errorf("none of %v becomes ready: %w", nodeNames(nodes), err)
+	}
+	return nil
+}
