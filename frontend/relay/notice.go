@@ -155,7 +155,14 @@ func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID st
 	for _, to := range e.To {
 		report.Recipients = append(report.Recipients, dsn.Recipient{Address: to.Address, Original: to.Original, Action: dsn.Delivered, Code: "2.0.0"})
 	}
-	if err := r.store(ctx, id, dsn.Compose(report)); err != nil {
+	a, err := r.cfg.Lookup.Open(ctx, id)
+	if err == nil {
+		err = r.cfg.Commit.CheckReserve(ctx, a.Group(), id)
+	}
+	if err == nil {
+		err = r.store(ctx, id, dsn.Compose(report))
+	}
+	if err != nil {
 		r.cfg.Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
 	}
 }

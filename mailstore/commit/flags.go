@@ -224,6 +224,11 @@ func (d *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.Mail
 	if len(exist) == 0 {
 		return d.copyUIDs(ctx, a, box, nil, target, move)
 	}
+	if !move {
+		if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+			return Copied{}, err
+		}
+	}
 	var done Copied
 	err = d.pieces(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
 		step, err := d.copyUIDs(ctx, a, box, uids, target, move)

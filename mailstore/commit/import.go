@@ -87,6 +87,9 @@ func (d *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		return 0, unanswered(err)
 	}
 	defer release()
+	if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+		return 0, err
+	}
 	for stored < len(msgs) {
 		n, err := d.importSome(ctx, a, box, msgs[stored:], keep)
 		if err != nil {

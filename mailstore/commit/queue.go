@@ -51,7 +51,7 @@ type Queued struct {
 // Deliver does. If it returns an error, no local recipient got the message, and only
 // cluster.ErrUnavailable leaves it open whether the message was queued. Other errors
 // are mailstore.ErrOverQuota, ErrNotPermitted (suspended), ErrBadName (a recipient's
-// domain) and ErrUnsupported. The same op queues a message once.
+// domain), cluster.ErrNoRoom and ErrUnsupported. The same op queues a message once.
 func (d *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
 	errs := make([]error, len(to))
 	q, err := d.store(ctx, op, m, out, to, errs)
@@ -67,6 +67,11 @@ func (d *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 	}
 	if err := d.needLevel(ctx, a.Group(), command.LevelQueue); err != nil {
 		return nil, err
+	}
+	if n == 0 { // a recipient that forwards was checked as a recipient
+		if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+			return nil, err
+		}
 	}
 	c, err := d.enqueue(a, op, s, &s.entries, out)
 	if err != nil {

@@ -17,8 +17,9 @@ type reserveStats struct {
 }
 
 // CheckReserve returns cluster.ErrNoRoom if disk space is low and the account is too
-// large to use the rest. It reads nothing while there is enough space. Append calls
-// it; SMTP calls it at RCPT, where it can still refuse a single recipient.
+// large to use the rest. Its queued mail counts too. CheckReserve reads nothing while
+// there is enough space. Append, Import, Copy and Send call it; SMTP calls it at RCPT,
+// where it can still refuse a single recipient.
 func (d *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailstore.AccountID) error {
 	if d.cfg.AccountLimit == nil {
 		return nil
@@ -32,7 +33,11 @@ func (d *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailsto
 		return err
 	}
 	q, err := a.Quota()
-	if err != nil || q.UsedBytes <= limit {
+	if err != nil {
+		return err
+	}
+	queued, err := a.Sending(d.cfg.Now())
+	if err != nil || q.UsedBytes+queued.Bytes <= limit {
 		return err
 	}
 	r, now := &d.reserve, time.Now().Unix()

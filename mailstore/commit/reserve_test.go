@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -25,5 +26,34 @@ func TestReserveStopsOnlyLargeAccounts(t *testing.T) {
 	}
 	if total, recent := s.Commit.ReserveRefusals(); total != 1 || !recent {
 		t.Errorf("%d refusals, recent: %v", total, recent)
+	}
+}
+
+func TestReserveCoversQueueImportAndCopy(t *testing.T) {
+	s := storetest.NewWith(t, storetest.Options{AccountLimit: func(cluster.GroupID) uint64 { return 10 }})
+	ctx, m := t.Context(), commit.Message{Raw: []byte("\r\nmore than ten bytes\r\n"), HeaderLen: 2, Summary: []byte("s")}
+	sender, large := s.Account("sender@example.org", "pw"), s.Account("large@example.org", "pw")
+	out := &commit.Outgoing{Account: sender.ID(), Envelope: mailstore.Envelope{To: []mailstore.Addressee{{Address: "a@other.example"}}}}
+	for _, want := range []error{nil, cluster.ErrNoRoom} { // the first message makes the account large
+		if _, _, err := s.Commit.Send(ctx, commit.NewOp(), &m, out, nil); !errors.Is(err, want) {
+			t.Errorf("Send: %v, want %v", err, want)
+		}
+	}
+	deliver(t, s, large, "more than ten bytes")
+	inbox, err := large.Mailbox("INBOX")
+	trash, trashErr := large.Mailbox("Trash")
+	if err := errors.Join(err, trashErr); err != nil {
+		t.Fatal(err)
+	}
+	imported := []commit.ImportMessage{{AppendMessage: commit.AppendMessage{Message: m}, Source: 1}}
+	if _, err := s.Commit.Import(ctx, large, inbox.ID, imported, false); !errors.Is(err, cluster.ErrNoRoom) {
+		t.Errorf("Import: %v", err)
+	}
+	first := []mailstore.Range{{First: 1, Last: 1}}
+	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, false); !errors.Is(err, cluster.ErrNoRoom) {
+		t.Errorf("COPY: %v", err)
+	}
+	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, true); err != nil {
+		t.Errorf("MOVE: %v", err)
 	}
 }
