@@ -205,12 +205,18 @@ func checkRedirect(_ *compiler, n *node) {
 func (r *run) redirect(n *node) {
 	d := Redirect{To: mustAddress(r.line, r.string(&n.args[0]))}
 	if r.Junk || r.NoRedirect {
+		r.declined = true
 		return
 	}
-	if id := r.first("message-id"); id != "" {
+	id := r.first("message-id")
+	if id == "" && r.Fingerprint != nil {
+		id = r.Fingerprint()
+	}
+	if id != "" {
 		// A message that returns through a list, or is resent, is a new one.
 		d.Once = Mark{key("redirect", id, d.To, r.first("resent-message-id"), r.first("list-id")), redirectMemory}
 		if ask(r, r.Host.Remembered, d.Once.Key) {
+			r.declined = true
 			return
 		}
 	}

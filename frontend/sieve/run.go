@@ -71,8 +71,13 @@ type Input struct {
 	// Default is the mailbox for keep; "" means INBOX.
 	Default string
 	// Junk turns redirect, vacation and notify off; NoRedirect turns redirect off, and NoReply
-	// all mail to the envelope sender. A redirect that is off does not cancel the implicit keep.
+	// all mail to the envelope sender. A redirect that is off is declined: it does not cancel
+	// the implicit keep, and the message is kept despite discard if it goes nowhere else.
 	Junk, NoRedirect, NoReply bool
+	// Declined makes the run begin as if a redirect had been declined.
+	Declined bool
+	// Fingerprint may be nil. It identifies a message without Message-ID, or returns "".
+	Fingerprint func() string
 	// Budget lowers MaxCost unless it is 0.
 	Budget int
 	// Environment adds to the items of RFC 5183 section 4.1.
@@ -163,6 +168,7 @@ type run struct {
 
 	flags     []string
 	cancelled bool // the implicit keep
+	declined  bool // a redirect
 	vacations int
 	notified  []string
 
@@ -179,7 +185,7 @@ type run struct {
 // Run runs the script. After an error, the Outcome holds only the cost, and the caller
 // keeps the message (RFC 5228 section 2.10.6). A fault of the script is an *Error.
 func (s *Script) Run(in *Input) (o *Outcome, err error) {
-	r := &run{Input: in, frame: &frame{script: s}, active: []*Script{s}, part: -1}
+	r := &run{Input: in, frame: &frame{script: s}, active: []*Script{s}, part: -1, declined: in.Declined}
 	defer func() {
 		// A queued message would otherwise end each node that tries to deliver it.
 		if p := recover(); p != nil {
@@ -188,7 +194,8 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 	}()
 	err = catch(func() {
 		r.block(s.commands)
-		if !r.cancelled {
+		nowhere := len(r.out.Stores)+len(r.out.Redirects) == 0 && !r.out.Rejected
+		if !r.cancelled || r.declined && nowhere {
 			r.store(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
 		}
 	})

@@ -59,8 +59,6 @@ func (s *session) quarantine(tx *transaction, id string, reasons []junk.Reason) 
 			return err
 		}
 		if len(r.forwards) > 0 {
-			// The receiver would blame this cluster for the junk.
-			r.forwards = nil
 			s.logNotForwarded(id, r.Account, "junk")
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/relay"
+	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -93,7 +94,7 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 
 // leaves reports whether the message or a copy of it goes to another provider.
 func (tx *transaction) leaves() bool {
-	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || len(r.forwards) > 0 })
+	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || len(r.forwards) > 0 && r.junk == "" })
 }
 
 // sign returns a submitted message in its final form, with its DKIM signatures.
@@ -156,6 +157,9 @@ func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts [
 	var first *rcpt
 	var to []mailstore.Addressee
 	for _, r := range rcpts {
+		if r.junk != "" {
+			continue // the receiver would blame this cluster for the junk
+		}
 		for _, target := range r.forwards {
 			if to = append(to, mailstore.Addressee{Address: quoteAddress(target)}); first == nil {
 				first = r
@@ -167,7 +171,9 @@ func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts [
 	}
 	cfg := &s.srv.cfg
 	mark := first.owner.LoopMark()
-	if tx.hops > maxForwardHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(mark)) {
+	// The account's script gets one share of the remaining copies.
+	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
+	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(mark)) {
 		s.logNotForwarded(id, first.Account, "mail loop")
 		return nil
 	}
@@ -182,7 +188,7 @@ func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts [
 		from = first.owner.ReturnPath(cfg.now()) + "@" + lookup.RecipientDomain(first.Address)
 	}
 	e := tx.envelope(m, from, to)
-	e.Forwarded, e.Prefix = first.address, []byte("X-Loop: "+mark+"\r\n")
+	e.Forwarded, e.Prefix = first.address, loopField
 	return cfg.Outbound.Runner.Outgoing(first.Account, e)
 }
 

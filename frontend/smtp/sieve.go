@@ -40,6 +40,11 @@ func (s *session) filter(tx *transaction, m *commit.Message, id string, to []com
 			Junk: r.junk != "", Returned: r.returned,
 			MayReject: cfg.Role == LMTP && to[n].Forward == nil || len(to) == 1 && !leaves,
 		}
+		if out := to[n].Forward; out != nil {
+			filters[n].Forwards = len(out.To)
+		} else {
+			filters[n].NotForwarded = slices.ContainsFunc(named[n], func(r *rcpt) bool { return len(r.forwards) > 0 })
+		}
 		for _, other := range named[n][1:] {
 			filters[n].Others = append(filters[n].Others, other.address)
 		}

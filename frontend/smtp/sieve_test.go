@@ -18,3 +18,33 @@ func TestRuleForOneAddressSparesAnother(t *testing.T) {
 	c.talk(old + "\nC: RCPT TO:<bo@here.example>\nS: 250")
 	c.data("From: a@x.example\r\n\r\n", "250")
 }
+
+// An address that forwards and whose script discards has the forward as its only destination.
+func TestDeclinedForwardIsNotDiscarded(t *testing.T) {
+	for name, c := range map[string]struct {
+		header         string
+		full           bool
+		stored, queued int
+	}{
+		"sent":       {header: "From: a@x.example", queued: 1},
+		"impostor":   {header: "From: anna@here.example", stored: 1},
+		"copies":     {header: "X-Loop: other; copies=1", stored: 1},
+		"queue full": {header: "From: a@x.example", full: true, stored: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newProvider(t)
+			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup})
+			if c.full {
+				p.limits.Bytes = 1
+			}
+			p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@other.example"}))
+			p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(`discard;`)))
+			p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", c.header, "250"))
+			p.inbox(p.bo, uint32(c.stored))
+			if entries, _ := p.queue(c.queued); c.queued > 0 && !entries[0].Sole {
+				t.Error("a failure would lose the message")
+			}
+		})
+	}
+}

@@ -111,7 +111,13 @@ func (f *FilterRun) Reserve(n int) error {
 // the plain copy.
 func (f *FilterRun) run(ctx context.Context, it *item, room int) error {
 	version, o, err := f.r.Filter.Run(ctx, f)
-	if it.to.Scripts = &version; err != nil || o == nil {
+	if it.to.Scripts = &version; err != nil {
+		return err
+	}
+	if o = f.addForward(o); o == nil {
+		return nil
+	}
+	if err := f.keepIfHeld(o); err != nil {
 		return err
 	}
 	filtered, err := f.outcome(o)
@@ -127,6 +133,48 @@ func (f *FilterRun) run(ctx context.Context, it *item, room int) error {
 		return nil
 	}
 	it.to.Filtered, it.size, it.extra = filtered, size, f.bodies
+	return nil
+}
+
+func (f *FilterRun) plainCopy() []Copy { return []Copy{{Mailbox: f.r.Mailbox}} }
+
+func isRedirect(e Effect) bool { return e.Send != nil && !e.Send.Automatic }
+
+// addForward makes the recipient's forwarded copy an Effect if the outcome, which may be
+// nil, discards the message. Apply then keeps the message if the queue refuses it.
+func (f *FilterRun) addForward(o *Outcome) *Outcome {
+	out := f.r.Forward
+	discards := o != nil && len(o.Copies) == 0 && !slices.ContainsFunc(o.Effects, isRedirect)
+	switch {
+	case out == nil, !out.filtered && !discards:
+		return o
+	case !out.filtered && f.Again:
+		o.Copies = f.plainCopy() // the forward has its own command already, which may fail
+		return o
+	case o == nil:
+		o = &Outcome{Copies: f.plainCopy()}
+	}
+	out.filtered, out.Sole = true, len(o.Copies) == 0
+	o.Effects = append(o.Effects, Effect{Send: out})
+	return o
+}
+
+// keepIfHeld gives a frozen account a copy of a message that it only redirects. Its
+// entries wait for the operator, who may delete them with those of a thief.
+func (f *FilterRun) keepIfHeld(o *Outcome) error {
+	if len(o.Copies) > 0 || !slices.ContainsFunc(o.Effects, isRedirect) {
+		return nil
+	}
+	s, err := f.Account.Sending(f.d.cfg.Now())
+	if err != nil || s.Frozen == mailstore.NotHeld {
+		return err
+	}
+	o.Copies = f.plainCopy()
+	for _, e := range o.Effects {
+		if e.Send != nil {
+			e.Send.Sole = false
+		}
+	}
 	return nil
 }
 

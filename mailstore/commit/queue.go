@@ -38,6 +38,8 @@ type Outgoing struct {
 	Pass bool
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
 	Err error
+
+	filtered bool // it is an Effect of the recipient's Outcome
 }
 
 // Queued describes an accepted message.
@@ -124,7 +126,7 @@ func (d *Writer) enqueue(a *lookup.Account, op cluster.OpID, s *sealed, entries 
 func (d *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) (parts []*part, err error) {
 	for i := range to {
 		out := to[i].Forward
-		if out == nil || errs[i] != nil {
+		if out == nil || out.filtered || errs[i] != nil {
 			continue
 		}
 		p, err := d.enqueuePart(ctx, op, s, out, uint32(i+1))

@@ -4,6 +4,7 @@ package delivery
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 
@@ -84,6 +86,10 @@ type Filter struct {
 	Junk    bool
 	// Returned is set for the bounce of a redirected message, which is not redirected.
 	Returned bool
+	// Forwards counts the outside addresses that the recipient's addresses forward this
+	// message to. NotForwarded is set if forwarding was declined; discard then keeps it.
+	Forwards     int
+	NotForwarded bool
 	// MayReject is set if a refusal in the dialogue concerns only this recipient.
 	// Otherwise a rejected message goes to the junk mailbox, because a later bounce could
 	// reach a forged sender.
@@ -143,10 +149,14 @@ func (f *Filter) decide(ctx context.Context, a *lookup.Account, current bool) (d
 // execute runs a script on d.host and sets d.out and d.fault.
 func (f *Filter) execute(d *decision, src []byte, budget int) error {
 	a, m, cfg := d.account, f.Message, &f.Runner.cfg
+	mark := a.LoopMark()
 	in := &sieve.Input{
 		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
-		NoRedirect: f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(a.LoopMark())),
-		Budget:     budget,
+		NoRedirect: f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark)),
+		// The only copy that the account has sent on has come back.
+		Declined:    f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter)),
+		Fingerprint: sync.OnceValue(m.fingerprint),
+		Budget:      budget,
 		Environment: map[string]string{
 			"version": cfg.Version, "host": cfg.Host, "domain": lookup.RecipientDomain(f.Address),
 		},
@@ -170,6 +180,7 @@ func (f *Filter) execute(d *decision, src []byte, budget int) error {
 		in.To, in.Budget = f.Others[i], max(1, budget-d.out.Cost)
 		err = script.RunAlso(in, d.out)
 	}
+	f.limitCopies(d.out, cmp.Or(in.Default, lookup.Inbox))
 	if fault, ok := errors.AsType[*sieve.Error](err); ok {
 		d.fault, err = fault, nil
 	}
@@ -311,8 +322,12 @@ func (f *Filter) outcome(run *commit.FilterRun, out *sieve.Outcome) (*commit.Out
 		}
 		o.Copies = append(o.Copies, copyOf(s, edited[string(s.Header)]))
 	}
+	mark := run.Account.LoopMark()
+	if len(o.Copies) == 0 {
+		mark += soleParameter
+	}
 	for _, r := range out.Redirects {
-		e, err := f.redirect(run.Account, r.To)
+		e, err := f.redirect(run.Account, r.To, f.loopField(out, mark))
 		if err != nil {
 			return nil, err
 		}
@@ -324,9 +339,13 @@ func (f *Filter) outcome(run *commit.FilterRun, out *sieve.Outcome) (*commit.Out
 		if err != nil {
 			return nil, err
 		}
-		if e.Send != nil {
-			o.Effects = append(o.Effects, e)
+		if e.Send == nil {
+			continue
 		}
+		if !out.Mails[i].Vacation { // its recipients may redirect it
+			e.Send.Prefix = f.loopField(out, "notification")
+		}
+		o.Effects = append(o.Effects, e)
 	}
 	return o, nil
 }
@@ -345,7 +364,7 @@ func envelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
 
 // redirect returns the envelope of a redirect. It has the return path and the loop mark of
 // a forwarded address.
-func (f *Filter) redirect(a *lookup.Account, to string) (e mailstore.Envelope, err error) {
+func (f *Filter) redirect(a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
 	m, from := f.Message, ""
 	if m.From != "" {
 		from = a.ReturnPath(m.Now) + "@" + lookup.RecipientDomain(f.Address)
@@ -358,7 +377,7 @@ func (f *Filter) redirect(a *lookup.Account, to string) (e mailstore.Envelope, e
 	if m.Unsigned && facts.Domain != "" && m.HeaderLen < len(m.Raw) {
 		signatures, err = f.Runner.cfg.Sign(facts.Domain, m.Raw)
 	}
-	e.Forwarded, e.RequireTLS, e.Prefix = f.To, m.RequireTLS, append([]byte("X-Loop: "+a.LoopMark()+"\r\n"), signatures...)
+	e.Forwarded, e.RequireTLS, e.Prefix = f.To, m.RequireTLS, append(loopField, signatures...)
 	return e, err
 }
 

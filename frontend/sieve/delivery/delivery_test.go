@@ -167,7 +167,7 @@ func TestOutcomeIsOneEntry(t *testing.T) {
 		text := w.read(e.Open(ctx))
 		switch e.To[0].Address {
 		case "carl@other.example":
-			if !strings.HasPrefix(e.From, "fwd=") || e.Sole || text != "X-Loop: "+w.a.LoopMark()+"\r\n"+mail("1") {
+			if !strings.HasPrefix(e.From, "fwd=") || e.Sole || text != "X-Loop: "+w.a.LoopMark()+"; copies=99\r\n"+mail("1") {
 				t.Errorf("redirect %+v %q", e.Envelope, text)
 			}
 		case "bo@remote.example":
