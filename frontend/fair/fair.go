@@ -66,10 +66,11 @@ type account struct {
 	inLog   *semaphore.Weighted
 	running atomic.Int32 // commands
 
-	clients int
-	paid    time.Time // when all costs so far will have been earned
-	since   time.Time // when the budget ran out; zero if the account is not heavy
-	logged  time.Time
+	clients  int
+	paid     time.Time // when all costs so far will have been earned
+	since    time.Time // when the budget ran out; zero if the account is not heavy
+	logged   time.Time
+	delivery time.Duration // the usual cost of its script's run
 }
 
 // New returns a scheduler for a node with the given number of cores. All delays
@@ -142,9 +143,8 @@ func (c *Client) Leave() {
 	c.a.clients--
 }
 
-// charge books a cost. It returns how long the caller has to wait, and whether
-// to log that.
-func (c *Client) charge(cost time.Duration) (delay time.Duration, report bool) {
+// charge books a cost. It returns how long the caller has to wait.
+func (c *Client) charge(cost time.Duration) (delay time.Duration) {
 	s, a, now := c.s, c.a, time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,18 +164,23 @@ func (c *Client) charge(cost time.Duration) (delay time.Duration, report bool) {
 		debt = burst + delay
 	}
 	a.paid = now.Add(debt)
-	if report = delay > 0 && now.Sub(a.logged) >= time.Minute; report {
-		a.logged = now
-	}
-	return delay, report
+	return delay
 }
 
 // pay books a cost and waits until the account has earned it, or ctx ends.
-func (c *Client) pay(ctx context.Context, cost time.Duration) {
-	delay, report := c.charge(cost)
+func (c *Client) pay(ctx context.Context, cost time.Duration) { c.wait(ctx, c.charge(cost)) }
+
+// wait delays the caller, and logs that once a minute.
+func (c *Client) wait(ctx context.Context, delay time.Duration) {
 	if delay == 0 {
 		return
 	}
+	c.s.mu.Lock()
+	report := time.Since(c.a.logged) >= time.Minute
+	if report {
+		c.a.logged = time.Now()
+	}
+	c.s.mu.Unlock()
 	if report {
 		c.s.log.Info("slowing down an account that uses more than its share of this node", "account", c.a.id)
 	}

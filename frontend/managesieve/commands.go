@@ -72,6 +72,7 @@ func (s *session) next() (*response, error) {
 	}
 	s.bad = 0
 	if c.state == afterLogin {
+		s.budget.Work(s.link.Context, 0) // a new connection does not escape the account's debt
 		ctx, cancel := s.quorum()
 		err := s.account.Sync(ctx)
 		if cancel(); err != nil {
@@ -269,7 +270,9 @@ func (s *session) putScript(args [][]byte) (*response, error) {
 }
 
 func (s *session) checkScript(args [][]byte) (*response, error) {
-	return warn(scripts.Check(s.account, "", args[0]))
+	ctx, cancel := s.quorum()
+	defer cancel()
+	return warn(scripts.Check(ctx, s.account, "", args[0]))
 }
 
 func (s *session) listScripts([][]byte) (*response, error) {
@@ -318,7 +321,7 @@ func (s *session) remove(change func(context.Context) error) (*response, error) 
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
-	if err := scripts.CheckActive(s.account); err != nil {
+	if err := scripts.CheckActive(ctx, s.account); err != nil {
 		// The change is committed, so the answer is OK in any case.
 		return &response{"OK", "WARNINGS", "The active script cannot run: " + s.answer(err).text}, nil
 	}

@@ -1,5 +1,5 @@
 // Package scripts checks and changes an account's Sieve scripts, for ManageSieve and for
-// the operator alike.
+// the operator alike. Its cache of compiled scripts also serves deliveries.
 //
 // Each function reads this node's state, so the caller takes a read index first. The
 // warnings that they return are sentences for the script's author.
@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -30,22 +29,24 @@ const maxWarnings = 10
 
 // Check compiles a script that would be stored under a name ("" for none). A missing
 // included script is only a warning, so that clients can upload in any order.
-func Check(a *lookup.Account, name string, src []byte) (warnings []string, err error) {
-	s, err := sieve.Compile(src)
+func Check(ctx context.Context, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+	s, err := inspectScript(ctx, a.ID(), src)
 	if err != nil {
-		return nil, invalid{err}
+		return nil, err
+	} else if s.err != nil {
+		return nil, invalid{s.err}
 	}
-	warnings, err = brokenIncludes(a, name, s)
-	warnings = append(warnings, s.Warnings()...)
+	warnings, err = brokenIncludes(ctx, a, name, s)
+	warnings = append(warnings, s.warnings...)
 	return warnings[:min(len(warnings), maxWarnings)], err
 }
 
 // brokenIncludes describes the scripts that s includes, directly or not, and that are
 // missing or not valid.
-func brokenIncludes(a *lookup.Account, name string, s *sieve.Script) (broken []string, err error) {
+func brokenIncludes(ctx context.Context, a *lookup.Account, name string, s *entry) (broken []string, err error) {
 	// One script answers to many spellings of its name; each is compiled once.
 	seen := map[string]bool{lookup.IncludeKey(name): true}
-	for todo := slices.Clone(s.Includes()); len(todo) > 0 && len(broken) < maxWarnings; todo = todo[1:] {
+	for todo := slices.Clone(s.includes); len(todo) > 0 && len(broken) < maxWarnings; todo = todo[1:] {
 		key := lookup.IncludeKey(todo[0])
 		if seen[key] {
 			continue
@@ -56,10 +57,12 @@ func brokenIncludes(a *lookup.Account, name string, s *sieve.Script) (broken []s
 			broken = append(broken, fmt.Sprintf("the included script %q does not exist", todo[0]))
 		} else if err != nil {
 			return nil, err
-		} else if next, err := sieve.Compile(src); err != nil {
-			broken = append(broken, fmt.Sprintf("the included script %q is not valid: %v", todo[0], err))
+		} else if next, err := inspectScript(ctx, a.ID(), src); err != nil {
+			return nil, err
+		} else if next.err != nil {
+			broken = append(broken, fmt.Sprintf("the included script %q is not valid: %v", todo[0], next.err))
 		} else {
-			todo = append(todo, next.Includes()...)
+			todo = append(todo, next.includes...)
 		}
 	}
 	return broken, nil
@@ -67,7 +70,7 @@ func brokenIncludes(a *lookup.Account, name string, s *sieve.Script) (broken []s
 
 // Put stores a script if it compiles.
 func Put(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
-	if warnings, err = Check(a, name, src); err != nil {
+	if warnings, err = Check(ctx, a, name, src); err != nil {
 		return nil, err
 	}
 	return warnings, w.PutScript(ctx, a, name, src)
@@ -81,19 +84,21 @@ func Activate(ctx context.Context, w *commit.Writer, a *lookup.Account, name str
 		if err != nil {
 			return err
 		}
-		if err := runnable(a, name, src); err != nil {
+		if err := runnable(ctx, a, name, src); err != nil {
 			return err
 		}
 	}
 	return w.ActivateScript(ctx, a, name)
 }
 
-func runnable(a *lookup.Account, name string, src []byte) error {
-	s, err := sieve.Compile(src)
+func runnable(ctx context.Context, a *lookup.Account, name string, src []byte) error {
+	s, err := inspectScript(ctx, a.ID(), src)
 	if err != nil {
-		return invalid{err}
+		return err
+	} else if s.err != nil {
+		return invalid{s.err}
 	}
-	broken, err := brokenIncludes(a, name, s)
+	broken, err := brokenIncludes(ctx, a, name, s)
 	if len(broken) > 0 {
 		return invalid{errors.New(strings.Join(broken, "; "))}
 	}
@@ -102,12 +107,12 @@ func runnable(a *lookup.Account, name string, src []byte) error {
 
 // CheckActive returns an error that matches ErrInvalid if the active script cannot run,
 // for example because a script that it includes was deleted.
-func CheckActive(a *lookup.Account) error {
+func CheckActive(ctx context.Context, a *lookup.Account) error {
 	name, src, _, err := a.ActiveScript()
 	if err != nil || src == nil {
 		return err
 	}
-	return runnable(a, name, src)
+	return runnable(ctx, a, name, src)
 }
 
 // Get returns a version (0: the current one) of a script, or lookup.ErrNoScript.

@@ -21,6 +21,8 @@ const (
 	MaxVersions = 4
 	// MaxCost bounds the work. A unit is a few nanoseconds.
 	MaxCost = 250_000_000
+	// CheapCost is enough for ordinary rules.
+	CheapCost = MaxCost / 50
 
 	maxIncludeDepth = 10
 	maxIncludes     = 255
@@ -80,6 +82,9 @@ type Input struct {
 	Fingerprint func() string
 	// Budget lowers MaxCost unless it is 0.
 	Budget int
+	// Costly may be nil. It is called once when the cost exceeds CheapCost. Its error ends
+	// the run as one of Host does.
+	Costly func() error
 	// Environment adds to the items of RFC 5183 section 4.1.
 	Environment map[string]string
 }
@@ -243,6 +248,11 @@ func (r *run) spend(cost int) {
 	if r.out.Cost += cost; r.out.Cost > cmp.Or(r.Budget, MaxCost) {
 		r.out.Cost = cmp.Or(r.Budget, MaxCost)
 		r.fail("the script needs too much processor time")
+	}
+	if r.out.Cost > CheapCost && r.out.Cost-cost <= CheapCost && r.Costly != nil {
+		if err := r.Costly(); err != nil {
+			panic(abort{err})
+		}
 	}
 }
 

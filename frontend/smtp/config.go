@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/auth"
+	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/incoming"
 	"altmail.se/altmail/frontend/junk"
 	"altmail.se/altmail/frontend/maillog"
@@ -86,6 +87,9 @@ type Config struct {
 	Outbound *Outbound
 	// Sieve runs the recipients' scripts; nil for none. It needs Outbound.
 	Sieve *delivery.Runner
+	// Fair delays the accounts whose scripts or submissions use more than their share of
+	// the node; nil for none.
+	Fair *fair.Scheduler
 
 	// MailLog gets one line per message and per login; nil for none.
 	MailLog *maillog.Log

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/auth"
+	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/relay"
 	"altmail.se/altmail/frontend/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
@@ -26,6 +27,7 @@ type provider struct {
 	anna, bo *lookup.Account
 	limits   commit.SendLimits
 	sieve    *delivery.Runner
+	fair     *fair.Scheduler
 }
 
 func newProvider(t *testing.T) *provider {
@@ -48,7 +50,7 @@ func (p *provider) connect(role Role) *client {
 	_, addr := start(p, nil, role, func(c *Config) {
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, s.Lookup.HasDomain), s.Commit, &sasl.Options{Auth: users}
 		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
-		c.Sieve = p.sieve
+		c.Sieve, c.Fair = p.sieve, p.fair
 		c.Outbound = &Outbound{
 			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(s.Lookup),
 			Runner: relay.New(relay.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Limits: p.limits, Log: log}),

@@ -76,7 +76,8 @@ type rcpt struct {
 	original string   // ORCPT
 	notify   []string // NOTIFY
 	owner    *lookup.Account
-	forwards []string // outside addresses that get a copy
+	forwards []string      // outside addresses that get a copy
+	prepaid  time.Duration // for the account's script
 
 	returned bool        // the address is the return path of a forwarded message
 	junk     junk.Reason // why the message is junk for this recipient, or ""
@@ -321,6 +322,9 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 		if err = s.route(ctx, tx, &r, local, domain); err == nil && cfg.Reserve != nil {
 			err = cfg.Reserve(ctx, r.Group, r.Account)
 		}
+		if err == nil {
+			err = s.admitDelivery(tx, &r)
+		}
 	}
 	if err != nil {
 		s.srv.stats.refused.Add(1)
@@ -445,6 +449,7 @@ func (s *session) message(r io.Reader) (tx *transaction, id string, errs []error
 			answer = s.judge(tx, m, id)
 		}
 		if answer == nil {
+			defer s.chargeSender(tx, m)()
 			return tx, id, s.deliver(op, m, tx), nil
 		}
 		err = answer

@@ -37,7 +37,7 @@ func (s *session) filter(tx *transaction, m *commit.Message, id string, to []com
 		r := named[n][0]
 		filters[n] = delivery.Filter{
 			Runner: cfg.Sieve, Message: shared, To: r.address, Address: r.Address, Mailbox: r.Mailbox, Prefix: to[n].Prefix,
-			Junk: r.junk != "", Returned: r.returned,
+			Junk: r.junk != "", Returned: r.returned, Prepaid: r.prepaid,
 			MayReject: cfg.Role == LMTP && to[n].Forward == nil || len(to) == 1 && !leaves,
 		}
 		if out := to[n].Forward; out != nil {

@@ -1,8 +1,12 @@
 package smtp
 
 import (
+	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 
+	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/sieve/delivery"
 )
 
@@ -47,4 +51,32 @@ func TestDeclinedForwardIsNotDiscarded(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
+	p := newProvider(t)
+	closed := make(chan struct{})
+	close(closed) // no delay takes any time
+	p.fair = fair.New(2, closed, slog.New(slog.DiscardHandler))
+	p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Fair: p.fair})
+	script := `require ["fileinto", "mailbox", "variables"]; if header :matches "subject" "*" { }`
+	for i := range 32 {
+		script += fmt.Sprintf(`fileinto :create "${1}-%d%s";`, i, strings.Repeat("/a", 40))
+	}
+	p.must(p.s.Commit.PutScript(t.Context(), p.bo, "s", []byte(script)))
+	p.must(p.s.Commit.ActivateScript(t.Context(), p.bo, "s"))
+	c := p.connect(MX)
+	c.talk(dialogue("<a@x.example>", "<bo@here.example>", "Subject: first", "250"))
+	// Each admitted recipient books more than a second, much more than it takes.
+	for admitted := 0; ; admitted++ {
+		p.fair.Active(p.anna.ID())
+		if _, ok := p.fair.AdmitDelivery(t.Context(), p.bo.ID(), clientPatience); !ok {
+			break
+		} else if admitted == 1_000_000 {
+			t.Fatal("the script was not charged")
+		}
+	}
+	c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 450 4.2.1\nC: RCPT TO:<anna@here.example>\nS: 250")
+	c.data("From: a@x.example\r\n\r\n", "250")
+	p.inbox(p.anna, 1)
 }

@@ -78,6 +78,7 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
 		Lookup: n.lookup, Outgoing: s.runner.Outgoing, Sign: s.keys.Sign, Host: n.cfg.Host(), Version: Release(), MailLog: n.mailLog,
+		Fair: n.imap.Fair,
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
 	return &smtp.Outbound{Lookup: n.lookup, Commit: n.commit, Runner: s.runner, Keys: s.keys}, nil

@@ -382,6 +382,18 @@ func (n *Node) frontends(mailLog io.Writer) error {
 	saslOptions := &sasl.Options{Auth: n.auth, FakeSecret: sha256.Sum256(append([]byte("altmail unknown logins"), index[:]...))}
 	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.others(cluster.Directory) })
 	memory := incoming.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
+	n.imap = imap.New(imap.Config{
+		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
+		Certificate: n.cert.leaf, Throttle: n.throttle, MailLog: n.mailLog,
+		TLS: tlsConfig, AllowPlaintext: n.cfg.Limits.AllowPlaintext, StaleReads: n.cfg.StaleReads, Logger: n.log,
+		SharingDomains: n.cfg.Limits.SharingDomains,
+		Limits: imap.Limits{
+			StillHere:             time.Duration(n.cfg.KeepAlive.StillHere),
+			ConnectionsPerAccount: n.cfg.Limits.SessionsPerAccount, ConnectionsPerIP: n.cfg.Limits.ConnectionsPerIP,
+			MessagesPerCommand: n.cfg.Limits.MessagesPerCommand, MessageSize: int64(n.cfg.Limits.MessageSize),
+			AppendMemory: int64(n.cfg.Limits.MemoryInFlight),
+		},
+	})
 	outbound, err := n.openSender()
 	if err != nil {
 		return err
@@ -396,7 +408,7 @@ func (n *Node) frontends(mailLog io.Writer) error {
 			Log: n.log, TLS: tlsConfig, Memory: memory, InsecureAuth: n.cfg.Limits.AllowPlaintext,
 			MaxMessage: int64(n.cfg.Limits.MessageSize), MaxRecipients: n.cfg.Limits.Recipients,
 			MaxConns: 20000, MaxConnsPerIP: n.cfg.Limits.ConnectionsPerIP,
-			MailLog: n.mailLog, ServiceName: n.cfg.ServiceName(), Outbound: outbound, Sieve: n.sender.sieve,
+			MailLog: n.mailLog, ServiceName: n.cfg.ServiceName(), Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
 			Reserve: n.commit.CheckReserve, LocalDomain: n.lookup.LocalDomain, MemberHost: n.memberHost(),
 		}
 		if r.role == smtp.MX {
@@ -419,18 +431,6 @@ func (n *Node) frontends(mailLog io.Writer) error {
 		}
 		n.smtp = append(n.smtp, s)
 	}
-	n.imap = imap.New(imap.Config{
-		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
-		Certificate: n.cert.leaf, Throttle: n.throttle, MailLog: n.mailLog,
-		TLS: tlsConfig, AllowPlaintext: n.cfg.Limits.AllowPlaintext, StaleReads: n.cfg.StaleReads, Logger: n.log,
-		SharingDomains: n.cfg.Limits.SharingDomains,
-		Limits: imap.Limits{
-			StillHere:             time.Duration(n.cfg.KeepAlive.StillHere),
-			ConnectionsPerAccount: n.cfg.Limits.SessionsPerAccount, ConnectionsPerIP: n.cfg.Limits.ConnectionsPerIP,
-			MessagesPerCommand: n.cfg.Limits.MessagesPerCommand, MessageSize: int64(n.cfg.Limits.MessageSize),
-			AppendMemory: int64(n.cfg.Limits.MemoryInFlight),
-		},
-	})
 	return nil
 }
 

@@ -17,8 +17,10 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/incoming"
 	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/scripts"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
@@ -32,7 +34,7 @@ const FailedKeyword = "$SieveFailed"
 // maxHops is the number of Received fields above which a message is not redirected.
 const maxHops = 50
 
-// Config configures a Runner. All fields but MailLog are required.
+// Config configures a Runner. All fields but MailLog and Fair are required.
 type Config struct {
 	Lookup *lookup.Reader
 	// Outgoing gives an envelope the node's limits for the outbound queue.
@@ -41,12 +43,13 @@ type Config struct {
 	Sign          func(domain string, raw []byte) ([]byte, error)
 	Host, Version string
 	MailLog       *maillog.Log
+	// Fair is charged for runs and their actions.
+	Fair *fair.Scheduler
 }
 
 // Runner runs scripts on one node. It is safe for concurrent use.
 type Runner struct {
 	cfg     Config
-	scripts cache
 	budgets budgets
 }
 
@@ -94,6 +97,8 @@ type Filter struct {
 	// Otherwise a rejected message goes to the junk mailbox, because a later bounce could
 	// reach a forged sender.
 	MayReject bool
+	// Prepaid is the result of fair.Scheduler.AdmitDelivery.
+	Prepaid time.Duration
 }
 
 // Rejection is the error for a message that a script has rejected.
@@ -127,21 +132,26 @@ type decision struct {
 }
 
 // decide runs the active script. Apply never sees a rejection, so one is returned only
-// after the node has caught up (H8).
-func (f *Filter) decide(ctx context.Context, a *lookup.Account, current bool) (d decision, err error) {
+// after the node has caught up (H8). applied is set if the actions will be carried out.
+func (f *Filter) decide(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
 	if d.name, src, d.version, err = a.ActiveScript(); err != nil || src == nil {
+		f.Runner.cfg.Fair.ChargeDelivery(a.ID(), f.Prepaid, 0, 0) // the usual cost falls
 		return d, err
+	}
+	if f.Runner.cfg.Fair.Overdrawn(a.ID()) {
+		return d, errOverdrawn
 	}
 	now := f.Message.Now
 	d.host = &host{ctx: ctx, runner: f.Runner, account: a, now: now, current: current}
 	err = f.execute(&d, src, f.Runner.budgets.left(a.ID(), now))
-	f.Runner.budgets.charge(a.ID(), now, d.out.Cost+d.compiled)
+	f.Runner.budgets.charge(a.ID(), now, d.out.Cost+d.loadCost())
+	f.chargeRun(&d, applied)
 	if err == nil && d.out.Rejected && !current {
 		if err := a.Sync(ctx); err != nil {
 			return d, err
 		}
-		return f.decide(ctx, a, true)
+		return f.decide(ctx, a, true, applied)
 	}
 	return d, err
 }
@@ -149,6 +159,8 @@ func (f *Filter) decide(ctx context.Context, a *lookup.Account, current bool) (d
 // execute runs a script on d.host and sets d.out and d.fault.
 func (f *Filter) execute(d *decision, src []byte, budget int) error {
 	a, m, cfg := d.account, f.Message, &f.Runner.cfg
+	d.loader = scripts.NewLoader(d.ctx, a.ID())
+	defer d.loader.Close()
 	mark := a.LoopMark()
 	in := &sieve.Input{
 		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
@@ -157,6 +169,7 @@ func (f *Filter) execute(d *decision, src []byte, budget int) error {
 		Declined:    f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter)),
 		Fingerprint: sync.OnceValue(m.fingerprint),
 		Budget:      budget,
+		Costly:      d.loader.Reserve,
 		Environment: map[string]string{
 			"version": cfg.Version, "host": cfg.Host, "domain": lookup.RecipientDomain(f.Address),
 		},
@@ -177,6 +190,11 @@ func (f *Filter) execute(d *decision, src []byte, budget int) error {
 		d.out, err = script.Run(in)
 	}
 	for i := 0; i < len(f.Others) && err == nil; i++ {
+		if d.out.Cost > sieve.CheapCost { // the runs are expensive together
+			if err := d.loader.Reserve(); err != nil {
+				return err
+			}
+		}
 		in.To, in.Budget = f.Others[i], max(1, budget-d.out.Cost)
 		err = script.RunAlso(in, d.out)
 	}
@@ -190,7 +208,7 @@ func (f *Filter) execute(d *decision, src []byte, budget int) error {
 // Try runs the account's active script and changes nothing. It returns nil if no script is
 // active, and a *sieve.Error if the script fails.
 func (f *Filter) Try(ctx context.Context, a *lookup.Account) (*sieve.Outcome, error) {
-	d, err := f.decide(ctx, a, false)
+	d, err := f.decide(ctx, a, false, false)
 	if d.fault != nil {
 		return nil, d.fault
 	}
@@ -212,7 +230,7 @@ func (f *Filter) Rejects(ctx context.Context, id mailstore.AccountID) *Rejection
 
 // Run implements commit.Filter.
 func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commit.Outcome, error) {
-	d, err := f.decide(ctx, run.Account, run.Again)
+	d, err := f.decide(ctx, run.Account, run.Again, true)
 	if err != nil || d.out == nil {
 		return d.version, nil, err
 	}

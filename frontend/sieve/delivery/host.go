@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/frontend/scripts"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -27,8 +28,8 @@ type host struct {
 	synced  bool
 
 	included  map[string]*sieve.Script
-	weight    int // of the scripts of this run
-	compiled  int // the cost of compiling them
+	loader    *scripts.Loader
+	read      int // bytes of scripts
 	mailboxes []mailstore.Mailbox
 }
 
@@ -79,18 +80,12 @@ func (h *host) MailboxesByUse(use string) (names []string, err error) {
 }
 
 func (h *host) compile(src []byte) (*sieve.Script, error) {
-	s, fresh, err := h.runner.scripts.get(src)
-	if fresh {
-		h.compiled += costCompile * len(src)
-	}
-	if err != nil {
-		return nil, err
-	}
-	if h.weight += s.Weight(); h.weight > maxCache {
-		return nil, &sieve.Error{Line: 1, Text: "the scripts together need too much memory"}
-	}
-	return s, nil
+	h.read += len(src)
+	return h.loader.Load(src)
 }
+
+// loadCost returns the cost of reading and compiling the scripts of the run.
+func (h *host) loadCost() int { return h.read + costCompile*h.loader.Compiled }
 
 func (h *host) Script(name string) (*sieve.Script, error) {
 	if s := h.included[name]; s != nil {

@@ -1,0 +1,237 @@
+package scripts
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"runtime"
+	"slices"
+	"sync"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/mailstore"
+)
+
+const (
+	// maxWeight bounds the bytes of the cache, and those of the scripts of one run.
+	maxWeight = 64 << 20
+	// A run that compiles up to smallSource bytes into up to smallWeight bytes needs no slot.
+	smallSource = 16 << 10
+	smallWeight = 2 << 20
+)
+
+// shared is the one cache of the process, because it bounds the process's memory.
+var shared = newCache(maxWeight, max(2, runtime.GOMAXPROCS(0)/4))
+
+// cache holds compiled scripts by the hash of their text, so an entry is never out of
+// date. It also limits expensive work to one run for each account and a few in all.
+type cache struct {
+	limit int
+	slots chan struct{}
+
+	mu      sync.Mutex
+	entries map[digest]*entry
+	size    int
+	turns   map[mailstore.AccountID]chan struct{} // closed when the turn ends
+}
+
+type digest = [sha256.Size]byte
+
+// entry is the result of a compilation. Only users changes.
+type entry struct {
+	script             *sieve.Script // nil if no run has needed it
+	err                error
+	includes, warnings []string
+	weight             int // of the script, even if it is nil
+	size               int // of the entry
+	users              int // runs that keep it from being evicted
+}
+
+func newCache(limit, slots int) *cache {
+	return &cache{limit: limit, slots: make(chan struct{}, slots), entries: map[digest]*entry{}, turns: map[mailstore.AccountID]chan struct{}{}}
+}
+
+// newEntry compiles a script, and keeps its tree if that takes at most room bytes.
+func newEntry(src []byte, room int) *entry {
+	s, err := sieve.Compile(src)
+	e := &entry{err: err, size: 512}
+	if err != nil {
+		e.size += len(err.Error())
+		return e
+	}
+	e.includes, e.warnings, e.weight = s.Includes(), s.Warnings(), s.Weight()
+	for _, text := range slices.Concat(e.includes, e.warnings) {
+		e.size += 32 + len(text)
+	}
+	if e.weight <= room {
+		e.script, e.size = s, e.size+e.weight
+	}
+	return e
+}
+
+// acquireEntry returns the entry for a caller with room bytes to spare, or nil. The caller
+// must release it.
+func (c *cache) acquireEntry(key digest, room int) *entry {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.entries[key]
+	if e == nil || e.script == nil && e.err == nil && e.weight <= room {
+		return nil
+	}
+	e.users++
+	return e
+}
+
+// addEntry caches an entry, unless the entries in use leave no space for it. The caller
+// must release it.
+func (c *cache) addEntry(key digest, e *entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e.users++
+	if old := c.entries[key]; old != nil {
+		if old.script != nil {
+			return
+		}
+		delete(c.entries, key)
+		c.size -= old.size
+	}
+	for k, old := range c.entries { // in random order
+		if c.size+e.size <= c.limit {
+			break
+		}
+		if old.users == 0 {
+			delete(c.entries, k)
+			c.size -= old.size
+		}
+	}
+	if c.size+e.size <= c.limit {
+		c.entries[key], c.size = e, c.size+e.size
+	}
+}
+
+// Loader provides the compiled scripts of one run. Until Close, they stay in the cache or
+// the Loader holds its account's turn, so waiting runs hold no scripts of their own. It is
+// not safe for concurrent use.
+type Loader struct {
+	// Compiled counts the bytes of source that were not found in the cache.
+	Compiled int
+
+	cache      *cache
+	ctx        context.Context
+	account    mailstore.AccountID
+	used       []*entry
+	weight     int
+	turn, slot bool
+}
+
+// NewLoader returns a Loader whose waits end with ctx. The caller must call Close.
+func NewLoader(ctx context.Context, account mailstore.AccountID) *Loader {
+	return &Loader{cache: shared, ctx: ctx, account: account}
+}
+
+// Load returns a compiled script. Its errors are a *sieve.Error, also if the scripts of the
+// run need too much memory together, and those of Reserve.
+func (l *Loader) Load(src []byte) (*sieve.Script, error) {
+	room := l.cache.limit - l.weight
+	e, err := l.findEntry(src, room)
+	switch {
+	case err != nil:
+		return nil, err
+	case e.err != nil:
+		return nil, e.err
+	case e.weight > room:
+		return nil, &sieve.Error{Line: 1, Text: "the scripts together need too much memory"}
+	}
+	// Regular expressions make even a short script large.
+	if l.weight += e.weight; l.turn && l.weight > smallWeight {
+		err = l.Reserve()
+	}
+	return e.script, err
+}
+
+// findEntry returns a script's entry, which has the tree if that takes at most room bytes.
+func (l *Loader) findEntry(src []byte, room int) (*entry, error) {
+	c, key := l.cache, sha256.Sum256(src)
+	e := c.acquireEntry(key, room)
+	if e == nil {
+		if err := l.awaitTurn(); err != nil {
+			return nil, err
+		}
+		e = c.acquireEntry(key, room) // the run before may have compiled it
+	}
+	if e == nil {
+		if l.Compiled+len(src) > smallSource {
+			if err := l.Reserve(); err != nil {
+				return nil, err
+			}
+		}
+		e = newEntry(src, room)
+		c.addEntry(key, e)
+		l.Compiled += len(src)
+	}
+	l.used = append(l.used, e)
+	return e, nil
+}
+
+func (l *Loader) awaitTurn() error {
+	for c := l.cache; !l.turn; {
+		c.mu.Lock()
+		ended, taken := c.turns[l.account]
+		if !taken {
+			c.turns[l.account], l.turn = make(chan struct{}), true
+		}
+		c.mu.Unlock()
+		if taken {
+			select {
+			case <-ended:
+			case <-l.ctx.Done():
+				return errBusy
+			}
+		}
+	}
+	return nil
+}
+
+var errBusy = fmt.Errorf("%w: too many expensive Sieve scripts are running", cluster.ErrUnavailable)
+
+// Reserve waits until the run may do expensive work until Close. An account has at most one
+// run in the line for a slot, so accounts take turns. If the context ends first, the error
+// matches cluster.ErrUnavailable.
+func (l *Loader) Reserve() error {
+	if err := l.awaitTurn(); err != nil || l.slot {
+		return err
+	}
+	select {
+	case l.cache.slots <- struct{}{}:
+		l.slot = true
+		return nil
+	case <-l.ctx.Done():
+		return errBusy
+	}
+}
+
+// Close releases the scripts. The Loader must not be used afterwards.
+func (l *Loader) Close() {
+	c := l.cache
+	if l.slot {
+		<-c.slots
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, e := range l.used {
+		e.users--
+	}
+	if l.turn {
+		close(c.turns[l.account])
+		delete(c.turns, l.account)
+	}
+}
+
+// inspectScript returns a script's error, includes and warnings. It caches no tree, so
+// checks do not evict the scripts that deliveries need.
+func inspectScript(ctx context.Context, account mailstore.AccountID, src []byte) (*entry, error) {
+	l := NewLoader(ctx, account)
+	defer l.Close()
+	return l.findEntry(src, 0)
+}

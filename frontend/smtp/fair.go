@@ -1,0 +1,53 @@
+package smtp
+
+import (
+	"slices"
+	"time"
+
+	"altmail.se/altmail/mailstore/commit"
+)
+
+const (
+	// A recipient whose script has used up its share waits at RCPT for at most this long.
+	// Servers retry a deferred recipient and have other mail to deliver; mail clients do not.
+	serverPatience = time.Second
+	clientPatience = 20 * time.Second
+
+	// The estimated CPU time of a submitted message.
+	cpuPerMessage = 100 * time.Microsecond
+	cpuPerByte    = 2 * time.Nanosecond
+)
+
+var errBusyRecipient = reply(450, 4, 2, 1, "the recipient's mail filter is overloaded, try again later")
+
+// admitDelivery delays or defers a recipient at RCPT, where the message holds no memory yet
+// and the other recipients can go on without it.
+func (s *session) admitDelivery(tx *transaction, r *rcpt) error {
+	cfg := &s.srv.cfg
+	if slices.ContainsFunc(tx.to, func(other rcpt) bool { return other.Account == r.Account }) {
+		return nil
+	}
+	patience := serverPatience
+	if cfg.Role == Submission {
+		patience = clientPatience
+	}
+	var ok bool
+	if r.prepaid, ok = cfg.Fair.AdmitDelivery(s.srv.ctx, r.Account, patience); !ok {
+		return errBusyRecipient
+	}
+	return nil
+}
+
+// chargeSender makes an account pay for a submitted message as for an IMAP command. The
+// caller calls done after the delivery.
+func (s *session) chargeSender(tx *transaction, m *commit.Message) (done func()) {
+	if s.srv.cfg.Fair == nil || s.user == nil {
+		return func() {}
+	}
+	c := s.srv.cfg.Fair.Join(s.user.Account)
+	c.Begin(s.srv.ctx, cpuPerMessage+time.Duration(len(m.Raw))*cpuPerByte, len(tx.to))
+	return func() {
+		c.End()
+		c.Leave()
+	}
+}
