@@ -20,7 +20,8 @@ type field struct {
 	c   *Cluster
 	rec *recorder
 
-	hostile *hostileUser // nil unless the kind hostileuser is played
+	hostile *hostileUser    // nil unless the kind hostileuser is played
+	scripts *hostileScripts // likewise for hostilescripts
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced when a node is released
@@ -247,6 +248,8 @@ type kind struct {
 	lan, disk, tag bool
 	// play injects the fault once and undoes it, even if ctx ends.
 	play func(ctx context.Context, f *field, rng *rand.Rand) error
+	// prepare, if not nil, runs once before the first fault.
+	prepare func(f *field, ctx context.Context) error
 }
 
 // kinds returns all fault kinds, by name.
@@ -265,7 +268,8 @@ func kinds() []kind {
 		{name: "majority", play: playMajority},
 		{name: "stranger", play: playStranger},
 		{name: "killall", play: playKillAll},
-		{name: "hostileuser", play: playHostileUser},
+		{name: "hostileuser", play: playHostileUser, prepare: (*field).addHostileUser},
+		{name: "hostilescripts", play: playHostileScripts, prepare: (*field).addHostileScripts},
 	}, diskKinds, memberKinds, linkKinds, clockKinds)
 }
 

@@ -150,6 +150,19 @@ func (h *hostileUser) session(ctx context.Context, at *Node, scratch string, a a
 	}
 }
 
+// prepareKinds creates the accounts that the chosen kinds need.
+func (f *field) prepareKinds(ctx context.Context, chosen []kind) error {
+	for _, k := range chosen {
+		if k.prepare == nil {
+			continue
+		}
+		if err := k.prepare(f, ctx); err != nil {
+			return fmt.Errorf("prepare %s: %w", k.name, err)
+		}
+	}
+	return nil
+}
+
 // addHostileUser prepares the account of the fault kind hostileuser.
 func (f *field) addHostileUser(ctx context.Context) (err error) {
 	a := Account{Address: "hostile@altmail.example", Password: "password-of-the-hostile-user"}

@@ -158,10 +158,8 @@ func (r *trial) all(ctx context.Context) (err error) {
 	if err := r.mailboxes(sctx); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(r.kinds, func(k kind) bool { return k.name == "hostileuser" }) {
-		if err := r.field.addHostileUser(sctx); err != nil {
-			return err
-		}
+	if err := r.field.prepareKinds(sctx, r.kinds); err != nil {
+		return err
 	}
 	r.load.start()
 	defer r.load.end()

@@ -25,7 +25,7 @@ var (
 
 // sets groups the fault kinds that affect the same component and run together.
 var sets = map[string]string{
-	"processes": "kill stop restart transfer majority killall hostileuser",
+	"processes": "kill stop restart transfer majority killall hostileuser hostilescripts",
 	"wires":     "isolate oneway pair flap slownet farnet leaderport",
 	"disks":     "power powerall diskfull slowfsync failfsync failread statefile",
 	"members":   "lostdisk joinleave wipe rollback",
