@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -117,7 +118,7 @@ func (f *FilterRun) run(ctx context.Context, it *item, room int) error {
 	if o = f.addForward(o); o == nil {
 		return nil
 	}
-	if err := f.keepIfHeld(o); err != nil {
+	if err := errors.Join(f.keepIfHeld(o), f.keepIfInboxExhausted(o)); err != nil {
 		return err
 	}
 	filtered, err := f.outcome(o)
@@ -176,6 +177,21 @@ func (f *FilterRun) keepIfHeld(o *Outcome) error {
 		}
 	}
 	return nil
+}
+
+// keepIfInboxExhausted adds the plain copy if INBOX, where copies for missing mailboxes
+// go, is about to run out of UIDs. Apply refuses a delivery only if its plain copy has no
+// place.
+func (f *FilterRun) keepIfInboxExhausted(o *Outcome) error {
+	const margin = 1 << 20 // for what this node has not applied yet
+	if f.r.Mailbox == "" || len(o.Copies) == 0 {
+		return nil
+	}
+	inbox, err := f.Account.Mailbox(lookup.Inbox)
+	if err == nil && inbox.UIDNext > math.MaxUint32-margin {
+		o.Copies = append(o.Copies, f.plainCopy()...)
+	}
+	return err
 }
 
 func (f *FilterRun) outcome(o *Outcome) (*commandpb.Filtered, error) {

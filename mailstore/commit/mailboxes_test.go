@@ -1,6 +1,7 @@
 package commit_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -249,6 +251,32 @@ func TestCreateSuperiorsSlowly(t *testing.T) {
 	}
 	if err := s.Commit.Rename(ctx, a, "a", "t/u/v/w/x/y/z"); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// fileInto is a filter that stores the message in one mailbox.
+type fileInto string
+
+func (name fileInto) Run(context.Context, *commit.FilterRun) (uint64, *commit.Outcome, error) {
+	return 0, &commit.Outcome{Copies: []commit.Copy{{Mailbox: string(name)}}}, nil
+}
+
+// A copy for a missing mailbox is not lost if INBOX has no UID left for it.
+func TestFilterWithExhaustedInbox(t *testing.T) {
+	s := storetest.New(t)
+	a := s.Account("anna@example.org", "pw")
+	s.Jump(1<<28, 1)
+	if _, err := s.Commit.Create(ctx, a, "Spam", 0); err != nil {
+		t.Fatal(err)
+	}
+	for range 15 {
+		s.Jump(1<<28, 1)
+	}
+	m := &commit.Message{Raw: []byte("Subject: one\r\n\r\n"), HeaderLen: 16}
+	errs := s.Commit.Deliver(ctx, commit.NewOp(), m, []commit.Recipient{{Account: a.ID(), Mailbox: "Spam", Filter: fileInto("missing")}})
+	box, err := a.Mailbox("Spam")
+	if errs[0] != nil || err != nil || box.Exists != 1 {
+		t.Errorf("%v, %v, %+v", errs, err, box)
 	}
 }
 
