@@ -3,7 +3,9 @@ package auth
 import (
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
+	"sync"
 
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/maillog"
@@ -37,12 +39,47 @@ func LogLogin(l *maillog.Log, protocol string, remote net.Addr, x *sasl.Exchange
 		l.Line("login", from, by, l.Account(id.Account), user)
 		return
 	}
-	reason := "unavailable"
+	l.Line("login refused", from, by, slog.String("reason", nameResult(err)), user)
+}
+
+func nameResult(err error) string {
+	if err == nil {
+		return "ok"
+	}
 	for _, r := range reasons {
 		if errors.Is(err, r.err) {
-			reason = r.name
-			break
+			return r.name
 		}
 	}
-	l.Line("login refused", from, by, slog.String("reason", reason), user)
+	return "unavailable"
+}
+
+// LoginResult names a counter of logins. Result is "ok" or a reason of the mail log.
+type LoginResult struct{ Protocol, Result string }
+
+// LoginCounts counts the logins of all protocols. It is safe for concurrent use, and its
+// zero value is empty.
+type LoginCounts struct {
+	mu     sync.Mutex
+	counts map[LoginResult]uint64
+}
+
+// Add counts an exchange that ended with err. It does nothing if c is nil.
+func (c *LoginCounts) Add(protocol string, err error) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = map[LoginResult]uint64{}
+	}
+	c.counts[LoginResult{protocol, nameResult(err)}]++
+}
+
+// Counts returns the number of logins with each result.
+func (c *LoginCounts) Counts() map[LoginResult]uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.counts)
 }

@@ -28,8 +28,9 @@ type Logins struct {
 	FakeSecret [32]byte
 	// Confirm, if set, rechecks a login once Kick can find its connection.
 	Confirm  func(ctx context.Context, id sasl.Identity) error
-	Throttle Throttle     // nil for none
-	MailLog  *maillog.Log // nil for none
+	Throttle Throttle          // nil for none
+	MailLog  *maillog.Log      // nil for none
+	Counts   *auth.LoginCounts // nil for none
 	// Certificate, if set, returns the certificate served for a name, for channel binding
 	// before TLS 1.3.
 	Certificate func(serverName string) *x509.Certificate
@@ -82,6 +83,7 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 	if err == nil {
 		a, err = l.admit(c, d)
 	}
+	l.Counts.Add(c.protocol, err)
 	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange, err)
 	return a, err
 }

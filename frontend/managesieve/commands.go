@@ -171,6 +171,7 @@ func (s *session) startTLS([][]byte) (*response, error) {
 		err = c.HandshakeContext(s.link.Context)
 	}
 	if err != nil {
+		s.handshakes.Add(1)
 		return nil, &connError{err}
 	}
 	// The new reader drops plaintext that followed the command; it may not come from the
@@ -197,11 +198,13 @@ func (s *session) authenticate(args [][]byte) (*response, error) {
 	}
 	switch {
 	case err == nil:
+		s.logins.Add(1)
 		s.budget = s.cfg.Conns.Fair.Join(s.account.ID())
 		return &response{status: "OK", text: "Logged in"}, nil
 	case errors.Is(err, mailstore.ErrLimit):
 		return nil, no("TRYLATER", "Too many connections of this account")
 	case errors.Is(err, sasl.ErrCredentials):
+		s.failedLogins.Add(1)
 		if s.badLogins++; s.badLogins >= maxBadLogins {
 			return nil, bye("", "Too many failed logins")
 		}

@@ -16,6 +16,7 @@ import (
 	"net"
 	"os"
 	"runtime/debug"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/frontend/conns"
@@ -55,17 +56,40 @@ const scriptMemory = 16 << 20
 type Server struct {
 	cfg    Config
 	memory *incoming.Budget
+
+	open                           atomic.Int64
+	accepted, rejected, handshakes atomic.Uint64
+	logins, failedLogins           atomic.Uint64
+}
+
+// Stats holds counts since the start, except for Open.
+type Stats struct {
+	Open               int64  // connections now
+	Accepted, Rejected uint64 // connections within and over the limits
+	FailedHandshakes   uint64
+	Logins, BadLogins  uint64
+}
+
+// Stats returns the counters.
+func (srv *Server) Stats() Stats {
+	return Stats{
+		Open: srv.open.Load(), Accepted: srv.accepted.Load(), Rejected: srv.rejected.Load(),
+		FailedHandshakes: srv.handshakes.Load(), Logins: srv.logins.Load(), BadLogins: srv.failedLogins.Load(),
+	}
 }
 
 // New returns a server.
 func New(cfg Config) *Server {
-	return &Server{cfg, incoming.NewBudget(scriptMemory, cfg.Logger.With("service", "managesieve"))}
+	return &Server{cfg: cfg, memory: incoming.NewBudget(scriptMemory, cfg.Logger.With("service", "managesieve"))}
 }
 
 // Serve accepts connections until the listener fails, or returns conns.ErrClosed after a
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
-	refusal := func(why error) string { return known(why).line() }
+	refusal := func(why error) string {
+		srv.rejected.Add(1)
+		return known(why).line()
+	}
 	return srv.cfg.Conns.Serve(l, conns.Protocol{Name: "managesieve", Run: srv.run, Refusal: refusal})
 }
 
@@ -87,6 +111,9 @@ type session struct {
 }
 
 func (srv *Server) run(c *conns.Conn) {
+	srv.accepted.Add(1)
+	srv.open.Add(1)
+	defer srv.open.Add(-1)
 	s := &session{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
 	defer func() {
 		if p := recover(); p != nil {

@@ -70,7 +70,7 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	k.srv = New(Config{
 		Conns:  conns.New(conns.Limits{Connections: 4, PerAccount: 2}, log),
-		Logins: &conns.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Timeout: time.Minute},
+		Logins: &conns.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: plaintext, Logger: log,
 		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
 	})
@@ -325,6 +325,10 @@ func TestLimits(t *testing.T) {
 	k := newKit(t, true)
 	wrong := `C: AUTHENTICATE "PLAIN" "` + plain("anna", "wrong") + "\"\n"
 	k.dial().play(strings.Repeat(wrong+"S: NO \"Wrong user\n", maxBadLogins-1) + wrong + "S: BYE\nS: EOF")
+	if s, counts := k.srv.Stats(), k.srv.cfg.Logins.Counts.Counts(); s.BadLogins < maxBadLogins || s.Accepted == 0 ||
+		counts[auth.LoginResult{Protocol: "managesieve", Result: "wrong-password"}] != s.BadLogins {
+		t.Errorf("counted %+v and %v", s, counts)
+	}
 	k.dial().play(strings.Repeat("C: X\nS: NO\n", maxBadPreAuth) + "C: X\nS: BYE\nS: EOF")
 	c := k.login()
 	for i := range lookup.MaxScripts {

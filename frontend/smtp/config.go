@@ -105,6 +105,8 @@ type Config struct {
 	Holds func(ctx context.Context, id sasl.Identity) (bool, error)
 	// Throttle slows down guessing; nil for none.
 	Throttle Throttle
+	// Logins counts the results of AUTH; nil for none.
+	Logins *auth.LoginCounts
 	// InsecureAuth allows AUTH without TLS, for tests and loopback.
 	InsecureAuth bool
 

@@ -51,7 +51,7 @@ type transaction struct {
 	to   []rcpt
 
 	marked   bool // unauthenticated, with a local From
-	impostor bool // the same, or with a From below a local domain
+	impostor bool // the same, or with a From in a local domain's organisation
 	hops     int  // Received fields
 
 	auth        policy.Result // zero unless the message was checked
@@ -78,6 +78,8 @@ type rcpt struct {
 	owner    *lookup.Account
 	forwards []string      // outside addresses that get a copy
 	prepaid  time.Duration // for the account's script
+
+	returnPath string // the envelope sender of these copies
 
 	returned bool        // the address is the return path of a forwarded message
 	junk     junk.Reason // why the message is junk for this recipient, or ""
@@ -183,6 +185,7 @@ func (a *authentication) attempt(response []byte) (challenge []byte, done bool, 
 		err = check(auth.Known)
 	}
 	if done || err != nil {
+		srv.cfg.Logins.Add("submission", err)
 		auth.LogLogin(srv.cfg.MailLog, "submission", remote, a.x, err)
 	}
 	return challenge, done, err
