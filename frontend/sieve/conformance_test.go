@@ -91,6 +91,13 @@ func (a *account) Owns(address string) (bool, error) {
 	return address == "user@example.org" || address == "alias@example.org", nil
 }
 
+func (a *account) ChooseSender(address string) (string, error) {
+	if owns, err := a.Owns(address); owns || err != nil {
+		return address, err
+	}
+	return "user@example.org", nil
+}
+
 var now = time.Date(2026, 12, 1, 12, 0, 0, 0, time.UTC)
 
 func (a *account) input(from, to, text string) *sieve.Input {

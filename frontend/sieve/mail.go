@@ -72,11 +72,18 @@ func (r *run) entity(reason string) (b []byte) {
 }
 
 // author returns the address and the From field of an automatic message. It ignores a
-// :from that is not the account's own (RFC 5230 section 4.3).
+// :from that the account may not send as (RFC 5230 section 4.3). The same holds for the
+// default, because an account also receives mail for addresses of others (P11).
 func (r *run) author(n *node, otherwise string) (address, value string) {
+	choose := func(address string) string {
+		local, domain := splitAddress(address)
+		sender := ask(r, r.Host.ChooseSender, local+"@"+domain)
+		at := strings.LastIndexByte(sender, '@')
+		return joinAddress(sender[:at], sender[at+1:])
+	}
 	address, name := parseAddress(r.option(n, "from"))
-	if address == "" || !ask(r, r.Host.Owns, address) {
-		address = otherwise
+	if address == "" || choose(address) != address {
+		address = choose(otherwise)
 	}
 	if name = cut(oneLine(name), 200); name == "" {
 		return address, "<" + address + ">"
@@ -356,12 +363,12 @@ func (r *run) notify(n *node) {
 		text = "A new message has arrived.\r\n\r\nFrom: " + cut(oneLine(r.first("from")), maxSubject) +
 			"\r\nSubject: " + cut(oneLine(r.first("subject")), maxSubject)
 	}
-	fields := field("Auto-Submitted", `auto-notified; owner-email="`+backslashed(r.To, `"\`)+`"`)
+	var from string
+	m.From, from = r.author(n, r.To)
+	fields := field("Auto-Submitted", `auto-notified; owner-email="`+backslashed(m.From, `"\`)+`"`)
 	if importance := importances[r.option(n, "importance")]; importance != "" {
 		fields += field("Importance", importance)
 	}
-	var from string
-	m.From, from = r.author(n, r.To)
 	m.Raw = Compose(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
 	r.send(n, m)
 }

@@ -55,8 +55,11 @@ type Host interface {
 	Script(name string) (*Script, error)
 	// Remembered reports whether an earlier Outcome's Mark with this key is still valid.
 	Remembered(key string) (bool, error)
-	// Owns reports whether the account may send as an address.
+	// Owns reports whether an address belongs to the account.
 	Owns(address string) (bool, error)
+	// ChooseSender returns address if the account may send as it, and otherwise one that
+	// it may send as. The local parts are unquoted.
+	ChooseSender(address string) (string, error)
 }
 
 // Input is one delivery to one account.

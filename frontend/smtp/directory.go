@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,8 +23,7 @@ func NewDirectory(store *lookup.Reader, host string, served func(ctx context.Con
 // reader is the part of the read API that this package uses.
 type reader interface {
 	Route(ctx context.Context, local, domain string) (lookup.Target, error)
-	Owns(ctx context.Context, a mailstore.AccountID, address string) (bool, error)
-	Delegated(ctx context.Context, a mailstore.AccountID, t lookup.Target) (bool, error)
+	MaySendAs(ctx context.Context, a mailstore.AccountID, address string) (bool, error)
 	Quota(ctx context.Context, a mailstore.AccountID) (lookup.Quota, error)
 	Setting(name string) ([]byte, error)
 	Fallback(local, domain string) (lookup.Target, error)
@@ -51,24 +49,6 @@ func (d quotaReader) Quota(ctx context.Context, id mailstore.AccountID) (lookup.
 		}
 	}
 	return q, err
-}
-
-// Delegated reports whether an account may send as another account's address. It returns
-// mailstore.ErrSuspended if the sending account is not active.
-func (d quotaReader) Delegated(ctx context.Context, id mailstore.AccountID, t lookup.Target) (bool, error) {
-	owner, err := d.Open(ctx, t.Account)
-	if err != nil {
-		return false, err
-	}
-	senders, err := owner.Senders(t.Address)
-	if err != nil || !slices.Contains(senders, id) {
-		return false, err
-	}
-	sender, err := d.AccountByID(id)
-	if err == nil && sender.Status != lookup.Active {
-		err = mailstore.ErrSuspended
-	}
-	return err == nil, err
 }
 
 // missing returns the error for an account that its mail group lacks. After a recover,
@@ -212,23 +192,7 @@ func (d *storeDirectory) room(ctx context.Context, id mailstore.AccountID, size 
 	return nil
 }
 
-// Owns is true for every address under which mail reaches the account, and for addresses
-// that the operator lets it send as.
+// Owns is lookup.Reader.MaySendAs.
 func (d *storeDirectory) Owns(ctx context.Context, account mailstore.AccountID, address string) (bool, error) {
-	local, domain, _ := splitPath(address)
-	t, err := d.find(ctx, local, domain)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return false, nil
-	}
-	if err != nil {
-		return false, err
-	}
-	own, err := d.store.Owns(ctx, account, t.Address)
-	if err == nil && !own {
-		own, err = d.store.Delegated(ctx, account, t) // Owns has brought the directory up to date
-	}
-	if err == nil && own && t.Status == lookup.Suspended {
-		err = mailstore.ErrSuspended // a session can outlive a suspension
-	}
-	return err == nil && own, err
+	return d.store.MaySendAs(ctx, account, address)
 }

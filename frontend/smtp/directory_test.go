@@ -15,11 +15,7 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-type fakeReader struct{}
-
-func (fakeReader) Delegated(context.Context, mailstore.AccountID, lookup.Target) (bool, error) {
-	return false, nil
-}
+type fakeReader struct{ reader }
 
 func (fakeReader) Route(_ context.Context, local, domain string) (lookup.Target, error) {
 	t, ok := map[string]lookup.Target{
@@ -43,15 +39,6 @@ func (fakeReader) Route(_ context.Context, local, domain string) (lookup.Target,
 	}
 	t.Address = local + "@" + domain
 	return t, nil
-}
-
-func (d fakeReader) Owns(ctx context.Context, a mailstore.AccountID, address string) (bool, error) {
-	local, domain, _ := strings.Cut(address, "@")
-	t, err := d.Route(ctx, local, domain)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return false, nil
-	}
-	return err == nil && t.Account == a, err
 }
 
 func (fakeReader) Fallback(_, _ string) (t lookup.Target, err error) {
@@ -113,25 +100,6 @@ func TestDirectory(t *testing.T) {
 		r, err := d.Route(t.Context(), c.local, c.domain, c.size)
 		if r.Account != c.account || !errors.Is(err, c.err) {
 			t.Errorf("%s@%s, %d: %v %v", c.local, c.domain, c.size, r, err)
-		}
-	}
-	for _, c := range []struct {
-		account mailstore.AccountID
-		address string
-		own     bool
-		err     error
-	}{
-		{1, "anna@here", true, nil},
-		{1, "anna+tag@here", true, nil},
-		{1, "an+alias@here", false, nil},
-		{1, "susp@here", false, nil},
-		{4, "susp+tag@here", false, mailstore.ErrSuspended},
-		{1, "nobody@here", false, nil},
-		{1, "anna@down", false, cluster.ErrUnavailable},
-		{4, "susp@here", false, mailstore.ErrSuspended},
-	} {
-		if own, err := d.Owns(t.Context(), c.account, c.address); own != c.own || !errors.Is(err, c.err) {
-			t.Errorf("%d as %s: %v %v", c.account, c.address, own, err)
 		}
 	}
 }

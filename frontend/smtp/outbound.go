@@ -72,7 +72,7 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
 	if out != nil && tx.from == "" {
 		// A bounce of a forwarded message goes to the account that forwarded it.
-		a, err := out.Lookup.Returned(local, cfg.now())
+		a, err := out.Lookup.Returned(local, domain, cfg.now())
 		if err == nil {
 			r.returned = true
 			local, domain, _ = splitPath(a.Address())
@@ -88,6 +88,11 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 	}
 	if r.owner, err = out.Lookup.Open(ctx, r.Account); err == nil {
 		r.forwards, err = r.owner.Forwards(r.Address)
+	}
+	// The sender's SPF record does not name this cluster, so a copy gets a return path of
+	// ours. A bounce stays a bounce.
+	if err == nil && len(r.forwards) > 0 && tx.from != "" {
+		r.returnPath, err = r.owner.ReturnPath(ctx, r.Address, cfg.now())
 	}
 	return err
 }
@@ -181,13 +186,7 @@ func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts [
 		s.logNotForwarded(id, first.Account, "unauthenticated local From")
 		return nil
 	}
-	// The sender's SPF record does not name this cluster, so the copy gets a return path
-	// of ours. A bounce stays a bounce.
-	from := ""
-	if tx.from != "" {
-		from = first.owner.ReturnPath(cfg.now()) + "@" + lookup.RecipientDomain(first.Address)
-	}
-	e := tx.envelope(m, from, to)
+	e := tx.envelope(m, first.returnPath, to)
 	e.Forwarded, e.Prefix = first.address, loopField
 	return cfg.Outbound.Runner.Outgoing(first.Account, e)
 }

@@ -1,6 +1,7 @@
 package smtp
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -8,6 +9,9 @@ import (
 
 	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 func TestRuleForOneAddressSparesAnother(t *testing.T) {
@@ -79,4 +83,74 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 450 4.2.1\nC: RCPT TO:<anna@here.example>\nS: 250")
 	c.data("From: a@x.example\r\n\r\n", "250")
 	p.inbox(p.anna, 1)
+}
+
+// filter activates a script for anna. Signatures name only their domain.
+func (p *provider) filter(script string) {
+	p.sieve = delivery.New(delivery.Config{
+		Lookup: p.s.Lookup,
+		Outgoing: func(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
+			return &commit.Outgoing{Account: a, Envelope: e}
+		},
+		Sign: func(domain string, _ []byte) ([]byte, error) {
+			return []byte("DKIM-Signature: d=" + domain + "\r\n"), nil
+		},
+	})
+	p.must(p.s.Commit.PutScript(p.Context(), p.anna, "s", []byte(`require ["enotify", "vacation", "copy"];`+script)))
+	p.must(p.s.Commit.ActivateScript(p.Context(), p.anna, "s"))
+}
+
+func TestAutomaticMailHasAnOwnAuthor(t *testing.T) {
+	const anna = "anna@here.example"
+	for name, x := range map[string]struct{ to, header, options, want string }{
+		"catch-all":          {to: "ceo@shop.example", want: anna},
+		"the catch-all":      {to: "*+ceo@shop.example", want: anna},
+		"default postmaster": {to: "postmaster@bank.example", want: anna},
+		"abuse":              {to: "abuse@bank.example", want: anna},
+		"alias":              {to: "sales@shop.example", want: "sales@shop.example"},
+		"subaddress":         {to: "sales+x@shop.example", want: "sales+x@shop.example"},
+		"foreign :from":      {to: "ceo@shop.example", options: `:from "cia@bank.example"`, want: anna},
+		"taken subaddress":   {to: anna, options: `:from "anna+bo@here.example"`, want: anna},
+		"delegated :from":    {to: anna, options: `:from "bo@here.example"`, want: "bo@here.example"},
+		"delegated in To":    {to: anna, header: "bo@here.example, ", want: anna},
+		"listed in To":       {to: "ceo@shop.example", header: "cia@bank.example, ", want: anna},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p, ctx := newProvider(t), t.Context()
+			p.s.AddAccount("cia@bank.example", "secret")
+			p.s.AddAccount("dan@shop.example", "secret")
+			w := p.s.Commit
+			p.must(errors.Join(w.AddAddress(ctx, p.anna.ID(), "*@shop.example"), w.AddAddress(ctx, p.anna.ID(), "sales@shop.example"),
+				w.AddAddress(ctx, p.bo.ID(), "anna+bo@here.example"), w.SetPostmaster(ctx, p.anna.ID()),
+				w.SetSenders(ctx, "bo@here.example", []mailstore.AccountID{p.anna.ID()})))
+			p.filter(`notify ` + x.options + ` "mailto:n@example.net"; vacation :addresses "cia@bank.example" ` + x.options + ` "away";`)
+			p.connect(MX).talk(dialogue("<x@example.com>", "<"+x.to+">", "To: "+x.header+x.to, "250"))
+			_, texts := p.queue(2)
+			for _, text := range texts {
+				if !strings.Contains(text, "DKIM-Signature: d="+lookup.RecipientDomain(x.want)+"\r\nFrom: <"+x.want+">") {
+					t.Errorf("want mail from %s, got %q", x.want, text)
+				}
+			}
+		})
+	}
+}
+
+func TestReturnPathBelongsToOneDomain(t *testing.T) {
+	p := newProvider(t)
+	p.s.AddAccount("cia@bank.example", "secret")
+	p.s.AddAccount("dan@shop.example", "secret")
+	p.must(p.s.Commit.AddAddress(t.Context(), p.anna.ID(), "*@shop.example"))
+	p.filter(`redirect :copy "r@example.net"; if header :is "subject" "bounce" { notify "mailto:n@example.net"; }`)
+	c := p.connect(MX)
+	c.talk(dialogue("<x@example.com>", "<ceo@shop.example>", "Subject: s", "250"))
+	entries, _ := p.queue(1)
+	local, domain, _ := splitPath(entries[0].From)
+	if domain != "here.example" {
+		t.Errorf("a catch-all sends from %s", entries[0].From)
+	}
+	c.talk("C: MAIL FROM:<>\nS: 250\nC: RCPT TO:<" + local + "@bank.example>\nS: 550 5.1.1\nC: RCPT TO:<" + local + "@far.example>\nS: 550 5.7.1\nC: RSET\nS: 250")
+	c.talk(dialogue("<>", "<"+entries[0].From+">", "Subject: bounce", "250"))
+	if _, texts := p.queue(2); !strings.Contains(strings.Join(texts, ""), "\r\nFrom: <anna@here.example>") {
+		t.Errorf("queued %q", texts)
+	}
 }

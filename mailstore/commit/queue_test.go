@@ -402,14 +402,18 @@ func TestReportsDoNotCount(t *testing.T) {
 func TestReturnPath(t *testing.T) {
 	q := newQueueTest(t)
 	now := time.Now()
-	local := q.a.ReturnPath(now)
-	if a, err := q.s.Lookup.Returned(strings.ToUpper(local), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
+	path, err := q.a.ReturnPath(t.Context(), q.a.Address(), now)
+	local, domain, _ := lookup.SplitAddress(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a, err := q.s.Lookup.Returned(strings.ToUpper(local), strings.ToUpper(domain), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
 		t.Errorf("%s: %v", local, err)
 	}
-	_, err := q.s.Lookup.Returned(local, now.AddDate(0, 0, 16))
+	_, err = q.s.Lookup.Returned(local, domain, now.AddDate(0, 0, 16))
 	q.is(err, mailstore.ErrNoAddress)
 	for i := range local {
-		_, err := q.s.Lookup.Returned(local[:i]+string(local[i]^1)+local[i+1:], now)
+		_, err := q.s.Lookup.Returned(local[:i]+string(local[i]^1)+local[i+1:], domain, now)
 		q.is(err, mailstore.ErrNoAddress)
 	}
 }

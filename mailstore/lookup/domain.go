@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/net/publicsuffix"
+
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -93,6 +95,37 @@ func (d *Reader) Domains() (map[string]int, error) {
 		return err
 	})
 	return counts, err
+}
+
+// FindOrganization returns the registered domain that a result of CleanDomain belongs to,
+// by the public suffix list. A public suffix is its own organisation.
+func FindOrganization(domain string) string {
+	if org, err := publicsuffix.EffectiveTLDPlusOne(domain); err == nil {
+		return org
+	}
+	return domain
+}
+
+// HasOrganization reports whether a result of FindOrganization is that of a local domain,
+// as this node knows it.
+func (d *Reader) HasOrganization(org string) (bool, error) {
+	at := d.now()
+	if all, ok := d.orgs.get(mailstore.Hash{}, at); ok {
+		return all[org], nil
+	}
+	r := d.cfg.Directory.Read()
+	defer d.close(r)
+	names, err := d.domains(r)
+	if err != nil {
+		return false, err
+	}
+	all := make(map[string]bool, len(names))
+	for _, name := range names {
+		all[FindOrganization(name)] = true
+	}
+	at.index = r.Index()
+	d.orgs.put(mailstore.Hash{}, at, all)
+	return all[org], nil
 }
 
 // DomainKeys returns the DKIM keys of a domain as this node knows them, or nil. The domain

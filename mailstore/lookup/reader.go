@@ -66,7 +66,8 @@ type Reader struct {
 	logins     remembered[*Login]
 	shortNames remembered[string]
 	routes     remembered[Target]
-	local      remembered[bool] // by domain
+	local      remembered[bool]            // by domain
+	orgs       remembered[map[string]bool] // one value, for HasOrganization
 
 	mu    sync.Mutex
 	open  map[mailstore.AccountID]*list.Element
@@ -213,31 +214,6 @@ func (d *Reader) AddressHash(key string) (mailstore.Hash, error) {
 		return h, fmt.Errorf("lookup: %w", err)
 	}
 	return h, nil
-}
-
-// Owns reports whether an address belongs to the account. It syncs before it returns
-// false.
-func (d *Reader) Owns(ctx context.Context, a mailstore.AccountID, address string) (bool, error) {
-	local, domain, ok := SplitAddress(address)
-	if !ok {
-		return false, nil
-	}
-	t, err := d.Route(ctx, local, domain)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return false, nil
-	}
-	if err != nil || t.Account == a {
-		return err == nil, err
-	}
-	// Another account has the address here, but it may have been reassigned.
-	if err := d.SyncDirectory(ctx); err != nil {
-		return false, err
-	}
-	t, err = d.Route(ctx, local, domain)
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		return false, nil
-	}
-	return err == nil && t.Account == a, err
 }
 
 // Open returns an account with its keys open, from the cache if the directory still

@@ -1,9 +1,13 @@
 package lookup
 
 import (
+	"context"
 	"crypto/subtle"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -88,20 +92,44 @@ func (a *Account) LoopMark() string { return fmt.Sprintf("%x", [16]byte(a.keys.F
 // returnDays is how long the envelope sender of a forwarded message accepts bounces.
 const returnDays = 14
 
-// ReturnPath returns the local part of the envelope sender for mail that the account
-// forwards at a time: "fwd=ACCOUNT.DAY.MAC". Unlike an SRS address, it always fits in
-// 64 bytes and does not send bounces on to a sender that may be forged.
-func (a *Account) ReturnPath(now time.Time) string { return a.returnPath(day(now)) }
+// ReturnPath returns the envelope sender for mail to one of the account's addresses that
+// it forwards at a time: "fwd=ACCOUNT.STAMP.MAC@DOMAIN", in the domain of ChooseSender.
+// Unlike an SRS address, its local part always fits in 64 bytes, and it does not send
+// bounces on to a sender that may be forged.
+//
+// STAMP holds the day in its low 16 bits and a tag of the domain above them. Earlier
+// versions read it as a day in the future, so they accept it during an upgrade (P8).
+func (a *Account) ReturnPath(ctx context.Context, address string, now time.Time) (string, error) {
+	sender, err := a.ChooseSender(ctx, address)
+	if err != nil {
+		return "", err
+	}
+	domain := RecipientDomain(sender)
+	return a.returnPath(a.tagDomain(domain)<<dayBits|day(now)&dayMask) + "@" + domain, nil
+}
 
-func (a *Account) returnPath(day int64) string {
-	text := fmt.Sprintf("fwd=%x.%x.", uint64(a.id), day)
+const (
+	dayBits = 16
+	dayMask = 1<<dayBits - 1
+)
+
+// tagDomain returns a keyed hash of a domain, from 1 to 32767.
+func (a *Account) tagDomain(domain string) int64 {
+	mac := a.keys.ForwardMark("domain " + domain)
+	return int64(binary.BigEndian.Uint16(mac[:]))%math.MaxInt16 + 1
+}
+
+func (a *Account) returnPath(stamp int64) string {
+	text := fmt.Sprintf("fwd=%x.%x.", uint64(a.id), stamp)
 	mac := a.keys.ForwardMark(text)
 	return fmt.Sprintf("%s%x", text, mac[:10])
 }
 
-// Returned returns the account whose ReturnPath, in the last 14 days, was local. For
-// any other local part it returns mailstore.ErrNoAddress.
-func (d *Reader) Returned(local string, now time.Time) (*Account, error) {
+// Returned returns the account whose ReturnPath, in the last 14 days, was this address, if
+// the account still has an address in the domain. Otherwise it returns
+// mailstore.ErrNoAddress. A return path of an earlier version has no tag, and is valid in
+// each of the account's domains.
+func (d *Reader) Returned(local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
 	rest, ok := strings.CutPrefix(local, "fwd=")
 	f := strings.Split(rest, ".")
@@ -109,13 +137,26 @@ func (d *Reader) Returned(local string, now time.Time) (*Account, error) {
 		return nil, mailstore.ErrNoAddress
 	}
 	id, idErr := strconv.ParseUint(f[0], 16, 64)
-	sent, dayErr := strconv.ParseInt(f[1], 16, 32)
-	if idErr != nil || dayErr != nil || sent+returnDays < day(now) {
+	stamp, stampErr := strconv.ParseInt(f[1], 16, 32)
+	domain, domainErr := CleanDomain(domain)
+	if idErr != nil || stampErr != nil || domainErr != nil || stamp&dayMask+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
 	}
 	a, err := d.openLocal(mailstore.AccountID(id))
-	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && subtle.ConstantTimeCompare([]byte(local), []byte(a.returnPath(sent))) != 1 {
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, mailstore.ErrNoAddress
+	} else if err != nil {
+		return nil, err
+	}
+	if tag := stamp >> dayBits; subtle.ConstantTimeCompare([]byte(local), []byte(a.returnPath(stamp))) != 1 || tag != 0 && tag != a.tagDomain(domain) {
 		return nil, mailstore.ErrNoAddress
 	}
-	return a, err
+	info, err := d.AccountByID(a.id)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(info.Addresses, func(address string) bool { return RecipientDomain(address) == domain }) {
+		return nil, mailstore.ErrNoAddress
+	}
+	return a, nil
 }

@@ -246,7 +246,7 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	}
 	var o *commit.Outcome
 	if d.fault == nil {
-		switch o, err = f.outcome(run, d.out); {
+		switch o, err = f.outcome(ctx, run, d.out); {
 		case errors.Is(err, mailstore.ErrTooBig):
 			d.fault = &sieve.Error{Line: 1, Text: "the message is too large for its header to be edited"}
 		case err != nil && !errors.Is(err, cluster.ErrUnavailable):
@@ -319,7 +319,7 @@ func copyOf(s *sieve.Store, m *commit.Message) commit.Copy {
 	return c
 }
 
-func (f *Filter) outcome(run *commit.FilterRun, out *sieve.Outcome) (*commit.Outcome, error) {
+func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.Outcome) (*commit.Outcome, error) {
 	o := &commit.Outcome{}
 	for _, c := range out.Checks {
 		o.Checks = append(o.Checks, commit.Check{Mark: commit.Mark(c.Mark), Seen: c.Seen})
@@ -345,7 +345,7 @@ func (f *Filter) outcome(run *commit.FilterRun, out *sieve.Outcome) (*commit.Out
 		mark += soleParameter
 	}
 	for _, r := range out.Redirects {
-		e, err := f.redirect(run.Account, r.To, f.loopField(out, mark))
+		e, err := f.redirect(ctx, run.Account, r.To, f.loopField(out, mark))
 		if err != nil {
 			return nil, err
 		}
@@ -382,10 +382,12 @@ func envelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
 
 // redirect returns the envelope of a redirect. It has the return path and the loop mark of
 // a forwarded address.
-func (f *Filter) redirect(a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
+func (f *Filter) redirect(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
 	m, from := f.Message, ""
 	if m.From != "" {
-		from = a.ReturnPath(m.Now) + "@" + lookup.RecipientDomain(f.Address)
+		if from, err = a.ReturnPath(ctx, f.Address, m.Now); err != nil {
+			return e, err
+		}
 	}
 	facts := sign.Inspect(m.Raw)
 	if e = envelope(from, facts, to); e.To == nil {

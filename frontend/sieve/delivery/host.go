@@ -115,7 +115,7 @@ func (h *host) Remembered(key string) (bool, error) {
 }
 
 func (h *host) Owns(address string) (bool, error) {
-	local, domain, _ := lookup.SplitAddress(address)
+	_, domain, _ := lookup.SplitAddress(address)
 	clean, err := lookup.CleanDomain(domain)
 	if err != nil {
 		return false, nil
@@ -124,12 +124,9 @@ func (h *host) Owns(address string) (bool, error) {
 	if served, err := store.LocalDomain(clean); err != nil || !served {
 		return false, err
 	}
-	t, err := store.Route(h.ctx, local, domain)
-	if user, _, tagged := strings.Cut(local, "+"); tagged && errors.Is(err, mailstore.ErrNoAddress) {
-		t, err = store.Route(h.ctx, user, domain)
-	}
-	if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName) {
-		return false, nil
-	}
-	return err == nil && t.Account == h.account.ID(), err
+	return store.Owns(h.ctx, h.account.ID(), address)
+}
+
+func (h *host) ChooseSender(address string) (string, error) {
+	return h.account.ChooseSender(h.ctx, address)
 }

@@ -1,0 +1,79 @@
+package lookup_test
+
+import (
+	"errors"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+func TestMaySendAs(t *testing.T) {
+	s := storetest.New(t)
+	anna, bo, off := s.AddAccount("anna@a.example", "pw"), s.AddAccount("bo@a.example", "pw"), s.AddAccount("off@a.example", "pw")
+	w := s.Commit
+	if err := errors.Join(w.AddAddress(ctx, anna, "*@a.example"), w.AddAddress(ctx, bo, "anna+bo@a.example"), w.SetPostmaster(ctx, anna),
+		w.SetSenders(ctx, "bo@a.example", []mailstore.AccountID{anna, off}), w.SuspendAccount(ctx, off)); err != nil {
+		t.Fatal(err)
+	}
+	for address, want := range map[string]bool{
+		"Anna@A.example": true, "anna+tag@a.example": true, "bo@a.example": true, "bo+tag@a.example": true,
+		"anna+bo@a.example": false, "off@a.example": false, "other@a.example": false, "*@a.example": false, "*+x@a.example": false,
+		"postmaster@a.example": false, "+anna@a.example": false, "anna@b.example": false, "anna": false,
+	} {
+		if got, err := s.Lookup.MaySendAs(ctx, anna, address); got != want || err != nil {
+			t.Errorf("%s: %t, %v", address, got, err)
+		}
+	}
+	for _, address := range []string{"off@a.example", "off+tag@a.example", "bo@a.example"} {
+		if got, err := s.Lookup.MaySendAs(ctx, off, address); got || !errors.Is(err, mailstore.ErrSuspended) {
+			t.Errorf("suspended, as %s: %t, %v", address, got, err)
+		}
+	}
+}
+
+func TestReturnPathDomains(t *testing.T) {
+	s, now := storetest.New(t), time.Now()
+	a := s.Account("anna@a.example", "pw")
+	domains := []string{"a.example", "b.example", "c.example"}
+	for _, domain := range append(domains[1:3:3], "other.example") {
+		s.AddAccount("bo@"+domain, "pw")
+	}
+	if err := errors.Join(s.Commit.AddAddress(ctx, a.ID(), "anna@b.example"), s.Commit.AddAddress(ctx, a.ID(), "anna@c.example")); err != nil {
+		t.Fatal(err)
+	}
+	want := func(local, domain string, valid bool) {
+		t.Helper()
+		if _, err := s.Lookup.Returned(local, domain, now); (err == nil) != valid || err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+			t.Errorf("%s@%s: %v", local, domain, err)
+		}
+	}
+	locals := map[string]string{}
+	for _, domain := range domains {
+		path, err := a.ReturnPath(ctx, "anna@"+domain, now)
+		if err != nil || lookup.RecipientDomain(path) != domain {
+			t.Fatal(path, err)
+		}
+		locals[domain], _, _ = lookup.SplitAddress(path)
+		// Earlier versions require a 32-bit day that has not passed.
+		if day, err := strconv.ParseInt(strings.Split(path, ".")[1], 16, 32); err != nil || day < now.Unix()/86400 {
+			t.Errorf("an earlier version refuses %s", path)
+		}
+	}
+	// Two tags are equal once in 32,767 runs, so only three equal ones are an error.
+	if locals["a.example"] == locals["b.example"] && locals["a.example"] == locals["c.example"] {
+		t.Errorf("all domains have the return path %s", locals["a.example"])
+	}
+	for _, domain := range append(domains, "other.example") {
+		want(locals["b.example"], domain, locals[domain] == locals["b.example"])
+		want(a.UntaggedReturnPath(now), domain, domain != "other.example")
+	}
+	if err := s.Commit.RemoveAddress(ctx, a.ID(), "anna@b.example"); err != nil {
+		t.Fatal(err)
+	}
+	want(locals["b.example"], "b.example", false)
+}
