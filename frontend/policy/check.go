@@ -70,7 +70,8 @@ func (c *Checker) Check(ctx context.Context, e Envelope, raw []byte) Result {
 func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	r := Result{Client: e.Client, DMARC: DMARC{Status: PermError}}
 	defer c.count(&r)
-	if r.From, r.BadFrom = author(raw); r.BadFrom {
+	var malformed []byte
+	if r.From, malformed, r.BadFrom = author(raw); r.BadFrom {
 		return r
 	}
 	subject := message.Lookup(raw, "Subject")
@@ -84,6 +85,7 @@ func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	wg.Go(func() { r.ReverseDNS = c.reverse(ctx, e.Client) })
 	r.DKIM = c.dkim(ctx, &wg, raw)
 	if r.From == "" {
+		r.From, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
 		wg.Wait()
 		return r
 	}
@@ -153,35 +155,6 @@ func fieldName(f message.Field) (name, value []byte) {
 	name, value, _ = bytes.Cut(f.Raw, []byte(":"))
 	return bytes.TrimRight(name, " \t\r\n"), value
 }
-
-// author returns the domain of the From field (RFC 9989 section 5.3.1). It is empty for a
-// field without a valid domain, such as "From: MAILER-DAEMON".
-func author(raw []byte) (domain string, bad bool) {
-	var from []byte
-	fields := 0
-	for f := range message.Fields(raw) {
-		if name, value := fieldName(f); bytes.EqualFold(name, []byte("from")) {
-			from = value
-			fields++
-		}
-	}
-	if fields != 1 || len(from) > maxFrom {
-		return "", true
-	}
-	for _, a := range message.ParseAddresses(bytes.TrimRight(from, "\r\n")) {
-		// An unquoted comma in a display name yields an address without a domain.
-		if d := cleanDomain(string(a.Host)); d != "" && len(a.Mailbox) > 0 {
-			if domain != "" && d != domain {
-				return "", true
-			}
-			domain = d
-		}
-	}
-	return domain, false
-}
-
-// maxFrom bounds the bytes of a From field.
-const maxFrom = 16 << 10
 
 // failed reports whether a lookup gave no answer. A missing name is an answer.
 func failed(err error) bool { return err != nil && !errors.Is(err, dns.ErrNoDomain) }

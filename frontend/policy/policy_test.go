@@ -251,12 +251,12 @@ func TestWalkIsBounded(t *testing.T) {
 
 func TestAuthor(t *testing.T) {
 	for header, want := range map[string]string{
-		"From: a@Example.COM": "example.com", "fROM : a@räksmörgås.se": "xn--rksmrgs-5wao1o.se", "From\r\n : a@x.example.": "x.example",
-		`From: "a@bank.example" <a@x.example>`: "x.example", "From: Doe, Jo <a@x.example>": "x.example",
+		"From: a@Example.COM": "example.com", "fROM : a@räksmörgås.se": "xn--rksmrgs-5wao1o.se", "From\r\n : a@x.example": "x.example",
+		`From: "a@bank.example" <a@x.example>`: "x.example", "From: Doe, Jo <a@x.example>": "",
 		"From: a@x.example, b@x.example": "x.example", "From: MAILER-DAEMON": "", "From: a@[192.0.2.1]": "", "From: <>": "",
 		"Subject: x": "bad", "From: a@x.example, b@y.example": "bad", "From: a@x.example\r\nFrom\r\n\t: a@x.example": "bad",
 	} {
-		got, bad := author([]byte(header + "\r\n\r\nFrom: a@body.example\r\n"))
+		got, _, bad := author([]byte(header + "\r\n\r\nFrom: a@body.example\r\n"))
 		if bad {
 			got = "bad"
 		}

@@ -33,8 +33,8 @@ const (
 // Result holds the checks of one message. The zero Result means that no check ran.
 // All domains are in lower-case ASCII form.
 type Result struct {
-	// From is the domain of the From field. It is empty if the header names no author
-	// domain or several; DMARC.Status is then PermError.
+	// From is the domain of the From field. For a field that is no valid mailbox list, it
+	// is the domain whose policy fails the message, or empty; nothing is authenticated then.
 	From string
 	// BadFrom reports that the header has no From field, several, or one with several
 	// domains. Mail clients may then show an author that DMARC did not check. No other

@@ -25,8 +25,8 @@ type identity struct {
 	tx *transaction
 
 	lookups, parsed int
-	// unproven is a local domain in the From field of a message from outside that neither
-	// SPF nor DKIM has authenticated.
+	// unproven is a local domain that the From field of a message from outside names, itself
+	// or by a subdomain, and that neither SPF nor DKIM has authenticated.
 	unproven string
 }
 
@@ -61,42 +61,59 @@ func (c *identity) originator(name string, value []byte) *gosmtp.SMTPError {
 	return nil
 }
 
-// findLocal looks for a local domain after every "@", also in display names and in
-// malformed parts: mail clients differ in which of them they show.
+// findLocal looks for a local domain or a subdomain of one after every "@", also in display
+// names, encoded words and malformed parts: mail clients differ in which of them they show.
 func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
-	for c.unproven == "" && answer == nil {
-		i := bytes.IndexByte(value, '@')
-		if i < 0 {
-			break
-		}
-		if !c.spend(len(value) - i) {
+	if c.unproven != "" {
+		return nil
+	}
+	if !c.spend(len(value)) {
+		return errIdentities
+	}
+	for name := range message.NamedDomains(value) {
+		if !c.spend(len(name)) {
 			return errIdentities
 		}
-		domain, _, _ := strings.Cut(string(message.Domain(value[i+1:])), ")") // it may end a comment
-		if c.unproven, answer = c.local(domain); answer == nil && !c.tx.auth.Authenticated {
-			answer = c.findParent(domain)
+		domain, err := lookup.CleanDomain(name)
+		if auth := &c.tx.auth; err == nil && auth.Authenticated && auth.From == domain {
+			continue
 		}
-		if auth := &c.tx.auth; auth.Authenticated && auth.From == c.unproven {
-			c.unproven = ""
-		}
-		value = value[i+1:]
-	}
-	return answer
-}
-
-// findParent records whether an unauthenticated domain is below a local one.
-func (c *identity) findParent(domain string) *gosmtp.SMTPError {
-	for domain = domain[max(0, len(domain)-255):]; !c.tx.impostor; {
-		if _, domain, _ = strings.Cut(domain, "."); !strings.Contains(domain, ".") {
-			break
-		}
-		local, answer := c.local(domain)
-		if answer != nil {
+		if c.unproven, answer = c.findParent(name); answer != nil || c.unproven != "" {
 			return answer
 		}
-		c.tx.impostor = local != ""
+		if err == nil && !c.tx.impostor && !c.tx.auth.Authenticated {
+			if c.tx.impostor, err = c.wouldAlign(domain); err != nil {
+				return routeReply(c.s.srv.cfg.Role, err)
+			}
+		}
 	}
 	return nil
+}
+
+// findParent returns the nearest local domain that a name equals or lies below, or "".
+func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
+	for name = name[max(0, len(name)-1024):]; ; {
+		if local, answer := c.local(name); local != "" || answer != nil {
+			return local, answer
+		}
+		if _, name, _ = strings.Cut(name, "."); !strings.Contains(name, ".") {
+			return "", nil
+		}
+	}
+}
+
+// wouldAlign reports whether the SPF result of a forwarded copy could authenticate a domain
+// that is not local. Relaxed alignment covers the parents and siblings of the return path's
+// domain, and for a bounce those of the host name (RFC 9989 section 4.4).
+func (c *identity) wouldAlign(domain string) (bool, error) {
+	cfg, org := &c.s.srv.cfg, lookup.FindOrganization(domain)
+	if cfg.Outbound == nil {
+		return false, nil
+	}
+	if c.tx.from == "" && org == lookup.FindOrganization(strings.ToLower(cfg.Hostname)) {
+		return true, nil
+	}
+	return cfg.Outbound.Lookup.HasOrganization(org)
 }
 
 // owned requires that a field has addresses and that the account owns all of them.
@@ -111,15 +128,15 @@ func (c *identity) owned(value []byte) *gosmtp.SMTPError {
 		if a.Host == nil {
 			continue // start or end of a group
 		}
-		if answer := c.owns(string(a.Mailbox) + "@" + string(a.Host)); answer != nil {
+		if answer := c.owns(string(a.Mailbox), string(a.Host)); answer != nil {
 			return answer
 		}
 	}
 	return nil
 }
 
-func (c *identity) owns(address string) *gosmtp.SMTPError {
-	if address == c.tx.from {
+func (c *identity) owns(local, domain string) *gosmtp.SMTPError {
+	if quotePath(local, domain) == c.tx.from {
 		return nil // checked at MAIL
 	}
 	if !c.spend(0) {
@@ -128,7 +145,7 @@ func (c *identity) owns(address string) *gosmtp.SMTPError {
 	cfg := &c.s.srv.cfg
 	ctx, cancel := context.WithTimeout(c.s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
-	own, err := cfg.Directory.Owns(ctx, c.s.user.Account, address)
+	own, err := cfg.Directory.Owns(ctx, c.s.user.Account, local+"@"+domain)
 	if err == nil && !own {
 		return errHeaderNotOwn
 	}
@@ -153,15 +170,9 @@ var addressList = func() *regexp.Regexp {
 // unambiguous reports whether v is an address list that needs no repair. Mail clients
 // repair differently: "jo anna@example.org" is from anna for some, from joanna for others.
 func unambiguous(v []byte) bool {
-	outline := make([]byte, 0, len(v))
-	for len(v) > 0 {
-		end := 1
-		if v[0] == '"' || v[0] == '(' {
-			if end = enclosed(v); end < 0 {
-				return false
-			}
-		}
-		outline, v = append(outline, v[0]), v[end:]
+	outline, ok := message.Outline(v)
+	if !ok {
+		return false
 	}
 	// Scripts repeat the address as a display name, without quotes.
 	name, rest, _ := bytes.Cut(outline, []byte("<"))
@@ -169,25 +180,6 @@ func unambiguous(v []byte) bool {
 		outline = outline[len(name):]
 	}
 	return addressList.Match(outline)
-}
-
-// enclosed returns the length of the quoted string or comment that v begins with,
-// or -1 if it does not end.
-func enclosed(v []byte) int {
-	comment, depth := v[0] == '(', 1
-	for i := 1; i < len(v); i++ {
-		switch c := v[i]; {
-		case c == '\\':
-			i++
-		case comment && c == '(':
-			depth++
-		case comment && c == ')', !comment && c == '"':
-			if depth--; depth == 0 {
-				return i + 1
-			}
-		}
-	}
-	return -1
 }
 
 // serviceName returns the authserv-id of an Authentication-Results field (RFC 8601
@@ -198,7 +190,7 @@ func serviceName(v []byte) string {
 		if len(v) == 0 || v[0] != '(' {
 			break
 		}
-		end := enclosed(v)
+		end := message.Enclosed(v)
 		if end < 0 {
 			return ""
 		}

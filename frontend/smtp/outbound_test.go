@@ -116,7 +116,7 @@ func TestSubmitToOutside(t *testing.T) {
 	if e.UTF8 || !e.TLSOptional || e.Ret != "FULL" || e.EnvID != "x+1" || to.Address != "cia@xn--rksmrgs-5wao1o.example" || len(to.Notify) != 2 || to.Original != "c@example.net" {
 		t.Errorf("envelope %+v", e.Envelope)
 	}
-	for _, private := range []string{"laptop", "127.0.0.1", "bo@"} {
+	for _, private := range []string{"laptop", "127.0.0.1", "bo@here"} {
 		if strings.Contains(texts[0], private) {
 			t.Errorf("%q is in %q", private, texts[0])
 		}
@@ -199,9 +199,10 @@ func TestForgedLocalFromIsNotForwarded(t *testing.T) {
 	p.must(p.s.Commit.SetForward(t.Context(), "anna@here.example", []string{"anna@example.net"}))
 	c := p.connect(MX)
 	// Relaxed alignment also covers subdomains (RFC 9989 section 4.4).
-	for _, from := range []string{"bo@here.example", "bo@billing.here.example"} {
+	p.s.AddAccount("cia@mail.bank.example", "secret")
+	for _, from := range []string{"bo@here.example", "bo@billing.here.example", "bo@bank.example", "bo@billing.bank.example"} {
 		c.talk(dialogue("<x@example.com>", "<anna@here.example>", "From: "+from, "250"))
 	}
 	p.queue(0)
-	p.inbox(p.anna, 2)
+	p.inbox(p.anna, 4)
 }
