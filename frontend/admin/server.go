@@ -106,13 +106,15 @@ func (s *Server) Observe() http.Handler {
 
 func (s *Server) observe(mux *http.ServeMux) {
 	mux.Handle("GET /livez", probes(s.c.Live))
-	mux.Handle("GET /readyz", probes(s.c.Ready))
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.metrics(), promhttp.HandlerOpts{}))
-	mux.HandleFunc("GET /status", s.serveStatus)
-	mux.HandleFunc("GET /debug/pprof/", pprof.Index)
-	mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
-	mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
+	mux.Handle("GET /readyz", limitReports(probes(s.c.Ready)))
+	mux.Handle("GET /metrics", limitReports(promhttp.HandlerFor(s.metrics(), promhttp.HandlerOpts{})))
+	mux.Handle("GET /status", limitReports(http.HandlerFunc(s.serveStatus)))
+	profiles := http.NewServeMux()
+	profiles.HandleFunc("/debug/pprof/", pprof.Index)
+	profiles.HandleFunc("/debug/pprof/profile", pprof.Profile)
+	profiles.HandleFunc("/debug/pprof/trace", pprof.Trace)
+	profiles.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.Handle("GET /debug/pprof/", limitProfiles(profiles))
 }
 
 // Listen opens the operator's socket, which only its owner may use. A socket

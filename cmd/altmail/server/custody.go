@@ -156,7 +156,7 @@ func (s waitSource) listen() (given <-chan [keyring.KeySize]byte, stop func(), e
 			s.log.Warn("the operator's socket", "err", err)
 		}
 	})
-	srv := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+	srv := admin.NewHTTPServer(mux, false)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
