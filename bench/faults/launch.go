@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -162,6 +163,14 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node,
 	}
 	if c.launch.CertFile != "" {
 		fmt.Fprintf(&b, "[tls]\ncert_file = %q\nkey_file = %q\n", c.launch.CertFile, c.launch.KeyFile)
+	}
+	if c.net != nil {
+		// The simulated network has no DNS, and one host sends most of the mail.
+		hosts, err := json.Marshal(c.net.ListAddrs())
+		if err != nil {
+			return nil, err
+		}
+		fmt.Fprintf(&b, "[inbound]\ntrusted = %s\nexempt = %[1]s\n", hosts)
 	}
 	if c.launch.Settings != nil {
 		b.WriteString(c.launch.Settings(name))

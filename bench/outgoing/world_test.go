@@ -187,6 +187,7 @@ func (w *world) start(t *testing.T, nodes int, outbound string) *provider {
 		Settings: func(node string) string {
 			return fmt.Sprintf(`[inbound]
 unknown_recipients = 0
+trusted = ["127.0.0.0/8"]
 [outbound]
 resolver = %q
 ca_file = %q

@@ -101,6 +101,14 @@ func freePrefix(r *rand.Rand) (netip.Prefix, error) {
 	return netip.Prefix{}, errors.New("lan: no free network in 10/8")
 }
 
+// ListAddrs returns the addresses of all present and future hosts.
+func (n *Network) ListAddrs() (all []netip.Addr) {
+	for a := n.prefix.Addr().Next(); len(all) < maxHosts; a = a.Next() {
+		all = append(all, a)
+	}
+	return all
+}
+
 // AddHost creates a namespace with an address and fault-free wires.
 func (n *Network) AddHost(name string) (*Host, error) { return n.add(name, true) }
 

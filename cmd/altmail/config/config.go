@@ -27,7 +27,7 @@ type Config struct {
 	// Hostname appears in SMTP and IMAP greetings and in Received.
 	Hostname string `toml:"hostname" comment:"Name in SMTP and IMAP greetings and in Received. Empty: the system's host name."`
 	// StaleReads lets SELECT open read-only without a majority.
-	StaleReads bool `toml:"stale_reads" comment:"Without a majority, open mailboxes read-only with an ALERT instead of refusing. Sync clients may delete local mail they no longer see."`
+	StaleReads bool `toml:"stale_reads" comment:"Without a majority, open mailboxes read-only with an ALERT instead of closing the mail ports. Sync clients may delete local mail they no longer see."`
 
 	Key         Key     `toml:"key" comment:"The unlock key, which decrypts this node's data."`
 	Cluster     Cluster `toml:"cluster" comment:"The port for traffic between nodes (TLS 1.3, mutual certificates)."`

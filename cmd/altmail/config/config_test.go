@@ -131,3 +131,11 @@ func TestSizeAndDuration(t *testing.T) {
 		}
 	}
 }
+
+// Behind source NAT or a proxy, every client has a private address.
+func TestOnlyThisHostIsTrusted(t *testing.T) {
+	in := Default().Inbound
+	if got := fmt.Sprint(in.Trusted, in.Exempt); got != "[127.0.0.1 ::1] [127.0.0.1 ::1]" {
+		t.Errorf("trusted and exempt: %s", got)
+	}
+}

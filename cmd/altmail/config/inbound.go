@@ -25,10 +25,10 @@ type Inbound struct {
 }
 
 func defaultInbound() Inbound {
-	private := []string{"127.0.0.1", "::1", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7"}
+	// No private network: behind source NAT or a proxy, every client has a private address.
 	return Inbound{
 		RecipientsPerMinute: 1200, BytesPerMinute: 100 << 20, UnknownRecipients: 20,
-		Exempt: private, Trusted: append([]string{"127.0.0.0/8"}, private[1:]...),
+		Exempt: []string{"127.0.0.1", "::1"}, Trusted: []string{"127.0.0.1", "::1"},
 		Authenticate: true, DNSTimeout: Duration(8 * time.Second), DMARCReports: true,
 	}
 }
