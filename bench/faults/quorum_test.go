@@ -80,8 +80,8 @@ func (p *pulse) end() {
 }
 
 // TestQuorumLost stops two of three nodes: what needs a majority is refused in
-// the protocol's own terms within 5 s, open sessions go on reading, and all is
-// well by itself once a majority is back.
+// the protocol's own terms within 5 s, the ports close, open sessions go on reading,
+// and all is well by itself once a majority is back.
 func TestQuorumLost(t *testing.T) {
 	t.Parallel()
 	for _, how := range []string{"killed", "stopped"} {
@@ -121,6 +121,7 @@ func quorumLost(t *testing.T, how string) {
 	}
 	before := mirror.snapshot(t)
 
+	lost := time.Now()
 	for _, n := range c.Nodes[:2] {
 		if how == "killed" {
 			err = n.Kill()
@@ -166,6 +167,16 @@ func quorumLost(t *testing.T, how string) {
 		}
 		return nil
 	}
+	took("LOGIN", func() error {
+		other, err := Dial(left, c.Account)
+		if err == nil {
+			other.Close()
+		}
+		if errors.Is(err, syscall.ECONNREFUSED) && time.Since(lost) > 9*time.Second {
+			return nil // the machine is so slow that the port is closed already
+		}
+		return unavailable(err)
+	})
 	took("STORE", func() error {
 		return unavailable(cl.Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen}}, nil).Close())
 	})
@@ -183,6 +194,9 @@ func quorumLost(t *testing.T, how string) {
 		_, err := cl.List("", "*", nil).Collect()
 		return unavailable(err)
 	})
+	if err := awaitRefusal(ctx, c, left); err != nil {
+		t.Error(err)
+	}
 	took("FETCH in the open session", func() error {
 		all := imap.SeqSet{}
 		all.AddRange(1, 0)
@@ -191,13 +205,6 @@ func quorumLost(t *testing.T, how string) {
 			err = fmt.Errorf("%d messages, not 5", len(ms))
 		}
 		return err
-	})
-	took("LOGIN", func() error {
-		other, err := Dial(left, c.Account)
-		if err == nil {
-			other.Close()
-		}
-		return unavailable(err)
 	})
 	took("SELECT", func() error {
 		_, err := cl.Select("Drafts", nil).Wait()

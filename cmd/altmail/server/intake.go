@@ -32,6 +32,7 @@ func (n *Node) memberHost() func(string) bool {
 
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
+	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
 	if n.smtp[0].Stats().Memory.Short || n.imap.AppendMemory().Short {
 		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")
 	}
@@ -50,6 +51,7 @@ func (n *Node) intakeMetrics(gauge func(name, help string, v float64, labels ...
 		count("altmail_smtp_big_headers_total", "Messages refused for the size of their header.", m.BigHeaders, "listener", l)
 	}
 	n.policyMetrics(count)
+	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", truth(n.ports.listWarnings() != nil))
 	mx, uploads := n.smtp[0].Stats(), n.imap.AppendMemory()
 	count("altmail_smtp_rate_limited_total", "Recipients and messages deferred by the limits in [inbound].", mx.RateLimited)
 	count("altmail_smtp_delayed_recipients_total", "Recipients delayed after many unknown ones.", mx.DelayedRecipients)

@@ -114,6 +114,19 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	gauge("altmail_tls_certificate_end_timestamp_seconds", "When the certificate for mail clients expires.", float64(c.n.cert.leaf("").NotAfter.Unix()))
 	count("altmail_imap_delayed_seconds_total", "Delays imposed on accounts that used more than their share of this node.", uint64(c.n.imap.Stats().Delayed.Seconds()))
 	gauge("altmail_imap_sessions", "IMAP connections open.", float64(c.n.imap.Stats().Open))
+	count("altmail_imap_connections_total", "IMAP connections, including the rejected ones.", logins.Connections)
+	count("altmail_imap_rejected_connections_total", "IMAP connections over a limit.", logins.Refused)
+	count("altmail_imap_failed_handshakes_total", "IMAP connections that ended in the TLS handshake.", logins.HandshakeFailed)
+	sieve := c.n.sieve.Stats()
+	gauge("altmail_managesieve_sessions", "ManageSieve connections open.", float64(sieve.Open))
+	count("altmail_managesieve_connections_total", "ManageSieve connections, including the rejected ones.", sieve.Accepted+sieve.Rejected)
+	count("altmail_managesieve_rejected_connections_total", "ManageSieve connections over a limit.", sieve.Rejected)
+	count("altmail_managesieve_failed_handshakes_total", "ManageSieve connections that ended in the TLS handshake.", sieve.FailedHandshakes)
+	count("altmail_managesieve_logins_total", "Successful ManageSieve logins.", sieve.Logins)
+	count("altmail_managesieve_failed_logins_total", "ManageSieve logins with a wrong user name or password.", sieve.BadLogins)
+	for r, v := range c.n.logins.Counts() {
+		count("altmail_auth_logins_total", "Logins by protocol and result: ok, or the reason in the mail log.", v, "protocol", r.Protocol, "result", r.Result)
+	}
 	for i, s := range c.n.smtp {
 		m, l := s.Stats(), smtpListeners[i]
 		gauge("altmail_smtp_connections", "Connections of mail servers and senders open.", float64(m.Connections), "listener", l)

@@ -100,19 +100,31 @@ func (n *Node) listen(services []service) error {
 	if err != nil {
 		return err
 	}
+	trusted, err := n.cfg.Inbound.TrustedPrefixes()
+	if err != nil {
+		return err
+	}
 	var opened []net.Listener
+	var ports []*mailPort
 	for _, s := range services {
-		l, err := listenAddr(s.addr, time.Duration(n.cfg.KeepAlive.TCP))
+		port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(s.addr, time.Duration(n.cfg.KeepAlive.TCP)) })
 		if err != nil {
 			for _, o := range opened {
 				o.Close()
 			}
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
+		var l net.Listener = port
 		if s.name != "lmtp" { // LMTP has only trusted clients
 			l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
 		}
-		opened = append(opened, l)
+		if s.name == "smtp" {
+			l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies, trusted: trusted}
+		}
+		opened, ports = append(opened, l), append(ports, port)
+	}
+	if !n.cfg.StaleReads {
+		n.bg.Go(func() { n.ports.follow(n.ctx, n.log, ports, n.confirmMajority) })
 	}
 	for i, s := range services {
 		l := opened[i]
@@ -173,7 +185,7 @@ func (n *Node) serveAdmin(cfg *config.Config, s *admin.Server) error {
 	if err != nil {
 		return err
 	}
-	n.admin = []*http.Server{{Handler: n.clock.routes(s.API()), ConnContext: admin.ConnContext, ReadHeaderTimeout: 10 * time.Second}}
+	n.admin = []*http.Server{admin.NewHTTPServer(n.clock.routes(s.API()), true)}
 	n.serveHTTP(l, n.admin[0])
 	if cfg.Admin.HTTP == "" {
 		return nil
@@ -182,7 +194,7 @@ func (n *Node) serveAdmin(cfg *config.Config, s *admin.Server) error {
 	if err != nil {
 		return err
 	}
-	o := &http.Server{Handler: s.Observe(), ReadHeaderTimeout: 10 * time.Second}
+	o := admin.NewHTTPServer(s.Observe(), false)
 	n.admin = append(n.admin, o)
 	n.serveHTTP(l, o)
 	return nil

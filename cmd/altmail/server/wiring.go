@@ -39,6 +39,7 @@ import (
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/incoming"
 	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/managesieve"
 	"altmail.se/altmail/frontend/sasl"
 	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/frontend/smtp"
@@ -96,6 +97,10 @@ type Node struct {
 	policy   authentication
 	junk     filtering
 	imap     *imap.Server
+	sieve    *managesieve.Server
+	logins   auth.LoginCounts
+	ports    mailPorts
+	sources  sources
 	admin    []*http.Server
 	clock    *clock
 
@@ -420,7 +425,7 @@ func (n *Node) frontends(mailLog io.Writer) error {
 			}
 		}
 		if r.role == smtp.Submission {
-			c.Auth, c.Holds, c.Throttle = saslOptions, n.auth.Holds, n.throttle
+			c.Auth, c.Holds, c.Throttle, c.Logins = saslOptions, n.auth.Holds, n.throttle, &n.logins
 		}
 		if r.role == smtp.LMTP {
 			c.TLS = nil
@@ -431,6 +436,7 @@ func (n *Node) frontends(mailLog io.Writer) error {
 		}
 		n.smtp = append(n.smtp, s)
 	}
+	n.imap.Logins.Counts = &n.logins
 	return nil
 }
 

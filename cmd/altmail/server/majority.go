@@ -1,0 +1,204 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
+
+const (
+	// closeAfter is how long a node without a majority keeps its mail ports open. Clients
+	// try the next address of a name only if the connection is refused (P4).
+	closeAfter = 10 * time.Second
+	// majorityEvery is the pause between two checks for a majority, and majorityRetry the
+	// pause after a check that failed.
+	majorityEvery = 2 * time.Second
+	majorityRetry = 100 * time.Millisecond
+)
+
+// mailPort is a listener whose socket can be closed and opened again while Accept waits.
+type mailPort struct {
+	name string
+	addr net.Addr
+	bind func() (net.Listener, error)
+
+	mu      sync.Mutex
+	changed sync.Cond
+	socket  net.Listener // nil while connections are refused
+	failure error        // of the last bind
+	closed  bool
+}
+
+func openMailPort(name string, bind func() (net.Listener, error)) (*mailPort, error) {
+	l, err := bind()
+	if err != nil {
+		return nil, err
+	}
+	p := &mailPort{name: name, addr: l.Addr(), bind: bind, socket: l}
+	p.changed.L = &p.mu
+	return p, nil
+}
+
+// Accept implements net.Listener.
+func (p *mailPort) Accept() (net.Conn, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for !p.closed {
+		l := p.socket
+		if l == nil {
+			p.changed.Wait()
+			continue
+		}
+		p.mu.Unlock()
+		c, err := l.Accept()
+		p.mu.Lock()
+		if err == nil || p.socket == l {
+			return c, err
+		}
+	}
+	return nil, net.ErrClosed
+}
+
+// Addr implements net.Listener.
+func (p *mailPort) Addr() net.Addr { return p.addr }
+
+// Close closes the port for good.
+func (p *mailPort) Close() error {
+	p.mu.Lock()
+	p.closed = true
+	p.mu.Unlock()
+	_, err := p.setOpen(false)
+	return err
+}
+
+// setOpen opens or closes the socket. It reports whether the result is news: an error that
+// follows another one is not.
+func (p *mailPort) setOpen(open bool) (news bool, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	defer p.changed.Broadcast()
+	failed := p.failure != nil
+	switch {
+	case open && p.socket == nil && !p.closed:
+		p.socket, p.failure = p.bind()
+		return failed != (p.failure != nil), p.failure
+	case !open && p.socket != nil:
+		err, p.socket = p.socket.Close(), nil
+	}
+	p.failure = nil
+	return err != nil, err
+}
+
+// mailPorts are the listeners of all mail protocols.
+type mailPorts struct {
+	mu       sync.Mutex
+	all      []*mailPort
+	refusing bool // closed for lack of a majority
+}
+
+// follow closes the ports when confirm has not succeeded for closeAfter, and opens them
+// when it succeeds again. It returns when ctx ends.
+func (m *mailPorts) follow(ctx context.Context, log *slog.Logger, ports []*mailPort, confirm func(context.Context) error) {
+	m.mu.Lock()
+	m.all = ports
+	m.mu.Unlock()
+	for {
+		limited, cancel := context.WithTimeout(ctx, closeAfter)
+		err := confirm(limited)
+		for err != nil && pause(limited, majorityRetry) {
+			err = confirm(limited)
+		}
+		cancel()
+		if ctx.Err() != nil {
+			return
+		}
+		m.update(log, err)
+		if err == nil && !pause(ctx, majorityEvery) {
+			return
+		}
+	}
+}
+
+// update applies the result of a check for a majority to all ports.
+func (m *mailPorts) update(log *slog.Logger, lost error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case lost != nil && !m.refusing:
+		log.Warn("no majority; closing the mail ports so that clients try another node", "err", lost)
+	case lost == nil && m.refusing:
+		log.Info("the majority is back; opening the mail ports")
+	}
+	m.refusing = lost != nil
+	for _, p := range m.all {
+		if news, err := p.setOpen(lost == nil); news && err != nil {
+			log.Error("could not close or reopen a mail port", "service", p.name, "err", err)
+		} else if news {
+			log.Info("a mail port is open again", "service", p.name)
+		}
+	}
+}
+
+// listWarnings returns the lines of cluster status about closed ports.
+func (m *mailPorts) listWarnings() (out []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.refusing {
+		return []string{"its mail ports are closed until it reaches a majority; check the other nodes and the network"}
+	}
+	for _, p := range m.all {
+		p.mu.Lock()
+		if p.failure != nil {
+			out = append(out, fmt.Sprintf("it cannot reopen its %s port and keeps trying: %v; ss -lp shows who holds the port", p.name, p.failure))
+		}
+		p.mu.Unlock()
+	}
+	return out
+}
+
+// confirmMajority takes a read index of the directory and of one mail group. One is enough:
+// a group that fails on all nodes must not stop the accounts of the other groups.
+func (n *Node) confirmMajority(ctx context.Context) error {
+	if err := n.lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	var groups []func(context.Context) error
+	for _, id := range n.node.Mail() {
+		if g, ok := n.node.Group(id); ok {
+			groups = append(groups, g.ReadIndex)
+		}
+	}
+	return confirmAny(ctx, groups)
+}
+
+// confirmAny returns nil as soon as one check does. The checks start one after the other
+// within a second, so that a healthy node needs only the first.
+func confirmAny(ctx context.Context, checks []func(context.Context) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan error, len(checks))
+	for i, check := range checks {
+		go func() {
+			if pause(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
+				results <- check(ctx)
+			} else {
+				results <- ctx.Err()
+			}
+		}()
+	}
+	err := fmt.Errorf("%w: no mail group answers", cluster.ErrUnavailable)
+	for range checks {
+		result := <-results
+		if result == nil {
+			return nil
+		}
+		err = errors.Join(err, result)
+	}
+	return err
+}

@@ -1,0 +1,125 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
+
+// pipeSocket is a listener whose clients are sent over a channel.
+type pipeSocket struct {
+	net.Listener
+	clients chan net.Conn
+	done    chan struct{}
+	open    *atomic.Bool
+}
+
+func (s pipeSocket) Addr() net.Addr { return &net.TCPAddr{} }
+
+func (s pipeSocket) Accept() (net.Conn, error) {
+	select {
+	case c := <-s.clients:
+		return c, nil
+	case <-s.done:
+		return nil, net.ErrClosed
+	}
+}
+
+func (s pipeSocket) Close() error {
+	s.open.Store(false)
+	close(s.done)
+	return nil
+}
+
+func awaitEnd(ctx context.Context) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+func TestPortsFollowTheMajority(t *testing.T) {
+	for name, fail := range map[string]func(context.Context) error{
+		"no answer": awaitEnd,
+		"an error":  func(context.Context) error { return cluster.ErrStopped },
+	} {
+		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { followMajority(t, fail) }) })
+	}
+}
+
+func followMajority(t *testing.T, fail func(context.Context) error) {
+	var open, taken, majority atomic.Bool
+	clients, served := make(chan net.Conn), make(chan error)
+	p, err := openMailPort("imap", func() (net.Listener, error) {
+		if taken.Load() {
+			return nil, errors.New("in use")
+		}
+		open.Store(true)
+		return pipeSocket{clients: clients, done: make(chan struct{}), open: &open}, nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	go func() {
+		for err := error(nil); err == nil; served <- err {
+			_, err = p.Accept()
+		}
+	}()
+	m := new(mailPorts)
+	go m.follow(t.Context(), slog.New(slog.DiscardHandler), []*mailPort{p}, func(ctx context.Context) error {
+		if majority.Load() {
+			return nil
+		}
+		return fail(ctx)
+	})
+	after := func(d time.Duration, want bool, warning string) {
+		t.Helper()
+		<-time.After(d)
+		synctest.Wait()
+		if got := strings.Join(m.listWarnings(), ""); open.Load() != want || !strings.Contains(got, warning) || (got == "") != want {
+			t.Fatalf("open: %t, warnings %q", open.Load(), got)
+		}
+	}
+	after(closeAfter-time.Second, true, "") // the node starts without a majority
+	after(time.Second, false, "until it reaches a majority")
+	taken.Store(true)
+	majority.Store(true)
+	after(closeAfter, false, "cannot reopen its imap port")
+	taken.Store(false)
+	after(majorityEvery, true, "")
+	clients <- nil
+	if err := <-served; err != nil {
+		t.Fatal(err)
+	}
+
+	majority.Store(false)
+	after(closeAfter-time.Second, true, "")
+	after(majorityEvery+time.Second, false, "majority")
+	if err := errors.Join(p.Close(), <-served); !errors.Is(err, net.ErrClosed) {
+		t.Fatal(err)
+	}
+	majority.Store(true)
+	if <-time.After(2 * closeAfter); open.Load() {
+		t.Error("a port was opened after Close")
+	}
+}
+
+func TestOneMailGroupIsEnough(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), closeAfter)
+		defer cancel()
+		checks := []func(context.Context) error{awaitEnd, awaitEnd, func(context.Context) error { return nil }}
+		if err := confirmAny(ctx, checks); err != nil || ctx.Err() != nil {
+			t.Errorf("with one working group: %v, %v", err, ctx.Err())
+		}
+		if confirmAny(ctx, checks[:2]) == nil || confirmAny(t.Context(), nil) == nil {
+			t.Error("confirmed without a working group")
+		}
+	})
+}

@@ -1,0 +1,101 @@
+package server
+
+import (
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+)
+
+// A node warns if more than half of the last sourceWindow connections to port 25, and at
+// least minFromSource, came from one private address.
+const (
+	sourceWindow  = 100
+	minFromSource = 10
+)
+
+// sharedSpace is the network of carrier-grade NAT (RFC 6598).
+var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+// sources notices that source NAT or a proxy hides the addresses of the clients of port 25.
+// SPF, blocklists and the limits per client then see only one address.
+type sources struct {
+	mu     sync.Mutex
+	recent []netip.Addr // a ring of up to sourceWindow
+	next   int
+	hiding netip.Addr // the address that the node warns of
+}
+
+// sourceListener records the clients of a listener.
+type sourceListener struct {
+	net.Listener
+	sources *sources
+	log     *slog.Logger
+	// The health checks of proxies do not count, nor do relays that are trusted by their
+	// own address. A trusted network does not prove that the operator knows of the address.
+	proxies, trusted []netip.Prefix
+}
+
+// Accept implements net.Listener.
+func (l *sourceListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	if remote, ok := c.RemoteAddr().(*net.TCPAddr); ok {
+		a := remote.AddrPort().Addr().Unmap().WithZone("")
+		known := a.IsLoopback() || slices.Contains(l.trusted, netip.PrefixFrom(a, a.BitLen())) ||
+			slices.ContainsFunc(l.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
+		if !known && l.sources.record(a) {
+			l.log.Warn(describeHiding(a))
+		}
+	}
+	return c, nil
+}
+
+// record adds a client and reports whether a warning about it begins.
+func (s *sources) record(a netip.Addr) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.recent) < sourceWindow {
+		s.recent = append(s.recent, a)
+	}
+	s.recent[s.next], s.next = a, (s.next+1)%sourceWindow
+	count := func(a netip.Addr) (n int) {
+		for _, b := range s.recent {
+			if a == b {
+				n++
+			}
+		}
+		return n
+	}
+	// The warning ends at a quarter, so that it does not come and go.
+	if s.hiding.IsValid() && 4*count(s.hiding) <= len(s.recent) {
+		s.hiding = netip.Addr{}
+	}
+	if a == s.hiding || !a.IsPrivate() && !a.IsLinkLocalUnicast() && !sharedSpace.Contains(a) {
+		return false
+	}
+	if n := count(a); n < minFromSource || 2*n <= len(s.recent) {
+		return false
+	}
+	s.hiding = a
+	return true
+}
+
+// listWarnings returns the lines of cluster status about hidden clients.
+func (s *sources) listWarnings() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.hiding.IsValid() {
+		return nil
+	}
+	return []string{describeHiding(s.hiding)}
+}
+
+func describeHiding(a netip.Addr) string {
+	return fmt.Sprintf("most SMTP clients have the private address %s, so senders cannot be checked; "+
+		"turn off source NAT, set proxy.from for a proxy, or list this address in inbound.trusted if it is your own relay", a)
+}
