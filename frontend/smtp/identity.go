@@ -57,6 +57,12 @@ func (c *identity) originator(name string, value []byte) *gosmtp.SMTPError {
 		return c.owned(value)
 	case role == MX && name == "from":
 		return c.findLocal(value)
+	case role == LMTP && name == "from":
+		// The MTA's checks are unknown here. The message is neither marked nor refused,
+		// but a forwarded copy would pass DMARC by this cluster's SPF record (P11).
+		if answer := c.findLocal(value); answer != nil || c.unproven != "" {
+			c.tx.impostor, c.unproven = true, ""
+		}
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	gosmtp "github.com/emersion/go-smtp"
@@ -72,7 +73,8 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
 	if out != nil && tx.from == "" {
 		// A bounce of a forwarded message goes to the account that forwarded it.
-		a, err := out.Lookup.Returned(local, domain, cfg.now())
+		// Its age goes by the state time, which a jump of the clock does not move (H21).
+		a, err := out.Lookup.Returned(local, domain, time.UnixMilli(int64(out.Lookup.Time(cluster.Directory))))
 		if err == nil {
 			r.returned = true
 			local, domain, _ = splitPath(a.Address())

@@ -57,7 +57,11 @@ func (p *provider) connect(role Role) *client {
 		}
 	})
 	c := dial(p, addr)
-	c.talk("S: 220\nC: EHLO laptop.example\nS: 250")
+	hello := "EHLO"
+	if role == LMTP {
+		hello = "LHLO"
+	}
+	c.talk("S: 220\nC: " + hello + " laptop.example\nS: 250")
 	if role == Submission {
 		c.talk("C: AUTH PLAIN " + b64("\x00anna@here.example\x00secret") + "\nS: 235")
 	}
@@ -203,6 +207,7 @@ func TestForgedLocalFromIsNotForwarded(t *testing.T) {
 	for _, from := range []string{"bo@here.example", "bo@billing.here.example", "bo@bank.example", "bo@billing.bank.example"} {
 		c.talk(dialogue("<x@example.com>", "<anna@here.example>", "From: "+from, "250"))
 	}
+	p.connect(LMTP).talk(dialogue("<x@example.com>", "<anna@here.example>", "From: bo@here.example", "250"))
 	p.queue(0)
-	p.inbox(p.anna, 4)
+	p.inbox(p.anna, 5)
 }
