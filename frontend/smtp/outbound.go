@@ -73,8 +73,9 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
 	if out != nil && tx.from == "" {
 		// A bounce of a forwarded message goes to the account that forwarded it.
-		// Its age goes by the state time, which a jump of the clock does not move (H21).
-		a, err := out.Lookup.Returned(local, domain, time.UnixMilli(int64(out.Lookup.Time(cluster.Directory))))
+		// The state time keeps a jump of the clock from expiring the address (H21).
+		now := min(cfg.now().UnixMilli(), int64(out.Lookup.Time(cluster.Directory)))
+		a, err := out.Lookup.Returned(local, domain, time.UnixMilli(now))
 		if err == nil {
 			r.returned = true
 			local, domain, _ = splitPath(a.Address())
