@@ -1,11 +1,13 @@
 package machine
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -157,16 +159,70 @@ func (db *DB) Flush() error {
 	return nil
 }
 
-// Compact rewrites every range of every group, so that deleted rows leave the disk
-// (P6, R17). It may take long; it stops when ctx ends.
+// Compact rewrites every table, so that deleted rows leave the disk and no file needs
+// an older file key (P6, R17). It may take long; it stops when ctx ends.
 func (db *DB) Compact(ctx context.Context) error {
+	names, err := db.fs.List(db.dir)
+	if err != nil {
+		return fmt.Errorf("state: compact: %w", err)
+	}
+	old := make(map[string]bool, len(names))
+	for _, name := range names {
+		old[name] = true
+	}
 	if err := db.Flush(); err != nil {
 		return err
 	}
 	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceLocal + 1}, true); err != nil {
 		return fmt.Errorf("state: compact: %w", err)
 	}
+	if err := db.rewriteTables(ctx, old); err != nil {
+		return fmt.Errorf("state: compact: %w", err)
+	}
 	return db.renewOptions()
+}
+
+// rewriteBytes limits the tables that rewriteTables passes to one compaction, which
+// needs that much free space.
+const rewriteBytes = 128 << 20
+
+// rewriteTables rewrites the tables whose files are in old. Pebble's Compact only moves
+// or skips a table that nothing above it overlaps, such as the rows of dormant accounts.
+// So each gets a tombstone first. It deletes range keys, which the state never has, and
+// leaves all rows alone.
+func (db *DB) rewriteTables(ctx context.Context, old map[string]bool) error {
+	marked := map[pebble.TableNum]bool{}
+	for {
+		levels, err := db.p.SSTables()
+		if err != nil {
+			return err
+		}
+		tables := slices.DeleteFunc(slices.Concat(levels...), func(t pebble.SSTableInfo) bool {
+			return !old[t.BackingSSTNum.String()+".sst"]
+		})
+		if len(tables) == 0 {
+			return nil
+		}
+		slices.SortFunc(tables, func(a, b pebble.SSTableInfo) int { return bytes.Compare(a.Smallest.UserKey, b.Smallest.UserKey) })
+		var end []byte
+		var size uint64
+		for _, t := range tables {
+			if size += t.Size; end != nil && size > rewriteBytes {
+				break
+			}
+			if marked[t.FileNum] {
+				return fmt.Errorf("table %s was not rewritten", t.FileNum)
+			}
+			marked[t.FileNum] = true
+			end = append(slices.Clone(t.Smallest.UserKey), 0)
+			if err := db.p.RangeKeyDelete(t.Smallest.UserKey, end, pebble.NoSync); err != nil {
+				return err
+			}
+		}
+		if err := db.p.Compact(ctx, tables[0].Smallest.UserKey, end, true); err != nil {
+			return err
+		}
+	}
 }
 
 // renewOptions rewrites Pebble's options file, so that it needs no old key. Pebble

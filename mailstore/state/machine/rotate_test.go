@@ -12,6 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/cryptfs"
+	"altmail.se/altmail/mailstore/state/statetest"
 )
 
 // fileKeys are file keys of several epochs; one that is dropped is gone at
@@ -159,4 +160,32 @@ func afterLoss(t *testing.T, fs vfs.FS, synced uint64, digests map[uint64]cluste
 		err = fmt.Errorf("at %d with digest %s, recomputed %s; synced to %d, digest there %s", at, d, got, synced, digests[at])
 	}
 	return errors.Join(err, m.Close(), db.Close())
+}
+
+// TestCompactRewritesDormantTables: tables that no new write overlaps must leave their
+// file key too. One of them has a single row, so no other key lies within its bounds.
+func TestCompactRewritesDormantTables(t *testing.T) {
+	mem := vfs.NewMem()
+	keys := &fileKeys{now: 1, keys: map[uint32]bool{1: true}}
+	r := newRig(t, cryptfs.New(mem, keys))
+	single := localPrefix(7, localCheck)
+	statetest.NoError(t, r.db.p.Set(single, []byte("kept"), nil))
+	statetest.NoError(t, r.db.Compact(t.Context()))
+	fill(r, 20)
+	for range 3 {
+		keys.next()
+		statetest.NoError(t, r.db.Compact(t.Context()))
+		r.db.p.TestOnlyWaitForCleaning()
+		used, err := cryptfs.EpochsInUse(mem, "state")
+		statetest.NoError(t, err)
+		if len(used) != 1 || used[keys.now] == 0 {
+			t.Fatalf("files by key: %v, want only key %d", used, keys.now)
+		}
+	}
+	v, closer, err := r.db.p.Get(single)
+	statetest.NoError(t, err)
+	defer closer.Close()
+	if string(v) != "kept" || r.rows(tabToy) != 20 {
+		t.Errorf("rows changed: %q and %d others", v, r.rows(tabToy))
+	}
 }
