@@ -41,7 +41,10 @@ type Journal struct {
 
 	// files is held while a file is activated or removed, so that a crash always leaves
 	// a contiguous run of the newest files.
-	files sync.Mutex
+	files      sync.Mutex
+	extentFile vfs.File
+	extent     extent // under files: the newest copy in extentFile
+	slot       int64  // under files: where that copy is
 
 	mu      sync.Mutex
 	work    sync.Cond // wakes the writer
@@ -377,7 +380,7 @@ func (j *Journal) Close() error {
 	files := slices.Concat(j.segs, j.free)
 	j.segs, j.free = nil, nil
 	j.mu.Unlock()
-	var errs []error
+	errs := []error{j.extentFile.Close()}
 	for _, s := range files {
 		errs = append(errs, s.file.Close())
 	}

@@ -2,7 +2,6 @@ package journal
 
 import (
 	"bytes"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"os"
@@ -140,7 +139,7 @@ func TestReuse(t *testing.T) {
 	}
 	names, err := fs.List("journal")
 	must(t, err)
-	if len(names) > 4 { // Segments, and the one Open begins with
+	if len(names) > 5 { // Segments, the one Open begins with, and the extent
 		t.Errorf("%d files: %v", len(names), names)
 	}
 	must(t, j.Close())
@@ -170,7 +169,7 @@ func TestRestarts(t *testing.T) {
 		must(t, j.Close())
 		names, err := fs.List("journal")
 		must(t, err)
-		if len(names) > keepFree+1 {
+		if len(names) > keepFree+2 { // with the active file and the extent
 			t.Fatalf("start %d: %v", i, names)
 		}
 	}
@@ -419,7 +418,7 @@ func TestGolden(t *testing.T) {
 	rec := make([]byte, span(5))
 	copy(rec[recHeader:], "hello")
 	putRecord(rec, record{lsn: 7, durable: 3, stream: Stream{9, KindBody}, size: 5})
-	got := fmt.Sprintf("%s\n%s\n", hex.EncodeToString(h[:]), hex.EncodeToString(rec))
+	got := fmt.Sprintf("%x\n%x\n%x\n", h, rec, extent{oldest: 3, newest: 7, serial: 9, size: 2 << 20}.encode())
 	want, err := os.ReadFile("testdata/golden.txt")
 	if err != nil || got != string(want) {
 		t.Errorf("golden bytes differ (%v):\n%s", err, got)

@@ -23,7 +23,8 @@ type found struct {
 }
 
 // Open opens or creates the journal in dir. Its records are available to Replay until
-// Settle. Open returns ErrDamaged if a synced record is unreadable.
+// Settle. Open returns ErrDamaged if a synced record is unreadable, or a file is missing
+// or truncated.
 func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 	if err := o.fill(); err != nil {
 		return nil, err
@@ -42,6 +43,9 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 	j.work.L, j.room.L = &j.mu, &j.mu
 	if err := j.open(); err != nil {
 		var errs []error
+		if j.extentFile != nil {
+			errs = append(errs, j.extentFile.Close())
+		}
 		for _, s := range append(j.segs, j.free...) {
 			errs = append(errs, s.file.Close())
 		}
@@ -56,6 +60,9 @@ func (j *Journal) open() error {
 		return err
 	}
 	if err := j.list(); err != nil {
+		return err
+	}
+	if err := j.openExtent(); err != nil {
 		return err
 	}
 	if len(j.segs) == 0 {
@@ -113,8 +120,8 @@ func (j *Journal) list() error {
 		if err != nil {
 			return err
 		}
-		s := &segment{name: name, file: f, last: make(map[Stream]uint64)}
-		id, base, size, ok, err := readSegHeader(f)
+		s := &segment{name: name, serial: uint32(serial), file: f, last: make(map[Stream]uint64)}
+		id, ok, err := s.readHeaders()
 		if err != nil {
 			j.free = append(j.free, s)
 			return err
@@ -122,16 +129,15 @@ func (j *Journal) list() error {
 		switch {
 		case ok:
 			if len(j.segs) == 0 {
-				j.o.SegmentSize = size // keep the size of an earlier configuration
+				j.o.SegmentSize = s.size // keep the size of an earlier configuration
 				j.id = id
 			}
 			if id != j.id {
 				j.free = append(j.free, s)
 				return fmt.Errorf("%w: %s is a file of another journal", ErrDamaged, name)
 			}
-			s.base = base
 			j.segs = append(j.segs, s)
-		case size != j.o.SegmentSize:
+		case s.size != j.o.SegmentSize:
 			// Its creation was interrupted, or it is free and has another size.
 			if err := errors.Join(f.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, name))); err != nil {
 				return err
@@ -147,30 +153,31 @@ func (j *Journal) list() error {
 	return nil
 }
 
-// readSegHeader returns the newest valid one of the two headers.
-func readSegHeader(f vfs.File) (id ID, base uint64, size int64, ok bool, err error) {
-	st, err := f.Stat()
+// readHeaders reads the two headers of a file. The newest valid one gives its base; ok
+// is false if there is none.
+func (s *segment) readHeaders() (id ID, ok bool, err error) {
+	st, err := s.file.Stat()
 	if err != nil {
-		return id, 0, 0, false, err
+		return id, false, err
 	}
-	size = st.Size()
+	if s.size = st.Size(); s.size < 2*segHeader {
+		return id, false, nil
+	}
 	var h [segHeader]byte
-	for _, off := range []int64{0, size - segHeader} {
-		if off < 0 || size < 2*segHeader {
-			continue
+	for _, off := range []int64{0, s.size - segHeader} {
+		if _, err := s.file.ReadAt(h[:], off); err != nil && !errors.Is(err, io.EOF) {
+			return id, false, err
 		}
-		if _, err := f.ReadAt(h[:], off); err != nil && !errors.Is(err, io.EOF) {
-			return id, 0, 0, false, err
-		}
-		who, b, good, err := parseSegHeader(h[:])
+		who, base, good, err := parseSegHeader(h[:])
 		if err != nil {
-			return id, 0, 0, false, err
+			return id, false, err
 		}
 		if good {
-			id, base, ok = who, max(base, b), true
+			id, ok = who, true
+			s.base, s.trailer, s.tracked = max(s.base, base), off > 0, s.tracked || h[offTracked] == 1
 		}
 	}
-	return id, base, size, ok, nil
+	return id, ok, nil
 }
 
 // scan reads all records in order and returns where they end.
@@ -319,6 +326,9 @@ func (j *Journal) trim(keep int) error {
 		s := j.free[0]
 		j.free = j.free[1:]
 		j.mu.Unlock()
+		if err := j.releaseFile(s); err != nil {
+			return errors.Join(j.fail(err), s.file.Close())
+		}
 		if err := errors.Join(s.file.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, s.name)), j.syncDir()); err != nil {
 			return fmt.Errorf("journal: removing a file: %w", err)
 		}

@@ -11,11 +11,17 @@ import (
 // segment is one file of the journal. Segments are reused because overwriting changes
 // no file system metadata, which about halves the cost of fdatasync.
 type segment struct {
-	name string
-	file vfs.File
-	base uint64            // LSN of its first record
-	used int64             // bytes written since the last reuse, including the header
-	last map[Stream]uint64 // per stream the end of its last record here
+	name   string
+	serial uint32
+	file   vfs.File
+	base   uint64            // LSN of its first record
+	used   int64             // bytes written since the last reuse, including the header
+	last   map[Stream]uint64 // per stream the end of its last record here
+
+	// as Open found the file
+	size    int64
+	trailer bool // the second header is valid
+	tracked bool // a header says that the journal has an extent file
 }
 
 func segName(serial uint32) string { return fmt.Sprintf("%08x.journal", serial) }
@@ -23,7 +29,7 @@ func segName(serial uint32) string { return fmt.Sprintf("%08x.journal", serial) 
 // newSegment makes a file and fills it, so that writing to it later changes
 // nothing but its content.
 func (j *Journal) newSegment(serial uint32) (s *segment, err error) {
-	s = &segment{name: segName(serial)}
+	s = &segment{name: segName(serial), serial: serial}
 	path := j.fs.PathJoin(j.dir, s.name)
 	f, err := j.fs.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -244,6 +250,8 @@ func (j *Journal) use(base uint64, fresh bool) error {
 		} else if err != nil {
 			return fmt.Errorf("making a segment: %w", err)
 		}
+	} else if err := j.releaseFile(s); err != nil {
+		return errors.Join(err, s.file.Close())
 	}
 	if err := j.begin(s, base); err != nil {
 		return err
@@ -252,7 +260,7 @@ func (j *Journal) use(base uint64, fresh bool) error {
 	j.segs = append(j.segs, s)
 	j.ask(false)
 	j.mu.Unlock()
-	return nil
+	return j.saveExtent()
 }
 
 // begin starts using a segment at base. It syncs both headers before any old record is

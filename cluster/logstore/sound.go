@@ -133,6 +133,12 @@ func (w *walk) page(p branch) error {
 		w.seen[id+1+o] = true
 	}
 	total := int64(overflow+1) * w.size
+	if overflow > 0 {
+		// The file may be cut within the page. bbolt would fault on its memory map.
+		if err := w.readAt(id, make([]byte, 1), total-1); err != nil {
+			return err
+		}
+	}
 	if table := boltHeader + count*boltElement; table > total {
 		return w.bad(id, "has too many elements")
 	} else if table > w.size {

@@ -80,3 +80,29 @@ func TestDamagedPages(t *testing.T) {
 	}
 	t.Logf("noticed at the start: %d", noticed)
 }
+
+// TestTruncatedFile: a file that is cut anywhere, even within a large entry, is reported
+// as damaged or still has every entry.
+func TestTruncatedFile(t *testing.T) {
+	o := testOptions(t.TempDir())
+	s := mustOpen(t, o)
+	page := os.Getpagesize()
+	must(t, s.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))
+	must(t, s.Compact()) // puts the entry at the end of the file
+	must(t, s.Close())
+	path := filepath.Join(o.Dir, FileName)
+	good, err := os.ReadFile(path)
+	must(t, err)
+	o.Create, o.OnError = false, nil
+	for size := page / 2; size < min(len(good), 32*page); size += page / 2 {
+		must(t, errors.Join(os.Remove(path), os.WriteFile(path, good[:size], 0o600)))
+		s, err := Open(o)
+		if errors.Is(err, ErrDamaged) {
+			continue
+		}
+		must(t, err)
+		if err := errors.Join(s.GetLog(1, new(raft.Log)), s.Close()); err != nil {
+			t.Fatalf("cut to %d bytes: %v", size, err)
+		}
+	}
+}

@@ -62,7 +62,9 @@ func openOffline(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupI
 		o.opened = append(o.opened, m.Close)
 		o.machines[g] = m
 	}
-	if o.journal, err = journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: die}); err != nil {
+	if o.journal, err = journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: die}); errors.Is(err, journal.ErrDamaged) {
+		return o, fmt.Errorf("%w; start the node once, so that it moves the journal aside", err)
+	} else if err != nil {
 		return o, err
 	}
 	o.opened = append(o.opened, o.journal.Close)
