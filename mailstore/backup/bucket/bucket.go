@@ -58,7 +58,8 @@ func Is(name string) bool {
 }
 
 // Bucket is a repository's storage in a bucket. An object there is written whole
-// or not at all, and durable when the server has answered.
+// or not at all. The server's answer does not prove that it is stored; package repo
+// reads it back.
 type Bucket struct {
 	c      *minio.Client
 	name   string
@@ -124,8 +125,32 @@ func (b *Bucket) List(ctx context.Context, folder string) (out []repo.File, err 
 	return out, err
 }
 
-// Read implements repo.Storage.
-func (b *Bucket) Read(ctx context.Context, name string, off, n int64) (_ []byte, err error) {
+// Read implements repo.Storage. A download that breaks off is repeated. If it keeps
+// ending at the same byte, the object is damaged: Garage 2.2.0 answers so for blocks that
+// it confirmed on a full disk.
+func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	const attempts = 3
+	var ends []int
+	for {
+		out, err := b.download(ctx, name, off, n)
+		if err == nil {
+			return out, nil
+		}
+		if !errors.Is(err, io.ErrUnexpectedEOF) {
+			return nil, err
+		}
+		if ends = append(ends, len(out)); len(ends) < attempts {
+			continue
+		}
+		if slices.Min(ends) == slices.Max(ends) {
+			err = fmt.Errorf("%w: the server sends only part of %s", repo.ErrDamaged, name)
+		}
+		return nil, err
+	}
+}
+
+// download is one attempt of Read. After an error it returns the bytes that did arrive.
+func (b *Bucket) download(ctx context.Context, name string, off, n int64) (_ []byte, err error) {
 	if n == 0 {
 		return nil, nil // a range of nothing can't be asked for
 	}
@@ -146,7 +171,7 @@ func (b *Bucket) Read(ctx context.Context, name string, off, n int64) (_ []byte,
 	defer func() { err = errors.Join(err, r.Close()) }()
 	out, err := io.ReadAll(r)
 	if err != nil {
-		return nil, readError(name, err)
+		return out, readError(name, err)
 	}
 	if n > 0 && int64(len(out)) != n {
 		return nil, fmt.Errorf("%w: %s ends too early", repo.ErrDamaged, name)

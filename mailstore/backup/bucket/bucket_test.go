@@ -245,3 +245,27 @@ func TestAddress(t *testing.T) {
 		}
 	}
 }
+
+// TestBrokenDownload: Garage 2.2.0 answers a GET for blocks that it could not store with
+// 200 and then closes the connection. Only a repeated break means damage.
+func TestBrokenDownload(t *testing.T) {
+	var breaks atomic.Int64
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Last-Modified", time.Now().UTC().Format(http.TimeFormat))
+		w.Header().Set("Content-Length", "8")
+		fmt.Fprint(w, "half")
+		if breaks.Add(-1) < 0 {
+			fmt.Fprint(w, "rest")
+		}
+	}))
+	defer s.Close()
+	b := open(t, "s3+http://"+strings.TrimPrefix(s.URL, "http://")+"/mail?region=garage")
+	breaks.Store(1)
+	if got, err := b.Read(t.Context(), "packs/one", 0, -1); err != nil || string(got) != "halfrest" {
+		t.Errorf("after one break: %q, %v", got, err)
+	}
+	breaks.Store(100)
+	if _, err := b.Read(t.Context(), "packs/one", 0, -1); !errors.Is(err, repo.ErrDamaged) {
+		t.Errorf("after repeated breaks: %v", err)
+	}
+}

@@ -109,8 +109,11 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		return nil, err
 	}
 	defer func() {
-		// Flush even after cancellation.
-		err = errors.Join(err, p.w.Flush(context.WithoutCancel(ctx)), p.w.Close())
+		if !errors.Is(err, repo.ErrNotStored) {
+			// Flush even after cancellation.
+			err = errors.Join(err, p.w.Flush(context.WithoutCancel(ctx)))
+		}
+		err = errors.Join(err, p.w.Close())
 	}()
 	for name, err := range p.w.Bad {
 		o.Log.Warn("the repository is damaged; pulling the lost data again", "file", name, "err", err)

@@ -105,7 +105,7 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, tell func(done, a
 	if b, err = json.Marshal(todo); err != nil {
 		return p, err
 	}
-	if err := w.st.Write(ctx, planName, b); err != nil {
+	if err := writeChecked(ctx, w.st, planName, false, b); err != nil {
 		return p, err
 	}
 	for _, name := range todo.Snapshots {
@@ -242,7 +242,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 	p.Bytes = max(0, before-after)
 	var err error
 	if len(list) > 0 {
-		err = w.st.Write(ctx, replacedName, list)
+		err = writeChecked(ctx, w.st, replacedName, false, list)
 	} else {
 		err = w.st.Remove(ctx, replacedName)
 	}
@@ -283,6 +283,7 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 			}
 		}
 	}
+	var unread error
 	for _, n := range order {
 		if !holds[w.packs[n]] {
 			continue
@@ -296,7 +297,10 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 			continue
 		}
 		pack, err := w.st.Read(ctx, packFolder+"/"+w.packs[n].String(), 0, w.sizes[w.packs[n]])
-		if err != nil {
+		if errors.Is(err, ErrDamaged) {
+			unread = err
+			continue
+		} else if err != nil {
 			return err
 		}
 		for _, e := range es {
@@ -305,6 +309,9 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 				delete(open, k)
 			}
 		}
+	}
+	if len(open) > 0 {
+		return unread // the only good copy may be in the pack that was not read
 	}
 	return nil
 }

@@ -265,15 +265,25 @@ func mustPrune(t *testing.T, w *Writer, leave ...*Snapshot) {
 	noError(t, err)
 }
 
-// lossy is a storage that confirms the write of a pack and keeps something else.
+// lossy is a storage that confirms the write of a pack and keeps something else. It
+// answers reads of whole files from its cache.
 type lossy struct {
 	Storage
-	keep func([]byte) []byte
+	keep  func([]byte) []byte
+	cache map[string][]byte
+}
+
+func (l lossy) Read(ctx context.Context, name string, off, n int64) ([]byte, error) {
+	if b, ok := l.cache[name]; ok && n < 0 {
+		return b, nil
+	}
+	return l.Storage.Read(ctx, name, off, n)
 }
 
 func (l lossy) Write(ctx context.Context, name string, parts ...[]byte) error {
 	b := slices.Concat(parts...)
 	if strings.HasPrefix(name, packFolder+"/") {
+		l.cache[name] = slices.Clone(b)
 		b = l.keep(b)
 	}
 	return l.Storage.Write(ctx, name, b)
@@ -298,7 +308,7 @@ func TestPruneLosesNewPacks(t *testing.T) {
 			noError(t, err)
 			second, err := a.store(ctx, w, stays, time.UnixMilli(1700000000001))
 			noError(t, err)
-			w.st = lossy{st, keep}
+			w.st = lossy{st, keep, map[string][]byte{}}
 			mustPrune(t, w, first)
 			w.st = st
 			mustPrune(t, w)

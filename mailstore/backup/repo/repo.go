@@ -21,11 +21,12 @@ type Repo struct {
 	st  Storage
 	cfg config
 
-	packs   []ID           // by number
-	sizes   map[ID]int64   // of the packs that are there
-	objects map[object]loc // where each is
-	indexes []ID           // index files that were read
-	loose   []packIndex    // packs that no index file names
+	packs      []ID           // by number
+	sizes      map[ID]int64   // of the packs that are there
+	objects    map[object]loc // where each is
+	indexes    []ID           // index files that were read
+	loose      []packIndex    // packs that no index file names
+	unreadable map[ID]error   // packs whose objects a pull treats as missing, and why
 	// Bad are files that could not be read when it was opened, and why.
 	Bad map[string]error
 
@@ -89,7 +90,7 @@ func create(ctx context.Context, st Storage, cluster string) error {
 	if err != nil {
 		return err
 	}
-	return st.Write(ctx, configName, append(b, '\n'))
+	return writeChecked(ctx, st, configName, false, append(b, '\n'))
 }
 
 // ID names the repository.
@@ -135,6 +136,9 @@ func (r *Repo) read(ctx context.Context) (whole bool, err error) {
 		r.sizes[id] = f.Size
 	}
 	known := map[ID]bool{}
+	for id, err := range r.unreadable {
+		known[id], r.Bad[packFolder+"/"+id.String()] = true, err
+	}
 	for _, f := range indexes {
 		name := indexFolder + "/" + f.Name
 		id, err := parseID(f.Name)

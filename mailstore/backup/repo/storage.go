@@ -39,11 +39,12 @@ type Storage interface {
 
 // The errors of this package.
 var (
-	ErrMissing = errors.New("not in the repository")
-	ErrDamaged = errors.New("damaged backup data")
-	ErrLocked  = errors.New("another pull or prune is running")
-	ErrNoRepo  = errors.New("not a backup repository")
-	ErrExists  = errors.New("not empty")
-	ErrOther   = errors.New("the repository holds another cluster's backups")
-	ErrVersion = errors.New("the repository was written by a newer version; upgrade altmail")
+	ErrMissing   = errors.New("not in the repository")
+	ErrDamaged   = errors.New("damaged backup data")
+	ErrNotStored = errors.New("the storage accepted a file but does not return it; check its free space")
+	ErrLocked    = errors.New("another pull or prune is running")
+	ErrNoRepo    = errors.New("not a backup repository")
+	ErrExists    = errors.New("not empty")
+	ErrOther     = errors.New("the repository holds another cluster's backups")
+	ErrVersion   = errors.New("the repository was written by a newer version; upgrade altmail")
 )

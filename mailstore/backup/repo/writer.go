@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -32,7 +33,8 @@ type Writer struct {
 
 // NewWriter takes the lock of the repository in st and opens it; one that is
 // not there is made, unless no cluster is named. ErrLocked: somebody else writes.
-// ErrOther: it holds another cluster's backups. Close it.
+// ErrOther: it holds another cluster's backups. With a cluster, the objects of
+// unreadable packs count as missing. Close it.
 func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err error) {
 	if cluster == "" { // locking would create folders where there is no repository
 		if _, err := st.Read(ctx, configName, 0, -1); errors.Is(err, ErrMissing) {
@@ -64,7 +66,13 @@ func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err 
 	if cluster != "" && r.Cluster() != Lineage(cluster) {
 		return nil, fmt.Errorf("%w: it belongs to %s, not to %s", ErrOther, r.Cluster(), Lineage(cluster))
 	}
-	return &Writer{Repo: r, release: release}, nil
+	w := &Writer{Repo: r, release: release}
+	if cluster != "" {
+		if err := w.checkPacks(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return w, nil
 }
 
 // Put adds an object that is not here. It may be lost until Flush. id and
@@ -99,7 +107,7 @@ func (w *Writer) Put(ctx context.Context, k Kind, id ID, data []byte) error {
 // pendingPack stands for the pack that is being filled.
 const pendingPack = 1<<32 - 1
 
-// Flush makes all objects added by Put durable.
+// Flush makes all objects added by Put durable, and reads them back.
 func (w *Writer) Flush(ctx context.Context) error {
 	if len(w.entries) > 0 {
 		tail := packTail(w.entries)
@@ -107,7 +115,8 @@ func (w *Writer) Flush(ctx context.Context) error {
 		h.Write(w.buf)
 		h.Write(tail)
 		id := ID(h.Sum(nil))
-		if err := w.st.Write(ctx, packFolder+"/"+id.String(), w.buf, tail); err != nil {
+		_, existed := w.sizes[id]
+		if err := writeChecked(ctx, w.st, packFolder+"/"+id.String(), existed, w.buf, tail); err != nil {
 			return err
 		}
 		p := packIndex{id, slices.Clone(w.entries)}
@@ -117,6 +126,7 @@ func (w *Writer) Flush(ctx context.Context) error {
 		w.sizes[id] = int64(len(w.buf) + len(tail))
 		w.add(p)
 		delete(w.Bad, packFolder+"/"+id.String())
+		delete(w.unreadable, id)
 		w.loose = append(w.loose, p)
 		w.buf, w.entries = w.buf[:0], w.entries[:0]
 	}
@@ -127,9 +137,9 @@ func (w *Writer) Flush(ctx context.Context) error {
 }
 
 // index writes an index file for the unindexed packs, and merges the index files when
-// there are many.
+// there are many, or when readers must prefer new copies to those in unreadable packs.
 func (w *Writer) index(ctx context.Context) error {
-	if len(w.indexes) >= maxIndexes {
+	if len(w.indexes) >= maxIndexes || len(w.unreadable) > 0 && len(w.loose) > 0 {
 		return w.reindex(ctx)
 	}
 	if len(w.loose) == 0 {
@@ -147,17 +157,23 @@ func (w *Writer) index(ctx context.Context) error {
 func (w *Writer) writeIndex(ctx context.Context, ps []packIndex) (ID, error) {
 	b := encodeIndex(ps)
 	id := ID(sha256.Sum256(b))
-	return id, w.st.Write(ctx, indexFolder+"/"+id.String(), b)
+	return id, writeChecked(ctx, w.st, indexFolder+"/"+id.String(), slices.Contains(w.indexes, id), b)
 }
 
 // reindex writes one index file of all packs that are there, then removes the
 // others, the unreadable ones too: what they said is in the new one.
 func (w *Writer) reindex(ctx context.Context) error {
 	var ps []packIndex
+	last := map[ID]int{} // 1 for damaged packs: readers use the first copy of an object
 	for id := range w.sizes {
-		es, err := w.readTail(ctx, id)
+		var es []entry
+		err := ErrDamaged
+		if w.unreadable[id] == nil {
+			es, err = w.readTail(ctx, id)
+		}
 		if errors.Is(err, ErrDamaged) {
 			// Verify reports this pack. Only the old index files still list its objects.
+			last[id] = 1
 			es, err = w.told(ctx, id)
 		}
 		if err != nil {
@@ -167,7 +183,9 @@ func (w *Writer) reindex(ctx context.Context) error {
 			ps = append(ps, packIndex{id, es})
 		}
 	}
-	slices.SortFunc(ps, func(a, b packIndex) int { return slices.Compare(a.pack[:], b.pack[:]) })
+	slices.SortFunc(ps, func(a, b packIndex) int {
+		return cmp.Or(last[a.pack]-last[b.pack], slices.Compare(a.pack[:], b.pack[:]))
+	})
 	id, err := w.writeIndex(ctx, ps)
 	if err != nil {
 		return err
@@ -242,7 +260,7 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	if lost > 0 {
 		return fmt.Errorf("%w: %d objects of the snapshot", ErrMissing, lost)
 	}
-	if err := w.st.Write(ctx, snapshotName(read), b); err != nil {
+	if err := writeChecked(ctx, w.st, snapshotName(read), false, b); err != nil {
 		return err
 	}
 	*s = *read

@@ -1,0 +1,85 @@
+package repo
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// writeChecked writes a file and reads all of it back, because a full S3 server may
+// confirm and list a file that it did not store. If the check fails, it returns
+// ErrNotStored and removes the file. A file that existed before stays, since the read may
+// have failed by accident.
+func writeChecked(ctx context.Context, st Storage, name string, existed bool, parts ...[]byte) error {
+	if err := st.Write(ctx, name, parts...); err != nil {
+		return err
+	}
+	b, err := st.Read(ctx, name, 0, -1)
+	same := true
+	for _, p := range parts {
+		if b, same = bytes.CutPrefix(b, p); !same {
+			break
+		}
+	}
+	if err == nil && (!same || len(b) > 0) {
+		err = errors.New("its content differs")
+	}
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return ctx.Err() // the next pull checks a pack that no index names
+	}
+	// The cause is not wrapped: callers take ErrMissing and ErrDamaged for older damage.
+	err = fmt.Errorf("%s: %w: %s: %v", st, ErrNotStored, name, err)
+	if existed {
+		return err
+	}
+	return errors.Join(err, st.Remove(ctx, name))
+}
+
+// parallelReads is how many packs checkPacks reads at once.
+const parallelReads = 8
+
+// checkPacks forgets the objects of unreadable packs, so that they are fetched again.
+// It reads the end of every pack, and all of a pack that no index names, because its
+// writer may have died before reading it back. It removes nothing.
+func (w *Writer) checkPacks(ctx context.Context) error {
+	loose := map[ID]bool{}
+	for _, p := range w.loose {
+		loose[p.pack] = true
+	}
+	var mu sync.Mutex
+	var work errgroup.Group
+	work.SetLimit(parallelReads)
+	w.unreadable = map[ID]error{}
+	for _, id := range w.packs {
+		work.Go(func() error {
+			if err := w.checkPack(ctx, id, loose[id]); err != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				w.unreadable[id] = err
+			}
+			return ctx.Err()
+		})
+	}
+	if err := work.Wait(); err != nil || len(w.unreadable) == 0 {
+		return err
+	}
+	return w.load(ctx)
+}
+
+func (w *Writer) checkPack(ctx context.Context, id ID, all bool) error {
+	if all {
+		return w.readPack(ctx, id, w.sizes[id])
+	}
+	end, err := w.st.Read(ctx, packFolder+"/"+id.String(), w.sizes[id]-tailLen, tailLen)
+	if err == nil {
+		_, err = tailSize(end)
+	}
+	return err
+}
