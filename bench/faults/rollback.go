@@ -31,6 +31,14 @@ func copyImage(to, from string) error {
 	})
 }
 
+// forAll calls do for each node and joins the errors.
+func forAll(nodes []*Node, do func(*Node) error) (err error) {
+	for _, n := range nodes {
+		err = errors.Join(err, do(n))
+	}
+	return err
+}
+
 // playRollback restores an old image of one node, and starts that node with only
 // the nodes that missed the latest changes. They are a majority, but must wait.
 func playRollback(ctx context.Context, f *field, rng *rand.Rand) (err error) {
@@ -56,12 +64,6 @@ func playRollback(ctx context.Context, f *field, rng *rand.Rand) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(image)) }()
-	forAll := func(nodes []*Node, do func(*Node) error) (err error) {
-		for _, n := range nodes {
-			err = errors.Join(err, do(n))
-		}
-		return err
-	}
 	if err := errors.Join(forAll(all, f.mend), victim.Kill(), copyImage(image, victim.DataDir), f.revive(victim)); err != nil {
 		return err
 	}

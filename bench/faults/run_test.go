@@ -27,7 +27,7 @@ var (
 var sets = map[string]string{
 	"processes": "kill stop restart transfer majority killall hostileuser hostilescripts",
 	"wires":     "isolate oneway pair flap slownet farnet leaderport",
-	"disks":     "power powerall diskfull slowfsync failfsync failread statefile",
+	"disks":     "power powerall diskfull slowfsync failfsync failread statefile journal",
 	"members":   "lostdisk joinleave wipe rollback",
 	"clocks":    "clock clockskew clockjump stranger",
 }
@@ -138,6 +138,7 @@ func TestSabotage(t *testing.T) {
 		{"body_gate", "lostdisk", "presence octets check", 64, 3 * time.Second, true},
 		{"cut_state", "statefile", "presence flags uids counters caught up compare check", 64, 3 * time.Second, true},
 		{"rollback_votes", "rollback", "presence uids order counters", 100_000, 3 * time.Second, true},
+		{"lost_journal", "journal", "presence uids order counters", 100_000, 3 * time.Second, true},
 		{"reuse_uid", "transfer", "uids order counters presence", 64, 5 * time.Second, false},
 		{"lose_flag", "transfer,kill", "flags modseqs caught up", 64, 5 * time.Second, false},
 		{"vanished", "transfer", "caught up", 64, 5 * time.Second, false},

@@ -1,0 +1,96 @@
+package faults
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// playJournal makes a node lose part of its journal in a crash, and starts that node with
+// only the nodes that missed the latest changes. They are a majority, but must wait.
+func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
+	select {
+	case f.member <- struct{}{}:
+		defer func() { <-f.member }()
+	default:
+		return nil // a guest would change the majority
+	}
+	all, release, err := f.take(ctx, rng, len(f.c.Nodes), nil)
+	if err != nil {
+		return atEnd(err)
+	}
+	defer release()
+	// The fault is played to its end, also after the round.
+	ctx, cancel := context.WithTimeout(context.Background(), f.patience)
+	defer cancel()
+	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
+	over := f.rec.fault(fmt.Sprintf("%s loses a journal file and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
+	defer over()
+	// A start begins a new file, so the newest one then holds all unflushed entries.
+	if err := errors.Join(forAll(all, f.mend), victim.Kill(), f.reviveWhole(victim)); err != nil {
+		return err
+	}
+	if err := forAll(absent, func(n *Node) error { return n.Terminate(stopTime) }); err != nil {
+		return err
+	}
+	nap(ctx, between(rng, 500*time.Millisecond, 2*time.Second))
+	if err := errors.Join(victim.Kill(), forAll(current, (*Node).Kill)); err != nil {
+		return err
+	}
+	what, err := damageJournal(filepath.Join(victim.DataDir, "journal"), rng)
+	if err != nil {
+		return err
+	}
+	f.rec.say("%s: %s", victim.Name, what)
+	if victim.disk != nil {
+		victim.disk.Sync()
+	}
+	if err := errors.Join(forAll(absent, f.revive), f.revive(victim)); err != nil {
+		return err
+	}
+	nap(ctx, between(rng, 3*time.Second, 4*time.Second))
+	if err := forAll(current, f.revive); err != nil {
+		return err
+	}
+	// The victim has no vote until it has caught up, so no other node may fail.
+	return f.c.WaitHealthy(ctx, victim, len(all))
+}
+
+// damageJournal removes, empties or cuts a file of a journal and describes the damage.
+// Mostly it takes the journal file that was written last; otherwise any file, or the
+// whole folder.
+func damageJournal(dir string, rng *rand.Rand) (string, error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return "", err
+	}
+	var files []os.FileInfo
+	choice := rng.IntN(8)
+	for _, e := range entries {
+		info, err := e.Info()
+		if err != nil {
+			return "", err
+		}
+		if choice < 2 || filepath.Ext(e.Name()) == ".journal" {
+			files = append(files, info)
+		}
+	}
+	if choice == 0 || len(files) == 0 {
+		return "removed the journal folder", os.RemoveAll(dir)
+	}
+	file := slices.MaxFunc(files, func(a, b os.FileInfo) int { return a.ModTime().Compare(b.ModTime()) })
+	if choice == 1 {
+		file = files[rng.IntN(len(files))]
+	}
+	path := filepath.Join(dir, file.Name())
+	size := []int64{-1, 0, 4096}[rng.IntN(3)]
+	if size < 0 {
+		return "removed " + file.Name(), os.Remove(path)
+	}
+	return fmt.Sprintf("cut %s from %d to %d bytes", file.Name(), file.Size(), size), os.Truncate(path, size)
+}
