@@ -14,6 +14,8 @@ var (
 	ErrTooLarge = errors.New("the change is too large")
 	// ErrNoRoom: too few voters have room for new bodies.
 	ErrNoRoom = errors.New("not enough disk space for new mail")
+	// ErrDiskFull accompanies ErrUnavailable while this node's writes wait for space.
+	ErrDiskFull = errors.New("this node's disk is full")
 	// ErrStopped: the node or group is shutting down or has failed.
 	ErrStopped = errors.New("cluster: stopped")
 	// ErrNotMember: the peer, or this node, is not a member any more.

@@ -37,8 +37,8 @@ func (c *Cluster) shows(t *testing.T, at, of *Node, problem string, want bool) {
 }
 
 // TestDegradedDisks checks that a node with read errors uses its peers' copies, that a
-// full disk refuses new mail before anything else fails, and that the status reports
-// each problem while it lasts.
+// full disk refuses new mail before anything else fails, that a node survives a
+// completely full disk, and that the status reports each problem while it lasts.
 func TestDegradedDisks(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
@@ -132,6 +132,39 @@ func TestDegradedDisks(t *testing.T) {
 	for _, n := range c.Nodes[1:] {
 		n.disk.SetCapacity(0)
 		c.shows(t, c.Nodes[0], n, "nearly full", false)
+	}
+	takes(true)
+
+	// Another program takes all space: first while the node runs, then while it starts.
+	bad.disk.SetCapacity(1)
+	reports := func() int { return strings.Count(bad.Log(10_000), "the disk is full") }
+	if err := c.Wait(ctx, func() (bool, error) { return deliver(c.Nodes[0], 1000) == Answered, nil }); err != nil {
+		t.Fatal("one full disk stops the other nodes")
+	}
+	if err := c.Wait(ctx, func() (bool, error) {
+		if ended, how := bad.Ended(); ended {
+			t.Fatalf("%s has ended on a full disk: %v", bad.Name, how)
+		}
+		deliver(c.Nodes[0], 1000)
+		return reports() > 0, nil
+	}); err != nil {
+		t.Fatal(err)
+	}
+	c.shows(t, c.Nodes[0], bad, "disk is full", true)
+	bad.disk.SetCapacity(0)
+	takes(true)
+	if err := bad.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	bad.disk.SetCapacity(1)
+	before, started := reports(), make(chan error, 1)
+	go func() { started <- c.Serve(ctx, bad) }()
+	if err := c.Wait(ctx, func() (bool, error) { return len(started) > 0 || reports() > before, nil }); err != nil {
+		t.Fatal(err)
+	}
+	bad.disk.SetCapacity(0)
+	if err := <-started; err != nil {
+		t.Fatal(err)
 	}
 	takes(true)
 	whole()

@@ -147,13 +147,13 @@ func playDiskFull(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err != nil {
 		return err
 	}
-	room := int64(rng.IntN(1 << 20))
+	room := rng.Int64N(2) * rng.Int64N(1<<20)
 	over := f.rec.fault(fmt.Sprintf("disk of %s is full but for %d bytes", n.Name, room))
 	defer over()
 	n.disk.SetCapacity(used + room)
 	nap(ctx, between(rng, 2*time.Second, 12*time.Second))
 	n.disk.SetCapacity(0)
-	return f.repaired(n)
+	return f.mend(n) // a full disk is no reason to exit
 }
 
 func playSlowFsync(ctx context.Context, f *field, rng *rand.Rand) error {

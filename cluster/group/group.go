@@ -214,12 +214,12 @@ func (g *Group) openFiles() (err error) {
 	o := &g.o
 	if g.store, err = logstore.Open(logstore.Options{
 		Dir: o.Dir, Node: o.Node, Group: o.Group, Keys: o.Keys, Create: o.Create, Journal: o.Journal, Ahead: true,
-		OnError: g.fatal, Fault: o.LogFault, NoSync: o.NoSync,
+		OnError: g.fatal, Space: o.Space, Fault: o.LogFault, NoSync: o.NoSync,
 	}); err != nil {
 		return fmt.Errorf("group %s: %w", o.Group, err)
 	}
 	if g.snaps, err = snapshot.Open(snapshot.Options{
-		FS: o.FS, Dir: filepath.Join(o.Dir, "markers"), Node: o.Node, Group: o.Group,
+		FS: o.Space.Wrap(o.FS), Dir: filepath.Join(o.Dir, "markers"), Node: o.Node, Group: o.Group,
 		Sealer: g.store.Sealer(), Durable: g.durable,
 	}); err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", o.Group, err), g.store.Close())

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group/grouptest"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
@@ -33,21 +35,23 @@ type world struct {
 }
 
 type testNode struct {
-	w      *world
-	i      int
-	id     cluster.NodeID
-	inc    uint32
-	dir    string
-	m      *grouptest.Machine
-	gate   *grouptest.Gate
-	g      *Group
-	router *Router
-	peers  *grouptest.Node
-	stream *faultyStream
-	disk   *vfs.MemFS // of the journal
-	jour   *journal.Journal
-	slow   slowDisk
-	copied bool
+	w           *world
+	i           int
+	id          cluster.NodeID
+	inc         uint32
+	dir         string
+	m           *grouptest.Machine
+	gate        *grouptest.Gate
+	g           *Group
+	router      *Router
+	peers       *grouptest.Node
+	stream      *faultyStream
+	disk        *vfs.MemFS // of the journal
+	jour        *journal.Journal
+	slow        slowDisk
+	copied      bool
+	space       *diskfull.Waiter
+	full, freed atomic.Bool // it cannot store bodies; its waiting writes succeed
 
 	mu     sync.Mutex
 	fault  func(logstore.Op) error
@@ -113,6 +117,7 @@ func (n *testNode) options() Options {
 	if os.Getenv("GROUPTEST_LOG") != "" {
 		log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", n.i)
 	}
+	n.space = diskfull.NewWaiter(n.w.t.Context(), log, n.died)
 	return Options{
 		Group: testGroup, Node: n.id, Incarnation: n.inc, Dir: n.dir, Copied: n.copied,
 		Machine: n.m, Gate: n.gate, Stream: n.stream, Router: n.router, Keys: grouptest.Keys(n.i),
@@ -142,7 +147,7 @@ func (n *testNode) options() Options {
 			}
 			return nil
 		},
-		NoSync: !n.w.sync, Journal: n.jour,
+		NoSync: !n.w.sync, Journal: n.jour, Space: n.space, Full: n.full.Load,
 	}
 }
 

@@ -51,6 +51,18 @@ func (g *Group) takeOver(r *raft.Raft) {
 	}
 }
 
+// yieldIfFull gives up the leadership if this node cannot store bodies but a majority
+// can. A leader must have every body that it proposes.
+func (g *Group) yieldIfFull() {
+	r := g.raft.Load()
+	if r == nil || g.o.Full == nil || !g.o.Full() || !g.o.Gate.Room(g.o.Group) {
+		return
+	}
+	if err := g.handOver(r, cluster.NodeID{}); err != nil {
+		g.o.Log.Warn("this node's disk is full, and it could not transfer leadership", "err", err)
+	}
+}
+
 // handOver transfers the leadership to a voter, or for the zero id to the most
 // up-to-date one.
 func (g *Group) handOver(r *raft.Raft, to cluster.NodeID) error {
@@ -85,7 +97,7 @@ func (g *Group) epoch(r *raft.Raft, term uint64) error {
 // main loop can neither step down nor hand over (guard G5). Without heartbeats, the
 // other members elect a new leader.
 func (g *Group) silent() bool {
-	if g.store.Busy() < g.o.Tuning.SilentAfter {
+	if max(g.store.Busy(), g.o.Space.Waited()) < g.o.Tuning.SilentAfter {
 		return false
 	}
 	r := g.raft.Load()
@@ -101,6 +113,9 @@ func (g *Group) watchDisk() {
 		case <-g.ctx.Done():
 			return
 		case <-cluster.Tick(max(limit/20, time.Millisecond)):
+			if g.o.Space.Waited() > 0 {
+				h.since = time.Now() // a restart would not make space
+			}
 			if d := h.look(time.Now(), g.store.Busy(), limit); d > limit {
 				g.fatal(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", d.Round(time.Millisecond)))
 				return

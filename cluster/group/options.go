@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 )
@@ -44,7 +45,12 @@ type Options struct {
 	// each group syncs its own file. A log that used a journal cannot be opened without
 	// it.
 	Journal *journal.Journal
-	Log     *slog.Logger
+	// Space, if set, makes the writes of the log and the markers wait while the disk is
+	// full. Full, if set, reports that this node cannot store bodies; it then does not
+	// stay leader.
+	Space *diskfull.Waiter
+	Full  func() bool
+	Log   *slog.Logger
 	// Fatal is called once with a failure after which the process must exit. The group
 	// serves no further requests. Fatal must not call back into the group.
 	Fatal func(error)

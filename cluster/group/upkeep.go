@@ -40,6 +40,7 @@ func (g *Group) upkeep() {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
 			if g.leading() != 0 {
+				g.yieldIfFull()
 				polled := time.Now()
 				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
 				g.look(ctx)

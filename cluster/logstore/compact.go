@@ -62,7 +62,7 @@ func (s *Store) Compact() (err error) {
 			copyErr = errors.Join(copyErr, err)
 		}
 	}
-	if s.db, err = s.openDB(); err != nil {
+	if s.db, err = s.openDB(false); err != nil {
 		return s.fail(errors.Join(copyErr, err))
 	}
 	return copyErr

@@ -16,6 +16,7 @@ import (
 	berrors "go.etcd.io/bbolt/errors"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
 
@@ -53,6 +54,8 @@ type Options struct {
 	// is nil, each StoreLogs is a file transaction. A file that used a journal cannot be
 	// opened without it.
 	Journal *journal.Journal
+	// Space, if set, makes writes wait while the disk is full.
+	Space *diskfull.Waiter
 	// Ahead lets StoreLogs return once commands are appended to the journal and
 	// readable, before their sync ends. The caller must not rely on them until
 	// WaitDurable returns.
@@ -80,7 +83,7 @@ type Store struct {
 
 	// handle is held for writing while Compact exchanges db.
 	handle sync.RWMutex
-	db     *raftboltdb.BoltStore
+	db     *boltFile
 
 	// write orders StoreLogs, DeleteRange and Compact.
 	write   sync.Mutex
@@ -135,7 +138,7 @@ func Open(o Options) (*Store, error) {
 		holds:  make(map[*hold]struct{}),
 		epoch:  time.Now(),
 	}
-	if err := makeDir(o.Dir); err != nil {
+	if err := o.Space.Retry(func() error { return makeDir(o.Dir) }); err != nil {
 		return nil, err
 	}
 	if err := condemned(o.Dir); err != nil {
@@ -157,7 +160,7 @@ func Open(o Options) (*Store, error) {
 			return nil, err
 		}
 	}
-	if s.db, err = s.openDB(); err != nil {
+	if s.db, err = s.openDB(missing); err != nil {
 		return nil, err
 	}
 	if err := s.load(missing); err != nil {
@@ -183,14 +186,25 @@ func (s *Store) boltOptions() *bbolt.Options {
 	}
 }
 
-func (s *Store) openDB() (db *raftboltdb.BoltStore, err error) {
+// openDB opens the file. With fresh, it is missing or empty.
+func (s *Store) openDB(fresh bool) (_ *boltFile, err error) {
 	// bbolt panics on some kinds of damage instead of returning an error.
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("%w: %v", ErrDamaged, r)
 		}
 	}()
-	db, err = raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: s.boltOptions(), NoSync: s.o.NoSync})
+	db := &boltFile{space: s.o.Space}
+	err = retryCommit(s.o.Space, func() (err error) {
+		db.BoltStore, err = raftboltdb.New(raftboltdb.Options{Path: s.path, BoltOptions: s.boltOptions(), NoSync: s.o.NoSync})
+		if fresh && diskfull.Is(err) {
+			// bbolt cannot open a file whose first pages are incomplete.
+			if rerr := os.Remove(s.path); !errors.Is(rerr, os.ErrNotExist) {
+				err = errors.Join(err, rerr)
+			}
+		}
+		return err
+	})
 	if err != nil {
 		if errors.Is(err, berrors.ErrInvalid) || errors.Is(err, berrors.ErrChecksum) || errors.Is(err, berrors.ErrVersionMismatch) {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)

@@ -25,9 +25,9 @@ func damagedJournal(dataDir string) string { return JournalDir(dataDir) + ".dama
 // A damaged journal may lack entries of any group, so this node must not vote again
 // under its old ids (R25). The journal is moved aside. Each log then sees a different
 // journal id and reports damage, and its replica rejoins as a new member.
-func OpenJournal(dataDir string, fatal func(error), log *slog.Logger) (*journal.Journal, error) {
+func OpenJournal(fs vfs.FS, dataDir string, fatal func(error), log *slog.Logger) (*journal.Journal, error) {
 	o := journal.Options{Fatal: fatal, Logger: log}
-	j, err := journal.Open(vfs.Default, JournalDir(dataDir), o)
+	j, err := journal.Open(fs, JournalDir(dataDir), o)
 	if !errors.Is(err, journal.ErrDamaged) {
 		return j, err
 	}
@@ -35,10 +35,10 @@ func OpenJournal(dataDir string, fatal func(error), log *slog.Logger) (*journal.
 	if err := ForgetDamaged(dataDir); err != nil {
 		return nil, err
 	}
-	if err := os.Rename(JournalDir(dataDir), damagedJournal(dataDir)); err != nil {
+	if err := fs.Rename(JournalDir(dataDir), damagedJournal(dataDir)); err != nil {
 		return nil, fmt.Errorf("node: %w", err)
 	}
-	return journal.Open(vfs.Default, JournalDir(dataDir), o)
+	return journal.Open(fs, JournalDir(dataDir), o)
 }
 
 // ForgetDamaged removes a journal that was moved aside, because its content must be

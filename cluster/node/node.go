@@ -14,13 +14,14 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 	"altmail.se/altmail/cluster/member"
 )
 
-// Config configures a Node. All fields but Journal and Wall are required.
+// Config configures a Node. All fields but Journal, Space, Full and Wall are required.
 type Config struct {
 	Dir    string // of the groups' logs; the node's data directory
 	Local  *member.Local
@@ -32,6 +33,9 @@ type Config struct {
 	// Journal, from OpenJournal, takes the entries of all groups; nil means
 	// that each syncs its own file. It is closed after the Node.
 	Journal *journal.Journal
+	// Space and Full are those of group.Options.
+	Space *diskfull.Waiter
+	Full  func() bool
 	// Machine opens the replicated state of a group; with reset, whatever is
 	// there is discarded first, because the group begins anew on this node.
 	Machine func(g cluster.GroupID, reset bool) (cluster.Machine, error)
@@ -141,7 +145,7 @@ func (n *Node) open(g cluster.GroupID) (*replica, error) {
 		}
 	}
 	inc++
-	err := n.c.Local.Update(func(i *member.Identity) {
+	record := func(i *member.Identity) {
 		next := map[cluster.GroupID]uint32{}
 		for k, v := range i.Incarnations {
 			next[k] = v
@@ -151,8 +155,8 @@ func (n *Node) open(g cluster.GroupID) (*replica, error) {
 		if !slices.Contains(i.Groups, g) {
 			i.Groups = append(i.Groups, g)
 		}
-	})
-	if err != nil {
+	}
+	if err := n.c.Space.Retry(func() error { return n.c.Local.Update(record) }); err != nil {
 		return nil, err
 	}
 	return n.try(g, inc, true, id.Seed != nil)
@@ -174,7 +178,7 @@ func (n *Node) try(g cluster.GroupID, inc uint32, create, bootstrap bool) (*repl
 		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.dir(g),
 		Create: create, Bootstrap: bootstrap, Copied: n.isCopied(g), CaughtUp: func() { n.renewOrigin(g) },
 		Machine: m, Gate: n.c.Gate, Stream: n.c.Layer(g), Router: n.router, Keys: n.c.Keys, Journal: n.c.Journal,
-		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall,
+		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall, Space: n.c.Space, Full: n.c.Full,
 		Alarm: func(a group.Alarm) {
 			if n.c.Alarm != nil {
 				n.c.Alarm(a)
@@ -184,7 +188,7 @@ func (n *Node) try(g cluster.GroupID, inc uint32, create, bootstrap bool) (*repl
 	if err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
-	return &replica{Group: gr, inc: inc, self: n.c.Peers.Self(), machine: m, local: n.c.Local}, nil
+	return &replica{Group: gr, inc: inc, self: n.c.Peers.Self(), machine: m, local: n.c.Local, space: n.c.Space}, nil
 }
 
 // Group returns a group that runs here.

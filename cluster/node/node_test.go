@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
@@ -77,7 +78,7 @@ func (h *host) start() error {
 	if !h.plain {
 		var err error
 		fatal := func(err error) { h.t.Errorf("journal: %v", err) }
-		if h.journal, err = OpenJournal(h.dir, fatal, slog.New(slog.DiscardHandler)); err != nil {
+		if h.journal, err = OpenJournal(vfs.Default, h.dir, fatal, slog.New(slog.DiscardHandler)); err != nil {
 			return err
 		}
 	}

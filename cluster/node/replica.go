@@ -2,10 +2,13 @@ package node
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"strings"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/member"
 )
@@ -17,9 +20,25 @@ type replica struct {
 	self    cluster.NodeID
 	machine cluster.Machine
 	local   *member.Local
+	space   *diskfull.Waiter
 }
 
 var _ member.Replica = (*replica)(nil)
+
+func (r *replica) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
+	out, err := r.Group.Propose(ctx, p)
+	return out, r.explainError(err)
+}
+
+func (r *replica) ReadIndex(ctx context.Context) error { return r.explainError(r.Group.ReadIndex(ctx)) }
+
+// explainError names a full disk as the cause of a timeout.
+func (r *replica) explainError(err error) error {
+	if errors.Is(err, cluster.ErrUnavailable) && r.space.Waited() > 0 {
+		return fmt.Errorf("%w: %w", cluster.ErrDiskFull, err)
+	}
+	return err
+}
 
 func (r *replica) ServerID() string { return group.ServerName(r.self, r.inc) }
 

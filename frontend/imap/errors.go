@@ -89,6 +89,7 @@ var answers = []struct {
 	{mailstore.ErrExpired, "UNAVAILABLE", "Took too long, try again"},
 	{mailstore.ErrNoAccount, "CONTACTADMIN", "Account does not exist any more"},
 	{cluster.ErrNoRoom, "UNAVAILABLE", "No room for new messages at this time"},
+	{cluster.ErrDiskFull, "UNAVAILABLE", "The server's disk is full, try again later"},
 	{cluster.ErrClock, "UNAVAILABLE", "Not available at this time, try again"},
 	{cluster.ErrUnavailable, "UNAVAILABLE", "Not available at this time, try again"},
 	{cluster.ErrRefused, "UNAVAILABLE", "Not available at this time, try again"},

@@ -65,10 +65,10 @@ func routeReply(role Role, err error) *gosmtp.SMTPError {
 	switch answer, ready := err.(*gosmtp.SMTPError); {
 	case err == nil, ready:
 		return answer
+	case errors.Is(err, cluster.ErrNoRoom), errors.Is(err, cluster.ErrDiskFull):
+		return errDisk
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, mailstore.ErrHeld):
 		return errQuorum
-	case errors.Is(err, cluster.ErrNoRoom):
-		return errDisk
 	case errors.Is(err, ErrNotLocal):
 		if role == Submission {
 			return errNoRelay
@@ -94,7 +94,7 @@ func deliverReply(err error) *gosmtp.SMTPError {
 	switch answer, ready := err.(*gosmtp.SMTPError); {
 	case err == nil, ready:
 		return answer
-	case errors.Is(err, cluster.ErrNoRoom):
+	case errors.Is(err, cluster.ErrNoRoom), errors.Is(err, cluster.ErrDiskFull):
 		return errDisk
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped), errors.Is(err, cluster.ErrRefused):
 		return errQuorum

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
 
@@ -282,7 +283,7 @@ func (g *group) writable() (seg *segment, fresh bool, err error) {
 // batch was acknowledged: the file is never written again and ends at its last synced
 // record. Any other error is fatal.
 func (g *group) writeError(seg *segment, err error) error {
-	if !vfs.IsNoSpaceError(err) {
+	if !diskfull.Is(err) {
 		return g.s.fail(fmt.Errorf("writing a segment: %w", err))
 	}
 	g.s.stats.noSpace.Add(1)

@@ -108,6 +108,13 @@ func (sp *space) admit(class putClass) error {
 	return nil
 }
 
+// Full reports whether this node refuses even the bodies that an entry names.
+func (s *Store) Full() bool {
+	free, total, limited := s.space.free()
+	_, reserve := s.space.marks(total)
+	return limited && free < reserve
+}
+
 // self is what this node reports to others.
 func (sp *space) self() report {
 	free, total, limited := sp.free()

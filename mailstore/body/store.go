@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
 
@@ -439,7 +440,7 @@ func (s *Store) replaceFile(dir, name string, data []byte) error {
 // smallWriteError: a full disk leaves the old file in place and can be tried
 // again; anything else is fatal.
 func (s *Store) smallWriteError(err error) error {
-	if vfs.IsNoSpaceError(err) {
+	if diskfull.Is(err) {
 		return fmt.Errorf("body: %w: %w", cluster.ErrNoRoom, err)
 	}
 	return s.fail(err)

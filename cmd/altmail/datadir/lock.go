@@ -40,11 +40,12 @@ func Acquire(dir string) (*Lock, error) {
 		}
 		return nil, err
 	}
-	if err := f.Truncate(0); err != nil {
-		f.Close()
-		return nil, err
+	// Overwrite before truncating: a full disk may not give the block back.
+	n, err := fmt.Fprintf(f, "%d\n", os.Getpid())
+	if err == nil {
+		err = f.Truncate(int64(n))
 	}
-	if _, err := fmt.Fprintf(f, "%d\n", os.Getpid()); err != nil {
+	if err != nil {
 		f.Close()
 		return nil, err
 	}

@@ -40,10 +40,10 @@ func suspect(cfg *config.Config, die func(error)) func(error) {
 // openState opens the state of all groups. If the state is damaged, it moves it aside,
 // calls found and creates an empty one; the groups keep their logs and fetch the state
 // from other nodes. A node without peers keeps its damaged state and does not start.
-func openState(cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
+func openState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
 	o.VerifyUpTo = verifyAtStart
 	open := func() (*machine.DB, error) {
-		return machine.Open(cryptfs.New(vfs.Default, ring.Files()), stateDir(cfg), o)
+		return machine.Open(cryptfs.New(fs, ring.Files()), stateDir(cfg), o)
 	}
 	_, err := os.Stat(suspectFile(cfg))
 	switch {

@@ -133,6 +133,9 @@ func (n *Node) probes() []admin.Probe {
 			return nil
 		}},
 		{Name: "disk", Ask: func(context.Context) error {
+			if n.bodies.Full() {
+				return cluster.ErrDiskFull
+			}
 			for _, g := range n.node.Mail() {
 				if !n.bodies.Room(g) {
 					return cluster.ErrNoRoom

@@ -178,7 +178,9 @@ func (n *Node) degraded() (out []string) {
 	if !reads {
 		out = append(out, "its disk fails reads; mail is read from other nodes")
 	}
-	if !room {
+	if n.space.Waited() > 0 || n.bodies.Full() {
+		out = append(out, "its disk is full; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
+	} else if !room {
 		out = append(out, "its disk is nearly full; it takes no new mail")
 	}
 	if time.Now().After(n.cert.leaf("").NotAfter) {

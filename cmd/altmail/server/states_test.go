@@ -74,7 +74,7 @@ func TestDamagedStateIsKept(t *testing.T) {
 	several := member.Identity{Node: self.ID, Peers: []member.Node{self, {ID: cluster.NodeID{2}}}}
 	o := machine.Options{Logger: slog.New(slog.DiscardHandler)}
 	open := func(id member.Identity) error {
-		db, err := openState(cfg, ring, id, o, func() {})
+		db, err := openState(vfs.Default, cfg, ring, id, o, func() {})
 		if err != nil {
 			return err
 		}

@@ -22,6 +22,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
@@ -70,6 +71,7 @@ type Node struct {
 	data    *Data
 	ring    *keyring.Ring
 	local   *member.Local
+	space   *diskfull.Waiter
 	db      *machine.DB
 	journal *journal.Journal
 	states  states
@@ -123,7 +125,9 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	id := local.Identity()
 	n.states.mail = map[cluster.GroupID]*state.Mail{}
 
-	n.db, err = openState(cfg, ring, id, machine.Options{
+	n.space = diskfull.NewWaiter(ctx, log, die)
+	disk := n.space.Wrap(vfs.Default)
+	n.db, err = openState(disk, cfg, ring, id, machine.Options{
 		CacheBytes: int64(cfg.Store.Cache), Logger: log, Fatal: die,
 	}, func() { n.damaged(group.AlarmDamaged, cluster.Directory) })
 	if err != nil {
@@ -141,7 +145,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		}
 	}()
 	opened = append(opened, n.db.Close)
-	if n.journal, err = node.OpenJournal(cfg.DataDir, die, log); err != nil {
+	if n.journal, err = node.OpenJournal(disk, cfg.DataDir, die, log); err != nil {
 		return nil, err
 	}
 	opened = append(opened, n.journal.Close)
@@ -149,7 +153,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		return nil, err
 	}
 	erase := time.Duration(cfg.Store.EraseWithin)
-	if n.bodies, err = body.Open(vfs.Default, bodyDir(cfg), body.Options{
+	if err = n.openBodies(body.Options{
 		Fatal: die, Live: &n.states, Peers: n.port, Members: n.others, Logger: log,
 		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8), Journal: n.journal, LogInJournal: true,
 		Healed: n.bodyHealed, VerifyState: n.verifyState,
@@ -157,15 +161,16 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		return nil, err
 	}
 	opened = append(opened, n.bodies.Close, n.port.Close)
-	if n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), searchDir(cfg), search.Options{
-		Text: fulltext.Version, Logger: log,
+	if err = n.space.Retry(func() (err error) {
+		n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), searchDir(cfg), search.Options{Text: fulltext.Version, Logger: log})
+		return err
 	}); err != nil {
 		return nil, err
 	}
 	opened = append(opened, n.search.Close)
 	n.node = node.New(node.Config{
 		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
-		Gate: n.bodies, Keys: ring.Logs(), Tuning: tuning(cfg), Journal: n.journal,
+		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: tuning(cfg), Journal: n.journal,
 		Machine: n.machine, Started: n.started, Fatal: die, Alarm: n.alarm,
 		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
 	})
