@@ -259,7 +259,6 @@ func kinds() []kind {
 		{name: "stop", play: playStop},
 		{name: "restart", play: playRestart},
 		{name: "statefile", play: playStateFile},
-		{name: "journal", play: playJournal},
 		{name: "transfer", play: playTransfer},
 		{name: "isolate", lan: true, play: playIsolate},
 		{name: "oneway", lan: true, play: playOneWay},

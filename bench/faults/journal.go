@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// playJournal makes a node lose part of its journal in a crash, and starts that node with
-// only the nodes that missed the latest changes. They are a majority, but must wait.
+// playJournal makes a node lose part of its journal in a power loss, and starts that node
+// with only the nodes that missed the latest changes. They are a majority, but must wait.
 func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 	select {
 	case f.member <- struct{}{}:
@@ -31,15 +31,17 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
 	over := f.rec.fault(fmt.Sprintf("%s loses a journal file and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
 	defer over()
-	// A start begins a new file, so the newest one then holds all unflushed entries.
-	if err := errors.Join(forAll(all, f.mend), victim.Kill(), f.reviveWhole(victim)); err != nil {
+	if err := errors.Join(forAll(all, f.mend), forAll(absent, func(n *Node) error { return n.Terminate(stopTime) })); err != nil {
 		return err
 	}
-	if err := forAll(absent, func(n *Node) error { return n.Terminate(stopTime) }); err != nil {
+	// Nothing but the journal may show the loss. A start begins a new file, whose entries
+	// the absent nodes have not seen. The power fails before the victim has synced its
+	// state or saved its lineage.
+	if err := errors.Join(victim.Kill(), f.revive(victim)); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 500*time.Millisecond, 2*time.Second))
-	if err := errors.Join(victim.Kill(), forAll(current, (*Node).Kill)); err != nil {
+	nap(ctx, between(rng, 200*time.Millisecond, 1500*time.Millisecond))
+	if err := errors.Join(f.dark([]*Node{victim}, 0), forAll(current, (*Node).Kill)); err != nil {
 		return err
 	}
 	what, err := damageJournal(filepath.Join(victim.DataDir, "journal"), rng)
@@ -47,9 +49,7 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 		return err
 	}
 	f.rec.say("%s: %s", victim.Name, what)
-	if victim.disk != nil {
-		victim.disk.Sync()
-	}
+	victim.disk.Sync()
 	if err := errors.Join(forAll(absent, f.revive), f.revive(victim)); err != nil {
 		return err
 	}
