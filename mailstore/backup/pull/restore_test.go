@@ -425,6 +425,9 @@ func TestReader(t *testing.T) {
 			return err
 		}
 		b, err := os.ReadFile(p)
+		if errors.Is(err, os.ErrNotExist) {
+			return nil // the open database has removed it since the listing
+		}
 		if err == nil && strings.Contains(string(b), "example.se") {
 			t.Errorf("%s shows an address", p)
 		}
