@@ -42,6 +42,13 @@ func (s *Scheduler) AdmitDelivery(ctx context.Context, id mailstore.AccountID, p
 		c.charge(prepaid)
 	}
 	c.wait(ctx, min(wait, patience))
+	if ok {
+		// Only a run raises the usual cost again. Otherwise a client that never sends its
+		// message could keep the account in debt.
+		s.mu.Lock()
+		c.a.delivery -= c.a.delivery / 4
+		s.mu.Unlock()
+	}
 	return prepaid, ok
 }
 

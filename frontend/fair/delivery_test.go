@@ -47,3 +47,21 @@ func TestOnlyExpensiveDeliveriesAreDeferred(t *testing.T) {
 		}
 	})
 }
+
+// A stranger sends one expensive message, and then names the recipient without sending any.
+func TestAbandonedDeliveriesDoNotBlockAnAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, deferred := newScheduler(), 0
+		s.ChargeDelivery(1, 0, 0, 2*perSecond)
+		for range 600 {
+			<-time.After(100 * time.Millisecond)
+			s.Active(2)
+			if _, ok := s.AdmitDelivery(t.Context(), 1, 0); !ok {
+				deferred++
+			}
+		}
+		if deferred > 80 {
+			t.Errorf("deferred %d times in 600", deferred)
+		}
+	})
+}

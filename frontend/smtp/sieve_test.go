@@ -74,11 +74,13 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	// Each admitted recipient books more than a second, much more than it takes.
 	for admitted := 0; ; admitted++ {
 		p.fair.Active(p.anna.ID())
-		if _, ok := p.fair.AdmitDelivery(t.Context(), p.bo.ID(), clientPatience); !ok {
+		prepaid, ok := p.fair.AdmitDelivery(t.Context(), p.bo.ID(), clientPatience)
+		if !ok {
 			break
 		} else if admitted == 1_000_000 {
 			t.Fatal("the script was not charged")
 		}
+		p.fair.ChargeDelivery(p.bo.ID(), prepaid, prepaid/5, 0) // on two cores, a run that costs what was booked
 	}
 	c.talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 450 4.2.1\nC: RCPT TO:<anna@here.example>\nS: 250")
 	c.data("From: a@x.example\r\n\r\n", "250")
