@@ -2,8 +2,10 @@ package policy
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
+	"strings"
 	"sync"
 
 	"altmail.se/altmail/frontend/dns"
@@ -54,7 +56,7 @@ func author(raw []byte) (domain string, malformed []byte, bad bool) {
 func listSuspects(from []byte) (domains []string, all bool) {
 	named := 0
 	for name := range message.NamedDomains(from) {
-		d := cleanDomain(name)
+		d := findValidSuffix(name)
 		fresh := d != "" && !slices.Contains(domains, d)
 		if named++; named > maxNamed || fresh && len(domains) == maxSuspects {
 			return domains, false
@@ -64,6 +66,19 @@ func listSuspects(from []byte) (domains []string, all bool) {
 		}
 	}
 	return domains, len(from) <= maxMalformed
+}
+
+// findValidSuffix returns the longest valid domain that a name equals or lies below, or "".
+// A reader sees that domain even if a label in front of it is invalid.
+func findValidSuffix(name string) string {
+	labels, domain := strings.Split(name, "."), ""
+	// The tree walk reads no more than eight labels (RFC 9989 section 4.10).
+	for i := len(labels) - 1; i >= max(0, len(labels)-8); i-- {
+		if d := cleanDomain(strings.Join(labels[i:], ".")); d != "" {
+			domain = d
+		}
+	}
+	return cmp.Or(cleanDomain(name), domain)
 }
 
 // judgeMalformed returns the result for a malformed From field, and the domain whose policy

@@ -31,6 +31,7 @@ func TestMalformedFrom(t *testing.T) {
 			"Ann <a@reject.example", "a@reject.example <a@open.example>", "<a@open.example> <a@sub.reject.example>",
 			"a@open.example a@junk.example a@down.example a@reject.example", "team: a@reject.example;", "<a@open.example> (a@reject.example",
 			"=?utf-8?q?a=40reject=2Eexample?=", `a@"reject.example"`, "a@ reject (x) . example", "a@reject.example!", "a\uff20reject.example",
+			"a@" + strings.Repeat("x", 64) + ".reject.example", "a@\u00e5_.reject.example", "a@" + strings.Repeat("x.", 600) + "reject.example",
 		},
 		{Status: Fail, Disposition: Quarantine}: {
 			"a@open.example; a@junk.example", many, strings.Repeat("@", 100), strings.Repeat("Ann ", 1000) + "a@open.example",
