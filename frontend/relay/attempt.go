@@ -98,6 +98,9 @@ func (a *attempt) moved(ctx context.Context) bool {
 // Runner.mu.
 func (a *attempt) vacate() {
 	a.dest.active--
+	if a.dest.running[a.account]--; a.dest.running[a.account] == 0 {
+		delete(a.dest.running, a.account)
+	}
 	if a.r.active[a.account]--; a.r.active[a.account] == 0 {
 		delete(a.r.active, a.account)
 	}

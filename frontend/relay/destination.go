@@ -105,6 +105,9 @@ type destination struct {
 	lanes map[mailstore.AccountID]*lane
 	ring  list.List // of *lane; the front one has the next turn
 
+	// running counts the active transactions of each account.
+	running map[mailstore.AccountID]int
+
 	window, active int
 	successes      int // since the window last changed
 	used           time.Time
@@ -128,7 +131,7 @@ type lane struct {
 func (r *Runner) destination(name string) *destination {
 	d := r.dests[name]
 	if d == nil {
-		d = &destination{name: name, lanes: map[mailstore.AccountID]*lane{}, window: firstWindow}
+		d = &destination{name: name, lanes: map[mailstore.AccountID]*lane{}, running: map[mailstore.AccountID]int{}, window: firstWindow}
 		r.dests[name] = d
 	}
 	return d
@@ -166,21 +169,25 @@ func (d *destination) remove(it *item) {
 	}
 }
 
-// next returns an item of the account whose turn it is, or nil. It skips the accounts that
-// have maxPerAccount active transactions.
+// next returns an item of the account with the fewest active transactions here, or nil.
+// Among equals, accounts take turns. Turns alone would let slow transactions fill the
+// window. It skips the accounts that have maxPerAccount active transactions in all.
 func (d *destination) next(active map[mailstore.AccountID]int) *item {
-	for e := d.ring.Front(); e != nil; e = e.Next() {
+	var best *lane
+	for e := d.ring.Front(); e != nil && (best == nil || d.running[best.account] > 0); e = e.Next() {
 		l := e.Value.(*lane)
-		if active[l.account] >= maxPerAccount {
-			continue
+		if active[l.account] < maxPerAccount && (best == nil || d.running[l.account] < d.running[best.account]) {
+			best = l
 		}
-		d.ring.MoveToBack(e)
-		if first := l.own.Front(); first != nil {
-			return first.Value.(*item)
-		}
-		return l.others[rand.N(len(l.others))]
 	}
-	return nil
+	if best == nil {
+		return nil
+	}
+	d.ring.MoveToBack(best.turn)
+	if first := best.own.Front(); first != nil {
+		return first.Value.(*item)
+	}
+	return best.others[rand.N(len(best.others))]
 }
 
 // learn adapts a destination to the outcome of a transaction.

@@ -427,6 +427,7 @@ func (r *Runner) dispatch(ctx context.Context) time.Duration {
 				r.unlink(it)
 				it.busy, d.used, started = true, now, true
 				d.active++
+				d.running[it.Account]++
 				r.active[it.Account]++
 				r.running++
 				a := &attempt{r: r, item: it, key: it.key, account: it.Account, domain: it.domain, dest: d, skipped: it.skipped, route: it.route}
