@@ -145,7 +145,7 @@ func (a *attempt) begin(ctx context.Context) (err error) {
 	a.number, now, err = r.cfg.Commit.Begin(limited, g, a.key.id, r.cfg.Self, lease)
 	r.mu.Lock()
 	if _, loaded := r.ahead[g]; loaded && now != 0 && err != nil {
-		r.ahead[g] = int64(now) - time.Now().UnixMilli() // this node's clock may be ahead
+		r.ahead[g] = int64(now) - r.readClock() // this node's clock may be ahead
 	}
 	r.mu.Unlock()
 	if err != nil {

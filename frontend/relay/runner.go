@@ -72,6 +72,7 @@ type Runner struct {
 	work   sync.WaitGroup
 	health atomic.Pointer[outbound.Health]
 	stats  counters
+	start  time.Time // of New, with its monotonic reading
 
 	// results outlives Run's context, so that a stopping node still records replies.
 	results     context.Context
@@ -86,7 +87,7 @@ type Runner struct {
 	items  map[key]*item
 	timers timers
 	// ahead holds, for each loaded group, by how many milliseconds its state time is
-	// ahead of this node's clock.
+	// ahead of readClock.
 	ahead   map[cluster.GroupID]int64
 	domains map[string][]*item // items that wait for their domain's lookup
 	lookups chan struct{}
@@ -98,7 +99,7 @@ type Runner struct {
 // New returns a Runner. It does nothing until Run is called.
 func New(cfg Config) *Runner {
 	r := &Runner{
-		cfg: cfg, wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
+		cfg: cfg, start: time.Now(), wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
 		news: map[key]mailstore.Schedule{}, resets: map[cluster.GroupID]bool{}, items: map[key]*item{},
 		ahead: map[cluster.GroupID]int64{}, domains: map[string][]*item{}, dests: map[string]*destination{},
 		active: map[mailstore.AccountID]int{},
@@ -206,7 +207,7 @@ func (r *Runner) follow() {
 		delete(r.ahead, g)
 	}
 	for g, ahead := range r.ahead {
-		r.ahead[g] = max(ahead, int64(r.cfg.Lookup.Time(g))-time.Now().UnixMilli())
+		r.ahead[g] = max(ahead, int64(r.cfg.Lookup.Time(g))-r.readClock())
 	}
 	// A load reads a state that is at least as new as the news, so it comes second.
 	for k, s := range news {
@@ -228,7 +229,7 @@ func (r *Runner) load(g cluster.GroupID) {
 			r.update(k, mailstore.Schedule{Done: true})
 		}
 	}
-	r.ahead[g] = max(0, int64(r.cfg.Lookup.Time(g))-time.Now().UnixMilli())
+	r.ahead[g] = max(0, int64(r.cfg.Lookup.Time(g))-r.readClock())
 	if err := r.cfg.Lookup.Schedules(g, func(s mailstore.Schedule) { r.update(key{g, s.ID}, s) }); err != nil {
 		delete(r.ahead, g)
 		if !errors.Is(err, cluster.ErrUnavailable) {
@@ -237,9 +238,13 @@ func (r *Runner) load(g cluster.GroupID) {
 	}
 }
 
-// local converts a group's state time to this node's clock.
+// readClock returns the milliseconds since the Unix epoch by a clock that ignores steps of
+// the wall clock after New, so that a step back does not stall the queue (H21).
+func (r *Runner) readClock() int64 { return r.start.UnixMilli() + time.Since(r.start).Milliseconds() }
+
+// local converts a group's state time to this node's monotonic clock.
 func (r *Runner) local(g cluster.GroupID, ms uint64) time.Time {
-	return time.UnixMilli(int64(ms) - r.ahead[g])
+	return r.start.Add(time.Duration(int64(ms)-r.ahead[g]-r.start.UnixMilli()) * time.Millisecond)
 }
 
 // update records an entry's new schedule.
