@@ -97,9 +97,9 @@ func (p *mailPort) setOpen(open bool) (news bool, err error) {
 
 // mailPorts are the listeners of all mail protocols.
 type mailPorts struct {
-	mu       sync.Mutex
-	all      []*mailPort
-	refusing bool // closed for lack of a majority
+	mu   sync.Mutex
+	all  []*mailPort
+	lost error // why the ports are closed; nil while they are open
 }
 
 // follow closes the ports when confirm has not succeeded for closeAfter, and opens them
@@ -130,12 +130,14 @@ func (m *mailPorts) update(log *slog.Logger, lost error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
-	case lost != nil && !m.refusing:
+	case errors.Is(lost, cluster.ErrDiskFull) && m.lost == nil:
+		log.Warn("the disk is full; closing the mail ports so that clients try another node", "err", lost)
+	case lost != nil && m.lost == nil:
 		log.Warn("no majority; closing the mail ports so that clients try another node", "err", lost)
-	case lost == nil && m.refusing:
-		log.Info("the majority is back; opening the mail ports")
+	case lost == nil && m.lost != nil:
+		log.Info("this node is up to date with a majority again; opening the mail ports")
 	}
-	m.refusing = lost != nil
+	m.lost = lost
 	for _, p := range m.all {
 		if news, err := p.setOpen(lost == nil); news && err != nil {
 			log.Error("could not close or reopen a mail port", "service", p.name, "err", err)
@@ -149,7 +151,10 @@ func (m *mailPorts) update(log *slog.Logger, lost error) {
 func (m *mailPorts) listWarnings() (out []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.refusing {
+	switch {
+	case errors.Is(m.lost, cluster.ErrDiskFull):
+		return []string{"its mail ports are closed until its disk has space"}
+	case m.lost != nil:
 		return []string{"its mail ports are closed until it reaches a majority; check the other nodes and the network"}
 	}
 	for _, p := range m.all {

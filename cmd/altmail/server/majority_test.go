@@ -53,6 +53,17 @@ func TestPortsFollowTheMajority(t *testing.T) {
 	}
 }
 
+func TestClosedPortsNameAFullDisk(t *testing.T) {
+	var log strings.Builder
+	m := new(mailPorts)
+	m.update(slog.New(slog.NewTextHandler(&log, nil)), errors.Join(cluster.ErrUnavailable, cluster.ErrDiskFull))
+	for _, text := range []string{log.String(), strings.Join(m.listWarnings(), "")} {
+		if strings.Contains(text, "majority") || !strings.Contains(text, "disk") {
+			t.Errorf("the wrong cause: %s", text)
+		}
+	}
+}
+
 func followMajority(t *testing.T, fail func(context.Context) error) {
 	var open, taken, majority atomic.Bool
 	clients, served := make(chan net.Conn), make(chan error)
