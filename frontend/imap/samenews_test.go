@@ -3,6 +3,8 @@ package imap
 import (
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/mailstore/change"
 )
 
 // TestSameNews checks that idle clients of one mailbox receive all changes, although
@@ -49,5 +51,20 @@ func TestSameNews(t *testing.T) {
 	for _, o := range crowd {
 		o.send("DONE\r\n")
 		o.until("i")
+	}
+}
+
+// TestNoopNeedsNoHint: a change is visible in the state before the feed hints at it. NOOP
+// announces an expunge that a FETCH may have met in between.
+func TestNoopNeedsNoHint(t *testing.T) {
+	k := newKit(t, func(c *Config) { c.Feed = change.New() })
+	c, other := k.login("alice"), k.login("alice")
+	c.ok("APPEND INBOX (\\Deleted) {6+}\r\nA: b\r\n")
+	c.ok("SELECT INBOX")
+	other.ok("SELECT INBOX")
+	other.ok("EXPUNGE")
+	c.send("n NOOP\r\n")
+	if line := c.line(); !strings.HasPrefix(line, "* 1 EXPUNGE") {
+		t.Errorf("got %q", line)
 	}
 }

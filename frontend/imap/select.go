@@ -221,7 +221,14 @@ func (c *call) own(name string) (mailstore.Mailbox, error) {
 	return c.s.account.Mailbox(name)
 }
 
-func cmdNoop(c *call) error { return c.args.End() }
+// cmdNoop makes the session read the state even without a hint. An earlier command may
+// have missed a message whose expunge the feed has not published yet.
+func cmdNoop(c *call) error {
+	if s := c.s; s.box != nil {
+		s.stale, s.hint = true, 0
+	}
+	return c.args.End()
+}
 
 func cmdUnselect(c *call) error {
 	if err := c.args.End(); err != nil {
