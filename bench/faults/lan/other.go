@@ -52,3 +52,6 @@ func (n *Network) Stats() Stats { return Stats{} }
 
 // Close does nothing on this system.
 func (n *Network) Close() error { return nil }
+
+// ListAddrs returns nothing on this system.
+func (n *Network) ListAddrs() []netip.Addr { return nil }
