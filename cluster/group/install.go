@@ -69,6 +69,7 @@ func (g *Group) startFetch(t snapshot.Ticket) {
 		defer g.fetch.end()
 		ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
 		defer cancel()
+		g.spawn(func() { g.watchSource(ctx, t.Source, cancel) })
 		f, err := g.fetchFrom(ctx, t.Source, t.Index)
 		if err == nil {
 			err = g.install(f)
@@ -78,6 +79,28 @@ func (g *Group) startFetch(t snapshot.Ticket) {
 			g.alarm(Alarm{Kind: AlarmFetch, Index: t.Index})
 		}
 	})
+}
+
+// watchSource calls giveUp if another node leads and the source of an install neither
+// sends nor answers. The fetch would retry for minutes and ignore the new leader's tickets.
+func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp func()) {
+	for {
+		received := g.fetch.bytes.Load()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(g.o.Tuning.retry()):
+		}
+		if leader, known := g.Leader(); !known || leader == source {
+			continue
+		}
+		call, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait)
+		_, answers := g.pollMember(call, raft.ServerID(ServerName(source, 0)))
+		cancel()
+		if !answers && g.fetch.bytes.Load() == received {
+			giveUp()
+		}
+	}
 }
 
 func (g *Group) fetchFrom(ctx context.Context, source cluster.NodeID, atLeast uint64) (snapshot.Fetched, error) {

@@ -71,6 +71,21 @@ func TestInstall(t *testing.T) {
 	w.same()
 }
 
+// TestInstallFromClosedPort: a copy from a former leader that cannot be called ends, so
+// that the new leader's ticket counts. Until then the group has no majority.
+func TestInstallFromClosedPort(t *testing.T) {
+	w := newWorld(t, 3, shortLogs())
+	w.start()
+	l, behind, other := w.leader(), w.followers()[0], w.followers()[1]
+	w.leaveBehind(behind)
+	w.same()
+	w.net.ClosePort(behind.id, l.id)
+	behind.open(false, false)
+	w.eventually("a copy", func() bool { return behind.g.fetch.active() || behind.alarmed(AlarmInstalled) })
+	w.net.ClosePort(other.id, l.id)
+	other.must("set a 1")
+}
+
 // TestInstallCrash ends the process between every two steps of an install, and
 // starts it again: no entry is lost, executed twice or missing (rules R1, R3).
 func TestInstallCrash(t *testing.T) {

@@ -79,7 +79,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 			f.Stage = nil
 		}
 		// Ignore the error: an unclosed session expires.
-		cctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), o.ReadTimeout)
+		cctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), min(o.ReadTimeout, cluster.CallTimeout))
 		defer cancel()
 		if _, cerr := o.Call(cctx, binary.BigEndian.AppendUint64([]byte{opClose}, id)); cerr != nil && err != nil {
 			err = errors.Join(err, cerr)
