@@ -130,6 +130,8 @@ func (r *trial) all(ctx context.Context) (err error) {
 		Bin: r.o.Bin, Dir: r.o.Dir, Nodes: r.o.Nodes, Seed: r.o.Seed, Accounts: r.o.Accounts, Plain: r.o.Plain,
 		LogEntries: r.o.LogEntries, EraseWithin: r.o.Erase, Log: r.o.Log,
 		Disks: r.disks, DiskRules: rules, MailGroups: []int{1, 3}[r.o.Seed%2],
+		// Otherwise the nodes report the missing Internet while local redirects are queued.
+		Settings: func(string) string { return "[outbound]\nloopback_only = true\n" },
 	}
 	if r.o.Nordic {
 		l.Wires = lan.Nordic
