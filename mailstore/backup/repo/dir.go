@@ -1,6 +1,7 @@
 package repo
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -117,7 +118,8 @@ func (d *Dir) Write(ctx context.Context, name string, parts ...[]byte) error {
 		return fmt.Errorf("repo: write: %w", err)
 	}
 	for _, p := range parts {
-		if _, err = f.Write(p); err != nil {
+		// A vfs.File may change the slice, and the caller compares it with the file.
+		if _, err = f.Write(bytes.Clone(p)); err != nil {
 			break
 		}
 	}
