@@ -18,6 +18,8 @@ func getmail(s *seat) {
 		s.mkdir("mail/" + sub)
 	}
 	s.mkdir("state")
+	// getmail 6.18.11 can miss the exit of a quick delivery command, and then waits for its
+	// whole timeout. The command therefore lingers.
 	rc := s.file("getmailrc", fmt.Sprintf(`[retriever]
 type = SimpleIMAPSSLRetriever
 server = localhost
@@ -31,7 +33,7 @@ mailboxes = ("INBOX",)
 [destination]
 type = MDA_external
 path = /bin/sh
-arguments = ("-c", "cat >mail/tmp/$$ && mv mail/tmp/$$ mail/new/$$")
+arguments = ("-c", "cat >mail/tmp/$$ && mv mail/tmp/$$ mail/new/$$ && sleep 0.25")
 unixfrom = false
 allow_root_commands = true
 
