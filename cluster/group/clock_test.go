@@ -115,6 +115,11 @@ func (w *world) entryLead() time.Duration {
 // restartAll kills all nodes and starts them with an offset on their clocks.
 func (w *world) restartAll(offset time.Duration) {
 	for _, n := range w.nodes {
+		// A state that was never synced has no time, like that of a new group.
+		w.eventually("a durable state", func() bool { return n.m.Durable() > 0 })
+		if _, _, err := n.m.Sync(); err != nil {
+			w.t.Fatal(err)
+		}
 		n.kill()
 	}
 	skewClocks(offset, w.nodes...)
