@@ -43,8 +43,21 @@ func (s *session) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string,
 	for i := range f.Literals {
 		total += uint64(f.Literals[i].Size)
 	}
-	if q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed || q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages {
-		return mailstore.ErrOverQuota
+	exceeds := func(q lookup.Quota) bool {
+		return q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed || q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages
+	}
+	if exceeds(q) {
+		// Space may have been freed through another node (H8).
+		c := call{s: s, ctx: s.ctx}
+		if err := c.syncOwner(to.owner); err != nil {
+			return err
+		}
+		if q, err = to.owner.Quota(); err != nil {
+			return err
+		}
+		if exceeds(q) {
+			return mailstore.ErrOverQuota
+		}
 	}
 	if int64(total) > 2*limit {
 		return no("LIMIT", "Too much for one command")

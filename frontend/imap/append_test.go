@@ -94,6 +94,23 @@ func TestAppendTooMany(t *testing.T) {
 	t.Error("all were let in")
 }
 
+// TestAppendAfterQuotaChange checks that APPEND uses space that was freed through another
+// node, although this node has not yet applied that.
+func TestAppendAfterQuotaChange(t *testing.T) {
+	k := newKitWith(t, impatient, nil)
+	c := k.login("alice")
+	c.fill("INBOX", 1)
+	k.option("quota 0 1")
+	const command = "APPEND INBOX {14+}\r\nSubject: x\r\n\r\n"
+	c.gets(command, "NO [OVERQUOTA]")
+	g := k.stack.Solo(k.stack.Open(k.alice).Group())
+	g.OnRead(func() error {
+		g.OnRead(nil)
+		return k.stack.Commit.SetQuota(t.Context(), k.alice, 0, 2)
+	})
+	c.ok(command)
+}
+
 // TestExpungeOfOthers checks that EXPUNGE honors a \Deleted that another node has
 // acknowledged but this node has not yet applied.
 func TestExpungeOfOthers(t *testing.T) {

@@ -153,8 +153,8 @@ func (c *call) madeAgain(name string, was *found) (found, error) {
 	return now, err
 }
 
-// syncOwner is sync for another user's account. It never allows stale reads, because
-// rights may have changed.
+// syncOwner is sync for any account. It never allows stale reads, because rights or the
+// quota may have changed.
 func (c *call) syncOwner(owner *lookup.Account) error {
 	ctx, cancel := c.quorum()
 	defer cancel()

@@ -24,7 +24,8 @@ func NewDirectory(store *lookup.Reader, host string, served func(ctx context.Con
 type reader interface {
 	Route(ctx context.Context, local, domain string) (lookup.Target, error)
 	MaySendAs(ctx context.Context, a mailstore.AccountID, address string) (bool, error)
-	Quota(ctx context.Context, a mailstore.AccountID) (lookup.Quota, error)
+	// Quota catches up first if current is set.
+	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
 	Setting(name string) ([]byte, error)
 	Fallback(local, domain string) (lookup.Target, error)
 	Postmaster() (lookup.Target, error)
@@ -32,21 +33,17 @@ type reader interface {
 
 type quotaReader struct{ *lookup.Reader }
 
-func (d quotaReader) Quota(ctx context.Context, id mailstore.AccountID) (lookup.Quota, error) {
+func (d quotaReader) Quota(ctx context.Context, id mailstore.AccountID, current bool) (lookup.Quota, error) {
 	a, err := d.Open(ctx, id)
+	if err == nil && current {
+		err = a.Sync(ctx)
+	}
 	if err != nil {
 		return lookup.Quota{}, err
 	}
 	q, err := a.Quota()
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		// This node's replica of the mail group may not have a new account yet. Sync
-		// before giving a negative answer (H8).
-		if err := a.Sync(ctx); err != nil {
-			return lookup.Quota{}, err
-		}
-		if q, err = a.Quota(); errors.Is(err, mailstore.ErrNoAccount) {
-			err = d.missing(ctx, id)
-		}
+		err = d.missing(ctx, id)
 	}
 	return q, err
 }
@@ -175,12 +172,16 @@ func (d *storeDirectory) room(ctx context.Context, id mailstore.AccountID, size 
 	if octets <= ampleBytes && d.roomy.has(id, now) {
 		return nil
 	}
-	q, err := d.store.Quota(ctx, id)
+	tooBig := func(q lookup.Quota) bool { return q.LimitBytes > 0 && octets > q.LimitBytes }
+	q, err := d.store.Quota(ctx, id, false)
+	if err == nil && tooBig(q) { // this refusal is permanent (H8)
+		q, err = d.store.Quota(ctx, id, true)
+	}
 	if err != nil {
 		return err
 	}
 	switch {
-	case q.LimitBytes > 0 && octets > q.LimitBytes:
+	case tooBig(q):
 		return mailstore.ErrTooBig
 	case q.LimitBytes > 0 && (q.UsedBytes >= q.LimitBytes || octets > q.LimitBytes-q.UsedBytes),
 		q.LimitMessages > 0 && q.UsedMessages >= q.LimitMessages:

@@ -49,7 +49,7 @@ func (fakeReader) Postmaster() (t lookup.Target, err error) { return t, mailstor
 
 func (fakeReader) Setting(string) ([]byte, error) { return nil, nil }
 
-func (fakeReader) Quota(_ context.Context, a mailstore.AccountID) (lookup.Quota, error) {
+func (fakeReader) Quota(_ context.Context, a mailstore.AccountID, _ bool) (lookup.Quota, error) {
 	switch a {
 	case 8:
 		return lookup.Quota{UsedBytes: 900, LimitBytes: 1000}, nil
@@ -111,7 +111,7 @@ type quotas struct {
 	reads int
 }
 
-func (d *quotas) Quota(context.Context, mailstore.AccountID) (lookup.Quota, error) {
+func (d *quotas) Quota(context.Context, mailstore.AccountID, bool) (lookup.Quota, error) {
 	d.reads++
 	return d.q, nil
 }
@@ -195,6 +195,27 @@ func TestAccountLostInGroup(t *testing.T) {
 	}
 	if r, err := d.Route(t.Context(), "a", "example.org", 0); err != nil || r.Account != id {
 		t.Errorf("after: %+v, %v", r, err)
+	}
+}
+
+// A message that exceeds the whole quota is refused permanently, so the quota must be current.
+func TestTooBigNeedsCurrentQuota(t *testing.T) {
+	s := storetest.New(t)
+	id := s.AddAccount("anna@example.org", "pw")
+	if err := s.Commit.SetQuota(t.Context(), id, 1000, 0); err != nil {
+		t.Fatal(err)
+	}
+	d := NewDirectory(s.Lookup, "mx.example.org", nil)
+	if _, err := d.Route(t.Context(), "anna", "example.org", 2000); !errors.Is(err, mailstore.ErrTooBig) {
+		t.Errorf("before: %v", err)
+	}
+	g := s.Solo(s.Open(id).Group())
+	g.OnRead(func() error {
+		g.OnRead(nil)
+		return s.Commit.SetQuota(t.Context(), id, 3000, 0)
+	})
+	if _, err := d.Route(t.Context(), "anna", "example.org", 2000); err != nil {
+		t.Errorf("after the quota was raised through another node: %v", err)
 	}
 }
 

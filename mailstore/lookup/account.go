@@ -33,6 +33,8 @@ type opened struct {
 	inbox   mailstore.Hash
 	checked uint64 // under Reader.mu: a directory index at which these keys were current
 
+	replicated atomic.Bool // this node's replica of the mail group has had the account's row
+
 	active atomic.Pointer[activeScript]
 	rules  atomic.Pointer[addressRules]
 

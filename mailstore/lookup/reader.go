@@ -61,6 +61,7 @@ type Reader struct {
 	zones sync.Map // minutes east (int32) → *time.Location
 	// generation is raised to invalidate the accounts' cached plaintext.
 	generation atomic.Uint64
+	caughtUp   atomic.Bool // SyncDirectory has succeeded since the start
 	uids       uidCache
 	rendered   renderedCache
 	logins     remembered[*Login]
@@ -139,20 +140,28 @@ func (d *Reader) sync(ctx context.Context, id cluster.GroupID) error {
 
 // SyncDirectory returns once this node's directory is at least as new as every change
 // acknowledged before the call, or cluster.ErrUnavailable.
-func (d *Reader) SyncDirectory(ctx context.Context) error { return d.sync(ctx, cluster.Directory) }
+func (d *Reader) SyncDirectory(ctx context.Context) error {
+	if err := d.sync(ctx, cluster.Directory); err != nil {
+		return err
+	}
+	d.caughtUp.Store(true)
+	return nil
+}
 
 // Route finds the account that an address belongs to. A local match is returned
 // immediately, so an address removed a moment ago may still receive mail (H14).
-// mailstore.ErrNoAddress is returned only after this node has caught up (H8); if it
-// cannot, the error is cluster.ErrUnavailable.
+// mailstore.ErrNoAddress is returned only after this node has caught up (H8), and so is
+// the first match, because the node may have been off for days. If it cannot catch up,
+// the error is cluster.ErrUnavailable.
 func (d *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
 		return Target{}, err
 	}
-	t, err := d.route(key)
-	if err == nil && (t.Status == Active || t.Status == Suspended) || err != nil && !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
-		return t, err
+	if d.caughtUp.Load() {
+		if t, err := d.route(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
+			return t, err
+		}
 	}
 	// This node's directory may be stale.
 	if err := d.SyncDirectory(ctx); err != nil {
@@ -217,8 +226,28 @@ func (d *Reader) AddressHash(key string) (mailstore.Hash, error) {
 }
 
 // Open returns an account with its keys open, from the cache if the directory still
-// has the same keys. It returns mailstore.ErrNoAccount only after catching up.
+// has the same keys. It returns mailstore.ErrNoAccount only after catching up. It also
+// catches up if this node's replica of the mail group lacks the account, so reads of the
+// Account return that error only for one that is really missing there (H8).
 func (d *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, error) {
+	a, err := d.openKeys(ctx, id)
+	if err != nil || a.replicated.Load() {
+		return a, err
+	}
+	r := a.mail.Read()
+	_, found, err := r.Account(id)
+	if d.close(r); err == nil && !found {
+		err = a.Sync(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.replicated.Store(found)
+	return a, nil
+}
+
+// openKeys is the part of Open that needs only the directory.
+func (d *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account, error) {
 	index, _ := d.cfg.Directory.Applied()
 	d.mu.Lock()
 	if e, ok := d.open[id]; ok {

@@ -113,6 +113,64 @@ func TestALaggingNodeCatchesUp(t *testing.T) {
 	}
 }
 
+// startReader returns the read API of a node that has just started on the stack's state.
+func startReader(s *storetest.Stack) *lookup.Reader {
+	return lookup.New(lookup.Config{Groups: s, Ring: s.Ring, Directory: s.Directory(), Mail: s.MailState})
+}
+
+// After a power loss the directory can catch up before a mail group does. An account
+// that only the directory has must not look deleted.
+func TestOpenWaitsForMailGroup(t *testing.T) {
+	s := storetest.New(t)
+	s.AddAccount("other@example.org", "pw") // and the domain
+	id := s.AddLost("anna@example.org")
+	g, r := s.Solo(s.Open(id).Group()), startReader(s)
+	g.Unavailable(true)
+	if _, err := r.Open(short(t), id); !errors.Is(err, cluster.ErrUnavailable) {
+		t.Errorf("without a majority: %v", err)
+	}
+	g.Unavailable(false)
+	g.OnRead(func() error {
+		g.OnRead(nil)
+		return s.Commit.SetQuota(ctx, id, 0, 0) // creates the account in its group
+	})
+	a, err := r.Open(ctx, id)
+	if err == nil {
+		_, err = a.Mailbox(lookup.Inbox)
+	}
+	if err != nil {
+		t.Errorf("with a majority: %v", err)
+	}
+	g.Unavailable(true)
+	if _, err := startReader(s).Open(short(t), id); err != nil {
+		t.Errorf("an account that is here needed a majority: %v", err)
+	}
+}
+
+// A node that has just started may have been off for days. It must not give mail to an
+// address's former owner, or let that owner send from it.
+func TestRouteWaitsAfterStart(t *testing.T) {
+	s := storetest.New(t)
+	former := s.AddAccount("anna@example.org", "pw")
+	present := s.AddAccount("berit@example.org", "pw")
+	if err := s.Commit.AddAddress(ctx, former, "info@example.org"); err != nil {
+		t.Fatal(err)
+	}
+	dir, r := s.Solo(cluster.Directory), startReader(s)
+	dir.Unavailable(true)
+	if may, err := r.MaySendAs(short(t), former, "info@example.org"); !errors.Is(err, cluster.ErrUnavailable) {
+		t.Errorf("sending without a majority: %v, %v", may, err)
+	}
+	dir.Unavailable(false)
+	dir.OnRead(func() error {
+		dir.OnRead(nil)
+		return errors.Join(s.Commit.RemoveAddress(ctx, former, "info@example.org"), s.Commit.AddAddress(ctx, present, "info@example.org"))
+	})
+	if got, err := r.Route(ctx, "info", "example.org"); err != nil || got.Account != present {
+		t.Errorf("routed to %v, want %v: %v", got.Account, present, err)
+	}
+}
+
 func TestOwns(t *testing.T) {
 	s := storetest.New(t)
 	a, b := s.AddAccount("anna@example.org", "pw"), s.AddAccount("berit@example.org", "pw")
