@@ -3,10 +3,13 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/mailstore/body"
 )
 
 // check answers the admin API's questions about this node's stores.
@@ -28,7 +31,7 @@ func (n *Node) check(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.Che
 	if err := n.states.arrived(); err != nil {
 		return nil, err
 	}
-	out, err := n.states.check(ctx, n.bodies, r.Bodies)
+	out, err := n.states.check(ctx, &bodyCheck{bodies: n.bodies, live: &n.states, read: r.Bodies, wait: true})
 	if err == nil {
 		err = n.states.checkIndex(ctx, n.search, n.ring, n.lookup.Indexed(fulltext.Extract), r.Bodies, out)
 	}
@@ -37,6 +40,45 @@ func (n *Node) check(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.Che
 	}
 	out.Repaired = repaired
 	return out, nil
+}
+
+// lateBody is how long a check waits for a body. A running node may apply an entry while
+// its body is still in transit or waits for a sync.
+const lateBody = 5 * time.Second
+
+// bodyCheck checks the bodies that a state refers to.
+type bodyCheck struct {
+	bodies *body.Store
+	live   body.Liveness
+	read   bool // verify the bytes, too
+	wait   bool // for late bodies; cleared when one does not arrive
+}
+
+// checkBody describes any problem with a body that the state referenced when the check
+// began.
+func (c *bodyCheck) checkBody(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (what string, err error) {
+	for deadline := time.Now().Add(lateBody); ; {
+		has := c.bodies.Has(g, id)
+		if !has {
+			what = "is missing"
+		} else if !c.read {
+			return "", nil
+		} else if err := c.bodies.Verify(ctx, g, id); err != nil {
+			what = fmt.Sprintf("cannot be read: %v", err)
+		} else {
+			return "", nil
+		}
+		// A body that was deleted during the check is not lost.
+		if wanted, err := c.live.Referenced(g, id); err != nil || !wanted {
+			return "", err
+		}
+		if c.wait = c.wait && time.Now().Before(deadline); has || !c.wait {
+			return what, nil
+		}
+		if !pause(ctx, 20*time.Millisecond) {
+			return "", ctx.Err()
+		}
+	}
 }
 
 // healPatience is how long a repair waits for bodies to come from other nodes.

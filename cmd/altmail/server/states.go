@@ -148,9 +148,8 @@ func (s *states) arrived() error {
 	return nil
 }
 
-// check runs the consistency check of every machine and, with bodies, reads
-// every body they refer to; without, it looks whether each is there.
-func (s *states) check(ctx context.Context, bodies *body.Store, read bool) (*adminpb.CheckResponse, error) {
+// check runs the consistency check of every machine, and checks every body they refer to.
+func (s *states) check(ctx context.Context, bodies *bodyCheck) (*adminpb.CheckResponse, error) {
 	out := &adminpb.CheckResponse{}
 	add := func(g cluster.GroupID, ps []machine.Problem) {
 		for _, p := range ps {
@@ -192,7 +191,7 @@ func (s *states) check(ctx context.Context, bodies *body.Store, read bool) (*adm
 				return nil, err
 			}
 			out.Bodies++
-			what, err := checkBody(ctx, bodies, s, g, ref.ID, read)
+			what, err := bodies.checkBody(ctx, g, ref.ID)
 			if err != nil {
 				return nil, err
 			}
@@ -229,26 +228,6 @@ func (s *states) check(ctx context.Context, bodies *body.Store, read bool) (*adm
 	return out, nil
 }
 
-// checkBody describes any problem with a body that the state referenced when the check
-// began.
-func checkBody(ctx context.Context, bodies *body.Store, live body.Liveness, g cluster.GroupID, id cluster.BodyID, read bool) (what string, err error) {
-	if !bodies.Has(g, id) {
-		what = "is missing"
-	} else if !read {
-		return "", nil
-	} else if err := bodies.Verify(ctx, g, id); err != nil {
-		what = fmt.Sprintf("cannot be read: %v", err)
-	} else {
-		return "", nil
-	}
-	// A body that was deleted during the check is not lost.
-	wanted, err := live.Referenced(g, id)
-	if err != nil || !wanted {
-		return "", err
-	}
-	return what, nil
-}
-
 // Check checks the stores of a stopped node. With read, it also reads every body.
 func (d *Data) Check(ctx context.Context, read bool) (_ *adminpb.CheckResponse, err error) {
 	cfg, ring := d.cfg, d.Ring
@@ -257,7 +236,7 @@ func (d *Data) Check(ctx context.Context, read bool) (_ *adminpb.CheckResponse, 
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
-	out, err := o.states.check(ctx, o.bodies, read)
+	out, err := o.states.check(ctx, &bodyCheck{bodies: o.bodies, live: &o.states, read: read})
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,8 @@ package server
 import (
 	"crypto/sha256"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -17,21 +19,36 @@ func (r refers) Referenced(_ cluster.GroupID, id cluster.BodyID) (bool, error) {
 func (refers) Applied(cluster.GroupID) uint64                                  { return 1 }
 func (refers) DurableApplied(cluster.GroupID) uint64                           { return 1 }
 
-// TestCheckBody: a body that was deleted since the check began is not missing.
+// TestCheckBody: a body that was deleted since the check began is not missing, nor is one
+// that arrives after its entry was applied. Lost bodies delay the check only once.
 func TestCheckBody(t *testing.T) {
-	here, lost, deleted := sha256.Sum256([]byte("here")), cluster.BodyID{1}, cluster.BodyID{2}
-	live := refers{here: true, lost: true}
-	s, err := body.Open(vfs.NewMem(), "bodies", body.Options{Live: live, Fatal: func(err error) { t.Error(err) }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer s.Close()
-	if err := s.Put(t.Context(), 1, here, []byte("here")); err != nil {
-		t.Fatal(err)
-	}
-	for id, want := range map[cluster.BodyID]string{here: "", lost: "is missing", deleted: ""} {
-		if what, err := checkBody(t.Context(), s, live, 1, id, true); err != nil || what != want {
-			t.Errorf("%s: %q, %v, want %q", id, what, err, want)
+	synctest.Test(t, func(t *testing.T) {
+		here, late := sha256.Sum256([]byte("here")), sha256.Sum256([]byte("late"))
+		lost, deleted := cluster.BodyID{1}, cluster.BodyID{2}
+		live := refers{here: true, late: true, lost: true}
+		s, err := body.Open(vfs.NewMem(), "bodies", body.Options{Live: live, Fatal: func(err error) { t.Error(err) }})
+		if err != nil {
+			t.Fatal(err)
 		}
-	}
+		defer s.Close()
+		put := func(text string) {
+			if err := s.Put(t.Context(), 1, sha256.Sum256([]byte(text)), []byte(text)); err != nil {
+				t.Error(err)
+			}
+		}
+		put("here")
+		time.AfterFunc(time.Second, func() { put("late") })
+		check, begun := bodyCheck{bodies: s, live: live, read: true, wait: true}, time.Now()
+		for _, c := range []struct {
+			id   cluster.BodyID
+			want string
+		}{{here, ""}, {deleted, ""}, {late, ""}, {lost, "is missing"}, {lost, "is missing"}} {
+			if what, err := check.checkBody(t.Context(), 1, c.id); err != nil || what != c.want {
+				t.Errorf("%s: %q, %v, want %q", c.id, what, err, c.want)
+			}
+		}
+		if took := time.Since(begun); took >= 2*lateBody {
+			t.Errorf("the check waited for %s", took)
+		}
+	})
 }
