@@ -408,6 +408,12 @@ func (r *trial) verify(ctx context.Context) ([]check.Violation, error) {
 	if err := r.equal(ctx); err != nil {
 		asked = append(asked, check.Violation{Rule: "compare", At: r.rec.now(), Text: err.Error()})
 	}
+	if len(violations)+len(asked) == 0 {
+		// A replica that was behind may have caught up only now, and still fetch bodies.
+		if err := r.healthy(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if err := r.c.Check(ctx); err != nil {
 		asked = append(asked, check.Violation{Rule: "check", At: r.rec.now(), Text: err.Error()})
 	}

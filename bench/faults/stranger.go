@@ -106,7 +106,7 @@ func (s stranger) slowSenders(ctx context.Context) error {
 		return err
 	}
 	code, text, err := s.ask(c, "\x00\r\n.")
-	if code == 452 {
+	if code == 452 && !strings.Contains(text, "disk") { // another fault may have filled the disk
 		return fmt.Errorf("%w: six slow senders cause 452 %s", errUndefended, text)
 	}
 	return err
