@@ -147,10 +147,21 @@ func (w *worker) session() bool {
 	n := w.pick(w.rng)
 	c, err := client.DialIMAP(n.IMAP, w.account.Address, w.account.Password, answerTime)
 	if err != nil {
+		w.recordDenial(n, err)
 		return false
 	}
 	w.node, w.imap = n, c
 	return true
+}
+
+// recordDenial records an error if it is a permanent refusal. All requests of a worker
+// are valid.
+func (w *worker) recordDenial(n *Node, err error) {
+	if client.Denied(err) {
+		op, done := w.op(check.Denial)
+		op.Node = n.Name
+		done(op, err, check.Refused)
+	}
 }
 
 // failed returns the outcome of a failed command and drops the session if it is
@@ -159,6 +170,7 @@ func (w *worker) failed(err error) check.Outcome {
 	if err == nil {
 		return check.Answered
 	}
+	w.recordDenial(w.node, err)
 	var se *client.StatusError
 	if !errors.As(err, &se) || se.Kind == "BYE" {
 		w.drop()
@@ -228,6 +240,7 @@ func (w *worker) deliverTo(n *Node, to []string) bool {
 	}
 	answers := client.Deliver(addr, lmtp, to, client.Octets(name, w.size()), answerTime)
 	verdict := func(a client.Answer) check.Outcome {
+		w.recordDenial(n, a.Err)
 		switch {
 		case a.Done:
 			return check.Answered

@@ -22,7 +22,7 @@ const (
 type Kind string
 
 // The kinds. Modified is a conditional STORE that was refused because of its
-// condition (RFC 7162 section 3.1.3).
+// condition (RFC 7162 section 3.1.3). Denial is a permanent refusal of a valid request.
 const (
 	Deliver  Kind = "deliver"
 	Append   Kind = "append"
@@ -33,6 +33,7 @@ const (
 	Expunge  Kind = "expunge"
 	Look     Kind = "look"
 	Fetch    Kind = "fetch"
+	Denial   Kind = "denial"
 )
 
 // Place is a mailbox of an account.
@@ -258,7 +259,7 @@ func All(h *History) []Violation {
 	x := newIndex(h)
 	var out []Violation
 	for _, rule := range []func(*index) []Violation{
-		presence, once, octets, uids, order, counters, flags, modseqs, caughtUp, silence, halves,
+		presence, once, octets, uids, order, counters, flags, modseqs, caughtUp, silence, halves, denials,
 	} {
 		out = append(out, rule(x)...)
 	}

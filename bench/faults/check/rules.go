@@ -363,6 +363,20 @@ func silence(x *index) (out []Violation) {
 	return out
 }
 
+// denials checks that no fault makes an account, its password or a mailbox look invalid
+// (H8). A sender would bounce the message, and a client would drop its copies.
+func denials(x *index) (out []Violation) {
+	for i := range x.h.Ops {
+		if op := &x.h.Ops[i]; op.Kind == Denial {
+			out = append(out, Violation{
+				Rule: "denial", At: op.Start,
+				Text: fmt.Sprintf("%s was refused for good at %s: %s", op.Client, op.Node, op.Note),
+			})
+		}
+	}
+	return out
+}
+
 // halves checks that, at rest, the message of an unanswered MOVE is in one of the two
 // mailboxes.
 func halves(x *index) (out []Violation) {

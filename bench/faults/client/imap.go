@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/textproto"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,6 +29,16 @@ func (e *StatusError) Error() string {
 func Refused(err error) bool {
 	var se *StatusError
 	return errors.As(err, &se) && se.Kind != "BYE" && se.Code != "UNAVAILABLE"
+}
+
+// Denied reports whether an IMAP or SMTP error says that the account, its password or a
+// mailbox is not valid, or that a message must not be sent again.
+func Denied(err error) bool {
+	if e, ok := errors.AsType[*textproto.Error](err); ok {
+		return e.Code >= 500
+	}
+	e, ok := errors.AsType[*StatusError](err)
+	return ok && slices.Contains([]string{"AUTHENTICATIONFAILED", "CONTACTADMIN", "NONEXISTENT", "TRYCREATE", "OVERQUOTA"}, e.Code)
 }
 
 // Fetched is a parsed FETCH response.
