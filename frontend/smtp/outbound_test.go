@@ -23,6 +23,7 @@ import (
 // provider is a real store whose queue nobody sends.
 type provider struct {
 	*testing.T
+	now      func() time.Time // the node's wall clock, if not the real one
 	s        *storetest.Stack
 	anna, bo *lookup.Account
 	limits   commit.SendLimits
@@ -51,6 +52,9 @@ func (p *provider) connect(role Role) *client {
 		c.Directory, c.Deliverer, c.Auth = NewDirectory(s.Lookup, c.Hostname, s.Lookup.HasDomain), s.Commit, &sasl.Options{Auth: users}
 		c.RouteTimeout, c.LocalDomain = time.Minute, s.Lookup.LocalDomain
 		c.Sieve, c.Fair = p.sieve, p.fair
+		if p.now != nil {
+			c.now = p.now
+		}
 		c.Outbound = &Outbound{
 			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(s.Lookup),
 			Runner: relay.New(relay.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Limits: p.limits, Log: log}),
@@ -210,4 +214,18 @@ func TestForgedLocalFromIsNotForwarded(t *testing.T) {
 	p.connect(LMTP).talk(dialogue("<x@example.com>", "<anna@here.example>", "From: bo@here.example", "250"))
 	p.queue(0)
 	p.inbox(p.anna, 5)
+}
+
+// A return path expires by the cluster's time, not by a wall clock that has jumped (H21).
+func TestReturnPathSurvivesClockJump(t *testing.T) {
+	const jump = 2 * 365 * 24 * time.Hour
+	p := newProvider(t)
+	path, err := p.anna.ReturnPath(t.Context(), p.anna.Address(), time.Now())
+	p.must(err)
+	p.now = func() time.Time { return time.Now().Add(jump) }
+	bounce := "C: MAIL FROM:<>\nS: 250\nC: RCPT TO:<" + path + ">\nS: "
+	p.connect(MX).talk(bounce + "250")
+	p.s.Advance(jump)
+	p.must(p.s.Commit.AddDomain(t.Context(), "later.example"))
+	p.connect(MX).talk(bounce + "550 5.1.1")
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -74,6 +75,30 @@ func TestShared(t *testing.T) {
 	p.Expires = time.Unix(1e9, 0)
 	put(t, a, "example.net", p)
 	want(false)
+}
+
+// A policy that is stored while the clock is far ahead does not expire its neighbors (H21).
+func TestClockJumpKeepsPolicies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := node(storetest.New(t))
+		shardOf := func(domain string) int {
+			i, err := c.table.Of(domain)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return i
+		}
+		neighbor := "a.example"
+		for n := 0; shardOf(neighbor) != shardOf("example.net"); n++ {
+			neighbor = fmt.Sprintf("d%d.example", n)
+		}
+		put(t, c, neighbor, outbound.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
+		time.Sleep(time.Hour) // the state's time stays at its last entry
+		put(t, c, "example.net", outbound.Policy{Mode: "enforce", Expires: time.Now().Add(time.Minute)})
+		if entries, err := c.table.Read(shardOf(neighbor)); err != nil || len(entries) != 2 {
+			t.Errorf("stored %v, %v", entries, err)
+		}
+	})
 }
 
 func TestFullShardEvictsOldest(t *testing.T) {
