@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/sasl"
 	"altmail.se/altmail/mailstore"
@@ -167,9 +168,12 @@ func identity(l *lookup.Login) sasl.Identity {
 	return sasl.Identity{Account: l.Account, Group: l.Group, Address: l.Address, Credentials: l.Credentials}
 }
 
-// Holds reports whether an earlier login is still valid in this node's state. Changing
-// the password or closing the account ends it.
+// Holds reports whether an earlier login is still valid, as of lookup.Reader.Refresh.
+// Changing the password or closing the account ends it.
 func (a *Authenticator) Holds(ctx context.Context, id sasl.Identity) (bool, error) {
+	if err := a.lookup.Refresh(ctx, cluster.Directory); err != nil {
+		return false, err
+	}
 	account, err := a.lookup.Open(ctx, id.Account)
 	var now *lookup.Login
 	if err == nil {

@@ -193,3 +193,25 @@ func TestLocalPart(t *testing.T) {
 		}
 	}
 }
+
+// A password that was changed through another node ends the login here, too.
+func TestHoldsCatchesUp(t *testing.T) {
+	s := storetest.NewWith(t, storetest.Options{MaxAge: time.Nanosecond})
+	id := s.AddAccount("a@example.org", "first")
+	a, err := auth.New(s.Lookup, 1, nil, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	in, err := a.Plain(t.Context(), "a@example.org", "first")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := s.Solo(cluster.Directory)
+	dir.OnRead(func() error {
+		dir.OnRead(nil)
+		return s.Commit.SetVerifier(t.Context(), id, s.Verifier("second"))
+	})
+	if holds, err := a.Holds(t.Context(), in); holds || err != nil {
+		t.Errorf("%v, %v", holds, err)
+	}
+}

@@ -59,6 +59,10 @@ func cmdDeleteACL(c *call) error {
 }
 
 func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstore.Rights) error {
+	// An outdated name would share another mailbox.
+	if err := c.syncOwner(c.s.account); err != nil {
+		return err
+	}
 	f, err := c.find(name, mailstore.RightAdminister)
 	if err != nil {
 		return err

@@ -100,12 +100,15 @@ type target struct {
 
 // appendTo returns the destination mailbox and its quota.
 func (s *session) appendTo(name string) (found, lookup.Quota, error) {
+	c := call{s: s, ctx: s.ctx}
+	if err := c.refreshNames(); err != nil {
+		return found{}, lookup.Quota{}, err
+	}
 	v := s.account.Read()
 	defer v.Close()
 	box, err := v.MailboxByName(name)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		v.Close()
-		c := call{s: s, ctx: s.ctx}
 		f, err := c.target(name)
 		if err != nil {
 			return f, lookup.Quota{}, err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // TestAppendOvertaken: between the "+" and the literal the mailbox may go, or
@@ -109,6 +110,31 @@ func TestAppendAfterQuotaChange(t *testing.T) {
 		return k.stack.Commit.SetQuota(t.Context(), k.alice, 0, 2)
 	})
 	c.ok(command)
+}
+
+// TestOutdatedMailboxName checks that a command acts on the mailbox that has the name now,
+// although this node has not yet applied that the former one was renamed.
+func TestOutdatedMailboxName(t *testing.T) {
+	for _, command := range []string{"APPEND Work {14+}\r\nSubject: x\r\n\r\n", "COPY 1 Work", "MOVE 1 Work", "SETACL Work bob@example.org lr"} {
+		k := newKitWith(t, storetest.Options{MaxAge: time.Nanosecond}, nil)
+		c := k.login("alice")
+		c.fill("INBOX", 1)
+		c.ok("CREATE Work")
+		c.ok("SELECT INBOX")
+		other := k.login("alice")
+		g := k.stack.Solo(k.stack.Open(k.alice).Group())
+		g.OnRead(func() error {
+			g.OnRead(nil)
+			other.ok("RENAME Work Private")
+			other.ok("CREATE Work")
+			return nil
+		})
+		c.ok(command)
+		got := strings.Join(append(c.ok("STATUS Private (MESSAGES)"), c.ok("GETACL Private")...), " ")
+		if !strings.Contains(got, "MESSAGES 0") || strings.Contains(got, "bob") {
+			t.Errorf("%q changed the renamed mailbox: %s", command, got)
+		}
+	}
 }
 
 // TestExpungeOfOthers checks that EXPUNGE honors a \Deleted that another node has

@@ -103,7 +103,9 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	switch {
 	case u.Mailbox != "":
 		var f found
-		f, err = c.find(u.Mailbox, mailstore.RightRead)
+		if err = c.refreshNames(); err == nil {
+			f, err = c.find(u.Mailbox, mailstore.RightRead)
+		}
 		owner, box = f.owner, f.box
 	case s.box != nil:
 		owner = s.box.owner

@@ -133,11 +133,22 @@ func (s *session) asSeen(box *mailstore.Mailbox, owner *lookup.Account) {
 // target is find for a destination mailbox. A missing one yields TRYCREATE (RFC 9051
 // section 6.3.12).
 func (c *call) target(name string) (found, error) {
+	if err := c.refreshNames(); err != nil {
+		return found{}, err
+	}
 	f, err := c.find(name, mailstore.RightInsert)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		err = no("TRYCREATE", "No such mailbox")
 	}
 	return f, err
+}
+
+// refreshNames bounds the age of the account's mailbox names. Apply checks only a mailbox's
+// id, and a replica that is behind may know a name that another mailbox has taken since.
+func (c *call) refreshNames() error {
+	ctx, cancel := c.quorum()
+	defer cancel()
+	return c.s.srv.cfg.Lookup.Refresh(ctx, c.s.account.Group())
 }
 
 // madeAgain returns the mailbox that now has the name of a deleted one. This node may

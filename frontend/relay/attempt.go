@@ -178,7 +178,14 @@ func (a *attempt) send(ctx context.Context) outbound.Outcome {
 	if a.skipped != nil {
 		return a.same(*a.skipped)
 	}
-	if a.route.name == localKey {
+	// The lookup ran before Begin had a majority, so the directory may have been far behind.
+	local := a.route.name == localKey
+	if r.cfg.Local != nil && (r.cfg.Lookup.Refresh(ctx, cluster.Directory) != nil || r.served(a.domain) != local) {
+		o := a.same(outbound.Result{Code: "4.3.0", Reply: "this node's list of local domains was not current"})
+		o.Pass = true
+		return o
+	}
+	if local {
 		return a.sendLocal(ctx)
 	}
 	if failure := a.route.failure; failure != nil {

@@ -75,7 +75,7 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 		// A bounce of a forwarded message goes to the account that forwarded it.
 		// The state time keeps a jump of the clock from expiring the address (H21).
 		now := min(cfg.now().UnixMilli(), int64(out.Lookup.Time(cluster.Directory)))
-		a, err := out.Lookup.Returned(local, domain, time.UnixMilli(now))
+		a, err := out.Lookup.Returned(ctx, local, domain, time.UnixMilli(now))
 		if err == nil {
 			r.returned = true
 			local, domain, _ = splitPath(a.Address())

@@ -407,13 +407,13 @@ func TestReturnPath(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if a, err := q.s.Lookup.Returned(strings.ToUpper(local), strings.ToUpper(domain), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
+	if a, err := q.s.Lookup.Returned(t.Context(), strings.ToUpper(local), strings.ToUpper(domain), now.AddDate(0, 0, 13)); err != nil || a.ID() != q.a.ID() || len(local) > 64 {
 		t.Errorf("%s: %v", local, err)
 	}
-	_, err = q.s.Lookup.Returned(local, domain, now.AddDate(0, 0, 16))
+	_, err = q.s.Lookup.Returned(t.Context(), local, domain, now.AddDate(0, 0, 16))
 	q.is(err, mailstore.ErrNoAddress)
 	for i := range local {
-		_, err := q.s.Lookup.Returned(local[:i]+string(local[i]^1)+local[i+1:], domain, now)
+		_, err := q.s.Lookup.Returned(t.Context(), local[:i]+string(local[i]^1)+local[i+1:], domain, now)
 		q.is(err, mailstore.ErrNoAddress)
 	}
 }

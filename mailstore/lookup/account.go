@@ -81,7 +81,7 @@ func (a *Account) InboxHash() mailstore.Hash { return a.inbox }
 
 // Sync returns once this node's state is at least as new as every change acknowledged,
 // on any node, before the call (H7, H8), or cluster.ErrUnavailable.
-func (a *Account) Sync(ctx context.Context) error { return a.d.sync(ctx, a.group) }
+func (a *Account) Sync(ctx context.Context) error { return a.d.Sync(ctx, a.group) }
 
 // Quota returns what the account uses and may use.
 func (a *Account) Quota() (Quota, error) {

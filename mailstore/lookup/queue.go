@@ -153,7 +153,7 @@ type QueueFilter struct {
 // snapshot is open while fn runs, so fn may change the queue.
 func (d *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error) error {
 	for _, g := range d.cfg.Groups.Mail() {
-		if err := d.sync(ctx, g); err != nil {
+		if err := d.Sync(ctx, g); err != nil {
 			return err
 		}
 		if err := d.queue(ctx, g, false, f, fn); err != nil {

@@ -49,6 +49,8 @@ type Config struct {
 	// Timeout is how long a caller without a deadline waits for a read index;
 	// 5 s.
 	Timeout time.Duration
+	// MaxAge is how long Refresh trusts a replica after a read index; 5 s.
+	MaxAge time.Duration
 	// Stale lets users log in from this node's state when no majority answers (the
 	// stale_reads setting). It affects nothing else: sessions decide from the error of
 	// Account.Sync.
@@ -58,10 +60,10 @@ type Config struct {
 // Reader is the read API. It is safe for concurrent use.
 type Reader struct {
 	cfg   Config
+	syncs sync.Map // cluster.GroupID → time.Time: when its last successful Sync began
 	zones sync.Map // minutes east (int32) → *time.Location
 	// generation is raised to invalidate the accounts' cached plaintext.
 	generation atomic.Uint64
-	caughtUp   atomic.Bool // SyncDirectory has succeeded since the start
 	uids       uidCache
 	rendered   renderedCache
 	logins     remembered[*Login]
@@ -84,6 +86,9 @@ func New(cfg Config) *Reader {
 	}
 	if cfg.Timeout <= 0 {
 		cfg.Timeout = 5 * time.Second
+	}
+	if cfg.MaxAge <= 0 {
+		cfg.MaxAge = 5 * time.Second
 	}
 	return &Reader{cfg: cfg, open: map[mailstore.AccountID]*list.Element{}, order: list.New()}
 }
@@ -115,8 +120,9 @@ func (d *Reader) close(r interface{ Close() error }) {
 	}
 }
 
-// sync waits until this node has applied every change acknowledged before the call.
-func (d *Reader) sync(ctx context.Context, id cluster.GroupID) error {
+// Sync waits until this node has applied every change that a group acknowledged before the
+// call, or returns cluster.ErrUnavailable.
+func (d *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
 	g, ok := d.cfg.Groups.Group(id)
 	if !ok {
 		return fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, id)
@@ -127,8 +133,10 @@ func (d *Reader) sync(ctx context.Context, id cluster.GroupID) error {
 		ctx = limited
 	}
 	d.stats.syncs.Add(1)
+	begun := time.Now()
 	err := g.ReadIndex(ctx)
 	if err == nil {
+		d.syncs.Store(id, begun)
 		return nil
 	}
 	d.stats.failedSyncs.Add(1)
@@ -140,25 +148,33 @@ func (d *Reader) sync(ctx context.Context, id cluster.GroupID) error {
 
 // SyncDirectory returns once this node's directory is at least as new as every change
 // acknowledged before the call, or cluster.ErrUnavailable.
-func (d *Reader) SyncDirectory(ctx context.Context) error {
-	if err := d.sync(ctx, cluster.Directory); err != nil {
-		return err
+func (d *Reader) SyncDirectory(ctx context.Context) error { return d.Sync(ctx, cluster.Directory) }
+
+// Refresh is Sync, unless one has succeeded within Config.MaxAge. It bounds the age of
+// answers that come from the local replica, which may be days behind after a start or a
+// partition (H8).
+func (d *Reader) Refresh(ctx context.Context, id cluster.GroupID) error {
+	if d.isFresh(id) {
+		return nil
 	}
-	d.caughtUp.Store(true)
-	return nil
+	return d.Sync(ctx, id)
 }
 
-// Route finds the account that an address belongs to. A local match is returned
-// immediately, so an address removed a moment ago may still receive mail (H14).
-// mailstore.ErrNoAddress is returned only after this node has caught up (H8), and so is
-// the first match, because the node may have been off for days. If it cannot catch up,
-// the error is cluster.ErrUnavailable.
+func (d *Reader) isFresh(id cluster.GroupID) bool {
+	begun, ok := d.syncs.Load(id)
+	return ok && time.Since(begun.(time.Time)) < d.cfg.MaxAge
+}
+
+// Route finds the account that an address belongs to. A match may be Config.MaxAge old, so
+// an address removed a moment ago may still receive mail (H14). mailstore.ErrNoAddress is
+// returned only after this node has caught up (H8). If it cannot, the error is
+// cluster.ErrUnavailable.
 func (d *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
 		return Target{}, err
 	}
-	if d.caughtUp.Load() {
+	if d.isFresh(cluster.Directory) {
 		if t, err := d.route(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
 			return t, err
 		}

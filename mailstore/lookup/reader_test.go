@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -169,6 +170,31 @@ func TestRouteWaitsAfterStart(t *testing.T) {
 	if got, err := r.Route(ctx, "info", "example.org"); err != nil || got.Account != present {
 		t.Errorf("routed to %v, want %v: %v", got.Account, present, err)
 	}
+}
+
+// A node that is cut off keeps its open connections, but its routes expire.
+func TestRoutesExpire(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := storetest.New(t)
+		s.AddAccount("anna@example.org", "pw")
+		r := startReader(s)
+		route := func() error {
+			_, err := r.Route(t.Context(), "anna", "example.org")
+			return err
+		}
+		if err := route(); err != nil {
+			t.Fatal(err)
+		}
+		s.Solo(cluster.Directory).Unavailable(true)
+		time.Sleep(4 * time.Second)
+		if err := route(); err != nil {
+			t.Errorf("after 4 s: %v", err)
+		}
+		time.Sleep(time.Second)
+		if err := route(); !errors.Is(err, cluster.ErrUnavailable) {
+			t.Errorf("after 5 s: %v", err)
+		}
+	})
 }
 
 func TestOwns(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -36,6 +37,30 @@ func TestMaySendAs(t *testing.T) {
 	}
 }
 
+// The bounce of a forwarded message is refused only after the node has caught up (H8).
+func TestReturnPathCatchesUp(t *testing.T) {
+	s, now := storetest.New(t), time.Now()
+	a := s.Account("anna@a.example", "pw")
+	s.AddAccount("bo@b.example", "pw")
+	add := func() error { return s.Commit.AddAddress(ctx, a.ID(), "anna@b.example") }
+	if err := add(); err != nil {
+		t.Fatal(err)
+	}
+	path, err := a.ReturnPath(ctx, "anna@b.example", now)
+	if err := errors.Join(err, s.Commit.RemoveAddress(ctx, a.ID(), "anna@b.example")); err != nil {
+		t.Fatal(err)
+	}
+	dir := s.Solo(cluster.Directory)
+	dir.OnRead(func() error {
+		dir.OnRead(nil)
+		return add()
+	})
+	local, domain, _ := lookup.SplitAddress(path)
+	if _, err := s.Lookup.Returned(ctx, local, domain, now); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestReturnPathDomains(t *testing.T) {
 	s, now := storetest.New(t), time.Now()
 	a := s.Account("anna@a.example", "pw")
@@ -48,7 +73,7 @@ func TestReturnPathDomains(t *testing.T) {
 	}
 	want := func(local, domain string, valid bool) {
 		t.Helper()
-		if _, err := s.Lookup.Returned(local, domain, now); (err == nil) != valid || err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+		if _, err := s.Lookup.Returned(ctx, local, domain, now); (err == nil) != valid || err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
 			t.Errorf("%s@%s: %v", local, domain, err)
 		}
 	}

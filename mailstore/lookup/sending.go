@@ -128,8 +128,8 @@ func (a *Account) returnPath(stamp int64) string {
 // Returned returns the account whose ReturnPath, in the last 14 days, was this address, if
 // the account still has an address in the domain. Otherwise it returns
 // mailstore.ErrNoAddress. A return path of an earlier version has no tag, and is valid in
-// each of the account's domains.
-func (d *Reader) Returned(local, domain string, now time.Time) (*Account, error) {
+// each of the account's domains. The node catches up before it looks for the account (H8).
+func (d *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
 	rest, ok := strings.CutPrefix(local, "fwd=")
 	f := strings.Split(rest, ".")
@@ -141,6 +141,9 @@ func (d *Reader) Returned(local, domain string, now time.Time) (*Account, error)
 	domain, domainErr := CleanDomain(domain)
 	if idErr != nil || stampErr != nil || domainErr != nil || stamp&dayMask+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
+	}
+	if err := d.SyncDirectory(ctx); err != nil {
+		return nil, err
 	}
 	a, err := d.openLocal(mailstore.AccountID(id))
 	if errors.Is(err, mailstore.ErrNoAccount) {

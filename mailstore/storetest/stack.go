@@ -69,6 +69,8 @@ type Options struct {
 	Bodies func(lookup.Bodies) lookup.Bodies
 	// Accounts is lookup.Config's.
 	Accounts int
+	// MaxAge is lookup.Config's; a day, so that tests do not depend on their speed.
+	MaxAge time.Duration
 	// Stale is lookup.Config's.
 	Stale bool
 	// Extract makes the stack keep a full-text index, which is brought up to
@@ -108,6 +110,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	cfg := lookup.Config{
 		Groups: s, Ring: s.Ring, Bodies: read, Directory: s.dir, Mail: s.MailState,
 		Timeout: opts.Timeout, Accounts: opts.Accounts, Stale: opts.Stale,
+		MaxAge: cmp.Or(opts.MaxAge, 24*time.Hour),
 	}
 	if opts.Extract != nil {
 		s.Search = newSearch(s, opts.FS)

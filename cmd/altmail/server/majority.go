@@ -168,16 +168,15 @@ func (m *mailPorts) listWarnings() (out []string) {
 }
 
 // confirmMajority takes a read index of the directory and of one mail group. One is enough:
-// a group that fails on all nodes must not stop the accounts of the other groups.
+// a group that fails on all nodes must not stop the accounts of the other groups. These
+// read indexes also spare clients those of lookup.Reader.Refresh.
 func (n *Node) confirmMajority(ctx context.Context) error {
 	if err := n.lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
 	var groups []func(context.Context) error
 	for _, id := range n.node.Mail() {
-		if g, ok := n.node.Group(id); ok {
-			groups = append(groups, g.ReadIndex)
-		}
+		groups = append(groups, func(ctx context.Context) error { return n.lookup.Sync(ctx, id) })
 	}
 	return confirmAny(ctx, groups)
 }
