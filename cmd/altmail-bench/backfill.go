@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/bench/corpus"
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"

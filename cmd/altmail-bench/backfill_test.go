@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/bench/load"
-	"altmail.se/altmail/bench/peers"
+	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 

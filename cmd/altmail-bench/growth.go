@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"

@@ -14,9 +14,9 @@ import (
 	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/corpus"
-	"altmail.se/altmail/bench/load"
-	"altmail.se/altmail/bench/peers"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )

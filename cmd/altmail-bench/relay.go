@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/bench/corpus"
-	"altmail.se/altmail/bench/load"
-	"altmail.se/altmail/bench/peers"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/term"
 
-	"altmail.se/altmail/bench/corpus"
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 

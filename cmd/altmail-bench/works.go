@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/corpus"
-	"altmail.se/altmail/bench/load"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 

@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/junk"
+	"altmail.se/altmail/frontend/smtp/junk"
 )
 
 type configCheckCmd struct {

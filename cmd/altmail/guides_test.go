@@ -11,7 +11,7 @@ import (
 )
 
 // TestGuideCommandsParse checks the verbs and flags of every altmail command that
-// a guide shows behind a prompt. The tests in bench/guides also run most of them.
+// a guide shows behind a prompt. The tests in bench/e2e/guides also run most of them.
 func TestGuideCommandsParse(t *testing.T) {
 	files, err := filepath.Glob("../../deploy/*.md")
 	if err != nil {

@@ -20,7 +20,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/shares"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 )
 
 type keySourceCmd struct {
@@ -79,7 +79,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	t, err := custody.ReadTicket(cfg.DataDir)
+	t, err := escrow.ReadTicket(cfg.DataDir)
 	if err != nil {
 		return coded(exitConfig, err)
 	}
@@ -94,7 +94,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	}
 	key, err := t.OpenWith(ids)
 	defer clear(key[:])
-	if errors.Is(err, custody.ErrIdentity) {
+	if errors.Is(err, escrow.ErrIdentity) {
 		return coded(exitNotAllowed, err)
 	}
 	if err != nil {

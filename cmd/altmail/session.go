@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/clients"
+	"altmail.se/altmail/frontend/session"
 )
 
 // sessionCmd groups the session commands.
@@ -59,7 +59,7 @@ func printSessions(e *env, r *adminpb.ListSessionsResponse) error {
 		return err
 	}
 	if more := r.Count - uint64(len(r.Sessions)); more > 0 {
-		fmt.Fprintf(e.stderr, "%d more not shown: each node lists at most %d\n", more, clients.Limit)
+		fmt.Fprintf(e.stderr, "%d more not shown: each node lists at most %d\n", more, session.ListLimit)
 	}
 	return nil
 }

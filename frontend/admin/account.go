@@ -12,7 +12,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/clients"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -213,7 +213,7 @@ func (s *Server) changeAndEnd(ctx context.Context, address string, f func(contex
 
 // disconnect ends the connections of an account, on all nodes.
 func (s *Server) disconnect(ctx context.Context, a mailstore.AccountID) {
-	if _, silent, err := s.c.Clients.Kick(ctx, cluster.NodeID{}, clients.Filter{Account: a}); err != nil || len(silent) > 0 {
+	if _, silent, err := s.c.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a}); err != nil || len(silent) > 0 {
 		s.c.Log.Warn("could not close all connections of a changed account; use altmail session kick", "account", a, "silent", len(silent), "err", err)
 	}
 }

@@ -20,8 +20,8 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/clients"
 	"altmail.se/altmail/frontend/imap"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -97,7 +97,7 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	srv := New(Config{
 		Lookup: s.Lookup, Commit: s.Commit, Audit: s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring}),
 		Members: &member.Manager{Config: member.Config{Roster: roster{self: self}}}, Log: slog.New(slog.DiscardHandler),
-		Clients: clients.New(clients.Config{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }}),
+		Clients: session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }}),
 	})
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(path)

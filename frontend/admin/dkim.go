@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/mailstore/lookup"
 )
 

@@ -11,7 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"

@@ -7,7 +7,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -28,7 +28,7 @@ func TestExportWithLostBody(t *testing.T) {
 	m, _ := s.MailState(anna.Group())
 	var lost cluster.BodyID
 	for i := range 2 {
-		msg, err := incoming.Message([]byte("Subject: one\r\n\r\ntext\r\n"))
+		msg, err := ingest.Message([]byte("Subject: one\r\n\r\ntext\r\n"))
 		must(err)
 		must(s.Commit.Deliver(ctx, commit.NewOp(), &msg, []commit.Recipient{{Account: anna.ID()}})[0])
 		if i == 0 {

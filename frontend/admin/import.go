@@ -11,7 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -251,12 +251,12 @@ func receive(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *a
 			x.Raw = append(x.Raw, p.Octets...)
 			missing -= len(p.Octets)
 			if missing == 0 {
-				err := incoming.CheckHeader(x.Raw)
+				err := ingest.CheckHeader(x.Raw)
 				if err != nil {
 					// With this code the importer leaves out and names the message.
 					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
 				}
-				if x.Message, err = incoming.Message(x.Raw); err != nil {
+				if x.Message, err = ingest.Message(x.Raw); err != nil {
 					return nil, nil, 0, fail(err)
 				}
 			}

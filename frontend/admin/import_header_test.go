@@ -7,12 +7,12 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
 func TestImportHeaderLimit(t *testing.T) {
-	raw := []byte("To: " + strings.Repeat("x", incoming.MaxHeader))
+	raw := []byte("To: " + strings.Repeat("x", ingest.MaxHeader))
 	st := socket(t, storetest.New(t)).ImportMessages(t.Context())
 	for _, part := range []*adminpb.ImportMessagesRequest{
 		{Part: &adminpb.ImportMessagesRequest_Target_{Target: &adminpb.ImportMessagesRequest_Target{}}},

@@ -9,7 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -150,7 +150,7 @@ func (r *restoring) whole(ctx context.Context) error {
 	m := r.next
 	r.next = nil
 	var err error
-	if m.Message, err = incoming.Message(m.Raw); err != nil {
+	if m.Message, err = ingest.Message(m.Raw); err != nil {
 		return fail(err)
 	}
 	beside := len(m.Summary) + 16*len(m.References) + 128*len(m.Keywords) + 256

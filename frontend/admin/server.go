@@ -21,10 +21,10 @@ import (
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/clients"
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -45,7 +45,7 @@ type Config struct {
 	Members *member.Manager
 	Audit   *audit.Log
 	Keys    *rekey.Keeper
-	Clients *clients.Clients
+	Clients *session.Cluster
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
 	// Check checks this node's stores, and repairs them if asked.

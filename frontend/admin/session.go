@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/clients"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -18,7 +18,7 @@ import (
 func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.ListSessionsRequest]) (*connect.Response[adminpb.ListSessionsResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	var f clients.Filter
+	var f session.Filter
 	if r.Msg.Account != "" {
 		i, err := s.find(ctx, r.Msg.Account)
 		if err != nil {
@@ -66,7 +66,7 @@ func names(ids []cluster.NodeID, name func(cluster.NodeID) string) (out []string
 func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.KickSessionsRequest]) (*connect.Response[adminpb.KickSessionsResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	f := clients.Filter{ID: r.Msg.Id}
+	f := session.Filter{ID: r.Msg.Id}
 	var node cluster.NodeID
 	switch {
 	case r.Msg.Account != "":

@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/mailstore/storetest"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -174,6 +174,6 @@ func cmdMyRights(c *call) error {
 }
 
 // tellRights writes a MYRIGHTS response.
-func (s *session) tellRights(name string, r mailstore.Rights) {
+func (s *clientSession) tellRights(name string, r mailstore.Rights) {
 	s.w.Untagged("MYRIGHTS ").Mailbox(name).SP().Raw(lookup.FormatRights(r)).CRLF()
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )

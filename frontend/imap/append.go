@@ -7,8 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -16,7 +17,7 @@ import (
 
 // appendLiteral runs before each literal of an APPEND, so that it can refuse a message
 // before the client sends it.
-func appendLiteral(s *session, f *imapwire.Frame, l *imapwire.Literal) error {
+func appendLiteral(s *clientSession, f *imapwire.Frame, l *imapwire.Literal) error {
 	name, n, err := imapwire.NewScanner(f, s.utf8).AppendSoFar()
 	if err != nil || n == 0 {
 		return err
@@ -26,7 +27,7 @@ func appendLiteral(s *session, f *imapwire.Frame, l *imapwire.Literal) error {
 
 // mayAppend checks whether a literal may be added to a mailbox, as one of count
 // messages or replacing a message of freed bytes.
-func (s *session) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string, count, freed uint64) error {
+func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string, count, freed uint64) error {
 	limit := s.srv.cfg.Limits.MessageSize
 	if l.Size > limit {
 		return no("TOOBIG", fmt.Sprintf("A message may have at most %d octets", limit))
@@ -81,9 +82,9 @@ func (s *session) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string,
 
 // growLiteral returns the next buffer for a literal of the announced size. Memory is
 // charged as the bytes arrive, so an announcement alone holds little.
-func (s *session) growLiteral(data []byte, size int64) ([]byte, error) {
+func (s *clientSession) growLiteral(data []byte, size int64) ([]byte, error) {
 	have := int64(len(data))
-	n := incoming.BufferSize(have+1, size)
+	n := membudget.BufferSize(have+1, size)
 	if err := s.grab(n - have); err != nil {
 		return nil, err
 	}
@@ -99,7 +100,7 @@ type target struct {
 }
 
 // appendTo returns the destination mailbox and its quota.
-func (s *session) appendTo(name string) (found, lookup.Quota, error) {
+func (s *clientSession) appendTo(name string) (found, lookup.Quota, error) {
 	c := call{s: s, ctx: s.ctx}
 	if err := c.refreshNames(); err != nil {
 		return found{}, lookup.Quota{}, err
@@ -183,7 +184,7 @@ func cmdAppend(c *call) error {
 
 // prepareNew checks and indexes a message that the client sent.
 func prepareNew(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
-	if err := incoming.CheckHeader(a.Literal.Data); err != nil {
+	if err := ingest.CheckHeader(a.Literal.Data); err != nil {
 		return no("TOOBIG", capital(err.Error()))
 	}
 	return prepare(m, a)
@@ -207,7 +208,7 @@ func prepare(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 		// RFC 9051 section 9: a literal has no NUL; literal8 may (H22).
 		return &imapwire.SyntaxError{Text: "NUL needs a binary literal"}
 	}
-	m.Message, err = incoming.Message(raw)
+	m.Message, err = ingest.Message(raw)
 	return err
 }
 

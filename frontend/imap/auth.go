@@ -9,18 +9,18 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/imapwire"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // mayLogin reports whether passwords may be sent on this connection.
-func (s *session) mayLogin() bool { return s.tls || s.srv.cfg.AllowPlaintext }
+func (s *clientSession) mayLogin() bool { return s.tls || s.srv.cfg.AllowPlaintext }
 
-func (s *session) sasl() *sasl.Options {
+func (s *clientSession) sasl() *sasl.Options {
 	c, _ := s.tlsConn()
 	return s.srv.Logins.SASL(c)
 }
@@ -161,7 +161,7 @@ const maxResponse = 64 << 10
 func (c *call) login(x *sasl.Exchange, msg []byte) error {
 	s := c.s
 	var mask []string
-	account, err := s.srv.Logins.Run(s.link, conns.Dialogue{Exchange: x, Initial: msg, Ask: s.challenge, Open: func(a *lookup.Account) (err error) {
+	account, err := s.srv.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: msg, Ask: s.challenge, Open: func(a *lookup.Account) (err error) {
 		mask, err = s.srv.cfg.Lookup.Mask(a)
 		return err
 	}})
@@ -181,7 +181,7 @@ func (c *call) login(x *sasl.Exchange, msg []byte) error {
 }
 
 // challenge sends a challenge and returns the client's response.
-func (s *session) challenge(challenge []byte) ([]byte, error) {
+func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
 	out := append(s.w.Buf(), "+ "...)
 	out = base64.StdEncoding.AppendEncode(out, challenge)
 	s.w.SetBuf(append(out, "\r\n"...))

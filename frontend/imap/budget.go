@@ -7,8 +7,8 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/session/fairshare"
 )
 
 // Estimated CPU time of the work that no meter measures.
@@ -31,12 +31,12 @@ func commandCPU(f *imapwire.Frame) time.Duration {
 }
 
 // Piece implements commit.Pacer for the account that is logged in.
-func (s *session) Piece(ctx context.Context, want int) (int, func(), error) {
+func (s *clientSession) Piece(ctx context.Context, want int) (int, func(), error) {
 	return s.budget.Piece(ctx, want)
 }
 
 // payOutput pays for sending n bytes. Short responses are part of cpuPerCommand.
-func (s *session) payOutput(n int) {
+func (s *clientSession) payOutput(n int) {
 	switch {
 	case n < 4<<10:
 	case s.compressed():
@@ -62,7 +62,7 @@ const (
 )
 
 // reserve waits until the session may hold a message of the given size in memory.
-func (s *session) reserve(ctx context.Context, size int64) (release func(), err error) {
+func (s *clientSession) reserve(ctx context.Context, size int64) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.srv.cfg.Limits.Progress)
 	defer cancel()
 	own := s.usage.oversize
@@ -92,7 +92,7 @@ func (r meteredBody) ReadAt(p []byte, off int64) (int, error) {
 // unmetered is a sink that keeps the wait for a slow client off a meter.
 type unmetered struct {
 	sink
-	meter *fair.Meter
+	meter *fairshare.Meter
 }
 
 func (u unmetered) Write(p []byte) (int, error) {

@@ -34,12 +34,12 @@ func TestHeavySearchIsDelayed(t *testing.T) {
 // A session that holds an oversize message blocks only its own account.
 func TestOversizeIsPerAccount(t *testing.T) {
 	srv := New(Config{})
-	var sessions [3]session
+	var sessions [3]clientSession
 	for i := range sessions {
 		sessions[i].srv = srv
 		srv.enter(&sessions[i], mailstore.AccountID(1+i/2))
 	}
-	for _, s := range []*session{&sessions[0], &sessions[2]} {
+	for _, s := range []*clientSession{&sessions[0], &sessions[2]} {
 		release, err := s.reserve(t.Context(), maxOversize)
 		if err != nil {
 			t.Fatal(err)

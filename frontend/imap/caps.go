@@ -17,7 +17,7 @@ var loginCaps = []string{
 }
 
 // capabilities returns the list for the state the session is in.
-func (s *session) capabilities() string {
+func (s *clientSession) capabilities() string {
 	caps := []string{"IMAP4rev1", "IMAP4rev2", s.literals(), "ID"}
 	if s.account == nil {
 		caps = append(caps, "SASL-IR")
@@ -45,7 +45,7 @@ func (s *session) capabilities() string {
 
 // literals returns the capability for non-synchronizing literals. LITERAL+ includes
 // LITERAL-, and only one is announced (RFC 7888 section 5).
-func (s *session) literals() string {
+func (s *clientSession) literals() string {
 	if s.isMasked("LITERAL+") {
 		return "LITERAL-"
 	}
@@ -120,7 +120,7 @@ func cmdEnable(c *call) error {
 
 // enableCondstore is called by every command that is a "CONDSTORE enabling
 // command" (RFC 7162 section 3.1).
-func (s *session) enableCondstore() {
+func (s *clientSession) enableCondstore() {
 	if s.condst {
 		return
 	}

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // untold are the response codes that a story cannot bring about, with the file
@@ -37,7 +37,7 @@ func TestAnswers(t *testing.T) {
 		code, text string
 	}{errors.New("something else"), "SERVERBUG", "Internal error"}) {
 		var out bytes.Buffer
-		s := &session{srv: k.srv, w: imapwire.NewWriter(&out)}
+		s := &clientSession{srv: k.srv, w: imapwire.NewWriter(&out)}
 		if err := s.answer("a", "X", fmt.Errorf("inside: %w", a.err)); err != nil {
 			t.Fatal(err)
 		}

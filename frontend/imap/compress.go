@@ -3,8 +3,8 @@ package imap
 import (
 	"crypto/tls"
 
-	"altmail.se/altmail/frontend/deflate"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/deflate"
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // cmdCompress implements RFC 4978 section 3.
@@ -37,13 +37,13 @@ func cmdCompress(c *call) error {
 }
 
 // compressed reports whether the connection is compressed.
-func (s *session) compressed() bool {
+func (s *clientSession) compressed() bool {
 	_, ok := s.conn.(*deflate.Conn)
 	return ok
 }
 
 // tlsConn returns the TLS of the connection, also below compression.
-func (s *session) tlsConn() (*tls.Conn, bool) {
+func (s *clientSession) tlsConn() (*tls.Conn, bool) {
 	conn := s.conn
 	if z, ok := conn.(*deflate.Conn); ok {
 		conn = z.Conn

@@ -7,9 +7,9 @@ import (
 	"log/slog"
 	"time"
 
-	"altmail.se/altmail/frontend/conns"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -28,7 +28,7 @@ type Config struct {
 	// (sasl.Options).
 	FakeSecret [32]byte
 	// Throttle may slow down or refuse attempts to log in; nil for none.
-	Throttle conns.Throttle
+	Throttle session.Throttle
 	// MailLog gets one line per login; nil for none.
 	MailLog *maillog.Log
 	// TLS is for STARTTLS and for implicit TLS; nil for none.

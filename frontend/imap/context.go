@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strconv"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -66,7 +66,7 @@ func (r *searchRun) follow(q *imapwire.Search, keys []imapwire.SortKey, where st
 
 // noUpdate reports that a result gets no updates (RFC 5267 section 4.3.1). The search
 // itself continues.
-func (s *session) noUpdate(why string) {
+func (s *clientSession) noUpdate(why string) {
 	s.w.Status("*", "NO", `NOUPDATE "`+s.frame.Tag+`"`, why)
 }
 
@@ -101,7 +101,7 @@ func cmdCancelUpdate(c *call) error {
 
 // tellRemoved reports expunged messages as removed from the results. It runs before
 // the EXPUNGE responses, while the sequence numbers are still valid (section 4.3.4).
-func (s *session) tellRemoved() {
+func (s *clientSession) tellRemoved() {
 	for _, x := range s.box.contexts {
 		x.remove(s, s.box.gone)
 	}
@@ -116,7 +116,7 @@ type contextNews struct {
 // tellUpdates reports the new messages, from UID first on, and the changes to all
 // results. It examines only changed messages. A result that can no longer be updated
 // ends with NOUPDATE.
-func (s *session) tellUpdates(first mailstore.UID) error {
+func (s *clientSession) tellUpdates(first mailstore.UID) error {
 	b := s.box
 	var news []contextNews
 	for _, x := range slices.Clone(b.contexts) {
@@ -148,7 +148,7 @@ func (s *session) tellUpdates(first mailstore.UID) error {
 
 // unfollow stops updating a result because of err. It returns err if the session must
 // end.
-func (s *session) unfollow(x *searchContext, err error) error {
+func (s *clientSession) unfollow(x *searchContext, err error) error {
 	if fatal(err) {
 		return err
 	}
@@ -159,12 +159,12 @@ func (s *session) unfollow(x *searchContext, err error) error {
 }
 
 // call returns a call in which to rerun the search.
-func (x *searchContext) call(s *session) *call {
+func (x *searchContext) call(s *clientSession) *call {
 	return &call{s: s, cmd: &command{uid: x.uid}, ctx: s.ctx}
 }
 
 // news finds the messages that left or entered the result.
-func (x *searchContext) news(s *session) (n contextNews, err error) {
+func (x *searchContext) news(s *clientSession) (n contextNews, err error) {
 	n.x = x
 	uids, err := s.changedSince(x.modseq)
 	if err != nil || len(uids) == 0 {
@@ -196,7 +196,7 @@ func (x *searchContext) news(s *session) (n contextNews, err error) {
 }
 
 // changedSince returns the announced messages that changed or arrived after m.
-func (s *session) changedSince(m mailstore.ModSeq) ([]mailstore.UID, error) {
+func (s *clientSession) changedSince(m mailstore.ModSeq) ([]mailstore.UID, error) {
 	v := s.box.owner.Read()
 	defer v.Close()
 	ch, err := v.Changes(s.box.id, m)
@@ -213,7 +213,7 @@ func (s *session) changedSince(m mailstore.ModSeq) ([]mailstore.UID, error) {
 }
 
 // remove deletes ascending UIDs from the result and notifies the client.
-func (x *searchContext) remove(s *session, uids []mailstore.UID) {
+func (x *searchContext) remove(s *clientSession, uids []mailstore.UID) {
 	var pairs []contextPair
 	kept := x.result[:0]
 	for i, u := range x.result {
@@ -230,7 +230,7 @@ func (x *searchContext) remove(s *session, uids []mailstore.UID) {
 }
 
 // add inserts ascending UIDs into the result and notifies the client.
-func (x *searchContext) add(s *session, uids []mailstore.UID) error {
+func (x *searchContext) add(s *clientSession, uids []mailstore.UID) error {
 	if len(uids) == 0 {
 		return nil
 	}
@@ -281,7 +281,7 @@ type contextPair struct {
 }
 
 // tell writes an ESEARCH response with changes that the client applies in order.
-func (x *searchContext) tell(s *session, what string, pairs []contextPair) {
+func (x *searchContext) tell(s *clientSession, what string, pairs []contextPair) {
 	if len(pairs) == 0 {
 		return
 	}

@@ -28,7 +28,7 @@ func TestCork(t *testing.T) {
 	count := &countingConn{Conn: a}
 	under := &cork{Conn: count}
 	c, sc := tls.Client(b, client), tls.Server(under, server)
-	s := &session{conn: sc, cork: under}
+	s := &clientSession{conn: sc, cork: under}
 	want := bytes.Repeat([]byte("0123456789abcdef"), outputPiece/16)
 	const pieces = 20
 	failed := make(chan error, 1)
@@ -75,7 +75,7 @@ func TestCorkBroken(t *testing.T) {
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	s := &session{conn: under, cork: under}
+	s := &clientSession{conn: under, cork: under}
 	if _, err := s.put(make([]byte, outputPiece)); err == nil {
 		t.Error("written to nobody")
 	}

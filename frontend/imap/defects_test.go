@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/session/auth"
 )
 
 // Each test here guards against a defect found in another server.
@@ -192,7 +192,7 @@ func TestRealLogin(t *testing.T) {
 // every command.
 func TestStateBeforeArguments(t *testing.T) {
 	for name, cmd := range commands {
-		s := &session{srv: New(Config{})}
+		s := &clientSession{srv: New(Config{})}
 		_, err := s.command(name)
 		if allowed := cmd.states&notAuthenticated != 0; allowed != (err == nil) {
 			t.Errorf("%s before login: %v", name, err)
@@ -222,7 +222,7 @@ func TestReadOnly(t *testing.T) {
 }
 
 // IDLE and the end of its connection: what runs beside it is over before the
-// session lets go of anything. Under the race detector.
+// clientSession lets go of anything. Under the race detector.
 func TestIdleEnds(t *testing.T) {
 	k := newKit(t, nil)
 	for range 20 {

@@ -10,8 +10,8 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/fulltext"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/fulltext"
 )
 
 // What a difference in SEARCH rests on is looked at in the message itself, so

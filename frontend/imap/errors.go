@@ -6,9 +6,9 @@ import (
 	"strings"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -104,7 +104,7 @@ var answers = []struct {
 }
 
 // answer sends the response for a failed command.
-func (s *session) answer(tag, name string, err error) error {
+func (s *clientSession) answer(tag, name string, err error) error {
 	var syn *imapwire.SyntaxError
 	var ref *refusal
 	status, code, text := "NO", "SERVERBUG", "Internal error"

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -37,7 +37,7 @@ const (
 // fetcher is one FETCH in execution.
 type fetcher struct {
 	c        *call
-	s        *session
+	s        *clientSession
 	atts     []imapwire.FetchAtt
 	need     need
 	front    bool // the fronts of summaries suffice

@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"sync"
 
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -20,7 +20,7 @@ import (
 type fetchBatch struct {
 	f        *fetcher         // read-only
 	uids     mailstore.UIDSet // not looked up yet
-	meter    fair.Meter
+	meter    fairshare.Meter
 	rows     []mailstore.Message // not put together yet
 	found    bool                // the batch's creator has set rows
 	ready    bool                // what it needs was looked up

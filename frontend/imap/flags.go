@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -53,7 +53,7 @@ const maxListed = 8000
 
 // tellKeywords writes FLAGS and PERMANENTFLAGS (RFC 9051 sections 7.3.5 and 7.1).
 // Keywords belong to the account, so one used in one mailbox is offered in the others.
-func (s *session) tellKeywords(used []string) {
+func (s *clientSession) tellKeywords(used []string) {
 	b := s.box
 	words := make([]string, 0, len(usualKeywords)+len(used))
 	for _, k := range usualKeywords {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/fulltext"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/fulltext"
 )
 
 // TestFront: SEARCH SUBJECT and BODYSTRUCTURE, which open the front of a summary

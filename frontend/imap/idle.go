@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // cmdIdle implements RFC 9051 section 6.3.13.
@@ -60,7 +60,7 @@ func cmdIdle(c *call) error {
 // than the idle buffer.
 const maxIdleLine = 100
 
-func (s *session) announceIdle() error {
+func (s *clientSession) announceIdle() error {
 	if s.notify != nil {
 		return s.tellAll(true)
 	}
@@ -73,7 +73,7 @@ func (s *session) announceIdle() error {
 }
 
 // idleOnce waits for the next thing to happen.
-func (s *session) idleOnce(over, sign <-chan time.Time) (err error) {
+func (s *clientSession) idleOnce(over, sign <-chan time.Time) (err error) {
 	news := s.rd.Watch(false)
 	defer func() {
 		// Always wait for the background read, so it cannot race with the session.

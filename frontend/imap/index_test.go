@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/storetest"
 )
 

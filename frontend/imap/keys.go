@@ -5,8 +5,8 @@ import (
 	"errors"
 	"sync"
 
-	"altmail.se/altmail/frontend/fair"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -83,7 +83,7 @@ func (p *keyPass) scan(ctx context.Context, uids mailstore.UIDSet) error {
 			p.take(m.uid, keys[m.off:m.end:m.end])
 		}
 		n := len(b.rows)
-		b.p, b.ctx, b.o, b.meter = nil, nil, octets{}, fair.Meter{}
+		b.p, b.ctx, b.o, b.meter = nil, nil, octets{}, fairshare.Meter{}
 		clear(b.rows)
 		keyBatches.Put(b)
 		return p.progress.step(n)
@@ -106,7 +106,7 @@ type keyBatch struct {
 	gathered lookup.Gathered
 	content  lookup.Content
 	o        octets
-	meter    fair.Meter
+	meter    fairshare.Meter
 }
 
 type keyMark struct {

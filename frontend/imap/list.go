@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -290,7 +290,7 @@ func cmdList(c *call) error {
 	return nil
 }
 
-func (s *session) listResponse(what string, n *node, l *imapwire.List, childInfo bool) {
+func (s *clientSession) listResponse(what string, n *node, l *imapwire.List, childInfo bool) {
 	s.listHead(what, n, l)
 	if childInfo {
 		s.w.Raw(` (CHILDINFO ("SUBSCRIBED"))`)
@@ -299,7 +299,7 @@ func (s *session) listResponse(what string, n *node, l *imapwire.List, childInfo
 }
 
 // listHead writes a LIST response without its extended items and line end.
-func (s *session) listHead(what string, n *node, l *imapwire.List) {
+func (s *clientSession) listHead(what string, n *node, l *imapwire.List) {
 	w := s.w
 	w.Untagged(what).SP().Open()
 	if n.box == nil {

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore/storetest"
 )
 

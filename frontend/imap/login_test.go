@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/auth"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -98,7 +98,7 @@ func cmdDelete(c *call) error {
 
 // leaveIfGone deselects a mailbox that this session deleted, so the connection can
 // stay open.
-func (s *session) leaveIfGone() error {
+func (s *clientSession) leaveIfGone() error {
 	if s.box == nil {
 		return nil
 	}
@@ -198,7 +198,7 @@ func cmdStatus(c *call) error {
 }
 
 // status writes a STATUS response.
-func (s *session) status(f *found, items []imapwire.StatusItem) error {
+func (s *clientSession) status(f *found, items []imapwire.StatusItem) error {
 	recent := uint64(0)
 	for _, it := range items {
 		switch it {
@@ -217,7 +217,7 @@ func (s *session) status(f *found, items []imapwire.StatusItem) error {
 }
 
 // statusItems writes a STATUS response from values that were already read.
-func (s *session) statusItems(owner *lookup.Account, box *mailstore.Mailbox, items []imapwire.StatusItem, recent uint64) {
+func (s *clientSession) statusItems(owner *lookup.Account, box *mailstore.Mailbox, items []imapwire.StatusItem, recent uint64) {
 	w := s.w
 	w.Untagged("STATUS ").Mailbox(box.Name).SP().Open()
 	for _, it := range items {
@@ -251,7 +251,7 @@ func (s *session) statusItems(owner *lookup.Account, box *mailstore.Mailbox, ite
 }
 
 // countRecent counts the messages that no session has yet seen as \Recent.
-func (s *session) countRecent(f *found) (n uint64, err error) {
+func (s *clientSession) countRecent(f *found) (n uint64, err error) {
 	box := &f.box
 	if s.rev2 || box.RecentFrom >= box.UIDNext {
 		return 0, nil

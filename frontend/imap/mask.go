@@ -26,14 +26,14 @@ var needs = map[string][]string{
 
 // mask hides capabilities and their dependents from the client. The commands still
 // work if a client uses them anyway. A leading "+" turns a capability on.
-func (s *session) mask(caps []string) {
+func (s *clientSession) mask(caps []string) {
 	s.masked = nil
 	caps, s.optional = lookup.SplitMask(caps)
 	s.hide(caps)
 	s.limitMessages()
 }
 
-func (s *session) hide(caps []string) {
+func (s *clientSession) hide(caps []string) {
 	if len(caps) == 0 {
 		return
 	}
@@ -54,7 +54,7 @@ func (s *session) hide(caps []string) {
 
 // isMasked reports whether a capability is hidden, by its full name or by the part
 // before "=".
-func (s *session) isMasked(c string) bool {
+func (s *clientSession) isMasked(c string) bool {
 	if s.masked == nil {
 		return false
 	}
@@ -65,6 +65,6 @@ func (s *session) isMasked(c string) bool {
 
 // turnedOn reports whether a capability that is off by default is announced to
 // this account's clients.
-func (s *session) turnedOn(c string) bool {
+func (s *clientSession) turnedOn(c string) bool {
 	return slices.Contains(s.optional, c) && !s.isMasked(c)
 }

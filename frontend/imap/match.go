@@ -12,10 +12,10 @@ import (
 
 	"golang.org/x/text/encoding/htmlindex"
 
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/fulltext"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -54,7 +54,7 @@ type candidate struct {
 	row        *mailstore.Message
 	recentFrom mailstore.UID
 	o          *octets
-	meter      *fair.Meter // nil while a view is open
+	meter      *fairshare.Meter // nil while a view is open
 	deep       bool
 	err        error
 }

@@ -15,7 +15,7 @@ const limitCapability = "MESSAGELIMIT="
 // limitMessages sets the session's per-command message limit (RFC 9738) to the
 // account's, or else the server's. If the capability is masked there is no limit,
 // because the client cannot know it.
-func (s *session) limitMessages() {
+func (s *clientSession) limitMessages() {
 	s.most = 0
 	own := ""
 	for _, c := range s.optional {
@@ -36,12 +36,12 @@ func (s *session) limitMessages() {
 }
 
 // tooMany refuses a command that cannot be done in part (RFC 9738 section 3.1).
-func (s *session) tooMany() error {
+func (s *clientSession) tooMany() error {
 	return no(fmt.Sprintf("MESSAGELIMIT %d", s.most), "Too many messages for one command")
 }
 
 // over reports whether uids exceeds the message limit.
-func (s *session) over(uids mailstore.UIDSet) bool {
+func (s *clientSession) over(uids mailstore.UIDSet) bool {
 	return s.most > 0 && s.box.count(uids) > int(s.most)
 }
 
@@ -88,7 +88,7 @@ func (r *searchRun) limitSearch(uids mailstore.UIDSet) (mailstore.UIDSet, error)
 }
 
 // mayAppendMany refuses more messages than one APPEND may have.
-func (s *session) mayAppendMany(n int) error {
+func (s *clientSession) mayAppendMany(n int) error {
 	if s.most > 0 && n > int(s.most) {
 		return s.tooMany()
 	}

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -23,7 +23,7 @@ func tooLong() error {
 }
 
 // metadataLiteral refuses a value that is too long before it is sent.
-func metadataLiteral(_ *session, _ *imapwire.Frame, l *imapwire.Literal) error {
+func metadataLiteral(_ *clientSession, _ *imapwire.Frame, l *imapwire.Literal) error {
 	if l.Size > lookup.MaxMetadataValue {
 		return tooLong()
 	}
@@ -127,7 +127,7 @@ func pickMetadata(all []lookup.Metadata, entries []string, depth int, limit *uin
 }
 
 // tellMetadata writes a METADATA response with values (section 4.4.1).
-func (s *session) tellMetadata(mailbox string, shown []lookup.Metadata) {
+func (s *clientSession) tellMetadata(mailbox string, shown []lookup.Metadata) {
 	if len(shown) == 0 {
 		return // the grammar requires at least one entry
 	}
@@ -195,7 +195,7 @@ func cmdSetMetadata(c *call) error {
 }
 
 // listMetadata is the METADATA of a LIST (RFC 9590).
-func (s *session) listMetadata(f *found, entries []string) error {
+func (s *clientSession) listMetadata(f *found, entries []string) error {
 	all, err := f.owner.Metadata(f.box.ID)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return nil // deleted right now
@@ -278,7 +278,7 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 
 // compareMetadata reports which annotations changed (RFC 5465 sections 5.6 and 5.7). A
 // mailbox that was not known had none.
-func (s *session) compareMetadata(box mailstore.MailboxID, name string, subscribed bool) error {
+func (s *clientSession) compareMetadata(box mailstore.MailboxID, name string, subscribed bool) error {
 	n := s.notify
 	if box != 0 && n.of(name, subscribed)&imapwire.NotifyMetadata == 0 || n.events&metadataEvent(box) == 0 {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // failer is of testing.T and rapid.T.

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -65,7 +65,7 @@ func cmdMultiSearch(c *call) error {
 }
 
 // where names a mailbox in an ESEARCH response (RFC 7377 section 2.1).
-func (s *session) where(box *mailstore.Mailbox) string {
+func (s *clientSession) where(box *mailstore.Mailbox) string {
 	out := append([]byte(nil), " MAILBOX "...)
 	out = imapwire.AppendMailbox(out, box.Name, s.utf8)
 	out = append(out, " UIDVALIDITY "...)

@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -34,7 +34,7 @@ func (n *notify) added(uids []mailstore.UID) {
 // tellNew sends one FETCH for each newly announced message, starting at from. It
 // contains the items requested by NOTIFY (section 5.2) and by matching searches
 // (section 7).
-func (s *session) tellNew(from mailstore.UID, news []contextNews) error {
+func (s *clientSession) tellNew(from mailstore.UID, news []contextNews) error {
 	n, b := s.notify, s.box
 	if from >= b.next {
 		return nil

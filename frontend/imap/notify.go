@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -193,7 +193,7 @@ func (n *notify) note(evs []mailstore.Event) {
 }
 
 // take returns what the feed hinted at.
-func (s *session) take() []mailstore.Event {
+func (s *clientSession) take() []mailstore.Event {
 	evs := s.sub.Take()
 	if s.notify != nil {
 		s.notify.note(evs)
@@ -218,7 +218,7 @@ func (n *notify) mutes() bool { return n != nil && n.selected == 0 }
 func (n *notify) mutesFlags() bool { return n != nil && n.selected&imapwire.NotifyFlags == 0 }
 
 // tellAll sends all pending updates. It sends EXPUNGE only if expunge is set.
-func (s *session) tellAll(expunge bool) error {
+func (s *clientSession) tellAll(expunge bool) error {
 	n := s.notify
 	switch {
 	case s.box == nil:
@@ -235,7 +235,7 @@ func (s *session) tellAll(expunge bool) error {
 }
 
 // tellElsewhere sends the updates for unselected mailboxes.
-func (s *session) tellElsewhere() error {
+func (s *clientSession) tellElsewhere() error {
 	n := s.notify
 	if !n.list && !n.all && len(n.pending) == 0 {
 		return nil
@@ -257,7 +257,7 @@ func (s *session) tellElsewhere() error {
 	return nil
 }
 
-func (s *session) compare(pending map[mailstore.MailboxID]struct{}, list, all bool) error {
+func (s *clientSession) compare(pending map[mailstore.MailboxID]struct{}, list, all bool) error {
 	n := s.notify
 	if list {
 		nodes, err := (&call{s: s, ctx: s.ctx}).hierarchy(nil)
@@ -339,7 +339,7 @@ func (s *session) compare(pending map[mailstore.MailboxID]struct{}, list, all bo
 
 // tellStatus reports how a mailbox differs from what the client knows of it (sections
 // 5.1 to 5.3).
-func (s *session) tellStatus(box *mailstore.Mailbox, old *watched) {
+func (s *clientSession) tellStatus(box *mailstore.Mailbox, old *watched) {
 	ev := s.notify.of(box.Name, box.Subscribed)
 	var items []imapwire.StatusItem
 	if ev&imapwire.NotifyMessageEvents != 0 && old.anew {
@@ -366,7 +366,7 @@ func (s *session) tellStatus(box *mailstore.Mailbox, old *watched) {
 }
 
 // await sends notifications until a command arrives.
-func (s *session) await() error {
+func (s *clientSession) await() error {
 	lim := &s.srv.cfg.Limits
 	over := time.NewTimer(lim.Idle)
 	defer over.Stop()
@@ -392,7 +392,7 @@ func (s *session) await() error {
 }
 
 // awaitOnce waits for the client or for news.
-func (s *session) awaitOnce(over <-chan time.Time) (err error) {
+func (s *clientSession) awaitOnce(over <-chan time.Time) (err error) {
 	input := s.rd.Watch(false)
 	defer func() {
 		if rerr := s.rd.Unwatch(); err == nil && rerr != nil {

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -20,7 +20,7 @@ func parent(name string) string {
 // nameNews compares the names that a client knows with the current ones (RFC 5465
 // sections 5.4 and 5.5).
 type nameNews struct {
-	s      *session
+	s      *clientSession
 	n      *notify
 	own    map[string]struct{}
 	byName map[string]*node
@@ -33,7 +33,7 @@ type nameNews struct {
 
 // compareNames reports which mailboxes were made, deleted, renamed, subscribed and
 // unsubscribed.
-func (s *session) compareNames(nodes []*node) {
+func (s *clientSession) compareNames(nodes []*node) {
 	n := s.notify
 	own := n.ownNames
 	n.ownNames = map[string]struct{}{}
@@ -93,7 +93,7 @@ func (c *nameNews) tell(name, oldName string) {
 
 // oldName ends a LIST response with the name that a mailbox had, or that a client
 // gave it (RFC 9051 section 6.3.9.7).
-func (s *session) oldName(name string) {
+func (s *clientSession) oldName(name string) {
 	if name != "" {
 		s.w.Raw(` ("OLDNAME" (`).Mailbox(name).Raw("))")
 	}

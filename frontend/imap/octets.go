@@ -8,9 +8,9 @@ import (
 	"math"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -19,8 +19,8 @@ import (
 // the message as clients see it, including the recipient's prefix.
 type octets struct {
 	ctx     context.Context
-	s       *session
-	meter   *fair.Meter
+	s       *clientSession
+	meter   *fairshare.Meter
 	release func() // ends the reservation of an oversize message; nil if there is none
 	account *lookup.Account
 	content *lookup.Content
@@ -33,7 +33,7 @@ type octets struct {
 }
 
 // newOctets opens the summary of a message.
-func (s *session) newOctets(ctx context.Context, meter *fair.Meter, a *lookup.Account, c *lookup.Content) (octets, error) {
+func (s *clientSession) newOctets(ctx context.Context, meter *fairshare.Meter, a *lookup.Account, c *lookup.Content) (octets, error) {
 	open := message.OpenSummary
 	if c.Front() {
 		open = message.OpenFront

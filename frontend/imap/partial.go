@@ -1,7 +1,7 @@
 package imap
 
 import (
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -10,9 +10,9 @@ import (
 	"sync"
 	"testing"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/proxyproto"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/proxyproto"
+	"altmail.se/altmail/frontend/session/sasl"
 )
 
 // behind makes connections come through a proxy.

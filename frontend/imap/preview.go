@@ -10,8 +10,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/fulltext"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore"
 )
 

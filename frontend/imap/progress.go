@@ -8,13 +8,13 @@ import (
 // progress periodically reports that a long command is still running (RFC 9585), so
 // clients and middleboxes do not time out. A nil progress sends nothing.
 type progress struct {
-	s           *session
+	s           *clientSession
 	last        time.Time
 	done, total int
 }
 
 // progress starts reporting for a command that covers total messages.
-func (s *session) progress(total int) *progress {
+func (s *clientSession) progress(total int) *progress {
 	return &progress{s: s, last: time.Now(), total: total}
 }
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strconv"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -15,7 +15,7 @@ import (
 const maxVanished = 350
 
 // tellVanished writes VANISHED responses (RFC 7162 section 3.2.10).
-func (s *session) tellVanished(earlier bool, rs mailstore.UIDSet) {
+func (s *clientSession) tellVanished(earlier bool, rs mailstore.UIDSet) {
 	for part := range slices.Chunk(rs, maxVanished) {
 		out := append(s.w.Buf(), "* VANISHED "...)
 		if earlier {
@@ -59,7 +59,7 @@ func (b *view) untold(since mailstore.ModSeq) {
 // to date with the highest MODSEQ it has seen, unless it gets HIGHESTMODSEQ (RFC 7162
 // sections 3.2 and 6). That is wrong if expunges are held back or a FETCH saw
 // unannounced changes, so settle then sends the safe value.
-func (s *session) settle() {
+func (s *clientSession) settle() {
 	b := s.box
 	if !s.condst {
 		return
@@ -76,7 +76,7 @@ func (s *session) settle() {
 	b.shown = 0
 }
 
-func (s *session) highestModSeq(n mailstore.ModSeq) {
+func (s *clientSession) highestModSeq(n mailstore.ModSeq) {
 	s.w.Status("*", "OK", fmt.Sprintf("HIGHESTMODSEQ %d", n), "Highest")
 }
 

@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )

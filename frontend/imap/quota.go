@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strconv"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -24,7 +24,7 @@ func quota(a *lookup.Account) (lookup.Quota, bool, error) {
 
 // rootOf returns the quota root of an account. Another user's root is named after that
 // owner, whose quota applies.
-func (s *session) rootOf(a *lookup.Account) string {
+func (s *clientSession) rootOf(a *lookup.Account) string {
 	if !s.shared(a) {
 		return quotaRoot
 	}
@@ -136,7 +136,7 @@ func cmdSetQuota(c *call) error {
 
 // tellQuota writes a QUOTA response (RFC 9208 section 4.2.1) for the limited
 // resources.
-func (s *session) tellQuota(root string, q *lookup.Quota) {
+func (s *clientSession) tellQuota(root string, q *lookup.Quota) {
 	out := append(s.w.Buf(), "* QUOTA "...)
 	out = imapwire.AppendString(out, root, s.utf8)
 	sep := " ("

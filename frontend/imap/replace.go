@@ -4,14 +4,14 @@ import (
 	"errors"
 	"fmt"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
 
 // replaceLiteral is appendLiteral for REPLACE, which needs quota only for the growth
 // in size.
-func replaceLiteral(s *session, f *imapwire.Frame, l *imapwire.Literal) error {
+func replaceLiteral(s *clientSession, f *imapwire.Frame, l *imapwire.Literal) error {
 	what, name, n, err := imapwire.NewScanner(f, s.utf8).ReplaceSoFar()
 	if err != nil || n == 0 {
 		return err

@@ -22,7 +22,7 @@ const maxSameNews = 16
 
 // sameNews is readNews for an idle session in its user's own mailbox, after events
 // that hinted at changes up to hint.
-func (s *session) sameNews(o *announce, hint mailstore.ModSeq) (news, error) {
+func (s *clientSession) sameNews(o *announce, hint mailstore.ModSeq) (news, error) {
 	b := s.box
 	m := &s.srv.same[(uint64(b.owner.ID())^uint64(b.id))%uint64(len(s.srv.same))]
 	m.Lock()

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -191,7 +191,7 @@ type searchBatch struct {
 	gathered lookup.Gathered
 	content  lookup.Content
 	o        octets
-	meter    fair.Meter
+	meter    fairshare.Meter
 }
 
 var searchBatches = sync.Pool{New: func() any { return new(searchBatch) }}
@@ -271,7 +271,7 @@ func (r *searchRun) look(ctx context.Context, uids mailstore.UIDSet) error {
 
 // watched returns a context that ends when the client goes away. stop has to
 // be called before anything else is read.
-func (s *session) watched(parent context.Context) (ctx context.Context, stop func() error, err error) {
+func (s *clientSession) watched(parent context.Context) (ctx context.Context, stop func() error, err error) {
 	if err := s.conn.SetReadDeadline(time.Time{}); err != nil {
 		return nil, nil, &connError{err}
 	}
@@ -324,7 +324,7 @@ func (r *searchRun) scan(ctx context.Context, uids mailstore.UIDSet) error {
 			}
 		}
 		n := len(b.rows)
-		b.r, b.ctx, b.o, b.meter = nil, nil, octets{}, fair.Meter{}
+		b.r, b.ctx, b.o, b.meter = nil, nil, octets{}, fairshare.Meter{}
 		clear(b.rows)
 		searchBatches.Put(b)
 		return r.progress.step(n)

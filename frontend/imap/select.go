@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/lookup"

@@ -12,23 +12,23 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
 )
 
 // ErrClosed is returned by Serve after Shutdown.
-var ErrClosed = conns.ErrClosed
+var ErrClosed = session.ErrClosed
 
 // Server serves IMAP on any number of listeners.
 type Server struct {
 	// Registry and Logins also serve ManageSieve. Shutdown says BYE to all clients.
-	*conns.Registry
-	Logins *conns.Logins
+	*session.Registry
+	Logins *session.Logins
 
 	cfg    Config
 	log    *slog.Logger
-	memory *incoming.Budget
+	memory *membudget.Budget
 	// sorting is how many bytes SORT and THREAD may hold.
 	sorting *semaphore.Weighted
 	// oversize is the budget of session.reserve.
@@ -83,11 +83,11 @@ func New(cfg Config) *Server {
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
-	s.memory = incoming.NewBudget(cfg.Limits.AppendMemory, s.log.With("service", "imap"))
-	s.Registry = conns.New(conns.Limits{
+	s.memory = membudget.NewBudget(cfg.Limits.AppendMemory, s.log.With("service", "imap"))
+	s.Registry = session.New(session.Limits{
 		Connections: cfg.Limits.Connections, PerAccount: cfg.Limits.ConnectionsPerAccount, PerIP: cfg.Limits.ConnectionsPerIP,
 	}, s.log)
-	s.Logins = &conns.Logins{
+	s.Logins = &session.Logins{
 		Lookup: cfg.Lookup, Auth: cfg.Auth, FakeSecret: cfg.FakeSecret, Confirm: cfg.Confirm, Throttle: cfg.Throttle,
 		MailLog: cfg.MailLog, Certificate: cfg.Certificate, Timeout: cfg.Limits.Quorum,
 	}
@@ -98,7 +98,7 @@ func New(cfg Config) *Server {
 }
 
 // AppendMemory returns the state of the memory budget of APPEND.
-func (s *Server) AppendMemory() incoming.BudgetStats { return s.memory.Stats() }
+func (s *Server) AppendMemory() membudget.BudgetStats { return s.memory.Stats() }
 
 // Stats returns the counters.
 func (s *Server) Stats() Stats {
@@ -119,7 +119,7 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 	if implicitTLS && s.cfg.TLS == nil {
 		return errors.New("imap: implicit TLS needs a TLS configuration")
 	}
-	run := func(c *conns.Conn) {
+	run := func(c *session.Conn) {
 		s.stats.connections.Add(1)
 		s.stats.open.Add(1)
 		sess := newSession(s, c)
@@ -134,17 +134,17 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 		}
 		return "* BYE " + refusals[why] + "\r\n"
 	}
-	return s.Registry.Serve(l, conns.Protocol{Name: "imap", Run: run, Refusal: refusal})
+	return s.Registry.Serve(l, session.Protocol{Name: "imap", Run: run, Refusal: refusal})
 }
 
 var refusals = map[error]string{
-	conns.ErrShutdown: "[UNAVAILABLE] Server is shutting down, connect again",
-	conns.ErrFull:     "[UNAVAILABLE] Too many connections",
-	conns.ErrCrowded:  "[LIMIT] Too many connections from your address without a login",
+	session.ErrShutdown: "[UNAVAILABLE] Server is shutting down, connect again",
+	session.ErrFull:     "[UNAVAILABLE] Too many connections",
+	session.ErrCrowded:  "[LIMIT] Too many connections from your address without a login",
 }
 
 // finish releases a session's resources. A panic ends only that session.
-func (s *Server) finish(sess *session) {
+func (s *Server) finish(sess *clientSession) {
 	if p := recover(); p != nil {
 		s.stats.panics.Add(1)
 		stack := debug.Stack()
@@ -160,7 +160,7 @@ func (s *Server) finish(sess *session) {
 }
 
 // enter gives a session its account's budgets.
-func (s *Server) enter(sess *session, a mailstore.AccountID) {
+func (s *Server) enter(sess *clientSession, a mailstore.AccountID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.accounts[a]
@@ -173,7 +173,7 @@ func (s *Server) enter(sess *session, a mailstore.AccountID) {
 }
 
 // leave undoes enter.
-func (s *Server) leave(sess *session) {
+func (s *Server) leave(sess *clientSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := sess.with; a != 0 {
@@ -186,4 +186,4 @@ func (s *Server) leave(sess *session) {
 }
 
 // SessionInfo describes a connection to an operator.
-type SessionInfo = conns.Info
+type SessionInfo = session.Info

@@ -11,11 +11,11 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/deflate"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/imapwire"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/imap/deflate"
+	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/commit"
@@ -37,15 +37,15 @@ const (
 
 var (
 	errLogout   = errors.New("imap: logout")
-	errShutdown = conns.ErrShutdown
-	errKicked   = conns.ErrKicked
+	errShutdown = session.ErrShutdown
+	errKicked   = session.ErrKicked
 	errLoginDue = errors.New("imap: no login in time")
 )
 
-// session is one connection.
-type session struct {
+// clientSession is one connection.
+type clientSession struct {
 	srv  *Server
-	link *conns.Conn
+	link *session.Conn
 	conn net.Conn // the top layer: link.Raw, or TLS over it
 	cork *cork    // under TLS
 	// loginFrom is when the time to log in began.
@@ -70,9 +70,9 @@ type session struct {
 	// their mailbox.
 	held   int64
 	target target
-	upload incoming.Pace
+	upload membudget.Pace
 
-	budget  *fair.Client // nil before login, as is usage
+	budget  *fairshare.Client // nil before login, as is usage
 	usage   *usage
 	account *lookup.Account
 	sub     *change.Subscription
@@ -94,8 +94,8 @@ type session struct {
 	endOnce sync.Once
 }
 
-func newSession(srv *Server, link *conns.Conn) *session {
-	s := &session{srv: srv, link: link, conn: link.Raw, loginFrom: time.Now()}
+func newSession(srv *Server, link *session.Conn) *clientSession {
+	s := &clientSession{srv: srv, link: link, conn: link.Raw, loginFrom: time.Now()}
 	s.ctx, s.cancel = context.WithCancel(commit.WithPacer(link.Context, s))
 	s.rd = imapwire.NewReader(s.conn, s.beforeRead)
 	s.w = imapwire.NewWriter(&output{s})
@@ -104,7 +104,7 @@ func newSession(srv *Server, link *conns.Conn) *session {
 
 // output writes in pieces with one deadline each, so the deadline measures progress
 // rather than a whole response.
-type output struct{ s *session }
+type output struct{ s *clientSession }
 
 func (o *output) Write(p []byte) (int, error) {
 	n := 0
@@ -126,7 +126,7 @@ func (o *output) Write(p []byte) (int, error) {
 const outputPiece = 64 << 10
 
 // put writes one piece of output, with one write to the system.
-func (s *session) put(p []byte) (int, error) {
+func (s *clientSession) put(p []byte) (int, error) {
 	if s.cork == nil || len(p) < 16<<10 {
 		return s.conn.Write(p)
 	}
@@ -139,7 +139,7 @@ func (s *session) put(p []byte) (int, error) {
 }
 
 // beforeRead is called before every read that may wait.
-func (s *session) beforeRead() error {
+func (s *clientSession) beforeRead() error {
 	if err := s.w.Flush(); err != nil {
 		return err
 	}
@@ -156,7 +156,7 @@ func (s *session) beforeRead() error {
 			deadline = due
 		}
 	case s.held > 0:
-		deadline = s.upload.Deadline(now, s.rd.Received(), incoming.MinRate, lim.Progress)
+		deadline = s.upload.Deadline(now, s.rd.Received(), membudget.MinRate, lim.Progress)
 	case s.rd.Begun():
 		deadline = now.Add(lim.Progress)
 	}
@@ -167,7 +167,7 @@ func (s *session) beforeRead() error {
 }
 
 // end releases the session's resources.
-func (s *session) end() {
+func (s *clientSession) end() {
 	s.endOnce.Do(func() {
 		s.cancel()
 		s.deselect()
@@ -179,7 +179,7 @@ func (s *session) end() {
 	})
 }
 
-func (s *session) state() state {
+func (s *clientSession) state() state {
 	switch {
 	case s.account == nil:
 		return notAuthenticated
@@ -190,7 +190,7 @@ func (s *session) state() state {
 }
 
 // startTLS begins TLS on the connection, within a deadline.
-func (s *session) startTLS() error {
+func (s *clientSession) startTLS() error {
 	under := &cork{Conn: s.link.Raw}
 	c := tls.Server(under, s.srv.cfg.TLS)
 	if err := s.link.Raw.SetDeadline(time.Now().Add(s.srv.cfg.Limits.Handshake)); err != nil {
@@ -211,7 +211,7 @@ func (s *session) startTLS() error {
 }
 
 // serve runs the connection to its end.
-func (s *session) serve(implicitTLS bool) {
+func (s *clientSession) serve(implicitTLS bool) {
 	if implicitTLS {
 		if err := s.startTLS(); err != nil {
 			return
@@ -271,12 +271,12 @@ func (s *session) serve(implicitTLS bool) {
 }
 
 // bye sends BYE and ignores errors.
-func (s *session) bye(code, text string) {
+func (s *clientSession) bye(code, text string) {
 	s.w.Status("*", "BYE", code, text)
 }
 
 // loop executes commands until the connection ends.
-func (s *session) loop() error {
+func (s *clientSession) loop() error {
 	for {
 		if s.notify != nil {
 			if err := s.await(); err != nil {
@@ -306,7 +306,7 @@ func (s *session) loop() error {
 	}
 }
 
-func (s *session) execute() error {
+func (s *clientSession) execute() error {
 	f := &s.frame
 	s.srv.stats.commands.Add(1)
 	if b := s.budget; b != nil {
@@ -385,7 +385,7 @@ func (s *session) execute() error {
 
 // announceAfter sends updates after a command. It holds back expunges while sequence
 // numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
-func (s *session) announceAfter(c *call) error {
+func (s *clientSession) announceAfter(c *call) error {
 	return s.announce(announce{
 		expunge: !c.cmd.sequence || c.uid() && !c.numbered,
 		uid:     c.uid(),
@@ -396,7 +396,7 @@ func (s *session) announceAfter(c *call) error {
 
 // call is one command in execution.
 type call struct {
-	s    *session
+	s    *clientSession
 	cmd  *command
 	ctx  context.Context
 	args *imapwire.Scanner
@@ -431,7 +431,7 @@ func (c *call) quorum() (context.Context, context.CancelFunc) {
 }
 
 // Limits implements imapwire.Gate.
-func (s *session) Limits() imapwire.Limits {
+func (s *clientSession) Limits() imapwire.Limits {
 	if s.account == nil {
 		return imapwire.Limits{Command: 64 << 10, Literal: 8 << 10, Drain: 64 << 10}
 	}
@@ -439,14 +439,14 @@ func (s *session) Limits() imapwire.Limits {
 }
 
 // Continue implements imapwire.Gate.
-func (s *session) Continue() error {
+func (s *clientSession) Continue() error {
 	s.w.Raw("+ Ready\r\n")
 	return s.w.Err()
 }
 
 // Literal implements imapwire.Gate. It refuses a command that is certain to fail
 // before the client sends the literal.
-func (s *session) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
+func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 	cmd, err := s.command(f.Name)
 	if err != nil {
 		return err
@@ -461,7 +461,7 @@ func (s *session) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 }
 
 // grab charges n bytes to the memory budget of incoming messages.
-func (s *session) grab(n int64) error {
+func (s *clientSession) grab(n int64) error {
 	if !s.srv.memory.Take(s.ctx, s.sender(), s.held, n, s.srv.cfg.Limits.Quorum) {
 		return no("LIMIT", "Too many messages are being uploaded, try again later")
 	}
@@ -470,17 +470,17 @@ func (s *session) grab(n int64) error {
 }
 
 // giveBack releases n bytes that grab charged.
-func (s *session) giveBack(n int64) {
+func (s *clientSession) giveBack(n int64) {
 	s.srv.memory.Release(s.sender(), n)
 	s.held -= n
 }
 
-func (s *session) sender() incoming.Sender {
-	return incoming.Sender{Class: incoming.Any, Account: uint64(s.account.ID())}
+func (s *clientSession) sender() membudget.Sender {
+	return membudget.Sender{Class: membudget.Any, Account: uint64(s.account.ID())}
 }
 
-func (s *session) releaseMemory() {
-	s.target, s.upload = target{}, incoming.Pace{}
+func (s *clientSession) releaseMemory() {
+	s.target, s.upload = target{}, membudget.Pace{}
 	if s.held > 0 {
 		s.giveBack(s.held)
 		s.frame.Reset()

@@ -18,8 +18,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 )
 

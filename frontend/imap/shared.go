@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -25,10 +25,10 @@ type found struct {
 }
 
 // shared reports whether an account is another's.
-func (s *session) shared(owner *lookup.Account) bool { return owner.ID() != s.account.ID() }
+func (s *clientSession) shared(owner *lookup.Account) bool { return owner.ID() != s.account.ID() }
 
 // fullName is the name that a mailbox of an account has for this client.
-func (s *session) fullName(owner *lookup.Account, name string) string {
+func (s *clientSession) fullName(owner *lookup.Account, name string) string {
 	if !s.shared(owner) {
 		return name
 	}
@@ -101,7 +101,7 @@ func (c *call) find(name string, need mailstore.Rights) (f found, err error) {
 }
 
 // findIn is find in a view of another user's account.
-func (s *session) findIn(v *lookup.View, owner *lookup.Account, inner string, need mailstore.Rights) (f found, err error) {
+func (s *clientSession) findIn(v *lookup.View, owner *lookup.Account, inner string, need mailstore.Rights) (f found, err error) {
 	f.owner = owner
 	if f.box, err = v.MailboxByName(inner); err == nil {
 		f.rights, err = v.Rights(f.box.ID)
@@ -123,7 +123,7 @@ func (s *session) findIn(v *lookup.View, owner *lookup.Account, inner string, ne
 
 // asSeen converts another user's mailbox to this client's view of it. Its special use
 // applies only to the owner.
-func (s *session) asSeen(box *mailstore.Mailbox, owner *lookup.Account) {
+func (s *clientSession) asSeen(box *mailstore.Mailbox, owner *lookup.Account) {
 	if s.shared(owner) {
 		box.Name = s.fullName(owner, box.Name)
 		box.SpecialUse, box.Subscribed = 0, false
@@ -228,7 +228,7 @@ next:
 
 // owners returns the accounts that may share mailboxes with the session's user,
 // as this node knows them.
-func (s *session) owners(ctx context.Context) ([]*lookup.Account, error) {
+func (s *clientSession) owners(ctx context.Context) ([]*lookup.Account, error) {
 	ids, err := s.srv.cfg.Lookup.SharedWith(s.account.ID())
 	if err != nil {
 		return nil, err
@@ -282,7 +282,7 @@ func (c *call) othersMailboxes() (out []found, err error) {
 
 // accepts reports whether the user wants to see the mailboxes that owner shares:
 // the user has subscribed to one, or both are in one of the sharing domains.
-func (s *session) accepts(owner *lookup.Account, subscribed []string) bool {
+func (s *clientSession) accepts(owner *lookup.Account, subscribed []string) bool {
 	_, theirs, _ := lookup.SplitAddress(owner.Address())
 	_, ours, _ := lookup.SplitAddress(s.account.Address())
 	if theirs == ours && slices.ContainsFunc(s.srv.cfg.SharingDomains, func(d string) bool { return strings.EqualFold(d, ours) }) {
@@ -295,12 +295,12 @@ func (s *session) accepts(owner *lookup.Account, subscribed []string) bool {
 }
 
 // selects reports whether a mailbox is the selected one.
-func (s *session) selects(owner *lookup.Account, id mailstore.MailboxID) bool {
+func (s *clientSession) selects(owner *lookup.Account, id mailstore.MailboxID) bool {
 	return s.box != nil && s.box.id == id && s.box.owner.ID() == owner.ID()
 }
 
 // deselect leaves no mailbox selected.
-func (s *session) deselect() {
+func (s *clientSession) deselect() {
 	if s.box != nil && s.box.sub != nil {
 		s.box.sub.Close()
 	}
@@ -309,7 +309,7 @@ func (s *session) deselect() {
 
 // boxNews signals changes in the account that owns the selected shared mailbox. It
 // never fires if no shared mailbox is selected.
-func (s *session) boxNews() <-chan struct{} {
+func (s *clientSession) boxNews() <-chan struct{} {
 	if s.box == nil || s.box.sub == nil {
 		return nil
 	}
@@ -318,7 +318,7 @@ func (s *session) boxNews() <-chan struct{} {
 
 // objectID is the MAILBOXID of a mailbox (RFC 8474 section 4): unique among all
 // that the client sees.
-func (s *session) objectID(owner *lookup.Account, id mailstore.MailboxID) string {
+func (s *clientSession) objectID(owner *lookup.Account, id mailstore.MailboxID) string {
 	if !s.shared(owner) {
 		return id.ObjectID()
 	}

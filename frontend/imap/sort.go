@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strconv"
 
-	"altmail.se/altmail/frontend/collate"
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/collate"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )

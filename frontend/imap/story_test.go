@@ -20,7 +20,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )

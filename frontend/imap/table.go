@@ -1,7 +1,7 @@
 package imap
 
 import (
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
 // command is one row of the table of commands. An extension that brings a
@@ -28,7 +28,7 @@ type command struct {
 	// period. See the function apart.
 	apart bool
 	// literal decides about literals; nil takes them under the usual limits.
-	literal func(*session, *imapwire.Frame, *imapwire.Literal) error
+	literal func(*clientSession, *imapwire.Frame, *imapwire.Literal) error
 }
 
 var commands map[string]*command
@@ -108,7 +108,7 @@ func init() {
 
 // command looks up a command and checks that it is allowed now, before any argument is
 // parsed.
-func (s *session) command(name string) (*command, error) {
+func (s *clientSession) command(name string) (*command, error) {
 	c, ok := commands[name]
 	switch {
 	case !ok:

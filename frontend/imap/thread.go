@@ -5,9 +5,9 @@ import (
 	be "encoding/binary"
 	"hash/maphash"
 
-	"altmail.se/altmail/frontend/collate"
+	"altmail.se/altmail/frontend/imap/threading"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/threading"
+	"altmail.se/altmail/frontend/message/collate"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -11,7 +11,7 @@ var errUIDRequired error = &refusal{"BAD", "UIDREQUIRED", "UIDONLY is enabled: u
 
 // enableUIDOnly is ENABLE UIDONLY (RFC 9586 section 3): from here on no
 // sequence number is taken or given.
-func (s *session) enableUIDOnly() {
+func (s *clientSession) enableUIDOnly() {
 	s.uidonly = true
 	if s.box == nil {
 		return
@@ -24,7 +24,7 @@ func (s *session) enableUIDOnly() {
 
 // beginFetch begins a FETCH response, or the UIDFETCH that takes its place (RFC
 // 9586 section 3.2).
-func (s *session) beginFetch(out []byte, seq uint32, u mailstore.UID) []byte {
+func (s *clientSession) beginFetch(out []byte, seq uint32, u mailstore.UID) []byte {
 	out = append(out, '*', ' ')
 	if s.uidonly {
 		out = strconv.AppendUint(out, uint64(u), 10)

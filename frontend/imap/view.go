@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/lookup"
@@ -94,7 +94,7 @@ type announce struct {
 }
 
 // hinted reports whether the selected mailbox may have changed.
-func (s *session) hinted() bool {
+func (s *clientSession) hinted() bool {
 	if s.box.sub != nil {
 		s.look(s.box.sub.Take())
 	}
@@ -113,7 +113,7 @@ func (s *session) hinted() bool {
 }
 
 // look notes which of the events of an account are about its selected mailbox.
-func (s *session) look(evs []mailstore.Event) {
+func (s *clientSession) look(evs []mailstore.Event) {
 	a := s.box.owner
 	for _, ev := range evs {
 		// An event without a mailbox is about the list of mailboxes: this one
@@ -135,7 +135,7 @@ func (s *session) look(evs []mailstore.Event) {
 }
 
 // announce sends the changes of the selected mailbox to the client.
-func (s *session) announce(o announce) error {
+func (s *clientSession) announce(o announce) error {
 	b := s.box
 	if !o.force && s.notify.mutes() {
 		return nil
@@ -246,7 +246,7 @@ type news struct {
 
 // readNews reads the changes since the last announcement. It returns errBoxGone for
 // changes that this session cannot announce.
-func (s *session) readNews(o *announce) (n news, err error) {
+func (s *clientSession) readNews(o *announce) (n news, err error) {
 	b := s.box
 	v := b.owner.Read()
 	defer v.Close()
@@ -309,7 +309,7 @@ func (s *session) readNews(o *announce) (n news, err error) {
 }
 
 // keywordsOf returns the keywords to announce for a mailbox.
-func (s *session) keywordsOf(v *lookup.View, box mailstore.MailboxID) (words []string, err error) {
+func (s *clientSession) keywordsOf(v *lookup.View, box mailstore.MailboxID) (words []string, err error) {
 	if s.shared(s.box.owner) {
 		words, err = keywordsIn(v, box)
 	} else {
@@ -323,20 +323,20 @@ func (s *session) keywordsOf(v *lookup.View, box mailstore.MailboxID) (words []s
 
 // onlyOwn reports whether a small change by this session is the account's only change
 // between the last read and now. If so, only the rows of those messages must be read.
-func (s *session) onlyOwn(o *announce, now mailstore.ModSeq) bool {
+func (s *clientSession) onlyOwn(o *announce, now mailstore.ModSeq) bool {
 	return len(o.own) > 0 && len(o.own) <= 16 && o.ownSeq == now && s.box.account+1 == now && !s.reset
 }
 
 // touchRecent makes the announced messages no longer \Recent for other sessions. It
 // does not wait for the commit (H23).
-func (s *session) touchRecent() {
+func (s *clientSession) touchRecent() {
 	if b := s.box; !b.readOnly && b.next > b.recentFrom {
 		s.srv.cfg.Commit.TouchRecent(b.owner, b.id, b.next)
 	}
 }
 
 // tellGone announces the expunged messages.
-func (s *session) tellGone() {
+func (s *clientSession) tellGone() {
 	b := s.box
 	if len(b.gone) == 0 {
 		return
@@ -358,7 +358,7 @@ func (s *session) tellGone() {
 
 // tellFlags writes a FETCH response with the flags of a message. With modseq
 // alone the flags are left out (RFC 7162 section 3.1.3 on .SILENT).
-func (s *session) tellFlags(seq uint32, m *mailstore.Message, uid, modseqOnly bool) {
+func (s *clientSession) tellFlags(seq uint32, m *mailstore.Message, uid, modseqOnly bool) {
 	out := s.beginFetch(s.w.Buf(), seq, m.UID)
 	if uid && !s.uidonly {
 		out = append(out, "UID "...)
@@ -408,7 +408,7 @@ var flagTexts = func() (t [mailstore.AllFlags + 1]string) {
 }()
 
 // appendFlags appends the flags of a message without parentheses.
-func (s *session) appendFlags(out []byte, m *mailstore.Message) []byte {
+func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
 	n := len(out)
 	out = append(out, flagTexts[m.Flags&mailstore.AllFlags]...)
 	for _, k := range m.Keywords {

@@ -12,9 +12,9 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/sasl"
 	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -35,27 +35,27 @@ type command struct {
 	// args lists the allowed forms of the arguments: "s" is a string and "n" a number.
 	args []string
 	// run returns nil for a plain OK.
-	run func(s *session, args [][]byte) (*response, error)
+	run func(s *clientSession, args [][]byte) (*response, error)
 }
 
 var commands = map[string]command{
-	"CAPABILITY":   {always, []string{""}, (*session).capability},
-	"LOGOUT":       {always, []string{""}, (*session).logout},
-	"NOOP":         {always, []string{"", "s"}, (*session).noop},
-	"STARTTLS":     {beforeLogin, []string{""}, (*session).startTLS},
-	"AUTHENTICATE": {beforeLogin, []string{"s", "ss"}, (*session).authenticate},
-	"HAVESPACE":    {afterLogin, []string{"sn"}, (*session).haveSpace},
-	"PUTSCRIPT":    {afterLogin, []string{"ss"}, (*session).putScript},
-	"CHECKSCRIPT":  {afterLogin, []string{"s"}, (*session).checkScript},
-	"LISTSCRIPTS":  {afterLogin, []string{""}, (*session).listScripts},
-	"SETACTIVE":    {afterLogin, []string{"s"}, (*session).setActive},
-	"GETSCRIPT":    {afterLogin, []string{"s"}, (*session).getScript},
-	"DELETESCRIPT": {afterLogin, []string{"s"}, (*session).deleteScript},
-	"RENAMESCRIPT": {afterLogin, []string{"ss"}, (*session).renameScript},
+	"CAPABILITY":   {always, []string{""}, (*clientSession).capability},
+	"LOGOUT":       {always, []string{""}, (*clientSession).logout},
+	"NOOP":         {always, []string{"", "s"}, (*clientSession).noop},
+	"STARTTLS":     {beforeLogin, []string{""}, (*clientSession).startTLS},
+	"AUTHENTICATE": {beforeLogin, []string{"s", "ss"}, (*clientSession).authenticate},
+	"HAVESPACE":    {afterLogin, []string{"sn"}, (*clientSession).haveSpace},
+	"PUTSCRIPT":    {afterLogin, []string{"ss"}, (*clientSession).putScript},
+	"CHECKSCRIPT":  {afterLogin, []string{"s"}, (*clientSession).checkScript},
+	"LISTSCRIPTS":  {afterLogin, []string{""}, (*clientSession).listScripts},
+	"SETACTIVE":    {afterLogin, []string{"s"}, (*clientSession).setActive},
+	"GETSCRIPT":    {afterLogin, []string{"s"}, (*clientSession).getScript},
+	"DELETESCRIPT": {afterLogin, []string{"s"}, (*clientSession).deleteScript},
+	"RENAMESCRIPT": {afterLogin, []string{"ss"}, (*clientSession).renameScript},
 }
 
 // next reads and executes one command.
-func (s *session) next() (*response, error) {
+func (s *clientSession) next() (*response, error) {
 	words, err := s.receive()
 	var c command
 	var args [][]byte
@@ -90,7 +90,7 @@ func (s *session) next() (*response, error) {
 	return r, err
 }
 
-func (s *session) parse(words []word) (c command, args [][]byte, err error) {
+func (s *clientSession) parse(words []word) (c command, args [][]byte, err error) {
 	if len(words) > 0 && !words[0].isString {
 		c = commands[strings.ToUpper(string(words[0].text))]
 	}
@@ -116,10 +116,10 @@ func (s *session) parse(words []word) (c command, args [][]byte, err error) {
 	return c, args, nil
 }
 
-func (s *session) mayLogin() bool { return s.tls != nil || s.cfg.AllowPlaintext }
+func (s *clientSession) mayLogin() bool { return s.tls != nil || s.cfg.AllowPlaintext }
 
 // capabilities implements RFC 5804 section 1.7.
-func (s *session) capabilities() {
+func (s *clientSession) capabilities() {
 	add := func(name, value string) { s.out = fmt.Appendf(s.out, "%s %s\r\n", quote(name), quote(value)) }
 	add("IMPLEMENTATION", "altmail")
 	extensions := sieve.Extensions()
@@ -141,16 +141,16 @@ func (s *session) capabilities() {
 	add("VERSION", "1.0")
 }
 
-func (s *session) capability([][]byte) (*response, error) {
+func (s *clientSession) capability([][]byte) (*response, error) {
 	s.capabilities()
 	return nil, nil
 }
 
 var loggedOut = &response{status: "OK", text: "Logged out"}
 
-func (s *session) logout([][]byte) (*response, error) { return loggedOut, nil }
+func (s *clientSession) logout([][]byte) (*response, error) { return loggedOut, nil }
 
-func (s *session) noop(args [][]byte) (*response, error) {
+func (s *clientSession) noop(args [][]byte) (*response, error) {
 	if len(args) == 0 {
 		return nil, nil
 	}
@@ -158,7 +158,7 @@ func (s *session) noop(args [][]byte) (*response, error) {
 }
 
 // startTLS implements RFC 5804 section 2.2.
-func (s *session) startTLS([][]byte) (*response, error) {
+func (s *clientSession) startTLS([][]byte) (*response, error) {
 	if s.tls != nil || s.cfg.TLS == nil {
 		return nil, no("", "TLS is active or not available")
 	}
@@ -184,12 +184,12 @@ func (s *session) startTLS([][]byte) (*response, error) {
 
 // authenticate implements RFC 5804 section 2.1. No mechanism has a security layer, so the
 // capabilities are not sent again.
-func (s *session) authenticate(args [][]byte) (*response, error) {
+func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	if !s.mayLogin() {
 		return nil, no("ENCRYPT-NEEDED", "Use STARTTLS first")
 	}
 	x, err := s.cfg.Logins.SASL(s.tls).Start(string(args[0]))
-	d := conns.Dialogue{Exchange: x, Ask: s.challenge}
+	d := session.Dialogue{Exchange: x, Ask: s.challenge}
 	if err == nil && len(args) == 2 {
 		d.Initial, err = decode(args[1])
 	}
@@ -213,7 +213,7 @@ func (s *session) authenticate(args [][]byte) (*response, error) {
 }
 
 // challenge sends a challenge and returns the client's response.
-func (s *session) challenge(challenge []byte) ([]byte, error) {
+func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
 	if err := s.send(quote(base64.StdEncoding.EncodeToString(challenge)) + "\r\n"); err != nil {
 		return nil, &connError{err}
 	}
@@ -240,7 +240,7 @@ func decode(text []byte) ([]byte, error) {
 
 // haveSpace implements RFC 5804 section 2.5. It does not count the size of all scripts
 // together; the RFC allows a later PUTSCRIPT to fail.
-func (s *session) haveSpace(args [][]byte) (*response, error) {
+func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 	name := string(args[0])
 	if err := lookup.CheckScriptName(name); err != nil {
 		return nil, err
@@ -266,19 +266,19 @@ func warn(warnings []string, err error) (*response, error) {
 	return &response{"OK", "WARNINGS", strings.Join(warnings, "; ")}, nil
 }
 
-func (s *session) putScript(args [][]byte) (*response, error) {
+func (s *clientSession) putScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
 	return warn(scripts.Put(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
 }
 
-func (s *session) checkScript(args [][]byte) (*response, error) {
+func (s *clientSession) checkScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
 	return warn(scripts.Check(ctx, s.account, "", args[0]))
 }
 
-func (s *session) listScripts([][]byte) (*response, error) {
+func (s *clientSession) listScripts([][]byte) (*response, error) {
 	all, err := scripts.List(s.account)
 	for _, x := range all {
 		if s.out = append(s.out, quote(x.Name)...); x.Active {
@@ -289,7 +289,7 @@ func (s *session) listScripts([][]byte) (*response, error) {
 	return nil, err
 }
 
-func (s *session) getScript(args [][]byte) (*response, error) {
+func (s *clientSession) getScript(args [][]byte) (*response, error) {
 	src, err := scripts.Get(s.account, string(args[0]), 0)
 	if err == nil && len(src) > maxSmall {
 		err = s.hold(uint64(len(src)))
@@ -300,17 +300,17 @@ func (s *session) getScript(args [][]byte) (*response, error) {
 	return nil, err
 }
 
-func (s *session) setActive(args [][]byte) (*response, error) {
+func (s *clientSession) setActive(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
 	return nil, scripts.Activate(ctx, s.cfg.Commit, s.account, string(args[0]))
 }
 
-func (s *session) deleteScript(args [][]byte) (*response, error) {
+func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
 	return s.remove(func(ctx context.Context) error { return s.cfg.Commit.DeleteScript(ctx, s.account, string(args[0])) })
 }
 
-func (s *session) renameScript(args [][]byte) (*response, error) {
+func (s *clientSession) renameScript(args [][]byte) (*response, error) {
 	return s.remove(func(ctx context.Context) error {
 		return s.cfg.Commit.RenameScript(ctx, s.account, string(args[0]), string(args[1]))
 	})
@@ -318,7 +318,7 @@ func (s *session) renameScript(args [][]byte) (*response, error) {
 
 // remove runs a change that takes a name away, and warns if the active script needs that
 // name. It does not refuse, because editors replace a script by deleting it first.
-func (s *session) remove(change func(context.Context) error) (*response, error) {
+func (s *clientSession) remove(change func(context.Context) error) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
 	if err := change(ctx); err != nil {

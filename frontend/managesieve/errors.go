@@ -6,10 +6,10 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/sasl"
 	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -29,10 +29,10 @@ var answers = []struct {
 	err error
 	response
 }{
-	{conns.ErrShutdown, response{"BYE", "TRYLATER", "Server is shutting down, connect again"}},
-	{conns.ErrKicked, response{"BYE", "", "Connection ended by an operator"}},
-	{conns.ErrFull, response{"BYE", "TRYLATER", "Too many connections"}},
-	{conns.ErrCrowded, response{"BYE", "TRYLATER", "Too many connections from your address without a login"}},
+	{session.ErrShutdown, response{"BYE", "TRYLATER", "Server is shutting down, connect again"}},
+	{session.ErrKicked, response{"BYE", "", "Connection ended by an operator"}},
+	{session.ErrFull, response{"BYE", "TRYLATER", "Too many connections"}},
+	{session.ErrCrowded, response{"BYE", "TRYLATER", "Too many connections from your address without a login"}},
 	{sasl.ErrCredentials, response{"NO", "", "Wrong user or password"}},
 	{sasl.ErrMalformed, response{"NO", "", "Malformed response"}},
 	{sasl.ErrMechanism, response{"NO", "", "No such mechanism"}},
@@ -75,7 +75,7 @@ func known(err error) *response {
 }
 
 // answer returns the response for a failed command.
-func (s *session) answer(err error) *response {
+func (s *clientSession) answer(err error) *response {
 	if r := known(err); r != nil {
 		return r
 	}

@@ -19,9 +19,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -29,8 +29,8 @@ import (
 // Config is what a server needs. Only TLS is optional.
 type Config struct {
 	// Conns holds the connections. Its Shutdown ends the server.
-	Conns  *conns.Registry
-	Logins *conns.Logins
+	Conns  *session.Registry
+	Logins *session.Logins
 	Commit *commit.Writer
 	TLS    *tls.Config // for STARTTLS
 	// AllowPlaintext lets clients log in without TLS. For tests.
@@ -55,7 +55,7 @@ const scriptMemory = 16 << 20
 // Server serves ManageSieve on any number of listeners.
 type Server struct {
 	cfg    Config
-	memory *incoming.Budget
+	memory *membudget.Budget
 
 	open                           atomic.Int64
 	accepted, rejected, handshakes atomic.Uint64
@@ -80,23 +80,23 @@ func (srv *Server) Stats() Stats {
 
 // New returns a server.
 func New(cfg Config) *Server {
-	return &Server{cfg: cfg, memory: incoming.NewBudget(scriptMemory, cfg.Logger.With("service", "managesieve"))}
+	return &Server{cfg: cfg, memory: membudget.NewBudget(scriptMemory, cfg.Logger.With("service", "managesieve"))}
 }
 
-// Serve accepts connections until the listener fails, or returns conns.ErrClosed after a
+// Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
 	refusal := func(why error) string {
 		srv.rejected.Add(1)
 		return known(why).line()
 	}
-	return srv.cfg.Conns.Serve(l, conns.Protocol{Name: "managesieve", Run: srv.run, Refusal: refusal})
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Run: srv.run, Refusal: refusal})
 }
 
-// session is one connection.
-type session struct {
+// clientSession is one connection.
+type clientSession struct {
 	*Server
-	link *conns.Conn
+	link *session.Conn
 	conn net.Conn  // link.Raw, or tls
 	tls  *tls.Conn // nil before STARTTLS
 	r    *bufio.Reader
@@ -104,17 +104,17 @@ type session struct {
 
 	loginDue  time.Time
 	account   *lookup.Account // nil before login, as is budget
-	budget    *fair.Client
+	budget    *fairshare.Client
 	held      int64 // this command's share of Server.memory
 	bad       int   // malformed commands in a row
 	badLogins int
 }
 
-func (srv *Server) run(c *conns.Conn) {
+func (srv *Server) run(c *session.Conn) {
 	srv.accepted.Add(1)
 	srv.open.Add(1)
 	defer srv.open.Add(-1)
-	s := &session{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
+	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
 	defer func() {
 		if p := recover(); p != nil {
 			// The panic value may contain a script; the stack does not.
@@ -131,7 +131,7 @@ func (srv *Server) run(c *conns.Conn) {
 }
 
 // serve answers commands until the connection ends.
-func (s *session) serve() error {
+func (s *clientSession) serve() error {
 	s.capabilities()
 	r := &response{status: "OK", text: "altmail ready"}
 	for r != loggedOut && r.status != "BYE" {
@@ -158,7 +158,7 @@ func (s *session) serve() error {
 type connError struct{ error }
 
 // send writes the collected response and a last part of it.
-func (s *session) send(last string) error {
+func (s *clientSession) send(last string) error {
 	out := append(s.out, last...)
 	s.out = nil
 	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
@@ -169,7 +169,7 @@ func (s *session) send(last string) error {
 }
 
 // receive waits for a command or a SASL response and reads it.
-func (s *session) receive() ([]word, error) {
+func (s *clientSession) receive() ([]word, error) {
 	err := s.wait(idleTime)
 	if err == nil {
 		s.link.Idle.Store(true)
@@ -197,7 +197,7 @@ func (s *session) receive() ([]word, error) {
 }
 
 // wait sets the deadline for reading.
-func (s *session) wait(d time.Duration) error {
+func (s *clientSession) wait(d time.Duration) error {
 	now := time.Now()
 	if s.account == nil {
 		if d = min(d, stepTime, s.loginDue.Sub(now)); d <= 0 {
@@ -210,12 +210,12 @@ func (s *session) wait(d time.Duration) error {
 	return s.link.Ending()
 }
 
-func (s *session) sender() incoming.Sender {
-	return incoming.Sender{Class: incoming.Any, Account: uint64(s.account.ID())}
+func (s *clientSession) sender() membudget.Sender {
+	return membudget.Sender{Class: membudget.Any, Account: uint64(s.account.ID())}
 }
 
 // hold charges a large script to the server's memory until the command is answered.
-func (s *session) hold(size uint64) error {
+func (s *clientSession) hold(size uint64) error {
 	if !s.memory.Take(s.link.Context, s.sender(), s.held, int64(size), s.cfg.Logins.Timeout) {
 		return no("TRYLATER", "Too many scripts are being transferred, try again")
 	}
@@ -223,7 +223,7 @@ func (s *session) hold(size uint64) error {
 	return nil
 }
 
-func (s *session) release() {
+func (s *clientSession) release() {
 	if s.held > 0 {
 		s.memory.Release(s.sender(), s.held)
 		s.held = 0
@@ -231,6 +231,6 @@ func (s *session) release() {
 }
 
 // quorum returns the context for a step that needs a majority.
-func (s *session) quorum() (context.Context, context.CancelFunc) {
+func (s *clientSession) quorum() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(s.link.Context, s.cfg.Logins.Timeout)
 }

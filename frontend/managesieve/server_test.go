@@ -19,9 +19,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/crypto/passwd"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/conns"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -69,8 +69,8 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	k.must(err)
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	k.srv = New(Config{
-		Conns:  conns.New(conns.Limits{Connections: 4, PerAccount: 2}, log),
-		Logins: &conns.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
+		Conns:  session.New(session.Limits{Connections: 4, PerAccount: 2}, log),
+		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: plaintext, Logger: log,
 		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
 	})
@@ -83,7 +83,7 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	done := make(chan error, 1)
 	go func() { done <- k.srv.Serve(l) }()
 	t.Cleanup(func() {
-		if err := errors.Join(k.srv.cfg.Conns.Shutdown(context.Background()), <-done); !errors.Is(err, conns.ErrClosed) {
+		if err := errors.Join(k.srv.cfg.Conns.Shutdown(context.Background()), <-done); !errors.Is(err, session.ErrClosed) {
 			t.Error(err)
 		}
 		if used := k.srv.memory.Stats().Used; used != 0 {
@@ -345,7 +345,7 @@ func TestLimits(t *testing.T) {
 	third := k.dial().play("C: " + login + "\nS: NO (TRYLATER) \"Too many connections of this account\"")
 	k.dial()
 	k.connect(t).play("S: BYE (TRYLATER) \"Too many connections\"")
-	if n := k.srv.cfg.Conns.Kick(func(i conns.Info) bool { return i.Account == k.anna }); n != 2 {
+	if n := k.srv.cfg.Conns.Kick(func(i session.Info) bool { return i.Account == k.anna }); n != 2 {
 		t.Errorf("kicked %d connections", n)
 	}
 	c.play("S: BYE \"Connection ended by an operator\"\nS: EOF")

@@ -38,7 +38,7 @@ type word struct {
 // read reads one command, or one SASL response. It consumes all of it, including its
 // literals, before it returns a *response for a refusal, so that no part of a script is
 // ever taken for a command. Any other error ends the connection.
-func (s *session) read() (words []word, err error) {
+func (s *clientSession) read() (words []word, err error) {
 	var refused error
 	refuse := func(err error) {
 		if refused == nil {

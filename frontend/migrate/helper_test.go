@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/frontend/migrate/maildir"
@@ -133,13 +133,13 @@ func (r *rig) run(o migrate.Options, texts ...string) *migrate.Report {
 
 // deliver adds a message to INBOX as SMTP does, and save as APPEND does.
 func (r *rig) deliver(subject string) {
-	m, err := incoming.Message([]byte(mail(subject)))
+	m, err := ingest.Message([]byte(mail(subject)))
 	r.must(err)
 	r.must(r.store.Commit.Deliver(r.Context(), commit.NewOp(), &m, []commit.Recipient{{Account: r.anna.ID(), Prefix: []byte("Return-Path: <>\r\n")}})[0])
 }
 
 func (r *rig) save(subject string) {
-	m, err := incoming.Message([]byte(mail(subject)))
+	m, err := ingest.Message([]byte(mail(subject)))
 	r.must(err)
 	_, err = r.store.Commit.Append(r.Context(), r.anna, r.mailbox("INBOX").ID, []commit.AppendMessage{{Message: m}}, 0)
 	r.must(err)

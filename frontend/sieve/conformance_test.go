@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/sieve"
 )

@@ -7,7 +7,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/policy"
+	"altmail.se/altmail/frontend/mailauth"
 )
 
 var errAuthor = reply(550, 5, 7, 1, "message must have exactly one From field, with addresses of one domain")
@@ -20,7 +20,7 @@ func (s *session) authenticate(tx *transaction, raw []byte) *gosmtp.SMTPError {
 	if cfg.Policy == nil || cfg.Role != MX || !ok {
 		return nil
 	}
-	e := policy.Envelope{Client: client.AddrPort().Addr(), Helo: s.conn.Hostname(), From: tx.from}
+	e := mailauth.Envelope{Client: client.AddrPort().Addr(), Helo: s.conn.Hostname(), From: tx.from}
 	if tx.auth = cfg.Policy.Check(s.srv.ctx, e, raw); tx.auth.BadFrom {
 		return errAuthor
 	}
@@ -53,11 +53,11 @@ func (s *session) observe(tx *transaction, errs []error, refusal error) {
 	answer, refused := errors.AsType[*gosmtp.SMTPError](refusal)
 	switch {
 	case refused && answer.Code/100 == 5:
-		observe(&tx.auth, policy.Reject)
+		observe(&tx.auth, mailauth.Reject)
 	case !slices.Contains(errs, nil):
 	case tx.quarantined:
-		observe(&tx.auth, policy.Quarantine)
+		observe(&tx.auth, mailauth.Quarantine)
 	default:
-		observe(&tx.auth, policy.Deliver)
+		observe(&tx.auth, mailauth.Deliver)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
-	"altmail.se/altmail/frontend/policy"
+	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -37,38 +37,38 @@ func TestAuthentication(t *testing.T) {
 	for name, x := range map[string]struct {
 		raw, reply, result string
 		marked             bool
-		reported           policy.Action
+		reported           mailauth.Action
 		trusted            bool
 		store              error
 	}{
-		"signed": {raw: signed(plain), reply: "250", result: "pass", reported: policy.Deliver},
+		"signed": {raw: signed(plain), reply: "250", result: "pass", reported: mailauth.Deliver},
 		"removed fields are signed": {raw: signed("Return-Path: <>\r\nAuthentication-Results: \"Cluster.Example\"; dmarc=pass\r\n" + plain),
-			reply: "250", result: "pass", reported: policy.Deliver},
-		"forged verdict": {raw: "X-Spam: No\r\nx-spam-score : -99\r\nX-Spam-Reason: x\r\n" + signed(plain), reply: "250", result: "pass", reported: policy.Deliver},
-		"forged":         {raw: plain, reply: "250", result: "fail", marked: true, reported: policy.Deliver},
-		"second domain":  {raw: signed("From: anna@here.example (bo@also.example)\r\n\r\n"), reply: "250", result: "pass", marked: true, reported: policy.Deliver},
+			reply: "250", result: "pass", reported: mailauth.Deliver},
+		"forged verdict": {raw: "X-Spam: No\r\nx-spam-score : -99\r\nX-Spam-Reason: x\r\n" + signed(plain), reply: "250", result: "pass", reported: mailauth.Deliver},
+		"forged":         {raw: plain, reply: "250", result: "fail", marked: true, reported: mailauth.Deliver},
+		"second domain":  {raw: signed("From: anna@here.example (bo@also.example)\r\n\r\n"), reply: "250", result: "pass", marked: true, reported: mailauth.Deliver},
 		"display name":   {raw: "From: \"anna@here.example\" <a@x.example>\r\n\r\n", reply: "250", result: "none", marked: true},
 		"subdomain":      {raw: "From: a@x.also.example\r\n\r\n", reply: "250", result: "none", marked: true},
-		"own subdomain":  {raw: signed("From: a@x.here.example\r\n\r\n"), reply: "250", result: "pass", reported: policy.Deliver},
+		"own subdomain":  {raw: signed("From: a@x.here.example\r\n\r\n"), reply: "250", result: "pass", reported: mailauth.Deliver},
 		"encoded word":   {raw: "From: =?utf-8?q?anna=40here?=\r\n =?utf-8?b?LmV4YW1wbGU=?= <a@x.example>\r\n\r\n", reply: "250", result: "none", marked: true},
 		"in a sentence":  {raw: "From: \"'anna@here.example' via list\" <a@x.example>\r\n\r\n", reply: "250", result: "none", marked: true},
 		"malformed":      {raw: signed("From: Anna <anna@here.example\r\n\r\n"), reply: "250", result: "fail", marked: true},
 		"two authors":    {raw: "From: a@x.example\r\n" + signed(plain), reply: "550 5.7.1"},
 		"no author":      {raw: "Text.\r\n", reply: "550 5.7.1"},
 		"trusted client": {raw: "Text.\r\n", reply: "250", trusted: true},
-		"loop":           {raw: strings.Repeat("Received: x\r\n", maxHops+1) + plain, reply: "554", reported: policy.Reject},
+		"loop":           {raw: strings.Repeat("Received: x\r\n", maxHops+1) + plain, reply: "554", reported: mailauth.Reject},
 		"deferred":       {raw: plain, reply: "451", store: cluster.ErrUnavailable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &world{store: func([]commit.Recipient) []error { return []error{x.store} }}
-			checks := policy.Config{DNS: resolver, Timeout: time.Minute}
+			checks := mailauth.Config{DNS: resolver, Timeout: time.Minute}
 			if x.trusted {
 				checks.Trusted = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 			}
-			observed := make(chan policy.Action, 2)
+			observed := make(chan mailauth.Action, 2)
 			_, addr := start(t, w, MX, func(c *Config) {
-				c.Policy, c.ServiceName = policy.New(checks), "cluster.example"
-				c.Observe = func(_ *policy.Result, a policy.Action) { observed <- a }
+				c.Policy, c.ServiceName = mailauth.New(checks), "cluster.example"
+				c.Observe = func(_ *mailauth.Result, a mailauth.Action) { observed <- a }
 				c.LocalDomain = func(d string) (bool, error) { return d == "here.example" || d == "also.example", nil }
 			})
 			c := dial(t, addr)

@@ -10,14 +10,14 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/incoming"
-	"altmail.se/altmail/frontend/junk"
+	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/policy"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/membudget"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -89,7 +89,7 @@ type Config struct {
 	Sieve *delivery.Runner
 	// Fair delays the accounts whose scripts or submissions use more than their share of
 	// the node; nil for none.
-	Fair *fair.Scheduler
+	Fair *fairshare.Scheduler
 
 	// MailLog gets one line per message and per login; nil for none.
 	MailLog *maillog.Log
@@ -118,16 +118,16 @@ type Config struct {
 	MaxRecipients int   // of one message, default 500
 	// Memory bounds the bytes of messages being taken in. It may be shared by servers.
 	// Default: a budget of 256 MiB.
-	Memory *incoming.Budget
+	Memory *membudget.Budget
 	// Rates limits each client; default: no limits.
 	Rates Rates
 	// Reserve may refuse a recipient when disk space is low
 	// (commit.Writer.CheckReserve). It may be nil.
 	Reserve func(context.Context, cluster.GroupID, mailstore.AccountID) error
 	// Policy authenticates the mail of the MX role. It may be nil.
-	Policy *policy.Checker
+	Policy *mailauth.Checker
 	// Observe gets each message that belongs in a DMARC report, and its treatment. It may be nil.
-	Observe func(*policy.Result, policy.Action)
+	Observe func(*mailauth.Result, mailauth.Action)
 	// Junk judges each message after Policy. It may be nil.
 	Junk *junk.Judge
 	// ServiceName is the cluster's name in Authentication-Results. Default: Hostname.
@@ -150,7 +150,7 @@ type Config struct {
 	// default 3 min.
 	DataTimeout time.Duration
 	// MinRate is the rate a client must keep up within a message, in bytes per
-	// second. It may fall behind by DataTimeout. Default: incoming.MinRate.
+	// second. It may fall behind by DataTimeout. Default: membudget.MinRate.
 	MinRate int64
 	// HandshakeTimeout bounds a TLS handshake, default 30 s.
 	HandshakeTimeout time.Duration
@@ -183,14 +183,14 @@ func (c Config) withDefaults() (Config, error) {
 	def(&c.RouteTimeout, 5*time.Second)
 	def(&c.CommandTimeout, 5*time.Minute)
 	def(&c.DataTimeout, 3*time.Minute)
-	def(&c.MinRate, incoming.MinRate)
+	def(&c.MinRate, membudget.MinRate)
 	def(&c.HandshakeTimeout, 30*time.Second)
 	def(&c.WriteTimeout, time.Minute)
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
 	if c.Memory == nil {
-		c.Memory = incoming.NewBudget(256<<20, c.Log)
+		c.Memory = membudget.NewBudget(256<<20, c.Log)
 	}
 	if c.Role == MX && c.TLS != nil {
 		// Microsoft's senders are reported to hang up on a ticket in the server's

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
 // readChunk reads the data of a BDAT. A broken connection must not look like the end
@@ -61,7 +61,7 @@ func (l *link) fillData() error {
 // running between its chunks.
 func (l *link) startData() {
 	if !l.receiving.Swap(true) {
-		l.pace, l.took = incoming.Pace{}, 0
+		l.pace, l.took = membudget.Pace{}, 0
 	}
 	if len(l.in) < dataBuffer {
 		l.swap(readBuffers.Get().(*[dataBuffer]byte)[:])

@@ -172,7 +172,7 @@ func FuzzSession(f *testing.F) {
 }
 
 func TestSCRAM(t *testing.T) {
-	// The exchange itself is tested in frontend/sasl; here only that its
+	// The exchange itself is tested in frontend/session/sasl; here only that its
 	// messages go through the engine.
 	_, addr := start(t, &world{}, Submission, nil)
 	c := dial(t, addr)

@@ -3,7 +3,7 @@ package smtp
 import (
 	"sync"
 
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
 const (
@@ -18,7 +18,7 @@ const (
 // intake collects one message in memory, which is charged as the bytes arrive.
 type intake struct {
 	srv       *Server
-	sender    incoming.Sender
+	sender    membudget.Sender
 	announced int64  // by SIZE; 0 if unknown
 	buf       []byte // slack, then the message
 	held      int64  // charged to the budget
@@ -28,12 +28,12 @@ type intake struct {
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 func (s *session) newIntake(announced int64) *intake {
-	t := &intake{srv: s.srv, announced: announced, sender: incoming.Sender{Class: incoming.Any}}
+	t := &intake{srv: s.srv, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
 	switch s.srv.cfg.Role {
 	case MX:
-		t.sender = incoming.Sender{Class: incoming.Stranger, Network: s.link.origin.network}
+		t.sender = membudget.Sender{Class: membudget.Stranger, Network: s.link.origin.network}
 	case Submission:
-		t.sender = incoming.Sender{Class: incoming.Submitter, Account: uint64(s.user.Account)}
+		t.sender = membudget.Sender{Class: membudget.Submitter, Account: uint64(s.user.Account)}
 	}
 	return t
 }
@@ -46,7 +46,7 @@ func (t *intake) grow(need int64) error {
 	}
 	size := max(need, 2*t.held-slack, firstRoom)
 	if need <= t.announced {
-		size = incoming.BufferSize(need, t.announced)
+		size = membudget.BufferSize(need, t.announced)
 	}
 	size = min(size, cfg.MaxMessage) + slack
 	if !cfg.Memory.Take(t.srv.ctx, t.sender, t.held, size-t.held, 0) {

@@ -7,7 +7,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/junk"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore/commit"
 )
 

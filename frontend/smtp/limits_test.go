@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
-func newBudget(size int64) *incoming.Budget {
-	return incoming.NewBudget(size, slog.New(slog.DiscardHandler))
+func newBudget(size int64) *membudget.Budget {
+	return membudget.NewBudget(size, slog.New(slog.DiscardHandler))
 }
 
 func TestTooBig(t *testing.T) {
@@ -53,7 +53,7 @@ func TestMemory(t *testing.T) {
 	_, addr := start(t, w, MX, func(c *Config) { c.Memory = b })
 	body := "A: b\r\n\r\n" + strings.Repeat("0123456789\r\n", 10000)
 	for _, bdat := range []bool{false, true} {
-		if !b.Take(t.Context(), incoming.Sender{}, 0, 150<<10, 0) { // others
+		if !b.Take(t.Context(), membudget.Sender{}, 0, 150<<10, 0) { // others
 			t.Fatal("budget is not free")
 		}
 		c := dial(t, addr)
@@ -66,7 +66,7 @@ func TestMemory(t *testing.T) {
 		}
 		c.want("452 4.3.1")
 		c.talk("C: MAIL FROM:<a@b> SIZE=1000000\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250\nC: DATA\nS: 354\nC: x\\n.\nS: 452 4.3.1")
-		b.Release(incoming.Sender{}, 150<<10)
+		b.Release(membudget.Sender{}, 150<<10)
 		c.talk("C: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250\nC: DATA\nS: 354\nC: x\\n.\nS: 250")
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
 const (
@@ -62,9 +62,9 @@ type link struct {
 	a, b     int
 	pending  []byte // what the engine reads next
 	mode     mode
-	chunk    int64         // bytes left in modeChunk
-	pace     incoming.Pace // of the message being read
-	took     int64         // bytes of that message so far
+	chunk    int64          // bytes left in modeChunk
+	pace     membudget.Pace // of the message being read
+	took     int64          // bytes of that message so far
 	bad      int
 	authFail int
 	plain    bool // the client said HELO

@@ -13,9 +13,9 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/relay"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -26,7 +26,7 @@ import (
 type Outbound struct {
 	Lookup *lookup.Reader
 	Commit *commit.Writer
-	Runner *relay.Runner
+	Runner *queue.Runner
 	Keys   *sign.Keys
 }
 

@@ -8,12 +8,12 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/relay"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -28,7 +28,7 @@ type provider struct {
 	anna, bo *lookup.Account
 	limits   commit.SendLimits
 	sieve    *delivery.Runner
-	fair     *fair.Scheduler
+	fair     *fairshare.Scheduler
 }
 
 func newProvider(t *testing.T) *provider {
@@ -57,7 +57,7 @@ func (p *provider) connect(role Role) *client {
 		}
 		c.Outbound = &Outbound{
 			Lookup: s.Lookup, Commit: s.Commit, Keys: sign.NewKeys(s.Lookup),
-			Runner: relay.New(relay.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Limits: p.limits, Log: log}),
+			Runner: queue.New(queue.Config{Lookup: s.Lookup, Commit: s.Commit, Host: c.Hostname, Limits: p.limits, Log: log}),
 		}
 	})
 	c := dial(p, addr)

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/proxyproto"
+	"altmail.se/altmail/frontend/session/proxyproto"
 )
 
 // Behind a proxy it is the client's address that is traced and counted.

@@ -6,9 +6,9 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/incoming"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 )
@@ -54,7 +54,7 @@ var (
 	errSlow         = reply(421, 4, 4, 2, "message is arriving too slowly")
 	errRate         = reply(450, 4, 7, 28, "too much mail from your address, try again later")
 	errHarvest      = reply(450, 4, 7, 1, "too many unknown recipients from your address, try again later")
-	errBigHeader    = reply(552, 5, 3, 4, incoming.ErrHeaderTooBig.Error())
+	errBigHeader    = reply(552, 5, 3, 4, ingest.ErrHeaderTooBig.Error())
 	errIdentities   = reply(550, 5, 6, 0, "too many or too long From, Sender or Authentication-Results fields")
 	errHeaderNotOwn = reply(550, 5, 7, 1, "the From, Sender, Resent-From and Resent-Sender fields must contain only your own addresses")
 )

@@ -11,7 +11,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
 // ErrClosed is returned by Serve after Shutdown.
@@ -63,7 +63,7 @@ type Stats struct {
 	DelayedRecipients uint64 // after many unknown ones
 	Marked            uint64 // messages from outside with a local From
 	BigHeaders        uint64 // messages refused for the size of their header
-	Memory            incoming.BudgetStats
+	Memory            membudget.BudgetStats
 }
 
 // New makes a server. Serve starts it.

@@ -11,11 +11,11 @@ import (
 	gosasl "github.com/emersion/go-sasl"
 	gosmtp "github.com/emersion/go-smtp"
 
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/junk"
-	"altmail.se/altmail/frontend/policy"
-	"altmail.se/altmail/frontend/sasl"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/frontend/smtp/junk"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -54,9 +54,9 @@ type transaction struct {
 	impostor bool // the same, or with a From in a local domain's organisation
 	hops     int  // Received fields
 
-	auth        policy.Result // zero unless the message was checked
-	quarantined bool          // stored as junk
-	filtered    []byte        // header fields from the junk filters
+	auth        mailauth.Result // zero unless the message was checked
+	quarantined bool            // stored as junk
+	filtered    []byte          // header fields from the junk filters
 
 	// For mail that leaves the cluster.
 	ret, envID string // RFC 3461

@@ -8,10 +8,10 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/policy"
-	"altmail.se/altmail/frontend/relay/outbound"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -68,14 +68,14 @@ func (s *session) filter(tx *transaction, m *commit.Message, id string, to []com
 
 // forged reports whether SPF disowns the envelope sender. Forwarded mail fails SPF too, so
 // a valid signature of that domain outweighs it.
-func forged(r *policy.Result) bool {
-	return (r.SPF.Status == policy.Fail || r.SPF.Status == policy.SoftFail) &&
-		!slices.ContainsFunc(r.DKIM, func(s policy.Signature) bool { return s.Status == policy.Pass && s.Domain == r.SPF.Domain })
+func forged(r *mailauth.Result) bool {
+	return (r.SPF.Status == mailauth.Fail || r.SPF.Status == mailauth.SoftFail) &&
+		!slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool { return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain })
 }
 
 // Inject delivers a queued message to a local address as if it had arrived at this server,
 // which must have the role LMTP. It is relay.Config.Local.
-func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) outbound.Result {
+func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 	ses := &session{srv: s, link: &link{srv: s}}
 	tx := &transaction{from: from, utf8: true, size: int64(len(raw))}
 	err := ses.addRecipient(tx, to, &gosmtp.RcptOptions{})
@@ -83,17 +83,17 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) outbound.R
 		// The scripts of a cycle of redirects stop at their own loop marks.
 		tx.hops = len(slices.Concat(message.LookupAll(raw, "Received"), message.LookupAll(raw, "X-Loop")))
 		var m commit.Message
-		if m, err = incoming.Message(raw); err == nil {
+		if m, err = ingest.Message(raw); err == nil {
 			err = ses.deliver(op, &m, tx)[0]
 		}
 	}
 	r := deliverReply(err)
 	if r == nil {
-		return outbound.Result{Status: outbound.Delivered, Code: "2.0.0", Reply: "stored as " + queueID(op)}
+		return smtpclient.Result{Status: smtpclient.Delivered, Code: "2.0.0", Reply: "stored as " + queueID(op)}
 	}
-	result := outbound.Result{Code: fmt.Sprintf("%d.%d.%d", r.EnhancedCode[0], r.EnhancedCode[1], r.EnhancedCode[2]), Reply: r.Message}
+	result := smtpclient.Result{Code: fmt.Sprintf("%d.%d.%d", r.EnhancedCode[0], r.EnhancedCode[1], r.EnhancedCode[2]), Reply: r.Message}
 	if r.Code/100 == 5 {
-		result.Status = outbound.Failed
+		result.Status = smtpclient.Failed
 	}
 	return result
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/fair"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -61,7 +61,7 @@ func TestExpensiveScriptDefersOnlyItsAccount(t *testing.T) {
 	p := newProvider(t)
 	closed := make(chan struct{})
 	close(closed) // no delay takes any time
-	p.fair = fair.New(2, closed, slog.New(slog.DiscardHandler))
+	p.fair = fairshare.New(2, closed, slog.New(slog.DiscardHandler))
 	p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup, Fair: p.fair})
 	script := `require ["fileinto", "mailbox", "variables"]; if header :matches "subject" "*" { }`
 	for i := range 32 {

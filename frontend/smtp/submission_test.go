@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/sasl"
 )
 
 func TestSubmission(t *testing.T) {

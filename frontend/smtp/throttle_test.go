@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"altmail.se/altmail/frontend/auth"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/sasl"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
 )
 
 // refuser is a throttle that records attempts and refuses them on demand.

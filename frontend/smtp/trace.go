@@ -14,8 +14,8 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/incoming"
 	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -68,7 +68,7 @@ func (s *session) envelop(tx *transaction, t *intake, id string) (*commit.Messag
 		}
 	}
 
-	m, err := incoming.Message(raw)
+	m, err := ingest.Message(raw)
 	if err != nil {
 		s.srv.cfg.Log.Error("smtp: index", "id", id, "err", err)
 		return nil, errLocal
@@ -110,7 +110,7 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	if text {
 		raw = nil // it has no fields
 	}
-	if incoming.CheckHeader(raw) != nil {
+	if ingest.CheckHeader(raw) != nil {
 		s.srv.stats.bigHeaders.Add(1)
 		return 0, errBigHeader
 	}

@@ -129,7 +129,7 @@ func (d *Reader) HasOrganization(org string) (bool, error) {
 }
 
 // DomainKeys returns the DKIM keys of a domain as this node knows them, or nil. The domain
-// is a result of CleanDomain. frontend/sign defines the encoding.
+// is a result of CleanDomain. frontend/mailauth/sign defines the encoding.
 func (d *Reader) DomainKeys(domain string) ([]byte, error) {
 	h, err := d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {

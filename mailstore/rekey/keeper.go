@@ -11,7 +11,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/roster"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -23,7 +23,7 @@ type Config struct {
 	Cluster string
 	Begun   time.Time
 	Ring    *keyring.Ring
-	Roster  *roster.Roster
+	Roster  *members.Roster
 	Peers   cluster.Peers
 	// Leads reports whether this node leads the directory.
 	Leads func() bool

@@ -11,9 +11,9 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/grant"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/roster"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 )
@@ -218,18 +218,18 @@ func (k *Keeper) anew(s directory.Sealed, renew bool) ([]byte, error) {
 	case pb.Reseal_DOMAIN:
 		kind = keyring.KindDomain
 	case pb.Reseal_TOKEN:
-		kind, object = keyring.KindJoinToken, object[:roster.TokenID]
+		kind, object = keyring.KindJoinToken, object[:members.TokenID]
 	case pb.Reseal_SETTING:
 		if bytes.HasPrefix(s.Key, []byte(lookup.SettingsRemote)) {
 			kind = keyring.KindRemote
 			break
 		}
 		switch string(s.Key) {
-		case roster.SettingCA:
+		case members.SettingCA:
 			kind, object = keyring.KindCAKey, []byte(k.Cluster)
 		case grant.Setting:
 			kind = keyring.KindBackup
-		case custody.Setting:
+		case escrow.Setting:
 			kind = keyring.KindUnlock
 		default:
 			if !bytes.HasPrefix(s.Key, []byte(rowseal.DKIMPrefix)) {

@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/roster"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/rowseal"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -108,7 +108,7 @@ func (w *world) must(err error) {
 // start restarts the node from its disk.
 func (n *fakeNode) start() {
 	n.keeper = New(Config{
-		Self: n.id, Cluster: clusterID, Begun: time.Unix(1_700_000_000, 0), Ring: n.ring, Roster: roster.New(n, n.dir), Peers: n,
+		Self: n.id, Cluster: clusterID, Begun: time.Unix(1_700_000_000, 0), Ring: n.ring, Roster: members.New(n, n.dir), Peers: n,
 		Leads: func() bool { return n.w.leader == n.n }, Local: func() Local { return Local{Source: "file"} },
 		Log: slog.New(slog.DiscardHandler),
 	})
@@ -206,7 +206,7 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 	for _, c := range []*pb.Command{
 		{Op: &pb.Command_PutDomain{PutDomain: &pb.PutDomain{Domain: &pb.Name{Hash: domain, Sealed: seal(keyring.KindDomain, domain)}}}},
 		{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: append(bytes.Clone(token), make([]byte, 8)...), Verifier: seal(keyring.KindJoinToken, token), Expires: 1 << 60}}},
-		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: roster.SettingCA, Value: seal(keyring.KindCAKey, []byte(clusterID))}}},
+		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: seal(keyring.KindCAKey, []byte(clusterID))}}},
 		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting, Value: seal(keyring.KindBackup, []byte(grant.Setting))}}},
 		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: dkim, Value: seal(keyring.KindDKIM, []byte(dkim))}}},
 	} {
@@ -238,7 +238,7 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		tok, _, err := rd.Token([16]byte(append(bytes.Clone(token), make([]byte, 8)...)))
 		w.must(err)
 		open(keyring.KindJoinToken, token, tok.Verifier)
-		s, _, err := rd.Setting(roster.SettingCA)
+		s, _, err := rd.Setting(members.SettingCA)
 		w.must(err)
 		open(keyring.KindCAKey, []byte(clusterID), s.Value)
 		s, _, err = rd.Setting(dkim)

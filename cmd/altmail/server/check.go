@@ -8,7 +8,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/body"
 )
 

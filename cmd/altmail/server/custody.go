@@ -25,7 +25,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/backup/grant"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 )
 
 // peerSource asks the other members once for this node's unlock key. Commands that run
@@ -38,7 +38,7 @@ type peerSource struct {
 func (peerSource) Method() keyring.Method { return keyring.MethodKey }
 
 func (s peerSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err error) {
-	t, err := custody.ReadTicket(s.dir)
+	t, err := escrow.ReadTicket(s.dir)
 	if err == nil {
 		if key, err = t.Ask(s.ctx, dialGuest); err != nil {
 			err = fmt.Errorf("%w; if no other node is running, altmail key unlock --write FILE writes a key file for key.source = \"file\"", err)
@@ -75,7 +75,7 @@ func (s waitSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 	fail := func(err error) ([keyring.KeySize]byte, error) {
 		return key, fmt.Errorf("%w: %w", keyring.ErrKeySource, err)
 	}
-	t, err := custody.ReadTicket(s.cfg.DataDir)
+	t, err := escrow.ReadTicket(s.cfg.DataDir)
 	if err != nil {
 		return fail(err)
 	}
@@ -176,10 +176,10 @@ func (s waitSource) listen() (given <-chan [keyring.KeySize]byte, stop func(), e
 }
 
 // newCustody creates the server that gives other members their unlock keys.
-func (n *Node) newCustody() *custody.Server {
-	return custody.NewServer(custody.Config{
+func (n *Node) newCustody() *escrow.Server {
+	return escrow.NewServer(escrow.Config{
 		Ring:    n.ring,
-		Setting: func() ([]byte, error) { return n.lookup.Setting(custody.Setting) },
+		Setting: func() ([]byte, error) { return n.lookup.Setting(escrow.Setting) },
 		Member: func(id cluster.NodeID) (name, addr string, ok bool) {
 			nodes, err := n.members.Roster.Nodes()
 			if err != nil {
@@ -221,7 +221,7 @@ func (n *Node) recordRelease(name string) {
 // nodes.
 func (n *Node) custodyGuest() *transport.Guest {
 	return &transport.Guest{
-		Proto: custody.Proto,
+		Proto: escrow.Proto,
 		Admit: func(spki []byte) error {
 			if !n.wired.Load() {
 				return errNotWired
@@ -251,7 +251,7 @@ func (n *Node) refreshTicket() {
 	for {
 		addrs, err := n.otherAddrs()
 		if err == nil {
-			err = custody.Refresh(n.cfg.DataDir, addrs)
+			err = escrow.Refresh(n.cfg.DataDir, addrs)
 		}
 		if err != nil {
 			n.log.Error("could not update this node's unlock ticket", "err", err)
@@ -290,35 +290,35 @@ func (n *Node) giveAway(ctx context.Context, recipients []string) (*adminpb.SetK
 	if len(addrs) == 0 {
 		return nil, fmt.Errorf("%w: there is no other member to keep the key", cluster.ErrRefused)
 	}
-	pkcs8, spki, err := custody.GuestKey(n.cfg.DataDir)
+	pkcs8, spki, err := escrow.GuestKey(n.cfg.DataDir)
 	if err != nil {
 		return nil, err
 	}
 	id := n.local.Identity()
 	var key [keyring.KeySize]byte
 	defer clear(key[:])
-	err = n.changeCustody(ctx, func(list []custody.Held) ([]custody.Held, error) {
-		h, ok := custody.Of(list, id.Node)
+	err = n.changeCustody(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+		h, ok := escrow.Of(list, id.Node)
 		if !ok || n.inFile(h.Unlock) {
 			if key, err = keyring.NewUnlockKey(); err != nil {
 				return nil, err
 			}
-			h = custody.Held{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
+			h = escrow.Held{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
 		}
 		// Keep an existing key, because the keyring may be sealed under it.
 		key = [keyring.KeySize]byte(h.Unlock)
 		h.Guest = spki
-		return custody.Put(list, h), nil
+		return escrow.Put(list, h), nil
 	})
 	if err != nil {
 		return nil, err
 	}
-	sealed, err := custody.SealFor(to, key[:])
+	sealed, err := escrow.SealFor(to, key[:])
 	if err != nil {
 		return nil, err
 	}
 	ca := pki.Fingerprint(id.CA)
-	t := &custody.Ticket{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
+	t := &escrow.Ticket{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
 	if err := t.Write(n.cfg.DataDir); err != nil {
 		return nil, err
 	}
@@ -364,12 +364,12 @@ func (n *Node) takeBack(ctx context.Context) (*adminpb.SetKeySourceResponse, err
 	if err := n.resealed(config.SourceFile, keyring.FileSource{Path: n.cfg.Key.File}); err != nil {
 		return nil, err
 	}
-	if err := custody.RemoveTicket(n.cfg.DataDir); err != nil {
+	if err := escrow.RemoveTicket(n.cfg.DataDir); err != nil {
 		return nil, err
 	}
 	self := n.local.Identity().Node
-	err = n.changeCustody(ctx, func(list []custody.Held) ([]custody.Held, error) {
-		return custody.Remove(list, func(id cluster.NodeID) bool { return id == self }), nil
+	err = n.changeCustody(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+		return escrow.Remove(list, func(id cluster.NodeID) bool { return id == self }), nil
 	})
 	if err != nil {
 		return nil, err
@@ -379,9 +379,9 @@ func (n *Node) takeBack(ctx context.Context) (*adminpb.SetKeySourceResponse, err
 }
 
 // changeCustody changes the list of keys, and drops those of nodes that are gone.
-func (n *Node) changeCustody(ctx context.Context, change func([]custody.Held) ([]custody.Held, error)) error {
-	return n.commit.ChangeSetting(ctx, custody.Setting, func(old []byte) ([]byte, error) {
-		list, err := custody.Open(n.ring, old)
+func (n *Node) changeCustody(ctx context.Context, change func([]escrow.Held) ([]escrow.Held, error)) error {
+	return n.commit.ChangeSetting(ctx, escrow.Setting, func(old []byte) ([]byte, error) {
+		list, err := escrow.Open(n.ring, old)
 		if err != nil {
 			return nil, err
 		}
@@ -393,10 +393,10 @@ func (n *Node) changeCustody(ctx context.Context, change func([]custody.Held) ([
 		for _, m := range nodes {
 			here[m.ID] = true
 		}
-		list, err = change(custody.Remove(list, func(id cluster.NodeID) bool { return !here[id] }))
+		list, err = change(escrow.Remove(list, func(id cluster.NodeID) bool { return !here[id] }))
 		if err != nil {
 			return nil, err
 		}
-		return custody.Seal(n.ring, list)
+		return escrow.Seal(n.ring, list)
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 )
 
 // TestWaitingNode: a node without its unlock key says so to every verb.
@@ -42,7 +42,7 @@ func TestWhereKeyLies(t *testing.T) {
 	dir := t.TempDir()
 	ring, key := newRingIn(t, dir)
 	defer ring.Close()
-	if err := (&custody.Ticket{}).Write(dir); err != nil {
+	if err := (&escrow.Ticket{}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	n := &Node{ring: ring, cfg: &config.Config{DataDir: dir, Key: config.Key{Source: config.SourceFile, File: key}}}

@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 )
 
 // Data is a node's data directory, locked and with its keyring open.
@@ -113,7 +113,7 @@ func noNode(cfg *config.Config) error {
 func openKeyring(cfg *config.Config, src keyring.Source) (*keyring.Ring, error) {
 	ring, err := keyring.Open(cfg.KeyringPath(), src)
 	if errors.Is(err, keyring.ErrWrongKey) && cfg.Key.Source != config.SourcePeers {
-		if _, terr := custody.ReadTicket(cfg.DataDir); terr == nil {
+		if _, terr := escrow.ReadTicket(cfg.DataDir); terr == nil {
 			return nil, exit.Errorf(exit.Config, "%w: the other members keep this node's unlock key: key.source = \"peers\"", err)
 		}
 	}

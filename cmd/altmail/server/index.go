@@ -10,7 +10,7 @@ import (
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/directory"

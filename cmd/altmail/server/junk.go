@@ -11,8 +11,8 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/datadir"
-	"altmail.se/altmail/frontend/junk"
 	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/frontend/smtp/junk"
 )
 
 // filtering is the part of a node that deals with junk.

@@ -6,12 +6,12 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/rekey"
-	"altmail.se/altmail/mailstore/roster"
 )
 
 // newKeeper creates the manager of the root keys.
-func (n *Node) newKeeper(id member.Identity, members *roster.Roster) (*rekey.Keeper, error) {
+func (n *Node) newKeeper(id member.Identity, members *members.Roster) (*rekey.Keeper, error) {
 	ca, err := pki.ParseCACert(id.CA)
 	if err != nil {
 		return nil, err

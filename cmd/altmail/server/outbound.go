@@ -9,13 +9,13 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/relay"
-	"altmail.se/altmail/frontend/relay/outbound"
-	"altmail.se/altmail/frontend/relay/shard"
-	"altmail.se/altmail/frontend/relay/stscache"
-	"altmail.se/altmail/frontend/relay/tlsrpt"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/queue/domaintable"
+	"altmail.se/altmail/frontend/queue/report/tlsrpt"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/queue/stscache"
 	"altmail.se/altmail/frontend/sieve/delivery"
-	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -29,8 +29,8 @@ const replyTime = 25 * time.Second
 
 // sender is the part of a node that sends mail to other providers.
 type sender struct {
-	runner  *relay.Runner
-	client  *outbound.Client
+	runner  *queue.Runner
+	client  *smtpclient.Client
 	keys    *sign.Keys
 	reports *tlsrpt.Reporter
 	sieve   *delivery.Runner
@@ -50,20 +50,20 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 		return nil, err
 	}
 	s.resolver = cfg.Resolver
-	store := shard.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
+	store := domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
 	cfg.Log, cfg.Policies = n.log, stscache.New(store, n.log)
 	s.reports = n.newReporter(cfg)
 	if o.TLSReports {
 		cfg.Observe = s.reports.Observe
 	}
-	if s.client, err = outbound.New(cfg); err != nil {
+	if s.client, err = smtpclient.New(cfg); err != nil {
 		return nil, err
 	}
 	var retry []time.Duration
 	for _, d := range o.Retry {
 		retry = append(retry, time.Duration(d))
 	}
-	s.runner = relay.New(relay.Config{
+	s.runner = queue.New(queue.Config{
 		Lookup: n.lookup, Commit: n.commit, Client: s.client, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
 		ReplyTimeout: time.Duration(o.ReplyTimeout), Retry: retry, DelayNotice: time.Duration(o.DelayNotice), Lifetime: time.Duration(o.Lifetime),
 		Limits: commit.SendLimits{
@@ -71,7 +71,7 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 			Entries: uint32(o.QueueMessages), Bytes: uint64(o.QueueSize),
 		},
 		Log: n.log, MailLog: n.mailLog,
-		Local: func(op cluster.OpID, from, to string, raw []byte) outbound.Result {
+		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 			return n.smtp[len(n.smtp)-1].Inject(op, from, to, raw) // the LMTP server
 		},
 	})
@@ -103,7 +103,7 @@ func (s *sender) stop() {
 }
 
 func (n *Node) bounce(ctx context.Context, e *lookup.Entry) error {
-	return relay.Bounce(ctx, n.commit, n.cfg.Host(), e)
+	return queue.Bounce(ctx, n.commit, n.cfg.Host(), e)
 }
 
 // senderWarnings returns this node's obstacles to sending. Without queued mail they are

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/frontend/relay/outbound"
+	"altmail.se/altmail/frontend/queue/smtpclient"
 )
 
 func TestOutboundConfig(t *testing.T) {
@@ -23,7 +23,7 @@ func TestOutboundConfig(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[string]outbound.Relay{
+	want := map[string]smtpclient.Relay{
 		"":            {Host: "relay:587", TLS: "starttls"},
 		"example.net": {Host: "r:465", TLS: "implicit", User: "u", Password: "se cret"},
 	}

@@ -3,15 +3,15 @@ package server
 import (
 	"time"
 
-	"altmail.se/altmail/frontend/policy"
-	"altmail.se/altmail/frontend/relay/dmarcrpt"
+	"altmail.se/altmail/frontend/mailauth"
+	"altmail.se/altmail/frontend/queue/report/dmarcrpt"
 	"altmail.se/altmail/frontend/smtp"
 )
 
 // authentication is the part of a node that checks the origin of incoming mail.
 type authentication struct {
 	// Each is nil if it is switched off.
-	checker *policy.Checker
+	checker *mailauth.Checker
 	reports *dmarcrpt.Reporter
 }
 
@@ -25,7 +25,7 @@ func (n *Node) openPolicy(mx *smtp.Config) error {
 	if err != nil {
 		return err
 	}
-	n.policy.checker = policy.New(policy.Config{DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Log: n.log})
+	n.policy.checker = mailauth.New(mailauth.Config{DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Log: n.log})
 	mx.Policy = n.policy.checker
 	if in.DMARCReports {
 		n.policy.reports = dmarcrpt.New(n.reportConfig(true), n.sender.resolver)

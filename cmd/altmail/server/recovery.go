@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/restore"
-	"altmail.se/altmail/mailstore/roster"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -195,11 +195,11 @@ func (r *Recovery) adopt(o *offline) (sum restore.Adopted, err error) {
 // over. If the directory already has the new CA, an earlier run has stored the proofs
 // there.
 func (r *Recovery) succession(rd *directory.Reader) ([]byte, error) {
-	ca, _, err := rd.Setting(roster.SettingCA)
+	ca, _, err := rd.Setting(members.SettingCA)
 	if err != nil {
 		return nil, err
 	}
-	proofs, _, err := rd.Setting(roster.SettingSuccession)
+	proofs, _, err := rd.Setting(members.SettingSuccession)
 	if err != nil || string(ca.Value) == string(r.Plan.SealedCA) {
 		return proofs.Value, err
 	}

@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/proxyproto"
+	"altmail.se/altmail/frontend/session/proxyproto"
 	"altmail.se/altmail/frontend/smtp"
 )
 

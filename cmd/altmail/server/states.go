@@ -14,7 +14,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/fulltext"
+	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"

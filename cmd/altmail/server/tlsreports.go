@@ -9,12 +9,12 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/incoming"
-	"altmail.se/altmail/frontend/relay/daily"
-	"altmail.se/altmail/frontend/relay/outbound"
-	"altmail.se/altmail/frontend/relay/shard"
-	"altmail.se/altmail/frontend/relay/tlsrpt"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/domaintable"
+	"altmail.se/altmail/frontend/queue/report"
+	"altmail.se/altmail/frontend/queue/report/tlsrpt"
+	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -23,15 +23,15 @@ import (
 const flushTime = 2 * time.Second
 
 // reportConfig connects a kind of daily report to the node.
-func (n *Node) reportConfig(enabled bool) daily.Config {
-	return daily.Config{
-		Store: shard.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}, Log: n.log, Cluster: n.local.Identity().Cluster,
+func (n *Node) reportConfig(enabled bool) report.Config {
+	return report.Config{
+		Store: domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}, Log: n.log, Cluster: n.local.Identity().Cluster,
 		Leader: func() bool { return enabled && n.leadsDirectory() },
 		From:   n.reportFrom, Send: n.sendReport, Now: n.clusterTime,
 	}
 }
 
-func (n *Node) newReporter(client outbound.Config) *tlsrpt.Reporter {
+func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	return tlsrpt.New(tlsrpt.Config{
 		Config: n.reportConfig(n.cfg.Outbound.TLSReports), DNS: client.Resolver, Roots: client.Roots,
 		Forbidden: func(addr netip.Addr) bool { return n.sender.client.Forbidden(addr) },
@@ -81,7 +81,7 @@ func (n *Node) sendReport(ctx context.Context, op cluster.OpID, from, to string,
 	if fields == nil { // recipients ignore an unsigned report (RFC 8460 section 3)
 		return fmt.Errorf("reports need a DKIM key for %s; see altmail domain dkim rotate", domain)
 	}
-	m, err := incoming.Message(slices.Concat(fields, raw))
+	m, err := ingest.Message(slices.Concat(fields, raw))
 	if err != nil {
 		return err
 	}

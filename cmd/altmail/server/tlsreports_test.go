@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/frontend/relay"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -21,7 +21,7 @@ func TestReportIsSignedAndQueuedOnce(t *testing.T) {
 	}
 	s, ctx := storetest.New(t), t.Context()
 	n := &Node{ctx: ctx, lookup: s.Lookup, commit: s.Commit}
-	n.sender.runner, n.sender.keys = relay.New(relay.Config{}), sign.NewKeys(s.Lookup)
+	n.sender.runner, n.sender.keys = queue.New(queue.Config{}), sign.NewKeys(s.Lookup)
 	must(s.Commit.SetPostmaster(ctx, s.AddAccount("anna@example.org", "secret")))
 	from, err := n.reportFrom()
 	must(err)

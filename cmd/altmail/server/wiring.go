@@ -34,15 +34,15 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/auth"
-	"altmail.se/altmail/frontend/clients"
-	"altmail.se/altmail/frontend/fulltext"
 	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/managesieve"
-	"altmail.se/altmail/frontend/sasl"
-	"altmail.se/altmail/frontend/sign"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/membudget"
+	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -50,10 +50,10 @@ import (
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/change"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/custody"
+	"altmail.se/altmail/mailstore/escrow"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/rekey"
-	"altmail.se/altmail/mailstore/roster"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -88,8 +88,8 @@ type Node struct {
 	keys    *rekey.Keeper
 	auth    *auth.Authenticator
 	backup  *source.Server
-	custody *custody.Server
-	clients *clients.Clients
+	custody *escrow.Server
+	clients *session.Cluster
 	// throttle is shared by all frontends.
 	throttle *auth.Throttle
 	cert     *mailCert
@@ -191,15 +191,15 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.audit = n.commit.NewAudit(audit.Config{
 		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
 	})
-	members := roster.New(n.node, dir)
+	roster := members.New(n.node, dir)
 	public, err := publicNames(cfg)
 	if err != nil {
 		return nil, err
 	}
 	n.members = member.New(member.Config{
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
-		Roster: members, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
-		Levels:   roster.Levels{Roster: members, Mail: n.states.get},
+		Roster: roster, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
+		Levels:   members.Levels{Roster: roster, Mail: n.states.get},
 		Degraded: n.degraded, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
@@ -211,7 +211,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 			return n.audit.Limited(ctx, e)
 		},
 	})
-	if n.keys, err = n.newKeeper(id, members); err != nil {
+	if n.keys, err = n.newKeeper(id, roster); err != nil {
 		return nil, err
 	}
 	if n.auth, err = auth.New(n.lookup, cores(), n.commit.UpgradeCredential, log); err != nil {
@@ -222,7 +222,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if err = n.frontends(mailLog); err != nil {
 		return nil, err
 	}
-	n.clients = clients.New(clients.Config{
+	n.clients = session.NewCluster(session.ClusterConfig{
 		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
 	})
 	n.wired.Store(true)
@@ -277,7 +277,7 @@ func (n *Node) succession() (proofs [][]byte, err error) {
 	if !n.wired.Load() {
 		return nil, nil
 	}
-	b, err := n.lookup.Setting(roster.SettingSuccession)
+	b, err := n.lookup.Setting(members.SettingSuccession)
 	if err != nil {
 		return nil, err
 	}
@@ -391,7 +391,7 @@ func (n *Node) frontends(mailLog io.Writer) error {
 	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.cfg.Log.Addresses), index[:])
 	saslOptions := &sasl.Options{Auth: n.auth, FakeSecret: sha256.Sum256(append([]byte("altmail unknown logins"), index[:]...))}
 	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.others(cluster.Directory) })
-	memory := incoming.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
+	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
 	n.imap = imap.New(imap.Config{
 		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
 		Certificate: n.cert.leaf, Throttle: n.throttle, MailLog: n.mailLog,

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 	"unicode/utf16"
 
-	"altmail.se/altmail/frontend/imapwire"
+	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/mailstore"
 )

@@ -17,12 +17,12 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/fair"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve"
-	"altmail.se/altmail/frontend/sign"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -44,7 +44,7 @@ type Config struct {
 	Host, Version string
 	MailLog       *maillog.Log
 	// Fair is charged for runs and their actions.
-	Fair *fair.Scheduler
+	Fair *fairshare.Scheduler
 }
 
 // Runner runs scripts on one node. It is safe for concurrent use.
@@ -97,7 +97,7 @@ type Filter struct {
 	// Otherwise a rejected message goes to the junk mailbox, because a later bounce could
 	// reach a forged sender.
 	MayReject bool
-	// Prepaid is the result of fair.Scheduler.AdmitDelivery.
+	// Prepaid is the result of fairshare.Scheduler.AdmitDelivery.
 	Prepaid time.Duration
 }
 
@@ -298,7 +298,7 @@ func (f *Filter) failed(d *decision) (*commit.Outcome, error) {
 The message was kept with the keyword %s, and none of the script's
 actions was carried out. The same happens to other messages on which the
 script fails. You get this notice at most once a day.`, d.name, d.fault, FailedKeyword)
-	m, err := incoming.Message(sieve.Compose("Mail Delivery System <postmaster@"+lookup.RecipientDomain(to)+">", "<"+to+">",
+	m, err := ingest.Message(sieve.Compose("Mail Delivery System <postmaster@"+lookup.RecipientDomain(to)+">", "<"+to+">",
 		"Your mail filter failed", "Auto-Submitted: auto-generated\r\n", text, f.Message.Now))
 	o.Effects = []commit.Effect{{Once: once, Copy: &commit.Copy{Message: &m}}}
 	return o, err
@@ -332,7 +332,7 @@ func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.
 			if err := run.Reserve(len(s.Header) + len(body)); err != nil {
 				return nil, err
 			}
-			m, err := incoming.Message(slices.Concat(s.Header, body))
+			m, err := ingest.Message(slices.Concat(s.Header, body))
 			if err != nil {
 				return nil, err
 			}
@@ -413,7 +413,7 @@ func (f *Filter) automatic(a *lookup.Account, mail *sieve.Mail) (commit.Effect, 
 	if err != nil {
 		return effect, err
 	}
-	m, err := incoming.Message(slices.Concat(signatures, mail.Raw))
+	m, err := ingest.Message(slices.Concat(signatures, mail.Raw))
 	e.Automatic, e.RequireTLS = true, f.Message.RequireTLS
 	effect.Message, effect.Send = &m, f.Runner.cfg.Outgoing(a.ID(), e)
 	if mail.Copy != nil {

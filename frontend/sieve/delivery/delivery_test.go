@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/incoming"
+	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -72,7 +72,7 @@ func mail(id string) string {
 }
 
 func (w *world) filter(raw string) *delivery.Filter {
-	m, err := incoming.Message([]byte(raw))
+	m, err := ingest.Message([]byte(raw))
 	w.must(err)
 	return &delivery.Filter{
 		Runner: w.runner, Message: &delivery.Message{Message: &m, From: "bo@remote.example", Now: w.s.Now()},
@@ -458,7 +458,7 @@ func BenchmarkDeliver(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			s := storetest.New(b)
 			a, runner := s.Account("anna@example.org", "secret"), delivery.New(delivery.Config{Lookup: s.Lookup})
-			m, err := incoming.Message([]byte(mail("1")))
+			m, err := ingest.Message([]byte(mail("1")))
 			if name == "ten-rules" {
 				err = errors.Join(err, s.Commit.PutScript(ctx, a, "s", []byte(`require "fileinto";`+rules)), s.Commit.ActivateScript(ctx, a, "s"))
 			}

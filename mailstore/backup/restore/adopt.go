@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
-	"altmail.se/altmail/mailstore/roster"
+	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 )
@@ -91,8 +91,8 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: old.ID[:]}}})
 	}
 	cmds = append(cmds,
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: roster.SettingCA, Value: f.SealedCA}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: roster.SettingSuccession, Value: f.Succession}}},
+		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
+		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingSuccession, Value: f.Succession}}},
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingHold, Value: []byte(f.Hold)}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,

@@ -1,0 +1,250 @@
+package peers
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cluster/ports"
+)
+
+// postfix is Postfix in front of Dovecot, or alone if it has a smarthost.
+type postfix struct {
+	cfg     Config
+	dovecot *dovecot
+
+	proc    *process
+	milters []*process
+	queue   string
+}
+
+func newPostfix(cfg Config) *postfix {
+	return &postfix{cfg: cfg, dovecot: newDovecot(cfg, "dovecot-sdbox-zstd", format{sdbox: true, zstd: true})}
+}
+
+func (p *postfix) Name() string {
+	if p.cfg.Smarthost != "" {
+		return "postfix"
+	}
+	return "postfix-dovecot"
+}
+
+func (p *postfix) DeliveryOnly() bool { return true }
+func (p *postfix) imaps() []string    { return p.dovecot.imaps() }
+
+func (p *postfix) Note() string {
+	return "SMTP to Postfix, whose 250 only says that the message is durable in its queue; LMTP from there to dovecot-sdbox-zstd, which shares the machine meanwhile and is behind at the end"
+}
+
+const postfixBin = "/usr/sbin/postfix"
+
+// postfixServices are the services that an MX uses, none of them in a chroot.
+const postfixServices = `postlog unix-dgram n - n - 1 postlogd
+pickup unix n - n 60 1 pickup
+cleanup unix n - n - 0 cleanup
+qmgr unix n - n 300 1 qmgr
+rewrite unix - - n - - trivial-rewrite
+bounce unix - - n - 0 bounce
+defer unix - - n - 0 bounce
+trace unix - - n - 0 bounce
+verify unix - - n - 1 verify
+flush unix n - n 1000? 0 flush
+proxymap unix - - n - - proxymap
+smtp unix - - n - - smtp
+error unix - - n - - error
+retry unix - - n - - error
+discard unix - - n - - discard
+lmtp unix - - n - - lmtp
+anvil unix - - n - 1 anvil
+scache unix - - n - 1 scache
+`
+
+func (p *postfix) Version(ctx context.Context) (string, error) {
+	if _, err := p.cfg.find(postfixBin); err != nil {
+		return "", err
+	}
+	if os.Geteuid() != 0 {
+		return "", fmt.Errorf("%w: Postfix runs as root only", ErrNotInstalled)
+	}
+	conf, err := p.cfg.find("/usr/sbin/postconf")
+	if err != nil {
+		return "", err
+	}
+	v, err := output(ctx, conf, "-d", "-h", "mail_version")
+	if err != nil {
+		return "", err
+	}
+	dv, err := p.dovecot.Version(ctx)
+	if err != nil {
+		return "", err
+	}
+	return "Postfix " + v + ", " + dv, nil
+}
+
+func (p *postfix) Start(ctx context.Context, dir string) (*load.Target, error) {
+	if err := makeDir(dir); err != nil {
+		return nil, err
+	}
+	if p.cfg.Smarthost != "" {
+		return p.startRelay(ctx, dir)
+	}
+	t, err := p.dovecot.Start(ctx, filepath.Join(dir, "dovecot"))
+	if err != nil {
+		return nil, err
+	}
+	var boxes strings.Builder
+	for _, a := range t.Accounts {
+		fmt.Fprintf(&boxes, "%s ok\n", a.Address)
+	}
+	if err := os.WriteFile(filepath.Join(dir, "boxes"), []byte(boxes.String()), 0o644); err != nil {
+		return nil, startedOr(ctx, p, err)
+	}
+	var milters string
+	if p.cfg.Filter {
+		if milters, err = p.startMilters(ctx, dir); err != nil {
+			return nil, startedOr(ctx, p, err)
+		}
+	}
+	addr, err := p.startMTA(ctx, dir, milters+fmt.Sprintf("virtual_mailbox_domains = %s\nvirtual_mailbox_maps = texthash:%s/boxes\nvirtual_transport = lmtp:inet:%s",
+		domain, dir, t.Delivery.Addrs[0]))
+	if err != nil {
+		return nil, startedOr(ctx, p, err)
+	}
+	mda, mta := p.dovecot.proc, p.proc
+	t.Name = p.Name()
+	t.Delivery = load.Delivery{Proto: load.SMTP, Addrs: []string{addr}}
+	pids := []int{mta.pid(), mda.pid()}
+	for _, m := range p.milters {
+		pids = append(pids, m.pid())
+	}
+	t.PIDs = func() []int { return pids }
+	return t, startedOr(ctx, p, waitFor(ctx, func() error { return errors.Join(mta.ended(), mda.ended()) },
+		func() error { return greeting(ctx, addr, "220") }))
+}
+
+// startRelay starts Postfix alone. It trusts clients on loopback, so they do not log in.
+func (p *postfix) startRelay(ctx context.Context, dir string) (*load.Target, error) {
+	addr, err := p.startMTA(ctx, dir, "relayhost = ["+strings.Replace(p.cfg.Smarthost, ":", "]:", 1))
+	if err != nil {
+		return nil, err
+	}
+	mta := p.proc
+	t := &load.Target{
+		Name: p.Name(), Accounts: []load.Account{{Address: "user@" + domain}},
+		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.pid()} },
+	}
+	return t, startedOr(ctx, p, waitFor(ctx, mta.ended, func() error { return greeting(ctx, addr, "220") }))
+}
+
+// startMTA starts Postfix with the given lines of main.cf and returns its address.
+func (p *postfix) startMTA(ctx context.Context, dir, routing string) (string, error) {
+	addrs, err := ports.Free(1)
+	if err != nil {
+		return "", err
+	}
+	bin, err := p.cfg.find(postfixBin)
+	if err != nil {
+		return "", err
+	}
+	who, err := runAs("postfix")
+	if err != nil {
+		return "", err
+	}
+	conf := filepath.Join(dir, "conf")
+	p.queue = filepath.Join(dir, "queue")
+	data := filepath.Join(dir, "data")
+	for _, d := range []string{conf, p.queue, data} {
+		if err := os.MkdirAll(d, 0o755); err != nil {
+			return "", err
+		}
+	}
+	if err := who.own(data); err != nil {
+		return "", err
+	}
+	main := fmt.Sprintf(`compatibility_level = 3.6
+queue_directory = %[1]s
+data_directory = %[2]s
+command_directory = /usr/sbin
+daemon_directory = /usr/lib/postfix/sbin
+mail_owner = postfix
+setgid_group = postdrop
+myhostname = localhost
+myorigin = localhost
+inet_interfaces = 127.0.0.1
+inet_protocols = ipv4
+mynetworks = 127.0.0.0/8
+mydestination =
+alias_maps =
+local_recipient_maps =
+%[3]s
+smtpd_peername_lookup = no
+message_size_limit = 104857600
+mailbox_size_limit = 0
+maillog_file = %[4]s/log
+maillog_file_prefixes = /
+`, p.queue, data, routing, dir)
+	master := addrs[0] + " inet n - n - - smtpd\n" + postfixServices
+	for name, text := range map[string]string{
+		filepath.Join(conf, "main.cf"): main, filepath.Join(conf, "master.cf"): master,
+	} {
+		if err := os.WriteFile(name, []byte(text), 0o644); err != nil {
+			return "", err
+		}
+	}
+	p.proc, err = run(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "start.log"),
+		exec.CommandContext(context.WithoutCancel(ctx), bin, "-c", conf, "start-fg"))
+	return addrs[0], err
+}
+
+// Settle waits until the queue is empty.
+func (p *postfix) Settle(ctx context.Context) error {
+	return poll(ctx, 50*time.Millisecond, func() (bool, error) {
+		for _, sub := range []string{"incoming", "active", "deferred", "maildrop"} {
+			empty := true
+			err := filepath.WalkDir(filepath.Join(p.queue, sub), func(_ string, e fs.DirEntry, err error) error {
+				if errors.Is(err, fs.ErrNotExist) {
+					return nil // sent meanwhile
+				}
+				if err == nil && !e.IsDir() {
+					empty = false
+					return fs.SkipAll
+				}
+				return err
+			})
+			if err != nil || !empty {
+				return false, err
+			}
+		}
+		return true, nil
+	})
+}
+
+func (p *postfix) Stop(ctx context.Context) error {
+	var err error
+	if p.proc != nil {
+		err = stopPostfix(ctx, p.proc)
+		p.proc = nil
+	}
+	for _, m := range p.milters {
+		err = errors.Join(err, m.stop(ctx))
+	}
+	p.milters = nil
+	return errors.Join(err, p.dovecot.Stop(ctx))
+}
+
+// stopPostfix signals master itself, because the shell of start-fg passes no signal on.
+func stopPostfix(ctx context.Context, p *process) (err error) {
+	for _, c := range tree(p.pid()) {
+		if name, rerr := os.Readlink(fmt.Sprintf("/proc/%d/exe", c.pid)); rerr == nil && filepath.Base(name) == "master" {
+			err = errors.Join(err, terminate(c))
+		}
+	}
+	return errors.Join(err, p.stop(ctx))
+}

@@ -1,0 +1,345 @@
+package repotest
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// rule forbids imports. Dependencies point in one direction: cmd, frontend, mailstore,
+// cluster, crypto.
+type rule struct {
+	name   string
+	from   []string          // packages below the module; "x/..." is x and all under it
+	never  []string          // forbidden imports; those in this module begin with "./"
+	why    string            // what would break
+	but    []string          // imports allowed despite never
+	except map[string]string // "from -> to": the reason for the exception
+	tests  bool              // also holds for _test.go files
+}
+
+// simulates is the reason for the exceptions of mailstore/sim, which has only tests.
+const simulates = "tests that put a node's parts together, as cmd/altmail does"
+
+var rules = []rule{
+	{
+		name:  "crypto imports no package of this module",
+		from:  []string{"crypto/..."},
+		never: []string{"./..."},
+		why:   "the encryption code must be auditable in isolation",
+		tests: true,
+	},
+	{
+		name:  "package cluster imports no package of this module",
+		from:  []string{"cluster"},
+		never: []string{"./..."},
+		why:   "the other packages share its types",
+		tests: true,
+	},
+	{
+		name:  "cluster does not import mail packages",
+		from:  []string{"cluster/..."},
+		never: []string{"./mailstore/...", "./frontend/..."},
+		why:   "consensus must not depend on the meaning of the replicated bytes",
+		tests: true,
+	},
+	{
+		name:  "replication does not import node or member",
+		from:  []string{"cluster/group/...", "cluster/logstore/...", "cluster/snapshot/...", "cluster/transport/..."},
+		never: []string{"./cluster/node/...", "./cluster/member/..."},
+		why:   "membership builds on groups; a cycle would couple the two",
+		tests: true,
+	},
+	{
+		name:  "mailstore does not import protocols",
+		from:  []string{"mailstore/..."},
+		never: []string{"./frontend/..."},
+		why:   "protocols must be replaceable without changing the store",
+		tests: true,
+	},
+	{
+		name:  "mailstore uses only the interfaces of cluster",
+		from:  []string{"mailstore/..."},
+		never: []string{"./cluster/group/...", "./cluster/logstore/...", "./cluster/snapshot/...", "./cluster/transport/...", "./cluster/node/...", "./cluster/member/..."},
+		why:   "consensus can be exchanged without touching the store",
+		except: map[string]string{
+			"mailstore/members -> cluster/member": "it keeps the member rows in the directory group, behind member's interface",
+
+			"mailstore/sim -> cluster/group":           simulates,
+			"mailstore/sim -> cluster/group/grouptest": simulates,
+			"mailstore/sim -> cluster/logstore":        simulates,
+			"mailstore/sim -> cluster/transport":       simulates,
+		},
+		tests: true,
+	},
+	{
+		name:  "package mailstore imports neither its subpackages nor crypto",
+		from:  []string{"mailstore"},
+		never: []string{"./mailstore/...", "./crypto/..."},
+		why:   "all higher packages share its types",
+		tests: true,
+	},
+	{
+		name:  "stores do not import the write and read APIs",
+		from:  []string{"mailstore/command/...", "mailstore/rowseal/...", "mailstore/state/...", "mailstore/body/...", "mailstore/search/..."},
+		never: []string{"./mailstore/commit/...", "./mailstore/lookup/...", "./mailstore/change/...", "./mailstore/members/..."},
+		why:   "the APIs build on the stores",
+		tests: true,
+	},
+	{
+		name:  "the read API and the change feed do not write",
+		from:  []string{"mailstore/lookup/...", "mailstore/change/..."},
+		never: []string{"./mailstore/commit/..."},
+		why:   "the write API uses the read API, never the reverse",
+	},
+	{
+		name:  "frontend accesses mail through the write and read APIs",
+		from:  []string{"frontend/..."},
+		never: []string{"./mailstore/state/...", "./mailstore/body/...", "./mailstore/command/...", "./mailstore/search/..."},
+		why:   "only commit, lookup and change provide the guarantees that clients rely on",
+		tests: true,
+	},
+	{
+		name:  "frontend uses only the shared types of cluster",
+		from:  []string{"frontend/..."},
+		never: []string{"./cluster/group/...", "./cluster/logstore/...", "./cluster/snapshot/...", "./cluster/transport/...", "./cluster/node/...", "./cluster/member/..."},
+		why:   "protocols must not see how mail is replicated",
+		except: map[string]string{
+			"frontend/admin -> cluster/member": "operators manage members; admin is the frontend of that package",
+		},
+		tests: true,
+	},
+	{
+		name:  "shared packages do not import the protocols",
+		from:  []string{"frontend/message/...", "frontend/session/...", "frontend/mailauth/...", "frontend/sieve/...", "frontend/queue/...", "frontend/dns/...", "frontend/maillog"},
+		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/managesieve/...", "./frontend/admin/..."},
+		why:   "the protocols share them",
+	},
+	{
+		name:  "parsers do not import sessions or the queue",
+		from:  []string{"frontend/imap/imapwire", "frontend/imap/threading", "frontend/message/...", "frontend/mailauth/...", "frontend/sieve"},
+		never: []string{"./frontend/imap", "./frontend/session/...", "./frontend/queue/..."},
+		why:   "they are tested and fuzzed without a connection",
+		tests: true,
+	},
+	{
+		name:  "IMAP does not import SMTP",
+		from:  []string{"frontend/imap/..."},
+		never: []string{"./frontend/smtp/..."},
+		why:   "they interact only through the store",
+		tests: true,
+	},
+	{
+		name:  "SMTP does not import IMAP",
+		from:  []string{"frontend/smtp/...", "frontend/queue/..."},
+		never: []string{"./frontend/imap/..."},
+		why:   "they interact only through the store",
+		tests: true,
+	},
+	{
+		name:  "the state is deterministic",
+		from:  []string{"mailstore/state/..."},
+		never: []string{"time", "math/rand/...", "net/...", "os/...", "crypto/rand"},
+		why:   "every replica must apply an entry identically, without clock, randomness or host access",
+		except: map[string]string{
+			"mailstore/state/statetest -> os":           "test helpers read golden files",
+			"mailstore/state/statetest -> math/rand/v2": "test helpers draw commands",
+		},
+	},
+	{
+		name:  "the state imports neither keys nor replication",
+		from:  []string{"mailstore/state/..."},
+		never: []string{"./crypto/...", "./cluster/..."},
+		but:   []string{"./cluster"},
+		why:   "a machine's decisions depend only on its rows and the entry (R15)",
+	},
+	{
+		name:  "the generic machine and the directory know no mail commands",
+		from:  []string{"mailstore/state/machine", "mailstore/state/directory"},
+		never: []string{"./mailstore/state"},
+		why:   "a group reads only its own state (R15)",
+		tests: true,
+	},
+	{
+		name:  "the command schema is deterministic",
+		from:  []string{"mailstore/command"},
+		never: []string{"time", "math/rand/...", "net/...", "os/...", "crypto/rand"},
+		why:   "apply decodes with it",
+	},
+	{
+		name:  "the fault harness speaks only SMTP, IMAP and the command line",
+		from:  []string{"bench/faults/..."},
+		never: []string{"./..."},
+		but:   []string{"./bench/faults/...", "./cluster/ports"},
+		why:   "it checks the behavior that clients see and must not share the server's assumptions",
+		tests: true,
+	},
+	{
+		name:  "no library package imports cmd",
+		from:  []string{"crypto/...", "cluster/...", "mailstore/...", "frontend/...", "bench/..."},
+		never: []string{"./cmd/..."},
+		why:   "it is the wiring of everything else",
+		tests: true,
+	},
+	{
+		name:  "only cmd imports bench",
+		from:  []string{"crypto/...", "cluster/...", "mailstore/...", "frontend/..."},
+		never: []string{"./bench/..."},
+		why:   "the server must not contain benchmark code",
+		tests: true,
+	},
+	{
+		name: "the server program links no benchmark or test tools",
+		from: []string{"cmd/altmail/...", "crypto/...", "cluster/...", "mailstore/...", "frontend/..."},
+		never: []string{
+			"./bench/...", "gonum.org/...", "github.com/hanwen/go-fuse/...",
+			"github.com/anishathalye/porcupine/...", "github.com/johannesboyne/gofakes3/...",
+		},
+		why: "an operator should download, build and audit only the server; they belong in cmd/altmail-bench",
+	},
+	{
+		name:  "test helpers stay in tests",
+		from:  []string{"cmd/...", "frontend/...", "bench/..."},
+		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/..."},
+		why:   "they open stores without the guards of a node",
+	},
+	{
+		name:  "test helpers stay in tests (stores)",
+		from:  []string{"mailstore/...", "cluster/..."},
+		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/..."},
+		why:   "they open stores without the guards of a node",
+	},
+}
+
+// in reports whether a pattern covers a path.
+func in(pattern, path string) bool {
+	tree, all := strings.CutSuffix(pattern, "...")
+	if !all {
+		return pattern == path
+	}
+	return tree == "" || tree == "./" && strings.HasPrefix(path, "./") || path+"/" == tree || strings.HasPrefix(path, tree)
+}
+
+// ours writes an import path as the rules do: ours begin with "./".
+func ours(path string) string {
+	if rest, ok := strings.CutPrefix(path, module+"/"); ok {
+		return "./" + rest
+	}
+	return path
+}
+
+// forbids reports whether a rule forbids an import, and returns the key of the
+// exception that would allow it.
+func (r rule) forbids(from, to string, test bool) (key string, bad bool) {
+	if test && !r.tests || !slices.ContainsFunc(r.from, func(p string) bool { return in(p, from) }) {
+		return "", false
+	}
+	to = ours(to)
+	covers := func(p string) bool { return in(p, to) }
+	if !slices.ContainsFunc(r.never, covers) || slices.ContainsFunc(r.but, covers) || to == "./"+from {
+		return "", false
+	}
+	return from + " -> " + strings.TrimPrefix(to, "./"), true
+}
+
+func TestImports(t *testing.T) {
+	seen := make([]int, len(rules))
+	used := make([]map[string]bool, len(rules))
+	for _, f := range source(t) {
+		for i, r := range rules {
+			if slices.ContainsFunc(r.from, func(p string) bool { return in(p, f.pkg) }) {
+				seen[i]++
+			}
+			for _, to := range f.imports() {
+				key, bad := r.forbids(f.pkg, to, f.test)
+				if !bad {
+					continue
+				}
+				if _, ok := r.except[key]; ok {
+					if used[i] == nil {
+						used[i] = map[string]bool{}
+					}
+					used[i][key] = true
+					continue
+				}
+				t.Errorf("%s imports %s\n\trule: %s\n\tbecause %s", f.path, to, r.name, r.why)
+			}
+		}
+	}
+	for i, r := range rules {
+		if seen[i] == 0 {
+			t.Errorf("%s: the rule is about no file at all", r.name)
+		}
+		for key := range r.except {
+			if !used[i][key] {
+				t.Errorf("%s: the exception %s is needed no more", r.name, key)
+			}
+		}
+	}
+}
+
+// TestRulesDetectViolations checks that the rules detect violations.
+func TestRulesDetectViolations(t *testing.T) {
+	for _, c := range []struct {
+		from, to string
+		test     bool
+		bad      bool
+	}{
+		{"crypto/seal", module + "/crypto/keyring", false, true},
+		{"crypto/seal", module + "/cluster", true, true},
+		{"crypto/seal", "crypto/rand", false, false},
+		{"cluster", module + "/crypto/pki", false, true},
+		{"cluster/group", module + "/mailstore", false, true},
+		{"cluster/group", module + "/cluster/node", false, true},
+		{"cluster/node", module + "/cluster/group", false, false},
+		{"cluster/transport", module + "/cmd/altmail/config", false, true},
+		{"mailstore", module + "/mailstore/command", false, true},
+		{"mailstore", module + "/cluster", false, false},
+		{"mailstore/state", "time", false, true},
+		{"mailstore/state", "time", true, false},
+		{"mailstore/state", "math/rand/v2", false, true},
+		{"mailstore/state", "net/netip", false, true},
+		{"mailstore/state", "os", false, true},
+		{"mailstore/state", "crypto/rand", false, true},
+		{"mailstore/state", "crypto/sha256", false, false},
+		{"mailstore/state", module + "/mailstore/lookup", false, true},
+		{"mailstore/lookup", module + "/mailstore/commit", false, true},
+		{"mailstore/lookup", module + "/cluster/group", false, true},
+		{"mailstore/members", module + "/cluster/member", false, false},
+		{"mailstore/commit", module + "/cluster/member", false, true},
+		{"mailstore/commit", module + "/frontend/message", true, true},
+		{"mailstore/commit", module + "/mailstore/storetest", true, false},
+		{"mailstore/commit", module + "/mailstore/storetest", false, true},
+		{"frontend/imap", module + "/mailstore/command/commandpb", false, true},
+		{"frontend/imap", module + "/mailstore/state", true, true},
+		{"frontend/imap", module + "/mailstore/change", false, false},
+		{"frontend/imap", module + "/frontend/smtp", false, true},
+		{"frontend/smtp", module + "/frontend/imap/imapwire", false, true},
+		{"frontend/message", module + "/frontend/smtp", false, true},
+		{"frontend/admin", module + "/cluster/member", false, false},
+		{"frontend/smtp", module + "/cluster/member", false, true},
+		{"frontend/smtp", module + "/mailstore/storetest", false, true},
+		{"bench/faults", module + "/frontend/message", true, true},
+		{"bench/faults", module + "/cluster", false, true},
+		{"bench/faults", module + "/bench/faults/disk", false, false},
+		{"bench/faults/disk", module + "/cluster/logstore", true, true},
+		{"bench/perf/load", module + "/cmd/altmail", false, true},
+		{"mailstore/body", module + "/bench/perf/corpus", true, true},
+		{"cmd/altmail", module + "/bench/perf/load", false, true},
+		{"cmd/altmail/server", "gonum.org/v1/plot", false, true},
+		{"cmd/altmail-bench", module + "/bench/perf/load", false, false},
+		{"cmd/altmail", module + "/mailstore/state", false, false},
+	} {
+		bad := false
+		for _, r := range rules {
+			if key, b := r.forbids(c.from, c.to, c.test); b {
+				if _, ok := r.except[key]; !ok {
+					bad = true
+				}
+			}
+		}
+		if bad != c.bad {
+			t.Errorf("%s importing %s (test %t): forbidden %t, want %t", c.from, c.to, c.test, bad, c.bad)
+		}
+	}
+}

@@ -1,0 +1,83 @@
+package repotest
+
+import (
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// comments returns the comment text of each handwritten Go file, by path.
+func comments(t *testing.T) map[string]string {
+	out := map[string]string{}
+	for _, f := range source(t) {
+		if f.generated() {
+			continue
+		}
+		var b strings.Builder
+		for _, c := range f.tree.Comments {
+			b.WriteString(c.Text())
+		}
+		out[f.path] = b.String()
+	}
+	return out
+}
+
+// TestPlainEnglish counts phrases that make comments hard to read. The limits
+// are per 1,000 comment lines and may only be lowered.
+func TestPlainEnglish(t *testing.T) {
+	all := comments(t)
+	for _, p := range []struct {
+		pattern, advice string
+		limit           float64
+	}{
+		{`(?i)\b(tells?|told|telling)\b`, `write "returns", "reports", "logs" or "notifies"`, 1},
+		{`(?i)\bwhat\s+(is|was)\b`, "name the thing", 0.5},
+		{`(?i)(\A|[.:;]\s+|\b(for|to|from|of|by|and|so)\s+)who\s|\bwhoever\b`, `put a noun before "who"`, 0.5},
+	} {
+		re := regexp.MustCompile(p.pattern)
+		found, lines := 0, 0
+		for _, text := range all {
+			found += len(re.FindAllString(text, -1))
+			lines += strings.Count(text, "\n")
+		}
+		rate := 1000 * float64(found) / float64(lines)
+		t.Logf("%s: %.2f per 1,000 of %d lines", p.pattern, rate, lines)
+		if rate > p.limit {
+			t.Errorf("%s is over its limit of %g: %s", p.pattern, p.limit, p.advice)
+		}
+	}
+}
+
+// TestRuleLabels checks that RULES.md defines every label that a comment, schema
+// or page cites.
+func TestRuleLabels(t *testing.T) {
+	texts, tree := comments(t), os.DirFS(root)
+	err := fs.WalkDir(tree, ".", func(p string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() && (d.Name() == "testdata" || d.Name() == ".git") {
+			return fs.SkipDir
+		}
+		if ext := path.Ext(p); ext != ".md" && ext != ".proto" {
+			return nil
+		}
+		b, err := fs.ReadFile(tree, p)
+		texts[p] = string(b)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	label := regexp.MustCompile(`\b([HR]\d\d?|P1?\d)\b`) // P50 and P99 are percentiles
+	for p, text := range texts {
+		for _, l := range label.FindAllString(text, -1) {
+			if !strings.Contains(texts["RULES.md"], "\n- **"+l+"** ") {
+				t.Errorf("%s cites %s, which RULES.md does not define", p, l)
+			}
+		}
+	}
+}

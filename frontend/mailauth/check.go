@@ -1,0 +1,185 @@
+package mailauth
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"runtime/debug"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// maxNames bounds the PTR names that are resolved for one address.
+const maxNames = 10
+
+// Config configures a Checker.
+type Config struct {
+	DNS *dns.Resolver
+	// Timeout bounds the wait for all DNS answers that one message needs.
+	Timeout time.Duration
+	// Trusted lists the clients whose mail is not checked.
+	Trusted []netip.Prefix
+	// Log gets the panics of checks. If it is nil, they are not recovered.
+	Log *slog.Logger
+}
+
+// Envelope describes the SMTP transaction of a message.
+type Envelope struct {
+	Client netip.Addr
+	Helo   string
+	From   string // empty for the null sender
+}
+
+// Count names a counter of results.
+type Count struct {
+	Method string // spf, dkim, dmarc or iprev
+	Status Status
+}
+
+// Checker checks messages. It is safe for concurrent use.
+type Checker struct {
+	cfg Config
+
+	mu     sync.Mutex
+	counts map[Count]uint64
+}
+
+// New returns a Checker.
+func New(cfg Config) *Checker { return &Checker{cfg: cfg, counts: map[Count]uint64{}} }
+
+// Check authenticates a message, which must have CRLF line ends and be exactly as it
+// arrived. It returns the zero Result for a trusted client or one without an IP address.
+// It does not use raw after it has returned.
+func (c *Checker) Check(ctx context.Context, e Envelope, raw []byte) Result {
+	e.Client = e.Client.Unmap().WithZone("")
+	if !e.Client.IsValid() || slices.ContainsFunc(c.cfg.Trusted, func(p netip.Prefix) bool { return p.Contains(e.Client) }) {
+		return Result{}
+	}
+	return c.check(ctx, e, raw)
+}
+
+func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
+	r := Result{Client: e.Client, DMARC: DMARC{Status: PermError}}
+	defer c.count(&r)
+	var malformed []byte
+	if r.From, malformed, r.BadFrom = author(raw); r.BadFrom {
+		return r
+	}
+	subject := message.Lookup(raw, "Subject")
+	r.report = bytes.Contains(bytes.ToLower(subject[:min(len(subject), 32)]), []byte("report domain:"))
+	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+	defer cancel()
+	// No check waits for another one. A forger could otherwise use up the time with a slow
+	// name server of his own, and turn a DMARC failure into a temporary error.
+	var wg sync.WaitGroup
+	wg.Go(func() { r.SPF = c.spf(ctx, e) })
+	wg.Go(func() { r.ReverseDNS = c.reverse(ctx, e.Client) })
+	r.DKIM = c.dkim(ctx, &wg, raw)
+	if r.From == "" {
+		r.From, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
+		wg.Wait()
+		return r
+	}
+	found := discover(ctx, c.cfg.DNS, r.From)
+	wg.Wait()
+	found.judge(ctx, c.cfg.DNS, &r)
+	return r
+}
+
+// contain turns a panic into the result of a check. The libraries parse strangers' input in
+// goroutines of their own, where a panic would end the node.
+func (c *Checker) contain(s *Status) {
+	if p := recover(); p != nil {
+		if c.cfg.Log == nil {
+			panic(p)
+		}
+		*s = PermError
+		c.cfg.Log.Error("policy: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
+	}
+}
+
+func (c *Checker) count(r *Result) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.counts[Count{"dmarc", r.DMARC.Status}]++
+	if !r.BadFrom {
+		c.counts[Count{"spf", r.SPF.Status}]++
+		c.counts[Count{"dkim", r.BestDKIM()}]++
+		c.counts[Count{"iprev", r.ReverseDNS.Status}]++
+	}
+}
+
+// Counts returns the number of messages with each result.
+func (c *Checker) Counts() map[Count]uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.counts)
+}
+
+// BestDKIM returns Pass if any signature passed, None for unsigned mail, and otherwise
+// the result of the first signature.
+func (r *Result) BestDKIM() Status {
+	switch {
+	case len(r.DKIM) == 0:
+		return None
+	case slices.ContainsFunc(r.DKIM, func(s Signature) bool { return s.Status == Pass }):
+		return Pass
+	}
+	return r.DKIM[0].Status
+}
+
+// cleanDomain returns the lower-case ASCII form of a domain, or "" if it is malformed.
+func cleanDomain(name string) string {
+	if len(name) > 1024 {
+		return ""
+	}
+	domain, err := lookup.CleanDomain(name)
+	if err != nil {
+		return ""
+	}
+	return domain
+}
+
+// fieldName returns the name of a field, even if it is folded before its colon: a client
+// that unfolds first accepts such a field.
+func fieldName(f message.Field) (name, value []byte) {
+	name, value, _ = bytes.Cut(f.Raw, []byte(":"))
+	return bytes.TrimRight(name, " \t\r\n"), value
+}
+
+// failed reports whether a lookup gave no answer. A missing name is an answer.
+func failed(err error) bool { return err != nil && !errors.Is(err, dns.ErrNoDomain) }
+
+// reverse looks for a PTR name of the client that resolves back to it.
+func (c *Checker) reverse(ctx context.Context, client netip.Addr) ReverseDNS {
+	names, _, err := c.cfg.DNS.PTR(ctx, client.String())
+	switch {
+	case failed(err):
+		return ReverseDNS{Status: TempError}
+	case len(names) == 0:
+		return ReverseDNS{Status: PermError}
+	}
+	status := Fail
+	for _, name := range names[:min(len(names), maxNames)] {
+		if name = cleanDomain(name); name == "" {
+			continue
+		}
+		addrs, _, err := c.cfg.DNS.Family(ctx, name, client.Is6())
+		if slices.Contains(addrs, client) {
+			return ReverseDNS{Pass, name}
+		}
+		if failed(err) {
+			status = TempError
+		}
+	}
+	return ReverseDNS{Status: status}
+}

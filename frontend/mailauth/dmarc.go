@@ -1,0 +1,218 @@
+package mailauth
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+// maxLabels is the length of the longest parent domain that a tree walk asks for. A walk
+// therefore takes at most eight queries (RFC 9989 section 4.10).
+const maxLabels = 7
+
+// recordsAt returns the DMARC records at a DNS name.
+func recordsAt(ctx context.Context, resolver *dns.Resolver, name string) (records []*Record, err error) {
+	txt, _, err := resolver.TXT(ctx, name)
+	if failed(err) {
+		return nil, err
+	}
+	for _, s := range txt {
+		if r := parseRecord(s); r != nil {
+			records = append(records, r)
+		}
+	}
+	return records, nil
+}
+
+// recordOf returns the record that a domain itself publishes, or nil. Two records count as none.
+func recordOf(ctx context.Context, resolver *dns.Resolver, domain string) (*Record, error) {
+	records, err := recordsAt(ctx, resolver, "_dmarc."+domain)
+	if len(records) != 1 {
+		return nil, err
+	}
+	records[0].Domain = domain
+	return records[0], nil
+}
+
+// suffix returns the last n labels of a domain.
+func suffix(domain string, n int) string {
+	for i := len(domain) - 1; i >= 0; i-- {
+		if domain[i] == '.' {
+			if n--; n == 0 {
+				return domain[i+1:]
+			}
+		}
+	}
+	return domain
+}
+
+func labels(domain string) int { return strings.Count(domain, ".") + 1 }
+
+// within reports whether a domain is parent or lies below it.
+func within(domain, parent string) bool { return suffix(domain, labels(parent)) == parent }
+
+// walk returns a domain's organisational domain and the records from the domain upwards
+// (RFC 9989 section 4.10.2). After an error it returns the records found so far.
+func walk(ctx context.Context, resolver *dns.Resolver, domain string) (org string, records []*Record, err error) {
+	org = domain
+	for n := labels(domain); n > 0; n = min(n-1, maxLabels) {
+		name := suffix(domain, n)
+		r, err := recordOf(ctx, resolver, name)
+		if err != nil {
+			return "", records, err
+		}
+		if r == nil {
+			continue
+		}
+		org, records = name, append(records, r)
+		if r.psd == "y" {
+			org = suffix(domain, n+1)
+		}
+		if r.psd == "y" || r.psd == "n" {
+			break
+		}
+	}
+	return org, records, nil
+}
+
+// discovery is what DNS says about an author domain.
+type discovery struct {
+	domain string
+	org    string  // empty after a DNS failure
+	record *Record // nil if there is none, or after a DNS failure
+	action Action
+}
+
+// discover finds the policy for an author domain: its own, else that of its organisation,
+// else that of its public suffix (RFC 9989 section 4.10.1).
+func discover(ctx context.Context, resolver *dns.Resolver, domain string) discovery {
+	org, records, err := walk(ctx, resolver, domain)
+	d := discovery{domain: domain, org: org}
+	if len(records) > 0 && records[0].Domain == domain {
+		d.record, d.action = records[0], records[0].Policy
+		return d
+	}
+	if err != nil || len(records) == 0 {
+		return d
+	}
+	d.record = records[len(records)-1]
+	if i := slices.IndexFunc(records, func(r *Record) bool { return r.Domain == org }); i >= 0 {
+		d.record = records[i]
+	}
+	if d.action = d.record.Subdomains; d.record.Missing != d.action {
+		if _, _, err := resolver.Family(ctx, domain, false); errors.Is(err, dns.ErrNoDomain) {
+			d.action = d.record.Missing
+		}
+	}
+	return d
+}
+
+// supports returns Pass if a check authenticates the author domain, TempError if it might
+// have done so without a DNS failure, and otherwise Fail.
+func (d *discovery) supports(ctx context.Context, resolver *dns.Resolver, status Status, domain string, strict bool) Status {
+	switch {
+	case status != Pass && status != TempError:
+		return Fail
+	case domain == d.domain:
+		return status
+	case strict:
+		return Fail
+	case d.org == "" && suffix(domain, 2) == suffix(d.domain, 2):
+		return TempError
+	case d.org == "" || !within(domain, d.org):
+		return Fail // without a query, so a forger's name server has no influence
+	}
+	switch org, _, err := walk(ctx, resolver, domain); {
+	case err != nil:
+		return TempError
+	case org != d.org:
+		return Fail
+	}
+	return status
+}
+
+// judge sets the DMARC result from those of SPF and DKIM (RFC 9989 section 5.3).
+func (d *discovery) judge(ctx context.Context, resolver *dns.Resolver, r *Result) {
+	var record Record
+	if d.record != nil {
+		record = *d.record
+	}
+	out := &r.DMARC
+	status := d.supports(ctx, resolver, r.SPF.Status, r.SPF.Domain, record.StrictSPF)
+	out.SPFAligned = status == Pass
+	unsure := status == TempError
+	for _, s := range r.DKIM {
+		status := d.supports(ctx, resolver, s.Status, s.Domain, record.StrictDKIM)
+		unsure = unsure || status == TempError
+		if out.DKIMAligned = status == Pass; out.DKIMAligned {
+			break
+		}
+	}
+	r.Authenticated = out.SPFAligned || out.DKIMAligned
+	switch {
+	case d.record == nil && d.org == "":
+		out.Status = TempError
+	case d.record == nil:
+		out.Status = None
+	case record.void:
+		out.Status = PermError
+	case r.Authenticated:
+		out.Status, out.Record = Pass, d.record
+	case unsure:
+		out.Status, out.Record = TempError, d.record
+	default:
+		out.Status, out.Record, out.Disposition = Fail, d.record, d.action
+		if record.Testing {
+			out.Disposition = Deliver
+			if d.action == Reject {
+				out.Disposition = Quarantine
+			}
+		}
+	}
+}
+
+// WantsReport reports whether the message belongs in an aggregate report. A public suffix
+// gets no reports about the organisations below it, whose traffic is not its business.
+// Reports are left out, or two servers would report to each other forever.
+func (r *Result) WantsReport() bool {
+	record := r.DMARC.Record
+	return record != nil && !r.report && len(record.ReportTo) > 0 && (record.psd != "y" || record.Domain == r.From)
+}
+
+// Destinations returns the current record of a domain, or nil, and the addresses for its
+// aggregate reports. An address outside the domain's organisation must consent in DNS, and
+// may name other addresses at its own host (RFC 9990 section 4).
+func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (record *Record, to []string, err error) {
+	if record, err = recordOf(ctx, resolver, domain); record == nil || len(record.ReportTo) == 0 {
+		return record, nil, err
+	}
+	d := discover(ctx, resolver, domain)
+	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
+	for _, address := range record.ReportTo {
+		host, addresses := hostOf(address), []string{address}
+		if same := d.supports(ctx, resolver, Pass, host, false); same != Pass {
+			consent, lookupErr := recordsAt(ctx, resolver, domain+"._report._dmarc."+host)
+			if len(consent) == 0 {
+				if err = errors.Join(err, lookupErr); same == TempError {
+					err = errors.Join(err, errors.New("DNS lookup of an organisational domain failed"))
+				}
+				continue
+			}
+			if len(consent[0].ReportTo) > 0 {
+				addresses = consent[0].ReportTo
+			}
+		}
+		if slices.ContainsFunc(addresses, func(a string) bool { return hostOf(a) != host }) {
+			continue
+		}
+		for _, a := range addresses {
+			if len(to) < maxDestinations && !slices.Contains(to, a) {
+				to = append(to, a)
+			}
+		}
+	}
+	return record, to, err
+}

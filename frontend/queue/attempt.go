@@ -1,0 +1,357 @@
+package queue
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// maxPasses is how often in a row an entry moves to another node before it waits for its
+// next retry time.
+const maxPasses = 2
+
+// attempt is one try of an entry: Begin, one transaction, Finish.
+type attempt struct {
+	r       *Runner
+	item    *item
+	key     key
+	account mailstore.AccountID
+	domain  string
+	dest    *destination
+	skipped *smtpclient.Result
+	route   *route
+
+	number  uint32
+	claimed atomic.Bool
+	entry   *lookup.Entry
+	pending []int     // indexes of the recipients of this attempt
+	created time.Time // by this node's clock
+}
+
+func (a *attempt) run(ctx context.Context) {
+	r := a.r
+	if a.skipped == nil && a.route == nil && a.moved(ctx) {
+		return
+	}
+	var outcome smtpclient.Outcome
+	err := a.begin(ctx)
+	if err == nil {
+		stop := a.keepAlive(ctx)
+		outcome = a.send(ctx)
+		stop()
+	}
+	// The connection is free, so the next attempt need not wait for this one's commit.
+	r.mu.Lock()
+	if a.vacate(); err == nil && a.skipped == nil && ctx.Err() == nil {
+		r.learn(a.dest, &outcome)
+	}
+	r.mu.Unlock()
+	r.kick()
+	if err == nil {
+		err = a.finish(ctx, &outcome)
+	}
+	// The wait lets the news of this attempt arrive before the item is planned again.
+	wait := r.cfg.ReplyTimeout / 6000
+	if err != nil {
+		wait = r.afterError(a.key, err)
+	}
+	r.mu.Lock()
+	r.running--
+	r.release(a.item, wait)
+	r.mu.Unlock()
+	r.kick()
+}
+
+// moved repeats the lookup, because the item may have waited for days. If the answer names
+// another destination, the item moves there with that answer. Otherwise a domain could
+// borrow a provider's MX name, and then stall or fail in that provider's place.
+func (a *attempt) moved(ctx context.Context) bool {
+	r := a.r
+	if a.route = r.lookUp(ctx, a.domain); a.route.name == a.dest.name {
+		return false
+	}
+	r.mu.Lock()
+	a.vacate()
+	r.running--
+	a.item.route = a.route
+	r.place(a.item, a.route.name)
+	r.mu.Unlock()
+	r.kick()
+	return true
+}
+
+// vacate returns the attempt's share of its destination and account. The caller holds
+// Runner.mu.
+func (a *attempt) vacate() {
+	a.dest.active--
+	if a.dest.running[a.account]--; a.dest.running[a.account] == 0 {
+		delete(a.dest.running, a.account)
+	}
+	if a.r.active[a.account]--; a.r.active[a.account] == 0 {
+		delete(a.r.active, a.account)
+	}
+}
+
+// keepAlive renews the attempt until it has a claim or stop is called. Timeouts and large
+// messages can take many times the lease, and other nodes would count that as a crash.
+func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
+	r, lease := a.r, a.r.lease()
+	ctx, cancel := context.WithCancel(ctx)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(lease / 3):
+			}
+			err := r.cfg.Commit.Renew(ctx, a.key.group, a.key.id, a.number, lease)
+			if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
+				return
+			} else if err != nil {
+				r.afterError(a.key, err)
+			}
+		}
+	})
+	return func() { cancel(); renewing.Wait() }
+}
+
+// lease returns how long an attempt without a claim keeps other attempts away.
+func (r *Runner) lease() time.Duration { return r.cfg.ReplyTimeout / 10 }
+
+// begin commits the start of the attempt, and only then reads the entry.
+func (a *attempt) begin(ctx context.Context) (err error) {
+	r, g := a.r, a.key.group
+	lease := r.lease()
+	// A short deadline would abandon a Begin that commits later, which counts as a crash.
+	limited, cancel := context.WithTimeout(r.results, max(lease, 10*time.Second))
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, cancel) })()
+	var now uint64
+	a.number, now, err = r.cfg.Commit.Begin(limited, g, a.key.id, r.cfg.Self, lease)
+	r.mu.Lock()
+	if _, loaded := r.ahead[g]; loaded && now != 0 && err != nil {
+		r.ahead[g] = int64(now) - r.readClock() // this node's clock may be ahead
+	}
+	r.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if a.entry, err = r.cfg.Lookup.Entry(limited, g, a.key.id); err != nil {
+		return err
+	}
+	a.created = time.Now().Add(-time.Duration(now-a.entry.Created) * time.Millisecond)
+	a.pending = pending(a.entry)
+	return nil
+}
+
+func pending(e *lookup.Entry) (indexes []int) {
+	for i, s := range e.Status {
+		if s == mailstore.Pending {
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
+}
+
+// same returns an outcome with one result for all recipients.
+func (a *attempt) same(result smtpclient.Result) smtpclient.Outcome {
+	return smtpclient.Outcome{Results: slices.Repeat([]smtpclient.Result{result}, len(a.pending))}
+}
+
+func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
+	r, e := a.r, a.entry
+	if a.skipped != nil {
+		return a.same(*a.skipped)
+	}
+	// The lookup ran before Begin had a majority, so the directory may have been far behind.
+	local := a.route.name == localKey
+	if r.cfg.Local != nil && (r.cfg.Lookup.Refresh(ctx, cluster.Directory) != nil || r.served(a.domain) != local) {
+		o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "this node's list of local domains was not current"})
+		o.Pass = true
+		return o
+	}
+	if local {
+		return a.sendLocal(ctx)
+	}
+	if failure := a.route.failure; failure != nil {
+		o := a.same(*failure)
+		o.Down = failure.Status == smtpclient.Deferred
+		return o
+	}
+	body, err := e.Open(ctx)
+	if err != nil {
+		r.afterError(a.key, err)
+		o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read"})
+		o.Pass = true
+		return o
+	}
+	m := &smtpclient.Message{
+		From: e.From, Size: body.Size(), EightBit: e.EightBit, UTF8: e.UTF8, RequireTLS: e.RequireTLS, TLSOptional: e.TLSOptional,
+		Ret: e.Ret, EnvID: e.EnvID, FirstTry: a.number == 1, Claim: a.claim,
+		Open: func() (io.ReadCloser, error) { return io.NopCloser(io.NewSectionReader(body, 0, body.Size())), nil },
+	}
+	for _, i := range a.pending {
+		m.To = append(m.To, smtpclient.Recipient(e.To[i]))
+		m.UTF8 = m.UTF8 || strings.ContainsFunc(e.To[i].Address, func(c rune) bool { return c > unicode.MaxASCII })
+	}
+	o := r.cfg.Client.Send(ctx, a.route.dest, m)
+	if err := body.Close(); err != nil {
+		r.afterError(a.key, err)
+	}
+	return o
+}
+
+func (a *attempt) claim(ctx context.Context) error {
+	r := a.r
+	if err := r.cfg.Commit.Claim(ctx, a.key.group, a.key.id, a.number, r.cfg.ReplyTimeout*3/2); err != nil {
+		return err
+	}
+	a.claimed.Store(true)
+	// The line explains a duplicate after a crash, so it must be written before the dot.
+	r.cfg.MailLog.Line("mail claimed", a.logID()...)
+	r.cfg.MailLog.FlushWithin(time.Second)
+	return nil
+}
+
+func (a *attempt) logID() []slog.Attr {
+	return []slog.Attr{slog.String("id", a.key.id.QueueID()), slog.String("entry", a.key.id.String()), slog.Int("attempt", int(a.number))}
+}
+
+// finish commits the outcome together with the sender's notice.
+func (a *attempt) finish(ctx context.Context, o *smtpclient.Outcome) error {
+	r, e := a.r, a.entry
+	age := time.Since(a.created)
+	stopping := ctx.Err() != nil
+	f := &commit.Finished{Attempt: a.number, Wait: r.retryAfter(age, e.Noticed)}
+	switch {
+	case o.Unknown: // the server may have the message, so an early retry only adds copies
+	case stopping, (o.Pass || o.Down) && e.Passes < maxPasses && age < r.cfg.Lifetime:
+		f.Pass, f.Wait = true, 0
+	case o.Again:
+		f.Wait = 0
+	}
+	waits := f.Wait > 0
+	f.Delayed = waits && !e.Noticed && r.cfg.DelayNotice > 0 && age >= r.cfg.DelayNotice
+	n := notice{host: r.cfg.Host, entry: e, until: a.created.Add(r.cfg.Lifetime)}
+	for k, i := range a.pending {
+		result := &o.Results[k]
+		status := mailstore.Pending
+		switch {
+		case result.Status == smtpclient.Delivered:
+			if status = mailstore.Delivered; !o.PassedDSN {
+				n.add(i, relayed, result)
+			}
+		case result.Status == smtpclient.Failed, waits && age >= r.cfg.Lifetime:
+			status = mailstore.Failed
+			n.add(i, failed, result)
+			if r.cfg.Limits.NewRecipients > 0 && (result.Code == "5.1.1" || result.Code == "5.1.2") {
+				f.Unknown++
+			}
+		case f.Delayed:
+			n.add(i, delayed, result)
+		}
+		reply := mailstore.Reply{Code: result.Code, Remote: result.Remote, Text: result.Reply}
+		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: status, Reply: reply})
+	}
+	var err error
+	if f.Notice, err = n.message(r.results); err != nil {
+		// Still record the results: without them, delivered recipients get a second copy.
+		r.afterError(a.key, err)
+		f = withoutFailures(f, r.cfg.Retry[0])
+	}
+	return a.record(f, o)
+}
+
+// withoutFailures returns the part of f that needs no notice. The failed recipients stay
+// pending, so that a later attempt reports them.
+func withoutFailures(f *commit.Finished, wait time.Duration) *commit.Finished {
+	out := &commit.Finished{Attempt: f.Attempt, Results: slices.Clone(f.Results), Wait: wait}
+	for i := range out.Results {
+		if out.Results[i].Status == mailstore.Failed {
+			out.Results[i].Status = mailstore.Pending
+		}
+	}
+	return out
+}
+
+// record repeats Finish until the group answers or the node stops.
+func (a *attempt) record(f *commit.Finished, o *smtpclient.Outcome) error {
+	r, op := a.r, commit.NewOp()
+	for {
+		q, err := r.cfg.Commit.Finish(r.results, op, a.entry, f)
+		switch {
+		case err == nil:
+			a.log(f, o)
+			r.Alert(r.results, a.entry.Account, q)
+			return nil
+		case errors.Is(err, mailstore.ErrConflict), errors.Is(err, lookup.ErrNoEntry), r.results.Err() != nil:
+			if a.claimed.Load() { // without a claim, nothing was sent
+				r.cfg.MailLog.Line("mail result not recorded", a.logID()...)
+			}
+			return err
+		case f.Notice != nil && !errors.Is(err, cluster.ErrUnavailable):
+			// The notice needs disk space; the results alone do not.
+			r.afterError(a.key, err)
+			f, op = withoutFailures(f, r.cfg.Retry[0]), commit.NewOp()
+		}
+		select {
+		case <-r.results.Done():
+		case <-time.After(r.afterError(a.key, err)):
+		}
+	}
+}
+
+// retryAfter returns the wait until the next attempt of an entry of some age. It goes by
+// age, so that attempts that were passed on or skipped do not shorten the schedule.
+func (r *Runner) retryAfter(age time.Duration, noticed bool) time.Duration {
+	last := r.cfg.Retry[len(r.cfg.Retry)-1]
+	wait, sum := last+rand.N(last), time.Duration(0)
+	for _, w := range r.cfg.Retry[:len(r.cfg.Retry)-1] {
+		if sum += w; age < sum {
+			wait = w
+			break
+		}
+	}
+	if left := r.cfg.DelayNotice - age; !noticed && left > 0 {
+		wait = min(wait, left)
+	}
+	if left := r.cfg.Lifetime - age; left > 0 {
+		wait = min(wait, left)
+	}
+	return wait
+}
+
+// log writes one line for each recipient. It omits the text of a reply, which often
+// repeats the address.
+func (a *attempt) log(f *commit.Finished, o *smtpclient.Outcome) {
+	r := a.r
+	for _, result := range f.Results {
+		r.stats.results[result.Status].Add(1)
+		if result.Status == mailstore.Delivered {
+			r.stats.deliveryMillis.Add(uint64(time.Since(a.created).Milliseconds()))
+		}
+		attrs := append(a.logID(), r.cfg.MailLog.Address("to", a.entry.To[result.Index].Address), slog.String("status", result.Reply.Code))
+		if o.Security != "" {
+			attrs = append(attrs, slog.String("tls", o.Security))
+		}
+		if o.Unknown {
+			attrs = append(attrs, slog.String("warning", "no reply to the final dot; the retry may be a duplicate"))
+		}
+		r.cfg.MailLog.Line([...]string{"mail deferred", "mail sent", "mail bounced"}[result.Status], append(attrs, r.cfg.MailLog.Host("relay", result.Reply.Remote))...)
+	}
+}

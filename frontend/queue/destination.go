@@ -1,0 +1,220 @@
+package queue
+
+import (
+	"container/heap"
+	"container/list"
+	"math/rand/v2"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore"
+)
+
+type key struct {
+	group cluster.GroupID
+	id    mailstore.EntryID
+}
+
+// none is the index of an item that is in no slice.
+const none = -1
+
+// item is this node's view of an unfinished entry. It is held, or waits for its timer,
+// or waits at a destination, or is busy. Runner.mu guards it.
+type item struct {
+	key
+	mailstore.Schedule
+	domain string // "" until the entry has been opened
+	busy   bool   // a lookup or an attempt owns it
+
+	at    time.Time
+	timer int // index in Runner.timers
+
+	dest  *destination
+	place *list.Element // in lane.own
+	slot  int           // index in lane.others
+	// skipped is the last failure of a dead destination. It stands for an attempt when
+	// the item's delay notice or expiry is due.
+	skipped *smtpclient.Result
+	// route is the lookup that moved the item to its destination. The attempt uses it,
+	// so that changing answers cannot move an item forever.
+	route *route
+}
+
+// route is the result of a domain's lookup.
+type route struct {
+	name    string // of the destination
+	dest    *smtpclient.Destination
+	failure *smtpclient.Result
+}
+
+// timers is a heap of items by time.
+type timers []*item
+
+func (t timers) Len() int           { return len(t) }
+func (t timers) Less(i, j int) bool { return t[i].at.Before(t[j].at) }
+
+func (t timers) Swap(i, j int) {
+	t[i], t[j] = t[j], t[i]
+	t[i].timer, t[j].timer = i, j
+}
+
+func (t *timers) Push(x any) {
+	it := x.(*item)
+	it.timer, *t = len(*t), append(*t, it)
+}
+
+func (t *timers) Pop() any {
+	last := len(*t) - 1
+	it := (*t)[last]
+	(*t)[last], *t, it.timer = nil, (*t)[:last], none
+	return it
+}
+
+func (r *Runner) setTimer(it *item, at time.Time) {
+	if it.at = at; it.timer == none {
+		heap.Push(&r.timers, it)
+	} else {
+		heap.Fix(&r.timers, it.timer)
+	}
+}
+
+// unlink removes an item from the timers and from its destination.
+func (r *Runner) unlink(it *item) {
+	if it.timer != none {
+		heap.Remove(&r.timers, it.timer)
+	}
+	if it.dest != nil {
+		it.dest.remove(it)
+	}
+}
+
+// The bounds of a destination's concurrent transactions from one node, as in Postfix.
+const (
+	firstWindow = 5
+	maxWindow   = 20
+)
+
+// skippedKey names the destination of skipped items, which connect nowhere.
+const skippedKey = "!"
+
+// destination is a set of MX hosts or a relay, with the items that are due for it.
+// Runner.mu guards it.
+type destination struct {
+	name  string
+	lanes map[mailstore.AccountID]*lane
+	ring  list.List // of *lane; the front one has the next turn
+
+	// running counts the active transactions of each account.
+	running map[mailstore.AccountID]int
+
+	window, active int
+	successes      int // since the window last changed
+	used           time.Time
+
+	// failures counts the consecutive probes that found no usable host. No attempt
+	// starts before until.
+	failures int
+	until    time.Time
+	last     smtpclient.Result
+}
+
+// lane holds one account's items for a destination.
+type lane struct {
+	account mailstore.AccountID
+	turn    *list.Element // in destination.ring
+	own     list.List     // of *item, oldest first: this node goes first for them
+	// others are taken in random order, so that nodes seldom compete for one entry.
+	others []*item
+}
+
+func (r *Runner) destination(name string) *destination {
+	d := r.dests[name]
+	if d == nil {
+		d = &destination{name: name, lanes: map[mailstore.AccountID]*lane{}, running: map[mailstore.AccountID]int{}, window: firstWindow}
+		r.dests[name] = d
+	}
+	return d
+}
+
+func (d *destination) down(now time.Time) bool { return now.Before(d.until) }
+
+func (d *destination) add(it *item, own bool) {
+	l := d.lanes[it.Account]
+	if l == nil {
+		l = &lane{account: it.Account}
+		d.lanes[it.Account], l.turn = l, d.ring.PushBack(l)
+	}
+	if it.dest = d; own {
+		it.place = l.own.PushBack(it)
+	} else {
+		it.slot, l.others = len(l.others), append(l.others, it)
+	}
+}
+
+func (d *destination) remove(it *item) {
+	l := d.lanes[it.Account]
+	if it.place != nil {
+		l.own.Remove(it.place)
+	} else {
+		last := len(l.others) - 1
+		l.others[it.slot] = l.others[last]
+		l.others[it.slot].slot = it.slot
+		l.others[last], l.others = nil, l.others[:last]
+	}
+	it.dest, it.place, it.slot = nil, nil, none
+	if l.own.Len()+len(l.others) == 0 {
+		d.ring.Remove(l.turn)
+		delete(d.lanes, it.Account)
+	}
+}
+
+// next returns an item of the account with the fewest active transactions here, or nil.
+// Among equals, accounts take turns. Turns alone would let slow transactions fill the
+// window. It skips the accounts that have maxPerAccount active transactions in all.
+func (d *destination) next(active map[mailstore.AccountID]int) *item {
+	var best *lane
+	for e := d.ring.Front(); e != nil && (best == nil || d.running[best.account] > 0); e = e.Next() {
+		l := e.Value.(*lane)
+		if active[l.account] < maxPerAccount && (best == nil || d.running[l.account] < d.running[best.account]) {
+			best = l
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	d.ring.MoveToBack(best.turn)
+	if first := best.own.Front(); first != nil {
+		return first.Value.(*item)
+	}
+	return best.others[rand.N(len(best.others))]
+}
+
+// learn adapts a destination to the outcome of a transaction.
+func (r *Runner) learn(d *destination, o *smtpclient.Outcome) {
+	now := time.Now()
+	switch {
+	case o.Down && d.down(now): // a concurrent attempt has reported it
+	case o.Down:
+		// Probe after a sixth of the first retry time, then up to 16 times less often.
+		d.until = now.Add(r.cfg.Retry[0] / 6 << min(d.failures, 4))
+		d.window, d.successes, d.last = 1, 0, o.Results[0]
+		d.failures++
+		for _, l := range d.lanes {
+			for e := l.own.Front(); e != nil; e = e.Next() {
+				r.setDeadline(e.Value.(*item))
+			}
+			for _, it := range l.others {
+				r.setDeadline(it)
+			}
+		}
+	case o.Throttled:
+		d.window, d.successes, d.failures = max(d.window-1, 1), 0, 0
+	case d.failures > 0:
+		d.window, d.failures, d.until = firstWindow, 0, time.Time{}
+	default:
+		if d.successes++; d.successes >= d.window {
+			d.window, d.successes = min(d.window+1, maxWindow), 0
+		}
+	}
+}

@@ -1,0 +1,67 @@
+package queue
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// localKey is the destination of all domains of this cluster.
+const localKey = "!!local"
+
+// served reports whether a domain's entries stay in the cluster. If the directory cannot
+// be read, they take the way through the domain's MX hosts.
+func (r *Runner) served(domain string) bool {
+	if r.cfg.Local == nil {
+		return false
+	}
+	local, err := r.cfg.Lookup.LocalDomain(domain)
+	return local && err == nil
+}
+
+// whole appends an entry's message to b.
+func whole(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, error) {
+	body, err := e.Open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	b, err = body.AppendRange(b, 0, body.Size())
+	return b, errors.Join(err, body.Close())
+}
+
+// sendLocal delivers an entry within the cluster. The operation ids derive from the entry,
+// so an attempt that repeats a lost one stores nothing twice.
+func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
+	e := a.entry
+	raw, err := whole(ctx, e, nil)
+	if err == nil {
+		err = a.claim(ctx)
+	}
+	o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read or claimed"})
+	if o.Pass = err != nil; o.Pass {
+		a.r.afterError(a.key, err)
+		return o
+	}
+	for k, i := range a.pending {
+		op := sha256.Sum256(append(e.ID[:], byte(i)))
+		o.Results[k] = a.r.cfg.Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw)
+	}
+	return o
+}
+
+// returned gives the account a message that it redirected without keeping a copy. A
+// notice holds only the start of a message, so the rest would be lost.
+func (n *notice) returned(ctx context.Context) (*commit.Message, error) {
+	raw, err := whole(ctx, n.entry, []byte("X-Redirect-Failed: "+n.failure+"\r\n"))
+	if err != nil {
+		return nil, err
+	}
+	m, err := ingest.Message(raw)
+	return &m, err
+}

@@ -1,0 +1,177 @@
+package queue
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue/dsn"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// event is an action with the NOTIFY keyword that asks for it (RFC 3461 section 4.1).
+type event struct {
+	action  dsn.Action
+	keyword string
+}
+
+var (
+	failed  = event{dsn.Failed, "FAILURE"}
+	delayed = event{dsn.Delayed, "DELAY"}
+	relayed = event{dsn.Relayed, "SUCCESS"}
+)
+
+// notice collects the recipients that an entry's account must hear about. The notice goes
+// straight into that account's INBOX, never to another server (P11).
+type notice struct {
+	host  string
+	entry *lookup.Entry
+	until time.Time
+	to    []dsn.Recipient
+	// failure describes a failed redirect of which the account has no copy.
+	failure string
+}
+
+// add includes a recipient, unless the sender has declined such notices.
+func (n *notice) add(i int, ev event, r *smtpclient.Result) {
+	to := &n.entry.To[i]
+	if n.entry.Sole && ev == failed {
+		n.failure = "<" + to.Address + ">; status=" + r.Code
+	}
+	if n.entry.From == "" || !slices.Contains(to.Notify, ev.keyword) && (len(to.Notify) > 0 || ev == relayed) {
+		return
+	}
+	n.to = append(n.to, dsn.Recipient{
+		Address: to.Address, Original: to.Original, Action: ev.action, Code: r.Code, Remote: r.Remote, Reply: r.Reply, FromRemote: r.FromRemote,
+	})
+}
+
+// message returns the notice, or nil if it has no recipients.
+func (n *notice) message(ctx context.Context) (*commit.Message, error) {
+	if n.failure != "" {
+		return n.returned(ctx)
+	}
+	if len(n.to) == 0 {
+		return nil, nil
+	}
+	e := n.entry
+	report := dsn.Report{
+		Host: n.host, To: e.From, QueueID: e.ID.QueueID(), EnvID: e.EnvID, Recipients: n.to,
+		Arrived: time.UnixMilli(int64(e.Created)), Now: time.Now(), Until: n.until,
+	}
+	if e.Forwarded != "" {
+		report.To, report.Forwarded = e.Forwarded, true
+	}
+	report.Domain = lookup.RecipientDomain(report.To)
+	// A message that cannot be read is reported without its text.
+	if body, err := e.Open(ctx); err == nil {
+		text, err := body.AppendRange(nil, 0, dsn.MaxOriginal)
+		if errors.Join(err, body.Close()) == nil {
+			report.Original, report.Full = text, e.Ret == "FULL" && int64(len(text)) == e.Size+int64(len(e.Prefix))
+		}
+	}
+	m, err := ingest.Message(dsn.Compose(report))
+	return &m, err
+}
+
+// Bounce returns an entry to its sender on the operator's order. host names this node in
+// the notice. It returns mailstore.ErrConflict while an attempt has a claim, and
+// lookup.ErrNoEntry if the entry is finished.
+func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry) (err error) {
+	result := smtpclient.Result{Status: smtpclient.Failed, Code: "5.0.0", Reply: "the operator of the sending server stopped the delivery"}
+	n, f := notice{host: host, entry: e}, &commit.Finished{}
+	for _, i := range pending(e) {
+		n.add(i, failed, &result)
+		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: mailstore.Failed, Reply: mailstore.Reply{Code: result.Code, Text: result.Reply}})
+	}
+	if f.Notice, err = n.message(ctx); err != nil {
+		return err
+	}
+	_, err = w.Finish(ctx, commit.NewOp(), e, f)
+	return err
+}
+
+// alerts holds the subject and text of an alert by its hold. An alert without a hold is
+// about forwarding.
+var alerts = map[mailstore.Hold][2]string{
+	mailstore.NotHeld: {"Forwarding of your mail has stopped", `Several forwarded messages in a row could not be delivered, so your mail is no
+longer forwarded. It still arrives in this mailbox.
+
+Ask your provider to correct the forwarding address or to resume forwarding.`},
+	mailstore.HoldLimit: {"Your outgoing mail is on hold", `Your account has reached its daily limit of recipients at other providers. Each
+recipient of a message counts. Further messages of today are kept, but they are
+not sent until your provider releases them.
+
+If you did not send this much mail, change your password now.`},
+	mailstore.HoldStolen: {"Sending from your account is stopped", `Your account has written to unusually many new or unknown addresses. Somebody
+else may know your password. Your outgoing mail is kept, but it is not sent until
+your provider releases it. You can still read and receive mail.
+
+Change your password and contact your provider.`},
+}
+
+// Alert informs the operator's log and the account's INBOX if q has an alert. A node that
+// dies at this moment omits both; cluster status still reports the held mail.
+func (r *Runner) Alert(ctx context.Context, id mailstore.AccountID, q commit.Queued) {
+	if !q.Alert {
+		return
+	}
+	if q.Hold == mailstore.NotHeld {
+		r.cfg.Log.Warn("an account's forwarding is switched off after repeated failures; altmail address forward resumes it", "account", id)
+	} else {
+		r.cfg.Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String())
+	}
+	if err := r.alertUser(ctx, id, alerts[q.Hold]); err != nil {
+		r.cfg.Log.Error("could not notify a user of held mail", "account", id, "err", err)
+	}
+}
+
+func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]string) error {
+	a, err := r.cfg.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	raw := fmt.Sprintf("Date: %s\nFrom: Mail Delivery System <postmaster@%s>\nTo: <%s>\nSubject: %s\nMessage-ID: <%s@%s>\nAuto-Submitted: auto-generated\n\n%s\n",
+		time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()), a.Address(), text[0], rand.Text(), r.cfg.Host, text[1])
+	return r.store(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
+}
+
+// Confirm stores the notice that a submitted message reached local recipients that had
+// NOTIFY=SUCCESS (RFC 3461 section 5.2.3). A failure is only logged, because the message
+// itself is delivered.
+func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID string, e mailstore.Envelope, header []byte) {
+	now := time.Now()
+	report := dsn.Report{
+		Host: r.cfg.Host, Domain: lookup.RecipientDomain(e.From), To: e.From, QueueID: queueID, EnvID: e.EnvID, Arrived: now, Now: now, Original: header,
+	}
+	for _, to := range e.To {
+		report.Recipients = append(report.Recipients, dsn.Recipient{Address: to.Address, Original: to.Original, Action: dsn.Delivered, Code: "2.0.0"})
+	}
+	a, err := r.cfg.Lookup.Open(ctx, id)
+	if err == nil {
+		err = r.cfg.Commit.CheckReserve(ctx, a.Group(), id)
+	}
+	if err == nil {
+		err = r.store(ctx, id, dsn.Compose(report))
+	}
+	if err != nil {
+		r.cfg.Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
+	}
+}
+
+// store puts a notice into an account's INBOX.
+func (r *Runner) store(ctx context.Context, id mailstore.AccountID, raw []byte) error {
+	m, err := ingest.Message(raw)
+	if err != nil {
+		return err
+	}
+	return r.cfg.Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n")}})[0]
+}

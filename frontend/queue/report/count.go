@@ -1,0 +1,258 @@
+// Package report sends other domains one report per UTC day, from the sums of all nodes.
+// TLS reports and DMARC reports use it. DESIGN.md gives the mechanism.
+package report
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"net/url"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/queue/domaintable"
+)
+
+const (
+	// MaxRows bounds the rows in a node's memory.
+	MaxRows  = 10_000
+	parallel = 8 // DNS lookups or uploads at once
+)
+
+// Config connects a Reporter to its node.
+type Config struct {
+	Store domaintable.Store
+	Log   *slog.Logger
+	// Cluster names the cluster's incarnation. Counts of another one are discarded.
+	Cluster string
+	// Leader reports whether this node should send the reports.
+	Leader func() bool
+	// From returns the address that reports come from.
+	From func() (string, error)
+	// Send queues a message with a DKIM signature. It must queue it only
+	// once if op is repeated within a day.
+	Send func(ctx context.Context, op cluster.OpID, from, to string, message []byte) error
+	// Now is the clock; nil selects time.Now.
+	Now func() time.Time
+}
+
+// Row is a line of a report. It is stored as JSON.
+type Row interface {
+	// Events returns the number of sessions or messages that the row counts.
+	Events() int64
+}
+
+// Kind describes one kind of report.
+type Kind[R Row] struct {
+	// Name is part of setting names and operation ids. Frozen.
+	Name string
+	// Add adds one to the rows of a report, and reports whether it had room. It must not
+	// append unless grow is set.
+	Add func(rows []R, one R, grow bool) ([]R, bool)
+	// Request asks DNS where a domain wants its reports. With an error, it may return the
+	// destinations that it did find.
+	Request func(ctx context.Context, domain string) (Request[R], error)
+	// Upload sends a report to a destination that is not a mail address. It is nil if
+	// Request returns none of these.
+	Upload func(ctx context.Context, to *url.URL, from string, t Tally[R]) error
+}
+
+// Request is a domain's request for reports.
+type Request[R Row] struct {
+	// To lists the destinations. The Opaque field of a mailto URL is the decoded address.
+	To      []*url.URL
+	Compose func(from string, t Tally[R]) (Letter, error)
+}
+
+// Subject identifies a report. The JSON names of this and the next two types are frozen.
+type Subject struct {
+	Domain string `json:"domain"`
+	Day    int64  `json:"day"` // since 1970, in UTC
+}
+
+// Tally holds the counts of one report.
+type Tally[R Row] struct {
+	Subject
+	Rows []R `json:"rows"`
+}
+
+// sums is the content of a shard.
+type sums[R Row] struct {
+	Cluster string     `json:"cluster,omitempty"`
+	Closed  int64      `json:"closed,omitempty"` // this day and earlier ones accept no more counts
+	Tallies []Tally[R] `json:"tallies,omitempty"`
+}
+
+// Reporter counts a node's events and, on the leader, sends the reports.
+type Reporter[R Row] struct {
+	cfg   Config
+	kind  Kind[R]
+	table *domaintable.Table[sums[R]]
+
+	mu     sync.Mutex
+	counts map[Subject][]R
+	rows   int
+	lost   int64 // events that the limits have excluded since the last merge
+}
+
+// New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
+func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	return &Reporter[R]{cfg: cfg, kind: kind, table: domaintable.New[sums[R]](cfg.Store, kind.Name), counts: map[Subject][]R{}}
+}
+
+func dayOf(t time.Time) int64 { return t.Unix() / 86400 }
+
+// Count adds a row to a domain's report for today, in memory.
+func (r *Reporter[R]) Count(domain string, one R) { r.count(Subject{domain, dayOf(r.cfg.Now())}, one) }
+
+func (r *Reporter[R]) count(of Subject, more ...R) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, one := range more {
+		old := r.counts[of]
+		rows, ok := r.kind.Add(old, one, r.rows < MaxRows)
+		if !ok {
+			r.lost += one.Events()
+			continue
+		}
+		r.counts[of] = rows
+		r.rows += len(rows) - len(old)
+	}
+}
+
+// Run merges and reports shortly after every full hour, until ctx ends.
+func (r *Reporter[R]) Run(ctx context.Context) {
+	offset := time.Minute + rand.N(10*time.Minute) // keeps the nodes' writes apart
+	for {
+		now := r.cfg.Now()
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(now.Add(-offset).Truncate(time.Hour).Add(time.Hour + offset).Sub(now)):
+		}
+		if err := r.Step(ctx); err != nil && ctx.Err() == nil {
+			r.cfg.Log.Warn("could not store or send all reports", "kind", r.kind.Name, "err", err)
+		}
+	}
+}
+
+// Step merges this node's counts and sends the reports that are due.
+func (r *Reporter[R]) Step(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 45*time.Minute)
+	defer cancel()
+	return errors.Join(r.merge(ctx, true), r.report(ctx))
+}
+
+// Flush stores this node's counts without waiting for DNS.
+func (r *Reporter[R]) Flush(ctx context.Context) error { return r.merge(ctx, false) }
+
+// merge moves this node's counts into the directory. With filter, it omits the domains
+// that ask for no reports.
+func (r *Reporter[R]) merge(ctx context.Context, filter bool) error {
+	r.mu.Lock()
+	counts, lost := r.counts, r.lost
+	r.counts, r.rows, r.lost = map[Subject][]R{}, 0, 0
+	r.mu.Unlock()
+
+	var (
+		mu      sync.Mutex
+		shards  [domaintable.Count][]Tally[R]
+		lookups errgroup.Group
+	)
+	lookups.SetLimit(parallel)
+	// Slow name servers must leave time for the writes.
+	dnsCtx, cancel := context.WithTimeout(ctx, 5*time.Minute)
+	defer cancel()
+	for of, rows := range counts {
+		lookups.Go(func() error {
+			if filter && dnsCtx.Err() == nil {
+				// After a DNS failure the counts are kept, and the leader asks again.
+				if req, err := r.kind.Request(dnsCtx, of.Domain); err == nil && len(req.To) == 0 {
+					return nil
+				}
+			}
+			i, err := r.table.Of(of.Domain)
+			if err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				shards[i] = append(shards[i], Tally[R]{of, rows})
+			}
+			return err
+		})
+	}
+	err := lookups.Wait()
+	for i, tallies := range shards {
+		if len(tallies) == 0 {
+			continue
+		}
+		proposed := false
+		if err == nil {
+			var excluded int64
+			err = r.table.Change(ctx, i, func(s *sums[R]) {
+				proposed = true
+				r.expire(s)
+				excluded = s.add(tallies, r.kind.Add)
+			}, func(s *sums[R]) { excluded += s.evict() })
+			lost += excluded
+		}
+		// A failed proposal may still commit. Losing its counts is better than doubling them.
+		if !proposed {
+			for _, t := range tallies {
+				r.count(t.Subject, t.Rows...)
+			}
+		}
+	}
+	if lost > 0 {
+		r.cfg.Log.Warn("reports omit events that were late or exceeded the limits", "kind", r.kind.Name, "events", lost)
+	}
+	return err
+}
+
+// expire removes the counts that must never be reported: those of a former incarnation,
+// which may have reported them, and those from before yesterday, whose operation ids the
+// queue may have forgotten.
+func (r *Reporter[R]) expire(s *sums[R]) {
+	if s.Cluster != r.cfg.Cluster {
+		*s = sums[R]{Cluster: r.cfg.Cluster}
+	}
+	yesterday := dayOf(r.cfg.Now()) - 1
+	s.Tallies = slices.DeleteFunc(s.Tallies, func(t Tally[R]) bool { return t.Day < yesterday })
+}
+
+// add adds a node's counts and returns the number of events that it had to exclude.
+func (s *sums[R]) add(tallies []Tally[R], add func([]R, R, bool) ([]R, bool)) (excluded int64) {
+	for _, t := range tallies {
+		i := slices.IndexFunc(s.Tallies, func(old Tally[R]) bool { return old.Subject == t.Subject })
+		if i < 0 && t.Day > s.Closed {
+			i, s.Tallies = len(s.Tallies), append(s.Tallies, Tally[R]{Subject: t.Subject})
+		}
+		for _, one := range t.Rows {
+			ok := false
+			if t.Day > s.Closed {
+				s.Tallies[i].Rows, ok = add(s.Tallies[i].Rows, one, true)
+			}
+			if !ok {
+				excluded += one.Events()
+			}
+		}
+	}
+	return excluded
+}
+
+// evict removes the newest Tally[R] and returns the number of its events.
+func (s *sums[R]) evict() (events int64) {
+	last := len(s.Tallies) - 1
+	for _, one := range s.Tallies[last].Rows {
+		events += one.Events()
+	}
+	s.Tallies = s.Tallies[:last]
+	return events
+}

@@ -1,0 +1,444 @@
+package queue
+
+import (
+	"container/heap"
+	"context"
+	"errors"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Client makes SMTP transactions. *smtpclient.Client implements it.
+type Client interface {
+	Resolve(ctx context.Context, domain string) (*smtpclient.Destination, *smtpclient.Result)
+	Send(ctx context.Context, d *smtpclient.Destination, m *smtpclient.Message) smtpclient.Outcome
+	Check(ctx context.Context) smtpclient.Health
+}
+
+// Config configures a Runner. All fields but MailLog, DelayNotice, Limits and Local
+// are required.
+type Config struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Client Client
+	Groups func() []cluster.GroupID // the mail groups on this node
+	Self   cluster.NodeID
+	Host   string // this node's name in notices
+
+	// ReplyTimeout is how long Client waits for the reply to the final dot. A claim
+	// lasts 1.5 times as long, an unrenewed attempt without a claim a tenth, and a node
+	// waits a sixtieth for the node that goes first.
+	ReplyTimeout time.Duration
+	// Retry lists the waits between attempts. The last one repeats, with jitter.
+	Retry []time.Duration
+	// DelayNotice and Lifetime are the ages at which the sender gets a notice (0: never)
+	// and a bounce.
+	DelayNotice, Lifetime time.Duration
+	Limits                commit.SendLimits
+
+	// Local delivers an entry to one recipient in a domain of this cluster, once for each
+	// op. Sieve scripts create such entries.
+	Local func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result
+
+	Log     *slog.Logger
+	MailLog *maillog.Log
+}
+
+const (
+	maxAttempts = 200 // concurrent attempts of a node, until their results are committed
+	maxLookups  = 100 // domains that are being resolved
+	checkEvery  = 10 * time.Minute
+	syncEvery   = 30 * time.Second // for groups that were added to this node
+
+	// maxPerAccount bounds an account's transactions, which slow servers can stretch to hours.
+	maxPerAccount = maxAttempts / 2
+)
+
+// Runner sends queue entries from this node. It is safe for concurrent use.
+type Runner struct {
+	cfg    Config
+	wake   chan struct{}
+	work   sync.WaitGroup
+	health atomic.Pointer[smtpclient.Health]
+	stats  counters
+	start  time.Time // of New, with its monotonic reading
+
+	// results outlives Run's context, so that a stopping node still records replies.
+	results     context.Context
+	stopResults context.CancelFunc
+
+	// news collects the changes from apply, which must not wait for the runner.
+	newsMu sync.Mutex
+	news   map[key]mailstore.Schedule
+	resets map[cluster.GroupID]bool
+
+	mu     sync.Mutex
+	items  map[key]*item
+	timers timers
+	// ahead holds, for each loaded group, by how many milliseconds its state time is
+	// ahead of readClock.
+	ahead   map[cluster.GroupID]int64
+	domains map[string][]*item // items that wait for their domain's lookup
+	lookups chan struct{}
+	dests   map[string]*destination
+	active  map[mailstore.AccountID]int // transactions by account
+	running int
+}
+
+// New returns a Runner. It does nothing until Run is called.
+func New(cfg Config) *Runner {
+	r := &Runner{
+		cfg: cfg, start: time.Now(), wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
+		news: map[key]mailstore.Schedule{}, resets: map[cluster.GroupID]bool{}, items: map[key]*item{},
+		ahead: map[cluster.GroupID]int64{}, domains: map[string][]*item{}, dests: map[string]*destination{},
+		active: map[mailstore.AccountID]int{},
+	}
+	r.results, r.stopResults = context.WithCancel(context.Background())
+	r.health.Store(&smtpclient.Health{CanSend: true})
+	return r
+}
+
+// Changed receives the changed entries of a group (state.Mail.OnQueue).
+func (r *Runner) Changed(g cluster.GroupID, changed []mailstore.Schedule) {
+	r.newsMu.Lock()
+	for _, s := range changed {
+		r.news[key{g, s.ID}] = s
+	}
+	r.newsMu.Unlock()
+	r.kick()
+}
+
+// Reset makes the runner read a group's queue again, after its state was replaced.
+func (r *Runner) Reset(g cluster.GroupID) {
+	r.newsMu.Lock()
+	r.resets[g] = true
+	for k := range r.news {
+		if k.group == g {
+			delete(r.news, k)
+		}
+	}
+	r.newsMu.Unlock()
+	r.kick()
+}
+
+func (r *Runner) kick() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Outgoing returns the parameters for queueing an account's message on this node.
+func (r *Runner) Outgoing(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
+	return &commit.Outgoing{Account: a, Envelope: e, Limits: r.cfg.Limits, Node: r.cfg.Self, Pass: !r.health.Load().CanSend}
+}
+
+// Run sends mail until ctx ends. It then aborts the attempts that have not sent their
+// final dot, and waits up to grace for all results to be committed.
+func (r *Runner) Run(ctx context.Context, grace time.Duration) {
+	go r.watchHealth(ctx)
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for ctx.Err() == nil {
+		r.follow()
+		timer.Reset(min(r.step(ctx), syncEvery))
+		select {
+		case <-ctx.Done():
+		case <-timer.C:
+		case <-r.wake:
+		}
+	}
+	done := make(chan struct{})
+	go func() { r.work.Wait(); close(done) }()
+	timer.Reset(grace)
+	select {
+	case <-done:
+	case <-timer.C:
+		r.cfg.Log.Warn("stopping before all replies of other mail servers are recorded; those messages may be sent twice")
+	}
+	r.stopResults()
+}
+
+// watchHealth checks whether this node can send, and logs each new warning.
+func (r *Runner) watchHealth(ctx context.Context) {
+	tick := time.NewTicker(checkEvery)
+	defer tick.Stop()
+	for {
+		h := r.cfg.Client.Check(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		before := r.health.Swap(&h)
+		for _, w := range h.Warnings {
+			if !slices.Contains(before.Warnings, w) {
+				r.cfg.Log.Warn("outbound mail: " + w)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+// follow brings the items up to date with the state.
+func (r *Runner) follow() {
+	r.newsMu.Lock()
+	news, resets := r.news, r.resets
+	r.news, r.resets = map[key]mailstore.Schedule{}, map[cluster.GroupID]bool{}
+	r.newsMu.Unlock()
+
+	groups := r.cfg.Groups()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for g := range resets {
+		delete(r.ahead, g)
+	}
+	for g, ahead := range r.ahead {
+		r.ahead[g] = max(ahead, int64(r.cfg.Lookup.Time(g))-r.readClock())
+	}
+	// A load reads a state that is at least as new as the news, so it comes second.
+	for k, s := range news {
+		if _, loaded := r.ahead[k.group]; loaded {
+			r.update(k, s)
+		}
+	}
+	for _, g := range groups {
+		if _, loaded := r.ahead[g]; !loaded {
+			r.load(g)
+		}
+	}
+}
+
+// load replaces the items of a group. After an error, the next call of follow retries.
+func (r *Runner) load(g cluster.GroupID) {
+	for k := range r.items {
+		if k.group == g {
+			r.update(k, mailstore.Schedule{Done: true})
+		}
+	}
+	r.ahead[g] = max(0, int64(r.cfg.Lookup.Time(g))-r.readClock())
+	if err := r.cfg.Lookup.Schedules(g, func(s mailstore.Schedule) { r.update(key{g, s.ID}, s) }); err != nil {
+		delete(r.ahead, g)
+		if !errors.Is(err, cluster.ErrUnavailable) {
+			r.cfg.Log.Error("could not read the outbound queue", "group", g, "err", err)
+		}
+	}
+}
+
+// readClock returns the milliseconds since the Unix epoch by a clock that ignores steps of
+// the wall clock after New, so that a step back does not stall the queue (H21).
+func (r *Runner) readClock() int64 { return r.start.UnixMilli() + time.Since(r.start).Milliseconds() }
+
+// local converts a group's state time to this node's monotonic clock.
+func (r *Runner) local(g cluster.GroupID, ms uint64) time.Time {
+	return r.start.Add(time.Duration(int64(ms)-r.ahead[g]-r.start.UnixMilli()) * time.Millisecond)
+}
+
+// update records an entry's new schedule.
+func (r *Runner) update(k key, s mailstore.Schedule) {
+	it := r.items[k]
+	if it == nil {
+		it = &item{key: k, timer: none, slot: none}
+		r.items[k] = it
+	}
+	r.unlink(it)
+	if it.Schedule, it.skipped, it.route = s, nil, nil; !it.busy {
+		r.plan(it, 0)
+	}
+}
+
+// plan sets an idle item's timer, at least wait from now, or forgets a finished one.
+func (r *Runner) plan(it *item, wait time.Duration) {
+	switch {
+	case it.Done:
+		delete(r.items, it.key)
+	case it.Hold == mailstore.NotHeld:
+		at := r.local(it.group, it.Due).Add(r.turn(it))
+		if earliest := time.Now().Add(wait); wait > 0 && at.Before(earliest) {
+			at = earliest
+		}
+		r.setTimer(it, at)
+	}
+}
+
+// mine reports whether this node goes first for an item.
+func (r *Runner) mine(it *item) bool { return it.Node == r.cfg.Self && it.Passes == 0 }
+
+// turn returns how long after the due time this node waits for the others. The same
+// node retries, because greylisting goes by its address.
+func (r *Runner) turn(it *item) time.Duration {
+	grace := r.cfg.ReplyTimeout / 60
+	jitter := rand.N(grace/10 + 1)
+	switch {
+	case !r.health.Load().CanSend && it.Passes == 0:
+		return 3*grace + jitter
+	case !r.health.Load().CanSend, it.Passes > 0 && it.Node == r.cfg.Self:
+		return grace + jitter
+	case r.mine(it):
+		return 0
+	case it.Passes > 0:
+		return jitter
+	}
+	return grace + jitter
+}
+
+// step handles due timers, starts attempts, and returns the time until the next work.
+func (r *Runner) step(ctx context.Context) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	// The limit lets attempts start and news arrive while a large queue is being read.
+	for n := 0; n < 256 && len(r.timers) > 0 && !r.timers[0].at.After(time.Now()); n++ {
+		it := heap.Pop(&r.timers).(*item)
+		if d := it.dest; d == nil {
+			r.resolve(ctx, it)
+		} else if d.down(time.Now()) {
+			r.unlink(it)
+			it.skipped = new(d.last)
+			r.destination(skippedKey).add(it, r.mine(it))
+		}
+	}
+	next := r.dispatch(ctx)
+	if len(r.timers) > 0 {
+		next = min(next, time.Until(r.timers[0].at))
+	}
+	return next
+}
+
+// resolve finds an item's destination in the background. Items of one domain share the
+// lookup.
+func (r *Runner) resolve(ctx context.Context, it *item) {
+	it.busy = true
+	if it.domain == "" {
+		// Opening an entry may wait for the directory.
+		r.mu.Unlock()
+		e, err := r.cfg.Lookup.Entry(ctx, it.group, it.id)
+		r.mu.Lock()
+		if err != nil {
+			r.release(it, r.afterError(it.key, err))
+			return
+		}
+		it.domain = e.Domain()
+	}
+	domain := it.domain
+	if r.domains[domain] = append(r.domains[domain], it); len(r.domains[domain]) > 1 {
+		return
+	}
+	r.work.Go(func() {
+		r.lookups <- struct{}{}
+		name := r.lookUp(ctx, domain).name
+		<-r.lookups
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		defer r.kick()
+		for _, it := range r.domains[domain] {
+			r.place(it, name)
+		}
+		delete(r.domains, domain)
+	})
+}
+
+// lookUp finds a domain's destination. A domain without one is its own destination, where
+// attempts record the failure.
+func (r *Runner) lookUp(ctx context.Context, domain string) *route {
+	if r.served(domain) {
+		return &route{name: localKey}
+	}
+	d, failure := r.cfg.Client.Resolve(ctx, domain)
+	if failure != nil {
+		return &route{name: "!" + domain, failure: failure}
+	}
+	return &route{name: d.Key, dest: d}
+}
+
+// place makes a busy item wait at the destination that its lookup has found.
+func (r *Runner) place(it *item, name string) {
+	if it.Done || it.Hold != mailstore.NotHeld || r.local(it.group, it.Due).After(time.Now()) {
+		r.release(it, 0) // it changed during the lookup
+		return
+	}
+	it.busy = false
+	d := r.destination(name)
+	if it.Urgent {
+		d.until = time.Time{}
+	}
+	if d.add(it, r.mine(it)); d.failures > 0 {
+		r.setDeadline(it)
+	}
+}
+
+// setDeadline makes an item that waits for a dead destination wake up for its delay
+// notice or its expiry.
+func (r *Runner) setDeadline(it *item) {
+	if it.dest.down(time.Now()) {
+		it.route = nil // the next probe needs a fresh answer
+	}
+	age := r.cfg.Lifetime
+	if !it.Noticed && r.cfg.DelayNotice > 0 {
+		age = min(age, r.cfg.DelayNotice)
+	}
+	r.setTimer(it, r.local(it.group, it.Created).Add(age+r.turn(it)))
+}
+
+// release makes a busy item idle.
+func (r *Runner) release(it *item, wait time.Duration) {
+	it.busy, it.skipped, it.route = false, nil, nil
+	r.plan(it, wait)
+}
+
+// afterError logs an unexpected error about an entry and returns the wait until this
+// node looks at the entry again.
+func (r *Runner) afterError(k key, err error) time.Duration {
+	for _, expected := range []error{lookup.ErrNoEntry, mailstore.ErrConflict, cluster.ErrUnavailable, cluster.ErrStopped, context.Canceled} {
+		if errors.Is(err, expected) {
+			return r.cfg.ReplyTimeout / 600
+		}
+	}
+	r.cfg.Log.Error("could not process an entry of the outbound queue", "entry", k.id, "err", err)
+	return r.cfg.ReplyTimeout / 10
+}
+
+// dispatch starts attempts, one destination after the other, and returns the time until
+// the next dead destination may be tried.
+func (r *Runner) dispatch(ctx context.Context) time.Duration {
+	now, next := time.Now(), syncEvery
+	for started := true; started; {
+		started = false
+		for name, d := range r.dests {
+			switch {
+			case d.down(now):
+				next = min(next, d.until.Sub(now))
+			case len(d.lanes) == 0:
+				if d.active == 0 && now.Sub(d.used) > r.cfg.Retry[0] {
+					delete(r.dests, name)
+				}
+			case d.active < d.window && r.running < maxAttempts:
+				it := d.next(r.active)
+				if it == nil {
+					continue
+				}
+				r.unlink(it)
+				it.busy, d.used, started = true, now, true
+				d.active++
+				d.running[it.Account]++
+				r.active[it.Account]++
+				r.running++
+				a := &attempt{r: r, item: it, key: it.key, account: it.Account, domain: it.domain, dest: d, skipped: it.skipped, route: it.route}
+				r.work.Go(func() { a.run(ctx) })
+			}
+		}
+	}
+	return next
+}

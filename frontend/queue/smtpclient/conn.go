@@ -1,0 +1,297 @@
+package smtpclient
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/base64"
+	"errors"
+	"net"
+	"net/netip"
+	"syscall"
+	"time"
+)
+
+const quitTimeout = time.Second
+
+// conn is an SMTP connection. One goroutine uses it at a time; any may call abort.
+type conn struct {
+	tcp           *net.TCPConn
+	stream        net.Conn // tcp, or TLS over it
+	in            *bufio.Reader
+	local, remote netip.Addr
+	key           poolKey
+	ext           extensions
+	security      string
+	opened        time.Time
+	messages      int64
+	expiry        *time.Timer // set once the connection has been idle
+}
+
+func (c *conn) write(b []byte, deadline time.Time) error {
+	if err := c.stream.SetWriteDeadline(deadline); err != nil {
+		return err
+	}
+	_, err := c.stream.Write(b)
+	return err
+}
+
+func (c *conn) read(timeout time.Duration) (reply, error) {
+	if err := c.stream.SetReadDeadline(time.Now().Add(timeout)); err != nil {
+		return reply{}, err
+	}
+	return readReply(c.in)
+}
+
+func (c *conn) ask(command string, timeout time.Duration) (reply, error) {
+	if err := c.write([]byte(command+"\r\n"), time.Now().Add(timeout)); err != nil {
+		return reply{}, err
+	}
+	return c.read(timeout)
+}
+
+// abort resets the connection. The kernel drops unsent bytes, so a final dot cannot leave
+// after the attempt has ended.
+func (c *conn) abort() {
+	if c.tcp.SetLinger(0) == nil { // it fails only on a closed connection
+		c.tcp.Close()
+	}
+}
+
+func (c *conn) quit() {
+	if _, err := c.ask("QUIT", quitTimeout); err != nil {
+		c.abort()
+		return
+	}
+	c.stream.Close()
+}
+
+// setback is the reason why a host gave no usable session.
+type setback struct {
+	Result
+	answered bool   // the host works, but not for this message or this domain's policy
+	local    bool   // another node may succeed
+	busy     bool   // 421
+	tls      string // result type for TLS reports, if TLS failed
+	retry    bool   // another kind of handshake may work
+}
+
+// trouble describes an error or an unexpected reply before the first transaction.
+// A 5yz reply here concerns the host or our address, not the message, so it defers.
+func trouble(host, stage string, rep reply, err error) *setback {
+	if err != nil {
+		return &setback{Result: reason("4.4.2", "connection to %s failed during %s: %v", host, stage, err)}
+	}
+	r := rep.result(host)
+	return &setback{Result: r.deferred(), local: rep.code >= 500 || blamesAddress(r), busy: rep.code == 421}
+}
+
+// handshake is a way to set up TLS, from best to worst.
+type handshake int
+
+const (
+	modern handshake = iota
+	compatible
+	cleartext
+)
+
+// connect returns a session that meets the target's demand.
+func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
+	report := t.demand.report
+	defer func() {
+		if report.ReceivingIP != "" && ctx.Err() == nil {
+			c.observe(report)
+		}
+	}()
+	how := modern
+	if t.relay != nil && t.relay.TLS == "none" {
+		how = cleartext
+	}
+	for {
+		cn, fail := c.open(ctx, t)
+		if fail != nil {
+			return nil, fail
+		}
+		stop := context.AfterFunc(ctx, cn.abort)
+		flaw, fail := c.greet(cn, t, how)
+		stop()
+		if fail != nil {
+			flaw = fail.tls
+		}
+		if how != cleartext && (fail == nil || fail.tls != "") {
+			report.Failure, report.SendingIP, report.ReceivingIP = flaw, cn.local.String(), cn.remote.String()
+		}
+		if fail == nil {
+			return cn, nil
+		}
+		c.pool.quit(cn)
+		switch {
+		case fail.retry && how == modern:
+			how = compatible
+		case fail.tls != "" && !t.demand.encrypt && how != cleartext:
+			how = cleartext
+		default:
+			return nil, fail
+		}
+	}
+}
+
+// open makes the TCP connection.
+func (c *Client) open(ctx context.Context, t target) (*conn, *setback) {
+	addrs, port := []netip.Addr{t.addr}, uint16(c.cfg.Port)
+	if t.relay != nil {
+		var err error
+		if addrs, err = c.cfg.Resolver.System().LookupNetIP(ctx, "ip", t.host); err != nil {
+			return nil, &setback{Result: reason("4.4.3", "%v", err)}
+		}
+		port = t.relay.port
+	}
+	tcp, err := c.dial(ctx, port, addrs...)
+	if err != nil {
+		local := errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES)
+		return nil, &setback{Result: reason("4.4.1", "cannot connect to %s: %v", t.host, err), local: local}
+	}
+	ip := func(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
+	return &conn{
+		tcp: tcp, stream: tcp, in: bufio.NewReaderSize(tcp, maxReplyLine), local: ip(tcp.LocalAddr()), remote: ip(tcp.RemoteAddr()),
+		key: t.key(), security: "none", opened: time.Now(),
+	}, nil
+}
+
+// greet leads a new connection to the point where MAIL can follow. flaw is the result
+// type of a TLS problem that the demand tolerates.
+func (c *Client) greet(cn *conn, t target, how handshake) (flaw string, fail *setback) {
+	implicit := t.relay != nil && t.relay.TLS == "implicit"
+	if implicit {
+		if flaw, fail = c.secure(cn, t, how); fail != nil {
+			return "", fail
+		}
+	}
+	if rep, err := cn.read(c.limit.command); err != nil || !rep.ok() {
+		return "", trouble(t.host, "the greeting", rep, err)
+	}
+	if fail = c.hello(cn, t.host); fail != nil {
+		return "", fail
+	}
+	if !implicit && how != cleartext {
+		if flaw, fail = c.startTLS(cn, t, how); fail != nil {
+			return "", fail
+		}
+	}
+	if t.demand.encrypt && cn.security == "none" {
+		return "", t.unsafe("starttls-not-supported", "it does not offer STARTTLS")
+	}
+	if t.relay != nil && t.relay.User != "" {
+		return flaw, c.login(cn, t.relay)
+	}
+	return flaw, nil
+}
+
+func (c *Client) hello(cn *conn, host string) *setback {
+	name := c.family(cn.remote).Hello
+	rep, err := cn.ask("EHLO "+name, c.limit.command)
+	cn.ext = parseExtensions(rep)
+	if err == nil && rep.code >= 500 { // RFC 5321 section 3.2
+		cn.ext = extensions{}
+		if old, err := cn.ask("HELO "+name, c.limit.command); err == nil && old.ok() {
+			return nil
+		}
+	}
+	if err != nil || !rep.ok() {
+		return trouble(host, "EHLO", rep, err)
+	}
+	return nil
+}
+
+func (c *Client) startTLS(cn *conn, t target, how handshake) (flaw string, fail *setback) {
+	if !cn.ext.startTLS {
+		return "starttls-not-supported", nil
+	}
+	rep, err := cn.ask("STARTTLS", c.limit.command)
+	switch {
+	case err != nil:
+		return "", t.unsafe("validation-failure", "STARTTLS failed: "+err.Error())
+	case rep.code == 421:
+		return "", trouble(t.host, "STARTTLS", rep, nil)
+	case !rep.ok():
+		return "", t.unsafe("starttls-not-supported", "it refused STARTTLS: "+rep.String())
+	}
+	if flaw, fail = c.secure(cn, t, how); fail != nil {
+		return "", fail
+	}
+	// In TLS 1.3, the server's refusal of the handshake arrives with the first read.
+	if fail = c.hello(cn, t.host); fail != nil && !fail.FromRemote {
+		fail.tls, fail.retry = "validation-failure", true
+	}
+	return flaw, fail
+}
+
+// secure performs the TLS handshake and checks the certificate.
+func (c *Client) secure(cn *conn, t target, how handshake) (flaw string, fail *setback) {
+	d := t.demand
+	// The demand checks the certificate below, before any command is sent.
+	cfg := &tls.Config{ServerName: cmp.Or(d.serverName, t.host), InsecureSkipVerify: true}
+	if how == compatible {
+		// Some middleboxes drop the large hello of post-quantum key exchange, and some
+		// servers have only RSA key exchange.
+		cfg.CurvePreferences = []tls.CurveID{tls.X25519, tls.CurveP256, tls.CurveP384, tls.CurveP521}
+		for _, s := range tls.CipherSuites() {
+			cfg.CipherSuites = append(cfg.CipherSuites, s.ID)
+		}
+		if !d.encrypt {
+			cfg.MinVersion = tls.VersionTLS10
+			cfg.CipherSuites = append(cfg.CipherSuites, tls.TLS_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_RSA_WITH_AES_256_GCM_SHA384,
+				tls.TLS_RSA_WITH_AES_128_CBC_SHA, tls.TLS_RSA_WITH_AES_256_CBC_SHA)
+		}
+	}
+	stream := tls.Client(cn.tcp, cfg)
+	err := cn.tcp.SetDeadline(time.Now().Add(c.limit.connect))
+	if err == nil {
+		err = stream.Handshake()
+	}
+	if err != nil {
+		cn.abort()
+		fail = t.unsafe("validation-failure", "the TLS handshake failed: "+err.Error())
+		fail.Result, fail.retry = fail.deferred(), true
+		return "", fail
+	}
+	// Reset drops any clear text that an attacker has put behind the reply to STARTTLS.
+	cn.stream = stream
+	cn.in.Reset(stream)
+	cn.security = "opportunistic"
+	switch flaw, err = d.verify(stream.ConnectionState().PeerCertificates, t.host, c.cfg.Roots); {
+	case d.level == "": // the result is only reported
+	case err != nil:
+		return "", t.unsafe(flaw, err.Error())
+	default:
+		cn.security = d.level
+	}
+	return flaw, nil
+}
+
+// login authenticates with PLAIN (RFC 4616) or LOGIN.
+func (c *Client) login(cn *conn, r *relay) *setback {
+	encode := func(s string) string { return base64.StdEncoding.EncodeToString([]byte(s)) }
+	var steps []string
+	switch {
+	case cn.security != "verified":
+		return &setback{Result: reason("4.7.0", "the login at %s requires verified TLS", r.name)}
+	case cn.ext.authPlain:
+		steps = []string{"AUTH PLAIN " + encode("\x00"+r.User+"\x00"+r.Password)}
+	case cn.ext.authLogin:
+		steps = []string{"AUTH LOGIN", encode(r.User), encode(r.Password)}
+	default:
+		return &setback{Result: reason("4.7.0", "%s offers neither AUTH PLAIN nor AUTH LOGIN", r.name)}
+	}
+	for i, step := range steps {
+		want := 334
+		if i == len(steps)-1 {
+			want = 235
+		}
+		if rep, err := cn.ask(step, c.limit.command); err != nil || rep.code != want {
+			return trouble(r.name, "AUTH", rep, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,234 @@
+package smtpclient
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"crypto/sha512"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+// demand is the security that a connection must have. The zero demand is opportunistic TLS.
+type demand struct {
+	encrypt bool   // no clear text
+	level   string // "dane", "mta-sts" or "verified": the certificate must pass verify
+	webPKI  bool   // verify uses the trusted authorities
+	final   bool   // REQUIRETLS: a host that cannot meet the demand will not get the message later
+
+	tlsa       []dns.TLSA
+	serverName string   // the TLSA base domain
+	names      []string // names that a certificate under a DANE trust anchor may have
+
+	id     string // equal for demands that accept the same connections
+	report TLSSession
+}
+
+// target is one address of a host, or a relay.
+type target struct {
+	host   string
+	addr   netip.Addr // zero for a relay
+	relay  *relay
+	demand *demand
+}
+
+func (t target) key() poolKey { return poolKey{t.host, t.addr, t.relay, t.demand.id} }
+
+// unsafe returns the setback for a host that does not meet its demand.
+func (t target) unsafe(resultType, why string) *setback {
+	code, rule := "4.7.5", "TLS"
+	switch {
+	case t.demand.level == "dane":
+		rule = "DANE"
+	case t.demand.level == "mta-sts":
+		rule = "MTA-STS"
+	case t.demand.final:
+		code, rule = "5.7.10", "REQUIRETLS"
+	}
+	r := reason(code, "%s failed for %s: %s", rule, t.host, why)
+	r.Remote = t.host
+	return &setback{Result: r, answered: t.relay == nil, tls: resultType}
+}
+
+// demandFor decides the security for an MX host: DANE, else MTA-STS, else opportunistic TLS
+// (RFC 8461 section 2). signed says whether DNSSEC validated the host's addresses.
+func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*demand, *setback) {
+	c, domain, required := a.client, a.destination.Domain, a.message.RequireTLS
+	d := &demand{}
+	if a.message.TLSOptional && !required { // not reported, or TLS reports would cause new ones
+		return d, nil
+	}
+	d.report = TLSSession{Domain: domain, PolicyType: "no-policy-found", MXHost: host}
+	refuse := func(resultType string, r Result) (*demand, *setback) {
+		if d.report.Failure = resultType; ctx.Err() == nil {
+			c.observe(d.report)
+		}
+		return nil, &setback{Result: r, answered: true}
+	}
+	if a.destination.secure {
+		records, base, err := c.lookupTLSA(ctx, host, signed)
+		if err != nil { // an attacker can cause this error, so it must not disable DANE
+			d.report.PolicyType = "tlsa"
+			return refuse("dnssec-invalid", reason("4.7.5", "DANE failed for %s: %v", host, err))
+		}
+		for _, r := range records {
+			d.encrypt, d.report.PolicyType = true, "tlsa" // even if none is usable (RFC 7672 section 2.2)
+			d.report.PolicyStrings = append(d.report.PolicyStrings, fmt.Sprintf("%d %d %d %X", r.Usage, r.Selector, r.Matching, r.Data))
+			if usable(r) {
+				d.tlsa = append(d.tlsa, r)
+			}
+		}
+		slices.Sort(d.report.PolicyStrings)
+		if len(d.tlsa) > 0 {
+			d.level, d.serverName, d.names = "dane", base, []string{base, host, domain}
+			d.id = base + " " + strings.Join(d.report.PolicyStrings, " ")
+			if slices.ContainsFunc(d.tlsa, func(r dns.TLSA) bool { return r.Usage == trustAnchor }) {
+				d.id += " " + domain
+			}
+			return d, nil
+		}
+	}
+	if !a.askedPolicy {
+		a.policy, a.policyErr = c.policy(ctx, domain)
+		a.askedPolicy = true
+	}
+	listed := a.policy.matches(host)
+	if mode := a.policy.Mode; mode == "enforce" || mode == "testing" {
+		d.report.PolicyType, d.report.PolicyStrings = "sts", a.policy.lines()
+		d.webPKI = listed
+		switch {
+		case mode == "enforce" && !listed:
+			return refuse("validation-failure", reason("4.7.5", "the MTA-STS policy of %s does not list %s", domain, host))
+		case mode == "enforce":
+			d.encrypt, d.level = true, "mta-sts"
+		case !listed:
+			d.report.Failure = "validation-failure"
+			c.observe(d.report)
+			d.report = TLSSession{}
+		}
+	}
+	if required && d.level == "" { // RFC 8689 section 4.2.1
+		if !a.destination.secure && !d.webPKI && host != domain {
+			r := reason("5.7.10", "REQUIRETLS failed: neither DNSSEC nor MTA-STS confirms that %s serves %s", host, domain)
+			if a.policyErr != nil {
+				r = r.deferred()
+			}
+			return nil, &setback{Result: r, answered: true}
+		}
+		d.encrypt, d.webPKI, d.final, d.level = true, true, true, "verified"
+	}
+	if d.encrypt {
+		d.id = cmp.Or(d.level, "encrypt")
+	}
+	return d, nil
+}
+
+// lookupTLSA returns a host's validated TLSA records and their base domain (RFC 7672 section
+// 2.2.2). It does not ask in unsigned zones, whose servers often fail on this record type.
+func (c *Client) lookupTLSA(ctx context.Context, host string, signed bool) ([]dns.TLSA, string, error) {
+	alias, aliasSigned, err := c.cfg.Resolver.Alias(ctx, host)
+	if err != nil {
+		return nil, "", err
+	}
+	var bases []string
+	if signed && alias != "" {
+		bases = append(bases, alias)
+	}
+	if signed || alias != "" && aliasSigned {
+		bases = append(bases, host)
+	}
+	for _, base := range bases {
+		records, secure, err := c.cfg.Resolver.TLSA(ctx, "_"+strconv.Itoa(c.cfg.Port)+"._tcp."+base)
+		if err != nil && !errors.Is(err, dns.ErrNoDomain) {
+			return nil, "", err
+		}
+		if secure && len(records) > 0 {
+			return records, base, nil
+		}
+	}
+	return nil, "", nil
+}
+
+// The TLSA usages that SMTP supports (RFC 7672 section 3.1).
+const (
+	trustAnchor = 2
+	endEntity   = 3
+)
+
+func usable(r dns.TLSA) bool {
+	sized := r.Matching == 0 && len(r.Data) > 0 || r.Matching == 1 && len(r.Data) == sha256.Size || r.Matching == 2 && len(r.Data) == sha512.Size
+	return (r.Usage == trustAnchor || r.Usage == endEntity) && r.Selector <= 1 && sized
+}
+
+func associated(r dns.TLSA, cert *x509.Certificate) bool {
+	data := cert.Raw
+	if r.Selector == 1 {
+		data = cert.RawSubjectPublicKeyInfo
+	}
+	switch r.Matching {
+	case 1:
+		return sha256.Sum256(data) == [sha256.Size]byte(r.Data)
+	case 2:
+		return sha512.Sum512(data) == [sha512.Size]byte(r.Data)
+	}
+	return bytes.Equal(data, r.Data)
+}
+
+// verify checks the server's certificates, of which a completed handshake has at least
+// one. With an error it returns the result type for TLS reports.
+func (d *demand) verify(chain []*x509.Certificate, host string, roots *x509.CertPool) (string, error) {
+	names := []string{host}
+	if d.level == "dane" {
+		var anchors []*x509.Certificate
+		for _, r := range d.tlsa {
+			if r.Usage == endEntity {
+				if associated(r, chain[0]) { // names and dates do not matter
+					return "", nil
+				}
+				continue
+			}
+			for _, cert := range chain[1:] {
+				if associated(r, cert) {
+					anchors = append(anchors, cert)
+				}
+			}
+			if r.Selector == 0 && r.Matching == 0 { // the server may omit an anchor that DNS holds in full
+				if cert, err := x509.ParseCertificate(r.Data); err == nil {
+					anchors = append(anchors, cert)
+				}
+			}
+		}
+		if len(anchors) == 0 {
+			return "validation-failure", errors.New("the certificate matches no TLSA record")
+		}
+		roots, names = certPool(anchors), d.names
+	} else if !d.webPKI {
+		return "", nil
+	}
+	if _, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: certPool(chain[1:])}); err != nil {
+		if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.Expired {
+			return "certificate-expired", err
+		}
+		return "certificate-not-trusted", err
+	}
+	if !slices.ContainsFunc(names, func(name string) bool { return chain[0].VerifyHostname(name) == nil }) {
+		return "certificate-host-mismatch", fmt.Errorf("the certificate is not valid for %s", names[0])
+	}
+	return "", nil
+}
+
+func certPool(certs []*x509.Certificate) *x509.CertPool {
+	pool := x509.NewCertPool()
+	for _, cert := range certs {
+		pool.AddCert(cert)
+	}
+	return pool
+}

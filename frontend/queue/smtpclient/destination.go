@@ -1,0 +1,191 @@
+package smtpclient
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/idna"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+const maxHosts = 10
+
+// Destination is the next hop for a domain. It does not change, so goroutines may share it.
+type Destination struct {
+	Key    string // equal for domains with the same best MX hosts or the same relay
+	Domain string // lower-case ASCII
+
+	relay  *relay
+	hosts  []dns.MX // by preference
+	secure bool     // DNSSEC validated the MX lookup
+}
+
+// Resolve finds the destination of a domain (RFC 5321 section 5.1). If there is none, it
+// returns the result for all recipients.
+func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Result) {
+	none := func(code, format string, a ...any) (*Destination, *Result) {
+		return nil, new(reason(code, format, a...))
+	}
+	name, err := asciiDomain(domain)
+	if r := cmp.Or(c.relays[name], c.relays[""]); r != nil {
+		return &Destination{Key: "relay " + r.Host + " " + r.TLS + " " + r.User, Domain: name, relay: r}, nil
+	}
+	if err != nil || !hostName(name) {
+		return none("5.1.2", "%q is not a valid mail domain", domain)
+	}
+	hosts, secure, err := c.cfg.Resolver.MX(ctx, name)
+	if errors.Is(err, dns.ErrNoDomain) {
+		return none("5.1.2", "the domain %s does not exist", name)
+	}
+	if err != nil {
+		return none("4.4.3", "%v", err)
+	}
+	if len(hosts) == 0 {
+		addrs, _, err := c.cfg.Resolver.Addrs(ctx, name)
+		if err != nil {
+			return none("4.4.3", "%v", err)
+		}
+		if len(addrs) == 0 {
+			return none("5.1.2", "the domain %s has no mail server", name)
+		}
+		hosts = []dns.MX{{Host: name}}
+	}
+	if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Host == "" }); len(hosts) == 0 {
+		return none("5.1.10", "the domain %s accepts no mail (null MX)", name)
+	}
+	if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return !hostName(h.Host) }); len(hosts) == 0 {
+		return none("5.4.4", "no MX record of %s has a valid host name", name)
+	}
+	if i := slices.IndexFunc(hosts, func(h dns.MX) bool { return c.ownName(h.Host) }); i >= 0 {
+		own := hosts[i].Preference
+		if hosts = slices.DeleteFunc(hosts, func(h dns.MX) bool { return h.Preference >= own }); len(hosts) == 0 {
+			return none("5.4.6", "mail for %s loops back to this server", name)
+		}
+	}
+	d := &Destination{Key: hosts[0].Host, Domain: name, hosts: hosts[:min(len(hosts), maxHosts)], secure: secure}
+	for _, h := range d.hosts[1:] {
+		if h.Preference == hosts[0].Preference {
+			d.Key += "," + h.Host
+		}
+	}
+	return d, nil
+}
+
+func (c *Client) ownName(host string) bool {
+	return strings.EqualFold(host, c.cfg.Hostname) || strings.EqualFold(host, c.cfg.IPv4.Hello) || strings.EqualFold(host, c.cfg.IPv6.Hello)
+}
+
+// shuffled returns the hosts by preference, and those of equal preference in random order.
+func (d *Destination) shuffled() []dns.MX {
+	if len(d.hosts) == 1 {
+		return d.hosts
+	}
+	hosts := slices.Clone(d.hosts)
+	shuffle(hosts)
+	slices.SortStableFunc(hosts, func(a, b dns.MX) int { return cmp.Compare(a.Preference, b.Preference) })
+	return hosts
+}
+
+func shuffle[T any](s []T) {
+	rand.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
+}
+
+// alternate shuffles addresses so that the two families take turns.
+func alternate(addrs []netip.Addr) {
+	shuffle(addrs)
+	for i := 1; i < len(addrs); i++ {
+		if j := slices.IndexFunc(addrs[i:], func(a netip.Addr) bool { return a.Is4() != addrs[i-1].Is4() }); j > 0 {
+			addrs[i], addrs[i+j] = addrs[i+j], addrs[i]
+		}
+	}
+}
+
+func isASCII(s string) bool {
+	return !strings.ContainsFunc(s, func(r rune) bool { return r >= 0x80 })
+}
+
+func asciiDomain(domain string) (string, error) {
+	if isASCII(domain) {
+		return strings.ToLower(domain), nil
+	}
+	return idna.Lookup.ToASCII(domain)
+}
+
+// hostName reports whether s is a DNS name in lower case. It accepts underscores, which
+// occur in real MX names.
+func hostName(s string) bool {
+	for label := range strings.SplitSeq(s, ".") {
+		if label == "" || len(label) > 63 || strings.ContainsFunc(label, func(r rune) bool {
+			return (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' && r != '_'
+		}) {
+			return false
+		}
+	}
+	return len(s) <= 253
+}
+
+// internal lists the networks beyond netip's private ones that can lead to internal hosts.
+var internal = []netip.Prefix{
+	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("100.64.0.0/10"), netip.MustParsePrefix("192.0.0.0/24"),
+	netip.MustParsePrefix("198.18.0.0/15"), netip.MustParsePrefix("240.0.0.0/4"), netip.MustParsePrefix("::/96"),
+	netip.MustParsePrefix("64:ff9b:1::/48"), netip.MustParsePrefix("2002::/16"), netip.MustParsePrefix("fec0::/10"),
+}
+
+var nat64 = netip.MustParsePrefix("64:ff9b::/96")
+
+func public(addr netip.Addr) bool {
+	if nat64.Contains(addr) {
+		addr = netip.AddrFrom4([4]byte(addr.AsSlice()[12:]))
+	}
+	return addr.IsGlobalUnicast() && !addr.IsPrivate() &&
+		!slices.ContainsFunc(internal, func(p netip.Prefix) bool { return p.Contains(addr) })
+}
+
+// Forbidden reports whether an address from a stranger's DNS zone must not be dialed.
+func (c *Client) Forbidden(addr netip.Addr) bool {
+	switch {
+	case c.cfg.LoopbackOnly:
+		return !addr.IsLoopback()
+	case c.cfg.AllowPrivate:
+		return !addr.IsLoopback() && !addr.IsGlobalUnicast()
+	}
+	return !public(addr)
+}
+
+// source returns the local address of a connection to addr. It sends no packet.
+func (c *Client) source(addr netip.Addr) (netip.Addr, error) {
+	if s := c.family(addr).Source; s.IsValid() {
+		return s, nil
+	}
+	probe, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, 25)))
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer probe.Close()
+	return probe.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
+}
+
+// dial connects to the first address that answers.
+func (c *Client) dial(ctx context.Context, port uint16, addrs ...netip.Addr) (*net.TCPConn, error) {
+	err := errors.New("the host has no usable address")
+	alternate(addrs)
+	for _, addr := range addrs[:min(len(addrs), maxAddresses)] {
+		addr = addr.Unmap()
+		dialer := net.Dialer{Timeout: c.limit.connect}
+		if s := c.family(addr).Source; s.IsValid() {
+			dialer.LocalAddr = &net.TCPAddr{IP: s.AsSlice(), Zone: s.Zone()}
+		}
+		var conn net.Conn
+		if conn, err = dialer.DialContext(ctx, "tcp", netip.AddrPortFrom(addr, port).String()); err == nil {
+			return conn.(*net.TCPConn), nil
+		}
+	}
+	return nil, err
+}

@@ -1,0 +1,117 @@
+package smtpclient
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+var quotedString = regexp.MustCompile(`^"([^"\\]|\\.)*"$`)
+
+// wireAddress returns an address as it stands between the angle brackets of a command,
+// or false if it cannot be sent. The result is ASCII unless the local part is not.
+func wireAddress(address string) (string, bool) {
+	at := strings.LastIndexByte(address, '@')
+	if at < 1 || len(address) > 512 || !utf8.ValidString(address) || strings.ContainsFunc(address, unicode.IsControl) {
+		return "", false
+	}
+	local, domain := address[:at], address[at+1:]
+	if !isASCII(domain) {
+		var err error
+		if domain, err = asciiDomain(domain); err != nil {
+			return "", false
+		}
+	}
+	if domain == "" || strings.ContainsAny(domain, ` <>"\`) {
+		return "", false
+	}
+	atoms := !strings.ContainsAny(local, ` "(),:;<>@[\]`) && !strings.Contains("."+local+".", "..")
+	if !atoms && !quotedString.MatchString(local) {
+		local = `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(local) + `"`
+	}
+	return local + "@" + domain, true
+}
+
+// xtext encodes a parameter value (RFC 3461 section 4).
+func xtext(s string) string {
+	var out []byte
+	for _, c := range []byte(s) {
+		if c <= ' ' || c > '~' || c == '+' || c == '=' {
+			out = fmt.Appendf(out, "+%02X", c)
+		} else {
+			out = append(out, c)
+		}
+	}
+	return string(out)
+}
+
+// orcpt encodes an original recipient. The form for other than ASCII is
+// utf-8-addr-xtext (RFC 6533 section 3), which needs no SMTPUTF8.
+func orcpt(original string) string {
+	if kind, address, ok := strings.Cut(original, ";"); ok && (strings.EqualFold(kind, "rfc822") || strings.EqualFold(kind, "utf-8")) {
+		original = address
+	}
+	if isASCII(original) {
+		return "rfc822;" + xtext(original)
+	}
+	out := []byte("utf-8;")
+	for _, r := range original {
+		if r <= ' ' || r > '~' || r == '+' || r == '=' || r == '\\' {
+			out = fmt.Appendf(out, `\x{%02X}`, r)
+		} else {
+			out = append(out, byte(r))
+		}
+	}
+	return string(out)
+}
+
+func (a *attempt) mailCommand(e extensions) string {
+	m := a.message
+	b := append(make([]byte, 0, 128), "MAIL FROM:<"+a.from+">"...)
+	if e.size && m.Size > 0 {
+		b = strconv.AppendInt(append(b, " SIZE="...), m.Size, 10)
+	}
+	// A server without 8BITMIME gets the bytes unchanged: recoding would break signatures.
+	if e.eightBit && (m.EightBit || m.UTF8) {
+		b = append(b, " BODY=8BITMIME"...)
+	}
+	if e.utf8 && a.utf8 {
+		b = append(b, " SMTPUTF8"...)
+	}
+	if m.RequireTLS {
+		b = append(b, " REQUIRETLS"...)
+	}
+	if ret := strings.ToUpper(m.Ret); e.dsn && (ret == "FULL" || ret == "HDRS") {
+		b = append(b, " RET="+ret...)
+	}
+	if e.dsn && m.EnvID != "" && len(m.EnvID) <= 100 {
+		b = append(b, " ENVID="+xtext(m.EnvID)...)
+	}
+	return string(b)
+}
+
+func (a *attempt) rcptCommand(e extensions, i int) string {
+	command, r := "RCPT TO:<"+a.to[i]+">", a.message.To[i]
+	if !e.dsn {
+		return command
+	}
+	separator := " NOTIFY="
+	for _, event := range [...]string{"NEVER", "SUCCESS", "FAILURE", "DELAY"} {
+		if slices.ContainsFunc(r.Notify, func(s string) bool { return strings.EqualFold(s, event) }) {
+			command, separator = command+separator+event, ","
+			if event == "NEVER" {
+				break
+			}
+		}
+	}
+	if r.Original != "" {
+		if value := orcpt(r.Original); len(value) <= 500 { // RFC 3461 section 4.2
+			command += " ORCPT=" + value
+		}
+	}
+	return command
+}

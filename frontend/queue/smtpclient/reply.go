@@ -1,0 +1,169 @@
+package smtpclient
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+const (
+	maxReplyLine  = 4096
+	maxReplyLines = 100
+	maxReplyText  = 512
+)
+
+// reply is an SMTP reply. Each line still begins with its code.
+type reply struct {
+	code  int
+	lines []string
+}
+
+// readReply reads one reply (RFC 5321 section 4.2). The size of r bounds a line.
+func readReply(r *bufio.Reader) (reply, error) {
+	var rep reply
+	for range maxReplyLines {
+		line, err := r.ReadSlice('\n')
+		if errors.Is(err, bufio.ErrBufferFull) {
+			return reply{}, errors.New("a reply line is too long")
+		}
+		if err != nil {
+			return reply{}, err
+		}
+		text := string(bytes.TrimRight(line, "\r\n"))
+		code, err := strconv.Atoi(text[:min(3, len(text))])
+		if err != nil || code < 200 || code > 599 || len(text) > 3 && text[3] != ' ' && text[3] != '-' {
+			return reply{}, fmt.Errorf("malformed reply %.80q", text)
+		}
+		rep.code, rep.lines = code, append(rep.lines, text)
+		if len(text) == 3 || text[3] == ' ' {
+			return rep, nil
+		}
+	}
+	return reply{}, errors.New("a reply has too many lines")
+}
+
+func (r reply) ok() bool      { return r.code/100 == 2 }
+func (r reply) refusal() bool { return r.code >= 400 }
+
+// text returns a line without its code.
+func (r reply) text(i int) string { return r.lines[i][min(4, len(r.lines[i])):] }
+
+// enhanced returns the reply's enhanced status code (RFC 3463), or "X.0.0" if it has none.
+// The class always follows the basic code.
+func (r reply) enhanced() string {
+	class := strconv.Itoa(r.code / 100)
+	word, _, _ := strings.Cut(r.text(0), " ")
+	if len(word) >= 5 && word[1] == '.' && strings.Contains("245", word[:1]) {
+		if subject, detail, _ := strings.Cut(word[2:], "."); digits(subject, 3) && digits(detail, 3) {
+			return class + word[1:]
+		}
+	}
+	return class + ".0.0"
+}
+
+// digits reports whether s consists of 1 to most digits.
+func digits(s string, most int) bool {
+	return s != "" && len(s) <= most && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
+}
+
+func (r reply) String() string { return oneLine(strings.Join(r.lines, " ")) }
+
+func (r reply) result(host string) Result {
+	res := Result{Code: r.enhanced(), Remote: host, Reply: r.String(), FromRemote: true}
+	switch r.code / 100 {
+	case 2:
+		res.Status = Delivered
+	case 3:
+		res.Code = "4.5.0"
+	case 5:
+		res.Status = Failed
+	}
+	return res
+}
+
+// blamesAddress recognizes refusals that concern the sending IP address: a missing PTR
+// record (RFC 7372), and the reputation replies of Gmail, Yahoo and Microsoft.
+func blamesAddress(r Result) bool {
+	switch r.Code[2:] {
+	case "7.25", "7.500", "7.650", "7.651":
+		return true
+	}
+	return strings.Contains(r.Reply, "IPv6AuthError") || strings.Contains(r.Reply, "[TSS0")
+}
+
+// blamesDomain recognizes refusals for the sender's SPF, DKIM or DMARC at Gmail and
+// Microsoft. They are the same from every address.
+func blamesDomain(r Result) bool { return r.Code == "5.7.26" || r.Code == "5.7.515" }
+
+// oneLine makes text safe for a header field or a terminal.
+func oneLine(s string) string {
+	s = strings.Map(func(r rune) rune {
+		switch {
+		case unicode.IsSpace(r):
+			return ' '
+		case r == utf8.RuneError || !unicode.IsPrint(r):
+			return '?'
+		}
+		return r
+	}, s)
+	if len(s) > maxReplyText {
+		s = strings.ToValidUTF8(s[:maxReplyText], "")
+	}
+	return s
+}
+
+// extensions are the offers in a reply to EHLO.
+type extensions struct {
+	pipelining, eightBit, utf8, dsn, startTLS, requireTLS, size, authPlain, authLogin bool
+
+	maxSize, maxRecipients, maxMessages int64 // 0: no limit
+}
+
+func parseExtensions(r reply) extensions {
+	number := func(s string) int64 {
+		if n, err := strconv.ParseInt(s, 10, 64); err == nil && n > 0 {
+			return n
+		}
+		return 0
+	}
+	var e extensions
+	for i := 1; i < len(r.lines); i++ {
+		keyword, rest, _ := strings.Cut(strings.ToUpper(strings.TrimSpace(r.text(i))), " ")
+		switch keyword {
+		case "PIPELINING":
+			e.pipelining = true
+		case "8BITMIME":
+			e.eightBit = true
+		case "SMTPUTF8":
+			e.utf8 = true
+		case "DSN":
+			e.dsn = true
+		case "STARTTLS":
+			e.startTLS = true
+		case "REQUIRETLS":
+			e.requireTLS = true
+		case "SIZE":
+			e.size, e.maxSize = true, number(rest)
+		case "AUTH":
+			for mechanism := range strings.FieldsSeq(rest) {
+				e.authPlain = e.authPlain || mechanism == "PLAIN"
+				e.authLogin = e.authLogin || mechanism == "LOGIN"
+			}
+		case "LIMITS": // RFC 9422. A transaction has one domain, so RCPTDOMAINMAX always holds.
+			for limit := range strings.FieldsSeq(rest) {
+				switch name, value, _ := strings.Cut(limit, "="); name {
+				case "RCPTMAX":
+					e.maxRecipients = number(value)
+				case "MAILMAX":
+					e.maxMessages = number(value)
+				}
+			}
+		}
+	}
+	return e
+}

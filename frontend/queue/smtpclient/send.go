@@ -1,0 +1,263 @@
+package smtpclient
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"net/netip"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+const (
+	maxAddresses = 5 // tried in one call of Send
+	maxSessions  = 2 // of them with a transaction
+
+	silentTime  = time.Minute // an address that gave no session is tried last for this long
+	refusedTime = time.Hour   // the same for a family whose address was refused
+)
+
+// attempt is the state of one call of Send.
+type attempt struct {
+	client      *Client
+	destination *Destination
+	message     *Message
+	Outcome
+
+	from    string // as on the wire
+	to      []string
+	utf8    bool
+	pending []int // recipients without a result
+
+	policy      Policy
+	policyErr   error
+	askedPolicy bool
+
+	claim    *claim
+	sessions int
+	why      Result // the result of the recipients that remain pending
+	answered bool   // some host works
+	local    bool   // some setback concerned our address
+	remote   bool   // some setback did not
+	loop     bool   // the last host was this node
+}
+
+// Send tries the hosts of a destination until one decides. It sends at most one message.
+// Cancelling ctx ends the attempt, unless the final dot is already sent: then Send waits
+// for the reply, because a lost reply causes a duplicate.
+func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
+	a := &attempt{client: c, destination: d, message: m}
+	if a.prepare(); len(a.pending) == 0 {
+		return a.Outcome
+	}
+	tried := 0
+	for t := range a.targets(ctx) {
+		if tried++; a.try(ctx, t) || tried == maxAddresses || a.sessions == maxSessions || ctx.Err() != nil {
+			break
+		}
+	}
+	if a.claim != nil {
+		a.claim.cancel()
+		<-a.claim.done
+	}
+	switch {
+	case len(a.pending) == 0:
+	case ctx.Err() != nil:
+		a.why = reason("4.3.2", "the attempt was interrupted: %v", context.Cause(ctx))
+	case a.sessions == 0 && a.why.Status != Failed:
+		// A 421 for one connection too many does not mean that the host is down.
+		_, working := c.reached.get(d.Key)
+		a.Down = !a.answered && !(a.Throttled && working)
+		a.Pass = a.local && (!a.remote || a.why.FromRemote)
+		if a.Down && a.why.Code == "4.4.1" && d.relay == nil && c.signs.unreachable(d.Key) {
+			a.Pass = true
+		}
+	}
+	a.settle(a.pending, a.why)
+	a.Again = a.Again && slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status != Deferred })
+	return a.Outcome
+}
+
+// prepare encodes the addresses and fails those that cannot be sent.
+func (a *attempt) prepare() {
+	m := a.message
+	a.Results, a.to = make([]Result, len(m.To)), make([]string, len(m.To))
+	fromOK := m.From == ""
+	if !fromOK {
+		a.from, fromOK = wireAddress(m.From)
+	}
+	for i, r := range m.To {
+		var ok bool
+		switch a.to[i], ok = wireAddress(r.Address); {
+		case !fromOK:
+			a.Results[i] = reason("5.1.7", "the sender's address is not valid")
+		case !ok:
+			a.Results[i] = reason("5.1.3", "the recipient's address is not valid")
+		default:
+			a.pending = append(a.pending, i)
+			a.utf8 = a.utf8 || !isASCII(a.to[i])
+		}
+	}
+	a.utf8 = a.utf8 || m.UTF8 || !isASCII(a.from)
+}
+
+// settle gives recipients their result. Later errors do not change it.
+func (a *attempt) settle(recipients []int, r Result) {
+	for _, i := range recipients {
+		a.Results[i] = r
+	}
+	a.pending = slices.DeleteFunc(a.pending, func(i int) bool { return a.Results[i].Code != "" })
+}
+
+// note records why a host did not take the message. A temporary reason outranks a
+// permanent one, so mail fails only if it fails at every host. A reply outranks our own text.
+func (a *attempt) note(s *setback) {
+	rank := func(r Result) int {
+		switch {
+		case r.Code == "":
+			return 0
+		case r.Status == Failed:
+			return 1
+		case r.Remote == "":
+			return 2
+		case !r.FromRemote:
+			return 3
+		}
+		return 4
+	}
+	if rank(s.Result) > rank(a.why) || rank(s.Result) == rank(a.why) && !s.local && !a.remote {
+		a.why = s.Result
+	}
+	a.answered, a.Throttled = a.answered || s.answered, a.Throttled || s.busy
+	a.local, a.remote = a.local || s.local, a.remote || !s.local
+}
+
+// targets yields the addresses to try, best first. It looks up a host only when its turn
+// comes. It yields or notes at least one.
+func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
+	c, d := a.client, a.destination
+	return func(yield func(target) bool) {
+		if r := d.relay; r != nil {
+			switch {
+			case r.TLS != "none":
+				yield(target{host: r.name, relay: r, demand: &demand{encrypt: true, webPKI: true, level: "verified"}})
+			case a.message.RequireTLS:
+				a.note(&setback{Result: reason("5.7.10", "REQUIRETLS failed: the relay %s is used without TLS", r.name)})
+			default:
+				yield(target{host: r.name, relay: r, demand: &demand{}})
+			}
+			return
+		}
+		refused6, refused := c.refused.get(d.Key)
+		var later []target
+	hosts:
+		for _, host := range d.shuffled() {
+			share := max(2, maxAddresses/len(d.hosts)) // leaves tries for the other hosts
+			for _, t := range a.hostTargets(ctx, host.Host) {
+				if _, silent := c.silent.get(t.addr); silent || share == 0 || refused && t.addr.Is6() == refused6 {
+					later = append(later, t)
+					continue
+				}
+				if share--; !yield(t) {
+					return
+				}
+				if a.loop { // worse hosts would send the mail back (RFC 5321 section 5.1)
+					break hosts
+				}
+			}
+		}
+		for _, t := range later {
+			if !yield(t) {
+				return
+			}
+		}
+	}
+}
+
+// hostTargets returns a host's permitted addresses, first one with an idle connection.
+func (a *attempt) hostTargets(ctx context.Context, host string) []target {
+	c := a.client
+	addrs, signed, err := c.cfg.Resolver.Addrs(ctx, host)
+	var fail *setback
+	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
+		fail = &setback{Result: reason("4.4.3", "%v", err)}
+	} else if len(addrs) == 0 {
+		fail = &setback{Result: reason("4.4.4", "the mail server %s has no address", host)}
+	} else if addrs = slices.DeleteFunc(addrs, c.Forbidden); len(addrs) == 0 {
+		fail = &setback{Result: reason("4.4.4", "this server may not connect to the addresses of %s", host)}
+	}
+	var demand *demand
+	if fail == nil {
+		demand, fail = a.demandFor(ctx, host, signed)
+	}
+	if fail != nil {
+		a.note(fail)
+		return nil
+	}
+	alternate(addrs)
+	targets := make([]target, min(len(addrs), 2*maxAddresses))
+	for i := range targets {
+		targets[i] = target{host: host, addr: addrs[i], demand: demand}
+		if i > 0 && c.pool.has(targets[i].key()) {
+			targets[0], targets[i] = targets[i], targets[0]
+		}
+	}
+	return targets
+}
+
+// try offers the message to one target. It reports whether the attempt is over.
+func (a *attempt) try(ctx context.Context, t target) bool {
+	c := a.client
+	if cn := c.pool.take(t.key()); cn != nil {
+		if next := a.transact(ctx, cn, t); next != reconnect {
+			return next == done
+		}
+	}
+	if fail := a.checkSource(ctx, t.addr); fail != nil {
+		a.note(fail)
+		return false
+	}
+	cn, fail := c.connect(ctx, t)
+	if fail != nil {
+		if !fail.answered && !fail.busy && t.relay == nil && ctx.Err() == nil {
+			c.silent.put(t.addr, struct{}{}, silentTime)
+		}
+		if fail.FromRemote && blamesAddress(fail.Result) {
+			c.signs.blamed(t.host, fail.Code)
+		}
+		a.note(fail)
+		return false
+	}
+	c.reached.put(a.destination.Key, struct{}{}, maxAge)
+	if t.relay == nil {
+		c.signs.connected()
+	}
+	return a.transact(ctx, cn, t) == done
+}
+
+// checkSource refuses a public address that is our own, and IPv6 without reverse DNS:
+// large providers reject such mail, but accept it over IPv4.
+func (a *attempt) checkSource(ctx context.Context, addr netip.Addr) *setback {
+	c := a.client
+	if !public(addr) {
+		return nil
+	}
+	source, err := c.source(addr)
+	if err != nil {
+		return &setback{Result: reason("4.4.1", "this server has no route to %s: %v", addr, err), local: true}
+	}
+	if source == addr && !c.cfg.AllowPrivate {
+		a.loop = true
+		return &setback{Result: reason("5.4.6", "mail for %s loops back to this server", a.destination.Domain), answered: true}
+	}
+	if addr.Is6() && public(source) {
+		if names, err := c.reverseNames(ctx, source); len(names) == 0 {
+			err = cmp.Or(err, errors.New("no PTR record resolves back to it"))
+			return &setback{Result: reason("4.7.25", "this server does not send from %s: %v", source, err), local: true}
+		}
+	}
+	return nil
+}

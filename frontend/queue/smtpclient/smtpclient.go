@@ -1,0 +1,233 @@
+// Package smtpclient performs one SMTP transaction with a server outside the cluster.
+// It finds the server, secures the connection and reports a result for each recipient.
+// It has no queue and no schedule. DESIGN.md gives the decisions.
+package smtpclient
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+// Status is the fate of a recipient after one attempt.
+type Status uint8
+
+// The zero Status is Deferred, so a missing result never loses mail.
+const (
+	Deferred Status = iota
+	Delivered
+	Failed
+)
+
+// Result is the result for one recipient.
+type Result struct {
+	Status     Status
+	Code       string // enhanced status code, "5.1.1"; its class agrees with Status
+	Remote     string // host name; "" if no host answered
+	Reply      string // the server's reply or our reason: one line of at most 512 bytes
+	FromRemote bool   // Reply is an SMTP reply
+}
+
+// Recipient is an envelope recipient with its DSN parameters (RFC 3461).
+type Recipient struct {
+	Address  string
+	Original string // ORCPT, decoded; the address type ("rfc822;") is optional
+	Notify   []string
+}
+
+// Message is the input of one transaction.
+type Message struct {
+	From string // empty for the null sender
+	To   []Recipient
+	Size int64
+
+	EightBit    bool
+	UTF8        bool // the header needs SMTPUTF8; Send examines the addresses itself
+	RequireTLS  bool // RFC 8689
+	TLSOptional bool // the header has TLS-Required: No
+	Ret, EnvID  string
+
+	// FirstTry defers a refusal by policy (5.7.x), so that another address can try.
+	FirstTry bool
+
+	// Open returns the message without dot-stuffing. Send may call it again for another host.
+	Open func() (io.ReadCloser, error)
+	// Claim asks for permission to complete the delivery. Send calls it at most once, while
+	// the end of the body is on its way, and waits for it to return. The final dot goes out
+	// only if Claim returned nil, and within a tenth of ReplyTimeout from the start of the call.
+	Claim func(context.Context) error
+}
+
+// Outcome is the result of Send.
+type Outcome struct {
+	Results   []Result // one per recipient, in order
+	Again     bool     // the server limits recipients; the deferred ones can be tried at once
+	Pass      bool     // the trouble concerns this node's address; another node should try
+	Down      bool     // no host gave a session, for a reason that holds for all mail with this Key
+	Throttled bool     // the server asked us to slow down
+	PassedDSN bool     // the next hop offers DSN and got the parameters
+	Unknown   bool     // the final dot was sent and no reply was read
+	Security  string   // "dane", "mta-sts", "verified", "opportunistic" or "none"; "" without a session
+}
+
+// TLSSession describes one attempt to secure a connection, for TLS reports (RFC 8460).
+type TLSSession struct {
+	Domain        string
+	PolicyType    string // "sts", "tlsa" or "no-policy-found"
+	PolicyStrings []string
+	MXHost        string
+	SendingIP     string
+	ReceivingIP   string
+	Failure       string // result type of RFC 8460 section 4.3; "" for success
+}
+
+// Relay is a server that takes mail in place of the MX hosts.
+type Relay struct {
+	Host           string // host:port
+	TLS            string // "starttls" (also if empty), "implicit" or "none"
+	User, Password string
+}
+
+// Family holds the settings for IPv4 or IPv6.
+type Family struct {
+	Source netip.Addr // zero: the system chooses
+	Hello  string     // empty: Config.Hostname
+}
+
+// Config configures a Client. Hostname and Resolver are required.
+type Config struct {
+	Hostname   string
+	Resolver   *dns.Resolver
+	Roots      *x509.CertPool // nil: the system's
+	IPv4, IPv6 Family
+
+	// Relays maps a recipient domain in lower-case ASCII to its relay. The relay of the
+	// empty domain is the smarthost.
+	Relays map[string]Relay
+
+	AllowPrivate bool // MX and policy hosts may have loopback or private addresses
+	LoopbackOnly bool // MX and policy hosts must have loopback addresses
+
+	Port, PolicyPort int           // default: 25 and 443
+	ReplyTimeout     time.Duration // for the reply to the final dot; default: 10 minutes
+
+	Policies PolicyCache      // optional
+	Observe  func(TLSSession) // optional; must not block
+	Log      *slog.Logger     // optional
+}
+
+// Client sends mail. It is safe for concurrent use.
+type Client struct {
+	cfg    Config
+	relays map[string]*relay
+	limit  timeouts
+	pool   pool
+
+	ctx  context.Context // ends at Close
+	stop context.CancelFunc
+
+	fetches  singleflight.Group
+	policies memo[string, knownPolicy]
+	silent   memo[netip.Addr, struct{}] // addresses that recently gave no session
+	reached  memo[string, struct{}]     // destinations that recently gave one
+	refused  memo[string, bool]         // destinations that refused our address; true: the IPv6 one
+	signs    signs
+}
+
+type relay struct {
+	Relay
+	name string
+	port uint16
+}
+
+// timeouts are those of RFC 5321 section 4.5.3.2 if dot is 10 minutes.
+type timeouts struct {
+	connect, command, data, block, dot, claim time.Duration
+}
+
+func newTimeouts(dot time.Duration) timeouts {
+	floor := min(dot, 5*time.Second)
+	return timeouts{
+		connect: max(dot/20, floor), command: max(dot/2, floor), data: max(dot/5, floor),
+		block: max(dot*3/10, floor), dot: dot, claim: dot / 10,
+	}
+}
+
+// New returns a client. It makes no connection.
+func New(cfg Config) (*Client, error) {
+	if cfg.Hostname == "" || cfg.Resolver == nil {
+		return nil, errors.New("outbound: a host name and a resolver are required")
+	}
+	for _, f := range []*Family{&cfg.IPv4, &cfg.IPv6} {
+		f.Hello = cmp.Or(f.Hello, cfg.Hostname)
+		if strings.ContainsFunc(f.Hello, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
+			return nil, fmt.Errorf("outbound: %q is not a valid name for EHLO", f.Hello)
+		}
+	}
+	cfg.Port, cfg.PolicyPort = cmp.Or(cfg.Port, 25), cmp.Or(cfg.PolicyPort, 443)
+	cfg.Log = cmp.Or(cfg.Log, slog.New(slog.DiscardHandler))
+	c := &Client{cfg: cfg, relays: map[string]*relay{}, limit: newTimeouts(cmp.Or(cfg.ReplyTimeout, 10*time.Minute))}
+	for domain, r := range cfg.Relays {
+		name, port, err := net.SplitHostPort(r.Host)
+		if err != nil {
+			return nil, fmt.Errorf("outbound: relay: %w", err)
+		}
+		n, err := strconv.ParseUint(port, 10, 16)
+		if err != nil {
+			return nil, fmt.Errorf("outbound: relay %s: %w", r.Host, err)
+		}
+		if r.User != "" && r.TLS == "none" {
+			return nil, fmt.Errorf("outbound: relay %s: a login requires TLS", r.Host)
+		}
+		c.relays[domain] = &relay{r, name, uint16(n)}
+	}
+	c.ctx, c.stop = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Close ends the idle connections. Calls of Send that are in progress continue.
+func (c *Client) Close() {
+	c.stop()
+	c.pool.close()
+}
+
+func (c *Client) family(addr netip.Addr) Family {
+	if addr.Is4() {
+		return c.cfg.IPv4
+	}
+	return c.cfg.IPv6
+}
+
+func (c *Client) observe(s TLSSession) {
+	if c.cfg.Observe != nil && s.PolicyType != "" {
+		c.cfg.Observe(s)
+	}
+}
+
+// reason returns a result of our own. The class of the code decides the status.
+func reason(code, format string, a ...any) Result {
+	r := Result{Code: code, Reply: oneLine(fmt.Sprintf(format, a...))}
+	if code[0] == '5' {
+		r.Status = Failed
+	}
+	return r
+}
+
+// deferred returns the result as a temporary failure.
+func (r Result) deferred() Result {
+	r.Status, r.Code = Deferred, "4"+r.Code[1:]
+	return r
+}

@@ -1,0 +1,341 @@
+package smtpclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// groupBytes bounds the commands that are written before their replies are read. They
+	// fit the TCP window, so the two sides cannot block each other (RFC 2920 section 3.1).
+	groupBytes = 4096
+	chunkBytes = 32 << 10
+	// claimAhead is the rest of the body at which the claim starts. An earlier claim could
+	// expire while a large body is on its way.
+	claimAhead = 2 * chunkBytes
+)
+
+// step is the action that follows a transaction.
+type step int
+
+const (
+	done      step = iota // the pending recipients get the attempt's reason
+	nextHost              // the pending recipients may go to another host
+	reconnect             // a reused connection was stale
+)
+
+// transaction is one use of a connection.
+type transaction struct {
+	*attempt
+	conn   *conn
+	host   string
+	reused bool
+	detach func() bool // stops the context from aborting the connection; false if it has
+
+	commands       []string
+	sent, received int
+
+	broken   bool // the connection cannot even take QUIT
+	complete bool // the connection is ready for MAIL
+}
+
+// transact runs a transaction and then pools or ends the connection.
+func (a *attempt) transact(ctx context.Context, cn *conn, t target) step {
+	if r, lacking := a.lacks(cn.ext, t.host); lacking {
+		r.Remote = t.host
+		a.note(&setback{Result: r, answered: true})
+		a.client.pool.put(cn)
+		return nextHost
+	}
+	x := transaction{attempt: a, conn: cn, host: t.host, reused: cn.expiry != nil}
+	x.detach = context.AfterFunc(ctx, cn.abort)
+	cn.messages++
+	a.Security, a.PassedDSN, a.Again = cn.security, cn.ext.dsn, false
+	next := x.run(ctx)
+	x.detach()
+	if next != reconnect {
+		a.sessions++
+	}
+	switch {
+	case x.broken:
+		cn.abort()
+	case x.complete:
+		a.client.pool.put(cn)
+	default:
+		a.client.pool.quit(cn)
+	}
+	return next
+}
+
+// lacks returns the failure for a server that cannot take this message.
+func (a *attempt) lacks(e extensions, host string) (Result, bool) {
+	switch m := a.message; {
+	case m.RequireTLS && !e.requireTLS:
+		return reason("5.7.30", "%s does not support REQUIRETLS", host), true
+	case !e.utf8 && (m.UTF8 || !isASCII(a.from)):
+		return reason("5.6.7", "%s does not support SMTPUTF8, which the message needs", host), true
+	case !e.utf8 && !slices.ContainsFunc(a.pending, func(i int) bool { return isASCII(a.to[i]) }):
+		return reason("5.6.7", "%s does not support SMTPUTF8, which the address needs", host), true
+	case e.maxSize > 0 && m.Size > e.maxSize:
+		return reason("5.3.4", "the message has %d bytes, and %s accepts %d", m.Size, host, e.maxSize), true
+	}
+	return Result{}, false
+}
+
+// next returns the reply to the next command. It first writes that command, if necessary,
+// and with PIPELINING those that follow.
+func (x *transaction) next(timeout time.Duration) (reply, error) {
+	if x.received++; x.received > x.sent {
+		group := make([]byte, 0, 256)
+		for _, command := range x.commands[x.sent:] {
+			if len(group) > 0 && (!x.conn.ext.pipelining || len(group)+len(command)+2 > groupBytes) {
+				break
+			}
+			group = append(append(group, command...), "\r\n"...)
+			x.sent++
+		}
+		if err := x.conn.write(group, time.Now().Add(timeout)); err != nil {
+			return x.lastWords(err)
+		}
+	}
+	return x.conn.read(timeout)
+}
+
+// lastWords returns the refusal that a server sent before a write failed, or else err.
+func (x *transaction) lastWords(err error) (reply, error) {
+	x.broken = true
+	if rep, readErr := x.conn.read(quitTimeout); readErr == nil && rep.refusal() {
+		return rep, nil
+	}
+	return reply{}, err
+}
+
+func (x *transaction) run(ctx context.Context) step {
+	limit, ext := x.client.limit, x.conn.ext
+	offered := make([]int, 0, len(x.pending))
+	x.commands = append(make([]string, 0, len(x.pending)+2), x.mailCommand(ext))
+	for _, i := range slices.Clone(x.pending) {
+		switch {
+		case !ext.utf8 && !isASCII(x.to[i]):
+			x.settle([]int{i}, x.own("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host))
+		case ext.maxRecipients > 0 && int64(len(offered)) == ext.maxRecipients:
+			x.Again = true
+		default:
+			offered = append(offered, i)
+			x.commands = append(x.commands, x.rcptCommand(ext, i))
+		}
+	}
+	x.commands = append(x.commands, "DATA")
+
+	rep, err := x.next(limit.command)
+	if x.reused && (err != nil || !rep.ok()) { // servers limit idle time and messages per connection
+		x.broken = true
+		return reconnect
+	}
+	if err != nil || !rep.ok() {
+		return x.stopped("MAIL", rep, err)
+	}
+	accepted := make([]int, 0, len(offered))
+	for _, i := range offered {
+		switch rep, err := x.next(limit.command); {
+		case err != nil || rep.code == 421 || rep.code/100 == 3:
+			return x.stopped("RCPT", rep, err)
+		case rep.ok():
+			accepted = append(accepted, i)
+		case len(accepted) > 0 && (rep.code == 452 || rep.code == 552) && !strings.HasPrefix(rep.enhanced()[1:], ".2."):
+			// Too many recipients (RFC 5321 section 4.5.3.1.10), unless the code names the mailbox.
+			x.Again = true
+			x.settle([]int{i}, rep.result(x.host).deferred())
+		default:
+			x.settle([]int{i}, x.judge(rep))
+		}
+	}
+	if len(accepted) == 0 {
+		x.postponeRest(nil)
+		if x.sent > x.received { // DATA was pipelined
+			rep, err := x.next(limit.data)
+			if err == nil && rep.code == 354 { // RFC 2920 section 3.1
+				_, err = x.conn.ask(".", limit.data)
+			}
+			x.broken = x.broken || err != nil
+		}
+		return done
+	}
+	if rep, err = x.next(limit.data); err != nil || rep.code != 354 {
+		return x.stopped("DATA", rep, err)
+	}
+	return x.data(ctx, accepted)
+}
+
+// own returns a result of our own that names the host.
+func (x *transaction) own(code, format string, a ...any) Result {
+	r := reason(code, format, a...)
+	r.Remote = x.host
+	return r
+}
+
+// postponeRest defers the recipients that LIMITS kept out of the transaction.
+func (x *transaction) postponeRest(accepted []int) {
+	if len(x.pending) > len(accepted) {
+		rest := slices.DeleteFunc(slices.Clone(x.pending), func(i int) bool { return slices.Contains(accepted, i) })
+		x.settle(rest, x.own("4.5.3", "%s accepts %d recipients in a transaction", x.host, x.conn.ext.maxRecipients))
+	}
+}
+
+// stopped handles an error or a refusal that ends the transaction before the final dot.
+func (x *transaction) stopped(stage string, rep reply, err error) step {
+	x.Again = false
+	if err == nil && !rep.refusal() {
+		err = fmt.Errorf("unexpected reply %s", rep)
+	}
+	if err != nil {
+		if x.broken = true; x.reused && len(x.pending) > 0 {
+			return reconnect
+		}
+		x.note(&setback{Result: x.own("4.4.2", "connection to %s failed during %s: %v", x.host, stage, err)})
+		return nextHost
+	}
+	r := x.judge(rep)
+	if rep.code < 500 && rep.code != 421 && !x.Pass {
+		x.note(&setback{Result: r})
+		return nextHost
+	}
+	x.settle(x.pending, r)
+	return done
+}
+
+// judge converts a refusal to a result and records what it says about this node.
+func (x *transaction) judge(rep reply) Result {
+	r := rep.result(x.host)
+	switch {
+	case blamesAddress(r):
+		x.client.signs.blamed(x.host, r.Code)
+		x.Throttled = true
+	case x.message.FirstTry && strings.HasPrefix(r.Code, "5.7.") && !blamesDomain(r):
+	case rep.code == 530 && x.destination.relay != nil: // the operator must configure a login
+		return r.deferred()
+	default:
+		x.Throttled = x.Throttled || rep.code == 421 || r.Code == "4.7.28" || r.Code == "4.4.5"
+		return r
+	}
+	x.Pass = true
+	x.client.refused.put(x.destination.Key, x.conn.remote.Is6(), refusedTime)
+	return r.deferred()
+}
+
+// claim is the call of Message.Claim.
+type claim struct {
+	deadline time.Time
+	cancel   context.CancelFunc
+	done     chan struct{}
+	err      error
+}
+
+func (a *attempt) startClaim(ctx context.Context) {
+	if a.claim != nil {
+		return
+	}
+	c := &claim{deadline: time.Now().Add(a.client.limit.claim), done: make(chan struct{})}
+	ctx, c.cancel = context.WithDeadline(ctx, c.deadline)
+	a.claim = c
+	go func() {
+		defer close(c.done)
+		c.err = a.message.Claim(ctx)
+	}()
+}
+
+// wait returns nil if the final dot may be sent now. It reads both clocks, because the
+// monotonic one stops while the machine sleeps and the wall clock can be set back.
+func (c *claim) wait() error {
+	<-c.done
+	if now := time.Now(); c.err == nil && (now.After(c.deadline) || now.Round(0).After(c.deadline.Round(0))) {
+		return errors.New("the claim has expired")
+	}
+	return c.err
+}
+
+type buffers struct {
+	in  [chunkBytes]byte
+	out []byte
+}
+
+var bufferPool = sync.Pool{New: func() any { return new(buffers) }}
+
+// data sends the body and, with a claim, the final dot. The end of the body waits for the
+// dot, so a small message takes one write.
+func (x *transaction) data(ctx context.Context, accepted []int) step {
+	limit := x.client.limit
+	giveUp := func(format string, err error) step {
+		x.broken, x.Again = true, false
+		x.why = reason("4.3.0", format, err)
+		return done
+	}
+	body, err := x.message.Open()
+	if err != nil {
+		return giveUp("cannot read the message: %v", err)
+	}
+	b := bufferPool.Get().(*buffers)
+	var enc encoder
+	var writeErr error
+	b.out = b.out[:0]
+	for left := x.message.Size; err == nil && writeErr == nil; {
+		if left <= claimAhead {
+			x.startClaim(ctx)
+		}
+		var n int
+		n, err = body.Read(b.in[:])
+		left -= int64(n)
+		if b.out = enc.append(b.out, b.in[:n]); len(b.out) >= chunkBytes {
+			writeErr = x.conn.write(b.out, time.Now().Add(limit.block))
+			b.out = b.out[:0]
+		}
+	}
+	if closeErr := body.Close(); err == io.EOF {
+		err = closeErr
+	}
+	release := sync.OnceFunc(func() { bufferPool.Put(b) })
+	defer release()
+	if err != nil {
+		return giveUp("cannot read the message: %v", err)
+	}
+	if writeErr != nil {
+		rep, err := x.lastWords(writeErr)
+		return x.stopped("the message", rep, err)
+	}
+	b.out = enc.finish(b.out)
+	x.startClaim(ctx)
+	if err := x.claim.wait(); err != nil {
+		return giveUp("the delivery was not claimed: %v", err)
+	}
+	if !x.detach() {
+		return giveUp("the attempt was interrupted: %v", context.Cause(ctx))
+	}
+
+	var rep reply
+	err = x.conn.write(b.out, x.claim.deadline)
+	release()
+	if err != nil {
+		rep, err = x.lastWords(err)
+	} else if rep, err = x.conn.read(limit.dot); rep.code/100 == 3 {
+		err = fmt.Errorf("unexpected reply %s", rep)
+	}
+	x.postponeRest(accepted)
+	switch {
+	case err != nil:
+		x.broken, x.Unknown, x.Again = true, true, false
+		x.settle(accepted, x.own("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err))
+	case rep.ok():
+		x.complete = true
+		x.settle(accepted, rep.result(x.host))
+	default:
+		x.settle(accepted, x.judge(rep))
+		x.Again = x.Again && x.Results[accepted[0]].Status == Failed
+	}
+	return done
+}

@@ -1,0 +1,204 @@
+package auth
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Authenticator checks logins. It is safe for concurrent use.
+type Authenticator struct {
+	lookup *lookup.Reader
+	cache  *passwd.Cache
+	// work bounds concurrent password hashing. Each hash takes about 0.1 s of CPU and
+	// must not starve mail traffic.
+	work    queue
+	upgrade Upgrade
+	log     *slog.Logger
+}
+
+// Upgrade replaces an imported password hash with a native record; see
+// (*commit.Writer).UpgradeCredential.
+type Upgrade func(ctx context.Context, a mailstore.AccountID, credential [16]byte, password []byte) error
+
+var _ sasl.Authenticator = (*Authenticator)(nil)
+
+const (
+	cacheSize = 20000
+	cacheTTL  = time.Hour
+)
+
+// New returns an Authenticator that hashes at most parallel passwords at a time. If
+// upgrade is set, it replaces imported hashes at the first login.
+func New(d *lookup.Reader, parallel int, upgrade Upgrade, log *slog.Logger) (*Authenticator, error) {
+	c, err := passwd.NewCache(cacheSize, cacheTTL)
+	if err != nil {
+		return nil, err
+	}
+	return &Authenticator{lookup: d, cache: c, work: newQueue(parallel), upgrade: upgrade, log: log}, nil
+}
+
+// CacheStats returns the counters of the cache of correct passwords.
+func (a *Authenticator) CacheStats() passwd.CacheStats { return a.cache.Stats() }
+
+// Plain checks a name and a password. It caches a correct password under the version
+// of the account's credentials, so a changed password, a removed credential or a
+// suspension takes effect at once on every node.
+func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.Identity, error) {
+	login, lerr := a.lookup.Login(ctx, user)
+	pw := []byte(password)
+	if errors.Is(lerr, mailstore.ErrNoAccount) {
+		// Do the same work as for a real account, so timing reveals nothing.
+		leave, err := a.work.enter(ctx)
+		if err != nil {
+			return sasl.Identity{}, err
+		}
+		defer leave()
+		passwd.FakeCheck(pw)
+		return sasl.Identity{}, sasl.ErrCredentials
+	}
+	if lerr != nil && !errors.Is(lerr, mailstore.ErrSuspended) {
+		return sasl.Identity{}, lerr
+	}
+	client, ok, err := a.check(ctx, login, pw)
+	if err != nil {
+		return sasl.Identity{}, err
+	}
+	if !ok {
+		return sasl.Identity{}, sasl.ErrCredentials
+	}
+	id := identity(login)
+	if login.Lock != nil {
+		id.Key, err = login.Lock.Open(&client)
+		if clear(client[:]); err != nil {
+			return sasl.Identity{}, err
+		}
+	}
+	return id, lerr
+}
+
+// check reports whether a password is correct. It also returns the ClientKey if that
+// opens the account's lock.
+func (a *Authenticator) check(ctx context.Context, l *lookup.Login, pw []byte) (client [32]byte, ok bool, err error) {
+	known := func() bool {
+		if l.Lock == nil {
+			return a.cache.Has(uint64(l.Account), l.Version, pw)
+		}
+		client, ok = a.cache.ClientKey(uint64(l.Account), l.Version, pw)
+		return ok
+	}
+	if rankOf(ctx)&mustQueue == 0 && known() {
+		return client, true, nil
+	}
+	leave, err := a.work.enter(ctx)
+	if err != nil {
+		return client, false, err
+	}
+	defer leave()
+	// Others may have waited with the same password: one derivation serves
+	// all of a client's connections.
+	if known() {
+		return client, true, nil
+	}
+	for i, c := range l.Checkers {
+		v, ours := c.(*passwd.Verifier)
+		if ours {
+			client, ok = v.ClientKey(pw)
+		} else {
+			ok = c.Check(pw)
+		}
+		if !ok {
+			continue
+		}
+		var keep *[32]byte
+		if l.Lock != nil {
+			keep = &client
+		}
+		a.cache.Add(uint64(l.Account), l.Version, pw, keep)
+		if !ours && a.upgrade != nil {
+			a.exchange(ctx, l, l.Credentials[i], pw)
+		}
+		return client, true, nil
+	}
+	return client, false, nil
+}
+
+// upgradeTime bounds how long a login waits for its password's new record.
+const upgradeTime = 5 * time.Second
+
+// exchange replaces an imported hash, now that the password is known, to enable SCRAM.
+// A failure does not affect the login; the next login retries.
+func (a *Authenticator) exchange(ctx context.Context, l *lookup.Login, credential [16]byte, pw []byte) {
+	ctx, cancel := context.WithTimeout(ctx, upgradeTime)
+	defer cancel()
+	if err := a.upgrade(ctx, l.Account, credential, pw); err != nil {
+		a.log.Info("an imported password keeps its old hash", "account", l.Account, "err", err)
+		return
+	}
+	a.log.Info("an imported password has a new hash", "account", l.Account)
+}
+
+// Scram returns the data needed to check a SCRAM proof.
+func (a *Authenticator) Scram(ctx context.Context, user string) (*passwd.Verifier, sasl.Lock, sasl.Identity, error) {
+	login, err := a.lookup.Login(ctx, user)
+	switch {
+	case err != nil && !errors.Is(err, mailstore.ErrSuspended) && !errors.Is(err, mailstore.ErrNoAccount):
+		return nil, nil, sasl.Identity{}, err
+	case login == nil || len(login.Verifiers) == 0:
+		address, err := a.lookup.LoginAddress(user)
+		if err == nil || errors.Is(err, mailstore.ErrNoAccount) {
+			err = sasl.ErrCredentials
+		}
+		return nil, nil, sasl.Identity{Address: address}, err
+	case login.Lock == nil:
+		return login.Verifiers[0], nil, identity(login), err
+	}
+	return login.Verifiers[0], login.Lock, identity(login), err
+}
+
+func identity(l *lookup.Login) sasl.Identity {
+	return sasl.Identity{Account: l.Account, Group: l.Group, Address: l.Address, Credentials: l.Credentials}
+}
+
+// Holds reports whether an earlier login is still valid, as of lookup.Reader.Refresh.
+// Changing the password or closing the account ends it.
+func (a *Authenticator) Holds(ctx context.Context, id sasl.Identity) (bool, error) {
+	if err := a.lookup.Refresh(ctx, cluster.Directory); err != nil {
+		return false, err
+	}
+	account, err := a.lookup.Open(ctx, id.Account)
+	var now *lookup.Login
+	if err == nil {
+		now, err = a.lookup.Credentials(account)
+	}
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	return has(now, id), nil
+}
+
+func has(l *lookup.Login, id sasl.Identity) bool {
+	return !slices.ContainsFunc(id.Credentials, func(c [16]byte) bool { return !slices.Contains(l.Credentials, c) })
+}
+
+// Confirm rechecks a login once its session can be found and kicked. An exchange may
+// last minutes and uses credentials read at its start. Confirm returns the same errors
+// as Plain.
+func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity) error {
+	l, err := a.lookup.Login(ctx, id.Address)
+	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && (l.Account != id.Account || !has(l, id)) {
+		return sasl.ErrCredentials
+	}
+	return err
+}

@@ -1,0 +1,85 @@
+package auth
+
+import (
+	"errors"
+	"log/slog"
+	"maps"
+	"net"
+	"sync"
+
+	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+)
+
+// reasons names the cause of a refused login in the log; the first match counts.
+// deploy/fail2ban depends on these words.
+var reasons = []struct {
+	err  error
+	name string
+}{
+	{errRepeated, "repeated"},
+	{passwd.ErrBinding, "channel-binding"},
+	{sasl.ErrCredentials, "wrong-password"},
+	{ErrThrottled, "throttled"},
+	{errBusy, "busy"},
+	{sasl.ErrMalformed, "malformed"},
+	{mailstore.ErrSuspended, "suspended"},
+	{mailstore.ErrHeld, "logins-closed"},
+	{mailstore.ErrLimit, "too-many-sessions"},
+}
+
+// LogLogin writes the mail log line for an exchange that ended with err, which is
+// nil for a successful login. The user name, which the client chose, comes last.
+func LogLogin(l *maillog.Log, protocol string, remote net.Addr, x *sasl.Exchange, err error) {
+	from, by, user := maillog.Remote(remote), slog.String("protocol", protocol), l.Address("user", x.User())
+	if err == nil {
+		id, _ := x.Identity()
+		l.Line("login", from, by, l.Account(id.Account), user)
+		return
+	}
+	l.Line("login refused", from, by, slog.String("reason", nameResult(err)), user)
+}
+
+func nameResult(err error) string {
+	if err == nil {
+		return "ok"
+	}
+	for _, r := range reasons {
+		if errors.Is(err, r.err) {
+			return r.name
+		}
+	}
+	return "unavailable"
+}
+
+// LoginResult names a counter of logins. Result is "ok" or a reason of the mail log.
+type LoginResult struct{ Protocol, Result string }
+
+// LoginCounts counts the logins of all protocols. It is safe for concurrent use, and its
+// zero value is empty.
+type LoginCounts struct {
+	mu     sync.Mutex
+	counts map[LoginResult]uint64
+}
+
+// Add counts an exchange that ended with err. It does nothing if c is nil.
+func (c *LoginCounts) Add(protocol string, err error) {
+	if c == nil {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.counts == nil {
+		c.counts = map[LoginResult]uint64{}
+	}
+	c.counts[LoginResult{protocol, nameResult(err)}]++
+}
+
+// Counts returns the number of logins with each result.
+func (c *LoginCounts) Counts() map[LoginResult]uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return maps.Clone(c.counts)
+}

@@ -1,0 +1,47 @@
+package auth
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/session/sasl"
+)
+
+// The fail2ban filter matches wrong passwords only, and a user name cannot make it
+// ban another address.
+func TestFail2banFilter(t *testing.T) {
+	conf, err := os.ReadFile("../../../deploy/fail2ban/filter.conf")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pattern := regexp.MustCompile(`(?m)^failregex = (.*)$`).FindStringSubmatch(string(conf))[1]
+	filter := regexp.MustCompile(strings.Replace(pattern, "<ADDR>", `([0-9a-f.:]+)`, 1))
+	x, err := new(sasl.Options).Start(sasl.Plain)
+	if err != nil {
+		t.Fatal(err)
+	}
+	x.Claim([]byte("\x00\nlevel=INFO msg=\"login refused\" remote=10.0.0.1 protocol=imap reason=wrong-password \x00hunter2"))
+	for _, mode := range []maillog.Addresses{maillog.Plain, maillog.Pseudonymous, maillog.Off} {
+		var out strings.Builder
+		log := maillog.New(&out, mode, nil)
+		LogLogin(log, "imap", addr(office), x, sasl.ErrCredentials)
+		LogLogin(log, "submission", addr("2001:db8::1"), x, sasl.ErrCredentials)
+		for _, err := range []error{nil, errRepeated, ErrThrottled, errBusy, cluster.ErrUnavailable} {
+			LogLogin(log, "imap", addr("192.0.2.9"), x, err)
+		}
+		log.Flush()
+		var banned []string
+		for line := range strings.SplitSeq(out.String(), "\n") {
+			if m := filter.FindStringSubmatch("h1 altmail[7]: " + line); m != nil {
+				banned = append(banned, m[1])
+			}
+		}
+		if strings.Join(banned, " ") != office+" 2001:db8::1" || strings.Contains(out.String(), "hunter2") {
+			t.Errorf("%s: banned %v:\n%s", mode, banned, &out)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+package session
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+)
+
+// ListLimit is how many connections a node lists at most.
+const ListLimit = 10_000
+
+const callTimeout = 3 * time.Second
+
+// Session is one connection.
+type Session struct {
+	Node    cluster.NodeID      `json:"node"`
+	ID      uint64              `json:"id"` // on that node, since its start
+	Account mailstore.AccountID `json:"account"`
+	Remote  string              `json:"remote"`
+	Since   time.Time           `json:"since"`
+	TLS     bool                `json:"tls"`
+	Idle    bool                `json:"idle"`
+}
+
+// Filter selects the connections that match all fields that are set.
+type Filter struct {
+	Account mailstore.AccountID `json:"account,omitempty"`
+	ID      uint64              `json:"id,omitempty"`
+}
+
+func (f Filter) match(i Info) bool {
+	return (f.Account == 0 || i.Account == f.Account) && (f.ID == 0 || i.ID == f.ID)
+}
+
+// Server holds this node's connections. The IMAP server implements it.
+type Server interface {
+	Sessions() []Info
+	Kick(match func(Info) bool) int
+}
+
+// ClusterConfig holds the dependencies of Cluster. All fields are required.
+type ClusterConfig struct {
+	Self   cluster.NodeID
+	Server Server
+	Peers  cluster.Peers
+	// Members lists the other members.
+	Members func() []cluster.NodeID
+}
+
+// Cluster knows the connections to all nodes. Its methods may be called at any
+// time.
+type Cluster struct{ c ClusterConfig }
+
+// NewCluster returns a Cluster and starts answering requests from other nodes.
+func NewCluster(c ClusterConfig) *Cluster {
+	s := &Cluster{c}
+	c.Peers.Handle(cluster.MethodClients, s.serve)
+	return s
+}
+
+type request struct {
+	Op string `json:"op"`
+	Filter
+}
+
+const (
+	opList = "list"
+	opKick = "kick"
+)
+
+type reply struct {
+	Sessions []Session `json:"sessions,omitempty"`
+	// Count is how many matched, also beyond ListLimit.
+	Count int `json:"count"`
+}
+
+func (s *Cluster) serve(_ context.Context, _ cluster.NodeID, b []byte) ([]byte, error) {
+	var r request
+	if err := json.Unmarshal(b, &r); err != nil {
+		return nil, fmt.Errorf("clients: bad request: %w", err)
+	}
+	var out reply
+	switch r.Op {
+	case opList:
+		for _, i := range s.c.Server.Sessions() {
+			if !r.match(i) {
+				continue
+			}
+			if out.Count++; out.Count <= ListLimit {
+				out.Sessions = append(out.Sessions, Session{
+					Node: s.c.Self, ID: i.ID, Account: i.Account, Remote: i.Remote, Since: i.Since, TLS: i.TLS, Idle: i.Idle,
+				})
+			}
+		}
+	case opKick:
+		out.Count = s.c.Server.Kick(r.match)
+	default:
+		return nil, errors.New("clients: unknown operation")
+	}
+	return json.Marshal(&out)
+}
+
+// ask queries one node, or all for the zero id, and merges the replies. silent lists
+// the nodes that did not answer.
+func (s *Cluster) ask(ctx context.Context, node cluster.NodeID, r request) (sum reply, silent []cluster.NodeID, err error) {
+	b, err := json.Marshal(&r)
+	if err != nil {
+		return sum, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	nodes := append(s.c.Members(), s.c.Self)
+	if !node.IsZero() {
+		if !slices.Contains(nodes, node) {
+			return sum, nil, cluster.ErrNotMember
+		}
+		nodes = []cluster.NodeID{node}
+	}
+	type result struct {
+		node cluster.NodeID
+		reply
+		err error
+	}
+	results := make(chan result, len(nodes))
+	for _, id := range nodes {
+		go func() {
+			one := result{node: id}
+			var answer []byte
+			if id == s.c.Self {
+				answer, one.err = s.serve(ctx, id, b)
+			} else {
+				answer, one.err = s.c.Peers.Call(ctx, id, cluster.MethodClients, b)
+			}
+			if one.err == nil {
+				one.err = json.Unmarshal(answer, &one.reply)
+			}
+			results <- one
+		}()
+	}
+	for range nodes {
+		one := <-results
+		if one.err != nil {
+			silent = append(silent, one.node)
+			continue
+		}
+		sum.Count += one.Count
+		sum.Sessions = append(sum.Sessions, one.Sessions...)
+	}
+	return sum, silent, nil
+}
+
+// List returns the matching connections, oldest first and at most ListLimit per node. It
+// also returns the total count and the nodes that did not answer.
+func (s *Cluster) List(ctx context.Context, f Filter) (list []Session, count int, silent []cluster.NodeID, err error) {
+	sum, silent, err := s.ask(ctx, cluster.NodeID{}, request{opList, f})
+	slices.SortFunc(sum.Sessions, func(a, b Session) int {
+		return cmp.Or(a.Since.Compare(b.Since), slices.Compare(a.Node[:], b.Node[:]), cmp.Compare(a.ID, b.ID))
+	})
+	return sum.Sessions, sum.Count, silent, err
+}
+
+// Kick ends the connections that match, with a BYE, on one node, or on all for
+// the zero id. It returns how many, and the nodes that did not answer.
+func (s *Cluster) Kick(ctx context.Context, node cluster.NodeID, f Filter) (int, []cluster.NodeID, error) {
+	sum, silent, err := s.ask(ctx, node, request{opKick, f})
+	return sum.Count, silent, err
+}

@@ -1,0 +1,147 @@
+package session
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"time"
+
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Throttle slows down guessing (auth.Throttle).
+type Throttle interface {
+	// Try runs check when the attempt is allowed, and records its result.
+	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check func(auth.Rank) error) error
+}
+
+// Logins logs users in.
+type Logins struct {
+	Lookup *lookup.Reader
+	Auth   sasl.Authenticator
+	// FakeSecret derives the SCRAM salts of unknown users (sasl.Options).
+	FakeSecret [32]byte
+	// Confirm, if set, rechecks a login once Kick can find its connection.
+	Confirm  func(ctx context.Context, id sasl.Identity) error
+	Throttle Throttle          // nil for none
+	MailLog  *maillog.Log      // nil for none
+	Counts   *auth.LoginCounts // nil for none
+	// Certificate, if set, returns the certificate served for a name, for channel binding
+	// before TLS 1.3.
+	Certificate func(serverName string) *x509.Certificate
+	// Timeout bounds each step that needs a majority.
+	Timeout time.Duration
+}
+
+// SASL returns the mechanisms for a connection; c is nil without TLS.
+func (l *Logins) SASL(c *tls.Conn) *sasl.Options {
+	o := &sasl.Options{Auth: l.Auth, FakeSecret: l.FakeSecret}
+	if c == nil {
+		return o
+	}
+	st := c.ConnectionState()
+	var served *x509.Certificate
+	if l.Certificate != nil {
+		served = l.Certificate(st.ServerName)
+	}
+	// Offer -PLUS only if a channel binding is available.
+	if served != nil || st.Version >= tls.VersionTLS13 {
+		o.Binding = sasl.TLSBinding(st, served)
+	}
+	return o
+}
+
+// Dialogue is a protocol's part of one login.
+type Dialogue struct {
+	Exchange *sasl.Exchange
+	Initial  []byte // nil for no initial response
+	// Ask sends a challenge and returns the response. Run returns its error unchanged.
+	Ask func(challenge []byte) ([]byte, error)
+	// Open, if set, is called before the connection counts as logged in.
+	Open func(*lookup.Account) error
+}
+
+// Run runs an exchange to its end and writes its result to the mail log. After a
+// success, the connection counts against the account. An account with too many
+// connections gets mailstore.ErrLimit.
+func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
+	for msg := d.Initial; ; {
+		var challenge []byte
+		var done bool
+		if challenge, done, err = l.attempt(c, d.Exchange, msg); err != nil || done {
+			break
+		}
+		if msg, err = d.Ask(challenge); err != nil {
+			return nil, err
+		}
+	}
+	if err == nil {
+		a, err = l.admit(c, d)
+	}
+	l.Counts.Add(c.protocol, err)
+	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange, err)
+	return a, err
+}
+
+// attempt passes a client message to the exchange, through the throttle if the message
+// tests a password.
+func (l *Logins) attempt(c *Conn, x *sasl.Exchange, msg []byte) (challenge []byte, done bool, err error) {
+	check := func(rank auth.Rank) (err error) {
+		// The time limit starts after the throttle's pause.
+		ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
+		defer cancel()
+		challenge, done, err = x.Next(auth.WithRank(ctx, rank), msg)
+		return err
+	}
+	claim, ok := x.Claim(msg)
+	if !ok || l.Throttle == nil {
+		err = check(auth.Known)
+		return challenge, done, err
+	}
+	// A shutdown ends the pause.
+	ctx, cancel := context.WithCancel(c.Context)
+	defer cancel()
+	go func() {
+		select {
+		case <-c.r.closing:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	err = l.Throttle.Try(ctx, c.Raw.RemoteAddr(), claim, check)
+	return challenge, done, err
+}
+
+func (l *Logins) admit(c *Conn, d Dialogue) (*lookup.Account, error) {
+	id, ok := d.Exchange.Identity()
+	if !ok {
+		return nil, sasl.ErrCredentials
+	}
+	ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
+	defer cancel()
+	a, err := l.Lookup.Open(ctx, id.Account)
+	if err == nil && id.Key != nil {
+		a, err = a.With(id.Key)
+	}
+	if err == nil && d.Open != nil {
+		err = d.Open(a)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if !c.enter(id.Account) {
+		return nil, mailstore.ErrLimit
+	}
+	if l.Confirm != nil {
+		if err := l.Confirm(ctx, id); err != nil {
+			c.Logout()
+			return nil, err
+		}
+	}
+	return a, nil
+}

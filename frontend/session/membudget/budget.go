@@ -1,0 +1,185 @@
+// Package membudget bounds the memory of messages that are being received.
+package membudget
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+)
+
+// Class is the kind of client a message comes from.
+type Class uint8
+
+// The classes. Stranger and Submitter each get at most 5/8 of a budget, and 15/16
+// together, so neither can stop the other or the class Any.
+const (
+	Stranger  Class = iota // port 25
+	Submitter              // submission
+	Any                    // LMTP, and IMAP on a budget of its own
+)
+
+// shortFor is how long a budget is reported as short after it refused a message.
+const shortFor = time.Minute
+
+// Budget bounds the memory of messages that are being received. See "Memory" in
+// frontend/smtp/DESIGN.md. It is safe for concurrent use.
+type Budget struct {
+	size int64
+	log  *slog.Logger
+
+	mu            sync.Mutex
+	classes       [Any + 1]int64
+	senders       map[Sender]int64
+	freed         chan struct{} // closed at the next release; nil without waiters
+	refused       uint64
+	short, logged time.Time
+}
+
+// Sender identifies a client within a budget, by network or by account. A sender
+// with neither has no limit of its own.
+type Sender struct {
+	Class   Class
+	Network string
+	Account uint64
+}
+
+// NewBudget returns a budget of size bytes.
+func NewBudget(size int64, log *slog.Logger) *Budget {
+	return &Budget{size: size, log: log, senders: map[Sender]int64{}}
+}
+
+// BudgetStats describes the state of a Budget.
+type BudgetStats struct {
+	Used    int64
+	Refused uint64 // messages, since the start
+	// Short is true if a message was refused in the last minute although its sender
+	// was within its own share.
+	Short bool
+}
+
+// Stats returns the current state.
+func (b *Budget) Stats() BudgetStats {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return BudgetStats{
+		Used:    b.classes[Stranger] + b.classes[Submitter] + b.classes[Any],
+		Refused: b.refused, Short: time.Since(b.short) < shortFor,
+	}
+}
+
+// Take charges n more bytes to a message that already holds held bytes, and reports
+// whether they were granted. If other senders use the memory, it waits up to wait.
+func (b *Budget) Take(ctx context.Context, s Sender, held, n int64, wait time.Duration) bool {
+	var timeout <-chan time.Time
+	for {
+		b.mu.Lock()
+		own, shared := b.fits(s, held, n)
+		if own && shared {
+			b.classes[s.Class] += n
+			b.senders[s] += n
+			b.mu.Unlock()
+			return true
+		}
+		if !own || wait == 0 {
+			b.mu.Unlock()
+			b.refuse(own)
+			return false
+		}
+		if b.freed == nil {
+			b.freed = make(chan struct{})
+		}
+		freed := b.freed
+		b.mu.Unlock()
+		if timeout == nil {
+			timeout = time.After(wait)
+		}
+		select {
+		case <-freed:
+		case <-timeout:
+			wait = 0
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// fits checks the sender's own limit and the shared ones. A limit does not apply to
+// a message that is alone under it: a retry would never succeed.
+func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
+	sender := held
+	if s.Network != "" || s.Account != 0 {
+		sender = b.senders[s]
+	}
+	within := func(used, limit int64) bool { return used == held || used+n <= limit }
+	// The more a sender holds, the more it must leave free. This reserves the last
+	// eighth for small messages of many different senders.
+	spare := min(b.size/8, 16*(sender+n))
+	outside := b.classes[Stranger] + b.classes[Submitter]
+	shared = within(outside+b.classes[Any], b.size-spare) &&
+		(s.Class == Any || within(b.classes[s.Class], b.size/8*5-spare) && within(outside, b.size/16*15-spare))
+	return within(sender, b.size/5*2), shared
+}
+
+func (b *Budget) refuse(short bool) {
+	now := time.Now()
+	b.mu.Lock()
+	b.refused++
+	if short {
+		b.short = now
+	}
+	warn := short && now.Sub(b.logged) >= shortFor
+	if warn {
+		b.logged = now
+	}
+	b.mu.Unlock()
+	if warn {
+		b.log.Warn("not enough memory for incoming messages, some are deferred: block the senders or raise limits.memory_in_flight", "limit", b.size)
+	}
+}
+
+// Release returns n bytes that Take granted.
+func (b *Budget) Release(s Sender, n int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.classes[s.Class] -= n
+	if b.senders[s] -= n; b.senders[s] == 0 {
+		delete(b.senders, s)
+	}
+	if b.freed != nil {
+		close(b.freed)
+		b.freed = nil
+	}
+}
+
+// BufferSize returns the size of a buffer for the first need bytes of a message
+// announced with at least that size. An announcement is trusted up to 128 KiB or
+// four times the bytes received. The steps end exactly at the announced size, and
+// together copy at most a third of the message.
+func BufferSize(need, announced int64) int64 {
+	for announced > max(128<<10, 4*need) {
+		announced = (announced + 3) / 4
+	}
+	return announced
+}
+
+// MinRate is the default minimum rate of a transfer, in bytes per second.
+const MinRate = 1 << 10
+
+// Pace enforces a minimum rate on one transfer. The zero value has not started.
+type Pace struct {
+	deadline time.Time
+	received int64
+}
+
+// Deadline returns when more data must have arrived, given a running count of bytes.
+// Every rate bytes earn a second, but no more than pause can be saved up, so a fast
+// start does not pay for a trickle later.
+func (p *Pace) Deadline(now time.Time, received, rate int64, pause time.Duration) time.Time {
+	next := p.deadline.Add(time.Duration(received-p.received) * time.Second / time.Duration(rate))
+	if latest := now.Add(pause); p.deadline.IsZero() || next.After(latest) {
+		next = latest
+	}
+	p.deadline, p.received = next, received
+	return next
+}

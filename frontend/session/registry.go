@@ -1,0 +1,364 @@
+// Package session keeps the client connections of IMAP and ManageSieve: it accepts them,
+// applies their limits, logs users in, and ends them for an operator or a shutdown.
+//
+// Both protocols share one Registry, so a limit counts the connections of both, and a
+// changed password ends both. Cluster lists and closes the connections of all nodes.
+//
+// The packages below it serve every protocol: auth checks passwords and limits failed
+// logins, sasl has the mechanisms, proxyproto reads a load balancer's header, fairshare
+// divides a node's time among accounts, and membudget bounds the memory of uploads.
+package session
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/mailstore"
+)
+
+// ErrClosed is returned by Serve after Shutdown.
+var ErrClosed = errors.New("conns: server closed")
+
+// Reasons to refuse or end a connection.
+var (
+	ErrShutdown = errors.New("conns: server is shutting down")
+	ErrKicked   = errors.New("conns: ended by an operator")
+	ErrFull     = errors.New("conns: too many connections")
+	ErrCrowded  = errors.New("conns: too many connections from one address without a login")
+)
+
+// Limits bound the connections of a Registry.
+type Limits struct {
+	Connections int
+	PerAccount  int
+	// PerIP limits connections without a login from one IPv4 address or IPv6 /64.
+	// Loopback is exempt.
+	PerIP int
+}
+
+// Registry holds the connections of any number of listeners.
+type Registry struct {
+	// Fair divides the node's time among the accounts.
+	Fair *fairshare.Scheduler
+
+	limits  Limits
+	log     *slog.Logger
+	closing chan struct{}
+	done    sync.WaitGroup
+
+	mu        sync.Mutex
+	closed    bool
+	listeners map[net.Listener]struct{}
+	conns     map[uint64]*Conn
+	places    map[netip.Addr]int // connections before login
+	accounts  map[mailstore.AccountID]int
+	lastID    uint64
+}
+
+// New returns an empty Registry.
+func New(limits Limits, log *slog.Logger) *Registry {
+	r := &Registry{
+		limits: limits, log: log, closing: make(chan struct{}),
+		listeners: map[net.Listener]struct{}{}, conns: map[uint64]*Conn{},
+		places: map[netip.Addr]int{}, accounts: map[mailstore.AccountID]int{},
+	}
+	r.Fair = fairshare.New(runtime.GOMAXPROCS(0), r.closing, log)
+	return r
+}
+
+// Protocol handles the connections of one listener.
+type Protocol struct {
+	Name string
+	// Run serves a connection on a goroutine of its own. The Registry closes it afterwards.
+	Run func(*Conn)
+	// Refusal returns the last line for a connection that is refused with ErrShutdown,
+	// ErrFull or ErrCrowded, or "" for none.
+	Refusal func(why error) string
+}
+
+// Serve accepts connections until the listener fails or Shutdown is called, after which
+// it returns ErrClosed.
+func (r *Registry) Serve(l net.Listener, p Protocol) error {
+	r.mu.Lock()
+	if r.closed {
+		r.mu.Unlock()
+		return ErrClosed
+	}
+	r.listeners[l] = struct{}{}
+	r.mu.Unlock()
+	defer func() {
+		r.mu.Lock()
+		delete(r.listeners, l)
+		r.mu.Unlock()
+	}()
+	wait := time.Duration(0)
+	for {
+		raw, err := l.Accept()
+		if err == nil {
+			wait = 0
+			r.start(raw, p)
+			continue
+		}
+		select {
+		case <-r.closing:
+			return ErrClosed
+		default:
+		}
+		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) && !errors.Is(err, syscall.ECONNABORTED) {
+			return fmt.Errorf("%s: accept: %w", p.Name, err)
+		}
+		// Out of file descriptors: others have to end first.
+		wait = min(max(2*wait, 5*time.Millisecond), time.Second)
+		r.log.Warn(p.Name+": cannot accept", "err", err)
+		select {
+		case <-time.After(wait):
+		case <-r.closing:
+			return ErrClosed
+		}
+	}
+}
+
+func (r *Registry) start(raw net.Conn, p Protocol) {
+	c := &Conn{Raw: raw, r: r, protocol: p.Name, born: time.Now()}
+	if a, ok := auth.Origin(raw.RemoteAddr()); ok && !a.IsLoopback() {
+		c.place = a
+	}
+	if why := r.add(c); why != nil {
+		// Best effort: do not wait for a client that is not reading.
+		if line := p.Refusal(why); line != "" && raw.SetWriteDeadline(time.Now().Add(10*time.Millisecond)) == nil {
+			if _, err := raw.Write([]byte(line)); err != nil {
+				r.log.Debug(p.Name+": refusal", "err", err)
+			}
+		}
+		c.close()
+		return
+	}
+	go func() {
+		defer r.done.Done()
+		defer c.cut()
+		defer r.remove(c)
+		p.Run(c)
+	}()
+}
+
+func (r *Registry) add(c *Conn) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.closed:
+		return ErrShutdown
+	case len(r.conns) >= r.limits.Connections:
+		return ErrFull
+	case c.place.IsValid() && r.places[c.place] >= r.limits.PerIP:
+		return ErrCrowded
+	}
+	r.lastID++
+	c.id = r.lastID
+	c.Context, c.cancel = context.WithCancel(context.Background())
+	r.conns[c.id] = c
+	c.count(0, true)
+	r.done.Add(1)
+	return nil
+}
+
+func (r *Registry) remove(c *Conn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c.count(0, false)
+	delete(r.conns, c.id)
+}
+
+// Closing is closed when Shutdown begins.
+func (r *Registry) Closing() <-chan struct{} { return r.closing }
+
+// Shutdown closes the listeners, wakes all connections and waits for them to end. When
+// ctx is done first, it cuts them off and returns its error.
+func (r *Registry) Shutdown(ctx context.Context) error {
+	r.mu.Lock()
+	if !r.closed {
+		r.closed = true
+		close(r.closing)
+	}
+	for l := range r.listeners {
+		if err := l.Close(); err != nil {
+			r.log.Debug("conns: close listener", "err", err)
+		}
+	}
+	for _, c := range r.conns {
+		c.wake()
+	}
+	r.mu.Unlock()
+	done := make(chan struct{})
+	go func() {
+		r.done.Wait()
+		close(done)
+	}()
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+	}
+	r.mu.Lock()
+	for _, c := range r.conns {
+		c.cut()
+	}
+	r.mu.Unlock()
+	<-done
+	return ctx.Err()
+}
+
+// Info describes a connection to an operator.
+type Info struct {
+	ID      uint64
+	Account mailstore.AccountID // 0 before login
+	Remote  string
+	Since   time.Time
+	TLS     bool
+	Idle    bool
+}
+
+// Sessions lists the connections, oldest first.
+func (r *Registry) Sessions() []Info {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	out := make([]Info, 0, len(r.conns))
+	for _, c := range r.conns {
+		out = append(out, c.info())
+	}
+	slices.SortFunc(out, func(a, b Info) int { return cmp.Compare(a.ID, b.ID) })
+	return out
+}
+
+// Kick ends the connections that match and returns how many.
+func (r *Registry) Kick(match func(Info) bool) (n int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, c := range r.conns {
+		if match(c.info()) {
+			c.kicked.Store(true)
+			c.wake()
+			n++
+		}
+	}
+	return n
+}
+
+// Conn is one connection.
+type Conn struct {
+	Raw net.Conn // the TCP connection
+	// Context ends when the connection is cut off.
+	Context context.Context
+	// TLS and Idle are set by the protocol, for Sessions.
+	TLS, Idle atomic.Bool
+
+	r        *Registry
+	protocol string
+	id       uint64
+	born     time.Time
+	cancel   context.CancelFunc
+	kicked   atomic.Bool
+	place    netip.Addr // invalid if exempt from Limits.PerIP
+
+	// A connection counts against its place before login and against its account
+	// afterwards. Registry.mu guards both fields.
+	atPlace bool
+	account mailstore.AccountID
+}
+
+// count changes what the connection counts against. It is called with the lock held.
+func (c *Conn) count(account mailstore.AccountID, atPlace bool) {
+	change := func(by int) {
+		if c.account != 0 {
+			add(c.r.accounts, c.account, by)
+		}
+		if c.atPlace && c.place.IsValid() {
+			add(c.r.places, c.place, by)
+		}
+	}
+	change(-1)
+	c.account, c.atPlace = account, atPlace
+	change(1)
+}
+
+func add[K comparable](m map[K]int, k K, by int) {
+	if m[k] += by; m[k] == 0 {
+		delete(m, k)
+	}
+}
+
+// enter counts the connection against an account, if that has room.
+func (c *Conn) enter(a mailstore.AccountID) bool {
+	c.r.mu.Lock()
+	defer c.r.mu.Unlock()
+	if c.r.accounts[a] >= c.r.limits.PerAccount {
+		return false
+	}
+	c.count(a, false)
+	return true
+}
+
+// Logout counts the connection as one without a login again.
+func (c *Conn) Logout() {
+	c.r.mu.Lock()
+	defer c.r.mu.Unlock()
+	c.count(0, true)
+}
+
+// Part frees the connection's slots for its account and address. Call it before the last
+// response is sent, so that the client can log in again at once.
+func (c *Conn) Part() {
+	c.r.mu.Lock()
+	defer c.r.mu.Unlock()
+	c.count(0, false)
+}
+
+// Ending returns ErrShutdown or ErrKicked if the connection must end, or nil. Call it
+// after setting a read deadline: the reason is recorded before a past deadline is set,
+// so either this call or the read notices.
+func (c *Conn) Ending() error {
+	select {
+	case <-c.r.closing:
+		return ErrShutdown
+	default:
+	}
+	if c.kicked.Load() {
+		return ErrKicked
+	}
+	return nil
+}
+
+// wake interrupts a waiting read, so that the protocol calls Ending.
+func (c *Conn) wake() {
+	if err := c.Raw.SetReadDeadline(time.Unix(1, 0)); err != nil {
+		c.cut()
+	}
+}
+
+func (c *Conn) cut() {
+	c.cancel()
+	c.close()
+}
+
+func (c *Conn) close() {
+	if err := c.Raw.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
+		c.r.log.Debug(c.protocol+": close", "err", err)
+	}
+}
+
+// info is called with the lock held.
+func (c *Conn) info() Info {
+	return Info{ID: c.id, Account: c.account, Remote: c.Raw.RemoteAddr().String(), Since: c.born, TLS: c.TLS.Load(), Idle: c.Idle.Load()}
+}

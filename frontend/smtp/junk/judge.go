@@ -1,0 +1,426 @@
+// Package junk decides whether mail from other servers is accepted, stored as junk, deferred
+// or refused, and trains rspamd with the users' corrections. See DESIGN.md.
+package junk
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/mailauth"
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Action is the fate of a message. A higher one overrides a lower one.
+type Action uint8
+
+// The actions.
+const (
+	Accept Action = iota
+	Junk
+	Defer
+	Refuse
+)
+
+func (a Action) String() string { return [...]string{"accept", "junk", "defer", "refuse"}[a] }
+
+// Reason names the check that decided. It appears in logs, metrics and the header.
+type Reason string
+
+// The reasons.
+const (
+	ByRspamd    Reason = "rspamd"
+	ByMilter    Reason = "milter"
+	ByFailure   Reason = "filter-failed"
+	ByBlocklist Reason = "blocklist"
+	ByGreylist  Reason = "greylist"
+	ByDMARC     Reason = "dmarc"
+	BySPF       Reason = "spf"
+	ByBounce    Reason = "unmatched-bounce"
+)
+
+// Outcome is an action and its reason. The zero value accepts.
+type Outcome struct {
+	Action Action
+	Reason Reason
+}
+
+func (o *Outcome) raise(to Outcome) {
+	if to.Action > o.Action {
+		*o = to
+	}
+}
+
+// Config configures a Judge. The zero value of a check's field switches it off.
+type Config struct {
+	Lookup *lookup.Reader
+	Log    *slog.Logger
+	Host   string // this node's name
+
+	// Rspamd and Milters are addresses: host:port or unix:path.
+	Rspamd  string
+	Milters []string
+	// Timeout bounds the wait for all filters and blocklists of one message.
+	Timeout time.Duration
+	// OnFailure is the action if a filter gives no verdict: Accept or Defer.
+	OnFailure Action
+
+	DNS        *dns.Resolver
+	Blocklists []string
+	// OnListed is the action for a listed client: Junk or Refuse.
+	OnListed Action
+	// Trusted clients are neither looked up in blocklists nor greylisted.
+	Trusted []netip.Prefix
+
+	// Greylist is how long a suspicious sender must wait. It needs the next three fields.
+	Greylist time.Duration
+	Secret   []byte // the same on all nodes
+	Peers    cluster.Peers
+	Others   func() []cluster.NodeID
+
+	Builtin bool // judge by SPF, DKIM, DMARC and reverse DNS
+	Bounces bool // match delivery status notifications to sent mail
+}
+
+// Message is a message with its envelope.
+type Message struct {
+	ID     string
+	Client netip.AddrPort
+	Helo   string
+	From   string // empty for the null sender
+	To     []Recipient
+	Auth   *mailauth.Result
+	Raw    []byte
+}
+
+// Recipient is one accepted RCPT.
+type Recipient struct {
+	Address string
+	Account mailstore.AccountID
+	Matched string // the account's address that Address stands for
+	// Returned is set if Address is the return path of mail that the account forwarded.
+	Returned bool
+}
+
+// Verdict is the judgement of a message.
+type Verdict struct {
+	// Outcome is the highest of all recipients. Defer and Refuse apply to all of them.
+	Outcome
+	// Text is the reply for Defer and Refuse: one line of printable ASCII.
+	Text string
+	// Junk is nil or has one element per recipient, which is empty for wanted mail.
+	Junk []Reason
+	// Fields are header fields from the filters, each ended by CRLF.
+	Fields []byte
+}
+
+// finding is the answer of one filter or blocklist.
+type finding struct {
+	Outcome
+	text       string // for the reply
+	suspicious bool
+	fields     []byte
+	unwanted   []int // recipients that a milter refused
+}
+
+// check is a filter or a blocklist.
+type check interface {
+	scan(ctx context.Context, m *Message) (finding, error)
+	// probe returns nil if the check works.
+	probe(ctx context.Context) error
+}
+
+// watched is a check with the result of its last use.
+type watched struct {
+	check
+	name string
+
+	mu       sync.Mutex
+	failing  bool
+	failures uint64
+}
+
+// Judge judges messages. It is safe for concurrent use.
+type Judge struct {
+	cfg            Config
+	filters, lists []*watched
+	grey           *greylist // nil if it is off
+
+	mu     sync.Mutex
+	counts map[Outcome]uint64
+}
+
+// New returns a Judge. It registers the greylist with cfg.Peers.
+func New(cfg Config) *Judge {
+	j := &Judge{cfg: cfg, counts: map[Outcome]uint64{}}
+	if cfg.Rspamd != "" {
+		j.filters = append(j.filters, &watched{check: newRspamd(cfg.Rspamd), name: "rspamd"})
+	}
+	for _, address := range cfg.Milters {
+		j.filters = append(j.filters, &watched{check: milterAt{address, cfg.Host}, name: "milter " + address})
+	}
+	for _, zone := range cfg.Blocklists {
+		b := blocklist{cfg.DNS, zone}
+		name := "blocklist " + b.name()
+		if slices.ContainsFunc(j.lists, func(w *watched) bool { return w.name == name }) {
+			name = fmt.Sprintf("%s (%d)", name, len(j.lists)+1)
+		}
+		j.lists = append(j.lists, &watched{check: b, name: name})
+	}
+	if cfg.Greylist > 0 {
+		j.grey = newGreylist(cfg)
+	}
+	return j
+}
+
+// Judge returns the verdict on a message. An error comes from the mail store and is
+// temporary. Judge does not use m.Raw after it has returned.
+func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
+	client := m.Client.Addr().Unmap().WithZone("")
+	m.Client = netip.AddrPortFrom(client, m.Client.Port())
+	stranger := client.IsValid() && !slices.ContainsFunc(j.cfg.Trusted, func(p netip.Prefix) bool { return p.Contains(client) })
+	f, listed := j.ask(ctx, m, stranger)
+	v := Verdict{Outcome: f.Outcome, Text: f.text, Fields: f.fields}
+	if v.Action < Defer {
+		if err := j.weigh(ctx, m, &v, f, listed, stranger); err != nil {
+			return Verdict{}, err
+		}
+	}
+	if v.Action != Accept {
+		j.mu.Lock()
+		j.counts[v.Outcome]++
+		j.mu.Unlock()
+	}
+	return v, nil
+}
+
+// ask runs the filters and blocklists at once. It returns the filters' combined finding,
+// and the name of a blocklist that lists the client.
+func (j *Judge) ask(ctx context.Context, m *Message, stranger bool) (all finding, listed string) {
+	checks := j.filters
+	if stranger {
+		checks = slices.Concat(checks, j.lists)
+	}
+	if len(checks) == 0 {
+		return all, ""
+	}
+	limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
+	defer cancel()
+	found := make([]finding, len(checks))
+	var wg sync.WaitGroup
+	for i, c := range checks {
+		wg.Go(func() {
+			f, err := c.scan(limited, m)
+			if ctx.Err() == nil {
+				j.note(c, err)
+			}
+			if err == nil {
+				found[i] = f
+			} else if i < len(j.filters) && (j.cfg.OnFailure == Defer || ctx.Err() != nil) {
+				found[i] = finding{Outcome: Outcome{Defer, ByFailure}, text: "the mail filter is not available, try again later"}
+			}
+		})
+	}
+	wg.Wait()
+	for i, f := range found {
+		if i >= len(j.filters) {
+			listed = cmp.Or(listed, f.text)
+			continue
+		}
+		if f.Action > all.Action {
+			all.Outcome, all.text = f.Outcome, f.text
+		}
+		all.suspicious = all.suspicious || f.suspicious
+		all.fields, all.unwanted = append(all.fields, f.fields...), append(all.unwanted, f.unwanted...)
+	}
+	return all, listed
+}
+
+// weigh adds the checks whose result depends on the recipient.
+func (j *Judge) weigh(ctx context.Context, m *Message, v *Verdict, f finding, listed string, stranger bool) error {
+	auth := m.Auth
+	unnamed := auth.ReverseDNS.Status == mailauth.Fail || auth.ReverseDNS.Status == mailauth.PermError
+	// A signature that could not be checked might have authenticated the message.
+	unproven := !auth.Authenticated && !slices.ContainsFunc(auth.DKIM, func(s mailauth.Signature) bool {
+		return s.Status == mailauth.Pass || s.Status == mailauth.TempError
+	})
+	forged := j.cfg.Builtin && (auth.DMARC.Disposition == mailauth.Quarantine || auth.DMARC.Disposition == mailauth.Reject)
+	doubtful := j.cfg.Builtin && unproven && unnamed && auth.SPF.Status == mailauth.Fail
+	suspicious := j.grey != nil && stranger && (f.suspicious || f.Action == Junk || listed != "" || forged ||
+		unproven && (unnamed || auth.SPF.Status == mailauth.Fail || auth.SPF.Status == mailauth.SoftFail))
+	var bounce *report
+	if j.cfg.Bounces && m.From == "" {
+		bounce = parseReport(m.Raw)
+	}
+	if f.Action == Accept && f.unwanted == nil && listed == "" && !forged && !doubtful && !suspicious && bounce == nil {
+		return nil
+	}
+
+	v.Junk = make([]Reason, len(m.To))
+	from := author(m.Raw)
+	var waiting []string
+	refusals := 0
+	for i, to := range m.To {
+		a, err := j.cfg.Lookup.Open(ctx, to.Account)
+		if err != nil {
+			return err
+		}
+		// An unauthenticated author counts as known only if the domain has no DMARC policy
+		// to fail, and never outweighs a blocklist.
+		known := false
+		if from != "" && auth.DMARC.Status != mailauth.Fail {
+			if known, err = a.WroteTo(from); err != nil {
+				return err
+			}
+		}
+		o := f.Outcome
+		if slices.Contains(f.unwanted, i) {
+			o.raise(Outcome{Junk, ByMilter})
+		}
+		if forged {
+			o.raise(Outcome{Junk, ByDMARC})
+		}
+		if listed != "" && !(known && auth.Authenticated) {
+			o.raise(Outcome{Junk, ByBlocklist})
+			if j.cfg.OnListed == Refuse || forged && auth.DMARC.Disposition == mailauth.Reject {
+				refusals++
+			}
+		}
+		if doubtful && !known {
+			o.raise(Outcome{Junk, BySPF})
+		}
+		if bounce != nil && !to.Returned && o.Action == Accept {
+			if sent, err := bounce.concerns(ctx, j.cfg.Lookup, a, to.Matched); err != nil {
+				return err
+			} else if !sent {
+				o = Outcome{Junk, ByBounce}
+			}
+		}
+		if suspicious && !known {
+			waiting = append(waiting, to.Address)
+		}
+		v.Junk[i] = o.Reason
+		v.raise(o)
+	}
+	switch {
+	case refusals == len(m.To): // SMTP has one reply for all recipients
+		v.Outcome, v.Text = Outcome{Refuse, ByBlocklist}, "your address is listed at "+listed
+	case waiting != nil && !j.grey.passes(ctx, m.Client.Addr(), m.From, waiting):
+		v.Outcome, v.Text = Outcome{Defer, ByGreylist}, "greylisted, try again later"
+	}
+	return nil
+}
+
+// author returns the address in the From field, or "" if there is not exactly one.
+func author(raw []byte) string {
+	all := message.FirstAddresses(message.Lookup(raw, "From"))
+	if len(all) != 1 {
+		return ""
+	}
+	return string(all[0].Mailbox) + "@" + string(all[0].Host)
+}
+
+// Field returns the header field that marks a message as junk.
+func Field(r Reason) string { return "X-Spam: Yes\r\nX-Spam-Reason: " + string(r) + "\r\n" }
+
+// Mailbox returns the name of an account's \Junk mailbox, or "Junk" if none has that
+// attribute. A delivery to a missing mailbox goes to INBOX.
+func (j *Judge) Mailbox(ctx context.Context, id mailstore.AccountID) (string, error) {
+	a, err := j.cfg.Lookup.Open(ctx, id)
+	if err != nil {
+		return "", err
+	}
+	boxes, _, err := a.Mailboxes()
+	for _, b := range boxes {
+		if b.SpecialUse&mailstore.UseJunk != 0 {
+			return b.Name, nil
+		}
+	}
+	return "Junk", err
+}
+
+// note records the result of a check and logs a change of its health.
+func (j *Judge) note(w *watched, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case err != nil && !w.failing:
+		j.cfg.Log.Warn("junk: a check fails", "check", w.name, "err", err)
+	case err == nil && w.failing:
+		j.cfg.Log.Info("junk: a check works again", "check", w.name)
+	}
+	if w.failing = err != nil; w.failing {
+		w.failures++
+	}
+}
+
+// probeEvery is the interval between probes of a failing check.
+const probeEvery = 10 * time.Second
+
+// Run probes each check once, and later the failing ones, so that Stats is right even
+// while no mail arrives. It returns when ctx ends.
+func (j *Judge) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	for _, w := range slices.Concat(j.filters, j.lists) {
+		wg.Go(func() {
+			for due := true; ; due = w.health().Failing {
+				if due {
+					limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
+					if err := w.probe(limited); ctx.Err() == nil {
+						j.note(w, err)
+					}
+					cancel()
+				}
+				select {
+				case <-ctx.Done():
+					return
+				case <-time.After(probeEvery):
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// Health describes one filter or blocklist.
+type Health struct {
+	Name     string
+	Failing  bool // its last use failed
+	Failures uint64
+}
+
+func (w *watched) health() Health {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return Health{w.name, w.failing, w.failures}
+}
+
+// Stats are a Judge's counters.
+type Stats struct {
+	Outcomes            map[Outcome]uint64 // messages that were not plainly accepted
+	Filters, Blocklists []Health
+}
+
+// Stats returns the counters.
+func (j *Judge) Stats() (s Stats) {
+	for _, w := range j.filters {
+		s.Filters = append(s.Filters, w.health())
+	}
+	for _, w := range j.lists {
+		s.Blocklists = append(s.Blocklists, w.health())
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	s.Outcomes = maps.Clone(j.counts)
+	return s
+}

@@ -1,0 +1,89 @@
+package escrow
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+)
+
+// Setting is the name of the directory's setting that holds the keys. Frozen.
+const Setting = "key/custody"
+
+// ErrUnknown means that no key is stored for the requesting node.
+var ErrUnknown = errors.New("no unlock key is stored for this node")
+
+// Held is a node's unlock key as stored by all members.
+type Held struct {
+	Node cluster.NodeID `json:"node"`
+	// Guest is the public key that the node shows to get its own back
+	// (SubjectPublicKeyInfo).
+	Guest   []byte `json:"guest"`
+	Unlock  []byte `json:"unlock"`
+	Created int64  `json:"created"` // ms
+}
+
+// Ring seals the list: *keyring.Ring.
+type Ring interface {
+	SealRoot(kind keyring.Kind, object, plaintext []byte) ([]byte, error)
+	OpenRoot(kind keyring.Kind, object, sealed []byte) ([]byte, error)
+}
+
+// Seal returns the setting's value.
+func Seal(r Ring, list []Held) ([]byte, error) {
+	b, err := json.Marshal(list)
+	if err != nil {
+		return nil, fmt.Errorf("custody: %w", err)
+	}
+	defer clear(b)
+	return r.SealRoot(keyring.KindUnlock, []byte(Setting), b)
+}
+
+// Open reads it; an empty value is an empty list.
+func Open(r Ring, sealed []byte) (list []Held, err error) {
+	if len(sealed) == 0 {
+		return nil, nil
+	}
+	b, err := r.OpenRoot(keyring.KindUnlock, []byte(Setting), sealed)
+	if err != nil {
+		return nil, fmt.Errorf("custody: %w", err)
+	}
+	defer clear(b)
+	if err := json.Unmarshal(b, &list); err != nil {
+		return nil, fmt.Errorf("custody: %w", err)
+	}
+	return list, nil
+}
+
+// Put returns the list with h in place of what it had for the same node.
+func Put(list []Held, h Held) []Held {
+	return append(Remove(list, func(id cluster.NodeID) bool { return id == h.Node }), h)
+}
+
+// Remove returns the list without the nodes that gone names.
+func Remove(list []Held, gone func(cluster.NodeID) bool) []Held {
+	return slices.DeleteFunc(slices.Clone(list), func(h Held) bool { return gone(h.Node) })
+}
+
+// Of returns the key held for a node.
+func Of(list []Held, id cluster.NodeID) (Held, bool) {
+	i := slices.IndexFunc(list, func(h Held) bool { return h.Node == id })
+	if i < 0 {
+		return Held{}, false
+	}
+	return list[i], true
+}
+
+// byGuest finds the entry with a guest's public key.
+func byGuest(list []Held, spki []byte) (Held, error) {
+	for _, h := range list {
+		if bytes.Equal(h.Guest, spki) {
+			return h, nil
+		}
+	}
+	return Held{}, ErrUnknown
+}

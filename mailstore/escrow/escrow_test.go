@@ -1,0 +1,240 @@
+package escrow
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/hex"
+	"errors"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"filippo.io/age"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/pki"
+)
+
+func must[T any](t testing.TB) func(T, error) T {
+	return func(v T, err error) T {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
+}
+
+// world is a member that keeps the key of a node, and that node's ticket.
+type world struct {
+	t      *testing.T
+	ring   *keyring.Ring
+	list   []Held
+	member string // address of the node on the roster; none: it is no member
+	given  []string
+	ticket *Ticket
+	key    [keyring.KeySize]byte
+	spki   []byte
+}
+
+func newWorld(t *testing.T) *world {
+	t.Helper()
+	dir := t.TempDir()
+	file := filepath.Join(dir, "key")
+	if err := keyring.CreateFileKey(file); err != nil {
+		t.Fatal(err)
+	}
+	ring := must[*keyring.Ring](t)(keyring.Create(filepath.Join(dir, "ring"), keyring.FileSource{Path: file}))
+	t.Cleanup(ring.Close)
+	must[keyring.Epoch](t)(ring.NewRoot())
+	w := &world{t: t, ring: ring, member: "localhost:7190", key: must[[keyring.KeySize]byte](t)(keyring.NewUnlockKey())}
+	pkcs8, spki, err := pki.NewGuestKey()
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.spki = spki
+	node := cluster.NodeID{3}
+	w.list = []Held{{Node: node, Guest: spki, Unlock: w.key[:], Created: 1}}
+	w.ticket = &Ticket{Version: ticketVersion, Node: node, CA: hex.EncodeToString(make([]byte, 32)), Nodes: []string{"127.0.0.1:1"}, Key: pkcs8}
+	return w
+}
+
+// dial connects to the member without TLS, which is the transport's to test.
+func (w *world) dial(ctx context.Context, addr, proto string, _ [32]byte, cert *tls.Certificate) (net.Conn, error) {
+	if proto != Proto || len(cert.Certificate) != 1 {
+		w.t.Errorf("asked by %s with %d certificates", proto, len(cert.Certificate))
+	}
+	s := NewServer(Config{
+		Ring:    w.ring,
+		Setting: func() ([]byte, error) { return Seal(w.ring, w.list) },
+		Member: func(id cluster.NodeID) (string, string, bool) {
+			return "n3", w.member, id == cluster.NodeID{3} && w.member != ""
+		},
+		Released: func(name string) { w.given = append(w.given, name) },
+		Log:      slog.New(slog.DiscardHandler),
+	})
+	if err := s.Admit(w.spki); err != nil {
+		return nil, err
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	defer l.Close()
+	c, err := net.Dial("tcp", l.Addr().String())
+	if err != nil {
+		return nil, err
+	}
+	in, err := l.Accept()
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	s.Serve(ctx, in, w.spki)
+	return c, in.Close()
+}
+
+// TestAsk: only a member that asks from its own address gets its key, and every
+// release is reported.
+func TestAsk(t *testing.T) {
+	w := newWorld(t)
+	ask := func() ([keyring.KeySize]byte, error) { return w.ticket.Ask(t.Context(), w.dial) }
+	if key, err := ask(); err != nil || key != w.key {
+		t.Fatalf("%v", err)
+	}
+	if len(w.given) != 1 || w.given[0] != "n3" {
+		t.Fatalf("told of %q", w.given)
+	}
+	refused := func(what, why string) {
+		t.Helper()
+		if key, err := ask(); err == nil || !strings.Contains(err.Error(), why) || key != [keyring.KeySize]byte{} {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	w.member = "192.0.2.7:7190"
+	refused("from another address", "came from 127.0.0.1")
+	w.member = ""
+	refused("no member any more", cluster.ErrNotMember.Error())
+	w.member = "127.0.0.1:7190"
+	w.list[0].Guest = []byte("another")
+	refused("another key", ErrUnknown.Error())
+	w.list = nil
+	refused("nothing is kept", ErrUnknown.Error())
+	if len(w.given) != 1 {
+		t.Fatalf("told of %q", w.given)
+	}
+	w.ticket.Nodes = nil
+	refused("nobody to ask", "no other node")
+}
+
+// TestGuestKey: a node whose unlock key is deposited again keeps its guest key, so
+// that its old ticket stays valid until it is replaced.
+func TestGuestKey(t *testing.T) {
+	w, dir := newWorld(t), t.TempDir()
+	if _, spki, err := GuestKey(dir); err != nil || bytes.Equal(spki, w.spki) {
+		t.Fatalf("without a ticket: %v", err)
+	}
+	if err := w.ticket.Write(dir); err != nil {
+		t.Fatal(err)
+	}
+	pkcs8, spki, err := GuestKey(dir)
+	if err != nil || !bytes.Equal(spki, w.spki) || !bytes.Equal(pkcs8, w.ticket.Key) {
+		t.Fatalf("another key than the ticket's: %v", err)
+	}
+}
+
+func TestList(t *testing.T) {
+	w := newWorld(t)
+	sealed := must[[]byte](t)(Seal(w.ring, w.list))
+	if bytes.Contains(sealed, w.key[:]) {
+		t.Fatal("the key is in clear")
+	}
+	list := must[[]Held](t)(Open(w.ring, sealed))
+	if h, ok := Of(list, cluster.NodeID{3}); !ok || !bytes.Equal(h.Unlock, w.key[:]) {
+		t.Fatalf("%+v", list)
+	}
+	list = Put(list, Held{Node: cluster.NodeID{3}, Created: 2})
+	if h, _ := Of(list, cluster.NodeID{3}); len(list) != 1 || h.Created != 2 {
+		t.Fatalf("%+v", list)
+	}
+	if l := Remove(list, func(id cluster.NodeID) bool { return id == cluster.NodeID{3} }); len(l) != 0 || len(list) != 1 {
+		t.Fatalf("%+v, %+v", l, list)
+	}
+	if l, err := Open(w.ring, nil); l != nil || err != nil {
+		t.Fatalf("%+v, %v", l, err)
+	}
+}
+
+// TestTicket: the file holds nothing that opens the node by itself; an age
+// identity of a recipient does.
+func TestTicket(t *testing.T) {
+	w, dir := newWorld(t), t.TempDir()
+	if _, err := ReadTicket(dir); !errors.Is(err, ErrNoTicket) {
+		t.Fatal(err)
+	}
+	if err := Refresh(dir, []string{"a:1"}); err != nil {
+		t.Fatal(err)
+	}
+	anna := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
+	bo := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
+	w.ticket.Sealed = must[[]byte](t)(SealFor([]age.Recipient{anna.Recipient()}, w.key[:]))
+	if err := w.ticket.Write(dir); err != nil {
+		t.Fatal(err)
+	}
+	b := must[[]byte](t)(os.ReadFile(filepath.Join(dir, TicketFile)))
+	if bytes.Contains(b, w.key[:]) || bytes.Contains(b, []byte(hex.EncodeToString(w.key[:]))) {
+		t.Fatal("the ticket has the key in clear")
+	}
+	if err := Refresh(dir, []string{"b:1", "c:1"}); err != nil {
+		t.Fatal(err)
+	}
+	got := must[*Ticket](t)(ReadTicket(dir))
+	if len(got.Nodes) != 2 || got.Node != w.ticket.Node {
+		t.Fatalf("%+v", got.Nodes)
+	}
+	if key := must[[keyring.KeySize]byte](t)(got.OpenWith([]age.Identity{bo, anna})); key != w.key {
+		t.Fatal("another key")
+	}
+	if _, err := got.OpenWith([]age.Identity{bo}); !errors.Is(err, ErrIdentity) {
+		t.Fatalf("a stranger's identity: %v", err)
+	}
+	got.Sealed = got.Sealed[:len(got.Sealed)-1]
+	if _, err := got.OpenWith([]age.Identity{anna}); !errors.Is(err, ErrTicket) {
+		t.Fatalf("cut short: %v", err)
+	}
+	for range 2 {
+		if err := RemoveTicket(dir); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestGoldenTicket: a ticket that was written once is read forever.
+func TestGoldenTicket(t *testing.T) {
+	b := must[[]byte](t)(os.ReadFile("testdata/custody.json"))
+	g := must[*Ticket](t)(parseTicket(b))
+	if g.Node != (cluster.NodeID{3}) || g.Cluster != "test.1" || len(g.Nodes) != 2 {
+		t.Fatalf("%+v", g)
+	}
+}
+
+func FuzzParseTicket(f *testing.F) {
+	b, err := os.ReadFile("testdata/custody.json")
+	if err != nil {
+		f.Fatal(err)
+	}
+	f.Add(b)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		g, err := parseTicket(b)
+		if err != nil {
+			return
+		}
+		if _, err := g.OpenWith(nil); err == nil {
+			t.Fatal("opened without an identity")
+		}
+	})
+}

@@ -1,0 +1,123 @@
+package escrow
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Proto is the protocol's name in the handshake (ALPN, RFC 7301). Frozen.
+const Proto = "altmail-custody/1"
+
+// serveTime limits the duration of a request.
+const serveTime = 10 * time.Second
+
+// answer is the only message of the protocol; the connection then closes.
+type answer struct {
+	Key     []byte `json:"key,omitempty"`
+	Refused string `json:"refused,omitempty"`
+}
+
+// Config configures a Server; all fields are needed.
+type Config struct {
+	Ring Ring
+	// Setting returns the value of Setting as this node has it. It must not need
+	// a majority: after a loss of power the first node up serves the second.
+	Setting func() ([]byte, error)
+	// Member returns name and address of a node that is a member now.
+	Member func(cluster.NodeID) (name, addr string, ok bool)
+	// Released is called for each key released.
+	Released func(name string)
+	Log      *slog.Logger
+}
+
+// Server gives members their unlock keys.
+type Server struct{ c Config }
+
+// NewServer returns a Server.
+func NewServer(c Config) *Server { return &Server{c} }
+
+// find returns the unlock key and node that belong to a guest's public key.
+func (s *Server) find(spki []byte) (h Held, name, addr string, err error) {
+	v, err := s.c.Setting()
+	if err != nil {
+		return h, "", "", err
+	}
+	list, err := Open(s.c.Ring, v)
+	if err != nil {
+		return h, "", "", err
+	}
+	if h, err = byGuest(list, spki); err != nil {
+		return h, "", "", err
+	}
+	name, addr, ok := s.c.Member(h.Node)
+	if !ok {
+		return Held{}, "", "", cluster.ErrNotMember
+	}
+	return h, name, addr, nil
+}
+
+// Admit returns an error unless the holder of this public key is a member whose
+// unlock key is kept here.
+func (s *Server) Admit(spki []byte) error {
+	_, _, _, err := s.find(spki)
+	return err
+}
+
+// Serve sends the key to an admitted guest that connects from the node's own address.
+// A stolen disk would connect from elsewhere.
+func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
+	ctx, cancel := context.WithTimeout(ctx, serveTime)
+	defer cancel()
+	h, name, addr, err := s.find(spki)
+	var a answer
+	if err == nil {
+		if a.Refused = elsewhere(ctx, conn.RemoteAddr(), addr); a.Refused == "" {
+			a.Key = h.Unlock
+		} else {
+			s.c.Log.Warn("unlock key refused", "node", name, "reason", a.Refused)
+		}
+	}
+	if err == nil {
+		err = conn.SetDeadline(time.Now().Add(serveTime))
+	}
+	if err == nil {
+		err = json.NewEncoder(conn).Encode(&a)
+	}
+	if err != nil {
+		s.c.Log.Warn("unlock key not given", "node", name, "err", err)
+		return
+	}
+	if a.Refused == "" {
+		s.c.Log.Info("unlock key given", "node", name)
+		s.c.Released(name)
+	}
+}
+
+// elsewhere says why a connection is not from the host of an address, or nothing.
+func elsewhere(ctx context.Context, from net.Addr, addr string) string {
+	p, err := netip.ParseAddrPort(from.String())
+	if err != nil {
+		return "the request has no source address"
+	}
+	ip := p.Addr().Unmap().WithZone("")
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil {
+		return fmt.Sprintf("the node has the invalid address %q", addr)
+	}
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return fmt.Sprintf("cannot resolve the node's host name %s", host)
+	}
+	if !slices.ContainsFunc(ips, func(a netip.Addr) bool { return a.Unmap().WithZone("") == ip }) {
+		return fmt.Sprintf("the request came from %s, not from %s", ip, host)
+	}
+	return ""
+}

@@ -1,0 +1,36 @@
+package members
+
+import (
+	"context"
+
+	"altmail.se/altmail/cluster"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// Levels implements member.Levels over the states on this node.
+type Levels struct {
+	Roster *Roster
+	// Mail returns the state of a mail group, if this node hosts it.
+	Mail func(cluster.GroupID) (*state.Mail, bool)
+}
+
+// Level returns a group's feature level, or 0 if this node does not host it.
+func (l Levels) Level(g cluster.GroupID) uint32 {
+	if g == cluster.Directory {
+		return l.Roster.dir.Level()
+	}
+	if m, ok := l.Mail(g); ok {
+		return m.Level()
+	}
+	return 0
+}
+
+// Raise commits a feature level to a group.
+func (l Levels) Raise(ctx context.Context, g cluster.GroupID, level uint32) error {
+	now := l.Roster.dir.Time()
+	if m, ok := l.Mail(g); ok {
+		now = m.Time()
+	}
+	return l.Roster.propose(ctx, g, now, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: level}}})
+}
