@@ -36,10 +36,9 @@ const (
 	KindScript      Kind = 40 // the name or text of a Sieve script; never locked
 	KindRemote      Kind = 45 // MTA-STS policies and TLS results of other domains
 	KindQueue       Kind = 48 // a part of an outbound queue entry; never locked
-	KindRendered    Kind = 49 // a response rendered from summaries; only in memory
 )
 
 // locked reports whether an account's lock protects values of this kind.
-func (k Kind) locked() bool { return k == KindSummary || k == KindMessageKey || k == KindRendered }
+func (k Kind) locked() bool { return k == KindSummary || k == KindMessageKey }
 
 func (k Kind) String() string { return "kind " + strconv.Itoa(int(k)) }

@@ -42,8 +42,6 @@ type fetchBatch struct {
 	env      message.Envelope
 	index    message.Index
 	fields   []byte // room for header fields
-
-	structures structures
 }
 
 var batches = sync.Pool{New: func() any { return new(fetchBatch) }}
@@ -63,7 +61,6 @@ func (b *fetchBatch) reset() {
 	keep := fetchBatch{
 		out: memory{b.out.b[:0]}, seen: b.seen[:0], room: b.room[:0], ids: b.ids[:0], gathered: b.gathered,
 		content: b.content, env: b.env, index: b.index, fields: b.fields[:0],
-		structures: structures{text: b.structures.text[:0]},
 	}
 	if cap(keep.out.b) > maxKept {
 		keep.out = memory{}
@@ -106,12 +103,9 @@ func (b *fetchBatch) work() {
 		limit = maxBody
 	}
 	for len(b.rows) > 0 && len(b.out.b) < limit && b.err == nil {
-		switch {
-		case b.f.need == needBody:
+		if b.f.need == needBody {
 			b.err = b.whole(&b.out, &b.rows[0])
-		case len(b.structures.recalled) > 0:
-			b.replay(&b.rows[0])
-		default:
+		} else {
 			b.err = b.summary(&b.rows[0])
 		}
 		if errors.Is(b.err, errStream) {
@@ -150,7 +144,7 @@ func (b *fetchBatch) direct() error {
 	uids := b.uids
 	b.uids = nil
 	err := v.Messages(s.box.id, uids, func(m *mailstore.Message) error {
-		if b.row(m, nil); len(b.out.b) < maxOut {
+		if b.row(m); len(b.out.b) < maxOut {
 			return nil
 		}
 		b.uids = uids.After(m.UID)
@@ -185,10 +179,8 @@ func (b *fetchBatch) find() error {
 			for i := range b.rows {
 				b.ids = append(b.ids, b.rows[i].Content)
 			}
-			if !b.recall(v) {
-				if err := v.Gather(&b.gathered, b.ids); err != nil {
-					return err
-				}
+			if err := v.Gather(&b.gathered, b.ids); err != nil {
+				return err
 			}
 		}
 	}
@@ -212,9 +204,8 @@ func (b *fetchBatch) begin(w sink, m *mailstore.Message) (out []byte, ok bool) {
 	return b.f.s.beginFetch(w.Buf(), seq, m.UID), true
 }
 
-// row answers the items that need no content. structure is the rendered BODY or
-// BODYSTRUCTURE item, if the FETCH has one.
-func (b *fetchBatch) row(m *mailstore.Message, structure []byte) {
+// row answers the items that need no content.
+func (b *fetchBatch) row(m *mailstore.Message) {
 	out, ok := b.begin(&b.out, m)
 	if !ok {
 		return
@@ -223,11 +214,7 @@ func (b *fetchBatch) row(m *mailstore.Message, structure []byte) {
 		if i > 0 {
 			out = append(out, ' ')
 		}
-		if a := &b.f.atts[i]; isStructure(a.Item) {
-			out = append(out, structure...)
-		} else {
-			out = b.item(out, a, m)
-		}
+		out = b.item(out, &b.f.atts[i], m)
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))
 }
@@ -295,16 +282,12 @@ func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 		}
 		b.meter.Step()
-		start := len(out)
 		if out, err = b.small(out, &b.f.atts[i], m, o); err != nil {
 			// Nothing of this message is in the buffer yet.
 			return b.skip(m, err)
 		}
 		if len(out)-len(b.out.b) > maxOut {
 			return errStream
-		}
-		if isStructure(b.f.atts[i].Item) {
-			b.record(out[start:])
 		}
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))

@@ -69,7 +69,7 @@ func (s *clientSession) announceIdle() error {
 		s.take()
 		return nil
 	}
-	return s.announce(announce{expunge: true, idle: true})
+	return s.announce(announce{expunge: true})
 }
 
 // idleOnce waits for the next thing to happen.

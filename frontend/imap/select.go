@@ -225,7 +225,7 @@ func (c *call) own(name string) (mailstore.Mailbox, error) {
 // have missed a message whose expunge the feed has not published yet.
 func cmdNoop(c *call) error {
 	if s := c.s; s.box != nil {
-		s.stale, s.hint = true, 0
+		s.stale = true
 	}
 	return c.args.End()
 }

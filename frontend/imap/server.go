@@ -34,7 +34,6 @@ type Server struct {
 	// oversize is the budget of session.reserve.
 	oversize *semaphore.Weighted
 	ahead    ahead
-	same     sameNews
 
 	mu       sync.Mutex
 	accounts map[mailstore.AccountID]*usage

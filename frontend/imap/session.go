@@ -78,13 +78,10 @@ type clientSession struct {
 	sub     *change.Subscription
 	box     *view
 	stale   bool // changes of box were hinted at
-	// hint is the modification sequence that events alone hinted at, 0 if
-	// there was more than those.
-	hint   mailstore.ModSeq
-	reset  bool // the state was replaced since box was compared with it
-	signal bool // sub has something to take
-	notify *notify
-	masked map[string]bool // capabilities kept from this account's clients
+	reset   bool // the state was replaced since box was compared with it
+	signal  bool // sub has something to take
+	notify  *notify
+	masked  map[string]bool // capabilities kept from this account's clients
 	// optional are those that are off by default and turned on for them.
 	optional []string
 	most     uint32 // per-command message limit (RFC 9738); 0 for none

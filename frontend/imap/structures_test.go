@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// A repeated FETCH, which kept structures answer, equals FETCH of single messages:
+// A FETCH of many structures equals FETCH of single messages:
 // for each item and encoding, after changes, and until the account is locked.
-func TestKeptStructures(t *testing.T) {
+func TestStructuresInBatches(t *testing.T) {
 	k := newKit(t, nil)
 	c, utf8 := k.login("alice"), k.login("alice")
 	utf8.ok("ENABLE UTF8=ACCEPT")
-	n := minStructures + 2
+	n := 22
 	cmd := "APPEND INBOX"
 	for i := range n {
 		raw := fmt.Sprintf("Content-Type: text/plain; name=\"å%d\"\r\n\r\n%s", i, strings.Repeat("x\r\n", i))
@@ -31,10 +31,8 @@ func TestKeptStructures(t *testing.T) {
 				for i := range n {
 					want = append(want, c.ok(fmt.Sprintf("FETCH %d %s", i+1, items))...)
 				}
-				for range 3 { // requested, kept, recalled
-					if got := c.ok("FETCH 1:* " + items); !slices.Equal(got, want) {
-						t.Fatalf("%s:\n got %q\nwant %q", items, got, want)
-					}
+				if got := c.ok("FETCH 1:* " + items); !slices.Equal(got, want) {
+					t.Fatalf("%s:\n got %q\nwant %q", items, got, want)
 				}
 			}
 		}

@@ -78,7 +78,6 @@ func (b *view) expunged(rs mailstore.UIDSet) {
 // announce holds the options for announcing changes.
 type announce struct {
 	expunge bool // EXPUNGE may be sent now
-	idle    bool // only events bring changes, so another session's read can be reused
 	uid     bool // FETCH responses to what this session did have the UID, too
 	force   bool // look for changes even if nothing hinted at them
 	// silent lists, ascending, the messages whose new flags the client asked not to
@@ -120,19 +119,15 @@ func (s *clientSession) look(evs []mailstore.Event) {
 		// may be gone.
 		if ev.Reset && (ev.Account == 0 || ev.Account == a.ID()) && ev.Group == a.Group() ||
 			ev.Mailbox == s.box.id || ev.Mailbox == 0 {
-			switch {
-			case ev.Reset || ev.Mailbox == 0:
-				s.hint = 0
-			case !s.stale:
-				s.hint = ev.ModSeq
-			case s.hint > 0:
-				s.hint = max(s.hint, ev.ModSeq)
-			}
 			s.stale = true
 			s.reset = s.reset || ev.Reset
 		}
 	}
 }
+
+// unchargedRows is the number of changed messages that are announced without a charge
+// to the account's share of the CPU.
+const unchargedRows = 16
 
 // announce sends the changes of the selected mailbox to the client.
 func (s *clientSession) announce(o announce) error {
@@ -142,14 +137,9 @@ func (s *clientSession) announce(o announce) error {
 	}
 	var n news
 	if s.hinted() || o.force {
-		hint := s.hint
-		s.stale, s.hint = false, 0
+		s.stale = false
 		var err error
-		if o.idle && hint > 0 && !s.reset && !s.shared(b.owner) {
-			n, err = s.sameNews(&o, hint)
-		} else {
-			n, err = s.readNews(&o)
-		}
+		n, err = s.readNews(&o)
 		if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
 			return errBoxGone
 		}
@@ -162,7 +152,7 @@ func (s *clientSession) announce(o announce) error {
 			b.goneFrom = b.modseq
 		}
 		b.expunged(n.Vanished)
-		if len(n.Messages) > maxSameNews {
+		if len(n.Messages) > unchargedRows {
 			s.budget.Work(s.ctx, time.Duration(len(n.Messages))*cpuPerRow)
 		}
 	}

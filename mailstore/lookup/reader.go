@@ -65,7 +65,6 @@ type Reader struct {
 	// generation is raised to invalidate the accounts' cached plaintext.
 	generation atomic.Uint64
 	uids       uidCache
-	rendered   renderedCache
 	logins     remembered[*Login]
 	shortNames remembered[string]
 	routes     remembered[Target]

@@ -7,9 +7,9 @@ import (
 	"altmail.se/altmail/mailstore/change"
 )
 
-// TestSameNews checks that idle clients of one mailbox receive all changes, although
-// they share reads and start from different states.
-func TestSameNews(t *testing.T) {
+// TestIdleClientsGetAllChanges checks that idle clients of one mailbox receive all
+// changes, although they start from different states.
+func TestIdleClientsGetAllChanges(t *testing.T) {
 	k := newKit(t, nil)
 	c := k.login("alice")
 	c.ok("APPEND INBOX {6+}\r\nA: b\r\n")
