@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -17,20 +19,20 @@ import (
 func (c *call) grantee(identifier string) (mailstore.AccountID, error) {
 	switch {
 	case identifier == "anyone":
-		return 0, no("NOPERM", "Sharing with all users is not supported")
+		return 0, no(goimap.ResponseCodeNoPerm, "Sharing with all users is not supported")
 	case strings.HasPrefix(identifier, "-"):
 		// RFC 4314 section 2 makes negative rights optional.
-		return 0, no("NOPERM", "Negative rights are not supported")
+		return 0, no(goimap.ResponseCodeNoPerm, "Negative rights are not supported")
 	}
 	local, domain, ok := lookup.SplitAddress(identifier)
 	if !ok {
-		return 0, no("CANNOT", "The identifier must be a user's address")
+		return 0, no(goimap.ResponseCodeCannot, "The identifier must be a user's address")
 	}
 	ctx, cancel := c.quorum()
 	defer cancel()
 	to, err := c.s.srv.cfg.Lookup.Route(ctx, local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
-		return 0, no("CANNOT", "No such user")
+		return 0, no(goimap.ResponseCodeCannot, "No such user")
 	}
 	return to.Account, err
 }
@@ -45,7 +47,7 @@ func cmdSetACL(c *call) error {
 	if !ok {
 		return &imapwire.SyntaxError{Text: "No such right"}
 	}
-	mode := map[imapwire.StoreMode]commit.Mode{imapwire.StoreSet: commit.Set, imapwire.StoreAdd: commit.Add, imapwire.StoreRemove: commit.Remove}[a.Mode]
+	mode := map[goimap.StoreFlagsOp]commit.Mode{goimap.StoreFlagsSet: commit.Set, goimap.StoreFlagsAdd: commit.Add, goimap.StoreFlagsDel: commit.Remove}[a.Mode]
 	return c.setACL(a.Mailbox, a.Identifier, mode, rights)
 }
 
@@ -76,11 +78,11 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 		if mode == commit.Add || mode == commit.Remove && rights == 0 || rights == mailstore.AllRights && mode == commit.Set {
 			return nil
 		}
-		return no("NOPERM", "The owner keeps all rights")
+		return no(goimap.ResponseCodeNoPerm, "The owner keeps all rights")
 	}
 	err = c.s.srv.cfg.Commit.SetACL(c.ctx, f.owner, f.box.ID, who, mode, rights)
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		return no("CANNOT", "No such user")
+		return no(goimap.ResponseCodeCannot, "No such user")
 	}
 	return err
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -75,7 +77,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 // section 4.3).
 func (c *call) tellMoved(done *commit.Copied, to *found) {
 	if code := copyUID(done, to); len(done.Source) > 0 && code != "" {
-		c.s.w.Status("*", "OK", code, "Moved")
+		c.s.w.Status("*", goimap.StatusResponseTypeOK, code, "Moved")
 	}
 }
 
@@ -110,7 +112,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	}
 	res, err := s.srv.cfg.Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return no("TRYCREATE", "No such mailbox")
+		return no(goimap.ResponseCodeTryCreate, "No such mailbox")
 	}
 	if err != nil {
 		return err

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -30,7 +32,7 @@ func appendLiteral(s *clientSession, f *imapwire.Frame, l *imapwire.Literal) err
 func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string, count, freed uint64) error {
 	limit := s.srv.cfg.Limits.MessageSize
 	if l.Size > limit {
-		return no("TOOBIG", fmt.Sprintf("A message may have at most %d octets", limit))
+		return no(goimap.ResponseCodeTooBig, fmt.Sprintf("A message may have at most %d octets", limit))
 	}
 	if err := s.mayAppendMany(int(count)); err != nil {
 		return err
@@ -61,7 +63,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		}
 	}
 	if int64(total) > 2*limit {
-		return no("LIMIT", "Too much for one command")
+		return no(goimap.ResponseCodeLimit, "Too much for one command")
 	}
 	size := l.Size
 	if l.Data, err = s.growLiteral(nil, size); err != nil {
@@ -164,7 +166,7 @@ func cmdAppend(c *call) error {
 		}
 	}
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return no("TRYCREATE", "No such mailbox")
+		return no(goimap.ResponseCodeTryCreate, "No such mailbox")
 	}
 	if err != nil {
 		return err
@@ -173,7 +175,7 @@ func cmdAppend(c *call) error {
 		s.srv.stats.appended.Add(uint64(len(msgs[i].Raw)))
 	}
 	if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
-		c.code = fmt.Sprintf("APPENDUID %d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
+		c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
 	}
 	if s.selects(to.owner, to.box.ID) {
 		s.stale = true
@@ -185,7 +187,7 @@ func cmdAppend(c *call) error {
 // prepareNew checks and indexes a message that the client sent.
 func prepareNew(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 	if err := ingest.CheckHeader(a.Literal.Data); err != nil {
-		return no("TOOBIG", capital(err.Error()))
+		return no(goimap.ResponseCodeTooBig, capital(err.Error()))
 	}
 	return prepare(m, a)
 }

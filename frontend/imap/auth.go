@@ -8,6 +8,8 @@ import (
 	"errors"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session"
@@ -29,8 +31,8 @@ func cmdLogout(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	c.s.w.Status("*", "BYE", "", "Logging out")
-	c.s.w.Status(c.s.frame.Tag, "OK", "", "LOGOUT completed")
+	c.s.w.Status("*", goimap.StatusResponseTypeBye, "", "Logging out")
+	c.s.w.Status(c.s.frame.Tag, goimap.StatusResponseTypeOK, "", "LOGOUT completed")
 	return errLogout
 }
 
@@ -57,7 +59,7 @@ func cmdStartTLS(c *call) error {
 	if s.srv.cfg.TLS == nil || s.compressed() {
 		return bad("TLS is not available")
 	}
-	s.w.Status(s.frame.Tag, "OK", "", "Begin TLS now")
+	s.w.Status(s.frame.Tag, goimap.StatusResponseTypeOK, "", "Begin TLS now")
 	if err := s.w.Flush(); err != nil {
 		return &connError{err}
 	}
@@ -79,7 +81,7 @@ func cmdLogin(c *call) error {
 		return err
 	}
 	if !c.s.mayLogin() {
-		return no("PRIVACYREQUIRED", "Use STARTTLS first")
+		return no(goimap.ResponseCodePrivacyRequired, "Use STARTTLS first")
 	}
 	x, err := c.s.sasl().Start(sasl.Plain)
 	if err != nil {
@@ -111,11 +113,11 @@ func cmdAuthenticate(c *call) error {
 		return err
 	}
 	if !c.s.mayLogin() {
-		return no("PRIVACYREQUIRED", "Use STARTTLS first")
+		return no(goimap.ResponseCodePrivacyRequired, "Use STARTTLS first")
 	}
 	x, err := c.s.sasl().Start(mech)
 	if errors.Is(err, sasl.ErrMechanism) {
-		return no("CANNOT", "No such mechanism")
+		return no(goimap.ResponseCodeCannot, "No such mechanism")
 	}
 	if err != nil {
 		return err
@@ -149,7 +151,7 @@ func cmdUnauthenticate(c *call) error {
 	s.w.UTF8 = false
 	s.stale, s.reset, s.signal = false, false, false
 	s.loginFrom = time.Now()
-	c.code = "CAPABILITY " + s.capabilities()
+	c.code = withArgs(codeCapability, "%s", s.capabilities())
 	return nil
 }
 
@@ -176,7 +178,7 @@ func (c *call) login(x *sasl.Exchange, msg []byte) error {
 	s.account = account
 	s.mask(mask)
 	s.sub = s.srv.cfg.Feed.Subscribe(account.ID())
-	c.code, c.text = "CAPABILITY "+s.capabilities(), "Logged in"
+	c.code, c.text = withArgs(codeCapability, "%s", s.capabilities()), "Logged in"
 	return nil
 }
 
@@ -204,12 +206,12 @@ func (c *call) failed(err error) error {
 	case errors.Is(err, context.Canceled):
 		return cmp.Or(s.link.Ending(), err)
 	case errors.Is(err, auth.ErrThrottled):
-		return no("LIMIT", "Too many failed logins from your network, try again in 15 minutes")
+		return no(goimap.ResponseCodeLimit, "Too many failed logins from your network, try again in 15 minutes")
 	case errors.Is(err, mailstore.ErrLimit):
-		return no("LIMIT", "Too many connections of this account")
+		return no(goimap.ResponseCodeLimit, "Too many connections of this account")
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		// Clients show any NO as a failed login, and users then type other passwords.
-		return no("UNAVAILABLE", "The server can't check passwords just now. Yours is not wrong: try again in a few minutes")
+		return no(goimap.ResponseCodeUnavailable, "The server can't check passwords just now. Yours is not wrong: try again in a few minutes")
 	case !errors.Is(err, sasl.ErrCredentials):
 		return err
 	}

@@ -4,52 +4,69 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // loginCaps lists the capabilities announced after login. List only implemented ones.
-var loginCaps = []string{
-	"ENABLE", "IDLE", "UIDPLUS", "MOVE", "NAMESPACE", "CHILDREN", "UNSELECT",
-	"SPECIAL-USE", "CREATE-SPECIAL-USE", "LIST-EXTENDED", "LIST-STATUS",
-	"ESEARCH", "SEARCHRES", "BINARY", "CONDSTORE", "QRESYNC", "STATUS=SIZE", "OBJECTID",
-	"SAVEDATE", "WITHIN", "MULTIAPPEND", "UTF8=ACCEPT",
-	"SORT", "SORT=DISPLAY", "ESORT", "CONTEXT=SEARCH", "CONTEXT=SORT", "THREAD=ORDEREDSUBJECT", "THREAD=REFERENCES", "THREAD=REFS", "PARTIAL", "I18NLEVEL=1", "INPROGRESS",
-	"QUOTA", "QUOTA=RES-STORAGE", "QUOTA=RES-MESSAGE", "PREVIEW", "REPLACE", "CATENATE", "UNAUTHENTICATE", "NOTIFY", "METADATA", "LIST-METADATA", "ACL", "RIGHTS=kxte", "LIST-MYRIGHTS", "MULTISEARCH", "SEARCH=FUZZY",
+var loginCaps = []goimap.Cap{
+	goimap.CapEnable, goimap.CapIdle, goimap.CapUIDPlus, goimap.CapMove, goimap.CapNamespace,
+	goimap.CapChildren, goimap.CapUnselect,
+	goimap.CapSpecialUse, goimap.CapCreateSpecialUse, goimap.CapListExtended, goimap.CapListStatus,
+	goimap.CapESearch, goimap.CapSearchRes, goimap.CapBinary,
+	goimap.CapCondStore, goimap.CapQResync, goimap.CapStatusSize, goimap.CapObjectID,
+	goimap.CapSaveDate, goimap.CapWithin, goimap.CapMultiAppend, goimap.CapUTF8Accept,
+	goimap.CapSort, goimap.CapSortDisplay, goimap.CapESort, "CONTEXT=SEARCH", "CONTEXT=SORT",
+	"THREAD=ORDEREDSUBJECT", "THREAD=REFERENCES", "THREAD=REFS", "PARTIAL", "I18NLEVEL=1", goimap.CapInProgress,
+	goimap.CapQuota, "QUOTA=RES-STORAGE", "QUOTA=RES-MESSAGE", goimap.CapPreview, goimap.CapReplace,
+	goimap.CapCatenate, goimap.CapUnauthenticate, goimap.CapNotify, goimap.CapMetadata, goimap.CapListMetadata,
+	goimap.CapACL, "RIGHTS=kxte", goimap.CapListMyRights, goimap.CapMultiSearch, goimap.CapSearchFuzzy,
 }
 
 // capabilities returns the list for the state the session is in.
 func (s *clientSession) capabilities() string {
-	caps := []string{"IMAP4rev1", "IMAP4rev2", s.literals(), "ID"}
+	caps := []goimap.Cap{goimap.CapIMAP4rev1, goimap.CapIMAP4rev2, s.literals(), goimap.CapID}
 	if s.account == nil {
-		caps = append(caps, "SASL-IR")
+		caps = append(caps, goimap.CapSASLIR)
 		if s.srv.cfg.TLS != nil && !s.tls && !s.compressed() {
-			caps = append(caps, "STARTTLS")
+			caps = append(caps, goimap.CapStartTLS)
 		}
 		if s.mayLogin() {
 			for _, m := range s.sasl().Mechanisms() {
-				caps = append(caps, "AUTH="+m)
+				caps = append(caps, goimap.AuthCap(m))
 			}
 		} else {
-			caps = append(caps, "LOGINDISABLED")
+			caps = append(caps, goimap.CapLoginDisabled)
 		}
-		return strings.Join(caps, " ")
+		return joinCaps(caps)
 	}
 	caps = append(caps, loginCaps...)
 	if !s.compressed() {
 		caps = append(caps, "COMPRESS=DEFLATE")
 	}
-	caps = append(caps, s.optional...)
-	caps = append(caps, "APPENDLIMIT="+strconv.FormatInt(s.srv.cfg.Limits.MessageSize, 10))
+	for _, c := range s.optional {
+		caps = append(caps, goimap.Cap(c))
+	}
+	caps = append(caps, goimap.CapAppendLimit+"="+goimap.Cap(strconv.FormatInt(s.srv.cfg.Limits.MessageSize, 10)))
 	caps = slices.DeleteFunc(caps, s.isMasked)
-	return strings.Join(caps, " ")
+	return joinCaps(caps)
+}
+
+func joinCaps(caps []goimap.Cap) string {
+	var b strings.Builder
+	for _, c := range caps {
+		b.WriteString(" " + string(c))
+	}
+	return b.String()[1:]
 }
 
 // literals returns the capability for non-synchronizing literals. LITERAL+ includes
 // LITERAL-, and only one is announced (RFC 7888 section 5).
-func (s *clientSession) literals() string {
-	if s.isMasked("LITERAL+") {
-		return "LITERAL-"
+func (s *clientSession) literals() goimap.Cap {
+	if s.isMasked(goimap.CapLiteralPlus) {
+		return goimap.CapLiteralMinus
 	}
-	return "LITERAL+"
+	return goimap.CapLiteralPlus
 }
 
 func cmdCapability(c *call) error {
@@ -62,13 +79,13 @@ func cmdCapability(c *call) error {
 
 // cmdEnable implements RFC 9051 section 6.3.1.
 func cmdEnable(c *call) error {
-	var names []string
+	var names []goimap.Cap
 	for c.args.Err() == nil && c.args.Peek(' ') {
 		c.args.SP()
 		if c.args.AtEnd() {
 			break
 		}
-		names = append(names, c.args.Word())
+		names = append(names, goimap.Cap(c.args.Word()))
 		if len(names) > 100 {
 			c.args.Fail("too many capabilities")
 		}
@@ -80,24 +97,24 @@ func cmdEnable(c *call) error {
 		return err
 	}
 	s := c.s
-	var enabled []string
+	var enabled []goimap.Cap
 	for _, n := range names {
 		if s.isMasked(n) {
 			continue
 		}
 		switch n {
 		case "IMAP4REV2":
-			n = "IMAP4rev2"
+			n = goimap.CapIMAP4rev2
 			s.rev2, s.utf8 = true, true
-		case "UTF8=ACCEPT":
+		case goimap.CapUTF8Accept:
 			s.utf8 = true
-		case "CONDSTORE":
+		case goimap.CapCondStore:
 			s.enableCondstore()
-		case "QRESYNC":
+		case goimap.CapQResync:
 			// RFC 7162 section 3.2.3.
 			s.enableCondstore()
 			s.qresync = true
-		case "UIDONLY":
+		case goimap.CapUIDOnly:
 			if !s.turnedOn(n) {
 				continue
 			}
@@ -112,7 +129,7 @@ func cmdEnable(c *call) error {
 	s.w.UTF8 = s.utf8
 	s.w.Untagged("ENABLED")
 	for _, n := range enabled {
-		s.w.SP().Raw(n)
+		s.w.SP().Raw(string(n))
 	}
 	s.w.CRLF()
 	return nil

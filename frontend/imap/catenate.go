@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -35,10 +37,10 @@ func (c *call) catenated(parts []imapwire.CatPart) ([]byte, error) {
 	// room reserves memory for n more bytes.
 	room := func(n int64) error {
 		if int64(len(raw))+n > limit {
-			return no("TOOBIG", fmt.Sprintf("A message may have at most %d octets", limit))
+			return no(goimap.ResponseCodeTooBig, fmt.Sprintf("A message may have at most %d octets", limit))
 		}
 		if c.s.held+n > maxCatenate*limit {
-			return no("LIMIT", "Too much for one command")
+			return no(goimap.ResponseCodeLimit, "Too much for one command")
 		}
 		return c.s.grab(n)
 	}
@@ -64,7 +66,7 @@ func (c *call) catenated(parts []imapwire.CatPart) ([]byte, error) {
 
 // badURL is the answer to a URL that names nothing of this account.
 func badURL(url, text string) error {
-	return no("BADURL "+string(imapwire.AppendURL(nil, url)), text)
+	return no(withArgs(codeBadURL, "%s", imapwire.AppendURL(nil, url)), text)
 }
 
 // appendURL appends what a URL names, as FETCH BODY[...] would give it. room is asked

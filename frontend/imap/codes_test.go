@@ -4,16 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 )
@@ -33,8 +31,9 @@ var untold = map[string]string{
 func TestAnswers(t *testing.T) {
 	k := newKit(t, nil)
 	for _, a := range append(slices.Clone(answers), struct {
-		err        error
-		code, text string
+		err  error
+		code goimap.ResponseCode
+		text string
 	}{errors.New("something else"), "SERVERBUG", "Internal error"}) {
 		var out bytes.Buffer
 		s := &clientSession{srv: k.srv, w: imapwire.NewWriter(&out)}
@@ -46,7 +45,7 @@ func TestAnswers(t *testing.T) {
 		}
 		want := "a NO " + a.text + "\r\n"
 		if a.code != "" {
-			want = "a NO [" + a.code + "] " + a.text + "\r\n"
+			want = "a NO [" + string(a.code) + "] " + a.text + "\r\n"
 		}
 		if out.String() != want {
 			t.Errorf("%v: %q, want %q", a.err, out.String(), want)
@@ -54,78 +53,33 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// codesOf returns the response codes in the package's source: arguments of no and
-// Status, entries of answers, and strings that begin with a code.
+// codesOf returns the response codes in the package's source: go-imap's constants that
+// it uses, and those of codes.go.
 func codesOf(t *testing.T) []string {
 	t.Helper()
 	files, err := filepath.Glob("*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
-	code := regexp.MustCompile(`^[A-Z]{2,}(-[A-Z]+)*$`)
+	code := regexp.MustCompile(`goimap\.ResponseCode(?:(\w+)| = "([A-Z-]+)")`)
 	var all []string
-	take := func(e ast.Expr) {
-		ast.Inspect(e, func(n ast.Node) bool {
-			l, ok := n.(*ast.BasicLit)
-			if !ok || l.Kind != token.STRING {
-				return true
-			}
-			s, err := strconv.Unquote(l.Value)
-			if err != nil {
-				t.Fatal(err)
-			}
-			word, _, _ := strings.Cut(s, " ")
-			if code.MatchString(word) {
-				all = append(all, word)
-			}
-			return true
-		})
-	}
 	for _, f := range files {
 		if strings.HasSuffix(f, "_test.go") {
 			continue
 		}
-		tree, err := parser.ParseFile(token.NewFileSet(), f, nil, 0)
+		text, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
 		}
-		ast.Inspect(tree, func(n ast.Node) bool {
-			switch n := n.(type) {
-			case *ast.CallExpr:
-				name := ""
-				switch fun := n.Fun.(type) {
-				case *ast.Ident:
-					name = fun.Name
-				case *ast.SelectorExpr:
-					name = fun.Sel.Name
-				}
-				switch {
-				case name == "no" && len(n.Args) == 2:
-					take(n.Args[0])
-				case (name == "Status" || name == "bye") && len(n.Args) == 4:
-					take(n.Args[2])
-				case name == "bye" && len(n.Args) > 0:
-					take(n.Args[0])
-				}
-			case *ast.CompositeLit:
-				// The rows of answers, and refusals made by hand.
-				if len(n.Elts) != 3 {
-					break
-				}
-				id, _ := n.Type.(*ast.Ident)
-				_, row := n.Elts[0].(*ast.SelectorExpr)
-				if row && n.Type == nil || id != nil && id.Name == "refusal" {
-					take(n.Elts[1])
-				}
-			case *ast.AssignStmt:
-				for i, l := range n.Lhs {
-					if id, ok := l.(*ast.Ident); ok && id.Name == "code" && len(n.Rhs) == len(n.Lhs) {
-						take(n.Rhs[i])
-					}
-				}
+		for _, m := range code.FindAllStringSubmatch(string(text), -1) {
+			switch m[1] {
+			case "NoPrivate", "TooMany": // arguments of METADATA
+			case "UnknownCTE":
+				all = append(all, "UNKNOWN-CTE")
+			default:
+				all = append(all, strings.ToUpper(m[1])+m[2])
 			}
-			return true
-		})
+		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -3,6 +3,8 @@ package imap
 import (
 	"crypto/tls"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/deflate"
 	"altmail.se/altmail/frontend/imap/imapwire"
 )
@@ -19,14 +21,14 @@ func cmdCompress(c *call) error {
 		return bad("No such compression")
 	}
 	if s.compressed() {
-		return no("COMPRESSIONACTIVE", "Compression is already active")
+		return no(codeCompressionActive, "Compression is already active")
 	}
 	if s.rd.Buffered() {
 		// The following input is ambiguous. It was sent before the OK, so it is treated as
 		// uncompressed and executed.
 		return &imapwire.SyntaxError{Text: "Wait for the response to COMPRESS before sending more commands"}
 	}
-	s.w.Status(s.frame.Tag, "OK", "", "Compression active")
+	s.w.Status(s.frame.Tag, goimap.StatusResponseTypeOK, "", "Compression active")
 	if err := s.w.Flush(); err != nil {
 		return &connError{err}
 	}

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
@@ -67,7 +69,7 @@ func (r *searchRun) follow(q *imapwire.Search, keys []imapwire.SortKey, where st
 // noUpdate reports that a result gets no updates (RFC 5267 section 4.3.1). The search
 // itself continues.
 func (s *clientSession) noUpdate(why string) {
-	s.w.Status("*", "NO", `NOUPDATE "`+s.frame.Tag+`"`, why)
+	s.w.Status("*", goimap.StatusResponseTypeNo, withArgs(codeNoUpdate, `"%s"`, s.frame.Tag), why)
 }
 
 // cmdCancelUpdate implements RFC 5267 section 4.3.5.
@@ -154,7 +156,7 @@ func (s *clientSession) unfollow(x *searchContext, err error) error {
 	}
 	s.srv.log.Warn("imap: could not update a search result", "err", err)
 	s.box.contexts = slices.DeleteFunc(s.box.contexts, func(y *searchContext) bool { return x == y })
-	s.w.Status("*", "NO", `NOUPDATE "`+x.tag+`"`, "No more updates")
+	s.w.Status("*", goimap.StatusResponseTypeNo, withArgs(codeNoUpdate, `"%s"`, x.tag), "No more updates")
 	return nil
 }
 
@@ -190,7 +192,7 @@ func (x *searchContext) news(s *clientSession) (n contextNews, err error) {
 		}
 	}
 	if len(x.result)+len(n.come) > maxContextResult {
-		return n, no("LIMIT", "Too many messages")
+		return n, no(goimap.ResponseCodeLimit, "Too many messages")
 	}
 	return n, nil
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
@@ -12,16 +14,13 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// refusal is a tagged NO or BAD. Its text is for the client.
-type refusal struct {
-	status, code, text string
+// no returns the error for a tagged NO. The text is for the client.
+func no(code goimap.ResponseCode, text string) error {
+	return &goimap.Error{Type: goimap.StatusResponseTypeNo, Code: code, Text: text}
 }
 
-func (r *refusal) Error() string { return "imap: " + r.status + " " + r.text }
-
-func no(code, text string) error { return &refusal{"NO", code, text} }
-
-func bad(text string) error { return &refusal{"BAD", "", text} }
+// bad returns the error for a tagged BAD. The text is for the client.
+func bad(text string) error { return &goimap.Error{Type: goimap.StatusResponseTypeBad, Text: text} }
 
 var (
 	// errCutShort means that a response cannot be finished, so the connection is
@@ -37,8 +36,8 @@ var (
 // isBad reports whether an error is answered with BAD.
 func isBad(err error) bool {
 	var syn *imapwire.SyntaxError
-	var ref *refusal
-	return errors.As(err, &syn) && !syn.BadName || errors.As(err, &ref) && ref.status == "BAD"
+	var ref *goimap.Error
+	return errors.As(err, &syn) && !syn.BadName || errors.As(err, &ref) && ref.Type == goimap.StatusResponseTypeBad
 }
 
 // connError is a failure of the connection.
@@ -70,52 +69,53 @@ var fatalErrors = []error{errLogout, errCutShort, errBoxGone, errShutdown, errKi
 // answers maps errors of lower packages to responses; the first match wins. RFC 5530
 // defines the codes.
 var answers = []struct {
-	err        error
-	code, text string
+	err  error
+	code goimap.ResponseCode
+	text string
 }{
-	{mailstore.ErrNoMailbox, "NONEXISTENT", "No such mailbox"},
-	{mailstore.ErrMailboxExists, "ALREADYEXISTS", "Mailbox already exists"},
-	{mailstore.ErrBadName, "CANNOT", "Invalid name"},
-	{mailstore.ErrOverQuota, "OVERQUOTA", "Account is over its quota"},
-	{mailstore.ErrTooBig, "TOOBIG", "Message is too big"},
-	{mailstore.ErrLimit, "LIMIT", "A server limit was reached"},
-	{cluster.ErrTooLarge, "LIMIT", "Too much for one command"},
-	{mailstore.ErrExpunged, "EXPUNGEISSUED", "Message was expunged"},
-	{mailstore.ErrNotPermitted, "NOPERM", "Not permitted"},
-	{mailstore.ErrHeld, "UNAVAILABLE", "Logins are closed until the operator opens them"},
-	{mailstore.ErrSuspended, "CONTACTADMIN", "Account is suspended"},
-	{mailstore.ErrLocked, "NOPERM", "Mail is locked with its owner's password: log in again"},
-	{mailstore.ErrConflict, "INUSE", "Changed by another client meanwhile, try again"},
-	{mailstore.ErrExpired, "UNAVAILABLE", "Took too long, try again"},
-	{mailstore.ErrNoAccount, "CONTACTADMIN", "Account does not exist any more"},
-	{cluster.ErrNoRoom, "UNAVAILABLE", "No room for new messages at this time"},
-	{cluster.ErrDiskFull, "UNAVAILABLE", "The server's disk is full, try again later"},
-	{cluster.ErrClock, "UNAVAILABLE", "Not available at this time, try again"},
-	{cluster.ErrUnavailable, "UNAVAILABLE", "Not available at this time, try again"},
-	{cluster.ErrRefused, "UNAVAILABLE", "Not available at this time, try again"},
-	{cluster.ErrStopped, "UNAVAILABLE", "Server is shutting down"},
-	{cluster.ErrNotHere, "UNAVAILABLE", "Message is not available at this time"},
-	{context.DeadlineExceeded, "UNAVAILABLE", "Not available at this time, try again"},
-	{context.Canceled, "UNAVAILABLE", "Interrupted"},
-	{message.ErrUnknownEncoding, "UNKNOWN-CTE", "Unknown content transfer encoding"},
-	{mailstore.ErrDamaged, "SERVERBUG", "Stored message is damaged"},
-	{sasl.ErrCredentials, "AUTHENTICATIONFAILED", "Wrong user or password"},
+	{mailstore.ErrNoMailbox, goimap.ResponseCodeNonExistent, "No such mailbox"},
+	{mailstore.ErrMailboxExists, goimap.ResponseCodeAlreadyExists, "Mailbox already exists"},
+	{mailstore.ErrBadName, goimap.ResponseCodeCannot, "Invalid name"},
+	{mailstore.ErrOverQuota, goimap.ResponseCodeOverQuota, "Account is over its quota"},
+	{mailstore.ErrTooBig, goimap.ResponseCodeTooBig, "Message is too big"},
+	{mailstore.ErrLimit, goimap.ResponseCodeLimit, "A server limit was reached"},
+	{cluster.ErrTooLarge, goimap.ResponseCodeLimit, "Too much for one command"},
+	{mailstore.ErrExpunged, codeExpungeIssued, "Message was expunged"},
+	{mailstore.ErrNotPermitted, goimap.ResponseCodeNoPerm, "Not permitted"},
+	{mailstore.ErrHeld, goimap.ResponseCodeUnavailable, "Logins are closed until the operator opens them"},
+	{mailstore.ErrSuspended, goimap.ResponseCodeContactAdmin, "Account is suspended"},
+	{mailstore.ErrLocked, goimap.ResponseCodeNoPerm, "Mail is locked with its owner's password: log in again"},
+	{mailstore.ErrConflict, goimap.ResponseCodeInUse, "Changed by another client meanwhile, try again"},
+	{mailstore.ErrExpired, goimap.ResponseCodeUnavailable, "Took too long, try again"},
+	{mailstore.ErrNoAccount, goimap.ResponseCodeContactAdmin, "Account does not exist any more"},
+	{cluster.ErrNoRoom, goimap.ResponseCodeUnavailable, "No room for new messages at this time"},
+	{cluster.ErrDiskFull, goimap.ResponseCodeUnavailable, "The server's disk is full, try again later"},
+	{cluster.ErrClock, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
+	{cluster.ErrUnavailable, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
+	{cluster.ErrRefused, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
+	{cluster.ErrStopped, goimap.ResponseCodeUnavailable, "Server is shutting down"},
+	{cluster.ErrNotHere, goimap.ResponseCodeUnavailable, "Message is not available at this time"},
+	{context.DeadlineExceeded, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
+	{context.Canceled, goimap.ResponseCodeUnavailable, "Interrupted"},
+	{message.ErrUnknownEncoding, goimap.ResponseCodeUnknownCTE, "Unknown content transfer encoding"},
+	{mailstore.ErrDamaged, goimap.ResponseCodeServerBug, "Stored message is damaged"},
+	{sasl.ErrCredentials, goimap.ResponseCodeAuthenticationFailed, "Wrong user or password"},
 	{sasl.ErrMalformed, "", "Malformed response"},
 }
 
 // answer sends the response for a failed command.
 func (s *clientSession) answer(tag, name string, err error) error {
 	var syn *imapwire.SyntaxError
-	var ref *refusal
-	status, code, text := "NO", "SERVERBUG", "Internal error"
+	var ref *goimap.Error
+	status, code, text := goimap.StatusResponseTypeNo, goimap.ResponseCodeServerBug, "Internal error"
 	switch {
 	case errors.As(err, &syn):
-		status, code, text = "BAD", "", capital(syn.Text)
+		status, code, text = goimap.StatusResponseTypeBad, "", capital(syn.Text)
 		if syn.BadName {
-			status, code = "NO", "CANNOT"
+			status, code = goimap.StatusResponseTypeNo, goimap.ResponseCodeCannot
 		}
 	case errors.As(err, &ref):
-		status, code, text = ref.status, ref.code, ref.text
+		status, code, text = ref.Type, ref.Code, ref.Text
 	default:
 		known := false
 		for i := range answers {
@@ -124,12 +124,12 @@ func (s *clientSession) answer(tag, name string, err error) error {
 				break
 			}
 		}
-		if !known || code == "SERVERBUG" {
+		if !known || code == goimap.ResponseCodeServerBug {
 			s.srv.stats.errors.Add(1)
 			s.srv.log.Error("imap: command failed", "command", name, "err", err)
 		}
 	}
-	if status == "BAD" {
+	if status == goimap.StatusResponseTypeBad {
 		s.srv.stats.bad.Add(1)
 		if s.bad++; s.bad > s.srv.cfg.Limits.Bad || s.account == nil && s.bad > s.srv.cfg.Limits.BadPreAuth {
 			return errTooBad
@@ -138,7 +138,7 @@ func (s *clientSession) answer(tag, name string, err error) error {
 	} else {
 		s.bad = 0
 		s.srv.stats.no.Add(1)
-		if code == "UNAVAILABLE" {
+		if code == goimap.ResponseCodeUnavailable {
 			s.srv.stats.unavailable.Add(1)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
@@ -328,6 +330,6 @@ func (f *fetcher) storeSeen() {
 	_, err := s.srv.cfg.Commit.Store(f.c.ctx, s.box.owner, s.box.id, f.seen, seenChange)
 	if err != nil {
 		s.srv.stats.unavailable.Add(1)
-		s.w.Status("*", "NO", "UNAVAILABLE", `\Seen could not be stored at this time`)
+		s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
 	}
 }

@@ -437,7 +437,7 @@ func (b *fetchBatch) whole(w sink, m *mailstore.Message) (err error) {
 
 // isFields reports whether a section is a choice of header fields.
 func isFields(sec *imapwire.Section) bool {
-	return sec.Text == imapwire.SectionHeaderFields || sec.Text == imapwire.SectionHeaderFieldsNot
+	return sec.Text == imapwire.PartSpecifierHeaderFields || sec.Text == imapwire.PartSpecifierHeaderFieldsNot
 }
 
 // broken handles an error in the middle of a response. A response in memory is

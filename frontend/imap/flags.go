@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -18,7 +20,7 @@ next:
 	for _, f := range flags {
 		if !strings.HasPrefix(f, `\`) {
 			if err := lookup.CheckKeyword(f); err != nil {
-				return 0, nil, no("CANNOT", "Keyword is not allowed")
+				return 0, nil, no(goimap.ResponseCodeCannot, "Keyword is not allowed")
 			}
 			for _, k := range keywords {
 				if strings.EqualFold(k, f) {
@@ -26,12 +28,12 @@ next:
 				}
 			}
 			if keywords = append(keywords, f); len(keywords) > maxKeywords {
-				return 0, nil, no("LIMIT", "Too many keywords")
+				return 0, nil, no(goimap.ResponseCodeLimit, "Too many keywords")
 			}
 			continue
 		}
 		for _, sys := range systemFlags {
-			if strings.EqualFold(f, sys.name) {
+			if strings.EqualFold(f, string(sys.name)) {
 				bits |= sys.bit
 				continue next
 			}
@@ -45,7 +47,7 @@ next:
 
 // usualKeywords lists keywords that many clients share (RFC 5788, RFC 9051 section
 // 2.3.2). Every FLAGS response lists them before the keywords in use.
-var usualKeywords = []string{"$Forwarded", "$MDNSent", "$Junk", "$NotJunk", "$Phishing"}
+var usualKeywords = []goimap.Flag{goimap.FlagForwarded, goimap.FlagMDNSent, goimap.FlagJunk, goimap.FlagNotJunk, goimap.FlagPhishing}
 
 // maxListed bounds the bytes of the keywords in a FLAGS response: clients have limits
 // for a line.
@@ -56,7 +58,8 @@ const maxListed = 8000
 func (s *clientSession) tellKeywords(used []string) {
 	b := s.box
 	words := make([]string, 0, len(usualKeywords)+len(used))
-	for _, k := range usualKeywords {
+	for _, usual := range usualKeywords {
+		k := string(usual)
 		same := func(u string) bool { return strings.EqualFold(u, k) }
 		if i := slices.IndexFunc(used, same); i >= 0 {
 			k = used[i] // as it is spelled in FETCH responses
@@ -77,17 +80,16 @@ func (s *clientSession) tellKeywords(used []string) {
 	}
 	text := string(list)
 	s.w.Untagged("FLAGS (").Raw(text).Raw(")").CRLF()
-	if may := permanent(b.rights); b.readOnly {
-		s.w.Status("*", "OK", "PERMANENTFLAGS ()", "Read-only")
-	} else if !b.rights.Has(mailstore.RightWrite) {
-		// RFC 4314 section 5.1.1.
-		s.w.Status("*", "OK", "PERMANENTFLAGS ("+flagTexts[may]+")", "Permitted")
-	} else if may != mailstore.AllFlags {
-		text = flagTexts[may] + strings.TrimPrefix(text, flagTexts[mailstore.AllFlags])
-		s.w.Status("*", "OK", "PERMANENTFLAGS ("+text+` \*)`, "Permitted")
-	} else {
-		s.w.Status("*", "OK", "PERMANENTFLAGS ("+text+` \*)`, "Permitted")
+	may, comment := permanent(b.rights), "Permitted"
+	switch {
+	case b.readOnly:
+		text, comment = "", "Read-only"
+	case !b.rights.Has(mailstore.RightWrite): // RFC 4314 section 5.1.1
+		text = flagTexts[may]
+	default:
+		text = flagTexts[may] + strings.TrimPrefix(text, flagTexts[mailstore.AllFlags]) + " " + string(goimap.FlagWildcard)
 	}
+	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codePermanentFlags, "(%s)", text), comment)
 	slices.Sort(words)
 	b.keywords = words
 }

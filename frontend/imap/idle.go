@@ -4,6 +4,8 @@ import (
 	"strings"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 )
 
@@ -109,7 +111,7 @@ func (s *clientSession) idleOnce(over, sign <-chan time.Time) (err error) {
 		case <-sign:
 			// Keeps middleboxes from forgetting the connection, and finds out
 			// whether the client is still there.
-			s.w.Status("*", "OK", "", "Still here")
+			s.w.Status("*", goimap.StatusResponseTypeOK, "", "Still here")
 			if err := s.w.Flush(); err != nil {
 				return &connError{err}
 			}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"sync"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
@@ -35,7 +37,7 @@ func (p *keyPass) grab(n int) error {
 	// One account leaves a quarter to the others.
 	if s.usage.sorting.Add(int64(n)) > maxSorting/4*3 || !s.srv.sorting.TryAcquire(int64(n)) {
 		s.usage.sorting.Add(-int64(n))
-		return no("LIMIT", "Too many messages to sort at this time")
+		return no(goimap.ResponseCodeLimit, "Too many messages to sort at this time")
 	}
 	p.held += int64(n)
 	return nil

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -163,7 +165,7 @@ func patterns(ref string, pats []string) ([]string, error) {
 			octets += len(p)
 		}
 		if n > maxWildcards || len(p) > 2000 || octets > maxPatterns {
-			return nil, no("LIMIT", "Pattern is too complicated")
+			return nil, no(goimap.ResponseCodeLimit, "Pattern is too complicated")
 		}
 		out = append(out, p)
 		if len(p) > 5 && (p[5] == '*' || p[5] == '%') && strings.EqualFold(p[:5], "INBOX") {
@@ -303,30 +305,28 @@ func (s *clientSession) listHead(what string, n *node, l *imapwire.List) {
 	w := s.w
 	w.Untagged(what).SP().Open()
 	if n.box == nil {
-		w.Item()
 		// RFC 5258 section 3: \NonExistent implies \Noselect; plain RFC 3501
 		// clients know only the latter.
 		if l.Extended || s.rev2 {
-			w.Raw(`\NonExistent`)
+			w.Attr(goimap.MailboxAttrNonExistent)
 		} else {
-			w.Raw(`\Noselect`)
+			w.Attr(goimap.MailboxAttrNoSelect)
 		}
 	}
 	if n.subscribed && (l.Subscribed || l.ReturnSubscribed) {
-		w.Item().Raw(`\Subscribed`)
+		w.Attr(goimap.MailboxAttrSubscribed)
 	}
-	w.Item()
 	if n.children {
-		w.Raw(`\HasChildren`)
+		w.Attr(goimap.MailboxAttrHasChildren)
 	} else {
-		w.Raw(`\HasNoChildren`)
+		w.Attr(goimap.MailboxAttrHasNoChildren)
 	}
 	if n.box != nil {
 		// RFC 6154 section 2 allows them in any LIST, and clients that never
 		// ask look for them.
 		for _, u := range specialUses {
 			if n.box.SpecialUse&u.bit != 0 {
-				w.Item().Raw(u.name)
+				w.Attr(u.name)
 			}
 		}
 	}
@@ -353,11 +353,11 @@ func cmdLsub(c *call) error {
 	for _, n := range nodes {
 		switch {
 		case n.subscribed:
-			attr := ""
+			var attr goimap.MailboxAttr
 			if n.box == nil {
-				attr = `\Noselect`
+				attr = goimap.MailboxAttrNoSelect
 			}
-			c.s.w.Untagged("LSUB (" + attr + `) "/" `).Mailbox(n.name).CRLF()
+			c.s.w.Untagged("LSUB (" + string(attr) + `) "/" `).Mailbox(n.name).CRLF()
 		case n.subscribedBelow && strings.HasSuffix(pat, "%"):
 			// Listed because of an inferior that "%" does not match.
 			c.s.w.Untagged(`LSUB (\Noselect) "/" `).Mailbox(n.name).CRLF()

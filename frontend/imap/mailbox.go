@@ -5,6 +5,8 @@ import (
 	"strings"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -13,11 +15,11 @@ import (
 // specialUses are the attributes of RFC 6154 section 2.
 var specialUses = []struct {
 	bit  mailstore.SpecialUse
-	name string
+	name goimap.MailboxAttr
 }{
-	{mailstore.UseAll, `\All`}, {mailstore.UseArchive, `\Archive`}, {mailstore.UseDrafts, `\Drafts`},
-	{mailstore.UseFlagged, `\Flagged`}, {mailstore.UseJunk, `\Junk`}, {mailstore.UseSent, `\Sent`},
-	{mailstore.UseTrash, `\Trash`},
+	{mailstore.UseAll, goimap.MailboxAttrAll}, {mailstore.UseArchive, goimap.MailboxAttrArchive}, {mailstore.UseDrafts, goimap.MailboxAttrDrafts},
+	{mailstore.UseFlagged, goimap.MailboxAttrFlagged}, {mailstore.UseJunk, goimap.MailboxAttrJunk}, {mailstore.UseSent, goimap.MailboxAttrSent},
+	{mailstore.UseTrash, goimap.MailboxAttrTrash},
 }
 
 // cmdCreate implements RFC 9051 section 6.3.4 and RFC 6154 section 3.
@@ -30,12 +32,12 @@ func cmdCreate(c *call) error {
 next:
 	for _, u := range uses {
 		for _, known := range specialUses {
-			if strings.EqualFold(u, known.name) {
+			if strings.EqualFold(u, string(known.name)) {
 				use |= known.bit
 				continue next
 			}
 		}
-		return no("USEATTR", "No such special use")
+		return no(codeUseAttr, "No such special use")
 	}
 	// A hierarchy separator at the end declares that inferiors will follow,
 	// which needs nothing here.
@@ -45,7 +47,7 @@ next:
 		return err
 	}
 	if use != 0 && c.s.shared(owner) {
-		return no("USEATTR", "Only the owner can set a special use")
+		return no(codeUseAttr, "Only the owner can set a special use")
 	}
 	id, err := c.s.srv.cfg.Commit.Create(c.ctx, owner, inner, use)
 	if err != nil {
@@ -53,17 +55,17 @@ next:
 	}
 	c.s.notify.named(name)
 	c.normalized("", name)
-	c.code = "MAILBOXID (" + c.s.objectID(owner, id) + ")" // RFC 8474 section 4.2
+	c.code = withArgs(codeMailboxID, "(%s)", c.s.objectID(owner, id)) // RFC 8474 section 4.2
 	return nil
 }
 
 // normalized reports the NFC name of a mailbox if the client used another form.
-func (c *call) normalized(attr, name string) {
+func (c *call) normalized(attr goimap.MailboxAttr, name string) {
 	given := strings.TrimSuffix(c.args.Given(), "/")
 	if given == "" || !c.s.rev2 { // IMAP4rev1 clients may not parse OLDNAME
 		return
 	}
-	c.s.w.Untagged("LIST (" + attr + ") \"/\" ").Mailbox(name)
+	c.s.w.Untagged("LIST (" + string(attr) + ") \"/\" ").Mailbox(name)
 	c.s.oldName(given)
 	c.s.w.CRLF()
 }
@@ -82,7 +84,7 @@ func cmdDelete(c *call) error {
 		return err
 	}
 	if name == "INBOX" {
-		return no("CANNOT", "INBOX cannot be deleted")
+		return no(goimap.ResponseCodeCannot, "INBOX cannot be deleted")
 	}
 	owner, inner, err := c.mayMove(name)
 	if err != nil {
@@ -92,7 +94,7 @@ func cmdDelete(c *call) error {
 		return err
 	}
 	c.s.notify.named(name)
-	c.normalized(`\NonExistent`, name)
+	c.normalized(goimap.MailboxAttrNonExistent, name)
 	return c.s.leaveIfGone()
 }
 
@@ -107,7 +109,7 @@ func (s *clientSession) leaveIfGone() error {
 		return nil
 	}
 	s.deselect()
-	s.w.Status("*", "OK", "CLOSED", "Selected mailbox was deleted")
+	s.w.Status("*", goimap.StatusResponseTypeOK, codeClosed, "Selected mailbox was deleted")
 	return nil
 }
 
@@ -127,7 +129,7 @@ func cmdRename(c *call) error {
 	target, innerTo, err := c.place(to)
 	if errors.Is(err, mailstore.ErrNotPermitted) || err == nil && owner.ID() != target.ID() {
 		// Do not reveal whether the user exists.
-		return no("CANNOT", "Cannot move a mailbox to another account")
+		return no(goimap.ResponseCodeCannot, "Cannot move a mailbox to another account")
 	}
 	if err != nil {
 		return err
@@ -151,7 +153,7 @@ func (c *call) place(name string) (*lookup.Account, string, error) {
 	case c.s.shared(owner):
 		err = c.syncOwner(owner)
 	case isOther(name):
-		err = no("CANNOT", "This name is reserved for shared mailboxes")
+		err = no(goimap.ResponseCodeCannot, "This name is reserved for shared mailboxes")
 	}
 	return owner, inner, err
 }

@@ -4,24 +4,29 @@ import (
 	"slices"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/mailstore/lookup"
 )
 
 // inRev2 lists the capabilities built into IMAP4rev2 (RFC 9051 appendix E). A client
 // must not get a masked capability through IMAP4rev2.
-var inRev2 = []string{"BINARY", "ENABLE", "ESEARCH", "IDLE", "LIST-EXTENDED", "LIST-STATUS", "LITERAL-", "MOVE", "NAMESPACE",
-	"SASL-IR", "SEARCHRES", "SPECIAL-USE", "STATUS=SIZE", "UIDPLUS", "UNSELECT"}
+var inRev2 = []goimap.Cap{
+	goimap.CapBinary, goimap.CapEnable, goimap.CapESearch, goimap.CapIdle, goimap.CapListExtended,
+	goimap.CapListStatus, goimap.CapLiteralMinus, goimap.CapMove, goimap.CapNamespace, goimap.CapSASLIR,
+	goimap.CapSearchRes, goimap.CapSpecialUse, goimap.CapStatusSize, goimap.CapUIDPlus, goimap.CapUnselect,
+}
 
 // needs maps each capability to those that depend on it.
-var needs = map[string][]string{
-	"ACL":           {"RIGHTS", "LIST-MYRIGHTS"},
-	"CONDSTORE":     {"QRESYNC"},
-	"ENABLE":        {"QRESYNC", "UTF8=ACCEPT", "UIDONLY"},
-	"LIST-EXTENDED": {"LIST-STATUS", "LIST-METADATA", "LIST-MYRIGHTS"},
-	"ESEARCH":       {"MULTISEARCH"},
-	"METADATA":      {"LIST-METADATA"},
-	"SORT":          {"CONTEXT=SORT"},
-	"SPECIAL-USE":   {"CREATE-SPECIAL-USE"},
+var needs = map[goimap.Cap][]goimap.Cap{
+	goimap.CapACL:          {"RIGHTS", goimap.CapListMyRights},
+	goimap.CapCondStore:    {goimap.CapQResync},
+	goimap.CapEnable:       {goimap.CapQResync, goimap.CapUTF8Accept, goimap.CapUIDOnly},
+	goimap.CapListExtended: {goimap.CapListStatus, goimap.CapListMetadata, goimap.CapListMyRights},
+	goimap.CapESearch:      {goimap.CapMultiSearch},
+	goimap.CapMetadata:     {goimap.CapListMetadata},
+	goimap.CapSort:         {"CONTEXT=SORT"},
+	goimap.CapSpecialUse:   {goimap.CapCreateSpecialUse},
 }
 
 // mask hides capabilities and their dependents from the client. The commands still
@@ -29,42 +34,42 @@ var needs = map[string][]string{
 func (s *clientSession) mask(caps []string) {
 	s.masked = nil
 	caps, s.optional = lookup.SplitMask(caps)
-	s.hide(caps)
+	for _, c := range caps {
+		s.hide(goimap.Cap(c))
+	}
 	s.limitMessages()
 }
 
-func (s *clientSession) hide(caps []string) {
-	if len(caps) == 0 {
+// hide masks an upper-case capability and those that depend on it.
+func (s *clientSession) hide(c goimap.Cap) {
+	if s.masked[string(c)] || c == "IMAP4REV1" {
 		return
 	}
-	s.masked = make(map[string]bool)
-	for len(caps) > 0 {
-		c := caps[0]
-		caps = caps[1:]
-		if s.masked[c] || c == "IMAP4REV1" {
-			continue
-		}
-		s.masked[c] = true
-		caps = append(slices.Clip(caps), needs[c]...)
-		if slices.Contains(inRev2, c) {
-			caps = append(caps, "IMAP4REV2")
-		}
+	if s.masked == nil {
+		s.masked = make(map[string]bool)
+	}
+	s.masked[string(c)] = true
+	for _, dependent := range needs[c] {
+		s.hide(dependent)
+	}
+	if slices.Contains(inRev2, c) {
+		s.hide("IMAP4REV2")
 	}
 }
 
 // isMasked reports whether a capability is hidden, by its full name or by the part
 // before "=".
-func (s *clientSession) isMasked(c string) bool {
+func (s *clientSession) isMasked(c goimap.Cap) bool {
 	if s.masked == nil {
 		return false
 	}
-	c = strings.ToUpper(c)
-	family, _, _ := strings.Cut(c, "=")
-	return s.masked[c] || s.masked[family]
+	name := strings.ToUpper(string(c))
+	family, _, _ := strings.Cut(name, "=")
+	return s.masked[name] || s.masked[family]
 }
 
 // turnedOn reports whether a capability that is off by default is announced to
 // this account's clients.
-func (s *clientSession) turnedOn(c string) bool {
-	return slices.Contains(s.optional, c) && !s.isMasked(c)
+func (s *clientSession) turnedOn(c goimap.Cap) bool {
+	return slices.Contains(s.optional, string(c)) && !s.isMasked(c)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	goimap "github.com/emersion/go-imap/v2"
 	"golang.org/x/text/encoding/htmlindex"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
@@ -102,7 +103,7 @@ func (c *call) compile(q *imapwire.Search, b *view) (*matcher, error) {
 		enc, err := htmlindex.Get(q.Charset)
 		if err != nil {
 			// RFC 9051 section 6.4.4.
-			return nil, no("BADCHARSET (US-ASCII UTF-8)", "Unknown charset")
+			return nil, no(goimap.ResponseCodeBadCharset+" (US-ASCII UTF-8)", "Unknown charset")
 		}
 		decode = func(s string) (string, error) { return enc.NewDecoder().String(s) }
 	}
@@ -114,7 +115,7 @@ func (c *call) compileKey(k *imapwire.SearchKey, b *view, decode func(string) (s
 		return c.compileFuzzy(&k.Kids[0], b, decode, now)
 	}
 	if c.keys++; c.keys > maxKeys {
-		return nil, no("LIMIT", "Too many search keys")
+		return nil, no(goimap.ResponseCodeLimit, "Too many search keys")
 	}
 	m := &matcher{op: k.Op, cost: costRow}
 	for i := range k.Kids {
@@ -143,7 +144,7 @@ func (c *call) compileKey(k *imapwire.SearchKey, b *view, decode func(string) (s
 			break
 		}
 		for _, sys := range systemFlags {
-			if sys.name == k.Text {
+			if string(sys.name) == k.Text {
 				m.flag = sys.bit
 			}
 		}

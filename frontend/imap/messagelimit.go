@@ -1,9 +1,10 @@
 package imap
 
 import (
-	"fmt"
 	"strconv"
 	"strings"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -37,7 +38,7 @@ func (s *clientSession) limitMessages() {
 
 // tooMany refuses a command that cannot be done in part (RFC 9738 section 3.1).
 func (s *clientSession) tooMany() error {
-	return no(fmt.Sprintf("MESSAGELIMIT %d", s.most), "Too many messages for one command")
+	return no(withArgs(codeMessageLimit, "%d", s.most), "Too many messages for one command")
 }
 
 // over reports whether uids exceeds the message limit.
@@ -61,7 +62,7 @@ func (c *call) limit(uids mailstore.UIDSet) mailstore.UIDSet {
 // limited marks the tagged response of a partly executed command.
 func (c *call) limited(lowest mailstore.UID) {
 	c.cut = true
-	c.code = fmt.Sprintf("MESSAGELIMIT %d %d", c.s.most, lowest)
+	c.code = withArgs(codeMessageLimit, "%d %d", c.s.most, lowest)
 	c.text = "Done for the newest messages only"
 }
 
@@ -71,11 +72,11 @@ func (c *call) limited(lowest mailstore.UID) {
 func (c *call) issued() error {
 	const text = "Some of the messages were expunged meanwhile"
 	if c.cut {
-		c.s.w.Status("*", "NO", c.code, c.text)
-		c.code, c.text = "EXPUNGEISSUED", text
+		c.s.w.Status("*", goimap.StatusResponseTypeNo, c.code, c.text)
+		c.code, c.text = codeExpungeIssued, text
 		return nil
 	}
-	return no("EXPUNGEISSUED", text)
+	return no(codeExpungeIssued, text)
 }
 
 // limitSearch applies the limit to the candidates. It refuses commands that need the

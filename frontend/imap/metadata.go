@@ -3,10 +3,10 @@ package imap
 import (
 	"bytes"
 	"errors"
-	"fmt"
 	"slices"
-	"strconv"
 	"strings"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -19,7 +19,7 @@ const adminEntry = "/shared/admin"
 
 // tooLong is the answer to an annotation that is too long.
 func tooLong() error {
-	return no("METADATA MAXSIZE "+strconv.Itoa(lookup.MaxMetadataValue), "Annotation is too long")
+	return no(withArgs(codeMetadata, "MAXSIZE %d", lookup.MaxMetadataValue), "Annotation is too long")
 }
 
 // metadataLiteral refuses a value that is too long before it is sent.
@@ -84,7 +84,7 @@ func cmdGetMetadata(c *call) error {
 	shown, longest := pickMetadata(all, entries, g.Depth, g.MaxSize)
 	c.s.tellMetadata(g.Mailbox, shown)
 	if longest > 0 {
-		c.code = fmt.Sprintf("METADATA LONGENTRIES %d", longest)
+		c.code = withArgs(codeMetadata, "LONGENTRIES %d", longest)
 	}
 	return nil
 }
@@ -161,7 +161,7 @@ func cmdSetMetadata(c *call) error {
 			return err
 		}
 		if name == "" && entry[0] == adminEntry {
-			return no("NOPERM", "Only the operator can set this annotation")
+			return no(goimap.ResponseCodeNoPerm, "Only the operator can set this annotation")
 		}
 		if len(v.Value) > lookup.MaxMetadataValue {
 			return tooLong()
@@ -175,16 +175,16 @@ func cmdSetMetadata(c *call) error {
 	s := c.s
 	if s.shared(owner) && slices.ContainsFunc(changes, func(m commit.MetadataChange) bool { return lookup.PrivateEntry(m.Name) }) {
 		// RFC 5464 section 4.3: private annotations belong to the owner.
-		return no("METADATA NOPRIVATE", "Private annotations are for the owner of a mailbox")
+		return no(codeMetadata+" "+goimap.ResponseCodeNoPrivate, "Private annotations are for the owner of a mailbox")
 	}
 	seq, err := s.srv.cfg.Commit.SetMetadata(c.ctx, owner, box, changes)
 	switch {
 	case errors.Is(err, mailstore.ErrTooBig):
 		return tooLong()
 	case errors.Is(err, mailstore.ErrLimit):
-		return no("METADATA TOOMANY", "Too many annotations")
+		return no(codeMetadata+" "+goimap.ResponseCodeTooMany, "Too many annotations")
 	case errors.Is(err, mailstore.ErrOverQuota):
-		return no("METADATA TOOMANY", "Annotation storage is full")
+		return no(codeMetadata+" "+goimap.ResponseCodeTooMany, "Annotation storage is full")
 	case err != nil:
 		return err
 	}

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 )
@@ -66,7 +68,7 @@ const (
 )
 
 // badEvent lists the supported events (section 3.1).
-const badEvent = "BADEVENT (MessageNew MessageExpunge FlagChange MailboxName SubscriptionChange MailboxMetadataChange ServerMetadataChange)"
+const badEvent = codeBadEvent + " (MessageNew MessageExpunge FlagChange MailboxName SubscriptionChange MailboxMetadataChange ServerMetadataChange)"
 
 // cmdNotify implements RFC 5465 section 3.1.
 func cmdNotify(c *call) error {
@@ -124,7 +126,7 @@ func (c *call) beginNotify(status bool) error {
 	}
 	n.boxes, n.subs = n.snapshot(nodes)
 	if len(n.boxes) > s.srv.cfg.Limits.Watched {
-		return no("NOTIFICATIONOVERFLOW", "Too many mailboxes to watch")
+		return no(codeNotificationOverflow, "Too many mailboxes to watch")
 	}
 	if err := n.noteMetadata(s.account, nodes); err != nil || !status {
 		return err
@@ -290,7 +292,7 @@ func (s *clientSession) compare(pending map[mailstore.MailboxID]struct{}, list, 
 		})
 		if n.boxes, n.subs = fresh, subs; len(fresh) > s.srv.cfg.Limits.Watched {
 			s.notify = newNotify()
-			s.w.Status("*", "OK", "NOTIFICATIONOVERFLOW", "Too many mailboxes to watch: NOTIFY is off")
+			s.w.Status("*", goimap.StatusResponseTypeOK, codeNotificationOverflow, "Too many mailboxes to watch: NOTIFY is off")
 			return s.w.Err()
 		}
 	}

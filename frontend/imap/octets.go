@@ -7,6 +7,8 @@ import (
 	"io"
 	"math"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
@@ -166,13 +168,13 @@ func cut(sec *imapwire.Section, p piece) piece {
 	return piece{p.off + off, int64(min(sec.Length, uint64(p.n-off)))}
 }
 
-var sectionWhat = map[imapwire.SectionText]message.What{
-	imapwire.SectionAll:             message.Whole,
-	imapwire.SectionHeader:          message.Header,
-	imapwire.SectionHeaderFields:    message.Header,
-	imapwire.SectionHeaderFieldsNot: message.Header,
-	imapwire.SectionBody:            message.Text,
-	imapwire.SectionMIME:            message.MIME,
+var sectionWhat = map[goimap.PartSpecifier]message.What{
+	goimap.PartSpecifierNone:              message.Whole,
+	goimap.PartSpecifierHeader:            message.Header,
+	imapwire.PartSpecifierHeaderFields:    message.Header,
+	imapwire.PartSpecifierHeaderFieldsNot: message.Header,
+	goimap.PartSpecifierText:              message.Text,
+	goimap.PartSpecifierMIME:              message.MIME,
 }
 
 // section finds a section of the message. ok is false if it does not exist.
@@ -199,7 +201,7 @@ func (o *octets) section(sec *imapwire.Section) (p piece, prefixed, ok bool, err
 // fields appends the answer to HEADER, HEADER.FIELDS or HEADER.FIELDS.NOT; ok
 // is false if there is no such part.
 func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, err error) {
-	not := sec.Text == imapwire.SectionHeaderFieldsNot
+	not := sec.Text == imapwire.PartSpecifierHeaderFieldsNot
 	if len(sec.Path) > 0 {
 		p, prefixed, ok, err := o.section(sec)
 		if !ok || err != nil {
@@ -210,7 +212,7 @@ func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, e
 		if err != nil {
 			return dst, false, err
 		}
-		if sec.Text == imapwire.SectionHeader {
+		if sec.Text == goimap.PartSpecifierHeader {
 			return append(dst, b...), true, nil
 		}
 		if prefixed {
@@ -218,7 +220,7 @@ func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, e
 		}
 		return message.AppendFields(dst, sec.Fields, not, b), true, nil
 	}
-	if sec.Text == imapwire.SectionHeaderFields {
+	if sec.Text == imapwire.PartSpecifierHeaderFields {
 		start := len(dst)
 		if o.prefix() > 0 {
 			// The empty line comes with the rest.
@@ -234,7 +236,7 @@ func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, e
 	if err != nil {
 		return dst, false, err
 	}
-	if sec.Text == imapwire.SectionHeader {
+	if sec.Text == goimap.PartSpecifierHeader {
 		return append(append(dst, o.content.Prefix...), h...), true, nil
 	}
 	return message.AppendFields(dst, sec.Fields, not, o.content.Prefix, h), true, nil
@@ -247,7 +249,7 @@ func isHeader(sec *imapwire.Section) bool {
 		return false
 	}
 	switch sec.Text {
-	case imapwire.SectionHeader, imapwire.SectionHeaderFields, imapwire.SectionHeaderFieldsNot:
+	case goimap.PartSpecifierHeader, imapwire.PartSpecifierHeaderFields, imapwire.PartSpecifierHeaderFieldsNot:
 		return true
 	}
 	return false

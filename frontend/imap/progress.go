@@ -1,8 +1,9 @@
 package imap
 
 import (
-	"fmt"
 	"time"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // progress periodically reports that a long command is still running (RFC 9585), so
@@ -29,7 +30,7 @@ func (p *progress) step(n int) error {
 		return nil
 	}
 	w := p.s.w
-	w.Status("*", "OK", fmt.Sprintf(`INPROGRESS ("%s" %d %d)`, p.s.frame.Tag, p.done, p.total), "Still looking")
+	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeInProgress, `("%s" %d %d)`, p.s.frame.Tag, p.done, p.total), "Still looking")
 	p.last = time.Now()
 	if err := w.Flush(); err != nil {
 		return &connError{err}

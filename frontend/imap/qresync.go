@@ -1,9 +1,10 @@
 package imap
 
 import (
-	"fmt"
 	"slices"
 	"strconv"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -77,7 +78,7 @@ func (s *clientSession) settle() {
 }
 
 func (s *clientSession) highestModSeq(n mailstore.ModSeq) {
-	s.w.Status("*", "OK", fmt.Sprintf("HIGHESTMODSEQ %d", n), "Highest")
+	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeHighestModSeq, "%d", n), "Highest")
 }
 
 // resync sends the changes since the client last saw the newly opened mailbox (RFC

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -64,7 +66,7 @@ func cmdGetQuota(c *call) error {
 			return nil
 		}
 	}
-	return no("NONEXISTENT", "No such quota root")
+	return no(goimap.ResponseCodeNonExistent, "No such quota root")
 }
 
 // cmdGetQuotaRoot implements RFC 9208 section 4.1.2. The mailbox need not exist.
@@ -131,7 +133,7 @@ func cmdSetQuota(c *call) error {
 	if err := a.End(); err != nil {
 		return err
 	}
-	return no("NOPERM", "Quotas are set by the operator")
+	return no(goimap.ResponseCodeNoPerm, "Quotas are set by the operator")
 }
 
 // tellQuota writes a QUOTA response (RFC 9208 section 4.2.1) for the limited

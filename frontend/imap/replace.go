@@ -2,7 +2,8 @@ package imap
 
 import (
 	"errors"
-	"fmt"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -41,7 +42,7 @@ func (c *call) replaced(what imapwire.NumSet) (old mailstore.Message, err error)
 		if len(uids) > 0 && c.s.box.count(uids) > 0 {
 			return old, mailstore.ErrExpunged
 		}
-		return old, no("NONEXISTENT", "No such message")
+		return old, no(goimap.ResponseCodeNonExistent, "No such message")
 	}
 	return old, err
 }
@@ -71,7 +72,7 @@ func cmdReplace(c *call) error {
 	}
 	if to.owner.ID() != s.box.owner.ID() {
 		// An atomic command can change only one account.
-		return no("CANNOT", "Both mailboxes must belong to the same account")
+		return no(goimap.ResponseCodeCannot, "Both mailboxes must belong to the same account")
 	}
 	done, err := s.srv.cfg.Commit.Replace(c.ctx, to.owner, to.box.ID, msg, s.box.id, old.UID)
 	if err != nil {
@@ -79,7 +80,7 @@ func cmdReplace(c *call) error {
 		if errors.Is(err, mailstore.ErrNoMailbox) {
 			// One of the two is gone.
 			if _, berr := s.box.owner.MailboxByID(s.box.id); berr == nil {
-				return no("TRYCREATE", "No such mailbox")
+				return no(goimap.ResponseCodeTryCreate, "No such mailbox")
 			}
 			return errBoxGone
 		}
@@ -90,7 +91,7 @@ func cmdReplace(c *call) error {
 		s.notify.added(done.UIDs)
 	}
 	// Section 4.3: send this before the EXPUNGE that it explains.
-	s.w.Status("*", "OK", fmt.Sprintf("APPENDUID %d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs))), "Replacement is stored")
+	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs))), "Replacement is stored")
 	if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
 		return err
 	}

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -84,7 +86,7 @@ func (c *call) open(readOnly bool) error {
 	if s.box != nil {
 		// Whether it succeeds or not, nothing is selected afterwards.
 		s.deselect()
-		s.w.Status("*", "OK", "CLOSED", "Mailbox closed")
+		s.w.Status("*", goimap.StatusResponseTypeOK, codeClosed, "Mailbox closed")
 	}
 	if invalid != nil {
 		return invalid
@@ -136,15 +138,15 @@ func (c *call) open(readOnly bool) error {
 	} else {
 		w.UntaggedNum(b.recent(), "RECENT").CRLF()
 		if o.unseen != 0 {
-			w.Status("*", "OK", fmt.Sprintf("UNSEEN %d", b.list.seq(o.unseen)), "First unseen")
+			w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUnseen, "%d", b.list.seq(o.unseen)), "First unseen")
 		}
 	}
 	s.box = b
 	s.tellKeywords(o.keywords)
-	w.Status("*", "OK", fmt.Sprintf("UIDVALIDITY %d", box.UIDValidity), "UIDs valid")
-	w.Status("*", "OK", fmt.Sprintf("UIDNEXT %d", box.UIDNext), "Predicted next UID")
-	s.highestModSeq(box.HighestModSeq)                                            // RFC 7162 section 3.1.2.1
-	w.Status("*", "OK", "MAILBOXID ("+s.objectID(owner, box.ID)+")", "Object id") // RFC 8474 section 4.1
+	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDValidity, "%d", box.UIDValidity), "UIDs valid")
+	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDNext, "%d", box.UIDNext), "Predicted next UID")
+	s.highestModSeq(box.HighestModSeq)                                                                                  // RFC 7162 section 3.1.2.1
+	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeMailboxID, "(%s)", s.objectID(owner, box.ID)), "Object id") // RFC 8474 section 4.1
 	if o.since != nil {
 		if err := c.resync(sel.QResync, o.since); err != nil {
 			s.deselect()
@@ -153,17 +155,17 @@ func (c *call) open(readOnly bool) error {
 		// The HIGHESTMODSEQ above overrides any MODSEQ sent.
 		b.shown = 0
 	}
-	c.code, c.text = "READ-WRITE", "SELECT completed"
+	c.code, c.text = codeReadWrite, "SELECT completed"
 	if readOnly {
 		c.text = "EXAMINE completed"
 	}
 	if b.readOnly {
-		c.code = "READ-ONLY"
+		c.code = codeReadOnly
 	} else {
 		s.touchRecent()
 	}
 	if stale {
-		w.Status("*", "OK", "ALERT", "This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
+		w.Status("*", goimap.StatusResponseTypeOK, goimap.ResponseCodeAlert, "This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
 	}
 	return nil
 }

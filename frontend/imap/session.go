@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/deflate"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session"
@@ -214,7 +216,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 			return
 		}
 	}
-	s.w.Status("*", "OK", "CAPABILITY "+s.capabilities(), "altmail ready")
+	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeCapability, "%s", s.capabilities()), "altmail ready")
 	err := s.loop()
 	switch {
 	case errors.Is(err, errLogout):
@@ -222,7 +224,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 		s.srv.stats.lost.Add(1)
 		s.srv.log.Debug("imap: client is gone", "err", s.w.Err())
 	case errors.Is(err, errShutdown):
-		s.bye("UNAVAILABLE", "Server is shutting down, connect again")
+		s.bye(goimap.ResponseCodeUnavailable, "Server is shutting down, connect again")
 	case errors.Is(err, errKicked):
 		s.bye("", "Connection ended by an operator")
 	case errors.Is(err, errLoginDue):
@@ -232,7 +234,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		// A deadline in the past was a wake.
 		if why := s.link.Ending(); errors.Is(why, errShutdown) {
-			s.bye("UNAVAILABLE", "Server is shutting down, connect again")
+			s.bye(goimap.ResponseCodeUnavailable, "Server is shutting down, connect again")
 		} else if why != nil {
 			s.bye("", "Connection ended by an operator")
 		} else {
@@ -268,8 +270,8 @@ func (s *clientSession) serve(implicitTLS bool) {
 }
 
 // bye sends BYE and ignores errors.
-func (s *clientSession) bye(code, text string) {
-	s.w.Status("*", "BYE", code, text)
+func (s *clientSession) bye(code goimap.ResponseCode, text string) {
+	s.w.Status("*", goimap.StatusResponseTypeBye, code, text)
 }
 
 // loop executes commands until the connection ends.
@@ -371,12 +373,12 @@ func (s *clientSession) execute() error {
 	if c.highest && s.condst {
 		// RFC 7162 section 3.2.7.
 		if c.code == "" {
-			c.code = fmt.Sprintf("HIGHESTMODSEQ %d", s.box.complete())
+			c.code = withArgs(codeHighestModSeq, "%d", s.box.complete())
 		} else {
 			s.highestModSeq(s.box.complete())
 		}
 	}
-	s.w.Status(f.Tag, "OK", c.code, text)
+	s.w.Status(f.Tag, goimap.StatusResponseTypeOK, c.code, text)
 	return nil
 }
 
@@ -398,7 +400,8 @@ type call struct {
 	ctx  context.Context
 	args *imapwire.Scanner
 	// code and text are those of the tagged OK.
-	code, text string
+	code goimap.ResponseCode
+	text string
 	// highest is set when HIGHESTMODSEQ goes with the tagged OK.
 	highest bool
 	// cut is set when the command was done for a part of its messages.
@@ -460,7 +463,7 @@ func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 // grab charges n bytes to the memory budget of incoming messages.
 func (s *clientSession) grab(n int64) error {
 	if !s.srv.memory.Take(s.ctx, s.sender(), s.held, n, s.srv.cfg.Limits.Quorum) {
-		return no("LIMIT", "Too many messages are being uploaded, try again later")
+		return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
 	}
 	s.held += n
 	return nil

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	goimap "github.com/emersion/go-imap/v2"
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
@@ -138,7 +139,7 @@ func (c *call) target(name string) (found, error) {
 	}
 	f, err := c.find(name, mailstore.RightInsert)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		err = no("TRYCREATE", "No such mailbox")
+		err = no(goimap.ResponseCodeTryCreate, "No such mailbox")
 	}
 	return f, err
 }

@@ -2,7 +2,8 @@ package imap
 
 import (
 	"errors"
-	"fmt"
+
+	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
@@ -18,9 +19,9 @@ func cmdStore(c *call) error {
 	s := c.s
 	change := commit.FlagChange{Mode: commit.Set}
 	switch st.Mode {
-	case imapwire.StoreAdd:
+	case goimap.StoreFlagsAdd:
 		change.Mode = commit.Add
-	case imapwire.StoreRemove:
+	case goimap.StoreFlagsDel:
 		change.Mode = commit.Remove
 	}
 	var err error
@@ -88,7 +89,7 @@ func cmdStore(c *call) error {
 		}
 	}
 	if len(res.Modified) > 0 {
-		c.code = "MODIFIED " + string(imapwire.AppendSet(nil, c.numbers(res.Modified)))
+		c.code = withArgs(codeModified, "%s", imapwire.AppendSet(nil, c.numbers(res.Modified)))
 		c.text = "Conditional STORE failed for some messages"
 		if missing {
 			// There is one code in an answer, and MODIFIED has to be in it (RFC 7162
@@ -140,11 +141,11 @@ func (c *call) tellOthers(uids mailstore.UIDSet, told []mailstore.UID) error {
 
 // copyUID returns the COPYUID code (RFC 4315 section 3), or "" if the user may not
 // read the destination.
-func copyUID(done *commit.Copied, to *found) string {
+func copyUID(done *commit.Copied, to *found) goimap.ResponseCode {
 	if !to.rights.Has(mailstore.RightRead) {
 		return ""
 	}
-	return fmt.Sprintf("COPYUID %d %s %s", done.UIDValidity,
+	return withArgs(codeCopyUID, "%d %s %s", done.UIDValidity,
 		imapwire.AppendSet(nil, numRanges(done.Source)), imapwire.AppendSet(nil, numRanges(done.Dest)))
 }
 
@@ -167,7 +168,7 @@ func (c *call) copy(move bool) error {
 	}
 	if missing {
 		// All or nothing (RFC 9051 section 6.4.7).
-		return no("EXPUNGEISSUED", "Some of the messages were expunged meanwhile")
+		return no(codeExpungeIssued, "Some of the messages were expunged meanwhile")
 	}
 	if need := mailstore.RightDeleted | mailstore.RightExpunge; move && !s.box.rights.Has(need) {
 		return mailstore.ErrNotPermitted
@@ -212,7 +213,7 @@ func (c *call) copy(move bool) error {
 	}
 	// RFC 6851 section 4.3: before the EXPUNGEs it explains.
 	if code := copyUID(&done, &target); code != "" {
-		s.w.Status("*", "OK", code, "Moved")
+		s.w.Status("*", goimap.StatusResponseTypeOK, code, "Moved")
 	}
 	if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
 		return err

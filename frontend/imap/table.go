@@ -124,7 +124,7 @@ func (s *clientSession) command(name string) (*command, error) {
 	case c.numbers && s.uidonly:
 		return nil, errUIDRequired
 	case c.writes && s.box.readOnly:
-		return nil, no("READ-ONLY", "Mailbox is open read-only")
+		return nil, no(codeReadOnly, "Mailbox is open read-only")
 	}
 	return c, nil
 }

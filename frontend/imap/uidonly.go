@@ -3,11 +3,15 @@ package imap
 import (
 	"strconv"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/mailstore"
 )
 
 // errUIDRequired rejects sequence numbers in a UIDONLY session (RFC 9586 section 3).
-var errUIDRequired error = &refusal{"BAD", "UIDREQUIRED", "UIDONLY is enabled: use UID commands"}
+var errUIDRequired error = &goimap.Error{
+	Type: goimap.StatusResponseTypeBad, Code: codeUIDRequired, Text: "UIDONLY is enabled: use UID commands",
+}
 
 // enableUIDOnly is ENABLE UIDONLY (RFC 9586 section 3): from here on no
 // sequence number is taken or given.

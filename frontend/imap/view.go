@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
+
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/change"
@@ -376,10 +378,10 @@ func (s *clientSession) tellFlags(seq uint32, m *mailstore.Message, uid, modseqO
 // systemFlags are written in this order.
 var systemFlags = []struct {
 	bit  mailstore.Flags
-	name string
+	name goimap.Flag
 }{
-	{mailstore.FlagAnswered, `\Answered`}, {mailstore.FlagFlagged, `\Flagged`},
-	{mailstore.FlagDeleted, `\Deleted`}, {mailstore.FlagSeen, `\Seen`}, {mailstore.FlagDraft, `\Draft`},
+	{mailstore.FlagAnswered, goimap.FlagAnswered}, {mailstore.FlagFlagged, goimap.FlagFlagged},
+	{mailstore.FlagDeleted, goimap.FlagDeleted}, {mailstore.FlagSeen, goimap.FlagSeen}, {mailstore.FlagDraft, goimap.FlagDraft},
 }
 
 // flagTexts holds each combination of system flags as it is written.
@@ -390,7 +392,7 @@ var flagTexts = func() (t [mailstore.AllFlags + 1]string) {
 				if t[f] != "" {
 					t[f] += " "
 				}
-				t[f] += sys.name
+				t[f] += string(sys.name)
 			}
 		}
 	}

@@ -4,12 +4,14 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // SetACL holds the arguments of SETACL (RFC 4314 section 3.1).
 type SetACL struct {
 	Mailbox, Identifier string
-	Mode                StoreMode
+	Mode                goimap.StoreFlagsOp
 	// Rights are the letters, without their sign.
 	Rights string
 }
@@ -46,9 +48,9 @@ func (s *Scanner) SetACL() (a SetACL) {
 	a.Rights = string(s.Astring())
 	switch {
 	case strings.HasPrefix(a.Rights, "+"):
-		a.Mode, a.Rights = StoreAdd, a.Rights[1:]
+		a.Mode, a.Rights = goimap.StoreFlagsAdd, a.Rights[1:]
 	case strings.HasPrefix(a.Rights, "-"):
-		a.Mode, a.Rights = StoreRemove, a.Rights[1:]
+		a.Mode, a.Rights = goimap.StoreFlagsDel, a.Rights[1:]
 	}
 	return a
 }

@@ -1,20 +1,12 @@
 package imapwire
 
-// StoreMode says what STORE does with the flags it names.
-type StoreMode uint8
-
-// The modes of STORE.
-const (
-	StoreSet StoreMode = iota
-	StoreAdd
-	StoreRemove
-)
+import goimap "github.com/emersion/go-imap/v2"
 
 // Store holds the arguments of STORE.
 type Store struct {
 	Set            NumSet
 	UnchangedSince *uint64 // RFC 7162 section 3.1.3
-	Mode           StoreMode
+	Mode           goimap.StoreFlagsOp
 	Silent         bool
 	Flags          []string
 }
@@ -41,9 +33,9 @@ func (s *Scanner) Store() (st Store) {
 	}
 	switch {
 	case s.Take('+'):
-		st.Mode = StoreAdd
+		st.Mode = goimap.StoreFlagsAdd
 	case s.Take('-'):
-		st.Mode = StoreRemove
+		st.Mode = goimap.StoreFlagsDel
 	}
 	switch s.Letters() {
 	case "FLAGS":

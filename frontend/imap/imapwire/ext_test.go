@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // accepts reports whether a command parses to its end.
@@ -58,15 +60,15 @@ func TestPreviewArgs(t *testing.T) {
 
 func TestMessageURL(t *testing.T) {
 	for in, want := range map[string]MessageURL{
-		"/Drafts;UIDVALIDITY=385759045/;UID=20/;section=1.MIME": {"Drafts", 385759045, 20, &Section{Path: []int{1}, Text: SectionMIME, Name: "BODY[1.MIME]"}},
+		"/Drafts;UIDVALIDITY=385759045/;UID=20/;section=1.MIME": {"Drafts", 385759045, 20, &Section{Path: []int{1}, Text: goimap.PartSpecifierMIME, Name: "BODY[1.MIME]"}},
 		"/inbox/;uid=1":                                  {"INBOX", 0, 1, &Section{Name: "BODY[]"}},
 		"INBOX/;UID=1":                                   {"INBOX", 0, 1, &Section{Name: "BODY[]"}},
 		"/a/b%2Fc%C3%A5/;UID=4294967295":                 {"a/b/cå", 0, 4294967295, &Section{Name: "BODY[]"}},
-		";UID=7/;SECTION=TEXT":                           {"", 0, 7, &Section{Text: SectionBody, Name: "BODY[TEXT]"}},
+		";UID=7/;SECTION=TEXT":                           {"", 0, 7, &Section{Text: goimap.PartSpecifierText, Name: "BODY[TEXT]"}},
 		"/;UID=7":                                        {"", 0, 7, &Section{Name: "BODY[]"}},
 		"/x/;UID=7/;PARTIAL=0.1024":                      {"x", 0, 7, &Section{Name: "BODY[]", Partial: true, Length: 1024}},
 		"/x/;UID=7/;SECTION=1.2/;PARTIAL=5":              {"x", 0, 7, &Section{Path: []int{1, 2}, Name: "BODY[1.2]", Partial: true, Offset: 5, Length: 1<<63 - 1}},
-		"/x/;UID=7/;SECTION=HEADER.FIELDS%20(To%20From)": {"x", 0, 7, &Section{Text: SectionHeaderFields, Fields: []string{"To", "From"}, Name: "BODY[HEADER.FIELDS (To From)]"}},
+		"/x/;UID=7/;SECTION=HEADER.FIELDS%20(To%20From)": {"x", 0, 7, &Section{Text: PartSpecifierHeaderFields, Fields: []string{"To", "From"}, Name: "BODY[HEADER.FIELDS (To From)]"}},
 	} {
 		got, ok := ParseMessageURL(in)
 		if want.Section.Peek = true; !ok || !reflect.DeepEqual(got, want) {

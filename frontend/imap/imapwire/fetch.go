@@ -1,6 +1,10 @@
 package imapwire
 
-import "strconv"
+import (
+	"strconv"
+
+	goimap "github.com/emersion/go-imap/v2"
+)
 
 // FetchItem is one thing FETCH asks for.
 type FetchItem uint8
@@ -30,7 +34,7 @@ type Section struct {
 	// Name is the item's name in the response, with section and origin.
 	Name string
 	Path []int
-	Text SectionText
+	Text goimap.PartSpecifier
 	// Fields are the names of HEADER.FIELDS and HEADER.FIELDS.NOT.
 	Fields []string
 	Peek   bool
@@ -39,17 +43,10 @@ type Section struct {
 	Offset, Length uint64
 }
 
-// SectionText is the kind of a section.
-type SectionText uint8
-
-// The kinds of section.
+// Part specifiers for which go-imap has no constant (RFC 9051 section 6.4.5.1).
 const (
-	SectionAll SectionText = iota
-	SectionHeader
-	SectionHeaderFields
-	SectionHeaderFieldsNot
-	SectionBody
-	SectionMIME
+	PartSpecifierHeaderFields    goimap.PartSpecifier = "HEADER.FIELDS"
+	PartSpecifierHeaderFieldsNot goimap.PartSpecifier = "HEADER.FIELDS.NOT"
 )
 
 // FetchAtt is one item with its section.
@@ -172,9 +169,9 @@ func (f *Fetch) att(s *Scanner) {
 	case "RFC822":
 		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822"}})
 	case "RFC822.HEADER":
-		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.HEADER", Text: SectionHeader, Peek: true}})
+		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.HEADER", Text: goimap.PartSpecifierHeader, Peek: true}})
 	case "RFC822.TEXT":
-		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.TEXT", Text: SectionBody}})
+		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822.TEXT", Text: goimap.PartSpecifierText}})
 	default:
 		s.Fail("unknown fetch item")
 	}
@@ -246,24 +243,13 @@ func (f *Fetch) section(s *Scanner, item FetchItem, peek bool) {
 }
 
 func (sec *Section) text(s *Scanner) {
-	switch s.Letters() {
-	case "HEADER":
-		sec.Text = SectionHeader
-	case "TEXT":
-		sec.Text = SectionBody
-	case "MIME":
-		sec.Text = SectionMIME
+	switch sec.Text = goimap.PartSpecifier(s.Letters()); sec.Text {
+	case goimap.PartSpecifierHeader, goimap.PartSpecifierText:
+	case goimap.PartSpecifierMIME:
 		if len(sec.Path) == 0 {
 			s.Fail("MIME needs a part number")
 		}
-	case "HEADER.FIELDS":
-		sec.Text = SectionHeaderFields
-	case "HEADER.FIELDS.NOT":
-		sec.Text = SectionHeaderFieldsNot
-	default:
-		s.Fail("unknown section")
-	}
-	if sec.Text == SectionHeaderFields || sec.Text == SectionHeaderFieldsNot {
+	case PartSpecifierHeaderFields, PartSpecifierHeaderFieldsNot:
 		s.SP()
 		s.List(func() {
 			sec.Fields = append(sec.Fields, string(s.Astring()))
@@ -274,6 +260,8 @@ func (sec *Section) text(s *Scanner) {
 		if len(sec.Fields) == 0 {
 			s.Fail("expected header fields")
 		}
+	default:
+		s.Fail("unknown section")
 	}
 }
 
@@ -294,21 +282,11 @@ func (sec *Section) name(item FetchItem) string {
 		}
 		b = strconv.AppendInt(b, int64(n), 10)
 	}
-	if sec.Text != SectionAll && len(sec.Path) > 0 {
+	if sec.Text != goimap.PartSpecifierNone && len(sec.Path) > 0 {
 		b = append(b, '.')
 	}
-	switch sec.Text {
-	case SectionHeader:
-		b = append(b, "HEADER"...)
-	case SectionBody:
-		b = append(b, "TEXT"...)
-	case SectionMIME:
-		b = append(b, "MIME"...)
-	case SectionHeaderFields, SectionHeaderFieldsNot:
-		b = append(b, "HEADER.FIELDS"...)
-		if sec.Text == SectionHeaderFieldsNot {
-			b = append(b, ".NOT"...)
-		}
+	b = append(b, sec.Text...)
+	if len(sec.Fields) > 0 {
 		b = append(b, ' ', '(')
 		for i, n := range sec.Fields {
 			if i > 0 {

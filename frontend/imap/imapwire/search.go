@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // SearchOp is the kind of a search key.
@@ -142,21 +144,21 @@ const maxKeys = 5000
 // searchPlain are the keys without arguments.
 var searchPlain = map[string]SearchKey{
 	"ALL":               {Op: SearchAll},
-	"ANSWERED":          {Op: SearchFlag, Text: `\Answered`},
-	"DELETED":           {Op: SearchFlag, Text: `\Deleted`},
-	"DRAFT":             {Op: SearchFlag, Text: `\Draft`},
-	"FLAGGED":           {Op: SearchFlag, Text: `\Flagged`},
-	"SEEN":              {Op: SearchFlag, Text: `\Seen`},
+	"ANSWERED":          hasFlag(goimap.FlagAnswered),
+	"DELETED":           hasFlag(goimap.FlagDeleted),
+	"DRAFT":             hasFlag(goimap.FlagDraft),
+	"FLAGGED":           hasFlag(goimap.FlagFlagged),
+	"SEEN":              hasFlag(goimap.FlagSeen),
 	"RECENT":            {Op: SearchRecent},
 	"SAVEDATESUPPORTED": {Op: SearchSaveDateSupported},
-	"UNANSWERED":        not(SearchKey{Op: SearchFlag, Text: `\Answered`}),
-	"UNDELETED":         not(SearchKey{Op: SearchFlag, Text: `\Deleted`}),
-	"UNDRAFT":           not(SearchKey{Op: SearchFlag, Text: `\Draft`}),
-	"UNFLAGGED":         not(SearchKey{Op: SearchFlag, Text: `\Flagged`}),
-	"UNSEEN":            not(SearchKey{Op: SearchFlag, Text: `\Seen`}),
+	"UNANSWERED":        not(hasFlag(goimap.FlagAnswered)),
+	"UNDELETED":         not(hasFlag(goimap.FlagDeleted)),
+	"UNDRAFT":           not(hasFlag(goimap.FlagDraft)),
+	"UNFLAGGED":         not(hasFlag(goimap.FlagFlagged)),
+	"UNSEEN":            not(hasFlag(goimap.FlagSeen)),
 	"OLD":               not(SearchKey{Op: SearchRecent}),
 	"NEW": {Op: SearchAnd, Kids: []SearchKey{
-		{Op: SearchRecent}, not(SearchKey{Op: SearchFlag, Text: `\Seen`})}},
+		{Op: SearchRecent}, not(hasFlag(goimap.FlagSeen))}},
 }
 
 func not(k SearchKey) SearchKey { return SearchKey{Op: SearchNot, Kids: []SearchKey{k}} }
@@ -385,3 +387,5 @@ func (s *Scanner) searchKey(q *Search) SearchKey {
 	s.Fail("unknown search key")
 	return SearchKey{}
 }
+
+func hasFlag(f goimap.Flag) SearchKey { return SearchKey{Op: SearchFlag, Text: string(f)} }

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 	"unicode/utf8"
+
+	goimap "github.com/emersion/go-imap/v2"
 )
 
 // writeBuffer is how much is collected before it is sent.
@@ -224,12 +226,15 @@ func (w *Writer) Text(s string) {
 	w.SetBuf(append(b, '\r', '\n'))
 }
 
+// Attr writes a mailbox attribute as the next item of a list.
+func (w *Writer) Attr(a goimap.MailboxAttr) *Writer { return w.Item().str(string(a)) }
+
 // Status writes a status response: tag is "*" for an untagged one, code is
 // without brackets and may be empty.
-func (w *Writer) Status(tag, status, code, text string) {
-	w.str(tag).SP().str(status).SP()
+func (w *Writer) Status(tag string, status goimap.StatusResponseType, code goimap.ResponseCode, text string) {
+	w.str(tag).SP().str(string(status)).SP()
 	if code != "" {
-		w.str("[").str(code).str("] ")
+		w.str("[").str(string(code)).str("] ")
 	}
 	w.Text(text)
 }
