@@ -13,7 +13,7 @@ import (
 // TestGuideCommandsParse checks the verbs and flags of every altmail command that
 // a guide shows behind a prompt. The tests in bench/e2e/guides also run most of them.
 func TestGuideCommandsParse(t *testing.T) {
-	files, err := filepath.Glob("../../deploy/*.md")
+	files, err := filepath.Glob("../../docs/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -145,7 +145,8 @@ func TestDifferences(t *testing.T) {
 		t.Fatal(err)
 	}
 	listed := map[string]bool{}
-	for line := range strings.Lines(string(text)) {
+	_, table, _ := strings.Cut(string(text), "## Differences from Dovecot")
+	for line := range strings.Lines(table) {
 		if name, rest, ok := strings.Cut(strings.TrimPrefix(line, "| "), " | "); ok && strings.HasPrefix(line, "| ") && name != "difference" && name != "---" {
 			listed[name] = true
 			if !regexp.MustCompile(`\d{4}`).MatchString(rest) && !strings.Contains(rest, "no RFC") {

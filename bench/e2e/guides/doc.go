@@ -1,5 +1,5 @@
-// Package guides runs the commands of README.md and of README.md, SENDING.md and
-// RUNBOOK.md in deploy as they are printed. It has only tests, with the build tag e2e.
+// Package guides runs the commands of README.md and of the operator's guides in docs
+// as they are printed. It has only tests, with the build tag e2e.
 //
 // The hosts of the guides are Linux namespaces, each with its own network, host
 // name, /etc, /usr and /var/lib, so the machine's files and users stay untouched.

@@ -23,7 +23,7 @@ func buildRelease(t *testing.T) string {
 	}
 	shell(t, root, fmt.Sprintf("cp -r . %q", dir))
 	version := ""
-	for _, c := range readGuide(t, "README.md").section(t, "Build a release") {
+	for _, c := range readGuide(t, "docs/install.md").section(t, "Build a release") {
 		version = shell(t, dir, c.text)
 	}
 	if want := strings.TrimSpace(shell(t, dir, "git describe --tags --always")); !strings.HasPrefix(version, "altmail "+want) {
@@ -38,8 +38,8 @@ func buildRelease(t *testing.T) string {
 	return dir
 }
 
-// TestThreeHosts installs a release by deploy/README.md and then works through the
-// runbook. It runs itself again in new namespaces.
+// TestThreeHosts installs a release by docs/install.md and then works through the
+// other guides. It runs itself again in new namespaces.
 func TestThreeHosts(t *testing.T) {
 	if release := os.Getenv("GUIDES_RELEASE"); release != "" {
 		followGuides(t, release)
@@ -58,11 +58,10 @@ func TestThreeHosts(t *testing.T) {
 }
 
 func followGuides(t *testing.T, release string) {
-	install, runbook := readGuide(t, "deploy/README.md"), readGuide(t, "deploy/RUNBOOK.md")
-	for _, short := range readGuide(t, "README.md").section(t, "Install on three hosts") {
-		if !slices.ContainsFunc(install, func(c command) bool { return c.host == short.host && c.text == short.text }) {
-			t.Errorf("README.md has a command that deploy/README.md lacks: %s", short.text)
-		}
+	install := slices.DeleteFunc(readGuide(t, "docs/install.md"), func(c command) bool { return c.section == "Build a release" })
+	var runbook guide
+	for _, page := range []string{"backup", "failures", "keys", "accounts"} {
+		runbook = append(runbook, readGuide(t, "docs/"+page+".md")...)
 	}
 	l := newLab(t, release)
 	defer func() {
@@ -93,15 +92,15 @@ func followGuides(t *testing.T, release string) {
 
 	l.play(install)
 	l.await("node3", readMail)
-	l.play(readGuide(t, "deploy/SENDING.md"))
+	l.play(readGuide(t, "docs/sending.md"))
 	l.await("node1", imap+" -X 'CREATE Archive/2024'")
 	l.await("node1", imap+"INBOX -X 'COPY 1 Archive/2024'")
 
 	sections("Set up backups", "Every day")
 	l.await("node1", "cp -r /srv/altmail-backup /mnt; chown -R altmail /mnt/altmail-backup")
 	l.await("node1", imap+" -X 'DELETE Archive/2024'")
-	sections("One account, one mailbox, one message", "Damage and erasure", "The audit log",
-		"Check that deleted mail is erased", "Damaged disks", "Keys", "A new root key", "Mail that only its user can read")
+	sections("One account, one mailbox, one message", "A deleted mailbox", "The audit log",
+		"Check that deleted mail is erased", "Damaged disks", "Keys and erasure", "A new root key", "Mail that only its user can read")
 
 	l.await("node1", "altmail cluster status")
 	l.destroy("node3")

@@ -51,7 +51,7 @@ func TestPlainEnglish(t *testing.T) {
 	}
 }
 
-// TestRuleLabels checks that RULES.md defines every label that a comment, schema
+// TestRuleLabels checks that docs/rules.md defines every label that a comment, schema
 // or page cites.
 func TestRuleLabels(t *testing.T) {
 	texts, tree := comments(t), os.DirFS(root)
@@ -75,8 +75,8 @@ func TestRuleLabels(t *testing.T) {
 	label := regexp.MustCompile(`\b([HR]\d\d?|P1?\d)\b`) // P50 and P99 are percentiles
 	for p, text := range texts {
 		for _, l := range label.FindAllString(text, -1) {
-			if !strings.Contains(texts["RULES.md"], "\n- **"+l+"** ") {
-				t.Errorf("%s cites %s, which RULES.md does not define", p, l)
+			if !strings.Contains(texts["docs/rules.md"], "\n- **"+l+"** ") {
+				t.Errorf("%s cites %s, which docs/rules.md does not define", p, l)
 			}
 		}
 	}

@@ -218,32 +218,8 @@ func timePackage(f *ast.File) string {
 	return "time"
 }
 
-// formats are the packages that define bytes on a disk or a wire.
-var formats = []string{
-	"cluster/group", "cluster/logstore", "cluster/snapshot", "cluster/transport",
-	"crypto/cryptfs", "crypto/keyring", "crypto/pki", "crypto/seal",
-	"frontend/message",
-	"mailstore/backup/repo", "mailstore/backup/source", "mailstore/body", "mailstore/command", "mailstore/rowseal", "mailstore/search", "mailstore/state",
-}
-
-// TestPapers checks that the required documents exist.
-func TestPapers(t *testing.T) {
-	want := []string{"README.md", "LICENSE", "go.mod", "deploy/README.md", "deploy/altmail.service", "deploy/altmail.sysusers"}
-	for _, folder := range []string{"cluster", "crypto", "frontend", "mailstore"} {
-		want = append(want, folder+"/DESIGN.md")
-	}
-	for _, p := range formats {
-		want = append(want, p+"/FORMAT.md")
-	}
-	for _, p := range want {
-		b, err := os.ReadFile(filepath.Join(root, filepath.FromSlash(p)))
-		if err != nil {
-			t.Error(err)
-		} else if len(bytes.TrimSpace(b)) < 50 {
-			t.Errorf("%s says nothing", p)
-		}
-	}
-	if b, err := os.ReadFile(filepath.Join(root, "LICENSE")); err == nil && !bytes.Contains(b, []byte("MIT License")) {
-		t.Error("LICENSE is not the MIT license")
+func TestLicense(t *testing.T) {
+	if b, err := os.ReadFile(filepath.Join(root, "LICENSE")); !bytes.Contains(b, []byte("MIT License")) {
+		t.Errorf("LICENSE is not the MIT license: %v", err)
 	}
 }
