@@ -70,9 +70,6 @@ type Group struct {
 	inflight inflight
 	lane     lane
 
-	shrinkSoon chan struct{}
-	shrunk     atomic.Uint64 // the log's first index when shrink last rewrote its file
-
 	checking atomic.Bool
 	// lost means that the state was set aside as damaged and is being fetched from
 	// another member. The log is intact.
@@ -176,7 +173,6 @@ func newGroup(o Options) *Group {
 		slots:   semaphore.NewWeighted(o.Tuning.ProposeCount),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
-	g.shrinkSoon = make(chan struct{}, 1)
 	g.fsm = &fsm{g: g}
 	g.lane = lane{propose: g.offer, life: g.ctx.Done(), full: make(chan struct{}, 1)}
 	g.inflight.ops = make(map[cluster.OpID]*op)

@@ -49,10 +49,6 @@ func (g *Group) upkeep() {
 					yielded = time.Now()
 				}
 			}
-		case <-g.shrinkSoon:
-			if err := g.shrink(); err != nil && g.ctx.Err() == nil {
-				g.o.Log.Warn("could not shrink the Raft log", "err", err)
-			}
 		case <-check:
 			g.checkNow()
 		case <-log:

@@ -65,7 +65,6 @@ type Journal struct {
 	closing bool
 	shut    bool // the files are closed
 	stopped chan struct{}
-	filled  chan struct{}
 
 	stats struct{ syncs, records, bytes, waits atomic.Uint64 }
 }
@@ -260,9 +259,6 @@ func (w *Writer) Home(lsn uint64) {
 // ID distinguishes this journal from earlier and later ones at the same path. It is
 // chosen at random when a journal is created in an empty directory.
 func (j *Journal) ID() ID { return j.id }
-
-// Filled signals to one receiver that a file has become full. Signals are merged.
-func (j *Journal) Filled() <-chan struct{} { return j.filled }
 
 // MaxRecord is how many bytes one record may hold.
 func (j *Journal) MaxRecord() int { return int(j.o.SegmentSize) - 2*segHeader - recHeader - align }

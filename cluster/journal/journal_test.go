@@ -346,11 +346,6 @@ func TestRenew(t *testing.T) {
 		last = tk.End
 		mu.Unlock()
 	}
-	select {
-	case <-j.Filled():
-	default:
-		t.Error("full files were not signalled")
-	}
 	must(t, j.Renew())
 	names, err := fs.List("journal")
 	must(t, err)

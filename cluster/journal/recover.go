@@ -38,7 +38,6 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 		dropped: make(map[Stream]bool),
 		redone:  make(map[Stream]bool),
 		stopped: make(chan struct{}),
-		filled:  make(chan struct{}, 1),
 	}
 	j.work.L, j.room.L = &j.mu, &j.mu
 	if err := j.open(); err != nil {

@@ -172,10 +172,6 @@ func (j *Journal) write(b *batch) error {
 			if err := j.advance(b.recs[i].lsn, false); err != nil {
 				return err
 			}
-			select {
-			case j.filled <- struct{}{}:
-			default:
-			}
 			continue
 		}
 		piece := b.buf[at:b.recs[n-1].end]

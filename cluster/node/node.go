@@ -262,15 +262,6 @@ func (n *Node) Replicas() []member.Replica {
 	return out
 }
 
-// Shrink asks every group to give back the unused space of its log.
-func (n *Node) Shrink() {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
-	for _, r := range n.groups {
-		r.Shrink()
-	}
-}
-
 // Drain refuses new clients and says goodbye to those connected.
 func (n *Node) Drain(ctx context.Context) error { return n.c.Drain(ctx) }
 

@@ -46,7 +46,7 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), db.Flush()); err != nil {
+	if err := errors.Join(db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, nil, pebble.NoSync), db.Pebble().Flush()); err != nil {
 		t.Fatal(err)
 	}
 	failing.Store(true)

@@ -486,7 +486,6 @@ func (n *Node) Start() error {
 	n.index()
 	n.startJunk()
 	n.bg.Go(n.erase)
-	n.bg.Go(n.shrink)
 	n.bg.Go(n.verifyLater)
 	n.bg.Go(n.scrub)
 	n.bg.Go(n.recordDamage)

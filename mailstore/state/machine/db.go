@@ -151,14 +151,6 @@ func (db *DB) Close() error {
 	return nil
 }
 
-// Flush writes the memtable to a table, which removes its write-ahead log.
-func (db *DB) Flush() error {
-	if err := db.p.Flush(); err != nil {
-		return fmt.Errorf("state: flush: %w", err)
-	}
-	return nil
-}
-
 // Compact rewrites every table, so that deleted rows leave the disk and no file needs
 // an older file key (P6, R17). It may take long; it stops when ctx ends.
 func (db *DB) Compact(ctx context.Context) error {
@@ -170,8 +162,9 @@ func (db *DB) Compact(ctx context.Context) error {
 	for _, name := range names {
 		old[name] = true
 	}
-	if err := db.Flush(); err != nil {
-		return err
+	// A write-ahead log is removed once its content is flushed.
+	if err := db.p.Flush(); err != nil {
+		return fmt.Errorf("state: flush: %w", err)
 	}
 	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceLocal + 1}, true); err != nil {
 		return fmt.Errorf("state: compact: %w", err)
