@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -9,21 +8,22 @@ import (
 	"testing"
 )
 
-// The shares from key shares open data sealed to the recipient that it prints.
-func TestRestoreWithShares(t *testing.T) {
-	dir := t.TempDir()
-	out := filepath.Join(dir, "shares")
-	if code := run(t.Context(), []string{"key", "shares", "--out", out}, strings.NewReader(""), io.Discard, io.Discard); code != exitDone {
-		t.Fatal(code)
+// An operator who has shares of an earlier version learns where to read on.
+func TestLeftoverShare(t *testing.T) {
+	const share = `{"version": 1, "need": 2, "number": 1}`
+	file := filepath.Join(t.TempDir(), "share-1.json")
+	if err := os.WriteFile(file, []byte(share), 0o600); err != nil {
+		t.Fatal(err)
 	}
-	for given, want := range map[int]string{0: "--share", 1: "share", 2: "not a backup repository"} {
-		args := []string{"backup", "restore", "--repo", dir}
-		for n := range given {
-			args = append(args, "--share", filepath.Join(out, fmt.Sprintf("share-%d.json", n+1)))
-		}
+	for args, want := range map[string]int{
+		"key shares --out shares":                    exitUsage,
+		"key unlock --share " + file:                 exitUsage,
+		"backup restore --repo . --share " + file:    exitUsage,
+		"backup restore --repo . --identity " + file: exitData,
+	} {
 		var said strings.Builder
-		if code := run(t.Context(), args, strings.NewReader(""), io.Discard, &said); code == exitDone || !strings.Contains(said.String(), want) {
-			t.Errorf("%d shares: exit code %d, %s", given, code, said.String())
+		if code := run(t.Context(), strings.Fields(args), strings.NewReader(""), io.Discard, &said); code != want || !strings.Contains(said.String(), sharesRemoved) {
+			t.Errorf("%s: exit code %d, %s", args, code, said.String())
 		}
 	}
 }

@@ -17,7 +17,6 @@ type keyCmd struct {
 	Rotate keyRotateCmd `cmd:"" help:"Replace the cluster's root key without interrupting mail."`
 	Source keySourceCmd `cmd:"" help:"Move this node's unlock key to the other nodes or to a file."`
 	Unlock keyUnlockCmd `cmd:"" help:"Unlock a waiting node when no other node is running."`
-	Shares keySharesCmd `cmd:"" help:"Create an age identity that is split among several people."`
 }
 
 type keyStatusCmd struct {

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"filippo.io/age"
@@ -18,7 +17,6 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/crypto/shares"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/escrow"
 )
@@ -34,7 +32,7 @@ func (c *keySourceCmd) Run(e *env) error {
 	var to []string
 	if c.Source == config.SourcePeers {
 		if len(c.Recipient) == 0 && c.RecipientsFile == "" {
-			return codedf(exitUsage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen, or altmail key shares)")
+			return codedf(exitUsage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
 		}
 		var err error
 		if to, err = ageRecipients(c.Recipient, c.RecipientsFile); err != nil {
@@ -64,8 +62,7 @@ func (c *keySourceCmd) Run(e *env) error {
 
 // identityFlag selects the identity that opens data sealed to age recipients.
 type identityFlag struct {
-	Identity string   `help:"File with the age identity of a recipient; - is standard input." placeholder:"FILE" type:"path"`
-	Share    []string `help:"File with a share written by altmail key shares; repeat for each share." placeholder:"FILE" type:"path"`
+	Identity string `help:"File with the age identity of a recipient; - is standard input." placeholder:"FILE" type:"path"`
 }
 
 type keyUnlockCmd struct {
@@ -114,38 +111,22 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	return nil
 }
 
-// identities reads the age identity, or puts it together.
+// sharesRemoved is the answer to an operator who has share files of an earlier version.
+const sharesRemoved = "key shares were removed; CHANGELOG.md explains how to turn existing shares into a file for --identity"
+
+// identities reads the age identities.
 func (c *identityFlag) identities(e *env) ([]age.Identity, error) {
-	var text []byte
-	switch {
-	case (c.Identity == "") == (len(c.Share) == 0):
-		return nil, codedf(exitUsage, "either --identity or --share is needed")
-	case c.Identity != "":
-		b, err := readInput(e, c.Identity)
-		if err != nil {
-			return nil, err
-		}
-		text = b
-	default:
-		var list []shares.Share
-		for _, name := range c.Share {
-			b, err := readInput(e, name)
-			if err != nil {
-				return nil, err
-			}
-			s, err := shares.Parse(b)
-			if err != nil {
-				return nil, codedf(exitData, "%s: %w", name, err)
-			}
-			list = append(list, s)
-		}
-		b, err := shares.Combine(list)
-		if err != nil {
-			return nil, coded(exitData, err)
-		}
-		text = b
+	if c.Identity == "" {
+		return nil, codedf(exitUsage, "--identity is needed")
+	}
+	text, err := readInput(e, c.Identity)
+	if err != nil {
+		return nil, err
 	}
 	defer clear(text)
+	if bytes.Contains(text, []byte(`"need":`)) {
+		return nil, codedf(exitData, "%s is a share: %s", c.Identity, sharesRemoved)
+	}
 	ids, err := age.ParseIdentities(bytes.NewReader(text))
 	if err != nil {
 		return nil, codedf(exitData, "not an age identity") // the error could quote it
@@ -193,36 +174,4 @@ func bringKey(ctx context.Context, socket string, key []byte) error {
 	}
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
 	return codedf(exitNotAllowed, "the node refused this key: %s", errors.Join(errors.New(strings.TrimSpace(string(b))), err))
-}
-
-type keySharesCmd struct {
-	Need int    `help:"Number of shares needed to use the identity." default:"2"`
-	Of   int    `help:"Number of shares to create." default:"3"`
-	Out  string `help:"New directory for the shares." required:"" placeholder:"DIR" type:"path"`
-}
-
-func (c *keySharesCmd) Run(e *env) error {
-	id, err := age.GenerateX25519Identity()
-	if err != nil {
-		return err
-	}
-	list, err := shares.Split([]byte(id.String()+"\n"), c.Need, c.Of)
-	if err != nil {
-		return coded(exitUsage, err)
-	}
-	if err := os.Mkdir(c.Out, 0o700); err != nil {
-		return coded(exitUsage, err)
-	}
-	for _, s := range list {
-		b, err := s.Encode()
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(filepath.Join(c.Out, fmt.Sprintf("share-%d.json", s.Number)), b, 0o600); err != nil {
-			return err
-		}
-	}
-	fmt.Fprintln(e.stdout, id.Recipient())
-	fmt.Fprintf(e.stderr, "That is the recipient. Its identity exists only as shares: %d of the %d in %s are needed. Give each to a different person, then remove them here.\n", c.Need, c.Of, c.Out)
-	return nil
 }
