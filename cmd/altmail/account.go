@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
@@ -97,7 +99,7 @@ func (c *accountListCmd) Run(e *env) error {
 	for _, a := range all.Accounts {
 		rows = append(rows, []string{
 			cmp.Or(strings.Join(a.Addresses, ","), "-"), a.Status, fmt.Sprint(a.Group),
-			fmt.Sprint(a.UsedMessages), config.Size(a.UsedBytes).Human(), sizeLimit(a.QuotaBytes), accountID(a.Id),
+			fmt.Sprint(a.UsedMessages), humanize.IBytes(a.UsedBytes), sizeLimit(a.QuotaBytes), accountID(a.Id),
 		})
 	}
 	slices.SortFunc(rows, slices.Compare)
@@ -261,7 +263,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"group", fmt.Sprint(a.Group)},
 		{"mailboxes", fmt.Sprint(a.Mailboxes)},
 		{"messages", fmt.Sprintf("%d of %s", a.UsedMessages, limit(a.QuotaMessages))},
-		{"size", config.Size(a.UsedBytes).Human() + " of " + sizeLimit(a.QuotaBytes)},
+		{"size", humanize.IBytes(a.UsedBytes) + " of " + sizeLimit(a.QuotaBytes)},
 		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, limit(a.QuotaBytes))},
 	}
 	if a.Locked {
@@ -281,7 +283,10 @@ func sizeLimit(n uint64) string {
 	if n == 0 {
 		return "unlimited"
 	}
-	return config.Size(n).Human()
+	if n%(1<<20) != 0 { // it was given in decimal units
+		return humanize.Bytes(n)
+	}
+	return humanize.IBytes(n)
 }
 
 func limit(n uint64) string {

@@ -16,6 +16,8 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/account"
@@ -118,7 +120,7 @@ func (c *accountImportCmd) print(out io.Writer, r *migrate.Report) error {
 	total := 0
 	for _, m := range r.Mailboxes {
 		total += m.Source
-		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%d\n", m.Name, m.Source, m.Here, size(m.Bytes), m.OnlyHere)
+		fmt.Fprintf(w, "%s\t%d\t%d\t%s\t%d\n", m.Name, m.Source, m.Here, humanize.IBytes(uint64(m.Bytes)), m.OnlyHere)
 	}
 	fmt.Fprintln(w)
 	shown := map[migrate.Kind]int{}
@@ -268,7 +270,7 @@ func newProgress(e *env, verb string) *progress {
 }
 
 func (p *progress) show(r migrate.Progress) {
-	p.bar.count(p.verb, r.Done, r.Total, fmt.Sprintf("messages, %s, %.0f a second, %s", size(r.Bytes),
+	p.bar.count(p.verb, r.Done, r.Total, fmt.Sprintf("messages, %s, %.0f a second, %s", humanize.IBytes(uint64(r.Bytes)),
 		float64(r.Stored)/max(0.001, time.Since(p.start).Seconds()), r.Mailbox))
 }
 

@@ -16,6 +16,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/crypto/pki"
@@ -292,7 +294,7 @@ func (c *backupPullCmd) Run(e *env) error {
 		messages += g.Bodies
 	}
 	fmt.Fprintf(e.stdout, "snapshot %s of %s: %s, %d of them new; %s moved (%s metadata)\n",
-		s.Short(), s.Time().Format(time.RFC3339), quantity(messages, "body", "bodies"), res.Bodies, size(res.Moved), size(res.Sealed+res.Lists))
+		s.Short(), s.Time().Format(time.RFC3339), quantity(messages, "body", "bodies"), res.Bodies, humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
 	return nil
 }
 
@@ -336,7 +338,7 @@ func (c *backupListCmd) Run(e *env) error {
 			l.Logs = times[*s.Since] // empty if that snapshot was pruned
 		}
 		lines = append(lines, l)
-		rows = append(rows, []string{s.Short(), l.Time, cmp.Or(s.Core.Name, l.Node[:min(12, len(l.Node))]), fmt.Sprint(l.Bodies), size(l.Bytes), size(l.New), l.Logs})
+		rows = append(rows, []string{s.Short(), l.Time, cmp.Or(s.Core.Name, l.Node[:min(12, len(l.Node))]), fmt.Sprint(l.Bodies), humanize.IBytes(uint64(l.Bytes)), humanize.IBytes(uint64(l.New)), l.Logs})
 	}
 	if c.JSON {
 		err = writeJSON(e.stdout, map[string]any{"snapshots": lines, "unreadable": len(bad)})
@@ -395,7 +397,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 			fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
 		}
 		fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
-			quantity(v.Snapshots, "snapshot", "snapshots"), quantity(v.Packs, "pack", "packs"), size(v.Bytes), len(v.Problems))
+			quantity(v.Snapshots, "snapshot", "snapshots"), quantity(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
 	}
 	if err != nil {
 		return err
@@ -496,7 +498,7 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 		return writeJSON(e.stdout, p)
 	}
 	fmt.Fprintf(e.stdout, "%s kept, %d removed; %s removed, %s freed\n",
-		quantity(len(stay), "snapshot", "snapshots"), p.Snapshots, quantity(p.Packs, "pack", "packs"), size(p.Bytes))
+		quantity(len(stay), "snapshot", "snapshots"), p.Snapshots, quantity(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
 	if p.Rewritten > 0 {
 		fmt.Fprintf(e.stdout, "%d packs were replaced; the next prune removes them\n", p.Rewritten)
 	}

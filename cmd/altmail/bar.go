@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/term"
 )
 
@@ -36,9 +37,9 @@ func newBar(w io.Writer, quiet bool) *bar {
 
 // tell shows progress in bytes. all is 0 if the total is unknown.
 func (b *bar) tell(what string, done, all int64) {
-	text := what + " " + size(done)
+	text := what + " " + humanize.IBytes(uint64(done))
 	if all > 0 {
-		text = fmt.Sprintf("%s of %s, %d %%", text, size(all), done*100/all)
+		text = fmt.Sprintf("%s of %s, %d %%", text, humanize.IBytes(uint64(all)), done*100/all)
 	}
 	b.show(text, done, all)
 }
@@ -80,18 +81,4 @@ func (b *bar) end() {
 		fmt.Fprint(b.w, "\r\x1b[K")
 		b.drawn = false
 	}
-}
-
-// size formats a byte count for display.
-func size(n int64) string {
-	const units = "KMGT"
-	if n < 1024 {
-		return fmt.Sprintf("%d B", n)
-	}
-	f, u := float64(n)/1024, 0
-	for f >= 1024 && u < len(units)-1 {
-		f /= 1024
-		u++
-	}
-	return fmt.Sprintf("%.1f %ciB", f, units[u])
 }

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/dustin/go-humanize"
 
-	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
@@ -161,7 +161,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 		add("account", q.Account)
 		add("from", "<"+q.From+">")
 		add("forwarded by", q.Forwarded)
-		add("size", config.Size(q.Size).Human())
+		add("size", humanize.IBytes(uint64(q.Size)))
 		add("accepted", q.Created)
 		add("state", queueState(q))
 		add("held because", holdTexts[q.HoldReason])

@@ -6,7 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/cmd/altmail/config"
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -51,7 +52,7 @@ func (c *accountSendingCmd) Run(e *env) error {
 	}
 	rows := [][]string{
 		{"delay", (time.Duration(r.DelaySeconds) * time.Second).String()},
-		{"queued", quantity(r.QueuedEntries, "entry", "entries") + ", " + config.Size(r.QueuedBytes).Human()},
+		{"queued", quantity(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
 		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
 	}
 	if r.ForwardingStopped {

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/frontend/admin/adminpb"
 	mail "altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/migrate"
@@ -60,7 +62,7 @@ func (c *sieveListCmd) Run(e *env) error {
 				state = "active"
 			}
 			if state != "old" || c.Versions {
-				rows = append(rows, []string{s.Name, state, strconv.FormatUint(v.Version, 10), time.Unix(v.Time, 0).UTC().Format(time.RFC3339), size(int64(v.Size))})
+				rows = append(rows, []string{s.Name, state, strconv.FormatUint(v.Version, 10), time.Unix(v.Time, 0).UTC().Format(time.RFC3339), humanize.IBytes(uint64(v.Size))})
 			}
 		}
 	}

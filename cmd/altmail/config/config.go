@@ -154,7 +154,7 @@ type Store struct {
 // Size is a number of bytes, written 500MB, 64MiB, 500k or plain.
 type Size int64
 
-// sizeUnits are the units of a Size, largest first.
+// sizeUnits are the units of a Size.
 var sizeUnits = []struct {
 	name  string
 	bytes Size
@@ -173,21 +173,6 @@ func (s *Size) UnmarshalText(b []byte) error {
 		}
 	}
 	return fmt.Errorf("%q is not a size: write a whole number and a unit, such as 500MB or 2GiB", t)
-}
-
-// Human formats a size for people: exactly if that is short, otherwise rounded.
-func (s Size) Human() string {
-	for _, u := range sizeUnits {
-		if n := s / u.bytes; s%u.bytes == 0 && n > 0 && n < 10000 {
-			return fmt.Sprintf("%d%s", n, u.name)
-		}
-	}
-	for _, u := range sizeUnits {
-		if s >= u.bytes && strings.HasSuffix(u.name, "iB") {
-			return fmt.Sprintf("%.1f%s", float64(s)/float64(u.bytes), u.name)
-		}
-	}
-	return "0B"
 }
 
 // MarshalText writes a size in the largest unit that divides it.

@@ -106,13 +106,7 @@ func TestProxies(t *testing.T) {
 }
 
 func TestSizeAndDuration(t *testing.T) {
-	for in, want := range map[string]string{"500MB": "500MB", "2 gb": "2GB", "1T": "1TB", "1024KiB": "1MiB", "1": "1B", "0": "0B", "32925286": "31.4MiB"} {
-		var s Size
-		if err := s.UnmarshalText([]byte(in)); err != nil || s.Human() != want {
-			t.Errorf("%q is shown as %s, %v; want %s", in, s.Human(), err, want)
-		}
-	}
-	for in, want := range map[string]int64{"0": 0, "17": 17, "17B": 17, "5k": 5000, "64MiB": 64 << 20, "2GiB": 2 << 30, "3M": 3e6} {
+	for in, want := range map[string]int64{"0": 0, "17": 17, "17B": 17, "5k": 5000, "64MiB": 64 << 20, "2GiB": 2 << 30, "3M": 3e6, "500MB": 5e8, "2 gb": 2e9, "1T": 1e12, "1024KiB": 1 << 20} {
 		var s Size
 		if err := s.UnmarshalText([]byte(in)); err != nil || int64(s) != want {
 			t.Errorf("%q = %d, %v; want %d", in, s, err, want)
