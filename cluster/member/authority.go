@@ -25,7 +25,7 @@ func (m *Manager) authority() (*pki.CA, error) {
 	if m.ca != nil {
 		return m.ca.ca, nil
 	}
-	sealed, err := m.Roster.CA()
+	sealed, err := m.Store.CA()
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/crypto/pki"
 )
 
-// tick is how often the groups led here are compared with the roster when
+// tick is how often the groups led here are compared with the member store when
 // nothing kicks the Manager.
 const tick = time.Second
 
@@ -61,11 +61,11 @@ func (m *Manager) step(ctx context.Context) error {
 	if err := m.seed(ctx); err != nil {
 		return err
 	}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
 	}
-	groups, err := m.Roster.Groups()
+	groups, err := m.Store.Groups()
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func (m *Manager) step(ctx context.Context) error {
 	return errors.Join(append(errs, m.lead(ctx, nodes))...)
 }
 
-// lead keeps the groups led here in step with the roster and spread over the
+// lead keeps the groups led here in step with the member store and spread over the
 // nodes.
 func (m *Manager) lead(ctx context.Context, nodes []Node) error {
 	var led []Replica
@@ -141,18 +141,18 @@ func (m *Manager) seed(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	if err := m.Roster.PutCA(ctx, id.Seed.CAKey); err != nil {
+	if err := m.Store.PutCA(ctx, id.Seed.CAKey); err != nil {
 		return err
 	}
 	for _, n := range id.Peers {
 		if n.ID == m.Self {
-			if err := m.Roster.PutNode(ctx, n, true); err != nil && !errors.Is(err, ErrNameTaken) { // an earlier attempt may have added it
+			if err := m.Store.PutNode(ctx, n, true); err != nil && !errors.Is(err, ErrNameTaken) { // an earlier attempt may have added it
 				return err
 			}
 		}
 	}
 	for g := cluster.GroupID(1); g <= cluster.GroupID(id.Seed.MailGroups); g++ {
-		if err := m.Roster.PutGroup(ctx, g); err != nil {
+		if err := m.Store.PutGroup(ctx, g); err != nil {
 			return err
 		}
 	}
@@ -176,7 +176,7 @@ func (m *Manager) remember(nodes []Node, groups []cluster.GroupID) error {
 	})
 }
 
-// move updates this node's address in the roster if it has changed. Until then the
+// move updates this node's address in the member store if it has changed. Until then the
 // leader may be unable to reach this node, so it asks another member to propose the
 // change.
 func (m *Manager) move(ctx context.Context, nodes []Node) error {
@@ -211,17 +211,17 @@ func (m *Manager) moved(ctx context.Context, from cluster.NodeID, addr string) e
 	if err := checkAddress(addr); err != nil {
 		return err
 	}
-	if nodes, err := m.Roster.Nodes(); err == nil {
+	if nodes, err := m.Store.Nodes(); err == nil {
 		if n, ok := find(nodes, from); ok && n.Address != addr {
 			m.mu.Lock()
 			m.moves[from] = relocation{n.Address, addr, m.now()}
 			m.mu.Unlock()
 		}
 	}
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return err
 	}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
 	}
@@ -233,7 +233,7 @@ func (m *Manager) moved(ctx context.Context, from cluster.NodeID, addr string) e
 		return nil
 	}
 	n.Address = addr
-	return m.Roster.PutNode(ctx, n, false)
+	return m.Store.PutNode(ctx, n, false)
 }
 
 // leaveForGood records that this node is no member any more and stops it.
@@ -346,7 +346,7 @@ func (m *Manager) ask(ctx context.Context, id cluster.NodeID, listed bool) stanc
 	return admits
 }
 
-// cut ends the connections of nodes that left the roster since the last step, or
+// cut ends the connections of nodes that left the member store since the last step, or
 // while this node was down.
 func (m *Manager) cut(nodes []Node) {
 	m.mu.Lock()
@@ -370,7 +370,7 @@ func (m *Manager) cut(nodes []Node) {
 }
 
 // reconcile makes at most one change to align the configuration of a group led here
-// with the roster, and reports whether it tried to. Removals come first. A new node
+// with the member store, and reports whether it tried to. Removals come first. A new node
 // joins as a non-voter and is promoted once it has caught up and holds every body.
 // reports holds the nodes' recent status.
 func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) (changed bool, err error) {
@@ -451,14 +451,14 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 	return false, nil
 }
 
-// stays reports whether the newest roster lists a node as a member that is not
-// leaving. The local roster may be stale, especially after a start. Relying on it
+// stays reports whether the newest member store lists a node as a member that is not
+// leaving. The local member store may be stale, especially after a start. Relying on it
 // could remove a needed replica or add an evicted node.
 func (m *Manager) stays(ctx context.Context, id cluster.NodeID) (bool, error) {
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return false, fmt.Errorf("could not confirm the list of nodes: %w", err)
 	}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return false, err
 	}
@@ -466,7 +466,7 @@ func (m *Manager) stays(ctx context.Context, id cluster.NodeID) (bool, error) {
 	return member && !n.Leaving, nil
 }
 
-// meet records, for each node that is new in the roster, a directory index that
+// meet records, for each node that is new in the member store, a directory index that
 // includes it: this node's current applied index.
 func (m *Manager) meet(nodes []Node) {
 	dir, ok := m.Host.Replica(cluster.Directory)

@@ -8,7 +8,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// TestReconcile lets the leader of one mail group look once at what the roster
+// TestReconcile lets the leader of one mail group look once at what the member store
 // and the nodes say, and names the one change it may make.
 func TestReconcile(t *testing.T) {
 	const g = cluster.GroupID(1)
@@ -17,7 +17,7 @@ func TestReconcile(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		servers []Server
-		nodes   int // on the roster
+		nodes   int // in the member store
 		set     func(w *world)
 		want    []string
 		err     error
@@ -47,7 +47,7 @@ func TestReconcile(t *testing.T) {
 		{name: "a voter that is down need not know", servers: []Server{voter(1), voter(2), voter(3), non(4)}, nodes: 4,
 			set: func(w *world) { w.on[nid(2)].down = true }, want: []string{"1 promote 4.1"}},
 		{name: "a sixth gets no vote", servers: []Server{voter(1), voter(2), voter(3), voter(4), voter(5), non(6)}, nodes: 6},
-		{name: "off the roster", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 2, want: []string{"1 remove 3.1"}},
+		{name: "not in the member store", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 2, want: []string{"1 remove 3.1"}},
 		{name: "one whose joining this node has not heard of stays", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
 			set: func(w *world) { w.on[nid(1)].behind = w.nodes[:2] }},
 		{name: "one whose leaving this node has not heard of is not added", servers: []Server{voter(1)}, nodes: 2,
@@ -55,7 +55,7 @@ func TestReconcile(t *testing.T) {
 				w.on[nid(1)].behind = w.nodes
 				w.nodes = w.nodes[:1]
 			}},
-		{name: "nothing is removed by a roster that may be old", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 2,
+		{name: "nothing is removed by a member store that may be old", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 2,
 			set: func(w *world) { w.on[nid(1)].adrift = true }, err: cluster.ErrUnavailable},
 		{name: "leaving", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
 			set: func(w *world) { w.nodes[1].Leaving = true }, want: []string{"1 remove 2.1"}},
@@ -97,7 +97,7 @@ func TestReconcile(t *testing.T) {
 	}
 }
 
-// TestReconcileConverges starts from one voter and a roster of six, and wipes a
+// TestReconcileConverges starts from one voter and a member store of six, and wipes a
 // voter's log: whatever the order, five voters and one copy come out.
 func TestReconcileConverges(t *testing.T) {
 	const g = cluster.GroupID(1)
@@ -164,7 +164,7 @@ func TestStepGoesOnPastErrors(t *testing.T) {
 	}
 }
 
-// TestCut: a node that leaves the roster is disconnected once.
+// TestCut: a node that leaves the member store is disconnected once.
 func TestCut(t *testing.T) {
 	w := newWorld(t)
 	f := w.cluster(3)
@@ -194,21 +194,21 @@ func TestGone(t *testing.T) {
 		want int // at which step
 	}{
 		{"a member", 3, func(*world, *fakeNode) {}, never},
-		{"its own roster does not list it and the others agree", 3, func(w *world, me *fakeNode) { w.drop(me.id) }, late},
-		{"its own roster is older than its joining", 3, func(w *world, me *fakeNode) {
+		{"its own member store does not list it and the others agree", 3, func(w *world, me *fakeNode) { w.drop(me.id) }, late},
+		{"its own member store is older than its joining", 3, func(w *world, me *fakeNode) {
 			me.behind = []Node{w.nodes[0]}
 		}, never},
 		{"older than its joining, and the only one it lists is behind too", 3, func(w *world, me *fakeNode) {
 			me.behind = []Node{w.nodes[0]}
 			w.on[nid(1)].behind = []Node{w.nodes[0]}
 		}, never},
-		{"its roster is empty", 3, func(w *world, me *fakeNode) { me.behind = []Node{} }, never},
+		{"its member store is empty", 3, func(w *world, me *fakeNode) { me.behind = []Node{} }, never},
 		{"one refuses it, one is down", 3, func(w *world, me *fakeNode) {
 			me.behind = w.nodes
 			w.on[nid(1)].behind = w.nodes[:2]
 			w.on[nid(2)].down = true
 		}, never},
-		{"evicted while away: its roster lists it", 3, func(w *world, me *fakeNode) {
+		{"evicted while away: its member store lists it", 3, func(w *world, me *fakeNode) {
 			me.behind = slices.Clone(w.nodes)
 			w.drop(me.id)
 			w.conf[0].servers = w.conf[0].servers[:2]
@@ -276,9 +276,9 @@ func TestGone(t *testing.T) {
 	}
 }
 
-// TestCutAfterStart: a node that was taken off the roster while this one was down
-// may have connected by the old roster before this one heard of it. One that joins
-// has no roster yet, and cuts nobody.
+// TestCutAfterStart: a node that was removed from the member store while this one was down
+// may have connected by the old member store before this one heard of it. One that joins
+// has no member store yet, and cuts nobody.
 func TestCutAfterStart(t *testing.T) {
 	w := newWorld(t)
 	f := w.cluster(3)
@@ -287,7 +287,7 @@ func TestCutAfterStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(f[2].cut) > 0 {
-		t.Fatalf("cut %v without a roster", f[2].cut)
+		t.Fatalf("cut %v without a member store", f[2].cut)
 	}
 	w.drop(f[1].id)
 	f[2].behind = nil
@@ -299,7 +299,7 @@ func TestCutAfterStart(t *testing.T) {
 	}
 }
 
-// TestMoved: a node that begins at another address than the roster has is found
+// TestMoved: a node that begins at another address than the member store has is found
 // there, though nobody reaches it before; a bad address is not taken.
 func TestMoved(t *testing.T) {
 	w := newWorld(t)
@@ -320,11 +320,11 @@ func TestMoved(t *testing.T) {
 		}
 	}
 	if at() != "198.51.100.7:7000" || writes != 1 {
-		t.Errorf("the roster has %s after %d writes", at(), writes)
+		t.Errorf("the member store has %s after %d writes", at(), writes)
 	}
 	f[2].m.Address = "nowhere"
 	if err := f[2].step(); err == nil || at() != "198.51.100.7:7000" {
-		t.Errorf("the roster has %s, %v", at(), err)
+		t.Errorf("the member store has %s, %v", at(), err)
 	}
 }
 
@@ -354,14 +354,14 @@ func TestMovedBack(t *testing.T) {
 }
 
 // TestMovedWithoutMajority: a moved node that the majority depends on is reached at
-// its new address until the roster has that address or a later one.
+// its new address until the member store has that address or a later one.
 func TestMovedWithoutMajority(t *testing.T) {
 	w := newWorld(t)
 	f := w.cluster(2)
 	f[0].adrift, f[1].adrift = true, true
 	f[1].m.Address = "198.51.100.7:7000"
 	if err := f[1].step(); err == nil {
-		t.Error("the roster was written without a majority")
+		t.Error("the member store was written without a majority")
 	}
 	if at, err := f[0].m.Addr(f[1].id); at != "198.51.100.7:7000" {
 		t.Errorf("it is looked for at %s, %v", at, err)

@@ -3,6 +3,6 @@
 // in step with the replicated list of nodes, and lets nodes leave or be
 // evicted without losing a quorum or the last copy of a body.
 //
-// The list of nodes (the Roster) is the desired state. Each group's leader adjusts the
+// The list of nodes (the Store) is the desired state. Each group's leader adjusts the
 // group's configuration to it, one change at a time.
 package member

@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// world is a cluster without Raft, disks or network: one roster, groups that
+// world is a cluster without Raft, disks or network: one member store, groups that
 // are a list of servers, and nodes that call each other directly.
 type world struct {
 	t  *testing.T
@@ -24,14 +24,14 @@ type world struct {
 	levels map[cluster.GroupID]uint32
 	ca     []byte
 	tokens map[string]Token
-	// fail is asked before each write to the roster.
+	// fail is asked before each write to the member store.
 	fail func(op string) error
 
 	conf map[cluster.GroupID]*conf
 	on   map[cluster.NodeID]*fakeNode
 	log  []string // changes of configurations, in order
 	now  time.Time
-	time time.Time // the roster's
+	time time.Time // the member store's
 }
 
 // conf is the configuration of one group.
@@ -51,8 +51,8 @@ type fakeNode struct {
 	local   *Local
 	handler cluster.Handler
 	down    bool
-	behind  []Node // what its roster says instead, when not nil
-	adrift  bool   // its roster cannot Sync
+	behind  []Node // what its member store says instead, when not nil
+	adrift  bool   // its member store cannot Sync
 	inc     map[cluster.GroupID]uint32
 	say     map[cluster.GroupID]*GroupReport // whole, alarm, applied
 	removed int
@@ -79,7 +79,7 @@ func newWorld(t *testing.T, groups ...cluster.GroupID) *world {
 	return w
 }
 
-// node starts node n, listed on the roster if listed.
+// node starts node n, listed in the member store if listed.
 func (w *world) node(n byte, listed bool) *fakeNode {
 	w.t.Helper()
 	f := &fakeNode{w: w, id: nid(n), inc: map[cluster.GroupID]uint32{}, say: map[cluster.GroupID]*GroupReport{}}
@@ -100,7 +100,7 @@ func (w *world) node(n byte, listed bool) *fakeNode {
 		w.t.Fatal(err)
 	}
 	f.m = New(Config{
-		Self: f.id, Version: "v", Level: 1, Local: l, Roster: fakeRoster{f}, Levels: w, Host: f, Peers: f,
+		Self: f.id, Version: "v", Level: 1, Local: l, Store: fakeStore{f}, Levels: w, Host: f, Peers: f,
 		Log: slog.New(slog.DiscardHandler), Removed: func() { f.removed++ },
 	})
 	f.m.now = func() time.Time { w.mu.Lock(); defer w.mu.Unlock(); return w.now }
@@ -168,7 +168,7 @@ func (f *fakeNode) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method
 	if dead {
 		return nil, cluster.ErrUnavailable
 	}
-	// The handshake: each asks its own roster whether the other may talk.
+	// The handshake: each asks its own member store whether the other may talk.
 	if err := x.m.Admit(f.id, f.key()); err != nil {
 		return nil, fmt.Errorf("remote: %w", err)
 	}
@@ -330,12 +330,12 @@ func (r fakeReplica) CheckDigests(context.Context) (DigestReport, error) {
 	return DigestReport{Group: r.g, Index: 9, Agree: 3}, nil
 }
 
-// fakeRoster is the roster as one node sees it.
-type fakeRoster struct{ f *fakeNode }
+// fakeStore is the member store as one node sees it.
+type fakeStore struct{ f *fakeNode }
 
-var _ Roster = fakeRoster{}
+var _ Store = fakeStore{}
 
-func (r fakeRoster) Sync(context.Context) error {
+func (r fakeStore) Sync(context.Context) error {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	if r.f.adrift {
@@ -345,7 +345,7 @@ func (r fakeRoster) Sync(context.Context) error {
 	return nil
 }
 
-func (r fakeRoster) Nodes() ([]Node, error) {
+func (r fakeStore) Nodes() ([]Node, error) {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	if r.f.behind != nil {
@@ -354,7 +354,7 @@ func (r fakeRoster) Nodes() ([]Node, error) {
 	return slices.Clone(r.f.w.nodes), nil
 }
 
-func (r fakeRoster) write(op string, f func() error) error {
+func (r fakeStore) write(op string, f func() error) error {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	if r.f.w.fail != nil {
@@ -368,7 +368,7 @@ func (r fakeRoster) write(op string, f func() error) error {
 	return f()
 }
 
-func (r fakeRoster) PutNode(_ context.Context, n Node, fresh bool) error {
+func (r fakeStore) PutNode(_ context.Context, n Node, fresh bool) error {
 	return r.write("PutNode", func() error {
 		for i, x := range r.f.w.nodes {
 			switch {
@@ -387,20 +387,20 @@ func (r fakeRoster) PutNode(_ context.Context, n Node, fresh bool) error {
 	})
 }
 
-func (r fakeRoster) RemoveNode(_ context.Context, id cluster.NodeID, _ bool) error {
+func (r fakeStore) RemoveNode(_ context.Context, id cluster.NodeID, _ bool) error {
 	return r.write("RemoveNode", func() error {
 		r.f.w.nodes = slices.DeleteFunc(slices.Clone(r.f.w.nodes), func(n Node) bool { return n.ID == id })
 		return nil
 	})
 }
 
-func (r fakeRoster) Groups() ([]cluster.GroupID, error) {
+func (r fakeStore) Groups() ([]cluster.GroupID, error) {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	return slices.Clone(r.f.w.groups), nil
 }
 
-func (r fakeRoster) PutGroup(_ context.Context, g cluster.GroupID) error {
+func (r fakeStore) PutGroup(_ context.Context, g cluster.GroupID) error {
 	return r.write("PutGroup", func() error {
 		if !slices.Contains(r.f.w.groups, g) {
 			r.f.w.groups = append(r.f.w.groups, g)
@@ -410,23 +410,23 @@ func (r fakeRoster) PutGroup(_ context.Context, g cluster.GroupID) error {
 	})
 }
 
-func (r fakeRoster) Time() time.Time { r.f.w.mu.Lock(); defer r.f.w.mu.Unlock(); return r.f.w.time }
+func (r fakeStore) Time() time.Time { r.f.w.mu.Lock(); defer r.f.w.mu.Unlock(); return r.f.w.time }
 
-func (r fakeRoster) PutToken(_ context.Context, id []byte, t Token) error {
+func (r fakeStore) PutToken(_ context.Context, id []byte, t Token) error {
 	return r.write("PutToken", func() error {
 		r.f.w.tokens[string(id)] = t
 		return nil
 	})
 }
 
-func (r fakeRoster) Token(id []byte) (Token, bool, error) {
+func (r fakeStore) Token(id []byte) (Token, bool, error) {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	t, ok := r.f.w.tokens[string(id)]
 	return t, ok, nil
 }
 
-func (r fakeRoster) UseToken(_ context.Context, id, key []byte) error {
+func (r fakeStore) UseToken(_ context.Context, id, key []byte) error {
 	return r.write("UseToken", func() error {
 		t, ok := r.f.w.tokens[string(id)]
 		if !ok || t.Expires.Before(r.f.w.time) || t.UsedBy != nil && string(t.UsedBy) != string(key) {
@@ -438,13 +438,13 @@ func (r fakeRoster) UseToken(_ context.Context, id, key []byte) error {
 	})
 }
 
-func (r fakeRoster) CA() ([]byte, error) {
+func (r fakeStore) CA() ([]byte, error) {
 	r.f.w.mu.Lock()
 	defer r.f.w.mu.Unlock()
 	return r.f.w.ca, nil
 }
 
-func (r fakeRoster) PutCA(_ context.Context, sealed []byte) error {
+func (r fakeStore) PutCA(_ context.Context, sealed []byte) error {
 	return r.write("PutCA", func() error { r.f.w.ca = sealed; return nil })
 }
 

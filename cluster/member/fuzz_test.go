@@ -26,7 +26,7 @@ func FuzzServe(f *testing.F) {
 			t.Errorf("answer %q", resp)
 		}
 		if len(w.nodes) != 3 || len(w.groups) != 1 {
-			t.Error("the roster changed")
+			t.Error("the member store changed")
 		}
 		if len(m.held) > 2 {
 			t.Error("remembers groups that are not here")

@@ -349,10 +349,10 @@ func (m *Manager) NewToken(ctx context.Context, ttl time.Duration) (*pki.Token, 
 	if ttl <= 0 {
 		ttl = time.Hour
 	}
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return nil, time.Time{}, err
 	}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return nil, time.Time{}, err
 	}
@@ -379,13 +379,13 @@ func (m *Manager) NewToken(ctx context.Context, ttl time.Duration) (*pki.Token, 
 	if err != nil {
 		return nil, time.Time{}, err
 	}
-	// The roster's time is ahead of the clock if a fast clock has been corrected.
+	// The member store's time is ahead of the clock if a fast clock has been corrected.
 	now := m.now()
-	if at := m.Roster.Time(); at.After(now) {
+	if at := m.Store.Time(); at.After(now) {
 		now = at
 	}
 	expires := now.Add(ttl)
-	return tok, expires, m.Roster.PutToken(ctx, tok.ID[:], Token{Verifier: sealed, Expires: expires})
+	return tok, expires, m.Store.PutToken(ctx, tok.ID[:], Token{Verifier: sealed, Expires: expires})
 }
 
 // ServeJoin answers one join call on a connection whose TLS exporter value is
@@ -444,10 +444,10 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return nil, nil, err
 	}
-	tok, ok, err := m.Roster.Token(req.Token)
+	tok, ok, err := m.Store.Token(req.Token)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -470,9 +470,9 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 	}
 	// The first use binds the token to this key; the same key may repeat it until it
 	// expires (H19).
-	if err := m.Roster.UseToken(ctx, req.Token, pub); err != nil {
+	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
 		// It may also have expired by the cluster's time, which can be ahead.
-		now, _, terr := m.Roster.Token(req.Token)
+		now, _, terr := m.Store.Token(req.Token)
 		if errors.Is(err, ErrNoToken) && terr == nil && len(now.UsedBy) > 0 && string(now.UsedBy) != string(pub) {
 			err = errors.Join(err, m.Trust(ctx, req.Name, true))
 		}
@@ -481,13 +481,13 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 	if err := m.Trust(ctx, req.Name, false); err != nil {
 		return nil, nil, err
 	}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return nil, nil, err
 	}
 	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}
 	if have, ok := find(nodes, node); !ok || string(have.PublicKey) != string(pub) {
-		if err := m.Roster.PutNode(ctx, n, true); err != nil {
+		if err := m.Store.PutNode(ctx, n, true); err != nil {
 			return nil, nil, err
 		}
 		nodes = append(nodes, n)
@@ -502,7 +502,7 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 	if err != nil {
 		return nil, nil, err
 	}
-	groups, err := m.Roster.Groups()
+	groups, err := m.Store.Groups()
 	if err != nil {
 		return nil, nil, err
 	}

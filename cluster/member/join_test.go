@@ -83,7 +83,7 @@ func TestJoin(t *testing.T) {
 		t.Fatalf("the same again: %v, %v", again.Node, err)
 	}
 	if len(w.nodes) != 2 || w.nodes[1].ID != id.Node || w.nodes[1].Address != joinerAddr || w.nodes[1].Name != "second" {
-		t.Errorf("roster %+v", w.nodes)
+		t.Errorf("member store %+v", w.nodes)
 	}
 	if id.Cluster != f.id.Cluster || !bytes.Equal(id.CA, f.id.CA) || id.Seed != nil ||
 		!slices.Equal(id.Groups, []cluster.GroupID{0, 1, 2}) || len(id.Peers) != 2 {
@@ -204,13 +204,13 @@ func TestJoinRefused(t *testing.T) {
 				t.Error("the node got root keys")
 			}
 			if len(w.nodes) != before {
-				t.Error("the roster lists it")
+				t.Error("the member store lists it")
 			}
 		})
 	}
 }
 
-// TestJoinClockWasAhead: a token is valid even if the roster's time is ahead of the
+// TestJoinClockWasAhead: a token is valid even if the member store's time is ahead of the
 // corrected clocks.
 func TestJoinClockWasAhead(t *testing.T) {
 	w, f := found(t)
@@ -261,7 +261,7 @@ func TestJoinOtherName(t *testing.T) {
 		t.Fatal(err)
 	}
 	if len(w.nodes) != 2 || w.nodes[1].Name != "second" {
-		t.Errorf("roster %+v", w.nodes)
+		t.Errorf("member store %+v", w.nodes)
 	}
 }
 
@@ -285,7 +285,7 @@ func TestJoinAfterFailure(t *testing.T) {
 			t.Errorf("%s: %v", op, err)
 		}
 		if len(w.nodes) != 2 {
-			t.Errorf("%s: roster %+v", op, w.nodes)
+			t.Errorf("%s: member store %+v", op, w.nodes)
 		}
 	}
 }
@@ -385,7 +385,7 @@ func TestJoinTakenID(t *testing.T) {
 		Level: 1, Token: tok.ID[:], CSR: csr, Proof: proof[:], Node: f.fakeNode.id.String(), Name: "thief", Address: joinerAddr,
 	}, exp)
 	if !errors.Is(err, ErrNameTaken) || len(w.nodes) != 1 {
-		t.Errorf("grant: %v, roster %d", err, len(w.nodes))
+		t.Errorf("grant: %v, member store %d", err, len(w.nodes))
 	}
 }
 

@@ -22,7 +22,7 @@ const (
 // lack a reachable quorum, or a majority that holds every body (R12). Voters that are
 // already leaving count as gone, so concurrent departures are checked together.
 func (m *Manager) risk(ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string) error {
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (m *Manager) risk(ctx context.Context, leaving cluster.NodeID, groups []clu
 // Reports asks every member what it hosts; those that do not answer within a
 // second are missing.
 func (m *Manager) Reports(ctx context.Context) map[cluster.NodeID]NodeReport {
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		m.Log.Warn("could not read the list of nodes", "err", err)
 		return nil
@@ -111,11 +111,11 @@ func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeI
 }
 
 // Leave takes this node out of its cluster: it drains, gives its leadership
-// away, waits until no group counts it, and leaves the roster. The node must
+// away, waits until no group counts it, and leaves the member store. The node must
 // stop afterwards and never start again on this data.
 func (m *Manager) Leave(ctx context.Context, accepted []string) error {
-	synced := m.Roster.Sync(ctx)
-	nodes, err := m.Roster.Nodes()
+	synced := m.Store.Sync(ctx)
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return errors.Join(synced, err)
 	}
@@ -142,14 +142,14 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 		return fmt.Errorf("member: drain: %w", err)
 	}
 	self.Leaving = true
-	if err := m.Roster.PutNode(ctx, self, false); err != nil {
+	if err := m.Store.PutNode(ctx, self, false); err != nil {
 		return fmt.Errorf("%w; this node no longer accepts clients and may be leaving: run the command again", err)
 	}
 	// Another may have begun to leave since the check above. Now each of them
 	// sees the other.
 	if err := m.risk(ctx, m.Self, nil, accepted); err != nil {
 		self.Leaving = false
-		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), m.Roster.PutNode(ctx, self, false))
+		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), m.Store.PutNode(ctx, self, false))
 	}
 	m.Kick()
 	if err := m.poll(ctx, func() bool { return m.inNoGroup(ctx) }); err != nil {
@@ -168,7 +168,7 @@ func (m *Manager) depart(ctx context.Context, nodes []Node) error {
 	return m.removeSelf(ctx, nodes)
 }
 
-// removeSelf has another member take this node off the roster, because a node
+// removeSelf has another member remove this node from the member store, because a node
 // in no group can propose nothing itself.
 func (m *Manager) removeSelf(ctx context.Context, nodes []Node) error {
 	var last error = cluster.ErrUnavailable
@@ -196,7 +196,7 @@ func (m *Manager) removeSelf(ctx context.Context, nodes []Node) error {
 // inNoGroup asks the leaders of all groups whether they still count this node.
 func (m *Manager) inNoGroup(ctx context.Context) bool {
 	reports := m.Reports(ctx)
-	groups, err := m.Roster.Groups()
+	groups, err := m.Store.Groups()
 	if err != nil {
 		return false
 	}
@@ -248,7 +248,7 @@ const minPrefix = 6
 // Lookup finds a member by its id, its name, or the beginning of its id if that
 // fits one node only.
 func (m *Manager) Lookup(nameOrID string) (Node, error) {
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return Node{}, err
 	}
@@ -276,7 +276,7 @@ func (m *Manager) Lookup(nameOrID string) (Node, error) {
 // Evict takes a dead or stolen node out of the cluster: its key is admitted no
 // more at once, its connections are cut, and the groups stop counting it.
 func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accepted []string) (Node, error) {
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return Node{}, err
 	}
 	n, err := m.Lookup(nameOrID)
@@ -305,7 +305,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 	if needed {
 		// Disconnecting it now would break the majority that must commit its removal.
 		n.Leaving = true
-		if err := m.Roster.PutNode(ctx, n, false); err != nil {
+		if err := m.Store.PutNode(ctx, n, false); err != nil {
 			return n, err
 		}
 		m.Kick()
@@ -313,7 +313,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 			return n, fmt.Errorf("member: not evicted yet, a group still needs its vote; give the command again: %w", err)
 		}
 	}
-	if err := m.Roster.RemoveNode(ctx, n.ID, stolen); err != nil {
+	if err := m.Store.RemoveNode(ctx, n.ID, stolen); err != nil {
 		return n, err
 	}
 	m.Kick()

@@ -76,9 +76,9 @@ func TestRisk(t *testing.T) {
 			}
 		}), leaving: 3, names: RiskQuorum},
 		{name: "one that leaves already counts as gone", n: 4, set: both(leaving(2), down(4)), leaving: 3, names: RiskQuorum},
-		{name: "one off the roster already counts as gone", n: 4,
+		{name: "one not in the member store already counts as gone", n: 4,
 			set: both(down(4), func(w *world) { w.drop(nid(2)) }), leaving: 3, names: RiskQuorum},
-		{name: "one off the roster is not waited for", n: 5,
+		{name: "one not in the member store is not waited for", n: 5,
 			set: both(down(4), func(w *world) { w.drop(nid(2)) }), leaving: 3, ok: true},
 		{name: "the last two of a pair", n: 2, set: leaving(2), leaving: 1, names: "only voter"},
 	} {
@@ -143,7 +143,7 @@ func TestLeave(t *testing.T) {
 			t.Errorf("drained %d times, removed %v", all[0].drained, all[0].local.Identity().Removed)
 		}
 		if _, on := find(w.nodes, nid(1)); on {
-			t.Error("still on the roster")
+			t.Error("still in the member store")
 		}
 		for g, c := range w.conf {
 			if len(c.servers) != 2 || c.leader == nid(1) {
@@ -243,7 +243,7 @@ func TestLeaveAgain(t *testing.T) {
 		cancel()
 		wg.Wait()
 		if _, on := find(w.nodes, nid(4)); on || !all[3].local.Identity().Removed {
-			t.Errorf("on the roster %v, removed %v", on, all[3].local.Identity().Removed)
+			t.Errorf("in the member store %v, removed %v", on, all[3].local.Identity().Removed)
 		}
 	})
 }
@@ -316,7 +316,7 @@ func TestLeaveUncounted(t *testing.T) {
 			t.Errorf("leave: %v", err)
 		}
 		if _, on := find(w.nodes, nid(3)); !on {
-			t.Error("off the roster")
+			t.Error("not in the member store")
 		}
 	})
 }
@@ -402,7 +402,7 @@ func TestEvictRefused(t *testing.T) {
 		t.Errorf("cut off: %v", err)
 	}
 	if len(w.nodes) != 3 {
-		t.Error("off the roster")
+		t.Error("not in the member store")
 	}
 }
 

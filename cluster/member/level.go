@@ -43,11 +43,11 @@ func (m *Manager) raiseLevels(ctx context.Context, led []Replica, nodes []Node, 
 		g := r.ID()
 		have, want := m.Levels.Level(g), m.Levels.Level(cluster.Directory)
 		if g == cluster.Directory && CommonLevel(nodes, reports) > have {
-			// An older node may have joined since the roster was read.
-			if err := m.Roster.Sync(ctx); err != nil {
+			// An older node may have joined since the member store was read.
+			if err := m.Store.Sync(ctx); err != nil {
 				return err
 			}
-			current, err := m.Roster.Nodes()
+			current, err := m.Store.Nodes()
 			if err != nil {
 				return err
 			}

@@ -33,7 +33,7 @@ type Token struct {
 	UsedBy   []byte // public key it is bound to, nil before the first use
 }
 
-// Errors returned by a Roster.
+// Errors returned by a Store.
 var (
 	ErrNameTaken = errors.New("a node with that name or id exists")
 	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster token")
@@ -41,10 +41,10 @@ var (
 	ErrRemoved   = errors.New("this node was removed from its cluster (it left or was evicted): empty its data directory and run altmail cluster join")
 )
 
-// Roster is the replicated list of nodes and what joining needs. Reads are
+// Store is the replicated list of nodes and what joining needs. Reads are
 // local; Sync makes the next ones linearizable. Writes return once committed
 // and applied here.
-type Roster interface {
+type Store interface {
 	Sync(ctx context.Context) error
 	Nodes() ([]Node, error)
 	// PutNode adds a member if fresh is set, and otherwise updates one. It returns
@@ -141,10 +141,10 @@ type Config struct {
 	Version string
 	Level   uint32
 	// Address is where others reach this node now, host:port; empty: where the
-	// roster says.
+	// member store says.
 	Address string
 	Local   *Local
-	Roster  Roster
+	Store   Store
 	Levels  Levels
 	Host    Host
 	Peers   cluster.Peers
@@ -188,12 +188,12 @@ type Manager struct {
 	shutOut int       // ticks in a row
 	changed time.Time // the last change of a group's configuration
 	spread  spread
-	// met is, per node on the roster, an index of the directory that has it.
+	// met is, per node in the member store, an index of the directory that has it.
 	met map[cluster.NodeID]uint64
 
 	mu      sync.Mutex
 	ca      *authority              // cached
-	present map[cluster.NodeID]bool // on the roster at the last step
+	present map[cluster.NodeID]bool // in the member store at the last step
 	held    map[cluster.GroupID]time.Time
 	joins   limiter
 	removed bool
@@ -205,8 +205,8 @@ type Manager struct {
 }
 
 // relocation is a member's announcement of a new address. It is valid until the
-// roster's address changes, and for at most movedFor, because the member may move
-// back. The member repeats it until the roster is updated.
+// member store's address changes, and for at most movedFor, because the member may move
+// back. The member repeats it until the member store is updated.
 type relocation struct {
 	from, to string
 	at       time.Time
@@ -237,7 +237,7 @@ func New(c Config) *Manager {
 	return m
 }
 
-// Start begins to keep the groups this node leads in step with the roster.
+// Start begins to keep the groups this node leads in step with the member store.
 func (m *Manager) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
@@ -251,7 +251,7 @@ func (m *Manager) Close() {
 	m.done.Wait()
 }
 
-// Kick notifies the Manager that the roster or a configuration may have changed.
+// Kick notifies the Manager that the member store or a configuration may have changed.
 func (m *Manager) Kick() {
 	select {
 	case m.kick <- struct{}{}:
@@ -262,7 +262,7 @@ func (m *Manager) Kick() {
 // Admit decides whether a peer with a valid certificate may connect. Its public key
 // must match the directory's key for a current member; a CA signature is not enough.
 func (m *Manager) Admit(id cluster.NodeID, spki []byte) error {
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
 	}
@@ -284,7 +284,7 @@ func (m *Manager) Admit(id cluster.NodeID, spki []byte) error {
 
 // Addr returns a member's address for the transport.
 func (m *Manager) Addr(id cluster.NodeID) (string, error) {
-	if nodes, err := m.Roster.Nodes(); err == nil {
+	if nodes, err := m.Store.Nodes(); err == nil {
 		if n, ok := find(nodes, id); ok {
 			m.mu.Lock()
 			defer m.mu.Unlock()

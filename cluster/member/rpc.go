@@ -207,14 +207,14 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 		}
 	case "goodbye":
 		// A node may request its own removal only if it is marked as leaving.
-		nodes, err := m.Roster.Nodes()
+		nodes, err := m.Store.Nodes()
 		if err != nil {
 			return nil, err
 		}
 		if n, ok := find(nodes, from); !ok || !n.Leaving {
 			return nil, cluster.ErrRefused
 		}
-		if err := m.Roster.RemoveNode(ctx, from, false); err != nil {
+		if err := m.Store.RemoveNode(ctx, from, false); err != nil {
 			return nil, err
 		}
 		m.Kick()

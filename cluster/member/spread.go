@@ -200,7 +200,7 @@ func (m *Manager) isHeld(g cluster.GroupID) bool {
 // holdEverywhere sends the hold to all nodes, because any of them may lead next. A
 // node that misses it may rebalance early, which is harmless.
 func (m *Manager) holdEverywhere(ctx context.Context, groups []cluster.GroupID) {
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		m.Log.Warn("could not read the list of nodes", "err", err)
 		return

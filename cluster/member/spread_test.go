@@ -28,7 +28,7 @@ func TestPreferred(t *testing.T) {
 		{name: "wraps", g: 3, want: 1},
 		{name: "no vote", g: 1, set: func(w *world) { w.conf[1].servers[1].Voter = false }, want: 3}, // of two voters, 1 and 3
 		{name: "leaving", g: 1, set: func(w *world) { w.nodes[1].Leaving = true }, want: 3},
-		{name: "off the roster", g: 1, set: func(w *world) { w.drop(nid(2)) }, want: 3},
+		{name: "not in the member store", g: 1, set: func(w *world) { w.drop(nid(2)) }, want: 3},
 		{name: "down", g: 1, set: func(w *world) { w.on[nid(2)].down = true }, want: 3},
 		{name: "lacks bodies", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Whole = false }, want: 3},
 		{name: "lags", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Applied = 10 }, want: 3},
@@ -66,7 +66,7 @@ func TestPreferred(t *testing.T) {
 	}
 	big := cluster.GroupID(1<<32 - 1)
 	if _, ok := preferred(big, []Server{{Voter: true}}, nil, nil, GroupReport{}); ok {
-		t.Error("nobody on the roster, and somebody is preferred")
+		t.Error("nobody in the member store, and somebody is preferred")
 	}
 }
 

@@ -67,7 +67,7 @@ func (r *replica) Promote(ctx context.Context, serverID string) error {
 }
 
 // Remove takes a replica out. The risk was judged, or accepted, when the node
-// was taken off the roster.
+// was removed from the member store.
 func (r *replica) Remove(ctx context.Context, serverID string) error {
 	node, _, err := group.ParseServer(serverID)
 	if err != nil {

@@ -114,6 +114,6 @@ func usageError(args []string, err error) string {
 
 // packagePrefix matches the Go package names that errors begin with. Names that
 // mean something to an operator, such as keyring and journal, are not listed.
-var packagePrefix = regexp.MustCompile(`(?m)(^|[:;] )(?:(?:audit|auth|clients|cluster|command|commit|cryptfs|custody|grant|group|lookup|mailstore|member|node|passwd|pki|pull|rekey|repo|roster|seal|shares|source|transport|wire): )+`)
+var packagePrefix = regexp.MustCompile(`(?m)(^|[:;] )(?:(?:audit|auth|clients|cluster|command|commit|cryptfs|escrow|grant|group|lookup|mailstore|member|members|node|passwd|pki|pull|rekey|repo|seal|source|transport|wire): )+`)
 
 func withoutPackages(text string) string { return packagePrefix.ReplaceAllString(text, "$1") }

@@ -76,7 +76,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	t, err := escrow.ReadTicket(cfg.DataDir)
+	t, err := escrow.ReadReceipt(cfg.DataDir)
 	if err != nil {
 		return coded(exitConfig, err)
 	}

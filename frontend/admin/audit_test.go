@@ -51,13 +51,13 @@ func TestEveryCallHasARule(t *testing.T) {
 	}
 }
 
-// roster is of one node; nothing else of it is asked here.
-type roster struct {
-	member.Roster
+// oneMember is the member store of one node; nothing else of it is asked here.
+type oneMember struct {
+	member.Store
 	self cluster.NodeID
 }
 
-func (r roster) Nodes() ([]member.Node, error) {
+func (r oneMember) Nodes() ([]member.Node, error) {
 	return []member.Node{{ID: r.self, Name: "one"}}, nil
 }
 
@@ -96,7 +96,7 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	self := cluster.NodeID{1}
 	srv := New(Config{
 		Lookup: s.Lookup, Commit: s.Commit, Audit: s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring}),
-		Members: &member.Manager{Config: member.Config{Roster: roster{self: self}}}, Log: slog.New(slog.DiscardHandler),
+		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }}),
 	})
 	path := filepath.Join(t.TempDir(), "s")

@@ -21,7 +21,7 @@ func (s *Server) GrantBackup(ctx context.Context, r *connect.Request[adminpb.Gra
 	if err := s.changeGrants(ctx, func(l []grant.Grant) ([]grant.Grant, error) { return grant.Add(l, g) }); err != nil {
 		return nil, err
 	}
-	nodes, err := s.c.Members.Roster.Nodes()
+	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
 		return nil, fail(err)
 	}

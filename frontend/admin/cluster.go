@@ -24,7 +24,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	m := s.c.Members
 	id := m.Local.Identity()
 	out := &adminpb.ClusterStatusResponse{Cluster: id.Cluster, Self: m.Self.String()}
-	nodes, err := m.Roster.Nodes()
+	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -32,7 +32,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 		nodes = id.Peers
 		out.Problems = append(out.Problems, "this node has received no data yet; if that lasts, check that the others can reach its cluster.advertise")
 	}
-	want, err := m.Roster.Groups()
+	want, err := m.Store.Groups()
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -188,7 +188,7 @@ func (s *Server) CreateToken(ctx context.Context, r *connect.Request[adminpb.Cre
 func (s *Server) Leave(ctx context.Context, r *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	nodes, err := s.c.Members.Roster.Nodes()
+	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -203,7 +203,7 @@ func (s *Server) Leave(ctx context.Context, r *connect.Request[adminpb.LeaveRequ
 func (s *Server) Evict(ctx context.Context, r *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	nodes, err := s.c.Members.Roster.Nodes()
+	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -242,10 +242,10 @@ func (s *Server) ConfirmTime(ctx context.Context, _ *connect.Request[adminpb.Con
 	if err := m.ConfirmTime(ctx); err != nil {
 		return nil, fail(err)
 	}
-	if err := m.Roster.Sync(ctx); err != nil {
+	if err := m.Store.Sync(ctx); err != nil {
 		return nil, fail(err)
 	}
-	return connect.NewResponse(&adminpb.ConfirmTimeResponse{Time: m.Roster.Time().UnixMilli()}), nil
+	return connect.NewResponse(&adminpb.ConfirmTimeResponse{Time: m.Store.Time().UnixMilli()}), nil
 }
 
 // CompareReplicas compares the digests of all replicas at one index per group.

@@ -103,7 +103,7 @@ func (s *Server) explainOutage(ctx context.Context, procedure string, err error)
 	if !errors.Is(err, cluster.ErrUnavailable) {
 		return err
 	}
-	nodes, rerr := s.c.Members.Roster.Nodes()
+	nodes, rerr := s.c.Members.Store.Nodes()
 	if rerr != nil {
 		return errors.Join(err, rerr)
 	}

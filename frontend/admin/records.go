@@ -17,7 +17,7 @@ import (
 // nodeNames returns a function that maps members to their names and other nodes to
 // their ids.
 func (s *Server) nodeNames() (func(cluster.NodeID) string, error) {
-	nodes, err := s.c.Members.Roster.Nodes()
+	nodes, err := s.c.Members.Store.Nodes()
 	names := map[cluster.NodeID]string{}
 	for _, n := range nodes {
 		names[n.ID] = n.Name

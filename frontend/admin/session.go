@@ -97,7 +97,7 @@ func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.Ki
 
 // nodeByName finds a member by its name, or by the beginning of its id.
 func (s *Server) nodeByName(text string) (cluster.NodeID, error) {
-	nodes, err := s.c.Members.Roster.Nodes()
+	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
 		return cluster.NodeID{}, err
 	}

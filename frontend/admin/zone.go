@@ -125,7 +125,7 @@ func (s *Server) DomainRecords(ctx context.Context, r *connect.Request[adminpb.D
 	if err != nil {
 		return nil, err
 	}
-	members, err := s.c.Members.Roster.Nodes()
+	members, err := s.c.Members.Store.Nodes()
 	if err != nil {
 		return nil, fail(err)
 	}

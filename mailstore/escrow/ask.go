@@ -23,15 +23,15 @@ const (
 // Dial connects to a member as a guest: transport.DialGuest.
 type Dial func(ctx context.Context, addr, proto string, fingerprint [32]byte, cert *tls.Certificate) (net.Conn, error)
 
-// Ask asks the members of a ticket, one after the other, for the node's unlock
+// Ask asks the members of a receipt, one after the other, for the node's unlock
 // key. The error says what each answered.
-func (t *Ticket) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte, err error) {
-	if len(t.Nodes) == 0 {
+func (r *Receipt) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte, err error) {
+	if len(r.Nodes) == 0 {
 		return key, errors.New("no other node is known to hold the unlock key; use altmail key unlock")
 	}
 	var errs []error
-	for _, addr := range t.Nodes {
-		if key, err = t.ask(ctx, dial, addr); err == nil {
+	for _, addr := range r.Nodes {
+		if key, err = r.ask(ctx, dial, addr); err == nil {
 			return key, nil
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
@@ -39,14 +39,14 @@ func (t *Ticket) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte,
 	return key, fmt.Errorf("no member gave the unlock key: %w", errors.Join(errs...))
 }
 
-func (t *Ticket) ask(ctx context.Context, dial Dial, addr string) (key [keyring.KeySize]byte, err error) {
+func (r *Receipt) ask(ctx context.Context, dial Dial, addr string) (key [keyring.KeySize]byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	ca, err := t.Fingerprint()
+	ca, err := r.Fingerprint()
 	if err != nil {
 		return key, err
 	}
-	cert, err := pki.GuestCertificate(t.Key, guestName, time.Now())
+	cert, err := pki.GuestCertificate(r.Key, guestName, time.Now())
 	if err != nil {
 		return key, err
 	}

@@ -37,7 +37,7 @@ type Ring interface {
 func Seal(r Ring, list []Held) ([]byte, error) {
 	b, err := json.Marshal(list)
 	if err != nil {
-		return nil, fmt.Errorf("custody: %w", err)
+		return nil, fmt.Errorf("escrow: %w", err)
 	}
 	defer clear(b)
 	return r.SealRoot(keyring.KindUnlock, []byte(Setting), b)
@@ -50,11 +50,11 @@ func Open(r Ring, sealed []byte) (list []Held, err error) {
 	}
 	b, err := r.OpenRoot(keyring.KindUnlock, []byte(Setting), sealed)
 	if err != nil {
-		return nil, fmt.Errorf("custody: %w", err)
+		return nil, fmt.Errorf("escrow: %w", err)
 	}
 	defer clear(b)
 	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, fmt.Errorf("custody: %w", err)
+		return nil, fmt.Errorf("escrow: %w", err)
 	}
 	return list, nil
 }

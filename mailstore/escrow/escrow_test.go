@@ -30,16 +30,16 @@ func must[T any](t testing.TB) func(T, error) T {
 	}
 }
 
-// world is a member that keeps the key of a node, and that node's ticket.
+// world is a member that keeps the key of a node, and that node's receipt.
 type world struct {
-	t      *testing.T
-	ring   *keyring.Ring
-	list   []Held
-	member string // address of the node on the roster; none: it is no member
-	given  []string
-	ticket *Ticket
-	key    [keyring.KeySize]byte
-	spki   []byte
+	t       *testing.T
+	ring    *keyring.Ring
+	list    []Held
+	member  string // address of the node in the member store; none: it is no member
+	given   []string
+	receipt *Receipt
+	key     [keyring.KeySize]byte
+	spki    []byte
 }
 
 func newWorld(t *testing.T) *world {
@@ -60,7 +60,7 @@ func newWorld(t *testing.T) *world {
 	w.spki = spki
 	node := cluster.NodeID{3}
 	w.list = []Held{{Node: node, Guest: spki, Unlock: w.key[:], Created: 1}}
-	w.ticket = &Ticket{Version: ticketVersion, Node: node, CA: hex.EncodeToString(make([]byte, 32)), Nodes: []string{"127.0.0.1:1"}, Key: pkcs8}
+	w.receipt = &Receipt{Version: receiptVersion, Node: node, CA: hex.EncodeToString(make([]byte, 32)), Nodes: []string{"127.0.0.1:1"}, Key: pkcs8}
 	return w
 }
 
@@ -102,7 +102,7 @@ func (w *world) dial(ctx context.Context, addr, proto string, _ [32]byte, cert *
 // release is reported.
 func TestAsk(t *testing.T) {
 	w := newWorld(t)
-	ask := func() ([keyring.KeySize]byte, error) { return w.ticket.Ask(t.Context(), w.dial) }
+	ask := func() ([keyring.KeySize]byte, error) { return w.receipt.Ask(t.Context(), w.dial) }
 	if key, err := ask(); err != nil || key != w.key {
 		t.Fatalf("%v", err)
 	}
@@ -127,23 +127,23 @@ func TestAsk(t *testing.T) {
 	if len(w.given) != 1 {
 		t.Fatalf("told of %q", w.given)
 	}
-	w.ticket.Nodes = nil
+	w.receipt.Nodes = nil
 	refused("nobody to ask", "no other node")
 }
 
 // TestGuestKey: a node whose unlock key is deposited again keeps its guest key, so
-// that its old ticket stays valid until it is replaced.
+// that its old receipt stays valid until it is replaced.
 func TestGuestKey(t *testing.T) {
 	w, dir := newWorld(t), t.TempDir()
 	if _, spki, err := GuestKey(dir); err != nil || bytes.Equal(spki, w.spki) {
-		t.Fatalf("without a ticket: %v", err)
+		t.Fatalf("without a receipt: %v", err)
 	}
-	if err := w.ticket.Write(dir); err != nil {
+	if err := w.receipt.Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	pkcs8, spki, err := GuestKey(dir)
-	if err != nil || !bytes.Equal(spki, w.spki) || !bytes.Equal(pkcs8, w.ticket.Key) {
-		t.Fatalf("another key than the ticket's: %v", err)
+	if err != nil || !bytes.Equal(spki, w.spki) || !bytes.Equal(pkcs8, w.receipt.Key) {
+		t.Fatalf("another key than the receipt's: %v", err)
 	}
 }
 
@@ -169,11 +169,11 @@ func TestList(t *testing.T) {
 	}
 }
 
-// TestTicket: the file holds nothing that opens the node by itself; an age
+// TestReceipt: the file holds nothing that opens the node by itself; an age
 // identity of a recipient does.
-func TestTicket(t *testing.T) {
+func TestReceipt(t *testing.T) {
 	w, dir := newWorld(t), t.TempDir()
-	if _, err := ReadTicket(dir); !errors.Is(err, ErrNoTicket) {
+	if _, err := ReadReceipt(dir); !errors.Is(err, ErrNoReceipt) {
 		t.Fatal(err)
 	}
 	if err := Refresh(dir, []string{"a:1"}); err != nil {
@@ -181,19 +181,19 @@ func TestTicket(t *testing.T) {
 	}
 	anna := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
 	bo := must[*age.X25519Identity](t)(age.GenerateX25519Identity())
-	w.ticket.Sealed = must[[]byte](t)(SealFor([]age.Recipient{anna.Recipient()}, w.key[:]))
-	if err := w.ticket.Write(dir); err != nil {
+	w.receipt.Sealed = must[[]byte](t)(SealFor([]age.Recipient{anna.Recipient()}, w.key[:]))
+	if err := w.receipt.Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	b := must[[]byte](t)(os.ReadFile(filepath.Join(dir, TicketFile)))
+	b := must[[]byte](t)(os.ReadFile(filepath.Join(dir, ReceiptFile)))
 	if bytes.Contains(b, w.key[:]) || bytes.Contains(b, []byte(hex.EncodeToString(w.key[:]))) {
-		t.Fatal("the ticket has the key in clear")
+		t.Fatal("the receipt has the key in clear")
 	}
 	if err := Refresh(dir, []string{"b:1", "c:1"}); err != nil {
 		t.Fatal(err)
 	}
-	got := must[*Ticket](t)(ReadTicket(dir))
-	if len(got.Nodes) != 2 || got.Node != w.ticket.Node {
+	got := must[*Receipt](t)(ReadReceipt(dir))
+	if len(got.Nodes) != 2 || got.Node != w.receipt.Node {
 		t.Fatalf("%+v", got.Nodes)
 	}
 	if key := must[[keyring.KeySize]byte](t)(got.OpenWith([]age.Identity{bo, anna})); key != w.key {
@@ -203,33 +203,33 @@ func TestTicket(t *testing.T) {
 		t.Fatalf("a stranger's identity: %v", err)
 	}
 	got.Sealed = got.Sealed[:len(got.Sealed)-1]
-	if _, err := got.OpenWith([]age.Identity{anna}); !errors.Is(err, ErrTicket) {
+	if _, err := got.OpenWith([]age.Identity{anna}); !errors.Is(err, ErrReceipt) {
 		t.Fatalf("cut short: %v", err)
 	}
 	for range 2 {
-		if err := RemoveTicket(dir); err != nil {
+		if err := RemoveReceipt(dir); err != nil {
 			t.Fatal(err)
 		}
 	}
 }
 
-// TestGoldenTicket: a ticket that was written once is read forever.
-func TestGoldenTicket(t *testing.T) {
+// TestGoldenReceipt: a receipt that was written once is read forever.
+func TestGoldenReceipt(t *testing.T) {
 	b := must[[]byte](t)(os.ReadFile("testdata/custody.json"))
-	g := must[*Ticket](t)(parseTicket(b))
+	g := must[*Receipt](t)(parseReceipt(b))
 	if g.Node != (cluster.NodeID{3}) || g.Cluster != "test.1" || len(g.Nodes) != 2 {
 		t.Fatalf("%+v", g)
 	}
 }
 
-func FuzzParseTicket(f *testing.F) {
+func FuzzParseReceipt(f *testing.F) {
 	b, err := os.ReadFile("testdata/custody.json")
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		g, err := parseTicket(b)
+		g, err := parseReceipt(b)
 		if err != nil {
 			return
 		}

@@ -10,7 +10,7 @@ import (
 
 // Levels implements member.Levels over the states on this node.
 type Levels struct {
-	Roster *Roster
+	Store *Store
 	// Mail returns the state of a mail group, if this node hosts it.
 	Mail func(cluster.GroupID) (*state.Mail, bool)
 }
@@ -18,7 +18,7 @@ type Levels struct {
 // Level returns a group's feature level, or 0 if this node does not host it.
 func (l Levels) Level(g cluster.GroupID) uint32 {
 	if g == cluster.Directory {
-		return l.Roster.dir.Level()
+		return l.Store.dir.Level()
 	}
 	if m, ok := l.Mail(g); ok {
 		return m.Level()
@@ -28,9 +28,9 @@ func (l Levels) Level(g cluster.GroupID) uint32 {
 
 // Raise commits a feature level to a group.
 func (l Levels) Raise(ctx context.Context, g cluster.GroupID, level uint32) error {
-	now := l.Roster.dir.Time()
+	now := l.Store.dir.Time()
 	if m, ok := l.Mail(g); ok {
 		now = m.Time()
 	}
-	return l.Roster.propose(ctx, g, now, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: level}}})
+	return l.Store.propose(ctx, g, now, &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: level}}})
 }

@@ -20,13 +20,13 @@ type Groups interface {
 	Group(id cluster.GroupID) (cluster.Group, bool)
 }
 
-// Roster implements member.Roster. It is safe for concurrent use.
-type Roster struct {
+// Store implements member.Store. It is safe for concurrent use.
+type Store struct {
 	groups Groups
 	dir    *directory.Machine
 }
 
-var _ member.Roster = (*Roster)(nil)
+var _ member.Store = (*Store)(nil)
 
 // Names of settings. Frozen.
 const (
@@ -45,15 +45,15 @@ const TokenID = 8
 // majority, waiting longer helps nobody.
 const timeout = 5 * time.Second
 
-// New returns a Roster over this node's directory.
-func New(g Groups, d *directory.Machine) *Roster { return &Roster{g, d} }
+// New returns a Store over this node's directory.
+func New(g Groups, d *directory.Machine) *Store { return &Store{g, d} }
 
 func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, timeout)
 }
 
 // Sync waits until reads reflect every change acknowledged before the call.
-func (r *Roster) Sync(ctx context.Context) error {
+func (r *Store) Sync(ctx context.Context) error {
 	ctx, cancel := bounded(ctx)
 	defer cancel()
 	g, ok := r.groups.Group(cluster.Directory)
@@ -66,12 +66,12 @@ func (r *Roster) Sync(ctx context.Context) error {
 // Propose commits a command to the directory, with the record of the action that
 // ctx belongs to, and maps its result; one whose condition did not hold is
 // cluster.ErrRefused.
-func (r *Roster) Propose(ctx context.Context, c *pb.Command) error {
+func (r *Store) Propose(ctx context.Context, c *pb.Command) error {
 	return r.propose(ctx, cluster.Directory, r.dir.Time(), c)
 }
 
 // propose commits a command to a group whose state has the time now.
-func (r *Roster) propose(ctx context.Context, id cluster.GroupID, now uint64, c *pb.Command) error {
+func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *pb.Command) error {
 	ctx, cancel := bounded(ctx)
 	defer cancel()
 	g, ok := r.groups.Group(id)
@@ -84,7 +84,7 @@ func (r *Roster) propose(ctx context.Context, id cluster.GroupID, now uint64, c 
 	}
 	b, err := command.Encode(c)
 	if err != nil {
-		return fmt.Errorf("roster: %w", err)
+		return fmt.Errorf("members: %w", err)
 	}
 	var op cluster.OpID
 	if _, err := rand.Read(op[:]); err != nil {
@@ -96,7 +96,7 @@ func (r *Roster) propose(ctx context.Context, id cluster.GroupID, now uint64, c 
 	}
 	res, err := command.DecodeResult(out.Value)
 	if err != nil {
-		return fmt.Errorf("roster: %w", err)
+		return fmt.Errorf("members: %w", err)
 	}
 	switch res.Code {
 	case pb.Code_OK:
@@ -110,10 +110,10 @@ func (r *Roster) propose(ctx context.Context, id cluster.GroupID, now uint64, c 
 	return fmt.Errorf("%w: %s", cluster.ErrRefused, res.Code)
 }
 
-var errNoSuch = errors.New("roster: no such record")
+var errNoSuch = errors.New("members: no such record")
 
 // Read runs f on one consistent view of the directory.
-func (r *Roster) Read(f func(*directory.Reader) error) error {
+func (r *Store) Read(f func(*directory.Reader) error) error {
 	rd := r.dir.Read()
 	err := f(rd)
 	if cerr := rd.Close(); err == nil {
@@ -123,7 +123,7 @@ func (r *Roster) Read(f func(*directory.Reader) error) error {
 }
 
 // Nodes lists the members as this node knows them.
-func (r *Roster) Nodes() (out []member.Node, err error) {
+func (r *Store) Nodes() (out []member.Node, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		rows, err := rd.Nodes()
 		for _, n := range rows {
@@ -137,7 +137,7 @@ func (r *Roster) Nodes() (out []member.Node, err error) {
 // PutNode adds a member, or, unless it is fresh, changes the facts of one: a name
 // or id that exists is member.ErrNameTaken, a member that was removed meanwhile
 // cluster.ErrNotMember.
-func (r *Roster) PutNode(ctx context.Context, n member.Node, fresh bool) error {
+func (r *Store) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 		Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, Leaving: n.Leaving, ExpectNew: fresh,
 	}}})
@@ -148,7 +148,7 @@ func (r *Roster) PutNode(ctx context.Context, n member.Node, fresh bool) error {
 }
 
 // RemoveNode takes a member off the list; one that is not on it is no error.
-func (r *Roster) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool) error {
+func (r *Store) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: id[:], Stolen: stolen}}})
 	if errors.Is(err, errNoSuch) {
 		return nil
@@ -157,7 +157,7 @@ func (r *Roster) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool)
 }
 
 // Groups lists the mail groups.
-func (r *Roster) Groups() (out []cluster.GroupID, err error) {
+func (r *Store) Groups() (out []cluster.GroupID, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		out, err = rd.Groups()
 		return err
@@ -166,7 +166,7 @@ func (r *Roster) Groups() (out []cluster.GroupID, err error) {
 }
 
 // PutGroup adds a mail group; one that exists is no error.
-func (r *Roster) PutGroup(ctx context.Context, g cluster.GroupID) error {
+func (r *Store) PutGroup(ctx context.Context, g cluster.GroupID) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g)}}})
 	if errors.Is(err, member.ErrNameTaken) {
 		return nil
@@ -175,10 +175,10 @@ func (r *Roster) PutGroup(ctx context.Context, g cluster.GroupID) error {
 }
 
 // Time returns the directory's time.
-func (r *Roster) Time() time.Time { return time.UnixMilli(int64(r.dir.Time())) }
+func (r *Store) Time() time.Time { return time.UnixMilli(int64(r.dir.Time())) }
 
 // PutToken stores a join token's verifier.
-func (r *Roster) PutToken(ctx context.Context, id []byte, t member.Token) error {
+func (r *Store) PutToken(ctx context.Context, id []byte, t member.Token) error {
 	key, err := tokenKey(id)
 	if err != nil {
 		return err
@@ -189,7 +189,7 @@ func (r *Roster) PutToken(ctx context.Context, id []byte, t member.Token) error 
 }
 
 // Token returns a join token.
-func (r *Roster) Token(id []byte) (t member.Token, ok bool, err error) {
+func (r *Store) Token(id []byte) (t member.Token, ok bool, err error) {
 	key, err := tokenKey(id)
 	if err != nil {
 		return t, false, nil // no token has such an id
@@ -204,7 +204,7 @@ func (r *Roster) Token(id []byte) (t member.Token, ok bool, err error) {
 }
 
 // UseToken binds a token to a key; the same key may repeat it.
-func (r *Roster) UseToken(ctx context.Context, id, publicKey []byte) error {
+func (r *Store) UseToken(ctx context.Context, id, publicKey []byte) error {
 	key, err := tokenKey(id)
 	if err != nil {
 		return member.ErrNoToken
@@ -226,7 +226,7 @@ func tokenKey(id []byte) (key [16]byte, err error) {
 }
 
 // CA returns the cluster's sealed CA, nil when there is none yet.
-func (r *Roster) CA() (sealed []byte, err error) {
+func (r *Store) CA() (sealed []byte, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		row, ok, err := rd.Setting(SettingCA)
 		if ok {
@@ -238,6 +238,6 @@ func (r *Roster) CA() (sealed []byte, err error) {
 }
 
 // PutCA stores the cluster's sealed CA.
-func (r *Roster) PutCA(ctx context.Context, sealed []byte) error {
+func (r *Store) PutCA(ctx context.Context, sealed []byte) error {
 	return r.Propose(ctx, &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: SettingCA, Value: sealed}}})
 }

@@ -23,7 +23,7 @@ type Config struct {
 	Cluster string
 	Begun   time.Time
 	Ring    *keyring.Ring
-	Roster  *members.Roster
+	Members *members.Store
 	Peers   cluster.Peers
 	// Leads reports whether this node leads the directory.
 	Leads func() bool
@@ -93,7 +93,7 @@ func (k *Keeper) Step(ctx context.Context) error {
 }
 
 func (k *Keeper) roots() (rows []directory.RootRow, err error) {
-	err = k.Roster.Read(func(r *directory.Reader) error {
+	err = k.Members.Read(func(r *directory.Reader) error {
 		rows, err = r.Roots()
 		return err
 	})
@@ -150,7 +150,7 @@ func (k *Keeper) follow(ctx context.Context, rows []directory.RootRow) error {
 
 // fetch asks the other members for a root key.
 func (k *Keeper) fetch(ctx context.Context, row *directory.RootRow) error {
-	nodes, err := k.Roster.Nodes()
+	nodes, err := k.Members.Nodes()
 	if err != nil {
 		return err
 	}
@@ -186,7 +186,7 @@ func (k *Keeper) fetch(ctx context.Context, row *directory.RootRow) error {
 // already, and returns the new key's epoch. The change goes on by itself; see
 // Status.
 func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
-	if err := k.Roster.Sync(ctx); err != nil {
+	if err := k.Members.Sync(ctx); err != nil {
 		return 0, err
 	}
 	k.mu.Lock()
@@ -229,7 +229,7 @@ func (k *Keeper) begin(ctx context.Context, rows []directory.RootRow, c *pb.Begi
 		}
 	}
 	c.Mark = mark[:]
-	if err := k.Roster.Propose(ctx, &pb.Command{Op: &pb.Command_BeginRoot{BeginRoot: c}}); err != nil {
+	if err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_BeginRoot{BeginRoot: c}}); err != nil {
 		return 0, err
 	}
 	k.Log.Info("root key rotation started", "epoch", c.Epoch)

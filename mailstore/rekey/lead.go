@@ -60,7 +60,7 @@ func (k *Keeper) lead(ctx context.Context, rows []directory.RootRow) error {
 
 // record stores the cluster's initial root key mark in the directory.
 func (k *Keeper) record(ctx context.Context) error {
-	if ca, err := k.Roster.CA(); err != nil || ca == nil {
+	if ca, err := k.Members.CA(); err != nil || ca == nil {
 		return err // it has not begun yet
 	}
 	marks, err := k.Ring.RootMarks()
@@ -69,7 +69,7 @@ func (k *Keeper) record(ctx context.Context) error {
 	}
 	e := k.Ring.CurrentRoot()
 	mark := marks[e]
-	return k.Roster.Propose(ctx, &pb.Command{Op: &pb.Command_BeginRoot{BeginRoot: &pb.BeginRoot{
+	return k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_BeginRoot{BeginRoot: &pb.BeginRoot{
 		Epoch: uint32(e), Mark: mark[:], Created: uint64(k.Begun.UnixMilli()), Current: true,
 	}}})
 }
@@ -78,7 +78,7 @@ func (k *Keeper) record(ctx context.Context) error {
 // receives all keys of a member.
 func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *directory.RootRow) error {
 	// The list must include every admitted node, or one would not be asked.
-	if err := k.Roster.Sync(ctx); err != nil {
+	if err := k.Members.Sync(ctx); err != nil {
 		return err
 	}
 	nodes, err := k.nodes(ctx)
@@ -107,7 +107,7 @@ func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *dire
 	if missing > 0 {
 		return nil
 	}
-	if err := k.Roster.Propose(ctx, &pb.Command{Op: &pb.Command_UseRoot{UseRoot: &pb.UseRoot{Epoch: row.Epoch}}}); err != nil {
+	if err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_UseRoot{UseRoot: &pb.UseRoot{Epoch: row.Epoch}}}); err != nil {
 		return err
 	}
 	k.Log.Info("root key in use", "epoch", row.Epoch)
@@ -133,7 +133,7 @@ func (k *Keeper) retire(ctx context.Context, row *directory.RootRow) error {
 			return fmt.Errorf("%d values are still sealed with root key %d", found, epoch)
 		}
 	}
-	err := k.Roster.Propose(ctx, &pb.Command{Op: &pb.Command_DropRoot{DropRoot: &pb.DropRoot{Epoch: epoch}}})
+	err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_DropRoot{DropRoot: &pb.DropRoot{Epoch: epoch}}})
 	if errors.Is(err, cluster.ErrRefused) {
 		return nil // a node that is behind has just sealed something under it
 	}
@@ -148,7 +148,7 @@ func (k *Keeper) retire(ctx context.Context, row *directory.RootRow) error {
 // those it resealed.
 func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, done int, err error) {
 	var todo []directory.Sealed
-	if err := k.Roster.Read(func(r *directory.Reader) error {
+	if err := k.Members.Read(func(r *directory.Reader) error {
 		return r.Sealed(func(s directory.Sealed) (bool, error) {
 			if s.Epoch() == epoch {
 				s.Key, s.Value = bytes.Clone(s.Key), bytes.Clone(s.Value)
@@ -181,7 +181,7 @@ func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, d
 		if len(items) == 0 {
 			continue
 		}
-		if err := k.Roster.Propose(ctx, &pb.Command{Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: items}}}); err != nil {
+		if err := k.Members.Propose(ctx, &pb.Command{Op: &pb.Command_Reseal{Reseal: &pb.Reseal{Items: items}}}); err != nil {
 			return found, done, err
 		}
 		done += len(items)

@@ -91,7 +91,7 @@ func newWorld(t *testing.T, nodes int) *world {
 		n.start()
 	}
 	for _, n := range w.nodes {
-		w.must(n.keeper.Roster.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
+		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.id[:], Name: fmt.Sprintf("n%d", n.n), Address: "192.0.2.1:1", PublicKey: []byte{byte(n.n)}, Level: 1, ExpectNew: true,
 		}}}))
 	}
@@ -108,7 +108,7 @@ func (w *world) must(err error) {
 // start restarts the node from its disk.
 func (n *fakeNode) start() {
 	n.keeper = New(Config{
-		Self: n.id, Cluster: clusterID, Begun: time.Unix(1_700_000_000, 0), Ring: n.ring, Roster: members.New(n, n.dir), Peers: n,
+		Self: n.id, Cluster: clusterID, Begun: time.Unix(1_700_000_000, 0), Ring: n.ring, Members: members.New(n, n.dir), Peers: n,
 		Leads: func() bool { return n.w.leader == n.n }, Local: func() Local { return Local{Source: "file"} },
 		Log: slog.New(slog.DiscardHandler),
 	})
@@ -191,7 +191,7 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		w.must(err)
 		keys[id] = a.Hash(keyring.KindAddress, nil)
 		h := a.Hash(keyring.KindAddress, []byte("address"))
-		w.must(n.keeper.Roster.Propose(w.t.Context(), &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{
+		w.must(n.keeper.Members.Propose(w.t.Context(), &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{
 			Id: id, Group: 1, WrappedKeys: wrapped, Address: &pb.Name{Hash: h[:]}, Credential: &pb.Credential{Id: make([]byte, 16), Verifier: []byte("v")},
 		}}}))
 	}
@@ -210,7 +210,7 @@ func (w *world) fill(n *fakeNode, accounts int) (check func(*fakeNode)) {
 		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting, Value: seal(keyring.KindBackup, []byte(grant.Setting))}}},
 		{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: dkim, Value: seal(keyring.KindDKIM, []byte(dkim))}}},
 	} {
-		w.must(n.keeper.Roster.Propose(w.t.Context(), c))
+		w.must(n.keeper.Members.Propose(w.t.Context(), c))
 	}
 	return func(n *fakeNode) {
 		w.t.Helper()
@@ -326,7 +326,7 @@ func TestRotateLargeSettings(t *testing.T) {
 		name := lookup.SettingsRemote + string(rune('a'+i))
 		sealed, err := n.ring.SealRoot(keyring.KindRemote, []byte(name), plain)
 		w.must(err)
-		w.must(n.keeper.Roster.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}))
+		w.must(n.keeper.Members.Propose(t.Context(), &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}))
 		names = append(names, name)
 	}
 	w.fail = func(c *pb.Command, _ bool) error {
@@ -398,7 +398,7 @@ func TestKeyLost(t *testing.T) {
 	_, err := w.nodes[2].keeper.Rotate(t.Context())
 	w.must(err)
 	w.nodes[2].down = true
-	w.must(w.nodes[0].keeper.Roster.RemoveNode(t.Context(), w.nodes[2].id, false))
+	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, false))
 	w.settle(3, func() {})
 	check(w.nodes[0])
 	check(w.nodes[1])
@@ -407,7 +407,7 @@ func TestKeyLost(t *testing.T) {
 // Only members get a key, and only from a node that can confirm the membership.
 func TestGive(t *testing.T) {
 	w := newWorld(t, 3)
-	w.must(w.nodes[0].keeper.Roster.RemoveNode(t.Context(), w.nodes[2].id, true))
+	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
 	if _, err := w.nodes[0].keeper.give(t.Context(), w.nodes[2].id, 1); !errors.Is(err, cluster.ErrNotMember) {
 		t.Errorf("an evicted node is given a root key: %v", err)
 	}
@@ -429,7 +429,7 @@ func TestStolen(t *testing.T) {
 	w.must(w.nodes[2].keeper.Step(t.Context())) // it has the key that is handed out, too
 	thief := w.nodes[2].ring.Roots()
 	w.nodes[2].down = true
-	w.must(w.nodes[0].keeper.Roster.RemoveNode(t.Context(), w.nodes[2].id, true))
+	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
 	w.settle(3, func() {})
 	for _, n := range w.nodes[:2] {
 		for e, k := range n.ring.Roots() {

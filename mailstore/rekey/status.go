@@ -73,7 +73,7 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 		return nil, err
 	}
 	out := &Status{Nodes: nodes}
-	err = k.Roster.Read(func(r *directory.Reader) error {
+	err = k.Members.Read(func(r *directory.Reader) error {
 		rows, err := r.Roots()
 		if err != nil {
 			return err
@@ -111,7 +111,7 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 
 // nodes asks every member at once what it holds.
 func (k *Keeper) nodes(ctx context.Context) ([]Node, error) {
-	members, err := k.Roster.Nodes()
+	members, err := k.Members.Nodes()
 	if err != nil {
 		return nil, err
 	}
@@ -207,11 +207,11 @@ func (k *Keeper) report() (*Node, error) {
 // give hands a root key to a member. This node may not have heard yet that the
 // member was evicted, so it asks a majority first (H6).
 func (k *Keeper) give(ctx context.Context, to cluster.NodeID, epoch uint32) (key [keyring.KeySize]byte, err error) {
-	if err := k.Roster.Sync(ctx); err != nil {
+	if err := k.Members.Sync(ctx); err != nil {
 		return key, err
 	}
 	member := false
-	if err := k.Roster.Read(func(r *directory.Reader) error {
+	if err := k.Members.Read(func(r *directory.Reader) error {
 		_, member, err = r.Node(to)
 		return err
 	}); err != nil {

@@ -113,7 +113,7 @@ func noNode(cfg *config.Config) error {
 func openKeyring(cfg *config.Config, src keyring.Source) (*keyring.Ring, error) {
 	ring, err := keyring.Open(cfg.KeyringPath(), src)
 	if errors.Is(err, keyring.ErrWrongKey) && cfg.Key.Source != config.SourcePeers {
-		if _, terr := escrow.ReadTicket(cfg.DataDir); terr == nil {
+		if _, terr := escrow.ReadReceipt(cfg.DataDir); terr == nil {
 			return nil, exit.Errorf(exit.Config, "%w: the other members keep this node's unlock key: key.source = \"peers\"", err)
 		}
 	}

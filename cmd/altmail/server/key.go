@@ -11,13 +11,13 @@ import (
 )
 
 // newKeeper creates the manager of the root keys.
-func (n *Node) newKeeper(id member.Identity, members *members.Roster) (*rekey.Keeper, error) {
+func (n *Node) newKeeper(id member.Identity, members *members.Store) (*rekey.Keeper, error) {
 	ca, err := pki.ParseCACert(id.CA)
 	if err != nil {
 		return nil, err
 	}
 	return rekey.New(rekey.Config{
-		Self: id.Node, Cluster: id.Cluster, Begun: ca.NotBefore, Ring: n.ring, Roster: members, Peers: n.port, Log: n.log,
+		Self: id.Node, Cluster: id.Cluster, Begun: ca.NotBefore, Ring: n.ring, Members: members, Peers: n.port, Log: n.log,
 		Leads: n.leadsDirectory, Local: n.localKeys,
 	}), nil
 }
@@ -30,7 +30,7 @@ func (n *Node) leadsDirectory() bool {
 // localKeys says where this node's unlock key comes from.
 func (n *Node) localKeys() rekey.Local {
 	l := rekey.Local{Source: n.cfg.Key.Source, Place: n.cfg.KeyPlace()}
-	// Do not rely on the ticket file, which may be stale.
+	// Do not rely on the receipt file, which may be stale.
 	if now := n.source.Load(); now != nil {
 		l.Source = *now
 		l.Place = map[string]string{config.SourcePeers: config.PeersPlace, config.SourceFile: n.cfg.Key.File}[*now]

@@ -88,7 +88,7 @@ type Node struct {
 	keys    *rekey.Keeper
 	auth    *auth.Authenticator
 	backup  *source.Server
-	custody *escrow.Server
+	escrow  *escrow.Server
 	clients *session.Cluster
 	// throttle is shared by all frontends.
 	throttle *auth.Throttle
@@ -191,15 +191,15 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.audit = n.commit.NewAudit(audit.Config{
 		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
 	})
-	roster := members.New(n.node, dir)
+	store := members.New(n.node, dir)
 	public, err := publicNames(cfg)
 	if err != nil {
 		return nil, err
 	}
 	n.members = member.New(member.Config{
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
-		Roster: roster, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
-		Levels:   members.Levels{Roster: roster, Mail: n.states.get},
+		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
+		Levels:   members.Levels{Store: store, Mail: n.states.get},
 		Degraded: n.degraded, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
@@ -211,14 +211,14 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 			return n.audit.Limited(ctx, e)
 		},
 	})
-	if n.keys, err = n.newKeeper(id, roster); err != nil {
+	if n.keys, err = n.newKeeper(id, store); err != nil {
 		return nil, err
 	}
 	if n.auth, err = auth.New(n.lookup, cores(), n.commit.UpgradeCredential, log); err != nil {
 		return nil, err
 	}
 	n.backup = n.newBackup(id, dir)
-	n.custody = n.newCustody()
+	n.escrow = n.newEscrow()
 	if err = n.frontends(mailLog); err != nil {
 		return nil, err
 	}
@@ -267,7 +267,7 @@ func (n *Node) openPort(id member.Identity) (*transport.Transport, error) {
 			}
 			return n.members.Admit(node, spki)
 		},
-		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.custodyGuest()}, Superseded: n.superseded,
+		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.escrowGuest()}, Superseded: n.superseded,
 	})
 }
 
@@ -481,7 +481,7 @@ func (n *Node) Start() error {
 		defer signal.Stop(hup)
 		n.cert.follow(n.ctx, hup)
 	})
-	n.bg.Go(n.refreshTicket)
+	n.bg.Go(n.refreshReceipt)
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
 	n.index()
 	n.startJunk()

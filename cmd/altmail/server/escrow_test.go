@@ -37,12 +37,12 @@ func TestWaitingNode(t *testing.T) {
 }
 
 // The status shows the current source of the unlock key, not the one at start or in a
-// stale ticket. That matters because a key file may be on the same disk as the data.
+// stale receipt. That matters because a key file may be on the same disk as the data.
 func TestWhereKeyLies(t *testing.T) {
 	dir := t.TempDir()
 	ring, key := newRingIn(t, dir)
 	defer ring.Close()
-	if err := (&escrow.Ticket{}).Write(dir); err != nil {
+	if err := (&escrow.Receipt{}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
 	n := &Node{ring: ring, cfg: &config.Config{DataDir: dir, Key: config.Key{Source: config.SourceFile, File: key}}}

@@ -38,7 +38,7 @@ type peerSource struct {
 func (peerSource) Method() keyring.Method { return keyring.MethodKey }
 
 func (s peerSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err error) {
-	t, err := escrow.ReadTicket(s.dir)
+	t, err := escrow.ReadReceipt(s.dir)
 	if err == nil {
 		if key, err = t.Ask(s.ctx, dialGuest); err != nil {
 			err = fmt.Errorf("%w; if no other node is running, altmail key unlock --write FILE writes a key file for key.source = \"file\"", err)
@@ -75,7 +75,7 @@ func (s waitSource) UnlockKey(keyring.Params) (key [keyring.KeySize]byte, err er
 	fail := func(err error) ([keyring.KeySize]byte, error) {
 		return key, fmt.Errorf("%w: %w", keyring.ErrKeySource, err)
 	}
-	t, err := escrow.ReadTicket(s.cfg.DataDir)
+	t, err := escrow.ReadReceipt(s.cfg.DataDir)
 	if err != nil {
 		return fail(err)
 	}
@@ -175,13 +175,13 @@ func (s waitSource) listen() (given <-chan [keyring.KeySize]byte, stop func(), e
 	}, nil
 }
 
-// newCustody creates the server that gives other members their unlock keys.
-func (n *Node) newCustody() *escrow.Server {
+// newEscrow creates the server that gives other members their unlock keys.
+func (n *Node) newEscrow() *escrow.Server {
 	return escrow.NewServer(escrow.Config{
 		Ring:    n.ring,
 		Setting: func() ([]byte, error) { return n.lookup.Setting(escrow.Setting) },
 		Member: func(id cluster.NodeID) (name, addr string, ok bool) {
-			nodes, err := n.members.Roster.Nodes()
+			nodes, err := n.members.Store.Nodes()
 			if err != nil {
 				return "", "", false
 			}
@@ -217,24 +217,24 @@ func (n *Node) recordRelease(name string) {
 	}
 }
 
-// custodyGuest lets members without their unlock key in at the port between
+// escrowGuest lets members without their unlock key in at the port between
 // nodes.
-func (n *Node) custodyGuest() *transport.Guest {
+func (n *Node) escrowGuest() *transport.Guest {
 	return &transport.Guest{
 		Proto: escrow.Proto,
 		Admit: func(spki []byte) error {
 			if !n.wired.Load() {
 				return errNotWired
 			}
-			return n.custody.Admit(spki)
+			return n.escrow.Admit(spki)
 		},
-		Serve: func(ctx context.Context, c net.Conn, spki []byte) { n.custody.Serve(ctx, c, spki) },
+		Serve: func(ctx context.Context, c net.Conn, spki []byte) { n.escrow.Serve(ctx, c, spki) },
 	}
 }
 
 // otherAddrs lists where the other members are reached.
 func (n *Node) otherAddrs() ([]string, error) {
-	nodes, err := n.members.Roster.Nodes()
+	nodes, err := n.members.Store.Nodes()
 	var out []string
 	for _, m := range nodes {
 		if m.ID != n.port.Self() && !m.Leaving {
@@ -244,8 +244,8 @@ func (n *Node) otherAddrs() ([]string, error) {
 	return out, err
 }
 
-// refreshTicket keeps the addresses in this node's ticket current.
-func (n *Node) refreshTicket() {
+// refreshReceipt keeps the addresses in this node's receipt current.
+func (n *Node) refreshReceipt() {
 	t := time.NewTicker(time.Minute)
 	defer t.Stop()
 	for {
@@ -254,7 +254,7 @@ func (n *Node) refreshTicket() {
 			err = escrow.Refresh(n.cfg.DataDir, addrs)
 		}
 		if err != nil {
-			n.log.Error("could not update this node's unlock ticket", "err", err)
+			n.log.Error("could not update this node's unlock receipt", "err", err)
 		}
 		select {
 		case <-n.ctx.Done():
@@ -297,7 +297,7 @@ func (n *Node) giveAway(ctx context.Context, recipients []string) (*adminpb.SetK
 	id := n.local.Identity()
 	var key [keyring.KeySize]byte
 	defer clear(key[:])
-	err = n.changeCustody(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+	err = n.changeEscrow(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
 		h, ok := escrow.Of(list, id.Node)
 		if !ok || n.inFile(h.Unlock) {
 			if key, err = keyring.NewUnlockKey(); err != nil {
@@ -318,7 +318,7 @@ func (n *Node) giveAway(ctx context.Context, recipients []string) (*adminpb.SetK
 		return nil, err
 	}
 	ca := pki.Fingerprint(id.CA)
-	t := &escrow.Ticket{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
+	t := &escrow.Receipt{Node: id.Node, Cluster: id.Cluster, CA: hex.EncodeToString(ca[:]), Nodes: addrs, Key: pkcs8, Sealed: sealed}
 	if err := t.Write(n.cfg.DataDir); err != nil {
 		return nil, err
 	}
@@ -364,11 +364,11 @@ func (n *Node) takeBack(ctx context.Context) (*adminpb.SetKeySourceResponse, err
 	if err := n.resealed(config.SourceFile, keyring.FileSource{Path: n.cfg.Key.File}); err != nil {
 		return nil, err
 	}
-	if err := escrow.RemoveTicket(n.cfg.DataDir); err != nil {
+	if err := escrow.RemoveReceipt(n.cfg.DataDir); err != nil {
 		return nil, err
 	}
 	self := n.local.Identity().Node
-	err = n.changeCustody(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+	err = n.changeEscrow(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
 		return escrow.Remove(list, func(id cluster.NodeID) bool { return id == self }), nil
 	})
 	if err != nil {
@@ -378,14 +378,14 @@ func (n *Node) takeBack(ctx context.Context) (*adminpb.SetKeySourceResponse, err
 	return &adminpb.SetKeySourceResponse{}, nil
 }
 
-// changeCustody changes the list of keys, and drops those of nodes that are gone.
-func (n *Node) changeCustody(ctx context.Context, change func([]escrow.Held) ([]escrow.Held, error)) error {
+// changeEscrow changes the list of keys, and drops those of nodes that are gone.
+func (n *Node) changeEscrow(ctx context.Context, change func([]escrow.Held) ([]escrow.Held, error)) error {
 	return n.commit.ChangeSetting(ctx, escrow.Setting, func(old []byte) ([]byte, error) {
 		list, err := escrow.Open(n.ring, old)
 		if err != nil {
 			return nil, err
 		}
-		nodes, err := n.members.Roster.Nodes()
+		nodes, err := n.members.Store.Nodes()
 		if err != nil {
 			return nil, err
 		}
