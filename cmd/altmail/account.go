@@ -11,6 +11,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/lookup"
@@ -245,7 +246,7 @@ func (c *accountCloseCmd) Run(e *env) error {
 		fmt.Fprintf(e.stderr, "All mail of %s will be destroyed. Type the address to confirm: ", c.Address)
 		var typed string
 		if _, err := fmt.Fscanln(e.stdin, &typed); err != nil || typed != c.Address {
-			return codedf(exitNotAllowed, "not confirmed, nothing was done")
+			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
 		}
 	}
 	r, err := unary(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address})

@@ -15,6 +15,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
@@ -46,7 +47,7 @@ func (c *accountExportCmd) Run(e *env) error {
 		return err
 	}
 	if _, err := os.Lstat(c.To); !errors.Is(err, os.ErrNotExist) {
-		return codedf(exitNotAllowed, "%s is there already: nothing is written over", c.To)
+		return exit.Errorf(exit.NotAllowed, "%s is there already: nothing is written over", c.To)
 	}
 	tmp, err := os.MkdirTemp(filepath.Dir(filepath.Clean(c.To)), filepath.Base(c.To)+".partial-")
 	if err != nil {
@@ -71,7 +72,7 @@ func (c *accountExportCmd) Run(e *env) error {
 		return err
 	}
 	if x.lost > 0 {
-		return codedf(exitPartly, "%d messages or keywords could not be written; see above", x.lost)
+		return exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
 	}
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/account"
@@ -90,15 +91,15 @@ func (c *accountImportCmd) Run(e *env) error {
 	}
 	switch err = errors.Join(err, c.print(e.stdout, report), c.writeManifest(report)); {
 	case errors.Is(err, context.Canceled):
-		return codedf(exitTryAgain, "interrupted; run the same command again to continue")
+		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, migrate.ErrUnreachable):
-		return codedf(exitTryAgain, "%w; run the same command again to continue", err)
+		return exit.Errorf(exit.TryAgain, "%w; run the same command again to continue", err)
 	case err != nil || report.Clean():
 		return err
 	case report.Count(migrate.NewUIDs)+report.Count(migrate.Note) == len(report.Findings):
-		return codedf(exitPartly, "nothing is missing, but some messages have new UIDs; see above")
+		return exit.Errorf(exit.Partly, "nothing is missing, but some messages have new UIDs; see above")
 	}
-	return codedf(exitPartly, "the account differs from the source; see above")
+	return exit.Errorf(exit.Partly, "the account differs from the source; see above")
 }
 
 // maxCheckLines keeps the report of --check short.
@@ -145,7 +146,7 @@ func (c *accountImportCmd) writeManifest(r *migrate.Report) error {
 		return nil
 	}
 	if st, err := os.Lstat(c.Manifest); err == nil && !st.Mode().IsRegular() {
-		return codedf(exitUsage, "--manifest: %s is not a regular file", c.Manifest)
+		return exit.Errorf(exit.Usage, "--manifest: %s is not a regular file", c.Manifest)
 	}
 	var m manifest
 	tmp := c.Manifest + "." + rand.Text()
@@ -173,10 +174,10 @@ func (c *accountImportCmd) source(e *env) (src migrate.Source, err error) {
 	case c.MH != "" || c.Cyrus != "":
 		src, err = spool.Open(e.ctx, cmp.Or(c.MH, c.Cyrus))
 	default:
-		return nil, codedf(exitUsage, "name a source: --imap, --maildir, --mbox, --mh, --cyrus or --sieve")
+		return nil, exit.Errorf(exit.Usage, "name a source: --imap, --maildir, --mbox, --mh, --cyrus or --sieve")
 	}
 	if err != nil {
-		return nil, coded(exitData, err)
+		return nil, exit.With(exit.Data, err)
 	}
 	return src, nil
 }
@@ -198,7 +199,7 @@ func (c *accountImportCmd) openMaildir(ctx context.Context) (migrate.Source, err
 
 func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
 	if c.TLS == string(remote.None) && !loopback(c.IMAP) && !slices.Contains(c.AcceptRisk, riskClear) {
-		return nil, codedf(exitNotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
+		return nil, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
 	}
 	cfg := remote.Config{Address: c.IMAP, User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
 	if cfg.User == "" {
@@ -207,11 +208,11 @@ func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
 	if c.CAFile != "" {
 		pem, err := os.ReadFile(c.CAFile)
 		if err != nil {
-			return nil, coded(exitData, err)
+			return nil, exit.With(exit.Data, err)
 		}
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(pem) {
-			return nil, codedf(exitData, "%s holds no certificate", c.CAFile)
+			return nil, exit.Errorf(exit.Data, "%s holds no certificate", c.CAFile)
 		}
 		cfg.Certificates = &tls.Config{RootCAs: pool}
 	}
@@ -224,9 +225,9 @@ func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
 	var login remote.LoginError
 	switch {
 	case errors.As(err, &login):
-		return nil, coded(exitNotAllowed, login)
+		return nil, exit.With(exit.NotAllowed, login)
 	case err != nil:
-		return nil, coded(exitUnavailable, err)
+		return nil, exit.With(exit.Unavailable, err)
 	}
 	return s, nil
 }
@@ -244,11 +245,11 @@ func loopback(address string) bool {
 func openSecret(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, coded(exitData, err)
+		return nil, exit.With(exit.Data, err)
 	}
 	st, err := f.Stat()
 	if err == nil && st.Mode().Perm()&0o077 != 0 {
-		err = codedf(exitNotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
+		err = exit.Errorf(exit.NotAllowed, "%s holds passwords and others may read it: chmod 600 it", path)
 	}
 	if err != nil {
 		f.Close()

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -67,7 +68,7 @@ func (c *accountUnlockCmd) Run(e *env) error {
 
 // lockedOut returns the error for a password reset that would leave the mail unreadable.
 func lockedOut(address string) error {
-	return codedf(exitNotAllowed, `the mail of %[1]s is locked: a new password needs the former one or the recovery code (--former-file).
+	return exit.Errorf(exit.NotAllowed, `the mail of %[1]s is locked: a new password needs the former one or the recovery code (--former-file).
 Without either, the mail cannot be recovered. To start over with an empty account:
   altmail account close %[1]s
   altmail account add %[1]s`, address)

@@ -10,6 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
@@ -70,9 +71,9 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 	}
 	switch {
 	case bad > 0:
-		return codedf(exitPartly, "%d lines could not be imported; see above", bad)
+		return exit.Errorf(exit.Partly, "%d lines could not be imported; see above", bad)
 	case kept > 0:
-		return codedf(exitPartly, "%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
+		return exit.Errorf(exit.Partly, "%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
 	}
 	return nil
 }
@@ -88,7 +89,7 @@ func (c *accountImportPasswdCmd) read(e *env) (users []passwdLine, bad int, err 
 	for n := 1; sc.Scan(); n++ {
 		u, err := c.line(n, sc.Text())
 		if errors.Is(err, passwd.ErrCleartext) {
-			return nil, 0, codedf(exitNotAllowed, "%s:%d: %w (--accept-risk=%s to hash and import it)", c.File, n, err, riskPlain)
+			return nil, 0, exit.Errorf(exit.NotAllowed, "%s:%d: %w (--accept-risk=%s to hash and import it)", c.File, n, err, riskPlain)
 		}
 		if err != nil {
 			fmt.Fprintf(e.stderr, "%s:%d: %v\n", c.File, n, err)
@@ -100,7 +101,7 @@ func (c *accountImportPasswdCmd) read(e *env) (users []passwdLine, bad int, err 
 		}
 	}
 	if err := sc.Err(); err != nil {
-		return nil, 0, coded(exitData, fmt.Errorf("%s: %w", c.File, err))
+		return nil, 0, exit.With(exit.Data, fmt.Errorf("%s: %w", c.File, err))
 	}
 	return users, bad, nil
 }
@@ -178,7 +179,7 @@ func readHash(e *env, file string) (string, error) {
 	}
 	check, err := passwd.ParseDovecot(string(field), "")
 	if err != nil {
-		return "", coded(exitData, err)
+		return "", exit.With(exit.Data, err)
 	}
 	return check.Encode(), nil
 }

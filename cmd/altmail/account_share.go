@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -24,7 +25,7 @@ var rightLetters = regexp.MustCompile(`^lr?s?w?i?p?k?x?t?e?(a?c?d?|c?d?a)$`)
 
 func (c *accountShareCmd) Run(e *env) error {
 	if c.User == "" && (c.Mailbox != "" || c.Rights != "read") {
-		return codedf(exitUsage, "name a mailbox and a user: altmail account share OWNER MAILBOX USER")
+		return exit.Errorf(exit.Usage, "name a mailbox and a user: altmail account share OWNER MAILBOX USER")
 	}
 	if c.User == "" {
 		return c.list(e)
@@ -36,7 +37,7 @@ func (c *accountShareCmd) Run(e *env) error {
 	rights, ok := namedRights[c.Rights]
 	if !ok {
 		if !rightLetters.MatchString(c.Rights) {
-			return codedf(exitData, "--rights must be read, write, none, or letters in the order lrswipkxtea, beginning with l")
+			return exit.Errorf(exit.Data, "--rights must be read, write, none, or letters in the order lrswipkxtea, beginning with l")
 		}
 		rights = c.Rights
 	}

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -116,12 +117,12 @@ var standings = map[string]struct {
 	code int
 	text string
 }{
-	"":        {exitDone, ""},
-	"holds":   {exitDone, "nothing up to the given head was changed"},
-	"differs": {exitFailed, "the log does not match the given head: records were changed"},
-	"ends":    {exitFailed, "the log ends before the given head: records are gone"},
-	"lost":    {exitPartly, "the cluster was recovered or restored to a time before the given head, which is lost"},
-	"dropped": {exitPartly, "the given head is older than all kept records; use a newer one"},
+	"":        {exit.Done, ""},
+	"holds":   {exit.Done, "nothing up to the given head was changed"},
+	"differs": {exit.Failed, "the log does not match the given head: records were changed"},
+	"ends":    {exit.Failed, "the log ends before the given head: records are gone"},
+	"lost":    {exit.Partly, "the cluster was recovered or restored to a time before the given head, which is lost"},
+	"dropped": {exit.Partly, "the given head is older than all kept records; use a newer one"},
 }
 
 func (c *auditVerifyCmd) Run(e *env) error {
@@ -149,11 +150,11 @@ func (c *auditVerifyCmd) Run(e *env) error {
 	case err != nil:
 		return err
 	case !r.Whole:
-		return codedf(exitFailed, "the audit log was changed or is damaged")
-	case st.code != exitDone:
-		return codedf(st.code, "%s", st.text)
+		return exit.Errorf(exit.Failed, "the audit log was changed or is damaged")
+	case st.code != exit.Done:
+		return exit.Errorf(st.code, "%s", st.text)
 	case silent > 0:
-		return codedf(exitPartly, "%d of %d nodes did not answer", silent, len(r.Copies))
+		return exit.Errorf(exit.Partly, "%d of %d nodes did not answer", silent, len(r.Copies))
 	}
 	return nil
 }
@@ -167,7 +168,7 @@ func printVerified(e *env, r *adminpb.VerifyAuditResponse) error {
 			fmt.Fprintf(e.stdout, "! node %s does not answer\n", n.Node)
 		}
 	}
-	if st := standings[r.Standing]; st.text != "" && st.code == exitDone {
+	if st := standings[r.Standing]; st.text != "" && st.code == exit.Done {
 		fmt.Fprintln(e.stdout, st.text)
 	}
 	fmt.Fprintf(e.stdout, "%d records of the last %d days", r.Records, r.Days)

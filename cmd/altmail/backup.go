@@ -15,11 +15,11 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/bucket"
@@ -64,7 +64,7 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	// must not be replaced.
 	f, err := os.OpenFile(c.Out, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return coded(exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	kept := false
 	defer func() {
@@ -105,7 +105,7 @@ func ageRecipients(to []string, file string) ([]string, error) {
 	if file != "" {
 		b, err := os.ReadFile(file)
 		if err != nil {
-			return nil, coded(exitUsage, err)
+			return nil, exit.With(exit.Usage, err)
 		}
 		for l := range strings.Lines(string(b)) {
 			if l = strings.TrimSpace(l); l != "" && !strings.HasPrefix(l, "#") {
@@ -114,7 +114,7 @@ func ageRecipients(to []string, file string) ([]string, error) {
 		}
 	}
 	if _, err := grant.Recipients(to); err != nil {
-		return nil, coded(exitUsage, err)
+		return nil, exit.With(exit.Usage, err)
 	}
 	return to, nil
 }
@@ -169,25 +169,25 @@ type repoFlag struct {
 func (f repoFlag) storage(context.Context) (repo.Storage, error) {
 	if bucket.Is(f.Repo) {
 		if f.S3Keys == "" {
-			return nil, codedf(exitUsage, "a bucket needs --s3-keys")
+			return nil, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
 		}
 		b, err := os.ReadFile(f.S3Keys)
 		if err != nil {
-			return nil, coded(exitUsage, err)
+			return nil, exit.With(exit.Usage, err)
 		}
 		keys, err := bucket.ParseKeys(b)
 		if err != nil {
-			return nil, coded(exitData, fmt.Errorf("%s: %w", f.S3Keys, err))
+			return nil, exit.With(exit.Data, fmt.Errorf("%s: %w", f.S3Keys, err))
 		}
 		st, err := bucket.New(f.Repo, keys)
 		if err != nil {
-			return nil, coded(exitUsage, err)
+			return nil, exit.With(exit.Usage, err)
 		}
 		return st, nil
 	}
 	path, err := filepath.Abs(f.Repo)
 	if err != nil {
-		return nil, coded(exitUsage, err)
+		return nil, exit.With(exit.Usage, err)
 	}
 	return repo.NewDir(vfs.Default, path), nil
 }
@@ -208,18 +208,18 @@ func repoError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, repo.ErrLocked):
-		return coded(exitTryAgain, err)
+		return exit.With(exit.TryAgain, err)
 	case errors.Is(err, repo.ErrExists), errors.Is(err, repo.ErrOther), errors.Is(err, grant.ErrRefused):
-		return coded(exitNotAllowed, err)
+		return exit.With(exit.NotAllowed, err)
 	case errors.Is(err, repo.ErrNoRepo), errors.Is(err, repo.ErrVersion), errors.Is(err, repo.ErrDamaged),
 		errors.Is(err, repo.ErrMissing), errors.Is(err, repo.ErrSignature):
-		return coded(exitData, err)
+		return exit.With(exit.Data, err)
 	case errors.Is(err, context.Canceled):
-		return codedf(exitTryAgain, "interrupted; run the same command again to continue")
+		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, pull.ErrIncomplete):
-		return coded(exitTryAgain, err)
+		return exit.With(exit.TryAgain, err)
 	case errors.Is(err, pull.ErrUnreachable), errors.Is(err, cluster.ErrUnavailable), errors.Is(err, wire.ErrStream):
-		return coded(exitUnavailable, err)
+		return exit.With(exit.Unavailable, err)
 	}
 	return err
 }
@@ -236,19 +236,19 @@ type backupPullCmd struct {
 func (c *backupPullCmd) Run(e *env) error {
 	b, err := os.ReadFile(c.Credential)
 	if err != nil {
-		return coded(exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	cred, err := grant.ParseCredential(b)
 	if err != nil {
-		return coded(exitData, fmt.Errorf("%s: %w", c.Credential, err))
+		return exit.With(exit.Data, fmt.Errorf("%s: %w", c.Credential, err))
 	}
 	ca, err := cred.Fingerprint()
 	if err != nil {
-		return coded(exitData, err)
+		return exit.With(exit.Data, err)
 	}
 	cert, err := cred.Certificate(time.Now())
 	if err != nil {
-		return coded(exitData, err)
+		return exit.With(exit.Data, err)
 	}
 	st, err := c.storage(e.ctx)
 	if err != nil {
@@ -349,7 +349,7 @@ func (c *backupListCmd) Run(e *env) error {
 		fmt.Fprintf(e.stderr, "! %s: %v\n", name, err)
 	}
 	if err == nil && len(bad) > 0 {
-		return codedf(exitPartly, "%d snapshots are unreadable; run altmail backup verify", len(bad))
+		return exit.Errorf(exit.Partly, "%d snapshots are unreadable; run altmail backup verify", len(bad))
 	}
 	return err
 }
@@ -364,7 +364,7 @@ type backupVerifyCmd struct {
 
 func (c *backupVerifyCmd) Run(e *env) (err error) {
 	if c.Repair && !c.ReadData {
-		return codedf(exitUsage, "--repair needs --read-data")
+		return exit.Errorf(exit.Usage, "--repair needs --read-data")
 	}
 	st, err := c.storage(e.ctx)
 	if err != nil {
@@ -409,7 +409,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		fmt.Fprintln(e.stderr, "removed the damaged data; run altmail backup pull to fetch what the cluster still has")
 	}
 	if len(v.Problems) > 0 || len(v.Hurt) > 0 {
-		return codedf(exitPartly, "the repository is damaged")
+		return exit.Errorf(exit.Partly, "the repository is damaged")
 	}
 	return nil
 }
@@ -446,7 +446,7 @@ func (d *duration) UnmarshalText(b []byte) error {
 
 func (c *backupPruneCmd) Run(e *env) (err error) {
 	if c.KeepDaily <= 0 && c.KeepWeekly <= 0 && c.KeepWithin <= 0 {
-		return codedf(exitUsage, "give at least one of --keep-daily, --keep-weekly and --keep-within")
+		return exit.Errorf(exit.Usage, "give at least one of --keep-daily, --keep-weekly and --keep-within")
 	}
 	st, err := c.storage(e.ctx)
 	if err != nil {

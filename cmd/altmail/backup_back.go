@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/mailstore"
@@ -91,7 +92,7 @@ func (c *restoreTarget) back(e *env, x *restore.Extract) error {
 	}
 	for _, f := range report.Findings {
 		if f.Kind == migrate.Missing && f.Message == "" {
-			return codedf(exitData, "could not restore %s: %s", box.Name, f.Reason)
+			return exit.Errorf(exit.Data, "could not restore %s: %s", box.Name, f.Reason)
 		}
 		if f.Kind == migrate.Different || f.Kind == migrate.NewUIDs {
 			fmt.Fprintln(e.stderr, f)

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // cuts is how many pulls TestPullCut ends before they are done; 50 by hand.
@@ -184,10 +185,10 @@ func TestPullCut(t *testing.T) {
 		wire.after(0, nil) // disarm the fault and wait for one in progress
 		wire.acts.Wait()
 		code := cmd.ProcessState.ExitCode()
-		if want := []int{exitDone, exitUnavailable, exitTryAgain}; !slices.Contains(want, code) && (way != "puller" || code != -1) {
+		if want := []int{exit.Done, exit.Unavailable, exit.TryAgain}; !slices.Contains(want, code) && (way != "puller" || code != -1) {
 			t.Errorf("cut %d, of the %s: exit code %d", i, way, code)
 		}
-		if code == exitDone {
+		if code == exit.Done {
 			due = 0
 		} else {
 			ended[way]++

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 )
@@ -25,13 +26,13 @@ type restoreTarget struct {
 func (c *restoreTarget) store(e *env, x *restore.Extract) error {
 	if !c.Back {
 		err := c.messages(e, x)
-		if err != nil && exitCode(err) != exitPartly {
+		if err != nil && exit.Code(err) != exit.Partly {
 			return err
 		}
 		return errors.Join(err, c.scripts(e, x))
 	}
 	if x.Mailbox == nil || c.To != "" || c.Into != "" {
-		return codedf(exitUsage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --to or --into")
+		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --to or --into")
 	}
 	return c.back(e, x)
 }
@@ -63,7 +64,7 @@ func (c *backupRestoreCmd) account(e *env, src *restore.Source) (err error) {
 	if c.Mailbox != "" {
 		b, err := acc.Mailbox(c.Mailbox)
 		if errors.Is(err, mailstore.ErrNoMailbox) {
-			return codedf(exitData, "the account has no mailbox %q in this snapshot; try another --snapshot", c.Mailbox)
+			return exit.Errorf(exit.Data, "the account has no mailbox %q in this snapshot; try another --snapshot", c.Mailbox)
 		} else if err != nil {
 			return repoError(err)
 		}
@@ -78,7 +79,7 @@ func (c *backupRestoreCmd) account(e *env, src *restore.Source) (err error) {
 			return repoError(err)
 		}
 		if !found {
-			return codedf(exitData, "the mailbox has no message with UID %d in this snapshot; try another --snapshot", c.UID)
+			return exit.Errorf(exit.Data, "the mailbox has no message with UID %d in this snapshot; try another --snapshot", c.UID)
 		}
 	}
 	if c.Out != "" {
@@ -91,7 +92,7 @@ func (c *backupRestoreCmd) account(e *env, src *restore.Source) (err error) {
 func writeExtract(e *env, x *restore.Extract, path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
-		return coded(exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	key, written, lost, err := x.Seal(f)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
@@ -112,7 +113,7 @@ type backupLoadCmd struct {
 func (c *backupLoadCmd) Run(e *env) error {
 	f, err := os.Open(c.File)
 	if err != nil {
-		return coded(exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	defer f.Close()
 	key, err := readSecret(e, c.PasswordFile, "Key printed by backup restore --out: ")
@@ -121,9 +122,9 @@ func (c *backupLoadCmd) Run(e *env) error {
 	}
 	x, err := restore.OpenExtract(f, strings.TrimSpace(string(key)))
 	if errors.Is(err, restore.ErrExtractKey) {
-		return coded(exitNotAllowed, err)
+		return exit.With(exit.NotAllowed, err)
 	} else if err != nil {
-		return coded(exitData, err)
+		return exit.With(exit.Data, err)
 	}
 	return c.store(e, x)
 }
@@ -134,5 +135,5 @@ func lostMessages(n int) error {
 	if n == 0 {
 		return nil
 	}
-	return codedf(exitPartly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", messageCount(n))
+	return exit.Errorf(exit.Partly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", messageCount(n))
 }

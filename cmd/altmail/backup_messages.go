@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -25,7 +26,7 @@ func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir stri
 	acc, err := r.Account(e.ctx, c.Account)
 	switch {
 	case errors.Is(err, mailstore.ErrNoAddress), errors.Is(err, mailstore.ErrNoAccount):
-		err = codedf(exitNoAccount, "no account has the address %s in this snapshot; try another --snapshot", c.Account)
+		err = exit.Errorf(exit.NoAccount, "no account has the address %s in this snapshot; try another --snapshot", c.Account)
 	case err != nil:
 		err = repoError(err)
 	case acc.Locked():
@@ -42,11 +43,11 @@ func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir stri
 func (c *backupRestoreCmd) unlocked(e *env, r *restore.Reader, acc *lookup.Account) (*lookup.Account, error) {
 	secret, err := readSecret(e, c.PasswordFile, "The mail of "+c.Account+" was locked. Password at the time of the backup, or recovery code: ")
 	if err != nil {
-		return nil, codedf(exitNotAllowed, "the mail of %s was locked; give its password with --password-file: %w", c.Account, err)
+		return nil, exit.Errorf(exit.NotAllowed, "the mail of %s was locked; give its password with --password-file: %w", c.Account, err)
 	}
 	acc, err = r.Unlock(acc, secret)
 	if errors.Is(err, mailstore.ErrNotPermitted) {
-		err = coded(exitNotAllowed, err)
+		err = exit.With(exit.NotAllowed, err)
 	}
 	return acc, err
 }

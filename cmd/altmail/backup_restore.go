@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -38,13 +39,13 @@ type backupRestoreCmd struct {
 func (c *backupRestoreCmd) Run(e *env) (err error) {
 	switch {
 	case c.Account == "" && (c.Mailbox != "" || c.To != "" || c.Into != ""), c.Mailbox == "" && c.UID != 0:
-		return codedf(exitUsage, "--mailbox, --to and --into need --account; --uid needs --mailbox")
+		return exit.Errorf(exit.Usage, "--mailbox, --to and --into need --account; --uid needs --mailbox")
 	}
 	if c.Back && (c.Mailbox == "" || c.UID != 0 || c.To != "" || c.Into != "") {
-		return codedf(exitUsage, "--back needs --account and --mailbox, and cannot be used with --uid, --to or --into")
+		return exit.Errorf(exit.Usage, "--back needs --account and --mailbox, and cannot be used with --uid, --to or --into")
 	}
 	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
-		return codedf(exitUsage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
+		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
 	}
 	src, err := c.source(e)
 	if err != nil {
@@ -55,7 +56,7 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 		fmt.Fprintf(e.stderr, "! could not mark the snapshot as in use; do not prune until the restore has finished: %v\n", rerr)
 	} else {
 		defer func() {
-			if err == nil || c.Account != "" || exitCode(err) == exitPartly { // otherwise rerunning the command resumes
+			if err == nil || c.Account != "" || exit.Code(err) == exit.Partly { // otherwise rerunning the command resumes
 				err = errors.Join(err, done())
 			}
 		}()
@@ -76,7 +77,7 @@ func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
 	if c.CA != "" {
 		b, err := hex.DecodeString(c.CA)
 		if err != nil || len(b) != len(ca) {
-			return nil, codedf(exitUsage, "--ca must be 64 hexadecimal digits")
+			return nil, exit.Errorf(exit.Usage, "--ca must be 64 hexadecimal digits")
 		}
 		copy(ca[:], b)
 	}
@@ -97,7 +98,7 @@ func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
 	}
 	switch {
 	case errors.Is(err, restore.ErrIdentity), errors.Is(err, restore.ErrForeign):
-		return nil, coded(exitNotAllowed, err)
+		return nil, exit.With(exit.NotAllowed, err)
 	case err != nil:
 		return nil, repoError(err)
 	}
@@ -107,7 +108,7 @@ func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
 	}
 	for _, g := range groups {
 		if g.Level > server.FeatureLevel {
-			return nil, coded(exitData, restore.ErrLater)
+			return nil, exit.With(exit.Data, restore.ErrLater)
 		}
 	}
 	return src, nil
@@ -121,11 +122,11 @@ func (c *backupRestoreCmd) find(ctx context.Context, r *repo.Repo) (snap, next *
 		return snap, nil, at, repoError(err)
 	}
 	if c.Snapshot != "latest" {
-		return nil, nil, at, codedf(exitUsage, "use either --at or --snapshot")
+		return nil, nil, at, exit.Errorf(exit.Usage, "use either --at or --snapshot")
 	}
 	at, ok := repo.ParseTime(c.At)
 	if !ok {
-		return nil, nil, at, codedf(exitUsage, "--at: %q is not a time such as 2026-12-18T14:02:59", c.At)
+		return nil, nil, at, exit.Errorf(exit.Usage, "--at: %q is not a time such as 2026-12-18T14:02:59", c.At)
 	}
 	snap, next, err = r.At(ctx, at)
 	return snap, next, at, repoError(err)
@@ -215,7 +216,7 @@ func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
 	tellHold(e, c.Open)
 	if done.Lost > 0 {
-		return codedf(exitPartly, "%d bodies are lost: the repository is damaged", done.Lost)
+		return exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
 	return nil
 }
@@ -228,7 +229,7 @@ func beginRestore(cfg *config.Config, p restorePlan) error {
 	case errors.Is(err, os.ErrNotExist):
 		for _, name := range []string{"keyring", "state", "groups", "bodies", "journal"} {
 			if _, err := os.Stat(filepath.Join(cfg.DataDir, name)); err == nil {
-				return codedf(exitNotAllowed, "%s is not empty (%s); restore into an empty data directory", cfg.DataDir, name)
+				return exit.Errorf(exit.NotAllowed, "%s is not empty (%s); restore into an empty data directory", cfg.DataDir, name)
 			}
 		}
 		if b, err = json.Marshal(p); err != nil {
@@ -240,7 +241,7 @@ func beginRestore(cfg *config.Config, p restorePlan) error {
 	}
 	var old restorePlan
 	if err := json.Unmarshal(b, &old); err != nil || old != p {
-		return codedf(exitNotAllowed, "a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory", old.Snapshot, cfg.DataDir)
+		return exit.Errorf(exit.NotAllowed, "a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory", old.Snapshot, cfg.DataDir)
 	}
 	return nil
 }

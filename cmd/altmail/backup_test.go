@@ -30,6 +30,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
 
@@ -103,7 +104,7 @@ func (o *outside) run(args ...string) (string, int) {
 func (o *outside) ok(args ...string) string {
 	o.t.Helper()
 	out, code := o.run(args...)
-	if code != exitDone {
+	if code != exit.Done {
 		o.t.Fatalf("altmail %s: exit code %d: %s", strings.Join(args, " "), code, out)
 	}
 	return out
@@ -247,7 +248,7 @@ func (o *outside) restored(name string, args ...string) *demo {
 	restore := append([]string{"backup", "restore", "--config", first.Config, "--repo", o.repo, "--identity", o.id}, args...)
 	o.killRestores(restore, first)
 	o.t.Log(o.ok(restore...))
-	if _, code := o.run(restore...); code != exitNotAllowed {
+	if _, code := o.run(restore...); code != exit.NotAllowed {
 		o.t.Errorf("restoring over what was restored: exit code %d", code)
 	}
 	for i, n := range d.info.Nodes {
@@ -294,7 +295,7 @@ func TestBackup(t *testing.T) {
 
 	o.putScript(d, "main", "keep;")
 	cred := o.grant(d, "outside")
-	if _, code := o.run("backup", "grant", "outside", "--config", d.info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exitData {
+	if _, code := o.run("backup", "grant", "outside", "--config", d.info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exit.Data {
 		t.Errorf("a second grant of that name: exit code %d", code)
 	}
 	if _, err := os.Stat(filepath.Join(o.dir, "second")); !errors.Is(err, fs.ErrNotExist) {
@@ -354,7 +355,7 @@ func TestBackup(t *testing.T) {
 	}
 	// The old credential is of the lost cluster; a new one goes on in the same
 	// repository.
-	if _, code := o.run("backup", "pull", "--credential", cred, "--repo", o.repo); code == exitDone {
+	if _, code := o.run("backup", "pull", "--credential", cred, "--repo", o.repo); code == exit.Done {
 		t.Error("the credential of the lost cluster pulled")
 	}
 	cred = o.grant(r, "again")
@@ -381,11 +382,11 @@ func (o *outside) messages(d *demo, before map[string]string) {
 		code int
 		args []string
 	}{
-		{"over messages", exitNotAllowed, args("--mailbox", "Kept", "--into", "Old")},
-		{"a mailbox that was not", exitData, args("--mailbox", "Never")},
-		{"a message that was not", exitData, args("--mailbox", "INBOX", "--uid", "3")},
-		{"a UID without a mailbox", exitUsage, args("--uid", "3")},
-		{"nobody", exitNoAccount, append(args()[:len(args())-1], "nobody@altmail.example")},
+		{"over messages", exit.NotAllowed, args("--mailbox", "Kept", "--into", "Old")},
+		{"a mailbox that was not", exit.Data, args("--mailbox", "Never")},
+		{"a message that was not", exit.Data, args("--mailbox", "INBOX", "--uid", "3")},
+		{"a UID without a mailbox", exit.Usage, args("--uid", "3")},
+		{"nobody", exit.NoAccount, append(args()[:len(args())-1], "nobody@altmail.example")},
 	} {
 		if _, code := o.run(c.args...); code != c.code {
 			o.t.Errorf("%s: exit code %d, want %d", c.what, code, c.code)
@@ -410,7 +411,7 @@ func (o *outside) messages(d *demo, before map[string]string) {
 	o.ok(args("--mailbox", "Kept", "--into", "Old", "--accept-risk", "duplicate-messages")...)
 
 	// A deleted mailbox comes back as it was.
-	if _, code := o.run(args("--mailbox", "Kept", "--back")...); code != exitNotAllowed {
+	if _, code := o.run(args("--mailbox", "Kept", "--back")...); code != exit.NotAllowed {
 		o.t.Errorf("back over what is there: exit code %d", code)
 	}
 	c := o.imap(d.info.Nodes[0], acc)
@@ -466,7 +467,7 @@ func (o *outside) emptied(d *demo, cred string) {
 		o.t.Errorf("%d messages came back of %d", got, had)
 	}
 	if _, code := o.run("backup", "restore", "--config", d.info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
-		"--account", acc.Address, "--at", "2100-01-01T00:00"); code != exitData {
+		"--account", acc.Address, "--at", "2100-01-01T00:00"); code != exit.Data {
 		o.t.Errorf("as of a time to come: exit code %d", code)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // An operator who has shares of an earlier version learns where to read on.
@@ -16,10 +18,10 @@ func TestLeftoverShare(t *testing.T) {
 		t.Fatal(err)
 	}
 	for args, want := range map[string]int{
-		"key shares --out shares":                    exitUsage,
-		"key unlock --share " + file:                 exitUsage,
-		"backup restore --repo . --share " + file:    exitUsage,
-		"backup restore --repo . --identity " + file: exitData,
+		"key shares --out shares":                    exit.Usage,
+		"key unlock --share " + file:                 exit.Usage,
+		"backup restore --repo . --share " + file:    exit.Usage,
+		"backup restore --repo . --identity " + file: exit.Data,
 	} {
 		var said strings.Builder
 		if code := run(t.Context(), strings.Fields(args), strings.NewReader(""), io.Discard, &said); code != want || !strings.Contains(said.String(), sharesRemoved) {
@@ -44,20 +46,20 @@ func TestBackupUsage(t *testing.T) {
 		args string
 		code int
 	}{
-		{"backup list --repo " + other, exitData},
-		{"backup verify --repo " + other, exitData},
-		{"backup verify --repair --repo " + other, exitUsage},
-		{"backup prune --repo " + other, exitUsage},
-		{"backup prune --keep-within soon --repo " + other, exitUsage},
-		{"backup list --repo s3://host/bucket", exitUsage},
-		{"backup list --repo s3://host --s3-keys " + bad, exitData},
-		{"backup pull --repo " + other + " --credential " + bad, exitData},
-		{"backup pull --repo " + other + " --credential " + filepath.Join(dir, "none"), exitUsage},
-		{"backup restore --repo " + other + " --identity " + bad, exitData},
-		{"backup restore --repo " + other + " --identity " + bad + " --uid 3", exitUsage},
-		{"backup restore --repo " + other + " --identity " + bad + " --out " + bad, exitUsage},
-		{"backup load " + bad + " --password-file " + bad, exitNotAllowed},
-		{"backup grant x --out " + filepath.Join(dir, "out"), exitUsage},
+		{"backup list --repo " + other, exit.Data},
+		{"backup verify --repo " + other, exit.Data},
+		{"backup verify --repair --repo " + other, exit.Usage},
+		{"backup prune --repo " + other, exit.Usage},
+		{"backup prune --keep-within soon --repo " + other, exit.Usage},
+		{"backup list --repo s3://host/bucket", exit.Usage},
+		{"backup list --repo s3://host --s3-keys " + bad, exit.Data},
+		{"backup pull --repo " + other + " --credential " + bad, exit.Data},
+		{"backup pull --repo " + other + " --credential " + filepath.Join(dir, "none"), exit.Usage},
+		{"backup restore --repo " + other + " --identity " + bad, exit.Data},
+		{"backup restore --repo " + other + " --identity " + bad + " --uid 3", exit.Usage},
+		{"backup restore --repo " + other + " --identity " + bad + " --out " + bad, exit.Usage},
+		{"backup load " + bad + " --password-file " + bad, exit.NotAllowed},
+		{"backup grant x --out " + filepath.Join(dir, "out"), exit.Usage},
 	} {
 		if got := run(t.Context(), strings.Fields(c.args), strings.NewReader(""), io.Discard, io.Discard); got != c.code {
 			t.Errorf("%s: exit code %d, want %d", c.args, got, c.code)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -35,7 +36,7 @@ func (c *checkCmd) Run(e *env) error {
 			return err
 		}
 	} else if c.Erased || c.Repair {
-		return codedf(exitUnavailable, "the node is not running; start it to use --erased or --repair")
+		return exit.Errorf(exit.Unavailable, "the node is not running; start it to use --erased or --repair")
 	} else if r, err = checkOffline(e, cfg, c.Bodies); err != nil {
 		return err
 	}
@@ -59,10 +60,10 @@ func (c *checkCmd) Run(e *env) error {
 		return err
 	}
 	if l := late(r.Dead); len(l) > 0 {
-		return codedf(exitFailed, "deleted data has been on this disk for too long: %s", strings.Join(l, ", "))
+		return exit.Errorf(exit.Failed, "deleted data has been on this disk for too long: %s", strings.Join(l, ", "))
 	}
 	if len(r.Problems) > 0 {
-		return codedf(exitFailed, "the stores are not consistent; run altmail check --repair on the running node")
+		return exit.Errorf(exit.Failed, "the stores are not consistent; run altmail check --repair on the running node")
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
 
@@ -32,7 +33,7 @@ func loadConfig(path string) (*config.Config, error) {
 		err = fmt.Errorf("%w; name the file with --config, or create it with altmail config sample", err)
 	}
 	if err != nil {
-		return nil, coded(exitConfig, err)
+		return nil, exit.With(exit.Config, err)
 	}
 	return c, nil
 }
@@ -49,11 +50,11 @@ func (f configFlag) dial() (adminpbconnect.AdminClient, error) {
 func dialSocket(path string) (adminpbconnect.AdminClient, error) {
 	switch err := unix.Access(path, unix.W_OK); {
 	case errors.Is(err, os.ErrNotExist):
-		return nil, codedf(exitUnavailable, "the node is not running (no %s)", path)
+		return nil, exit.Errorf(exit.Unavailable, "the node is not running (no %s)", path)
 	case errors.Is(err, os.ErrPermission):
-		return nil, codedf(exitNotAllowed, "only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
+		return nil, exit.Errorf(exit.NotAllowed, "only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
 	case err != nil:
-		return nil, codedf(exitUnavailable, "%s: %w", path, err)
+		return nil, exit.Errorf(exit.Unavailable, "%s: %w", path, err)
 	}
 	hc := &http.Client{Transport: &http.Transport{
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -111,7 +112,7 @@ func readPassword(e *env, file string) ([]byte, error) {
 		if file != "-" {
 			f, err := os.Open(file)
 			if err != nil {
-				return nil, coded(exitData, err)
+				return nil, exit.With(exit.Data, err)
 			}
 			defer f.Close()
 			r = f
@@ -131,7 +132,7 @@ func readPassword(e *env, file string) ([]byte, error) {
 		return nil, err
 	}
 	if !bytes.Equal(one, two) {
-		return nil, codedf(exitData, "the two passwords differ")
+		return nil, exit.Errorf(exit.Data, "the two passwords differ")
 	}
 	return checkPassword(one)
 }
@@ -155,7 +156,7 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 		line, err = firstLine(f)
 	}
 	if err == nil && len(line) == 0 {
-		err = codedf(exitData, "the password is empty")
+		err = exit.Errorf(exit.Data, "the password is empty")
 	}
 	return line, err
 }
@@ -164,7 +165,7 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 func ask(e *env, prompt string) ([]byte, error) {
 	f, ok := e.stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
-		return nil, codedf(exitUsage, "no terminal to ask for the password on: use --password-file (- is standard input)")
+		return nil, exit.Errorf(exit.Usage, "no terminal to ask for the password on: use --password-file (- is standard input)")
 	}
 	fmt.Fprint(e.stderr, prompt)
 	line, err := term.ReadPassword(int(f.Fd()))
@@ -184,7 +185,7 @@ func firstLine(r io.Reader) ([]byte, error) {
 
 func checkPassword(p []byte) ([]byte, error) {
 	if len(p) < 8 || len(p) > 1024 {
-		return nil, codedf(exitData, "a password has 8 to 1024 bytes")
+		return nil, exit.Errorf(exit.Data, "a password has 8 to 1024 bytes")
 	}
 	return p, nil
 }

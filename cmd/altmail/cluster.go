@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
@@ -76,7 +77,7 @@ func (c *clusterJoinCmd) Run(e *env) error {
 	}
 	tok, err := pki.ParseToken(text)
 	if err != nil {
-		return codedf(exitData, "--token-file %s: %w", c.TokenFile, err)
+		return exit.Errorf(exit.Data, "--token-file %s: %w", c.TokenFile, err)
 	}
 	cfg, ring, err := newKeyring(e, c.Config, false)
 	if err != nil {
@@ -86,11 +87,11 @@ func (c *clusterJoinCmd) Run(e *env) error {
 	id, err := member.Join(e.ctx, ring, tok, cfg.Name, cfg.Cluster.AdvertiseAddr(), server.FeatureLevel)
 	switch {
 	case errors.Is(err, member.ErrNoToken):
-		return codedf(exitNotAllowed, "the token was used already or has expired. Create another on a running node: altmail cluster token")
+		return exit.Errorf(exit.NotAllowed, "the token was used already or has expired. Create another on a running node: altmail cluster token")
 	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
-		return codedf(exitConfig, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
+		return exit.Errorf(exit.Config, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
 	case err != nil:
-		return coded(exitUnavailable, err)
+		return exit.With(exit.Unavailable, err)
 	}
 	fmt.Fprintf(e.stdout, "node %s (%s) is a member of cluster %s\n", cfg.Name, id.Node, id.Cluster)
 	fmt.Fprintf(e.stderr, "Now start it: %s\nIt then copies all data; altmail cluster status shows the progress.\n", c.startCommand())
@@ -106,7 +107,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 		return nil, nil, err
 	}
 	if cfg.Key.Source == config.SourcePeers {
-		return nil, nil, codedf(exitConfig, "a new node begins with a key of its own: key.source = \"file\" first, and altmail key source peers when it runs")
+		return nil, nil, exit.Errorf(exit.Config, "a new node begins with a key of its own: key.source = \"file\" first, and altmail key source peers when it runs")
 	}
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return nil, nil, err
@@ -116,7 +117,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	}
 	var occupied error
 	if !restoring {
-		occupied = server.CheckNoStores(cfg, exitNotAllowed)
+		occupied = server.CheckNoStores(cfg, exit.NotAllowed)
 	}
 	_, none := os.Stat(cfg.KeyringPath())
 	if none != nil && occupied != nil {
@@ -147,7 +148,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	if _, is, err := member.LoadLocal(ring); err != nil || is {
 		ring.Close()
 		if err == nil {
-			err = codedf(exitNotAllowed, "%s belongs to a node of a cluster already", cfg.DataDir)
+			err = exit.Errorf(exit.NotAllowed, "%s belongs to a node of a cluster already", cfg.DataDir)
 		}
 		return nil, nil, err
 	}
@@ -167,7 +168,7 @@ func readToken(e *env, file string) (string, error) {
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return "", coded(exitData, err)
+			return "", exit.With(exit.Data, err)
 		}
 		defer f.Close()
 		r = f
@@ -184,7 +185,7 @@ type clusterTokenCmd struct {
 
 func (c *clusterTokenCmd) Run(e *env) error {
 	if c.TTL < time.Second || c.TTL > 8760*time.Hour {
-		return codedf(exitUsage, "--ttl: a token can be used for 1s to 8760h")
+		return exit.Errorf(exit.Usage, "--ttl: a token can be used for 1s to 8760h")
 	}
 	a, err := c.dial()
 	if err != nil {
@@ -218,20 +219,20 @@ func (c *clusterStatusCmd) fetch(e *env) (*adminpb.ClusterStatusResponse, error)
 	}
 	req, err := http.NewRequestWithContext(e.ctx, http.MethodGet, "http://"+c.HTTP+"/status", nil)
 	if err != nil {
-		return nil, codedf(exitUsage, "--http: %w", err)
+		return nil, exit.Errorf(exit.Usage, "--http: %w", err)
 	}
 	resp, err := (&http.Client{Timeout: 30 * time.Second}).Do(req)
 	if err != nil {
-		return nil, codedf(exitUnavailable, "%w; check that the node runs and that admin.http is set", err)
+		return nil, exit.Errorf(exit.Unavailable, "%w; check that the node runs and that admin.http is set", err)
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 4<<20))
 	if err != nil {
-		return nil, coded(exitUnavailable, err)
+		return nil, exit.With(exit.Unavailable, err)
 	}
 	r := &adminpb.ClusterStatusResponse{}
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(b, r); err != nil {
-		return nil, codedf(exitUnavailable, "%s did not send a status: %s: %.200q", c.HTTP, resp.Status, b)
+		return nil, exit.Errorf(exit.Unavailable, "%s did not send a status: %s: %.200q", c.HTTP, resp.Status, b)
 	}
 	return r, nil
 }
@@ -247,7 +248,7 @@ func (c *clusterStatusCmd) Run(e *env) error {
 		err = printStatus(e, r)
 	}
 	if err == nil && (!r.Healthy || len(r.Warnings) > 0) {
-		return codedf(exitPartly, "the cluster is degraded")
+		return exit.Errorf(exit.Partly, "the cluster is degraded")
 	}
 	return err
 }
@@ -509,7 +510,7 @@ func (c *clusterCompareCmd) Run(e *env) error {
 		err = table(e.stdout, []string{"GROUP", "INDEX", "AGREE", "DIFFER", "SILENT", "VOTERS ARE"}, rows)
 	}
 	if err == nil && !r.Equal {
-		return codedf(exitPartly, "the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")
+		return exit.Errorf(exit.Partly, "the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")
 	}
 	return err
 }

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -68,14 +69,14 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	ring := d.Ring
 	r := &server.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), Hold: hold(c.Open, "recover")}
 	if r.Was.Removed {
-		return codedf(exitNotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
+		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
 	if r.Plan, err = member.LoadPlan(ring); err != nil {
 		return err
 	}
 	if r.Plan != nil {
 		if c.Look {
-			return codedf(exitNotAllowed, "a recover is unfinished here: run the same command without --look to finish it")
+			return exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run the same command without --look to finish it")
 		}
 		fmt.Fprintf(e.stderr, "continuing the unfinished recover\n")
 		return c.carryOut(e, r)
@@ -128,17 +129,17 @@ func (c *clusterRecoverCmd) survivors(mine nodeHeld) ([]nodeHeld, error) {
 	for _, path := range c.Compare {
 		b, err := os.ReadFile(path)
 		if err != nil {
-			return nil, coded(exitUsage, err)
+			return nil, exit.With(exit.Usage, err)
 		}
 		var h nodeHeld
 		if err := json.Unmarshal(b, &h); err != nil || h.Node.IsZero() {
-			return nil, codedf(exitData, "%s is not what altmail cluster recover --look --json prints", path)
+			return nil, exit.Errorf(exit.Data, "%s is not what altmail cluster recover --look --json prints", path)
 		}
 		switch {
 		case h.Cluster != mine.Cluster:
-			return nil, codedf(exitData, "%s is from cluster %s, but this node belongs to %s", path, h.Cluster, mine.Cluster)
+			return nil, exit.Errorf(exit.Data, "%s is from cluster %s, but this node belongs to %s", path, h.Cluster, mine.Cluster)
 		case slices.ContainsFunc(all, func(o nodeHeld) bool { return o.Node == h.Node }):
-			return nil, codedf(exitData, "%s describes %s, which is already in the comparison", path, h.Name)
+			return nil, exit.Errorf(exit.Data, "%s describes %s, which is already in the comparison", path, h.Name)
 		}
 		all = append(all, h)
 	}
@@ -222,14 +223,14 @@ func printHeld(w io.Writer, all []nodeHeld) error {
 func (c *clusterRecoverCmd) allowed(e *env, was member.Identity, mine nodeHeld, all []nodeHeld) error {
 	for _, g := range mine.Groups {
 		if g.Index == 0 {
-			return codedf(exitNotAllowed, "this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
+			return exit.Errorf(exit.NotAllowed, "this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
 		}
 	}
 	if err := alone(e.ctx, was); err != nil {
 		return err
 	}
 	if at, first := best(all); first[at] > first[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
-		return codedf(exitNotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)", all[at].Name, riskOlderCopy)
+		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)", all[at].Name, riskOlderCopy)
 	}
 	oldest := mine.Groups[0].Heard
 	for _, g := range mine.Groups {
@@ -275,7 +276,7 @@ func (c *clusterRecoverCmd) allowed(e *env, was member.Identity, mine nodeHeld, 
 		return err
 	}
 	if strings.Join(strings.Fields(line), " ") != want {
-		return codedf(exitNotAllowed, "not confirmed: nothing was changed")
+		return exit.Errorf(exit.NotAllowed, "not confirmed: nothing was changed")
 	}
 	return nil
 }
@@ -307,9 +308,9 @@ func alone(ctx context.Context, was member.Identity) error {
 		n := was.Peers[i]
 		switch {
 		case id == was.Cluster:
-			return codedf(exitNotAllowed, "%s runs (%s): if it and this node are a majority, start this node and nothing is lost; if not, stop it and compare what both hold", n.Name, n.Address)
+			return exit.Errorf(exit.NotAllowed, "%s runs (%s): if it and this node are a majority, start this node and nothing is lost; if not, stop it and compare what both hold", n.Name, n.Address)
 		case id != "":
-			return codedf(exitNotAllowed, "%s (%s) now belongs to cluster %s, which replaced this node's cluster: wipe this data directory and join that one", n.Name, n.Address, id)
+			return exit.Errorf(exit.NotAllowed, "%s (%s) now belongs to cluster %s, which replaced this node's cluster: wipe this data directory and join that one", n.Name, n.Address, id)
 		}
 	}
 	return nil
@@ -330,7 +331,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *server.Recovery) error {
 		"Backups need a new grant.\n", c.startCommand())
 	tellHold(e, c.Open)
 	if sum.Lost > 0 {
-		return codedf(exitPartly, "%d bodies are lost; their messages are shown without content", sum.Lost)
+		return exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost)
 	}
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/smtp/junk"
@@ -45,7 +46,7 @@ func (c *configCheckCmd) Run(e *env) error {
 		}
 		p.checkFiles(c.Config)
 		if len(p.problems) > 0 {
-			return codedf(exitConfig, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(p.problems, "\n  "))
+			return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(p.problems, "\n  "))
 		}
 		scope = "checked as the user " + p.user
 	}
@@ -68,7 +69,7 @@ func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
 	if c.User != "" {
 		var err error
 		if u, err = user.Lookup(c.User); err != nil {
-			return "", codedf(exitUsage, "--user: %w", err)
+			return "", exit.Errorf(exit.Usage, "--user: %w", err)
 		}
 	} else if unit, err := user.Lookup("altmail"); err == nil && u.Uid == "0" && c.Config == defaultConfig {
 		u = unit // systemd creates the data directory for this user
@@ -89,7 +90,7 @@ func (c *configCheckCmd) becomeServiceUser(cfg *config.Config) (string, error) {
 		ids = append(ids, id)
 	}
 	if err := errors.Join(syscall.Setgroups(ids[1:]), syscall.Setgid(ids[1]), syscall.Setuid(ids[0])); err != nil {
-		return "", codedf(exitNotAllowed, "cannot check as the user %s; run this as root or as that user: %w", u.Username, err)
+		return "", exit.Errorf(exit.NotAllowed, "cannot check as the user %s; run this as root or as that user: %w", u.Username, err)
 	}
 	return u.Username, nil
 }
@@ -285,7 +286,7 @@ func (p *preflight) checkKey() {
 	cfg := p.cfg
 	isNode := unix.Access(cfg.KeyringPath(), unix.F_OK) == nil
 	if !isNode {
-		if err := server.CheckNoStores(cfg, exitConfig); err != nil {
+		if err := server.CheckNoStores(cfg, exit.Config); err != nil {
 			p.fail("data_dir: %v", err)
 			return
 		}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestConfigCheckAsServiceUser: root can read every file, so the check must not
@@ -35,7 +36,7 @@ func TestConfigCheckAsServiceUser(t *testing.T) {
 	// A process of its own, because the command gives up root.
 	cmd := exec.CommandContext(t.Context(), "altmail", "config", "check", "--config", file)
 	out, err := cmd.CombinedOutput()
-	if cmd.ProcessState.ExitCode() != exitConfig {
+	if cmd.ProcessState.ExitCode() != exit.Config {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for _, want := range []string{"key.pem: the user ", "no..such does not resolve", "is also in imap.listen", "outbound.ca_file", "password_file of a.example"} {

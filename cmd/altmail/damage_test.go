@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // flip changes one bit of a file, at the given eighth of its non-zero content.
@@ -165,7 +167,7 @@ func (o *outside) hurt(d *demo, n *demoNode, file string, running bool, eighth i
 			o.must(d.serve(n))
 		}
 		out, code := o.run("check", "--repair", "--bodies", "--config", n.Config)
-		if code == exitDone && d.waitHealthy(3, time.Second) == nil {
+		if code == exit.Done && d.waitHealthy(3, time.Second) == nil {
 			o.t.Log(out)
 			break
 		}
@@ -223,7 +225,7 @@ func TestLostFiles(t *testing.T) {
 	d.stop(t, n)
 	ring := filepath.Join(n.DataDir, "keyring")
 	o.must(os.Remove(ring))
-	for verb, want := range map[string]int{"serve": exitConfig, "cluster init": exitNotAllowed} {
+	for verb, want := range map[string]int{"serve": exit.Config, "cluster init": exit.NotAllowed} {
 		cmd := exec.Command(o.exe, append(strings.Fields(verb), "--config", n.Config)...)
 		out, err := cmd.CombinedOutput()
 		if cmd.ProcessState.ExitCode() != want || !strings.Contains(string(out), "keyring is missing") || strings.Contains(string(out), "cluster init") {

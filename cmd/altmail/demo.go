@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
@@ -86,13 +87,13 @@ type demoProc struct {
 
 func (c *demoCmd) Run(e *env) error {
 	if c.Nodes < 1 || c.Nodes > 9 {
-		return codedf(exitUsage, "--nodes must be between 1 and 9")
+		return exit.Errorf(exit.Usage, "--nodes must be between 1 and 9")
 	}
 	if c.Check && c.Nodes < 3 {
-		return codedf(exitUsage, "--check needs at least three nodes")
+		return exit.Errorf(exit.Usage, "--check needs at least three nodes")
 	}
 	if host, port, err := net.SplitHostPort(c.Smarthost); c.Smarthost != "" && (err != nil || host == "" || port == "") {
-		return codedf(exitUsage, "--smarthost must be HOST:PORT")
+		return exit.Errorf(exit.Usage, "--smarthost must be HOST:PORT")
 	}
 	exe, err := os.Executable()
 	if err != nil {

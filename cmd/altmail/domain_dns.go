@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -31,7 +32,7 @@ func (c *domainDNSCmd) Run(e *env) error {
 	}
 	printNotes(e, r.Notes)
 	if err == nil && len(r.SilentNodes) > 0 {
-		return codedf(exitPartly, "the MX and SPF records are incomplete: no answer from %s", strings.Join(r.SilentNodes, ", "))
+		return exit.Errorf(exit.Partly, "the MX and SPF records are incomplete: no answer from %s", strings.Join(r.SilentNodes, ", "))
 	}
 	return err
 }

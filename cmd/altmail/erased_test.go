@@ -25,6 +25,7 @@ import (
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/body"
@@ -67,7 +68,7 @@ func (o *outside) same(n *demoNode) {
 	o.t.Helper()
 	for deadline := time.Now().Add(2 * patience); ; {
 		out, code := o.run("cluster", "compare", "--config", n.Config)
-		if code == exitDone {
+		if code == exit.Done {
 			return
 		}
 		if time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {

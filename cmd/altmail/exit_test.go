@@ -17,6 +17,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestExitCode: scripts and mail servers act on these numbers.
@@ -28,14 +29,14 @@ func TestExitCode(t *testing.T) {
 	}{
 		{nil, 0},
 		{plain, 1},
-		{codedf(exitPartly, "x"), 3},
-		{coded(exitUsage, plain), 64},
-		{fmt.Errorf("more: %w", codedf(exitConfig, "x")), 78},
-		{coded(exitConfig, nil), 0},
+		{exit.Errorf(exit.Partly, "x"), 3},
+		{exit.With(exit.Usage, plain), 64},
+		{fmt.Errorf("more: %w", exit.Errorf(exit.Config, "x")), 78},
+		{exit.With(exit.Config, nil), 0},
 		{fmt.Errorf("more: %w", cluster.ErrUnavailable), 69},
 		{cluster.ErrQuorum, 77},
 		// The code that was chosen counts, not what it wraps.
-		{coded(exitTryAgain, cluster.ErrUnavailable), 75},
+		{exit.With(exit.TryAgain, cluster.ErrUnavailable), 75},
 		{connect.NewError(connect.CodeUnavailable, plain), 69},
 		{connect.NewError(connect.CodeDeadlineExceeded, plain), 69},
 		{connect.NewError(connect.CodeNotFound, plain), 67},
@@ -50,7 +51,7 @@ func TestExitCode(t *testing.T) {
 		{context.Canceled, 1},
 		{os.ErrNotExist, 1},
 	} {
-		if got := exitCode(c.err); got != c.want {
+		if got := exit.Code(c.err); got != c.want {
 			t.Errorf("%v: exit code %d, want %d", c.err, got, c.want)
 		}
 	}
@@ -70,7 +71,7 @@ func TestUnwritten(t *testing.T) {
 	}
 	var said bytes.Buffer
 	code := run(t.Context(), []string{"cluster", "init", "--config", conf}, strings.NewReader(""), full{}, &said)
-	if code != exitFailed || !strings.Contains(said.String(), "the result could not be written: no space left") {
+	if code != exit.Failed || !strings.Contains(said.String(), "the result could not be written: no space left") {
 		t.Errorf("exit code %d, %s", code, said.String())
 	}
 }
@@ -83,7 +84,7 @@ func TestMessage(t *testing.T) {
 	}{
 		{errors.New("disk full"), "disk full"},
 		{connect.NewError(connect.CodeNotFound, errors.New("no such account")), "no such account"},
-		{coded(exitUnavailable, connect.NewError(connect.CodeUnavailable, errors.New("no leader"))), "no leader"},
+		{exit.With(exit.Unavailable, connect.NewError(connect.CodeUnavailable, errors.New("no leader"))), "no leader"},
 		{fmt.Errorf("anna@example.org: %w", connect.NewError(connect.CodeUnavailable, errors.New("no leader"))), "anna@example.org: no leader"},
 	} {
 		if got := message(c.err); got != c.want {

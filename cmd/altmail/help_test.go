@@ -6,11 +6,13 @@ import (
 	"testing"
 
 	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 func TestHelpFitsOneScreen(t *testing.T) {
 	var out strings.Builder
-	if code := run(t.Context(), nil, nil, &out, &out); code != exitDone {
+	if code := run(t.Context(), nil, nil, &out, &out); code != exit.Done {
 		t.Fatalf("exit code %d: %s", code, &out)
 	}
 	if n := strings.Count(out.String(), "\n"); n > 24 {

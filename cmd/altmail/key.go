@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
@@ -138,7 +139,7 @@ func awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Dur
 		}
 		select {
 		case <-ctx.Done():
-			return codedf(exitPartly, "the rotation continues; see altmail key status")
+			return exit.Errorf(exit.Partly, "the rotation continues; see altmail key status")
 		case <-t.C:
 		}
 	}

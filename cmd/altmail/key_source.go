@@ -15,6 +15,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -32,7 +33,7 @@ func (c *keySourceCmd) Run(e *env) error {
 	var to []string
 	if c.Source == config.SourcePeers {
 		if len(c.Recipient) == 0 && c.RecipientsFile == "" {
-			return codedf(exitUsage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
+			return exit.Errorf(exit.Usage, "name an age recipient: if all nodes are down at once, only its identity can unlock the cluster (age-keygen creates one)")
 		}
 		var err error
 		if to, err = ageRecipients(c.Recipient, c.RecipientsFile); err != nil {
@@ -78,7 +79,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	}
 	t, err := escrow.ReadReceipt(cfg.DataDir)
 	if err != nil {
-		return coded(exitConfig, err)
+		return exit.With(exit.Config, err)
 	}
 	if c.Write != "" { // the node must be able to read the file
 		if err := datadir.CheckOwner(cfg.DataDir); err != nil {
@@ -92,7 +93,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 	key, err := t.OpenWith(ids)
 	defer clear(key[:])
 	if errors.Is(err, escrow.ErrIdentity) {
-		return coded(exitNotAllowed, err)
+		return exit.With(exit.NotAllowed, err)
 	}
 	if err != nil {
 		return err
@@ -117,7 +118,7 @@ const sharesRemoved = "key shares were removed; CHANGELOG.md explains how to tur
 // identities reads the age identities.
 func (c *identityFlag) identities(e *env) ([]age.Identity, error) {
 	if c.Identity == "" {
-		return nil, codedf(exitUsage, "--identity is needed")
+		return nil, exit.Errorf(exit.Usage, "--identity is needed")
 	}
 	text, err := readInput(e, c.Identity)
 	if err != nil {
@@ -125,11 +126,11 @@ func (c *identityFlag) identities(e *env) ([]age.Identity, error) {
 	}
 	defer clear(text)
 	if bytes.Contains(text, []byte(`"need":`)) {
-		return nil, codedf(exitData, "%s is a share: %s", c.Identity, sharesRemoved)
+		return nil, exit.Errorf(exit.Data, "%s is a share: %s", c.Identity, sharesRemoved)
 	}
 	ids, err := age.ParseIdentities(bytes.NewReader(text))
 	if err != nil {
-		return nil, codedf(exitData, "not an age identity") // the error could quote it
+		return nil, exit.Errorf(exit.Data, "not an age identity") // the error could quote it
 	}
 	return ids, nil
 }
@@ -140,7 +141,7 @@ func readInput(e *env, name string) ([]byte, error) {
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
-			return nil, coded(exitUsage, err)
+			return nil, exit.With(exit.Usage, err)
 		}
 		defer f.Close()
 		r = f
@@ -163,15 +164,15 @@ func bringKey(ctx context.Context, socket string, key []byte) error {
 	}
 	resp, err := hc.Do(req)
 	if err != nil {
-		return codedf(exitUnavailable, "no node waits for its key here: start it first (altmail serve): %w", err)
+		return exit.Errorf(exit.Unavailable, "no node waits for its key here: start it first (altmail serve): %w", err)
 	}
 	defer resp.Body.Close()
 	switch resp.StatusCode {
 	case http.StatusNoContent:
 		return nil
 	case http.StatusNotFound:
-		return codedf(exitNotAllowed, "the node is already running and needs no key")
+		return exit.Errorf(exit.NotAllowed, "the node is already running and needs no key")
 	}
 	b, err := io.ReadAll(io.LimitReader(resp.Body, 1024))
-	return codedf(exitNotAllowed, "the node refused this key: %s", errors.Join(errors.New(strings.TrimSpace(string(b))), err))
+	return exit.Errorf(exit.NotAllowed, "the node refused this key: %s", errors.Join(errors.New(strings.TrimSpace(string(b))), err))
 }

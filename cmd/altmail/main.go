@@ -15,6 +15,8 @@ import (
 
 	"connectrpc.com/connect"
 	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // cli is the whole command line: one field per noun.
@@ -69,7 +71,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	p, err := kong.New(&cli{}, kong.Name("altmail"), kong.Help(printHelp), kong.Writers(stdout, stderr))
 	if err != nil {
 		fmt.Fprintln(stderr, "altmail:", err)
-		return exitFailed
+		return exit.Failed
 	}
 	if len(args) == 0 {
 		args = []string{"--help"}
@@ -80,7 +82,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	cmd, err := parse(p, args)
 	if err != nil {
 		fmt.Fprintln(stderr, "altmail:", usageError(args, err))
-		return exitUsage
+		return exit.Usage
 	}
 	out := &result{w: stdout}
 	err = cmd.Run(&env{ctx, stdin, out, stderr})
@@ -89,9 +91,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "altmail:", message(err))
-		return exitCode(err)
+		return exit.Code(err)
 	}
-	return exitDone
+	return exit.Done
 }
 
 // verb is a command with its flags and arguments filled in.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -59,7 +60,7 @@ type configSampleCmd struct {
 func (c *configSampleCmd) Run(e *env) error {
 	b, err := config.Sample(c.Name, c.Advertise)
 	if err != nil {
-		return coded(exitUsage, err)
+		return exit.With(exit.Usage, err)
 	}
 	_, err = e.stdout.Write(b)
 	return err

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -39,7 +40,7 @@ func TestOthersData(t *testing.T) {
 		var said bytes.Buffer
 		code := run(ctx, append(strings.Fields(verb), "--config", conf), strings.NewReader(""), &said, &said)
 		end()
-		if code != exitNotAllowed || !strings.Contains(said.String(), "give this command as that user") {
+		if code != exit.NotAllowed || !strings.Contains(said.String(), "give this command as that user") {
 			t.Errorf("%s: exit code %d, %s", verb, code, said.String())
 		}
 	}
@@ -64,8 +65,8 @@ func TestDeadSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = unary(t.Context(), a.Stats, &adminpb.StatsRequest{})
-	if exitCode(err) != exitUnavailable || !strings.Contains(message(err), "the node is not running") {
-		t.Errorf("exit code %d, %v", exitCode(err), err)
+	if exit.Code(err) != exit.Unavailable || !strings.Contains(message(err), "the node is not running") {
+		t.Errorf("exit code %d, %v", exit.Code(err), err)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 )
@@ -49,7 +50,7 @@ func (c *queueFlags) filter() *adminpb.QueueFilter {
 // needSelection keeps a forgotten argument from selecting the whole queue.
 func (c *queueFlags) needSelection() error {
 	if c.ID+c.Account+c.Domain+c.Reason == "" && c.OlderThan == 0 && !c.All {
-		return codedf(exitUsage, "give a queue id, --account, --domain, --older-than, --reason or --all")
+		return exit.Errorf(exit.Usage, "give a queue id, --account, --domain, --older-than, --reason or --all")
 	}
 	return nil
 }
@@ -133,7 +134,7 @@ func (c *queueShowCmd) Run(e *env) error {
 	}
 	n, err := c.list(e, true, printEntries)
 	if err == nil && n == 0 {
-		err = codedf(exitNoAccount, "no entry matches in the queue or in its history of 14 days")
+		err = exit.Errorf(exit.NoAccount, "no entry matches in the queue or in its history of 14 days")
 	}
 	return err
 }
@@ -211,7 +212,7 @@ func (c *queueFlags) change(e *env, call queueCall, done, skipped string, strict
 	}
 	note := quantity(r.Matched-r.Changed, "entry", "entries") + " skipped: " + skipped
 	if strict {
-		return codedf(exitPartly, "%s", note)
+		return exit.Errorf(exit.Partly, "%s", note)
 	}
 	fmt.Fprintln(e.stderr, note)
 	return nil

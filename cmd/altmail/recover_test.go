@@ -22,6 +22,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 )
 
@@ -62,7 +63,7 @@ func (o *outside) comeBack(nodes ...*demoNode) {
 	}
 	wg.Wait()
 	for i, n := range nodes {
-		if codes[i] != exitNotAllowed || !strings.Contains(out[i], "taken over") || strings.Contains(out[i], "msg=serving") {
+		if codes[i] != exit.NotAllowed || !strings.Contains(out[i], "taken over") || strings.Contains(out[i], "msg=serving") {
 			o.t.Errorf("%s of the lost cluster, of %d: exit code %d: %s", n.Name, len(nodes), codes[i], out[i])
 		}
 	}
@@ -87,17 +88,17 @@ func TestRecover(t *testing.T) {
 		t.Helper()
 		return o.typed(answer, append([]string{"cluster", "recover", "--config", last.Config}, more...)...)
 	}
-	if out, code := recover("node1 node2\n"); code != exitTryAgain {
+	if out, code := recover("node1 node2\n"); code != exit.TryAgain {
 		t.Errorf("of a node that runs: exit code %d: %s", code, out)
 	}
 	o.kill(d, last)
-	if out, code := recover("node1 node2\n"); code != exitNotAllowed || !strings.Contains(out, "start this node and nothing is lost") {
+	if out, code := recover("node1 node2\n"); code != exit.NotAllowed || !strings.Contains(out, "start this node and nothing is lost") {
 		t.Errorf("with a majority that runs: exit code %d: %s", code, out)
 	}
 	o.kill(d, one, two)
 	other := filepath.Join(o.dir, "one.json")
 	o.must(os.WriteFile(other, []byte(o.ok("cluster", "recover", "--look", "--json", "--config", one.Config)), 0o600))
-	if out, code := recover("yes\n", "--compare", other, "--accept-risk", "older-copy"); code != exitNotAllowed || !strings.Contains(out, "nothing was changed") {
+	if out, code := recover("yes\n", "--compare", other, "--accept-risk", "older-copy"); code != exit.NotAllowed || !strings.Contains(out, "nothing was changed") {
 		t.Errorf("not confirmed: exit code %d: %s", code, out)
 	} else {
 		t.Log(out)
@@ -107,7 +108,7 @@ func TestRecover(t *testing.T) {
 	o.recoverCrashes(last)
 
 	out, code := recover("node1 node2\n", "--compare", other, "--accept-risk", "older-copy")
-	if code != exitDone || !strings.Contains(out, ".2 continues from node node3: 1 account, 40 messages") {
+	if code != exit.Done || !strings.Contains(out, ".2 continues from node node3: 1 account, 40 messages") {
 		t.Fatalf("exit code %d: %s", code, out)
 	}
 	t.Log(out)
@@ -117,7 +118,7 @@ func TestRecover(t *testing.T) {
 	t.Cleanup(r.stopAll)
 	o.must(r.serve(last))
 	o.must(r.waitHealthy(1, patience))
-	if out, code := o.typed("", "cluster", "status", "--config", last.Config); code != exitPartly || !strings.Contains(out, "one copy of all mail") {
+	if out, code := o.typed("", "cluster", "status", "--config", last.Config); code != exit.Partly || !strings.Contains(out, "one copy of all mail") {
 		t.Errorf("status of the only node: exit code %d: %s", code, out)
 	}
 	closed, err := imapclient.DialTLS(last.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})

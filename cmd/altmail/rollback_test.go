@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // TestRestoredCopy restores a copy of node 3 after deliveries that node 2 missed.
@@ -40,7 +41,7 @@ func TestRestoredCopy(t *testing.T) {
 	o.kill(d, two, three)
 	old := o.copy(three)
 	o.must(d.serve(three))
-	await(exitDone, "", "cluster", "transfer", one.Name, "--config", one.Config) // every group has a leader
+	await(exit.Done, "", "cluster", "transfer", one.Name, "--config", one.Config) // every group has a leader
 	for range 5 {
 		o.deliver(one, d.info.Account.Address, 500)
 	}
@@ -51,8 +52,8 @@ func TestRestoredCopy(t *testing.T) {
 
 	o.must(d.serve(two))
 	o.must(d.serve(three))
-	await(exitPartly, "data directory is a copy", "cluster", "status", "--config", two.Config)
-	if out, code := o.typed("", "cluster", "token", "--config", two.Config); code == exitDone {
+	await(exit.Partly, "data directory is a copy", "cluster", "status", "--config", two.Config)
+	if out, code := o.typed("", "cluster", "token", "--config", two.Config); code == exit.Done {
 		t.Fatalf("a change was accepted without node 1: %s", out)
 	}
 	o.must(d.serve(one))
@@ -66,5 +67,5 @@ func TestRestoredCopy(t *testing.T) {
 	o.kill(d, one, two, three)
 	o.must(d.serve(two))
 	o.must(d.serve(three))
-	await(exitDone, "", "cluster", "token", "--config", two.Config)
+	await(exit.Done, "", "cluster", "token", "--config", two.Config)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/mailstore"
@@ -188,7 +189,7 @@ func cmdHolds(ts *testscript.TestScript, neg bool, args []string) {
 	want, err := strconv.Atoi(args[0])
 	ts.Check(err)
 	poll(ts, func() bool {
-		if altmail(ts, []string{"account", "show", args[1], "--json", "--config", args[2]}) != exitDone {
+		if altmail(ts, []string{"account", "show", args[1], "--json", "--config", args[2]}) != exit.Done {
 			return false
 		}
 		_, after, _ := strings.Cut(ts.ReadFile("stdout"), `"used_messages": "`)

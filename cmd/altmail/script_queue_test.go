@@ -10,6 +10,8 @@ import (
 
 	"github.com/emersion/go-smtp"
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // deferring is a relay that defers the recipient "later" with a reply that would clear a
@@ -78,6 +80,6 @@ func cmdPrints(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("usage: prints PATTERN args...")
 	}
 	want := regexp.MustCompile("(?m)" + args[0])
-	poll(ts, func() bool { return altmail(ts, args[1:]) == exitDone && want.MatchString(ts.ReadFile("stdout")) },
+	poll(ts, func() bool { return altmail(ts, args[1:]) == exit.Done && want.MatchString(ts.ReadFile("stdout")) },
 		func() { ts.Fatalf("no match for %q after %s", args[0], patience) })
 }

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -83,7 +84,7 @@ func altmail(ts *testscript.TestScript, args []string) int {
 	var ee *exec.ExitError
 	switch {
 	case err == nil:
-		return exitDone
+		return exit.Done
 	case errors.As(err, &ee):
 		return ee.ExitCode()
 	}

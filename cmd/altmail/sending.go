@@ -8,6 +8,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -71,7 +72,7 @@ type addressForwardCmd struct {
 
 func (c *addressForwardCmd) Run(e *env) error {
 	if c.Off && len(c.Targets) > 0 {
-		return codedf(exitUsage, "give either targets or --off")
+		return exit.Errorf(exit.Usage, "give either targets or --off")
 	}
 	a, err := c.dial()
 	if err != nil {
@@ -110,7 +111,7 @@ type addressSendersCmd struct {
 
 func (c *addressSendersCmd) Run(e *env) error {
 	if c.Off && len(c.Accounts) > 0 {
-		return codedf(exitUsage, "give either accounts or --off")
+		return exit.Errorf(exit.Usage, "give either accounts or --off")
 	}
 	a, err := c.dial()
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/session"
 )
@@ -69,7 +70,7 @@ func unanswered(silent []string) error {
 	if len(silent) == 0 {
 		return nil
 	}
-	return codedf(exitPartly, "no answer from %s, so the result is incomplete; see altmail cluster status", strings.Join(silent, ", "))
+	return exit.Errorf(exit.Partly, "no answer from %s, so the result is incomplete; see altmail cluster status", strings.Join(silent, ", "))
 }
 
 type sessionKickCmd struct {
@@ -81,7 +82,7 @@ type sessionKickCmd struct {
 
 func (c *sessionKickCmd) Run(e *env) error {
 	if (c.Address == "") == (c.ID == 0) || (c.Node == "") != (c.ID == 0) {
-		return codedf(exitUsage, "give either an address, or --node and --id")
+		return exit.Errorf(exit.Usage, "give either an address, or --node and --id")
 	}
 	a, err := c.dial()
 	if err != nil {

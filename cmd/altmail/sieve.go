@@ -13,6 +13,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	mail "altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/frontend/migrate"
@@ -123,7 +124,7 @@ func (c *sievePutCmd) Run(e *env) error {
 func readScript(r io.Reader) ([]byte, error) {
 	text, err := io.ReadAll(io.LimitReader(r, lookup.MaxScriptSize+1))
 	if len(text) > lookup.MaxScriptSize {
-		return nil, codedf(exitData, "a script has at most %d bytes", lookup.MaxScriptSize)
+		return nil, exit.Errorf(exit.Data, "a script has at most %d bytes", lookup.MaxScriptSize)
 	}
 	return text, err
 }
@@ -136,7 +137,7 @@ type sieveActivateCmd struct {
 
 func (c *sieveActivateCmd) Run(e *env) error {
 	if c.Off == (c.Name != "") {
-		return codedf(exitUsage, "name a script, or use --off")
+		return exit.Errorf(exit.Usage, "name a script, or use --off")
 	}
 	a, err := c.dial()
 	if err != nil {
@@ -164,14 +165,14 @@ func (c *sieveTestCmd) Run(e *env) error {
 		return err
 	}
 	if len(raw) == 0 || len(raw) > migrate.MaxMessage {
-		return codedf(exitData, "standard input must be a message of 1 to %d bytes", migrate.MaxMessage)
+		return exit.Errorf(exit.Data, "standard input must be a message of 1 to %d bytes", migrate.MaxMessage)
 	}
 	raw = bytes.ReplaceAll(bytes.ReplaceAll(raw, []byte("\r\n"), []byte("\n")), []byte("\n"), []byte("\r\n"))
 	q := &adminpb.TestScriptRequest{Address: c.Address, From: *cmp.Or(c.From, new(senderOf(raw))), To: cmp.Or(c.To, c.Address)}
 	if c.File != "" {
 		f, err := os.Open(c.File)
 		if err != nil {
-			return coded(exitData, err)
+			return exit.With(exit.Data, err)
 		}
 		defer f.Close()
 		if q.Script, err = readScript(f); err != nil {
@@ -196,7 +197,7 @@ func (c *sieveTestCmd) Run(e *env) error {
 		err = printActions(e.stdout, r.Msg.Actions)
 	}
 	if err == nil && r.Msg.Error != "" {
-		err = codedf(exitData, "the script fails, so the message would be kept: %s", r.Msg.Error)
+		err = exit.Errorf(exit.Data, "the script fails, so the message would be kept: %s", r.Msg.Error)
 	}
 	return err
 }

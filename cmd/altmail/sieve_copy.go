@@ -12,6 +12,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/migrate"
@@ -157,7 +158,7 @@ func (c *accountImportCmd) scripts(e *env, a adminpbconnect.AdminClient, report 
 	for _, dir := range c.scriptDirs() {
 		all, to.findings, err = sievedir.Read(dir)
 		if err != nil && c.Sieve != "" {
-			return coded(exitData, err)
+			return exit.With(exit.Data, err)
 		} else if err != nil {
 			to.findings = []migrate.Finding{{Kind: migrate.Note, Reason: "could not look for Sieve scripts: " + err.Error()}}
 		}
@@ -166,7 +167,7 @@ func (c *accountImportCmd) scripts(e *env, a adminpbconnect.AdminClient, report 
 		}
 	}
 	if c.Sieve != "" && len(all)+len(to.findings) == 0 {
-		return codedf(exitData, "%s has neither sieve/*.sieve nor .dovecot.sieve", c.Sieve)
+		return exit.Errorf(exit.Data, "%s has neither sieve/*.sieve nor .dovecot.sieve", c.Sieve)
 	}
 	err = to.run(e.ctx, all)
 	report.Findings = append(report.Findings, to.findings...)
@@ -190,7 +191,7 @@ func (c *accountImportCmd) onlyScripts(e *env, a adminpbconnect.AdminClient) err
 		}
 	}
 	if err == nil && !report.Clean() {
-		err = codedf(exitPartly, "the account differs from the source; see above")
+		err = exit.Errorf(exit.Partly, "the account differs from the source; see above")
 	}
 	return err
 }
@@ -209,7 +210,7 @@ func (c *restoreTarget) scripts(e *env, x *restore.Extract) error {
 		fmt.Fprintln(e.stderr, f)
 	}
 	if err == nil && !(&migrate.Report{Findings: to.findings}).Clean() {
-		err = codedf(exitPartly, "could not restore all Sieve scripts; see above")
+		err = exit.Errorf(exit.Partly, "could not restore all Sieve scripts; see above")
 	}
 	return err
 }

@@ -4,6 +4,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // putScript stores a script in the demo's account and activates it.
@@ -11,7 +13,7 @@ func (o *outside) putScript(d *demo, name, text string) {
 	o.t.Helper()
 	var said strings.Builder
 	args := []string{"sieve", "put", d.info.Account.Address, name, "--activate", "--config", d.info.Nodes[0].Config}
-	if code := run(o.t.Context(), args, strings.NewReader(text), io.Discard, &said); code != exitDone {
+	if code := run(o.t.Context(), args, strings.NewReader(text), io.Discard, &said); code != exit.Done {
 		o.t.Fatalf("sieve put: exit code %d: %s", code, &said)
 	}
 }
