@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
 )
@@ -185,7 +186,7 @@ func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
 		return err
 	}
 	bar := newBar(e.stderr, c.Quiet)
-	done, err := server.Restore(e.ctx, cfg, ring, src, next, server.RestoreOptions{
+	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
 		Hold: hold(c.Open, "restore"), LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
 		Metadata: func(g cluster.GroupID, done, all int) {
 			bar.count(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")

@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -99,5 +100,5 @@ func checkOffline(e *env, cfg *config.Config, read bool) (*adminpb.CheckResponse
 		return nil, err
 	}
 	defer d.Close()
-	return d.Check(e.ctx, read)
+	return offline.Check(e.ctx, cfg, d.Ring, d.Local.Identity().Groups, read)
 }

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -160,7 +161,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 }
 
 func keySource(e *env, cfg *config.Config) keyring.Source {
-	return server.KeySource(e.ctx, cfg, func() ([]byte, error) { return readPassphrase(e) })
+	return unlock.Source(e.ctx, cfg, func() ([]byte, error) { return readPassphrase(e) })
 }
 
 func readToken(e *env, file string) (string, error) {

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -39,11 +40,11 @@ func (c *clusterRecoverCmd) Help() string {
 
 // nodeHeld describes the replicas of a surviving node.
 type nodeHeld struct {
-	Cluster string             `json:"cluster"`
-	Node    cluster.NodeID     `json:"node"`
-	Name    string             `json:"name"`
-	Groups  []server.GroupHeld `json:"groups"`
-	Others  []otherNode        `json:"others"`
+	Cluster string              `json:"cluster"`
+	Node    cluster.NodeID      `json:"node"`
+	Name    string              `json:"name"`
+	Groups  []offline.GroupHeld `json:"groups"`
+	Others  []otherNode         `json:"others"`
 }
 
 type otherNode struct {
@@ -67,7 +68,7 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	}
 	defer d.Close()
 	ring := d.Ring
-	r := &server.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), Hold: hold(c.Open, "recover")}
+	r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), Hold: hold(c.Open, "recover")}
 	if r.Was.Removed {
 		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
@@ -148,7 +149,7 @@ func (c *clusterRecoverCmd) survivors(mine nodeHeld) ([]nodeHeld, error) {
 
 // newer compares two replicas as an election does, by term and then index of the
 // newest entry. Missing bodies break a tie.
-func newer(a, b server.GroupHeld) int {
+func newer(a, b offline.GroupHeld) int {
 	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(b.Missing, a.Missing))
 }
 
@@ -157,10 +158,10 @@ func newer(a, b server.GroupHeld) int {
 func best(all []nodeHeld) (at int, first []int) {
 	first = make([]int, len(all))
 	for _, g := range all[0].Groups {
-		var most *server.GroupHeld
-		have := make([]*server.GroupHeld, len(all))
+		var most *offline.GroupHeld
+		have := make([]*offline.GroupHeld, len(all))
 		for i := range all {
-			j := slices.IndexFunc(all[i].Groups, func(h server.GroupHeld) bool { return h.Group == g.Group })
+			j := slices.IndexFunc(all[i].Groups, func(h offline.GroupHeld) bool { return h.Group == g.Group })
 			if j < 0 {
 				continue
 			}
@@ -316,7 +317,7 @@ func alone(ctx context.Context, was member.Identity) error {
 	return nil
 }
 
-func (c *clusterRecoverCmd) carryOut(e *env, r *server.Recovery) error {
+func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	sum, err := r.Run()
 	if err != nil {
 		return fmt.Errorf("%w\nthe same command goes on from here", err)

@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
-	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/escrow"
@@ -158,7 +158,7 @@ func bringKey(ctx context.Context, socket string, key []byte) error {
 			return d.DialContext(ctx, "unix", socket)
 		},
 	}}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://altmail"+server.UnlockPath, bytes.NewReader(key))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://altmail"+unlock.Path, bytes.NewReader(key))
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
+	"altmail.se/altmail/cmd/altmail/server/offline"
 )
 
 // kill ends nodes at once and waits for them.
@@ -208,7 +209,7 @@ func (o *outside) recoverCrashes(n *demoNode) {
 		d, err := server.OpenData(cfg, keySource(&env{}, cfg))
 		o.must(err)
 		ring := d.Ring
-		r := &server.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), AfterStep: func(step string) error {
+		r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), AfterStep: func(step string) error {
 			if step == cut {
 				return errCut
 			}
@@ -224,7 +225,7 @@ func (o *outside) recoverCrashes(n *demoNode) {
 		if plan, err := member.LoadPlan(ring); err != nil || (plan != nil) != (cut != "") {
 			o.t.Fatalf("cut off after %q: the plan is %v, %v", cut, plan, err)
 		} else if plan != nil {
-			again := &server.Recovery{Config: cfg, Ring: ring, Was: r.Was, Plan: plan}
+			again := &offline.Recovery{Config: cfg, Ring: ring, Was: r.Was, Plan: plan}
 			if _, err := again.Run(); err != nil {
 				o.t.Fatalf("after a cut after %q: %v", cut, err)
 			}
@@ -242,7 +243,7 @@ func (o *outside) recoverCrashes(n *demoNode) {
 
 func TestBestSurvivor(t *testing.T) {
 	at := time.Now()
-	node := func(name string, groups ...server.GroupHeld) nodeHeld {
+	node := func(name string, groups ...offline.GroupHeld) nodeHeld {
 		for i := range groups {
 			groups[i].Group, groups[i].Heard = uint32(i), at
 		}
@@ -253,13 +254,13 @@ func TestBestSurvivor(t *testing.T) {
 		want  string
 		first []int
 	}{
-		{[]nodeHeld{node("a", server.GroupHeld{Index: 5, Term: 1})}, "a", []int{1}},
-		{[]nodeHeld{node("a", server.GroupHeld{Index: 9, Term: 1}), node("b", server.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
-		{[]nodeHeld{node("a", server.GroupHeld{Index: 5, Term: 2}), node("b", server.GroupHeld{Index: 5, Term: 2})}, "a", []int{1, 1}},
-		{[]nodeHeld{node("a", server.GroupHeld{Index: 5, Term: 2, Missing: 1}), node("b", server.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
+		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 1})}, "a", []int{1}},
+		{[]nodeHeld{node("a", offline.GroupHeld{Index: 9, Term: 1}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
+		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 2}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "a", []int{1, 1}},
+		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 2, Missing: 1}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
 		{[]nodeHeld{
-			node("a", server.GroupHeld{Index: 5, Term: 2}, server.GroupHeld{Index: 9, Term: 2}, server.GroupHeld{Index: 1, Term: 1}),
-			node("b", server.GroupHeld{Index: 7, Term: 2}, server.GroupHeld{Index: 8, Term: 2}, server.GroupHeld{Index: 2, Term: 1}),
+			node("a", offline.GroupHeld{Index: 5, Term: 2}, offline.GroupHeld{Index: 9, Term: 2}, offline.GroupHeld{Index: 1, Term: 1}),
+			node("b", offline.GroupHeld{Index: 7, Term: 2}, offline.GroupHeld{Index: 8, Term: 2}, offline.GroupHeld{Index: 2, Term: 1}),
 		}, "b", []int{1, 2}},
 	} {
 		if i, first := best(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {

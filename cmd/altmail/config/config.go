@@ -382,14 +382,6 @@ func (c Cluster) AdvertiseAddr() string {
 	return c.Listen
 }
 
-// AdminSocket is the path of the admin socket.
-func (c *Config) AdminSocket() string {
-	if c.Admin.Socket != "" {
-		return c.Admin.Socket
-	}
-	return filepath.Join(c.DataDir, "admin.sock")
-}
-
 // Host is the name for greetings.
 func (c *Config) Host() string {
 	if c.Hostname != "" {

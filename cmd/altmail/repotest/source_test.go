@@ -157,7 +157,7 @@ var sleepers = map[string]string{
 	"cluster/transport/transport_test.go":      "polls a condition",
 	"cluster/node/node_test.go":                "polls a condition",
 	"cmd/altmail/server/clock_faults_test.go":  "synctest",
-	"cmd/altmail/server/erase_test.go":         "synctest",
+	"cmd/altmail/server/upkeep/erase_test.go":  "synctest",
 	"cmd/altmail/server/mailcert_test.go":      "synctest",
 	"crypto/passwd/passwd_test.go":             "synctest",
 	"frontend/admin/account_test.go":           "polls a condition",

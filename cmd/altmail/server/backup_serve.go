@@ -22,7 +22,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			if g == cluster.Directory {
 				return dir, true
 			}
-			m, ok := n.states.get(g)
+			m, ok := n.states.Mail(g)
 			return m, ok
 		},
 		Referenced: n.states.Referenced, Whole: n.bodies.Whole, Entries: n.node.Entries, Directory: dir, Log: n.log, Now: n.clusterTime,

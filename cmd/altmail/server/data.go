@@ -1,7 +1,6 @@
 package server
 
 import (
-	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -21,13 +20,12 @@ type Data struct {
 	Ring  *keyring.Ring
 	Local *member.Local
 
-	cfg  *config.Config
 	lock *datadir.Lock
 }
 
 // OpenData locks the data directory of an existing node and opens its keyring.
 func OpenData(cfg *config.Config, key keyring.Source) (_ *Data, err error) {
-	d := &Data{cfg: cfg}
+	d := &Data{}
 	d.lock, err = datadir.Acquire(cfg.DataDir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, noNode(cfg)
@@ -86,7 +84,7 @@ func (d *Data) mayServe() error {
 // CheckNoStores returns an error with the given exit code if the data directory
 // holds a store. Call it when the directory has no keyring of a node.
 func CheckNoStores(cfg *config.Config, code int) error {
-	for _, dir := range []string{stateDir(cfg), lostState(cfg), groupsDir(cfg), bodyDir(cfg), searchDir(cfg), node.JournalDir(cfg.DataDir)} {
+	for _, dir := range []string{cfg.StateDir(), cfg.DamagedStateDir(), cfg.GroupsDir(), cfg.BodyDir(), cfg.SearchDir(), node.JournalDir(cfg.DataDir)} {
 		// An empty directory may be a mount point that the operator has prepared.
 		entries, err := os.ReadDir(dir)
 		entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
@@ -119,22 +117,3 @@ func openKeyring(cfg *config.Config, src keyring.Source) (*keyring.Ring, error) 
 	}
 	return ring, err
 }
-
-// KeySource returns the source of the unlock key that the configuration names.
-// It calls passphrase only for key.source = "passphrase".
-func KeySource(ctx context.Context, cfg *config.Config, passphrase func() ([]byte, error)) keyring.Source {
-	switch cfg.Key.Source {
-	case "passphrase":
-		return keyring.PassphraseSource{Read: passphrase}
-	case "credential":
-		return keyring.CredentialSource{Name: cfg.Key.Credential}
-	case config.SourcePeers:
-		return peerSource{ctx, cfg.DataDir}
-	}
-	return keyring.FileSource{Path: cfg.Key.File}
-}
-
-func groupsDir(cfg *config.Config) string { return filepath.Join(cfg.DataDir, "groups") }
-func stateDir(cfg *config.Config) string  { return filepath.Join(cfg.DataDir, "state") }
-func searchDir(cfg *config.Config) string { return filepath.Join(cfg.DataDir, "search") }
-func bodyDir(cfg *config.Config) string   { return filepath.Join(cfg.DataDir, "bodies") }

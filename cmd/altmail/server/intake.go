@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/smtp"
 )
@@ -28,19 +27,6 @@ func (n *Node) memberHost() func(string) bool {
 			return err == nil && strings.EqualFold(name, host) || strings.EqualFold(name, p.Name) || strings.EqualFold(name, p.Name+"."+domain)
 		})
 	}
-}
-
-// intakeWarnings returns the lines of cluster status about deferred mail.
-func (n *Node) intakeWarnings() (out []string) {
-	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
-	if n.smtp[0].Stats().Memory.Short || n.imap.AppendMemory().Short {
-		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")
-	}
-	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
-	if _, recent := n.commit.ReserveRefusals(); recent && low {
-		out = append(out, "disk space is low, so the largest accounts get no new mail; add space or delete mail (altmail account list)")
-	}
-	return out
 }
 
 // intakeMetrics reports the limits on incoming messages.

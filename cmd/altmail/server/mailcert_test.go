@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -147,4 +148,14 @@ func talk(t *testing.T, server, client *tls.Config) tls.ConnectionState {
 		t.Fatal(err)
 	}
 	return c.ConnectionState()
+}
+
+// newRing makes a keyring of its own.
+func newRing(t *testing.T) *keyring.Ring {
+	t.Helper()
+	ring, err := keyring.Create(filepath.Join(t.TempDir(), "keyring"), keyring.KeySource{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ring
 }

@@ -5,20 +5,15 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
-	"altmail.se/altmail/frontend/admin"
 )
 
 // mailTLSFact is where a self-signed certificate lies in the keyring.
@@ -97,51 +92,4 @@ func (n *Node) renewals() {
 // serveJoin answers a node that wants to join.
 func (n *Node) serveJoin(ctx context.Context, conn net.Conn, exporter []byte) {
 	n.members.ServeJoin(ctx, conn, exporter)
-}
-
-// probes are the lines of /readyz.
-func (n *Node) probes() []admin.Probe {
-	return []admin.Probe{
-		{Name: "leader", Ask: func(context.Context) error {
-			for _, r := range n.node.Replicas() {
-				if _, ok := r.Leader(); !ok {
-					return fmt.Errorf("group %s has none", r.ID())
-				}
-			}
-			return nil
-		}},
-		{Name: "commit", Ask: func(ctx context.Context) error {
-			var groups errgroup.Group
-			for _, r := range n.node.Replicas() {
-				groups.Go(func() error {
-					if err := r.CheckReady(ctx); err != nil {
-						return fmt.Errorf("group %s: %w", r.ID(), err)
-					}
-					return nil
-				})
-			}
-			return groups.Wait()
-		}},
-		{Name: "applied", Ask: func(context.Context) error {
-			for _, r := range n.node.Replicas() {
-				if rep := r.Report(); rep.Commit > rep.Applied+10000 {
-					return fmt.Errorf("group %s is %d entries behind", r.ID(), rep.Commit-rep.Applied)
-				} else if rep.Alarm != "" {
-					return errors.New(rep.Alarm)
-				}
-			}
-			return nil
-		}},
-		{Name: "disk", Ask: func(context.Context) error {
-			if n.bodies.Full() {
-				return cluster.ErrDiskFull
-			}
-			for _, g := range n.node.Mail() {
-				if !n.bodies.Room(g) {
-					return cluster.ErrNoRoom
-				}
-			}
-			return nil
-		}},
-	}
 }

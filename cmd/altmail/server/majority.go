@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
 )
 
 const (
@@ -111,7 +112,7 @@ func (m *mailPorts) follow(ctx context.Context, log *slog.Logger, ports []*mailP
 	for {
 		limited, cancel := context.WithTimeout(ctx, closeAfter)
 		err := confirm(limited)
-		for err != nil && pause(limited, majorityRetry) {
+		for err != nil && upkeep.Sleep(limited, majorityRetry) {
 			err = confirm(limited)
 		}
 		cancel()
@@ -119,7 +120,7 @@ func (m *mailPorts) follow(ctx context.Context, log *slog.Logger, ports []*mailP
 			return
 		}
 		m.update(log, err)
-		if err == nil && !pause(ctx, majorityEvery) {
+		if err == nil && !upkeep.Sleep(ctx, majorityEvery) {
 			return
 		}
 	}
@@ -189,7 +190,7 @@ func confirmAny(ctx context.Context, checks []func(context.Context) error) error
 	results := make(chan error, len(checks))
 	for i, check := range checks {
 		go func() {
-			if pause(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
+			if upkeep.Sleep(ctx, time.Duration(i)*time.Second/time.Duration(len(checks))) {
 				results <- check(ctx)
 			} else {
 				results <- ctx.Err()

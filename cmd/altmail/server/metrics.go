@@ -60,17 +60,15 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_body_damaged_total", "Bodies found damaged on this node's disk.", b.Damaged)
 	count("altmail_body_healed_total", "Damaged bodies fetched again from other nodes.", b.Healed)
 	count("altmail_body_scrubbed_bytes_total", "Bytes of bodies read again to look for damage.", b.ScrubbedBytes)
-	if dead, err := c.n.dead(context.Background(), false); err == nil {
+	if dead, err := c.n.upkeep.ListDead(context.Background(), false); err == nil {
 		for _, p := range dead {
 			gauge("altmail_erase_oldest_dead_seconds", "Upper bound for the age of deleted data that is still on disk.", float64(p.OldestSeconds), "part", p.Part)
 		}
 	}
 	gauge("altmail_erase_within_seconds", "Limit for that age (store.erase_within).", time.Duration(c.n.cfg.Store.EraseWithin).Seconds())
-	c.n.damage.mu.Lock()
-	for kind, v := range c.n.damage.count {
+	for kind, v := range c.n.damage.Counts() {
 		count("altmail_node_alarms_total", "Incidents by kind, such as repaired damage and replaced states.", v, "kind", string(kind))
 	}
-	c.n.damage.mu.Unlock()
 	count("altmail_audit_repeats_total", "Repeated remote requests that were counted instead of recorded one by one.", c.n.audit.Repeats())
 	j := c.n.journal.Stats()
 	count("altmail_journal_syncs_total", "Synced writes of the journal.", j.Syncs)

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/imap"
@@ -40,7 +41,7 @@ func Open(ctx context.Context, cfg *config.Config, key keyring.Source, log *slog
 		return nil, removedError(cfg)
 	}
 	if cfg.Key.Source == config.SourcePeers {
-		key = waitSource{ctx, cfg, log}
+		key = unlock.WaitSource{Context: ctx, Config: cfg, Log: log, Notify: notify, Removed: removedError(cfg)}
 	}
 	d, err := OpenData(cfg, key)
 	if err != nil {

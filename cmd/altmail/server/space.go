@@ -10,7 +10,7 @@ import (
 // refuse a body; only its recovery does.
 func (n *Node) openBodies(o body.Options) error {
 	o.DiskUsage = func() (vfs.DiskUsage, error) {
-		u, err := vfs.Default.GetDiskUsage(bodyDir(n.cfg))
+		u, err := vfs.Default.GetDiskUsage(n.cfg.BodyDir())
 		if n.space.Waited() > 0 {
 			// The free bytes do not show a quota, a lack of inodes or another file system.
 			u.AvailBytes = 0
@@ -18,7 +18,7 @@ func (n *Node) openBodies(o body.Options) error {
 		return u, err
 	}
 	return n.space.Retry(func() (err error) {
-		n.bodies, err = body.Open(vfs.Default, bodyDir(n.cfg), o)
+		n.bodies, err = body.Open(vfs.Default, n.cfg.BodyDir(), o)
 		return err
 	})
 }

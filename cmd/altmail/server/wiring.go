@@ -30,6 +30,9 @@ import (
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/cmd/altmail/server/unlock"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
@@ -55,7 +58,6 @@ import (
 	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/rekey"
 	"altmail.se/altmail/mailstore/search"
-	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -65,8 +67,6 @@ type Node struct {
 	end context.CancelCauseFunc
 	cfg *config.Config
 	log *slog.Logger
-	// source is where the unlock key comes from since it was changed; nil: as in cfg.
-	source atomic.Pointer[string]
 
 	data    *Data
 	ring    *keyring.Ring
@@ -74,10 +74,9 @@ type Node struct {
 	space   *diskfull.Waiter
 	db      *machine.DB
 	journal *journal.Journal
-	states  states
+	states  *states.Set
 	bodies  *body.Store
 	search  *search.Index
-	indexer *search.Indexer
 	port    *transport.Transport
 	node    *node.Node
 	lookup  *lookup.Reader
@@ -89,6 +88,7 @@ type Node struct {
 	auth    *auth.Authenticator
 	backup  *source.Server
 	escrow  *escrow.Server
+	unlock  *unlock.Manager
 	clients *session.Cluster
 	// throttle is shared by all frontends.
 	throttle *auth.Throttle
@@ -106,8 +106,8 @@ type Node struct {
 	admin    []*http.Server
 	clock    *clock
 
-	damage    damage
-	scrubbing sync.Mutex // one scrub at a time
+	damage *upkeep.Damage
+	upkeep *upkeep.Runner
 
 	bg sync.WaitGroup
 	// wired is set once all fields above are. The directory group starts, and may call
@@ -120,16 +120,15 @@ var errNotWired = fmt.Errorf("%w: the node is starting", cluster.ErrUnavailable)
 
 // openNode opens the stores and connects the packages. Nothing runs until Start.
 func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Config, ring *keyring.Ring, local *member.Local, log *slog.Logger, mailLog io.Writer) (_ *Node, err error) {
-	n := &Node{ctx: ctx, end: end, cfg: cfg, log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), damage: newDamage()}
-	die := suspect(cfg, fatal(log))
+	n := &Node{ctx: ctx, end: end, cfg: cfg, log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
+	die := upkeep.MarkDamage(cfg, fatal(log))
 	id := local.Identity()
-	n.states.mail = map[cluster.GroupID]*state.Mail{}
 
 	n.space = diskfull.NewWaiter(ctx, log, die)
 	disk := n.space.Wrap(vfs.Default)
-	n.db, err = openState(disk, cfg, ring, id, machine.Options{
+	n.db, err = upkeep.OpenState(disk, cfg, ring, id, machine.Options{
 		CacheBytes: int64(cfg.Store.Cache), Logger: log, Fatal: die,
-	}, func() { n.damaged(group.AlarmDamaged, cluster.Directory) })
+	}, func() { n.damage.Add(group.AlarmDamaged, cluster.Directory) })
 	if err != nil {
 		return nil, err
 	}
@@ -154,15 +153,15 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	erase := time.Duration(cfg.Store.EraseWithin)
 	if err = n.openBodies(body.Options{
-		Fatal: die, Live: &n.states, Peers: n.port, Members: n.others, Logger: log,
+		Fatal: die, Live: n.states, Peers: n.port, Members: n.others, Logger: log,
 		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8), Journal: n.journal, LogInJournal: true,
-		Healed: n.bodyHealed, VerifyState: n.verifyState,
+		Healed: n.damage.HandleHeal, VerifyState: n.verifyState,
 	}); err != nil {
 		return nil, err
 	}
 	opened = append(opened, n.bodies.Close, n.port.Close)
 	if err = n.space.Retry(func() (err error) {
-		n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), searchDir(cfg), search.Options{Text: fulltext.Version, Logger: log})
+		n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version, Logger: log})
 		return err
 	}); err != nil {
 		return nil, err
@@ -171,7 +170,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.node = node.New(node.Config{
 		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
 		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: tuning(cfg), Journal: n.journal,
-		Machine: n.machine, Started: n.started, Fatal: die, Alarm: n.alarm,
+		Machine: n.machine, Started: n.started, Fatal: die, Alarm: n.damage.HandleAlarm,
 		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
 	})
 	opened = append(opened, n.node.Close)
@@ -179,13 +178,13 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if err = n.node.EnsureGroup(cluster.Directory); err != nil {
 		return nil, err
 	}
-	dir := n.states.directory()
+	dir := n.states.Directory()
 	n.lookup = lookup.New(lookup.Config{
-		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.get, Stale: cfg.StaleReads,
+		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: cfg.StaleReads,
 	})
 	n.commit = commit.New(commit.Config{
 		Groups: n.node, Members: n.others, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
-		Directory: dir, Mail: n.states.get, Logger: log, Now: n.clock.now,
+		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
 		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
 	})
 	n.audit = n.commit.NewAudit(audit.Config{
@@ -199,7 +198,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.members = member.New(member.Config{
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
 		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
-		Levels:   members.Levels{Store: store, Mail: n.states.get},
+		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
 		Degraded: n.degraded, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
@@ -211,6 +210,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 			return n.audit.Limited(ctx, e)
 		},
 	})
+	n.unlock = &unlock.Manager{Config: cfg, Ring: ring, Local: local, Members: store, Commit: n.commit, Audit: n.audit, Log: log}
 	if n.keys, err = n.newKeeper(id, store); err != nil {
 		return nil, err
 	}
@@ -329,8 +329,8 @@ func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
 			return nil, err
 		}
 	}
-	return n.states.open(n.db, g, hooks{
-		events: func(evs []mailstore.Event) {
+	return n.states.Open(n.db, g, states.Hooks{
+		Events: func(evs []mailstore.Event) {
 			for _, e := range evs {
 				// A state was installed. Drop data cached from the old one before readers look
 				// for changes.
@@ -346,15 +346,15 @@ func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
 				}
 			}
 		},
-		dead: func(g cluster.GroupID, index uint64, ids []cluster.BodyID) {
+		Dead: func(g cluster.GroupID, index uint64, ids []cluster.BodyID) {
 			n.bodies.Dead(g, index, ids...)
 		},
-		queue: func(g cluster.GroupID, changed []mailstore.Schedule) {
+		Queue: func(g cluster.GroupID, changed []mailstore.Schedule) {
 			if n.wired.Load() { // the runner reads the whole queue when it starts
 				n.sender.runner.Changed(g, changed)
 			}
 		},
-		directory: func() {
+		Directory: func() {
 			if n.wired.Load() {
 				n.members.Kick()
 				n.keys.Kick()
@@ -371,7 +371,7 @@ func (n *Node) started(g cluster.Group) { n.reconcile(g.ID()) }
 // missing ones. The node is not whole until they have arrived.
 func (n *Node) reconcile(g cluster.GroupID) {
 	n.bg.Go(func() {
-		if err := n.bodies.Reconcile(n.ctx, g, n.states.live(g)); err != nil && n.ctx.Err() == nil {
+		if err := n.bodies.Reconcile(n.ctx, g, n.states.Live(g)); err != nil && n.ctx.Err() == nil {
 			n.log.Error("could not check for missing message bodies", "group", g, "err", err)
 		}
 	})
@@ -481,14 +481,15 @@ func (n *Node) Start() error {
 		defer signal.Stop(hup)
 		n.cert.follow(n.ctx, hup)
 	})
-	n.bg.Go(n.refreshReceipt)
+	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
-	n.index()
 	n.startJunk()
-	n.bg.Go(n.erase)
-	n.bg.Go(n.verifyLater)
-	n.bg.Go(n.scrub)
-	n.bg.Go(n.recordDamage)
+	n.upkeep = &upkeep.Runner{
+		Config: n.cfg, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
+		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
+		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now,
+	}
+	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
 
 	var services []service
 	for i, addrs := range [][]string{n.cfg.SMTP.Listen, n.cfg.Submission.Listen, n.cfg.Submissions.Listen, n.cfg.LMTP.Listen} {
@@ -516,7 +517,7 @@ func (n *Node) Start() error {
 		listeners = append(listeners, l.Addr)
 	}
 	return n.serveAdmin(n.cfg, admin.New(admin.Config{
-		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.check, KeySource: n.changeSource, Clients: n.clients,
+		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metrics(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.probes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
@@ -581,4 +582,10 @@ func (n *Node) Stop() error {
 	errs = append(errs, wait(closeTime, n.bg.Wait))
 	errs = append(errs, n.search.Close(), n.db.Close(), n.data.Close())
 	return errors.Join(errs...)
+}
+
+// verifyState recomputes a group's digest, and replaces a state that does not match.
+func (n *Node) verifyState(ctx context.Context, g cluster.GroupID) error {
+	_, err := n.node.ScrubState(ctx, g, nil)
+	return err
 }

@@ -1,4 +1,4 @@
-package server
+package offline
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -43,7 +44,7 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	if !slices.Contains(ids, cluster.Directory) {
 		return sum, exit.Errorf(exit.Data, "the snapshot has no directory")
 	}
-	o, err := openOffline(cfg, ring, ids)
+	o, err := openStores(cfg, ring, ids)
 	if err != nil {
 		return sum, err
 	}
@@ -78,7 +79,7 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	for i, g := range src.Groups() {
 		byGroup[cluster.GroupID(g.Group)] = missing[i]
 	}
-	if sum, err = adopt(&o.states, byGroup, next, nil, opt.Hold, src.Time()); err != nil {
+	if sum, err = adopt(o.states, byGroup, next, nil, opt.Hold, src.Time()); err != nil {
 		return sum, err
 	}
 	return sum, o.found(cfg, ring, next)
@@ -87,7 +88,7 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 // clearRestore removes the leftovers of an interrupted run, except for the bodies,
 // which are content-addressed.
 func clearRestore(cfg *config.Config) error {
-	for _, dir := range []string{stateDir(cfg), groupsDir(cfg)} {
+	for _, dir := range []string{cfg.StateDir(), cfg.GroupsDir()} {
 		if err := os.RemoveAll(dir); err != nil {
 			return err
 		}
@@ -97,9 +98,9 @@ func clearRestore(cfg *config.Config) error {
 
 // adopt converts the states to a new incarnation. missing has an entry for every
 // group. of is the time of the states; zero means now.
-func adopt(s *states, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, hold string, of time.Time) (sum restore.Adopted, err error) {
+func adopt(s *states.Set, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, hold string, of time.Time) (sum restore.Adopted, err error) {
 	known := map[mailstore.AccountID]bool{}
-	r := s.directory().Read()
+	r := s.Directory().Read()
 	err = r.Accounts(func(a *directory.AccountRow) error {
 		known[a.ID] = a.Status != pb.AccountStatus_CLOSED
 		return nil
@@ -113,7 +114,7 @@ func adopt(s *states, missing map[cluster.GroupID]restore.Missing, next *member.
 		if g == cluster.Directory {
 			continue
 		}
-		m, ok := s.get(g)
+		m, ok := s.Mail(g)
 		if !ok {
 			return sum, cluster.ErrStopped
 		}
@@ -127,7 +128,7 @@ func adopt(s *states, missing map[cluster.GroupID]restore.Missing, next *member.
 		sum.Lost += a.Lost
 		sum.Closed += a.Closed
 	}
-	return sum, restore.AdoptDirectory(s.directory(), restore.Founding{
+	return sum, restore.AdoptDirectory(s.Directory(), restore.Founding{
 		Node: restore.Node{
 			ID: next.Self.ID, Name: next.Self.Name, Address: next.Self.Address, PublicKey: next.Self.PublicKey, Level: next.Self.Level,
 		},

@@ -1,10 +1,11 @@
-package server
+package unlock
 
 import (
 	"context"
 	"log/slog"
 	"net"
 	"net/http"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -22,7 +23,7 @@ import (
 func TestWaitingNode(t *testing.T) {
 	cfg := config.Default()
 	cfg.DataDir = t.TempDir()
-	_, stop, err := waitSource{t.Context(), cfg, slog.New(slog.DiscardHandler)}.listen()
+	_, stop, err := WaitSource{Context: t.Context(), Config: cfg, Log: slog.New(slog.DiscardHandler)}.listen()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,22 +46,36 @@ func TestWhereKeyLies(t *testing.T) {
 	if err := (&escrow.Receipt{}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	n := &Node{ring: ring, cfg: &config.Config{DataDir: dir, Key: config.Key{Source: config.SourceFile, File: key}}}
-	if l := n.localKeys(); l.Source != config.SourceFile || l.Place != key || !l.Beside {
+	n := &Manager{Ring: ring, Config: &config.Config{DataDir: dir, Key: config.Key{Source: config.SourceFile, File: key}}}
+	if l := n.Describe(); l.Source != config.SourceFile || l.Place != key || !l.Beside {
 		t.Errorf("after a start with the file: %+v", l)
 	}
 	peers, file := config.SourcePeers, config.SourceFile
 	n.source.Store(&peers)
-	if l := n.localKeys(); l.Source != config.SourcePeers || l.Place != config.PeersPlace || l.Beside {
+	if l := n.Describe(); l.Source != config.SourcePeers || l.Place != config.PeersPlace || l.Beside {
 		t.Errorf("given away: %+v", l)
 	}
-	n.cfg.Key.Source = config.SourcePeers
+	n.Config.Key.Source = config.SourcePeers
 	n.source.Store(&file)
-	if l := n.localKeys(); l.Source != config.SourceFile || l.Place != key || !l.Beside {
+	if l := n.Describe(); l.Source != config.SourceFile || l.Place != key || !l.Beside {
 		t.Errorf("taken back: %+v", l)
 	}
 	unlock, err := keyring.FileSource{Path: key}.UnlockKey(keyring.Params{})
-	if n.cfg.Key.Source = config.SourceFile; err != nil || !n.inFile(unlock[:]) || n.inFile(make([]byte, len(unlock))) {
+	if n.Config.Key.Source = config.SourceFile; err != nil || !n.isInFile(unlock[:]) || n.isInFile(make([]byte, len(unlock))) {
 		t.Errorf("the key is in the file: %v", err)
 	}
+}
+
+// newRingIn makes a keyring in a directory, with its key file beside it.
+func newRingIn(t *testing.T, dir string) (ring *keyring.Ring, key string) {
+	t.Helper()
+	key = filepath.Join(dir, "key")
+	if err := keyring.CreateFileKey(key); err != nil {
+		t.Fatal(err)
+	}
+	ring, err := keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ring, key
 }

@@ -1,4 +1,4 @@
-package server
+package offline
 
 import (
 	"errors"
@@ -41,7 +41,7 @@ const (
 )
 
 // options returns a group's options under the node's former identity.
-func (r *Recovery) options(o *offline, g cluster.GroupID) group.Options {
+func (r *Recovery) options(o *stores, g cluster.GroupID) group.Options {
 	return group.Options{
 		Group: g, Node: r.Was.Node, Incarnation: r.Was.Incarnations[g], Dir: node.GroupDir(r.Config.DataDir, g),
 		Machine: o.machines[g], Gate: o.bodies, Keys: r.Ring.Logs(), Journal: o.journal,
@@ -50,7 +50,7 @@ func (r *Recovery) options(o *offline, g cluster.GroupID) group.Options {
 
 // Look reads what the node holds of each group, and which bodies are missing.
 func (r *Recovery) Look() (held []GroupHeld, err error) {
-	o, err := openOffline(r.Config, r.Ring, r.Was.Groups)
+	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
 	if err != nil {
 		return nil, err
 	}
@@ -76,22 +76,9 @@ func (r *Recovery) Look() (held []GroupHeld, err error) {
 	return held, nil
 }
 
-// missing lists the bodies that a group's state refers to and that are not here.
-func (o *offline) missing(g cluster.GroupID) (lost []cluster.BodyID, err error) {
-	for ref, err := range o.states.live(g)(cluster.BodyID{}) {
-		if err != nil {
-			return nil, err
-		}
-		if !o.bodies.Has(g, ref.ID) {
-			lost = append(lost, ref.ID)
-		}
-	}
-	return lost, nil
-}
-
 // Run executes the remaining steps of the plan.
 func (r *Recovery) Run() (sum restore.Adopted, err error) {
-	o, err := openOffline(r.Config, r.Ring, r.Was.Groups)
+	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
 	if err != nil {
 		return sum, err
 	}
@@ -114,7 +101,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 			return sum, err
 		}
 	}
-	if err := os.RemoveAll(groupsDir(r.Config)); err != nil {
+	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {
 		return sum, err
 	}
 	if err := datadir.Sync(r.Config.DataDir); err != nil {
@@ -154,7 +141,7 @@ func (r *Recovery) note(step int, name string) error {
 
 // apply executes the unapplied log entries. It abandons a damaged log; the operator
 // was warned of that.
-func (r *Recovery) apply(o *offline) error {
+func (r *Recovery) apply(o *stores) error {
 	for _, g := range slices.Sorted(maps.Keys(o.machines)) {
 		self := []group.Member{{Node: r.Was.Node, Incarnation: r.Was.Incarnations[g], Voter: true}}
 		if _, err := group.Recover(r.options(o, g), self); err != nil && !group.Lost(err) {
@@ -169,8 +156,8 @@ func (r *Recovery) apply(o *offline) error {
 
 // adopt converts the states to the new incarnation: it sets the node and the CA, and
 // advances the counters past all values that clients may have seen (R23).
-func (r *Recovery) adopt(o *offline) (sum restore.Adopted, err error) {
-	rd := o.states.directory().Read()
+func (r *Recovery) adopt(o *stores) (sum restore.Adopted, err error) {
+	rd := o.states.Directory().Read()
 	succession, err := r.succession(rd)
 	if err := errors.Join(err, rd.Close()); err != nil {
 		return sum, err
@@ -184,8 +171,8 @@ func (r *Recovery) adopt(o *offline) (sum restore.Adopted, err error) {
 		missing[g] = restore.Missing{Lost: lost}
 	}
 	// The same disk, or another of that time, may be recovered again.
-	of := time.UnixMilli(int64(o.states.directory().Time()))
-	if sum, err = adopt(&o.states, missing, r.Plan, succession, r.Hold, of); err != nil {
+	of := time.UnixMilli(int64(o.states.Directory().Time()))
+	if sum, err = adopt(o.states, missing, r.Plan, succession, r.Hold, of); err != nil {
 		return sum, err
 	}
 	return sum, r.note(stepAdopted, "adopted")

@@ -1,4 +1,4 @@
-package server
+package upkeep
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -129,27 +130,6 @@ func rotateAll(t *testing.T, ring *keyring.Ring, files []rewritten, oldest func(
 	return errors.Join(rotateLog(ring, time.Now(), oldest), rotateFiles(t.Context(), ring, time.Now(), files))
 }
 
-// newRing makes a keyring of its own.
-func newRing(t *testing.T) *keyring.Ring {
-	t.Helper()
-	ring, _ := newRingIn(t, t.TempDir())
-	return ring
-}
-
-// newRingIn makes a keyring in a directory, with its key file beside it.
-func newRingIn(t *testing.T, dir string) (ring *keyring.Ring, key string) {
-	t.Helper()
-	key = filepath.Join(dir, "key")
-	if err := keyring.CreateFileKey(key); err != nil {
-		t.Fatal(err)
-	}
-	ring, err := keyring.Create(filepath.Join(dir, "keyring"), keyring.FileSource{Path: key})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return ring, key
-}
-
 // TestChoreClockWasAhead: a chore that was last done when the clock was a year ahead
 // is done within its period all the same.
 func TestChoreClockWasAhead(t *testing.T) {
@@ -157,19 +137,30 @@ func TestChoreClockWasAhead(t *testing.T) {
 	defer ring.Close()
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		n := &Node{ctx: ctx, ring: ring, clock: new(clock)}
-		if err := putTime(ring, journalFact, n.clock.now().AddDate(1, 0, 0)); err != nil {
+		r := &Runner{Ring: ring, Now: time.Now}
+		var wg sync.WaitGroup
+		if err := putTime(ring, journalFact, r.Now().AddDate(1, 0, 0)); err != nil {
 			t.Fatal(err)
 		}
 		done := 0
-		n.bg.Go(func() {
-			n.chore(journalFact, time.Hour, "failed", func(context.Context) error { done++; return nil })
+		wg.Go(func() {
+			r.runEvery(ctx, journalFact, time.Hour, "failed", func(context.Context) error { done++; return nil })
 		})
 		time.Sleep(90 * time.Minute)
 		cancel()
-		n.bg.Wait()
+		wg.Wait()
 		if done != 1 {
 			t.Errorf("done %d times in a period and a half", done)
 		}
 	})
+}
+
+// newRing makes a keyring of its own.
+func newRing(t *testing.T) *keyring.Ring {
+	t.Helper()
+	ring, err := keyring.Create(filepath.Join(t.TempDir(), "keyring"), keyring.KeySource{1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ring
 }

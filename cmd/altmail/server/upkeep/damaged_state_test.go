@@ -1,4 +1,4 @@
-package server
+package upkeep
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -28,21 +28,20 @@ func TestArrived(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	n := &Node{}
-	s := &n.states
-	s.mail = map[cluster.GroupID]*state.Mail{}
-	h := hooks{directory: func() {}}
+	s := states.New()
+	r := &Runner{States: s}
+	h := states.Hooks{Directory: func() {}}
 	arrive := func(g cluster.GroupID) {
 		t.Helper()
-		m, err := s.open(db, g, h)
+		m, err := s.Open(db, g, h)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.arrived(); !errors.Is(err, cluster.ErrUnavailable) {
+		if err := s.CheckArrived(); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Errorf("group %s has no state: %v", g, err)
 		}
 		// Nothing that may be the last copy, or its keys, is erased before.
-		for _, erase := range []func(context.Context) error{n.eraseLogs, n.eraseFiles} {
+		for _, erase := range []func(context.Context) error{r.eraseLogs, r.eraseFiles} {
 			if err := erase(t.Context()); !errors.Is(err, cluster.ErrUnavailable) {
 				t.Errorf("group %s has no state, and erasing goes on: %v", g, err)
 			}
@@ -50,7 +49,7 @@ func TestArrived(t *testing.T) {
 		if _, err := m.Apply([]cluster.Entry{{Index: 1, Term: 1, Kind: cluster.KindEpoch, Time: 1}}); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.arrived(); err != nil {
+		if err := s.CheckArrived(); err != nil {
 			t.Errorf("group %s has one: %v", g, err)
 		}
 		t.Cleanup(func() {
@@ -74,7 +73,7 @@ func TestDamagedStateIsKept(t *testing.T) {
 	several := member.Identity{Node: self.ID, Peers: []member.Node{self, {ID: cluster.NodeID{2}}}}
 	o := machine.Options{Logger: slog.New(slog.DiscardHandler)}
 	open := func(id member.Identity) error {
-		db, err := openState(vfs.Default, cfg, ring, id, o, func() {})
+		db, err := OpenState(vfs.Default, cfg, ring, id, o, func() {})
 		if err != nil {
 			return err
 		}
@@ -90,24 +89,24 @@ func TestDamagedStateIsKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := "first" // marks the state that all mail was in
-	if err := os.WriteFile(filepath.Join(stateDir(cfg), first), nil, 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(cfg.StateDir(), first), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	damage()
 	if err := open(alone); err == nil {
 		t.Error("a node without others began anew")
 	}
-	if _, err := os.Stat(filepath.Join(stateDir(cfg), first)); err != nil {
+	if _, err := os.Stat(filepath.Join(cfg.StateDir(), first)); err != nil {
 		t.Errorf("a node without others lost its state: %v", err)
 	}
 	for range 2 {
 		if err := open(several); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := os.Stat(filepath.Join(lostState(cfg), first)); err != nil {
+		if _, err := os.Stat(filepath.Join(cfg.DamagedStateDir(), first)); err != nil {
 			t.Errorf("the state is not kept: %v", err)
 		}
-		if _, err := os.Stat(filepath.Join(stateDir(cfg), first)); err == nil {
+		if _, err := os.Stat(filepath.Join(cfg.StateDir(), first)); err == nil {
 			t.Error("the damaged state is used on")
 		}
 		damage()

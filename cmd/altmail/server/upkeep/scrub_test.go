@@ -1,4 +1,4 @@
-package server
+package upkeep
 
 import (
 	"errors"
@@ -24,7 +24,7 @@ func TestVerifyLater(t *testing.T) {
 	if err := db.Pebble().Set([]byte{1, 0, 0, 0, 1, 2}, []byte("a stray row of group 1"), pebble.NoSync); err != nil {
 		t.Fatal(err)
 	}
-	(&Node{ctx: t.Context(), db: db, log: slog.New(slog.DiscardHandler)}).verifyLater()
+	(&Runner{DB: db, Log: slog.New(slog.DiscardHandler)}).verifyLater(t.Context())
 	if !machine.IsDamage(fatal) {
 		t.Errorf("Fatal got %v, want damage", fatal)
 	}
@@ -51,7 +51,7 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 	}
 	failing.Store(true)
 	var log strings.Builder
-	(&Node{ctx: t.Context(), db: db, log: slog.New(slog.NewTextHandler(&log, nil))}).verifyLater()
+	(&Runner{DB: db, Log: slog.New(slog.NewTextHandler(&log, nil))}).verifyLater(t.Context())
 	if !strings.Contains(log.String(), "could not finish verifying") {
 		t.Errorf("the log has %q", log.String())
 	}

@@ -1,4 +1,4 @@
-package server
+package states
 
 import (
 	"crypto/sha256"
@@ -38,7 +38,7 @@ func TestCheckBody(t *testing.T) {
 		}
 		put("here")
 		time.AfterFunc(time.Second, func() { put("late") })
-		check, begun := bodyCheck{bodies: s, live: live, read: true, wait: true}, time.Now()
+		check, begun := BodyCheck{Bodies: s, Live: live, Read: true, Wait: true}, time.Now()
 		for _, c := range []struct {
 			id   cluster.BodyID
 			want string

@@ -1,4 +1,4 @@
-package server
+package upkeep
 
 import (
 	"context"
@@ -66,25 +66,25 @@ func noteKey(ring *keyring.Ring, fact string, e keyring.Epoch, since time.Time, 
 
 // filesSince returns the earliest deletion time of data that the files may still
 // contain, based on the last state rewrite and the last search index sweep.
-func (n *Node) filesSince() time.Time {
-	at, ok := factTime(n.ring, filesFact)
+func (r *Runner) filesSince() time.Time {
+	at, ok := factTime(r.Ring, filesFact)
 	if !ok {
-		at = n.clock.now()
+		at = r.Now()
 	}
-	if s := n.searchSince(); s.Before(at) {
+	if s := r.searchSince(); s.Before(at) {
 		at = s
 	}
 	return at
 }
 
-func (n *Node) searchSince() time.Time {
-	if at, ok := n.indexer.Compared(); ok {
+func (r *Runner) searchSince() time.Time {
+	if at, ok := r.Indexer.Compared(); ok {
 		return at
 	}
-	if at, ok := factTime(n.ring, searchFact); ok {
+	if at, ok := factTime(r.Ring, searchFact); ok {
 		return at
 	}
-	return n.clock.now() // a node that has just begun
+	return r.Now() // a node that has just begun
 }
 
 // The parts of a node's disk that may contain deleted data.
@@ -97,12 +97,12 @@ const (
 	partFileKeys = "freed blocks"
 )
 
-// dead returns, for each part of the disk, the earliest deletion time of data that may
+// ListDead returns, for each part of the disk, the earliest deletion time of data that may
 // remain there. With look, it also checks the key of every file and looks up every
 // body in the state, instead of trusting the recorded times alone.
-func (n *Node) dead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
-	now := n.clock.now()
-	within := time.Duration(n.cfg.Store.EraseWithin)
+func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
+	now := r.Now()
+	within := time.Duration(r.Config.Store.EraseWithin)
 	var out []*adminpb.DeadPart
 	add := func(part string, since time.Time) {
 		p := &adminpb.DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}
@@ -111,30 +111,30 @@ func (n *Node) dead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error)
 		}
 		out = append(out, p)
 	}
-	bodies, err := n.bodies.OldestDead(ctx, look)
+	bodies, err := r.Bodies.OldestDead(ctx, look)
 	if err != nil {
 		return nil, err
 	}
 	add(partBodies, bodies)
 	// The entry is missing until the node has run for one period.
-	journal, _ := factTime(n.ring, journalFact)
+	journal, _ := factTime(r.Ring, journalFact)
 	add(partJournal, journal)
 	// Data in freed pages and markers stays readable while its key exists.
-	add(partLogs, oldestKey(keysSince(n.ring, logKeysFact), n.ring.LogKeyEpochs()))
-	files := keysSince(n.ring, fileKeysFact)
-	state, _ := factTime(n.ring, filesFact)
-	search := n.searchSince()
+	add(partLogs, oldestKey(keysSince(r.Ring, logKeysFact), r.Ring.LogKeyEpochs()))
+	files := keysSince(r.Ring, fileKeysFact)
+	state, _ := factTime(r.Ring, filesFact)
+	search := r.searchSince()
 	if look {
-		if state, err = lookAt(stateDir(n.cfg), files, state); err != nil {
+		if state, err = lookAt(r.Config.StateDir(), files, state); err != nil {
 			return nil, err
 		}
-		if search, err = lookAt(searchDir(n.cfg), files, search); err != nil {
+		if search, err = lookAt(r.Config.SearchDir(), files, search); err != nil {
 			return nil, err
 		}
 	}
 	add(partState, state)
 	add(partSearch, search)
-	add(partFileKeys, oldestKey(files, n.ring.FileKeyEpochs()))
+	add(partFileKeys, oldestKey(files, r.Ring.FileKeyEpochs()))
 	return out, nil
 }
 
@@ -165,4 +165,14 @@ func lookAt(dir string, since map[keyring.Epoch]time.Time, noted time.Time) (tim
 		}
 	}
 	return noted, nil
+}
+
+// KeysChanged returns the Unix time by which both the log key and the file key had
+// last been rotated, or 0 if that is not recorded.
+func KeysChanged(ring *keyring.Ring) int64 {
+	logs, ok := factTime(ring, journalFact)
+	if files, both := factTime(ring, filesFact); ok && both {
+		return min(logs.Unix(), files.Unix())
+	}
+	return 0
 }

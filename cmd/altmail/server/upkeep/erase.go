@@ -1,9 +1,10 @@
-package server
+package upkeep
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -12,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/search"
 )
 
 // Each erasure task runs this many times per erase_within. That meets the deadline
@@ -28,104 +30,51 @@ const (
 	searchFact  = "search-compared-at"
 )
 
-// erase removes deleted data from this node's disk within the deadline (P6). It
-// rotates the log and file keys, renews the journal, and rewrites the state and the
-// search index. It then destroys unused keys, which makes freed disk blocks
-// unreadable. The groups and the body store rewrite their own files.
-func (n *Node) erase() {
-	within := time.Duration(n.cfg.Store.EraseWithin)
-	const failed = "deleted mail may still be on this disk"
-	n.bg.Go(func() { n.chore(journalFact, within/logParts, failed, n.eraseLogs) })
-	n.chore(filesFact, within/fileParts, failed, n.eraseFiles)
-}
-
-// chore runs a task periodically and keeps its schedule across restarts.
-func (n *Node) chore(fact string, every time.Duration, failed string, do func(context.Context) error) {
-	for {
-		wait := every
-		if at, ok := factTime(n.ring, fact); !ok {
-			// The first period begins now.
-			if err := putTime(n.ring, fact, n.clock.now()); err != nil {
-				n.log.Error("could not save the time of the last run", "what", fact, "err", err)
-			}
-		} else {
-			// The clock may have been ahead then.
-			wait = min(max(at.Add(every).Sub(n.clock.now()), time.Second), every)
-		}
-		if !pause(n.ctx, wait) {
-			return
-		}
-		begun := n.clock.now()
-		err := do(n.ctx)
-		if err == nil {
-			err = putTime(n.ring, fact, begun)
-		}
-		if err != nil && n.ctx.Err() == nil {
-			n.log.Error(failed, "err", err)
-			// Retry after a pause, without waiting a full period.
-			if !pause(n.ctx, min(every, time.Hour)) {
-				return
-			}
-		}
-	}
-}
-
-// pause sleeps for d. It returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}
-
 // eraseLogs rotates the log key, renews the journal and destroys unused log keys. Like
 // eraseFiles, it does nothing while a state is still to be fetched: the state that was
 // set aside may be the last copy and needs its keys.
-func (n *Node) eraseLogs(ctx context.Context) error {
-	if err := n.states.arrived(); err != nil {
+func (r *Runner) eraseLogs(ctx context.Context) error {
+	if err := r.States.CheckArrived(); err != nil {
 		return err
 	}
-	if at, ok := n.indexer.Compared(); ok {
-		if err := putTime(n.ring, searchFact, at); err != nil {
+	if at, ok := r.Indexer.Compared(); ok {
+		if err := putTime(r.Ring, searchFact, at); err != nil {
 			return err
 		}
 	}
-	if err := rotateLog(n.ring, n.clock.now(), n.oldestLogKey); err != nil {
+	if err := rotateLog(r.Ring, r.Now(), r.oldestLogKey); err != nil {
 		return err
 	}
-	return errors.Join(n.journal.Renew(), node.ForgetDamaged(n.cfg.DataDir), forgetState(n.cfg))
+	// What was moved aside as damaged must be erased too.
+	return errors.Join(r.Journal.Renew(), node.ForgetDamaged(r.Config.DataDir), os.RemoveAll(r.Config.DamagedStateDir()))
 }
 
-func (n *Node) eraseFiles(ctx context.Context) error {
-	if err := n.states.arrived(); err != nil {
+func (r *Runner) eraseFiles(ctx context.Context) error {
+	if err := r.States.CheckArrived(); err != nil {
 		return err
 	}
-	begun := n.clock.now()
-	if err := rotateFiles(ctx, n.ring, n.filesSince(), []rewritten{
-		{stateDir(n.cfg), n.db.Compact},
-		{searchDir(n.cfg), func(ctx context.Context) error { return renewIndex(ctx, n.ring, n.search) }},
+	begun := r.Now()
+	if err := rotateFiles(ctx, r.Ring, r.filesSince(), []rewritten{
+		{r.Config.StateDir(), r.DB.Compact},
+		{r.Config.SearchDir(), func(ctx context.Context) error { return renewIndex(ctx, r.Ring, r.Search) }},
 	}); err != nil {
 		return err
 	}
-	n.log.Info("file key changed, state and search index rewritten", "took", n.clock.now().Sub(begun))
+	r.Log.Info("file key changed, state and search index rewritten", "took", r.Now().Sub(begun))
 	return nil
 }
 
 // oldestLogKey is the oldest log key epoch that any group here still needs.
-func (n *Node) oldestLogKey() (keyring.Epoch, error) {
+func (r *Runner) oldestLogKey() (keyring.Epoch, error) {
 	oldest := keyring.Epoch(0)
-	for _, r := range n.node.Replicas() {
-		g, ok := r.(interface{ OldestLogKey() (uint32, error) })
+	for _, replica := range r.Node.Replicas() {
+		g, ok := replica.(interface{ OldestLogKey() (uint32, error) })
 		if !ok {
-			return 0, fmt.Errorf("group %s does not report its log keys", r.ID())
+			return 0, fmt.Errorf("group %s does not report its log keys", replica.ID())
 		}
 		e, err := g.OldestLogKey()
 		if err != nil {
-			return 0, fmt.Errorf("group %s: %w", r.ID(), err)
+			return 0, fmt.Errorf("group %s: %w", replica.ID(), err)
 		}
 		if oldest == 0 || keyring.Epoch(e) < oldest {
 			oldest = keyring.Epoch(e)
@@ -199,4 +148,13 @@ func rotateLog(ring *keyring.Ring, now time.Time, oldestLog func() (keyring.Epoc
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// renewIndex rewrites the search index files that are not under the newest file key.
+func renewIndex(ctx context.Context, ring *keyring.Ring, x *search.Index) error {
+	current, _ := ring.Files().FileKey()
+	return x.Renew(ctx, func(path string) (bool, error) {
+		e, ok, err := cryptfs.Epoch(vfs.Default, path)
+		return ok && e != current, err
+	})
 }

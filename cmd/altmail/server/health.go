@@ -1,0 +1,97 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/admin"
+)
+
+// degraded returns this node's problems outside its groups.
+func (n *Node) degraded() (out []string) {
+	out = append(n.intakeWarnings(), n.senderWarnings()...)
+	out = append(out, n.junkWarnings()...)
+	out = append(out, n.audit.Floods()...)
+	room, reads := n.bodies.Disk()
+	if !reads {
+		out = append(out, "its disk fails reads; mail is read from other nodes")
+	}
+	if n.space.Waited() > 0 || n.bodies.Full() {
+		out = append(out, "its disk is full; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
+	} else if !room {
+		out = append(out, "its disk is nearly full; it takes no new mail")
+	}
+	if time.Now().After(n.cert.leaf("").NotAfter) {
+		out = append(out, "its certificate for mail clients has expired; renew it")
+	}
+	if why := n.cert.failure.Load(); why != nil {
+		out = append(out, "it WILL NOT START AGAIN until its certificate is fixed: "+*why)
+	}
+	return out
+}
+
+// intakeWarnings returns the lines of cluster status about deferred mail.
+func (n *Node) intakeWarnings() (out []string) {
+	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
+	if n.smtp[0].Stats().Memory.Short || n.imap.AppendMemory().Short {
+		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")
+	}
+	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
+	if _, recent := n.commit.ReserveRefusals(); recent && low {
+		out = append(out, "disk space is low, so the largest accounts get no new mail; add space or delete mail (altmail account list)")
+	}
+	return out
+}
+
+// probes are the lines of /readyz.
+func (n *Node) probes() []admin.Probe {
+	return []admin.Probe{
+		{Name: "leader", Ask: func(context.Context) error {
+			for _, r := range n.node.Replicas() {
+				if _, ok := r.Leader(); !ok {
+					return fmt.Errorf("group %s has none", r.ID())
+				}
+			}
+			return nil
+		}},
+		{Name: "commit", Ask: func(ctx context.Context) error {
+			var groups errgroup.Group
+			for _, r := range n.node.Replicas() {
+				groups.Go(func() error {
+					if err := r.CheckReady(ctx); err != nil {
+						return fmt.Errorf("group %s: %w", r.ID(), err)
+					}
+					return nil
+				})
+			}
+			return groups.Wait()
+		}},
+		{Name: "applied", Ask: func(context.Context) error {
+			for _, r := range n.node.Replicas() {
+				if rep := r.Report(); rep.Commit > rep.Applied+10000 {
+					return fmt.Errorf("group %s is %d entries behind", r.ID(), rep.Commit-rep.Applied)
+				} else if rep.Alarm != "" {
+					return errors.New(rep.Alarm)
+				}
+			}
+			return nil
+		}},
+		{Name: "disk", Ask: func(context.Context) error {
+			if n.bodies.Full() {
+				return cluster.ErrDiskFull
+			}
+			for _, g := range n.node.Mail() {
+				if !n.bodies.Room(g) {
+					return cluster.ErrNoRoom
+				}
+			}
+			return nil
+		}},
+	}
+}

@@ -1,0 +1,141 @@
+// Package offline works on the stores of a stopped node: it checks them, recovers a
+// cluster from them, and fills them from a backup. The caller holds the lock of the
+// data directory.
+package offline
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/crypto/cryptfs"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/search"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// stores are the stores of a node that does not run. Its lock is held.
+type stores struct {
+	states   *states.Set
+	machines map[cluster.GroupID]cluster.Machine
+	journal  *journal.Journal
+	bodies   *body.Store
+	failed   error // the first disk failure
+	opened   []func() error
+}
+
+// openStores opens the stores and the states of the groups, but not their logs. A
+// caller that needs a log must open it before the journal is settled.
+func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID) (o *stores, err error) {
+	o = &stores{states: states.New(), machines: map[cluster.GroupID]cluster.Machine{}}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, o.close())
+		}
+	}()
+	die := func(err error) { o.failed = errors.Join(o.failed, err) }
+	db, err := machine.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.StateDir(), machine.Options{CacheBytes: int64(cfg.Store.Cache), Fatal: die, VerifyUpTo: math.MaxInt64})
+	if machine.IsDamage(err) {
+		return o, fmt.Errorf("%w; start the node to fetch a copy from another node, or restore a backup", err)
+	}
+	if err != nil {
+		return o, err
+	}
+	o.opened = append(o.opened, db.Close)
+	nothing := states.Hooks{
+		Events: func([]mailstore.Event) {}, Dead: func(cluster.GroupID, uint64, []cluster.BodyID) {}, Directory: func() {},
+	}
+	for _, g := range groups {
+		m, err := o.states.Open(db, g, nothing)
+		if err != nil {
+			return o, err
+		}
+		o.opened = append(o.opened, m.Close)
+		o.machines[g] = m
+	}
+	if o.journal, err = journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: die}); errors.Is(err, journal.ErrDamaged) {
+		return o, fmt.Errorf("%w; start the node once, so that it moves the journal aside", err)
+	} else if err != nil {
+		return o, err
+	}
+	o.opened = append(o.opened, o.journal.Close)
+	if o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), body.Options{
+		Fatal: die, Journal: o.journal, Live: o.states, Members: func(cluster.GroupID) []cluster.NodeID { return nil },
+	}); err != nil {
+		return o, err
+	}
+	o.opened = append(o.opened, o.bodies.Close)
+	return o, nil
+}
+
+// close closes the stores in reverse order and returns any disk failure since they
+// were opened.
+func (o *stores) close() (err error) {
+	for _, f := range slices.Backward(o.opened) {
+		err = errors.Join(err, f())
+	}
+	o.opened = nil
+	return errors.Join(err, o.failed)
+}
+
+// found makes this node the only voter of every group, as the first node of a new
+// incarnation. No group has a log yet.
+func (o *stores) found(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
+	for id, m := range o.machines {
+		if err := group.Found(group.Options{
+			Group: id, Node: next.Self.ID, Incarnation: next.ID.Incarnations[id], Dir: node.GroupDir(cfg.DataDir, id),
+			Machine: m, Gate: o.bodies, Keys: ring.Logs(), Journal: o.journal,
+		}); err != nil {
+			return err
+		}
+	}
+	return datadir.Sync(cfg.GroupsDir())
+}
+
+// Check checks the stores of a stopped node. With read, it also reads every body.
+func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID, read bool) (_ *adminpb.CheckResponse, err error) {
+	o, err := openStores(cfg, ring, groups)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, o.close()) }()
+	out, err := o.states.Check(ctx, &states.BodyCheck{Bodies: o.bodies, Live: o.states, Read: read})
+	if err != nil {
+		return nil, err
+	}
+	index, err := search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, index.Close()) }()
+	return out, o.states.CheckIndex(ctx, index, ring, nil, read, out)
+}
+
+// missing lists the bodies that a group's state refers to and that are not here.
+func (o *stores) missing(g cluster.GroupID) (lost []cluster.BodyID, err error) {
+	for ref, err := range o.states.Live(g)(cluster.BodyID{}) {
+		if err != nil {
+			return nil, err
+		}
+		if !o.bodies.Has(g, ref.ID) {
+			lost = append(lost, ref.ID)
+		}
+	}
+	return lost, nil
+}

@@ -1,0 +1,147 @@
+// Package states holds the state machines of the groups on one node, whether it runs
+// or not, and checks them against its bodies and its search index.
+package states
+
+import (
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"sync"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// Set holds the state machines of the groups on this node. It implements
+// body.Liveness and is safe for concurrent use.
+type Set struct {
+	mu   sync.RWMutex
+	dir  *directory.Machine
+	mail map[cluster.GroupID]*state.Mail
+}
+
+var _ body.Liveness = (*Set)(nil)
+
+// New returns an empty Set.
+func New() *Set { return &Set{mail: map[cluster.GroupID]*state.Mail{}} }
+
+// Hooks receive the effects of applied entries.
+type Hooks struct {
+	Events    func([]mailstore.Event)
+	Dead      func(g cluster.GroupID, index uint64, ids []cluster.BodyID)
+	Queue     func(cluster.GroupID, []mailstore.Schedule)
+	Directory func()
+}
+
+// Open opens the machine of a group.
+func (s *Set) Open(db *machine.DB, g cluster.GroupID, h Hooks) (cluster.Machine, error) {
+	if g == cluster.Directory {
+		d, err := directory.Open(db)
+		if err != nil {
+			return nil, err
+		}
+		d.OnChange = func(uint64) { h.Directory() }
+		s.mu.Lock()
+		s.dir = d
+		s.mu.Unlock()
+		return d, nil
+	}
+	m, err := state.Open(db, g)
+	if err != nil {
+		return nil, err
+	}
+	m.OnEvents, m.OnQueue = h.Events, h.Queue
+	m.OnDead = func(g cluster.GroupID, ids []mailstore.BodyID) {
+		index, _ := m.Applied()
+		h.Dead(g, index, ids)
+	}
+	s.mu.Lock()
+	s.mail[g] = m
+	s.mu.Unlock()
+	return m, nil
+}
+
+// Directory returns the machine of the directory group, or nil before it is opened.
+func (s *Set) Directory() *directory.Machine {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.dir
+}
+
+// Mail returns the machine of a mail group, if it is open.
+func (s *Set) Mail(g cluster.GroupID) (*state.Mail, bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	m, ok := s.mail[g]
+	return m, ok
+}
+
+// Referenced implements body.Liveness.
+func (s *Set) Referenced(g cluster.GroupID, id cluster.BodyID) (bool, error) {
+	m, ok := s.Mail(g)
+	if !ok {
+		return false, cluster.ErrStopped
+	}
+	return m.BodyReferenced(id)
+}
+
+// Applied implements body.Liveness.
+func (s *Set) Applied(g cluster.GroupID) uint64 {
+	if g == cluster.Directory {
+		index, _ := s.Directory().Applied()
+		return index
+	}
+	m, ok := s.Mail(g)
+	if !ok {
+		return 0
+	}
+	index, _ := m.Applied()
+	return index
+}
+
+// DurableApplied implements body.Liveness.
+func (s *Set) DurableApplied(g cluster.GroupID) uint64 {
+	if g == cluster.Directory {
+		return s.Directory().Durable()
+	}
+	m, ok := s.Mail(g)
+	if !ok {
+		return 0
+	}
+	return m.Durable()
+}
+
+// Live iterates over the bodies a group refers to.
+func (s *Set) Live(g cluster.GroupID) body.Live {
+	if g == cluster.Directory {
+		return func(cluster.BodyID) iter.Seq2[cluster.BodyRef, error] {
+			return func(func(cluster.BodyRef, error) bool) {} // it has none
+		}
+	}
+	return func(after cluster.BodyID) iter.Seq2[cluster.BodyRef, error] {
+		m, ok := s.Mail(g)
+		if !ok {
+			return func(yield func(cluster.BodyRef, error) bool) { yield(cluster.BodyRef{}, cluster.ErrStopped) }
+		}
+		return m.BodiesAfter(after)
+	}
+}
+
+// CheckArrived returns cluster.ErrUnavailable while some group's state is still to be
+// fetched, because that group would appear to have no accounts.
+func (s *Set) CheckArrived() error {
+	s.mu.RLock()
+	groups := slices.AppendSeq([]cluster.GroupID{cluster.Directory}, maps.Keys(s.mail))
+	s.mu.RUnlock()
+	for _, g := range groups {
+		if s.Applied(g) == 0 {
+			return fmt.Errorf("%w: the state of group %s has not arrived at this node yet", cluster.ErrUnavailable, g)
+		}
+	}
+	return nil
+}

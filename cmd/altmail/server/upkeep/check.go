@@ -1,0 +1,63 @@
+package upkeep
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// Check answers the admin API's questions about this node's stores.
+func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
+	if req.Erased {
+		dead, err := r.ListDead(ctx, true)
+		return &adminpb.CheckResponse{Dead: dead}, err
+	}
+	var repaired []string
+	if req.Repair {
+		var err error
+		if repaired, err = r.scrubOnce(ctx, func() {}); err != nil {
+			return nil, err
+		}
+		if err := r.awaitHealing(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.States.CheckArrived(); err != nil {
+		return nil, err
+	}
+	out, err := r.States.Check(ctx, &states.BodyCheck{Bodies: r.Bodies, Live: r.States, Read: req.Bodies, Wait: true})
+	if err == nil {
+		err = r.States.CheckIndex(ctx, r.Search, r.Ring, r.Mail, req.Bodies, out)
+	}
+	if err != nil {
+		return nil, err
+	}
+	out.Repaired = repaired
+	return out, nil
+}
+
+// healPatience is how long a repair waits for bodies to come from other nodes.
+const healPatience = time.Minute
+
+// awaitHealing waits until all bodies known to be missing have been fetched. The check
+// reports those that do not arrive.
+func (r *Runner) awaitHealing(ctx context.Context) error {
+	wctx, cancel := context.WithTimeout(ctx, healPatience)
+	defer cancel()
+	t := time.NewTicker(50 * time.Millisecond)
+	defer t.Stop()
+	for r.Bodies.Stats().Missing > 0 {
+		select {
+		case <-t.C:
+		case <-wctx.Done():
+			if errors.Is(wctx.Err(), context.DeadlineExceeded) && ctx.Err() == nil {
+				return nil
+			}
+			return ctx.Err()
+		}
+	}
+	return nil
+}

@@ -1,0 +1,122 @@
+package upkeep
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/mailstore/audit"
+)
+
+// Damage tracks the damage found on this node and its repairs.
+type Damage struct {
+	log *slog.Logger
+
+	mu    sync.Mutex
+	count map[group.AlarmKind]uint64
+	todo  map[finding]struct{} // to be recorded
+	wake  chan struct{}
+}
+
+// finding is one audit record. Repeats within a minute are merged.
+type finding struct {
+	kind  group.AlarmKind
+	group cluster.GroupID
+}
+
+// Kinds of body damage, in addition to the groups' alarm kinds.
+const (
+	bodyDamaged group.AlarmKind = "body-damaged"
+	bodyHealed  group.AlarmKind = "body-healed"
+)
+
+// damageKinds lists the counters, so that all are exported from 0. An alert on an
+// increase would miss a counter that first appears as 1.
+var damageKinds = []group.AlarmKind{
+	bodyDamaged, bodyHealed,
+	group.AlarmDamaged, group.AlarmDiverged, group.AlarmNoMajority, group.AlarmRepaired, group.AlarmLogLost,
+	group.AlarmRolledBack, group.AlarmForked,
+}
+
+// NewDamage returns a Damage with all counters at 0.
+func NewDamage(log *slog.Logger) *Damage {
+	count := map[group.AlarmKind]uint64{}
+	for _, k := range damageKinds {
+		count[k] = 0
+	}
+	return &Damage{log: log, count: count, todo: map[finding]struct{}{}, wake: make(chan struct{}, 1)}
+}
+
+// Add is called for each damage found on this node and each repair. It does not
+// block.
+func (d *Damage) Add(kind group.AlarmKind, g cluster.GroupID) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.count[kind]++
+	d.todo[finding{kind, g}] = struct{}{}
+	select {
+	case d.wake <- struct{}{}:
+	default:
+	}
+}
+
+// HandleAlarm handles a group's alarms, of which only some report damage.
+func (d *Damage) HandleAlarm(a group.Alarm) {
+	if slices.Contains(damageKinds, a.Kind) {
+		d.Add(a.Kind, a.Group)
+	}
+}
+
+// recordFindings writes findings and repairs to the audit log as soon as the cluster
+// accepts them.
+func (d *Damage) recordFindings(ctx context.Context, log *audit.Log) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-d.wake:
+		}
+		d.mu.Lock()
+		todo := d.todo
+		d.todo = map[finding]struct{}{}
+		d.mu.Unlock()
+		for f := range todo {
+			for {
+				ctx, cancel := context.WithTimeout(ctx, time.Minute)
+				err := log.Write(ctx, audit.Event{Verb: "node damage", Object: "group " + f.group.String(), Detail: string(f.kind), Outcome: audit.Done})
+				cancel()
+				if err == nil {
+					break
+				}
+				if !Sleep(ctx, time.Second) {
+					return
+				}
+			}
+		}
+		if !Sleep(ctx, time.Minute) {
+			return
+		}
+	}
+}
+
+// HandleHeal counts a damaged body or, with done, its repair.
+func (d *Damage) HandleHeal(g cluster.GroupID, id cluster.BodyID, done bool) {
+	if !done {
+		d.Add(bodyDamaged, g)
+		return
+	}
+	d.log.Info("damaged body healed from another node", "group", g)
+	d.Add(bodyHealed, g)
+}
+
+// Counts returns the number of incidents of each kind since the start.
+func (d *Damage) Counts() map[group.AlarmKind]uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return maps.Clone(d.count)
+}

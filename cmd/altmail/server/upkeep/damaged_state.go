@@ -1,0 +1,87 @@
+package upkeep
+
+import (
+	"errors"
+	"os"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/cryptfs"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// verifyAtStart is the size of the largest state that every start reads completely, in
+// about 0.15 s. That saves a small node the restart after damage.
+const verifyAtStart = 32 << 20
+
+// suspectFile marks a state that was found damaged at run time. The next start might
+// not read the damaged part.
+func suspectFile(cfg *config.Config) string { return cfg.StateDir() + ".suspect" }
+
+// MarkDamage wraps die so that it first marks the state as damaged, if that is the cause.
+func MarkDamage(cfg *config.Config, die func(error)) func(error) {
+	return func(err error) {
+		if machine.IsDamage(err) {
+			err = errors.Join(err, os.WriteFile(suspectFile(cfg), nil, 0o600), datadir.Sync(cfg.DataDir))
+		}
+		die(err)
+	}
+}
+
+// OpenState opens the state of all groups. If the state is damaged, it moves it aside,
+// calls found and creates an empty one; the groups keep their logs and fetch the state
+// from other nodes. A node without peers keeps its damaged state and does not start.
+func OpenState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Identity, o machine.Options, found func()) (*machine.DB, error) {
+	o.VerifyUpTo = verifyAtStart
+	open := func() (*machine.DB, error) {
+		return machine.Open(cryptfs.New(fs, ring.Files()), cfg.StateDir(), o)
+	}
+	_, err := os.Stat(suspectFile(cfg))
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		begun := time.Now()
+		db, err := open()
+		if err == nil && db.Verified() {
+			o.Logger.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
+		}
+		if err == nil || !machine.IsDamage(err) {
+			return db, err
+		}
+		o.Logger.Error("the state is damaged", "err", err)
+	case err != nil:
+		return nil, err
+	}
+	others := 0
+	for _, p := range id.Peers {
+		if p.ID != id.Node {
+			others++
+		}
+	}
+	if others == 0 {
+		return nil, exit.Errorf(exit.Failed, "the state in %s is damaged, and there is no other node to fetch it from: run altmail backup restore with an empty data directory, or see \"Damaged disks\" in the runbook", cfg.StateDir())
+	}
+	o.Logger.Error("the state is damaged; moving it aside and fetching a copy from another node; check this disk", "dir", cfg.DamagedStateDir())
+	found()
+	// If a state was already moved aside, its replacement may be incomplete. Keep the
+	// older one.
+	if _, err := os.Stat(cfg.DamagedStateDir()); err == nil {
+		if err := os.RemoveAll(cfg.StateDir()); err != nil {
+			return nil, err
+		}
+	} else if err := os.Rename(cfg.StateDir(), cfg.DamagedStateDir()); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	if err := os.Remove(suspectFile(cfg)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	if err := datadir.Sync(cfg.DataDir); err != nil {
+		return nil, err
+	}
+	return open()
+}
