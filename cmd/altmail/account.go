@@ -297,73 +297,6 @@ func limit(n uint64) string {
 	return strconv.FormatUint(n, 10)
 }
 
-// addressCmd groups the address commands.
-type addressCmd struct {
-	Add    addressAddCmd    `cmd:"" help:"Add an alias to an account; creates its domain if that is new."`
-	List   addressListCmd   `cmd:"" help:"List the addresses of an account."`
-	Remove addressRemoveCmd `cmd:"" help:"Remove an alias."`
-
-	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address to other providers; the account keeps a copy."`
-	Senders   addressSendersCmd   `cmd:"" help:"Let other accounts send as an address."`
-	Pseudonym addressPseudonymCmd `cmd:"" help:"Print the name of an address in the mail log."`
-}
-
-type addressAddCmd struct {
-	configFlag
-	Account string `arg:"" help:"Any address of the account."`
-	Address string `arg:"" help:"The new address. '*@DOMAIN' receives the domain's mail for unknown addresses."`
-}
-
-func (c *addressAddCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	r, err := unary(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
-	printNotes(e, r.GetNotes())
-	return err
-}
-
-type addressListCmd struct {
-	configFlag
-	jsonFlag
-	Account string `arg:"" help:"Any address of the account."`
-}
-
-func (c *addressListCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	r, err := unary(e.ctx, a.ListAddresses, &adminpb.ListAddressesRequest{Account: c.Account})
-	if err != nil {
-		return err
-	}
-	if c.JSON {
-		return printJSON(e.stdout, r)
-	}
-	for _, x := range r.Addresses {
-		if _, err := fmt.Fprintln(e.stdout, x); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-type addressRemoveCmd struct {
-	configFlag
-	Address string `arg:"" help:"The address."`
-}
-
-func (c *addressRemoveCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	_, err = unary(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
-	return err
-}
-
 func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	for after := ""; ; {
@@ -382,3 +315,16 @@ func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.L
 
 // accountID pads an id to the 16 digits that the mail log shows.
 func accountID(id string) string { return fmt.Sprintf("%016s", id) }
+
+// newQuota returns the quota of a new account: the value of --quota if it was given,
+// otherwise limits.default_quota.
+func (f configFlag) newQuota(given *config.Size) (uint64, error) {
+	if given != nil {
+		return uint64(*given), nil
+	}
+	c, err := loadConfig(f.Config)
+	if err != nil {
+		return 0, err
+	}
+	return uint64(c.Limits.DefaultQuota), nil
+}

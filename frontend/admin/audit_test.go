@@ -37,7 +37,7 @@ func TestEveryCallHasARule(t *testing.T) {
 		r, ok := rules[name]
 		switch {
 		case !ok:
-			t.Errorf("%s has no rule in audit.go: is it audited, or why not?", name)
+			t.Errorf("%s has no rule in audit_rules.go: is it audited, or why not?", name)
 		case (r.verb == "") == (r.why == ""):
 			t.Errorf("%s needs a verb, or a reason for not being audited", name)
 		case r.object != "" && m.Input().Fields().ByName(protoreflect.Name(r.object)) == nil:

@@ -6,15 +6,26 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
+	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/pki"
 )
 
 // certEvery is how often a node looks for a new certificate for mail clients.
 const certEvery = time.Minute
+
+// mailTLSFact is where a self-signed certificate lies in the keyring.
+const mailTLSFact = "mail-tls"
 
 // mailCert is the certificate for mail clients. It is reloaded at run time, so a
 // renewal only has to write the files.
@@ -94,4 +105,54 @@ func (c *mailCert) follow(ctx context.Context, now <-chan os.Signal) {
 			c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
 		}
 	}
+}
+
+type mailTLS struct {
+	Cert []byte `json:"cert"` // DER
+	Key  []byte `json:"key"`  // PKCS #8
+}
+
+// mailCertificate returns what mail clients are shown: the configured
+// certificate, or a self-signed one that is made once and kept.
+func mailCertificate(cfg *config.Config, ring *keyring.Ring) (*tls.Certificate, error) {
+	if cfg.TLS.CertFile != "" {
+		c, err := cfg.TLS.Load()
+		return c, exit.With(exit.Config, err)
+	}
+	if b, ok := ring.Get(mailTLSFact); ok {
+		var m mailTLS
+		if err := json.Unmarshal(b, &m); err != nil {
+			return nil, fmt.Errorf("certificate in the keyring: %w", err)
+		}
+		leaf, err := x509.ParseCertificate(m.Cert)
+		if err != nil {
+			return nil, fmt.Errorf("certificate in the keyring: %w", err)
+		}
+		key, err := x509.ParsePKCS8PrivateKey(m.Key)
+		if err != nil {
+			return nil, fmt.Errorf("certificate in the keyring: %w", err)
+		}
+		// VerifyHostname does not match a bracketed address listed in DNSNames.
+		named := leaf.VerifyHostname(cfg.Host()) == nil || slices.Contains(leaf.DNSNames, cfg.Host())
+		if named && time.Now().Before(leaf.NotAfter.Add(-30*24*time.Hour)) {
+			return &tls.Certificate{Certificate: [][]byte{m.Cert}, PrivateKey: key, Leaf: leaf}, nil
+		}
+	}
+	hosts := []string{cfg.Host(), "localhost", "127.0.0.1", "::1"}
+	if h, _, err := net.SplitHostPort(cfg.Cluster.AdvertiseAddr()); err == nil {
+		hosts = append(hosts, h)
+	}
+	c, err := pki.SelfSigned(hosts, time.Now())
+	if err != nil {
+		return nil, err
+	}
+	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
+	if err != nil {
+		return nil, err
+	}
+	b, err := json.Marshal(mailTLS{c.Certificate[0], key})
+	if err != nil {
+		return nil, err
+	}
+	return c, ring.Put(mailTLSFact, b)
 }

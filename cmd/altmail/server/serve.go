@@ -9,21 +9,24 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"os/signal"
 	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/unlock"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/session/proxyproto"
-	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/message/fulltext"
 )
 
 // Times of an orderly stop.
@@ -87,86 +90,6 @@ func (n *Node) Wait() error {
 
 // errLeft ends a node that left its cluster in good order.
 var errLeft = errors.New("left the cluster")
-
-// service is a listener and its server.
-type service struct {
-	name  string
-	addr  string
-	serve func(net.Listener) error
-}
-
-// listen opens the listeners of all services, then serves each.
-func (n *Node) listen(services []service) error {
-	proxies, err := n.cfg.Proxy.Prefixes()
-	if err != nil {
-		return err
-	}
-	trusted, err := n.cfg.Inbound.TrustedPrefixes()
-	if err != nil {
-		return err
-	}
-	var opened []net.Listener
-	var ports []*mailPort
-	for _, s := range services {
-		port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(s.addr, time.Duration(n.cfg.KeepAlive.TCP)) })
-		if err != nil {
-			for _, o := range opened {
-				o.Close()
-			}
-			return fmt.Errorf("%s: %w", s.name, err)
-		}
-		var l net.Listener = port
-		if s.name != "lmtp" { // LMTP has only trusted clients
-			l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
-		}
-		if s.name == "smtp" {
-			l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies, trusted: trusted}
-		}
-		opened, ports = append(opened, l), append(ports, port)
-	}
-	if !n.cfg.StaleReads {
-		n.bg.Go(func() { n.ports.follow(n.ctx, n.log, ports, n.confirmMajority) })
-	}
-	for i, s := range services {
-		l := opened[i]
-		n.bg.Go(func() {
-			err := s.serve(l)
-			if errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed) {
-				return // drained
-			}
-			if err != nil && n.ctx.Err() == nil {
-				n.end(fmt.Errorf("%s on %s: %w", s.name, s.addr, err))
-			}
-		})
-	}
-	return nil
-}
-
-// listenAddr listens on host:port or unix:/path. A TCP connection is probed after
-// keepAlive of silence; Go's default of 15 s would keep a phone's radio awake.
-func listenAddr(a string, keepAlive time.Duration) (net.Listener, error) {
-	if p, ok := strings.CutPrefix(a, "unix:"); ok {
-		if c, err := net.DialTimeout("unix", p, time.Second); err == nil {
-			c.Close()
-			return nil, fmt.Errorf("%s is in use", p)
-		}
-		if err := os.Remove(p); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return nil, err
-		}
-		l, err := net.Listen("unix", p)
-		if err != nil {
-			return nil, err
-		}
-		// The MTA runs as another user. As on a TCP port, any client may deliver; the
-		// permissions of the socket's directory control access.
-		if err := os.Chmod(p, 0o666); err != nil {
-			return nil, errors.Join(err, l.Close())
-		}
-		return l, nil
-	}
-	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: keepAlive, Interval: 30 * time.Second, Count: 4}}
-	return lc.Listen(context.Background(), "tcp", a)
-}
 
 // fatal ends the process at once: a write or sync failed, or the log can't be
 // trusted, and nothing may be answered after that. The log line says why.
@@ -246,3 +169,113 @@ func wait(d time.Duration, f func()) error {
 
 // groupText is how a group is named in a metric.
 func groupText(g cluster.GroupID) string { return g.String() }
+
+// Start runs everything: the port first, then the groups, then the services.
+func (n *Node) Start() error {
+	l, err := transport.Listen(n.ctx, n.cfg.Cluster.Listen)
+	if err != nil {
+		return err
+	}
+	n.bg.Go(func() {
+		if err := n.port.Serve(l); err != nil && !errors.Is(err, cluster.ErrStopped) {
+			n.end(fmt.Errorf("cluster port: %w", err))
+		}
+	})
+	greeted := make(chan struct{})
+	n.bg.Go(func() {
+		defer close(greeted)
+		n.members.Greet(n.ctx)
+	})
+	if err := n.node.Start(); err != nil {
+		return err
+	}
+	// All owners have replayed their records. The rest belong to groups that this node
+	// does not host.
+	if err := n.journal.Settle(); err != nil {
+		return err
+	}
+	n.members.Start()
+	n.bg.Go(func() { n.bodies.Run(n.ctx) })
+	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
+	n.bg.Go(n.renewals)
+	n.bg.Go(func() {
+		// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
+		// would end the node.
+		hup := make(chan os.Signal, 1)
+		signal.Notify(hup, syscall.SIGHUP)
+		defer signal.Stop(hup)
+		n.cert.follow(n.ctx, hup)
+	})
+	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
+	n.bg.Go(func() { n.keys.Run(n.ctx) })
+	n.startJunk()
+	n.upkeep = &upkeep.Runner{
+		Config: n.cfg, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
+		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
+		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now,
+	}
+	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
+
+	var services []service
+	for i, addrs := range [][]string{n.cfg.SMTP.Listen, n.cfg.Submission.Listen, n.cfg.Submissions.Listen, n.cfg.LMTP.Listen} {
+		for _, a := range addrs {
+			services = append(services, service{smtpListeners[i], a, n.smtp[i].Serve})
+		}
+	}
+	for _, a := range n.cfg.IMAP.Listen {
+		services = append(services, service{"imap", a, n.serveIMAP(false)})
+	}
+	for _, a := range n.cfg.IMAPS.Listen {
+		services = append(services, service{"imaps", a, n.serveIMAP(true)})
+	}
+	services = append(services, n.manageSieve()...)
+	<-greeted
+	if n.local.Identity().Removed {
+		return removedError(n.cfg)
+	}
+	if err := n.listen(services); err != nil {
+		return err
+	}
+	n.startSender()
+	var listeners []string
+	for _, l := range n.cfg.Listeners() {
+		listeners = append(listeners, l.Addr)
+	}
+	return n.serveAdmin(n.cfg, admin.New(admin.Config{
+		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
+		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metrics(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
+		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
+		Ready: n.probes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
+		Sieve: n.sender.sieve, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Bounce: n.bounce,
+	}))
+}
+
+// Stop ends everything in order: clients, leadership, membership, groups,
+// stores. Each store is closed even when one before it fails to.
+func (n *Node) Stop() error {
+	ctx := context.Background()
+	n.end(nil)
+	var errs []error
+	errs = append(errs, n.drain(ctx))
+	hctx, cancel := context.WithTimeout(ctx, handOverTime)
+	n.node.HandOver(hctx)
+	cancel()
+	n.members.Close()
+	n.commit.Close()
+	for _, s := range n.admin {
+		// The answer to a leave is still on its way.
+		sctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		if err := s.Shutdown(sctx); err != nil {
+			errs = append(errs, s.Close())
+		}
+		cancel()
+	}
+	errs = append(errs, n.backup.Close(), n.node.Close())
+	if err := n.port.Close(); err != nil && !errors.Is(err, cluster.ErrStopped) {
+		errs = append(errs, err)
+	}
+	errs = append(errs, n.bodies.Close(), n.journal.Close())
+	errs = append(errs, wait(closeTime, n.bg.Wait))
+	errs = append(errs, n.search.Close(), n.db.Close(), n.data.Close())
+	return errors.Join(errs...)
+}

@@ -2,64 +2,77 @@ package main
 
 import (
 	"fmt"
-	"math"
 	"strings"
-	"time"
-
-	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
-const forwardingStopped = "stopped after repeated failures; set the targets again with altmail address forward"
+// addressCmd groups the address commands.
+type addressCmd struct {
+	Add    addressAddCmd    `cmd:"" help:"Add an alias to an account; creates its domain if that is new."`
+	List   addressListCmd   `cmd:"" help:"List the addresses of an account."`
+	Remove addressRemoveCmd `cmd:"" help:"Remove an alias."`
 
-type accountSendingCmd struct {
-	configFlag
-	jsonFlag
-	Address string    `arg:"" help:"Any address of the account."`
-	Delay   *duration `help:"Wait this long, such as 30s, before sending new mail, so that it can be taken back; 0 is no delay." placeholder:"TIME"`
-	Freeze  bool      `help:"Hold the account's queued and future mail to the outside. The user can still read mail." xor:"freeze"`
-	Resume  bool      `help:"End a freeze and reset today's counters. Held mail stays held until altmail queue release." xor:"freeze"`
+	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address to other providers; the account keeps a copy."`
+	Senders   addressSendersCmd   `cmd:"" help:"Let other accounts send as an address."`
+	Pseudonym addressPseudonymCmd `cmd:"" help:"Print the name of an address in the mail log."`
 }
 
-func (c *accountSendingCmd) Run(e *env) error {
+type addressAddCmd struct {
+	configFlag
+	Account string `arg:"" help:"Any address of the account."`
+	Address string `arg:"" help:"The new address. '*@DOMAIN' receives the domain's mail for unknown addresses."`
+}
+
+func (c *addressAddCmd) Run(e *env) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
 	}
-	set := &adminpb.SetSendingRequest{Account: c.Address, Freeze: c.Freeze, Resume: c.Resume}
-	if c.Delay != nil {
-		set.DelaySeconds = new(uint32(min(math.Ceil(time.Duration(*c.Delay).Seconds()), math.MaxUint32)))
-	}
-	var r *adminpb.Sending
-	if c.Delay != nil || c.Freeze || c.Resume {
-		r, err = unary(e.ctx, a.SetSending, set)
-	} else {
-		r, err = unary(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
-	}
+	r, err := unary(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
+	printNotes(e, r.GetNotes())
+	return err
+}
+
+type addressListCmd struct {
+	configFlag
+	jsonFlag
+	Account string `arg:"" help:"Any address of the account."`
+}
+
+func (c *addressListCmd) Run(e *env) error {
+	a, err := c.dial()
 	if err != nil {
 		return err
 	}
-	if c.Resume && r.QueuedEntries > 0 {
-		fmt.Fprintf(e.stderr, "Held mail stays held. Review it, then run: altmail queue release --account %s\n", c.Address)
+	r, err := unary(e.ctx, a.ListAddresses, &adminpb.ListAddressesRequest{Account: c.Account})
+	if err != nil {
+		return err
 	}
 	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
-	state := "allowed"
-	if r.Frozen != "" {
-		state = "frozen (" + r.Frozen + ")"
+	for _, x := range r.Addresses {
+		if _, err := fmt.Fprintln(e.stdout, x); err != nil {
+			return err
+		}
 	}
-	rows := [][]string{
-		{"delay", (time.Duration(r.DelaySeconds) * time.Second).String()},
-		{"queued", quantity(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
-		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
+	return nil
+}
+
+type addressRemoveCmd struct {
+	configFlag
+	Address string `arg:"" help:"The address."`
+}
+
+func (c *addressRemoveCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
 	}
-	if r.ForwardingStopped {
-		rows = append(rows, []string{"forwarding", forwardingStopped})
-	}
-	return table(e.stdout, []string{"sending", state}, rows)
+	_, err = unary(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
+	return err
 }
 
 type addressForwardCmd struct {
@@ -131,5 +144,27 @@ func (c *addressSendersCmd) Run(e *env) error {
 	default:
 		_, err = fmt.Fprintf(e.stdout, "%s may also send as %s\n", strings.Join(r.Accounts, ", "), c.Address)
 	}
+	return err
+}
+
+type addressPseudonymCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any mail address or user name, local or not."`
+}
+
+func (c *addressPseudonymCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := unary(e.ctx, a.Pseudonym, &adminpb.PseudonymRequest{Address: c.Address})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	_, err = fmt.Fprintln(e.stdout, r.Pseudonym)
 	return err
 }

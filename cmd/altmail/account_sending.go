@@ -1,0 +1,61 @@
+package main
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+const forwardingStopped = "stopped after repeated failures; set the targets again with altmail address forward"
+
+type accountSendingCmd struct {
+	configFlag
+	jsonFlag
+	Address string    `arg:"" help:"Any address of the account."`
+	Delay   *duration `help:"Wait this long, such as 30s, before sending new mail, so that it can be taken back; 0 is no delay." placeholder:"TIME"`
+	Freeze  bool      `help:"Hold the account's queued and future mail to the outside. The user can still read mail." xor:"freeze"`
+	Resume  bool      `help:"End a freeze and reset today's counters. Held mail stays held until altmail queue release." xor:"freeze"`
+}
+
+func (c *accountSendingCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	set := &adminpb.SetSendingRequest{Account: c.Address, Freeze: c.Freeze, Resume: c.Resume}
+	if c.Delay != nil {
+		set.DelaySeconds = new(uint32(min(math.Ceil(time.Duration(*c.Delay).Seconds()), math.MaxUint32)))
+	}
+	var r *adminpb.Sending
+	if c.Delay != nil || c.Freeze || c.Resume {
+		r, err = unary(e.ctx, a.SetSending, set)
+	} else {
+		r, err = unary(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
+	}
+	if err != nil {
+		return err
+	}
+	if c.Resume && r.QueuedEntries > 0 {
+		fmt.Fprintf(e.stderr, "Held mail stays held. Review it, then run: altmail queue release --account %s\n", c.Address)
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	state := "allowed"
+	if r.Frozen != "" {
+		state = "frozen (" + r.Frozen + ")"
+	}
+	rows := [][]string{
+		{"delay", (time.Duration(r.DelaySeconds) * time.Second).String()},
+		{"queued", quantity(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
+		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
+	}
+	if r.ForwardingStopped {
+		rows = append(rows, []string{"forwarding", forwardingStopped})
+	}
+	return table(e.stdout, []string{"sending", state}, rows)
+}

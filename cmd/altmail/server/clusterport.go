@@ -1,0 +1,112 @@
+package server
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"os"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/mailstore/members"
+)
+
+// renewals replaces this node's certificate between nodes when it is due.
+func (n *Node) renewals() {
+	t := time.NewTicker(time.Hour)
+	defer t.Stop()
+	for {
+		select {
+		case <-n.ctx.Done():
+			return
+		case now := <-t.C:
+			cert, err := n.members.Renew(now)
+			switch {
+			case err != nil:
+				n.log.Error("the node's certificate is due and was not renewed", "err", err)
+			case cert != nil:
+				n.log.Info("the node's certificate was renewed")
+			}
+		}
+	}
+}
+
+// serveJoin answers a node that wants to join.
+func (n *Node) serveJoin(ctx context.Context, conn net.Conn, exporter []byte) {
+	n.members.ServeJoin(ctx, conn, exporter)
+}
+
+// openPort makes the port between nodes.
+func (n *Node) openPort(id member.Identity) (*transport.Transport, error) {
+	ca, err := pki.ParseCACert(id.CA)
+	if err != nil {
+		return nil, err
+	}
+	return transport.New(transport.Config{
+		Self: id.Node, ClusterID: id.Cluster, Log: n.log,
+		Certificate: func() (*tls.Certificate, error) {
+			keyDER, cert, ok := n.ring.Identity()
+			if !ok {
+				return nil, errors.New("the node has no certificate")
+			}
+			key, err := x509.ParsePKCS8PrivateKey(keyDER)
+			if err != nil {
+				return nil, err
+			}
+			chain, err := n.succession()
+			return &tls.Certificate{Certificate: append([][]byte{cert, id.CA}, chain...), PrivateKey: key}, err
+		},
+		CAs:      func() []*x509.Certificate { return []*x509.Certificate{ca} },
+		Resolver: resolver{n},
+		Admit: func(node cluster.NodeID, spki []byte) error {
+			if !n.wired.Load() {
+				return errNotWired
+			}
+			return n.members.Admit(node, spki)
+		},
+		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.escrowGuest()}, Superseded: n.superseded,
+	})
+}
+
+// succession returns the proofs that this incarnation of the cluster took over
+// from others, for their nodes to see.
+func (n *Node) succession() (proofs [][]byte, err error) {
+	if !n.wired.Load() {
+		return nil, nil
+	}
+	b, err := n.lookup.Setting(members.SettingSuccession)
+	if err != nil {
+		return nil, err
+	}
+	certs, err := x509.ParseCertificates(b)
+	for _, c := range certs {
+		proofs = append(proofs, c.Raw)
+	}
+	return proofs, err
+}
+
+// superseded ends the node because a later incarnation has taken over. It acts at
+// once, because any change that the node still acknowledged would be lost.
+func (n *Node) superseded(by string) {
+	if err := n.local.Update(func(i *member.Identity) { i.Superseded = by }); err != nil {
+		n.log.Error("could not record that another cluster has taken over", "err", err)
+	}
+	n.log.Error("another incarnation of this cluster has taken over: this node stops; wipe it and join again", "cluster", by)
+	os.Exit(exit.NotAllowed)
+}
+
+// resolver finds members' addresses; membership is wired after the port.
+type resolver struct{ n *Node }
+
+func (r resolver) Addr(id cluster.NodeID) (string, error) {
+	if !r.n.wired.Load() {
+		return "", errNotWired
+	}
+	return r.n.members.Addr(id)
+}

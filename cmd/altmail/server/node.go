@@ -1,0 +1,338 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
+	"altmail.se/altmail/cluster/group"
+	"altmail.se/altmail/cluster/journal"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cluster/node"
+	"altmail.se/altmail/cluster/transport"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/states"
+	"altmail.se/altmail/cmd/altmail/server/unlock"
+	"altmail.se/altmail/cmd/altmail/server/upkeep"
+	"altmail.se/altmail/crypto/cryptfs"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/frontend/imap"
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/managesieve"
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/backup/source"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/change"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/escrow"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/members"
+	"altmail.se/altmail/mailstore/rekey"
+	"altmail.se/altmail/mailstore/search"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// Node is a node with everything it runs.
+type Node struct {
+	ctx context.Context
+	end context.CancelCauseFunc
+	cfg *config.Config
+	log *slog.Logger
+
+	data    *Data
+	ring    *keyring.Ring
+	local   *member.Local
+	space   *diskfull.Waiter
+	db      *machine.DB
+	journal *journal.Journal
+	states  *states.Set
+	bodies  *body.Store
+	search  *search.Index
+	port    *transport.Transport
+	node    *node.Node
+	lookup  *lookup.Reader
+	commit  *commit.Writer
+	audit   *audit.Log
+	feed    *change.Feed
+	members *member.Manager
+	keys    *rekey.Keeper
+	auth    *auth.Authenticator
+	backup  *source.Server
+	escrow  *escrow.Server
+	unlock  *unlock.Manager
+	clients *session.Cluster
+	// throttle is shared by all frontends.
+	throttle *auth.Throttle
+	cert     *mailCert
+	mailLog  *maillog.Log
+	smtp     []*smtp.Server
+	sender   sender
+	policy   authentication
+	junk     filtering
+	imap     *imap.Server
+	sieve    *managesieve.Server
+	logins   auth.LoginCounts
+	ports    mailPorts
+	sources  sources
+	admin    []*http.Server
+	clock    *clock
+
+	damage *upkeep.Damage
+	upkeep *upkeep.Runner
+
+	bg sync.WaitGroup
+	// wired is set once all fields above are. The directory group starts, and may call
+	// back, before membership and the write and read APIs exist.
+	wired atomic.Bool
+}
+
+// errNotWired is returned on the cluster port until wired is set. Callers retry.
+var errNotWired = fmt.Errorf("%w: the node is starting", cluster.ErrUnavailable)
+
+// openNode opens the stores and connects the packages. Nothing runs until Start.
+func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Config, ring *keyring.Ring, local *member.Local, log *slog.Logger, mailLog io.Writer) (_ *Node, err error) {
+	n := &Node{ctx: ctx, end: end, cfg: cfg, log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
+	die := upkeep.MarkDamage(cfg, fatal(log))
+	id := local.Identity()
+
+	n.space = diskfull.NewWaiter(ctx, log, die)
+	disk := n.space.Wrap(vfs.Default)
+	n.db, err = upkeep.OpenState(disk, cfg, ring, id, machine.Options{
+		CacheBytes: int64(cfg.Store.Cache), Logger: log, Fatal: die,
+	}, func() { n.damage.Add(group.AlarmDamaged, cluster.Directory) })
+	if err != nil {
+		return nil, err
+	}
+	// On failure, close in the same order as Stop, because the groups write to the
+	// stores below them.
+	var opened []func() error
+	defer func() {
+		if err == nil {
+			return
+		}
+		for _, f := range slices.Backward(opened) {
+			err = errors.Join(err, f())
+		}
+	}()
+	opened = append(opened, n.db.Close)
+	if n.journal, err = node.OpenJournal(disk, cfg.DataDir, die, log); err != nil {
+		return nil, err
+	}
+	opened = append(opened, n.journal.Close)
+	if n.port, err = n.openPort(id); err != nil {
+		return nil, err
+	}
+	erase := time.Duration(cfg.Store.EraseWithin)
+	if err = n.openBodies(body.Options{
+		Fatal: die, Live: n.states, Peers: n.port, Members: n.others, Logger: log,
+		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8), Journal: n.journal, LogInJournal: true,
+		Healed: n.damage.HandleHeal, VerifyState: n.verifyState,
+	}); err != nil {
+		return nil, err
+	}
+	opened = append(opened, n.bodies.Close, n.port.Close)
+	if err = n.space.Retry(func() (err error) {
+		n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version, Logger: log})
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	opened = append(opened, n.search.Close)
+	n.node = node.New(node.Config{
+		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
+		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: tuning(cfg), Journal: n.journal,
+		Machine: n.machine, Started: n.started, Fatal: die, Alarm: n.damage.HandleAlarm,
+		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
+	})
+	opened = append(opened, n.node.Close)
+	// The directory is opened first: everything else asks it.
+	if err = n.node.EnsureGroup(cluster.Directory); err != nil {
+		return nil, err
+	}
+	dir := n.states.Directory()
+	n.lookup = lookup.New(lookup.Config{
+		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: cfg.StaleReads,
+	})
+	n.commit = commit.New(commit.Config{
+		Groups: n.node, Members: n.others, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
+		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
+		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
+	})
+	n.audit = n.commit.NewAudit(audit.Config{
+		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
+	})
+	store := members.New(n.node, dir)
+	public, err := publicNames(cfg)
+	if err != nil {
+		return nil, err
+	}
+	n.members = member.New(member.Config{
+		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
+		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
+		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
+		Degraded: n.degraded, Public: public,
+		Removed: func() { n.endRemoved(removedError(cfg)) },
+		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
+		Trust: func(ctx context.Context, name string, refused bool) error {
+			e := audit.Event{Verb: "cluster join", Object: name}
+			if refused {
+				e.Outcome, e.Detail = audit.Failed, "token of another node"
+			}
+			return n.audit.Limited(ctx, e)
+		},
+	})
+	n.unlock = &unlock.Manager{Config: cfg, Ring: ring, Local: local, Members: store, Commit: n.commit, Audit: n.audit, Log: log}
+	if n.keys, err = n.newKeeper(id, store); err != nil {
+		return nil, err
+	}
+	if n.auth, err = auth.New(n.lookup, cores(), n.commit.UpgradeCredential, log); err != nil {
+		return nil, err
+	}
+	n.backup = n.newBackup(id, dir)
+	n.escrow = n.newEscrow()
+	if err = n.frontends(mailLog); err != nil {
+		return nil, err
+	}
+	n.clients = session.NewCluster(session.ClusterConfig{
+		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
+	})
+	n.wired.Store(true)
+	return n, nil
+}
+
+// tuning derives the groups' settings from the configuration.
+func tuning(cfg *config.Config) group.Tuning {
+	keep := uint64(cfg.Store.LogEntries)
+	return group.Tuning{
+		EraseWithin: time.Duration(cfg.Store.EraseWithin),
+		TrailingMax: keep, SnapshotThreshold: max(keep/10, 32),
+		Upkeep: min(10*time.Second, time.Duration(cfg.Store.EraseWithin)/32),
+	}
+}
+
+// clusterTime returns the wall clock's time, unless that has jumped ahead of the
+// directory's entry time (H21).
+func (n *Node) clusterTime() time.Time {
+	if r, ok := n.node.Replica(cluster.Directory); ok {
+		return r.Now()
+	}
+	return n.clock.now()
+}
+
+// others lists the other members of a group.
+func (n *Node) others(g cluster.GroupID) []cluster.NodeID {
+	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
+}
+
+// machine opens a group's state.
+func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
+	if reset {
+		if err := n.db.Drop(g); err != nil {
+			return nil, err
+		}
+	}
+	return n.states.Open(n.db, g, states.Hooks{
+		Events: func(evs []mailstore.Event) {
+			for _, e := range evs {
+				// A state was installed. Drop data cached from the old one before readers look
+				// for changes.
+				if e.Reset && n.wired.Load() {
+					n.lookup.Reset()
+					n.sender.runner.Reset(e.Group)
+				}
+			}
+			n.feed.Publish(evs)
+			for _, e := range evs {
+				if e.Reset { // which of its bodies are here?
+					n.reconcile(e.Group)
+				}
+			}
+		},
+		Dead: func(g cluster.GroupID, index uint64, ids []cluster.BodyID) {
+			n.bodies.Dead(g, index, ids...)
+		},
+		Queue: func(g cluster.GroupID, changed []mailstore.Schedule) {
+			if n.wired.Load() { // the runner reads the whole queue when it starts
+				n.sender.runner.Changed(g, changed)
+			}
+		},
+		Directory: func() {
+			if n.wired.Load() {
+				n.members.Kick()
+				n.keys.Kick()
+			}
+		},
+	})
+}
+
+// started is called when a group has started. Open has pinned the bodies of unapplied
+// entries, so reconciling is safe.
+func (n *Node) started(g cluster.Group) { n.reconcile(g.ID()) }
+
+// reconcile compares a group's bodies with its state in the background and fetches the
+// missing ones. The node is not whole until they have arrived.
+func (n *Node) reconcile(g cluster.GroupID) {
+	n.bg.Go(func() {
+		if err := n.bodies.Reconcile(n.ctx, g, n.states.Live(g)); err != nil && n.ctx.Err() == nil {
+			n.log.Error("could not check for missing message bodies", "group", g, "err", err)
+		}
+	})
+}
+
+// verifyState recomputes a group's digest, and replaces a state that does not match.
+func (n *Node) verifyState(ctx context.Context, g cluster.GroupID) error {
+	_, err := n.node.ScrubState(ctx, g, nil)
+	return err
+}
+
+// openBodies opens the body store. Its writes do not wait for space, because it can
+// refuse a body; only its recovery does.
+func (n *Node) openBodies(o body.Options) error {
+	o.DiskUsage = func() (vfs.DiskUsage, error) {
+		u, err := vfs.Default.GetDiskUsage(n.cfg.BodyDir())
+		if n.space.Waited() > 0 {
+			// The free bytes do not show a quota, a lack of inodes or another file system.
+			u.AvailBytes = 0
+		}
+		return u, err
+	}
+	return n.space.Retry(func() (err error) {
+		n.bodies, err = body.Open(vfs.Default, n.cfg.BodyDir(), o)
+		return err
+	})
+}
+
+// newKeeper creates the manager of the root keys.
+func (n *Node) newKeeper(id member.Identity, members *members.Store) (*rekey.Keeper, error) {
+	ca, err := pki.ParseCACert(id.CA)
+	if err != nil {
+		return nil, err
+	}
+	return rekey.New(rekey.Config{
+		Self: id.Node, Cluster: id.Cluster, Begun: ca.NotBefore, Ring: n.ring, Members: members, Peers: n.port, Log: n.log,
+		Leads: n.leadsDirectory, Local: n.unlock.Describe,
+	}), nil
+}
+
+func (n *Node) leadsDirectory() bool {
+	g, ok := n.node.Group(cluster.Directory)
+	return ok && g.IsLeader()
+}

@@ -1,0 +1,33 @@
+package main
+
+import (
+	"fmt"
+	"strconv"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type statsCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *statsCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := unary(e.ctx, a.Stats, &adminpb.StatsRequest{})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	for _, s := range r.Stats {
+		if _, err := fmt.Fprintf(e.stdout, "%s=%s\n", s.Name, strconv.FormatFloat(s.Value, 'f', -1, 64)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
