@@ -39,7 +39,7 @@ func (n *Node) degraded() (out []string) {
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
 	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
-	if n.smtp[0].Stats().Memory.Short || n.imap.AppendMemory().Short {
+	if n.mx.Stats().Memory.Short || n.imap.AppendMemory().Short {
 		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })

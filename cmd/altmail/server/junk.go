@@ -122,7 +122,7 @@ func (n *Node) junkWarnings() (out []string) {
 	return out
 }
 
-func (n *Node) junkMetrics(gauge func(name, help string, v float64, labels ...string), count func(name, help string, v uint64, labels ...string)) {
+func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
 	s := n.junk.judge.Stats()
 	for o, v := range s.Outcomes {
 		count("altmail_junk_messages_total", "Messages judged as junk, deferred or refused.", v, "action", o.Action.String(), "reason", string(o.Reason))

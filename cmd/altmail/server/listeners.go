@@ -26,6 +26,17 @@ import (
 	"altmail.se/altmail/frontend/smtp"
 )
 
+// listener is a mail service: a section of the configuration with its server. Start,
+// drain and the metrics range over Node.listeners, so a new service is one more row.
+type listener struct {
+	name  string
+	addrs []string
+	serve func(net.Listener) error
+	// Each is nil if another row does it for this one too.
+	shutdown func(context.Context) error
+	metrics  func(gaugeFunc, countFunc)
+}
+
 // inboundRates returns the limits for each client of port 25.
 func (n *Node) inboundRates() (smtp.Rates, error) {
 	c := n.cfg.Inbound
@@ -46,8 +57,8 @@ func (n *Node) memberHost() func(string) bool {
 	}
 }
 
-// frontends makes the servers of the mail protocols.
-func (n *Node) frontends(mailLog io.Writer) error {
+// openFrontends creates the servers of the mail protocols and lists them in n.listeners.
+func (n *Node) openFrontends(mailLog io.Writer) error {
 	var err error
 	if n.cert, err = newMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
 		return err
@@ -77,11 +88,17 @@ func (n *Node) frontends(mailLog io.Writer) error {
 	if err != nil {
 		return err
 	}
-	n.smtp = nil
 	for _, r := range []struct {
+		name     string
+		addrs    []string
 		role     smtp.Role
 		implicit bool
-	}{{smtp.MX, false}, {smtp.Submission, false}, {smtp.Submission, true}, {smtp.LMTP, false}} {
+	}{
+		{"smtp", n.cfg.SMTP.Listen, smtp.MX, false},
+		{"submission", n.cfg.Submission.Listen, smtp.Submission, false},
+		{"submissions", n.cfg.Submissions.Listen, smtp.Submission, true},
+		{"lmtp", n.cfg.LMTP.Listen, smtp.LMTP, false},
+	} {
 		c := smtp.Config{
 			Role: r.role, Implicit: r.implicit, Hostname: n.cfg.Host(), Directory: smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain), Deliverer: n.commit,
 			Log: n.log, TLS: tlsConfig, Memory: memory, InsecureAuth: n.cfg.Limits.AllowPlaintext,
@@ -108,14 +125,26 @@ func (n *Node) frontends(mailLog io.Writer) error {
 		if err != nil {
 			return err
 		}
-		n.smtp = append(n.smtp, s)
+		switch r.role {
+		case smtp.MX:
+			n.mx = s
+		case smtp.LMTP:
+			n.lmtp = s
+		}
+		n.listeners = append(n.listeners, listener{r.name, r.addrs, s.Serve, s.Shutdown, smtpMetrics(r.name, s)})
 	}
 	n.imap.Logins.Counts = &n.logins
+	// ManageSieve connections are in the registry of the IMAP server, whose Shutdown ends them.
+	sieve := managesieve.New(managesieve.Config{
+		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
+		TLS: n.cert.config(), AllowPlaintext: n.cfg.Limits.AllowPlaintext, Logger: n.log,
+	})
+	n.listeners = append(n.listeners,
+		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, n.imap.Shutdown, imapMetrics(n.imap)},
+		listener{"imaps", n.cfg.IMAPS.Listen, func(l net.Listener) error { return n.imap.Serve(l, true) }, nil, nil},
+		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, nil, manageSieveMetrics(sieve)},
+	)
 	return nil
-}
-
-func (n *Node) serveIMAP(implicit bool) func(net.Listener) error {
-	return func(l net.Listener) error { return n.imap.Serve(l, implicit) }
 }
 
 // drain says goodbye to clients and takes no new ones.
@@ -123,17 +152,13 @@ func (n *Node) drain(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, drainTime)
 	defer cancel()
 	var wg sync.WaitGroup
-	for _, s := range n.smtp {
+	for _, l := range n.listeners {
+		if l.shutdown == nil {
+			continue
+		}
 		wg.Go(func() {
-			if err := s.Shutdown(ctx); err != nil {
-				n.log.Info("smtp clients were cut off", "err", err)
-			}
-		})
-	}
-	if n.imap != nil {
-		wg.Go(func() {
-			if err := n.imap.Shutdown(ctx); err != nil {
-				n.log.Info("imap clients were cut off", "err", err)
+			if err := l.shutdown(ctx); err != nil {
+				n.log.Info(l.name+" clients were cut off", "err", err)
 			}
 		})
 	}
@@ -143,28 +168,8 @@ func (n *Node) drain(ctx context.Context) error {
 	return nil
 }
 
-// manageSieve returns the ManageSieve listeners. Their connections are in the registry of
-// the IMAP server, whose Shutdown ends them.
-func (n *Node) manageSieve() (services []service) {
-	n.sieve = managesieve.New(managesieve.Config{
-		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.cert.config(), AllowPlaintext: n.cfg.Limits.AllowPlaintext, Logger: n.log,
-	})
-	for _, a := range n.cfg.ManageSieve.Listen {
-		services = append(services, service{"managesieve", a, n.sieve.Serve})
-	}
-	return services
-}
-
-// service is a listener and its server.
-type service struct {
-	name  string
-	addr  string
-	serve func(net.Listener) error
-}
-
-// listen opens the listeners of all services, then serves each.
-func (n *Node) listen(services []service) error {
+// serveListeners opens the ports of all listeners, then serves each.
+func (n *Node) serveListeners() error {
 	proxies, err := n.cfg.Proxy.Prefixes()
 	if err != nil {
 		return err
@@ -173,39 +178,39 @@ func (n *Node) listen(services []service) error {
 	if err != nil {
 		return err
 	}
-	var opened []net.Listener
 	var ports []*mailPort
-	for _, s := range services {
-		port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(s.addr, time.Duration(n.cfg.KeepAlive.TCP)) })
-		if err != nil {
-			for _, o := range opened {
-				o.Close()
+	var servers []func()
+	for _, s := range n.listeners {
+		for _, addr := range s.addrs {
+			port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(addr, time.Duration(n.cfg.KeepAlive.TCP)) })
+			if err != nil {
+				for _, p := range ports {
+					p.Close()
+				}
+				return fmt.Errorf("%s: %w", s.name, err)
 			}
-			return fmt.Errorf("%s: %w", s.name, err)
+			ports = append(ports, port)
+			servers = append(servers, func() {
+				var l net.Listener = port
+				if s.name != "lmtp" { // LMTP has only trusted clients
+					l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
+				}
+				if s.name == "smtp" {
+					l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies, trusted: trusted}
+				}
+				err := s.serve(l)
+				drained := errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed)
+				if err != nil && !drained && n.ctx.Err() == nil {
+					n.end(fmt.Errorf("%s on %s: %w", s.name, addr, err))
+				}
+			})
 		}
-		var l net.Listener = port
-		if s.name != "lmtp" { // LMTP has only trusted clients
-			l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
-		}
-		if s.name == "smtp" {
-			l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies, trusted: trusted}
-		}
-		opened, ports = append(opened, l), append(ports, port)
 	}
 	if !n.cfg.StaleReads {
 		n.bg.Go(func() { n.ports.follow(n.ctx, n.log, ports, n.confirmMajority) })
 	}
-	for i, s := range services {
-		l := opened[i]
-		n.bg.Go(func() {
-			err := s.serve(l)
-			if errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed) {
-				return // drained
-			}
-			if err != nil && n.ctx.Err() == nil {
-				n.end(fmt.Errorf("%s on %s: %w", s.name, s.addr, err))
-			}
-		})
+	for _, serve := range servers {
+		n.bg.Go(serve)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ func (n *Node) openPolicy(mx *smtp.Config) error {
 	return nil
 }
 
-func (n *Node) policyMetrics(count func(name, help string, v uint64, labels ...string)) {
+func (n *Node) policyMetrics(count countFunc) {
 	if n.policy.checker == nil {
 		return
 	}

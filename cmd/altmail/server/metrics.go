@@ -7,6 +7,10 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
+
+	"altmail.se/altmail/frontend/imap"
+	"altmail.se/altmail/frontend/managesieve"
+	"altmail.se/altmail/frontend/smtp"
 )
 
 // metrics gathers the counters of all packages on demand. Names are
@@ -17,8 +21,11 @@ func (n *Node) metrics() prometheus.Gatherer {
 	return r
 }
 
-// smtpListeners are the servers of Node.smtp by their names in the configuration.
-var smtpListeners = [...]string{"smtp", "submission", "submissions", "lmtp"}
+// gaugeFunc and countFunc report one sample. Labels are pairs of name and value.
+type (
+	gaugeFunc func(name, help string, v float64, labels ...string)
+	countFunc func(name, help string, v uint64, labels ...string)
+)
 
 type collector struct{ n *Node }
 
@@ -35,7 +42,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	gauge("altmail_build_info", "1, with the version as a label.", 1, "version", Release(), "go", runtime.Version())
 	for _, r := range c.n.node.Replicas() {
-		g := groupText(r.ID())
+		g := r.ID().String()
 		rep := r.Report()
 		gauge("altmail_raft_has_leader", "1 when this node knows the group's leader.", truth(rep.Leader != ""), "group", g)
 		gauge("altmail_raft_alarm", "1 while cluster status reports a problem with this replica, such as a restored data directory.", truth(rep.Alarm != ""), "group", g)
@@ -106,38 +113,14 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_auth_throttle_delayed_total", "Attempts to log in that had to pause.", t.Delayed)
 	count("altmail_auth_throttle_refused_total", "Attempts to log in that were refused without checking the password.", t.Refused)
 	count("altmail_auth_repeated_passwords_total", "Failed logins that repeated a wrong password and were not counted as guesses.", t.Repeated)
-	logins := c.n.imap.Stats()
-	count("altmail_imap_logins_total", "Successful IMAP logins.", logins.Logins)
-	count("altmail_imap_failed_logins_total", "IMAP logins with a wrong user name or password.", logins.BadLogins)
 	gauge("altmail_tls_certificate_end_timestamp_seconds", "When the certificate for mail clients expires.", float64(c.n.cert.leaf("").NotAfter.Unix()))
-	count("altmail_imap_delayed_seconds_total", "Delays imposed on accounts that used more than their share of this node.", uint64(c.n.imap.Stats().Delayed.Seconds()))
-	gauge("altmail_imap_sessions", "IMAP connections open.", float64(c.n.imap.Stats().Open))
-	count("altmail_imap_connections_total", "IMAP connections, including the rejected ones.", logins.Connections)
-	count("altmail_imap_rejected_connections_total", "IMAP connections over a limit.", logins.Refused)
-	count("altmail_imap_failed_handshakes_total", "IMAP connections that ended in the TLS handshake.", logins.HandshakeFailed)
-	sieve := c.n.sieve.Stats()
-	gauge("altmail_managesieve_sessions", "ManageSieve connections open.", float64(sieve.Open))
-	count("altmail_managesieve_connections_total", "ManageSieve connections, including the rejected ones.", sieve.Accepted+sieve.Rejected)
-	count("altmail_managesieve_rejected_connections_total", "ManageSieve connections over a limit.", sieve.Rejected)
-	count("altmail_managesieve_failed_handshakes_total", "ManageSieve connections that ended in the TLS handshake.", sieve.FailedHandshakes)
-	count("altmail_managesieve_logins_total", "Successful ManageSieve logins.", sieve.Logins)
-	count("altmail_managesieve_failed_logins_total", "ManageSieve logins with a wrong user name or password.", sieve.BadLogins)
 	for r, v := range c.n.logins.Counts() {
 		count("altmail_auth_logins_total", "Logins by protocol and result: ok, or the reason in the mail log.", v, "protocol", r.Protocol, "result", r.Result)
 	}
-	for i, s := range c.n.smtp {
-		m, l := s.Stats(), smtpListeners[i]
-		gauge("altmail_smtp_connections", "Connections of mail servers and senders open.", float64(m.Connections), "listener", l)
-		count("altmail_smtp_accepted_connections_total", "Connections taken.", m.Accepted, "listener", l)
-		count("altmail_smtp_rejected_connections_total", "Connections over a limit.", m.Rejected, "listener", l)
-		count("altmail_smtp_failed_handshakes_total", "Connections that ended in the TLS handshake.", m.FailedHandshakes, "listener", l)
-		count("altmail_smtp_logins_total", "Logins.", m.Logins, "listener", l)
-		count("altmail_smtp_failed_logins_total", "Logins that were refused.", m.BadLogins, "listener", l)
-		count("altmail_smtp_messages_total", "Messages stored for one recipient at least.", m.Messages, "listener", l)
-		count("altmail_smtp_messages_bytes_total", "Bytes of these messages.", m.Octets, "listener", l)
-		count("altmail_smtp_failed_messages_total", "Messages stored for nobody.", m.FailedMessages, "listener", l)
-		count("altmail_smtp_partly_stored_messages_total", "Messages stored for some of their recipients only.", m.PartlyStored, "listener", l)
-		count("altmail_smtp_refused_recipients_total", "Recipients refused.", m.RefusedRecipients, "listener", l)
+	for _, l := range c.n.listeners {
+		if l.metrics != nil {
+			l.metrics(gauge, count)
+		}
 	}
 	c.n.intakeMetrics(gauge, count)
 	c.n.junkMetrics(gauge, count)
@@ -177,15 +160,10 @@ func truth(b bool) float64 {
 }
 
 // intakeMetrics reports the limits on incoming messages.
-func (n *Node) intakeMetrics(gauge func(name, help string, v float64, labels ...string), count func(name, help string, v uint64, labels ...string)) {
-	for i, s := range n.smtp {
-		m, l := s.Stats(), smtpListeners[i]
-		count("altmail_smtp_slow_transfers_total", "Transfers ended for falling below the minimum rate.", m.SlowTransfers, "listener", l)
-		count("altmail_smtp_big_headers_total", "Messages refused for the size of their header.", m.BigHeaders, "listener", l)
-	}
+func (n *Node) intakeMetrics(gauge gaugeFunc, count countFunc) {
 	n.policyMetrics(count)
 	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", truth(n.ports.listWarnings() != nil))
-	mx, uploads := n.smtp[0].Stats(), n.imap.AppendMemory()
+	mx, uploads := n.mx.Stats(), n.imap.AppendMemory()
 	count("altmail_smtp_rate_limited_total", "Recipients and messages deferred by the limits in [inbound].", mx.RateLimited)
 	count("altmail_smtp_delayed_recipients_total", "Recipients delayed after many unknown ones.", mx.DelayedRecipients)
 	count("altmail_smtp_marked_messages_total", "Messages from outside with an unauthenticated local From address.", mx.Marked)
@@ -196,4 +174,48 @@ func (n *Node) intakeMetrics(gauge func(name, help string, v float64, labels ...
 	refused, _ := n.commit.ReserveRefusals()
 	count("altmail_disk_reserve_refusals_total", "Messages for large accounts deferred because disk space is low.", refused)
 	count("altmail_mail_log_dropped_lines_total", "Mail log lines lost because standard error failed or stalled.", n.mailLog.Dropped())
+}
+
+func smtpMetrics(name string, s *smtp.Server) func(gaugeFunc, countFunc) {
+	return func(gauge gaugeFunc, count countFunc) {
+		m := s.Stats()
+		gauge("altmail_smtp_connections", "Connections of mail servers and senders open.", float64(m.Connections), "listener", name)
+		count("altmail_smtp_accepted_connections_total", "Connections taken.", m.Accepted, "listener", name)
+		count("altmail_smtp_rejected_connections_total", "Connections over a limit.", m.Rejected, "listener", name)
+		count("altmail_smtp_failed_handshakes_total", "Connections that ended in the TLS handshake.", m.FailedHandshakes, "listener", name)
+		count("altmail_smtp_logins_total", "Logins.", m.Logins, "listener", name)
+		count("altmail_smtp_failed_logins_total", "Logins that were refused.", m.BadLogins, "listener", name)
+		count("altmail_smtp_messages_total", "Messages stored for one recipient at least.", m.Messages, "listener", name)
+		count("altmail_smtp_messages_bytes_total", "Bytes of these messages.", m.Octets, "listener", name)
+		count("altmail_smtp_failed_messages_total", "Messages stored for nobody.", m.FailedMessages, "listener", name)
+		count("altmail_smtp_partly_stored_messages_total", "Messages stored for some of their recipients only.", m.PartlyStored, "listener", name)
+		count("altmail_smtp_refused_recipients_total", "Recipients refused.", m.RefusedRecipients, "listener", name)
+		count("altmail_smtp_slow_transfers_total", "Transfers ended for falling below the minimum rate.", m.SlowTransfers, "listener", name)
+		count("altmail_smtp_big_headers_total", "Messages refused for the size of their header.", m.BigHeaders, "listener", name)
+	}
+}
+
+func imapMetrics(s *imap.Server) func(gaugeFunc, countFunc) {
+	return func(gauge gaugeFunc, count countFunc) {
+		m := s.Stats()
+		count("altmail_imap_logins_total", "Successful IMAP logins.", m.Logins)
+		count("altmail_imap_failed_logins_total", "IMAP logins with a wrong user name or password.", m.BadLogins)
+		count("altmail_imap_delayed_seconds_total", "Delays imposed on accounts that used more than their share of this node.", uint64(m.Delayed.Seconds()))
+		gauge("altmail_imap_sessions", "IMAP connections open.", float64(m.Open))
+		count("altmail_imap_connections_total", "IMAP connections, including the rejected ones.", m.Connections)
+		count("altmail_imap_rejected_connections_total", "IMAP connections over a limit.", m.Refused)
+		count("altmail_imap_failed_handshakes_total", "IMAP connections that ended in the TLS handshake.", m.HandshakeFailed)
+	}
+}
+
+func manageSieveMetrics(s *managesieve.Server) func(gaugeFunc, countFunc) {
+	return func(gauge gaugeFunc, count countFunc) {
+		m := s.Stats()
+		gauge("altmail_managesieve_sessions", "ManageSieve connections open.", float64(m.Open))
+		count("altmail_managesieve_connections_total", "ManageSieve connections, including the rejected ones.", m.Accepted+m.Rejected)
+		count("altmail_managesieve_rejected_connections_total", "ManageSieve connections over a limit.", m.Rejected)
+		count("altmail_managesieve_failed_handshakes_total", "ManageSieve connections that ended in the TLS handshake.", m.FailedHandshakes)
+		count("altmail_managesieve_logins_total", "Successful ManageSieve logins.", m.Logins)
+		count("altmail_managesieve_failed_logins_total", "ManageSieve logins with a wrong user name or password.", m.BadLogins)
+	}
 }

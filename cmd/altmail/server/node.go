@@ -31,7 +31,6 @@ import (
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/maillog"
-	"altmail.se/altmail/frontend/managesieve"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -80,20 +79,20 @@ type Node struct {
 	unlock  *unlock.Manager
 	clients *session.Cluster
 	// throttle is shared by all frontends.
-	throttle *auth.Throttle
-	cert     *mailCert
-	mailLog  *maillog.Log
-	smtp     []*smtp.Server
-	sender   sender
-	policy   authentication
-	junk     filtering
-	imap     *imap.Server
-	sieve    *managesieve.Server
-	logins   auth.LoginCounts
-	ports    mailPorts
-	sources  sources
-	admin    []*http.Server
-	clock    *clock
+	throttle  *auth.Throttle
+	cert      *mailCert
+	mailLog   *maillog.Log
+	listeners []listener
+	mx, lmtp  *smtp.Server
+	sender    sender
+	policy    authentication
+	junk      filtering
+	imap      *imap.Server
+	logins    auth.LoginCounts
+	ports     mailPorts
+	sources   sources
+	admin     []*http.Server
+	clock     *clock
 
 	damage *upkeep.Damage
 	upkeep *upkeep.Runner
@@ -208,7 +207,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	n.backup = n.newBackup(id, dir)
 	n.escrow = n.newEscrow()
-	if err = n.frontends(mailLog); err != nil {
+	if err = n.openFrontends(mailLog); err != nil {
 		return nil, err
 	}
 	n.clients = session.NewCluster(session.ClusterConfig{

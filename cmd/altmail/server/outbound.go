@@ -72,7 +72,7 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 		},
 		Log: n.log, MailLog: n.mailLog,
 		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
-			return n.smtp[len(n.smtp)-1].Inject(op, from, to, raw) // the LMTP server
+			return n.lmtp.Inject(op, from, to, raw)
 		},
 	})
 	s.keys = sign.NewKeys(n.lookup)
@@ -130,7 +130,7 @@ func (n *Node) queueProblems() (out []string) {
 	return out
 }
 
-func (n *Node) queueMetrics(gauge func(name, help string, v float64, labels ...string), count func(name, help string, v uint64, labels ...string)) {
+func (n *Node) queueMetrics(gauge gaugeFunc, count countFunc) {
 	s := n.sender.runner.Stats()
 	gauge("altmail_queue_entries", "Unfinished entries of the cluster's outbound queue.", float64(s.Entries))
 	gauge("altmail_queue_held_entries", "Entries that wait for the operator.", float64(s.Entries-s.Held[mailstore.NotHeld]))

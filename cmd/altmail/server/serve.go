@@ -167,9 +167,6 @@ func wait(d time.Duration, f func()) error {
 	}
 }
 
-// groupText is how a group is named in a metric.
-func groupText(g cluster.GroupID) string { return g.String() }
-
 // Start runs everything: the port first, then the groups, then the services.
 func (n *Node) Start() error {
 	l, err := transport.Listen(n.ctx, n.cfg.Cluster.Listen)
@@ -216,24 +213,11 @@ func (n *Node) Start() error {
 	}
 	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
 
-	var services []service
-	for i, addrs := range [][]string{n.cfg.SMTP.Listen, n.cfg.Submission.Listen, n.cfg.Submissions.Listen, n.cfg.LMTP.Listen} {
-		for _, a := range addrs {
-			services = append(services, service{smtpListeners[i], a, n.smtp[i].Serve})
-		}
-	}
-	for _, a := range n.cfg.IMAP.Listen {
-		services = append(services, service{"imap", a, n.serveIMAP(false)})
-	}
-	for _, a := range n.cfg.IMAPS.Listen {
-		services = append(services, service{"imaps", a, n.serveIMAP(true)})
-	}
-	services = append(services, n.manageSieve()...)
 	<-greeted
 	if n.local.Identity().Removed {
 		return removedError(n.cfg)
 	}
-	if err := n.listen(services); err != nil {
+	if err := n.serveListeners(); err != nil {
 		return err
 	}
 	n.startSender()
