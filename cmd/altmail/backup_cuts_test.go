@@ -146,8 +146,8 @@ func TestPullCut(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.start(1))
-	node := d.info.Nodes[0]
+	o.must(d.Start(1))
+	node := d.Info.Nodes[0]
 	cfg, err := loadConfig(node.Config)
 	o.must(err)
 	cred := o.grant(d, "outside")
@@ -157,7 +157,7 @@ func TestPullCut(t *testing.T) {
 	ended := map[string]int{}
 	for i := range *cuts {
 		for range 3 {
-			o.deliver(node, d.info.Account.Address, 20_000)
+			o.deliver(node, d.Info.Account.Address, 20_000)
 		}
 		due += 35_000 // random letters compress
 		cmd := exec.Command(o.exe, args...)
@@ -194,8 +194,8 @@ func TestPullCut(t *testing.T) {
 			ended[way]++
 		}
 		if _, up := datadir.Holder(node.DataDir); !up {
-			o.must(d.serve(node))
-			o.must(d.waitHealthy(1, patience))
+			o.must(d.Serve(node))
+			o.must(d.WaitHealthy(1, patience))
 		}
 		if _, err := os.Stat(filepath.Join(o.repo, "repo")); errors.Is(err, fs.ErrNotExist) {
 			continue // not begun

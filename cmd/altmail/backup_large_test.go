@@ -11,6 +11,8 @@ import (
 
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
+	"altmail.se/altmail/cmd/altmail/adminclient"
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
@@ -18,10 +20,10 @@ var largeBackup = flag.Int64("backup.mb", 0, "raw mail of TestLargeBackup, in me
 
 // fill delivers mail of the mixed corpus to accounts until so many bytes of it were
 // answered, at all nodes.
-func (o *outside) fill(d *demo, accounts []load.Account, bytes int64, seed uint64) {
+func (o *outside) fill(d *demo.Cluster, accounts []load.Account, bytes int64, seed uint64) {
 	o.t.Helper()
 	var lmtp []string
-	for _, n := range d.info.Nodes {
+	for _, n := range d.Info.Nodes {
 		lmtp = append(lmtp, n.LMTP)
 	}
 	for done := int64(0); done < bytes; seed++ {
@@ -54,12 +56,12 @@ func TestLargeBackup(t *testing.T) {
 		step = time.Now()
 	}
 	d := o.demo("a")
-	o.must(d.start(3))
-	api, err := dialSocket(d.info.Nodes[0].Socket)
+	o.must(d.Start(3))
+	api, err := adminclient.Dial(d.Info.Nodes[0].Socket)
 	o.must(err)
 	all := make([]load.Account, 16)
 	for i := range all {
-		all[i] = load.Account{Address: fmt.Sprintf("user%d@altmail.example", i), Password: d.info.Account.Password}
+		all[i] = load.Account{Address: fmt.Sprintf("user%d@altmail.example", i), Password: d.Info.Account.Password}
 		_, err := unary(t.Context(), api.AddAccount, &adminpb.AddAccountRequest{Address: all[i].Address, Password: []byte(all[i].Password)})
 		o.must(err)
 	}
@@ -83,13 +85,13 @@ func TestLargeBackup(t *testing.T) {
 	}
 	took("verify --read-data")
 
-	client := demoAccount{Address: all[0].Address, Password: all[0].Password}
-	near := o.mbsync("first", d.info.Nodes[0], client)
+	client := demo.Account{Address: all[0].Address, Password: all[0].Password}
+	near := o.mbsync("first", d.Info.Nodes[0], client)
 	took(fmt.Sprintf("mbsync of %d messages", len(near)))
-	read := func(d *demo) (messages, boxes map[string]string) {
+	read := func(d *demo.Cluster) (messages, boxes map[string]string) {
 		messages, boxes = map[string]string{}, map[string]string{}
 		for i, a := range all {
-			ms, bs := o.mail(d.info.Nodes[i%3], demoAccount{Address: a.Address, Password: a.Password})
+			ms, bs := o.mail(d.Info.Nodes[i%3], demo.Account{Address: a.Address, Password: a.Password})
 			for k, v := range ms {
 				messages[a.Address+" "+k] = v
 			}
@@ -114,7 +116,7 @@ func TestLargeBackup(t *testing.T) {
 	if !maps.Equal(gotBoxes, boxes) {
 		t.Errorf("UIDVALIDITY: %v, was %v", gotBoxes, boxes)
 	}
-	now := o.mbsync("after", r.info.Nodes[1], client)
+	now := o.mbsync("after", r.Info.Nodes[1], client)
 	took("mbsync again")
 	if !maps.Equal(now, near) {
 		t.Errorf("mbsync had %d files, then %d: %v", len(near), len(now), slices.Sorted(maps.Keys(now))[:min(len(now), 3)])

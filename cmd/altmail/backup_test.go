@@ -30,6 +30,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore/backup/repo"
 )
@@ -74,13 +75,10 @@ func (o *outside) must(err error) {
 }
 
 // demo returns a demo cluster in a folder.
-func (o *outside) demo(name string) *demo {
+func (o *outside) demo(name string) *demo.Cluster {
 	o.t.Helper()
-	d := &demo{
-		e:   &env{ctx: o.t.Context(), stdin: strings.NewReader(""), stdout: io.Discard, stderr: io.Discard},
-		exe: o.exe, dir: filepath.Join(o.dir, name), procs: map[string]*demoProc{},
-	}
-	o.t.Cleanup(d.stopAll)
+	d := &demo.Cluster{Context: o.t.Context(), Stderr: io.Discard, Exe: o.exe, Dir: filepath.Join(o.dir, name)}
+	o.t.Cleanup(d.Stop)
 	return d
 }
 
@@ -110,10 +108,10 @@ func (o *outside) ok(args ...string) string {
 	return out
 }
 
-func (o *outside) grant(d *demo, name string) (credential string) {
+func (o *outside) grant(d *demo.Cluster, name string) (credential string) {
 	o.t.Helper()
 	credential = filepath.Join(o.dir, name+".json")
-	o.ok("backup", "grant", name, "--config", d.info.Nodes[0].Config, "--recipient", o.to, "--out", credential)
+	o.ok("backup", "grant", name, "--config", d.Info.Nodes[0].Config, "--recipient", o.to, "--out", credential)
 	return credential
 }
 
@@ -129,7 +127,7 @@ func (o *outside) pull(credential string) (p pulled) {
 }
 
 // deliver sends a message of random letters by SMTP.
-func (o *outside) deliver(n *demoNode, to string, size int) {
+func (o *outside) deliver(n *demo.Node, to string, size int) {
 	o.t.Helper()
 	o.sent++
 	text := make([]byte, size)
@@ -152,7 +150,7 @@ func (o *outside) deliver(n *demoNode, to string, size int) {
 	o.must(c.Quit())
 }
 
-func (o *outside) imap(n *demoNode, a demoAccount) *imapclient.Client {
+func (o *outside) imap(n *demo.Node, a demo.Account) *imapclient.Client {
 	o.t.Helper()
 	c, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
 	o.must(err)
@@ -162,7 +160,7 @@ func (o *outside) imap(n *demoNode, a demoAccount) *imapclient.Client {
 
 // mail is what a client sees of an account: a line a message, and one a
 // mailbox.
-func (o *outside) mail(n *demoNode, a demoAccount) (messages, boxes map[string]string) {
+func (o *outside) mail(n *demo.Node, a demo.Account) (messages, boxes map[string]string) {
 	o.t.Helper()
 	c := o.imap(n, a)
 	defer c.Close()
@@ -196,22 +194,24 @@ func (o *outside) mail(n *demoNode, a demoAccount) (messages, boxes map[string]s
 }
 
 // destroy kills every node of a cluster and deletes its data.
-func (o *outside) destroy(d *demo) {
+func (o *outside) destroy(d *demo.Cluster) {
 	o.t.Helper()
-	for _, n := range d.info.Nodes {
+	for _, n := range d.Info.Nodes {
 		if pid, ok := datadir.Holder(n.DataDir); ok {
 			o.must(syscall.Kill(pid, syscall.SIGKILL))
 		}
 	}
-	for _, p := range d.procs {
-		<-p.done
+	for _, n := range d.Info.Nodes {
+		if done := d.Done(n); done != nil {
+			<-done
+		}
 	}
-	o.must(os.RemoveAll(d.dir))
+	o.must(os.RemoveAll(d.Dir))
 }
 
 // killRestores kills a restore after each step, when a file or folder appears, and
 // reruns the command on the leftovers.
-func (o *outside) killRestores(restore []string, n *demoNode) {
+func (o *outside) killRestores(restore []string, n *demo.Node) {
 	o.t.Helper()
 	for _, name := range []string{planFile, "keyring", "state", "journal", "bodies"} {
 		cmd := exec.Command(o.exe, restore...)
@@ -236,29 +236,29 @@ func (o *outside) killRestores(restore []string, n *demoNode) {
 }
 
 // restored makes a cluster out of the repository.
-func (o *outside) restored(name string, args ...string) *demo {
+func (o *outside) restored(name string, args ...string) *demo.Cluster {
 	o.t.Helper()
 	d := o.demo(name)
 	for i := range 3 {
-		n, err := d.configure(fmt.Sprintf("new%d", i+1))
+		n, err := d.Configure(fmt.Sprintf("new%d", i+1))
 		o.must(err)
-		d.info.Nodes = append(d.info.Nodes, n)
+		d.Info.Nodes = append(d.Info.Nodes, n)
 	}
-	first := d.info.Nodes[0]
+	first := d.Info.Nodes[0]
 	restore := append([]string{"backup", "restore", "--config", first.Config, "--repo", o.repo, "--identity", o.id}, args...)
 	o.killRestores(restore, first)
 	o.t.Log(o.ok(restore...))
 	if _, code := o.run(restore...); code != exit.NotAllowed {
 		o.t.Errorf("restoring over what was restored: exit code %d", code)
 	}
-	for i, n := range d.info.Nodes {
-		o.must(d.enter(i, n))
+	for i, n := range d.Info.Nodes {
+		o.must(d.AddNode(i, n))
 		if i == 0 {
-			o.must(d.waitHealthy(1, patience))
+			o.must(d.WaitHealthy(1, patience))
 		}
 	}
-	o.must(d.waitHealthy(3, 2*patience+o.slow))
-	if out := o.ok("cluster", "open", "--config", d.info.Nodes[2].Config); out != "logins are open, after a restore\n" {
+	o.must(d.WaitHealthy(3, 2*patience+o.slow))
+	if out := o.ok("cluster", "open", "--config", d.Info.Nodes[2].Config); out != "logins are open, after a restore\n" {
 		o.t.Errorf("open: %q", out)
 	}
 	if out, _ := o.run("domain", "dns", "altmail.example", "--config", first.Config); strings.Count(out, "._domainkey.") != 2 {
@@ -273,12 +273,12 @@ func TestBackup(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.start(3))
-	acc := d.info.Account
+	o.must(d.Start(3))
+	acc := d.Info.Account
 	for i := range 120 {
-		o.deliver(d.info.Nodes[i%3], acc.Address, 300+o.rng.IntN(5000))
+		o.deliver(d.Info.Nodes[i%3], acc.Address, 300+o.rng.IntN(5000))
 	}
-	c := o.imap(d.info.Nodes[1], acc)
+	c := o.imap(d.Info.Nodes[1], acc)
 	o.must(c.Create("Kept", nil).Wait())
 	_, err := c.Select("INBOX", nil).Wait()
 	o.must(err)
@@ -295,7 +295,7 @@ func TestBackup(t *testing.T) {
 
 	o.putScript(d, "main", "keep;")
 	cred := o.grant(d, "outside")
-	if _, code := o.run("backup", "grant", "outside", "--config", d.info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exit.Data {
+	if _, code := o.run("backup", "grant", "outside", "--config", d.Info.Nodes[1].Config, "--recipient", o.to, "--out", filepath.Join(o.dir, "second")); code != exit.Data {
 		t.Errorf("a second grant of that name: exit code %d", code)
 	}
 	if _, err := os.Stat(filepath.Join(o.dir, "second")); !errors.Is(err, fs.ErrNotExist) {
@@ -305,7 +305,7 @@ func TestBackup(t *testing.T) {
 	first := o.pull(cred)
 
 	for i := range 40 {
-		o.deliver(d.info.Nodes[i%3], acc.Address, 30_000)
+		o.deliver(d.Info.Nodes[i%3], acc.Address, 30_000)
 	}
 	next := o.pull(cred)
 	all := next.New + next.Metadata + next.Lists
@@ -316,28 +316,28 @@ func TestBackup(t *testing.T) {
 	if out := o.ok("backup", "verify", "--read-data", "--repo", o.repo); !strings.Contains(out, "0 files damaged") {
 		t.Error(out)
 	}
-	near := o.mbsync("first", d.info.Nodes[0], acc)
-	messages, boxes := o.mail(d.info.Nodes[2], acc)
+	near := o.mbsync("first", d.Info.Nodes[0], acc)
+	messages, boxes := o.mail(d.Info.Nodes[2], acc)
 	if len(messages) != 115+11+40 {
 		t.Fatalf("%d messages", len(messages))
 	}
 	o.destroy(d)
 
 	r := o.restored("b")
-	r.info.Account = acc
+	r.Info.Account = acc
 	o.hasScript(r, "", "keep;")
-	gotMessages, gotBoxes := o.mail(r.info.Nodes[2], acc)
+	gotMessages, gotBoxes := o.mail(r.Info.Nodes[2], acc)
 	if !maps.Equal(gotMessages, messages) {
 		t.Fatalf("%d messages instead of %d, or others", len(gotMessages), len(messages))
 	}
 	if !maps.Equal(gotBoxes, boxes) {
 		t.Fatalf("UIDVALIDITY: %v, was %v", gotBoxes, boxes)
 	}
-	if now := o.mbsync("after", r.info.Nodes[1], acc); !maps.Equal(now, near) {
+	if now := o.mbsync("after", r.Info.Nodes[1], acc); !maps.Equal(now, near) {
 		t.Errorf("mbsync had %d files, then %d", len(near), len(now))
 	}
-	o.deliver(r.info.Nodes[1], acc.Address, 100)
-	after, _ := o.mail(r.info.Nodes[0], acc)
+	o.deliver(r.Info.Nodes[1], acc.Address, 100)
+	after, _ := o.mail(r.Info.Nodes[0], acc)
 	for k := range after {
 		if _, old := messages[k]; old {
 			continue
@@ -350,7 +350,7 @@ func TestBackup(t *testing.T) {
 	if len(after) != len(messages)+1 {
 		t.Errorf("%d messages, then %d", len(messages), len(after))
 	}
-	if now := o.mbsync("new", r.info.Nodes[1], acc); len(now) != len(near)+1 && len(near) > 0 {
+	if now := o.mbsync("new", r.Info.Nodes[1], acc); len(now) != len(near)+1 && len(near) > 0 {
 		t.Errorf("mbsync had %d files, then %d", len(near), len(now))
 	}
 	// The old credential is of the lost cluster; a new one goes on in the same
@@ -365,15 +365,15 @@ func TestBackup(t *testing.T) {
 	o.messages(r, messages)
 	o.emptied(r, cred)
 	o.pruned()
-	o.ok("check", "--config", r.info.Nodes[0].Config, "--bodies")
+	o.ok("check", "--config", r.Info.Nodes[0].Config, "--bodies")
 }
 
 // messages restores one mailbox, and one message, next to the existing mail.
-func (o *outside) messages(d *demo, before map[string]string) {
+func (o *outside) messages(d *demo.Cluster, before map[string]string) {
 	o.t.Helper()
-	acc := d.info.Account
+	acc := d.Info.Account
 	args := func(more ...string) []string {
-		return append([]string{"backup", "restore", "--config", d.info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id, "--account", acc.Address}, more...)
+		return append([]string{"backup", "restore", "--config", d.Info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id, "--account", acc.Address}, more...)
 	}
 	o.t.Log(o.ok(args("--mailbox", "Kept", "--into", "Old")...))
 	o.ok(o.extract(d, "--mailbox", "INBOX", "--uid", "12")...)
@@ -392,7 +392,7 @@ func (o *outside) messages(d *demo, before map[string]string) {
 			o.t.Errorf("%s: exit code %d, want %d", c.what, code, c.code)
 		}
 	}
-	now, boxes := o.mail(d.info.Nodes[2], acc)
+	now, boxes := o.mail(d.Info.Nodes[2], acc)
 	for i, uid := 1, 1; i <= 11; i, uid = i+1, uid+1 {
 		got, want := now[fmt.Sprintf("Old/Kept/%d", i)], before[fmt.Sprintf("Kept/%d", uid)]
 		if got == "" || got != want {
@@ -414,11 +414,11 @@ func (o *outside) messages(d *demo, before map[string]string) {
 	if _, code := o.run(args("--mailbox", "Kept", "--back")...); code != exit.NotAllowed {
 		o.t.Errorf("back over what is there: exit code %d", code)
 	}
-	c := o.imap(d.info.Nodes[0], acc)
+	c := o.imap(d.Info.Nodes[0], acc)
 	defer c.Close()
 	o.must(c.Delete("Kept").Wait())
 	o.t.Log(o.ok(append(o.extract(d, "--mailbox", "Kept"), "--back")...))
-	again, after := o.mail(d.info.Nodes[2], acc)
+	again, after := o.mail(d.Info.Nodes[2], acc)
 	for k, v := range before {
 		if strings.HasPrefix(k, "Kept/") && again[k] != v {
 			o.t.Errorf("%s is %q, was %q", k, again[k], v)
@@ -431,13 +431,13 @@ func (o *outside) messages(d *demo, before map[string]string) {
 
 // emptied restores a mailbox as it was the moment before somebody emptied it, between
 // two pulls.
-func (o *outside) emptied(d *demo, cred string) {
+func (o *outside) emptied(d *demo.Cluster, cred string) {
 	o.t.Helper()
-	acc := d.info.Account
+	acc := d.Info.Account
 	o.pull(cred)
-	before, _ := o.mail(d.info.Nodes[0], acc)
+	before, _ := o.mail(d.Info.Nodes[0], acc)
 	at := time.Now().Format(time.RFC3339Nano)
-	c := o.imap(d.info.Nodes[1], acc)
+	c := o.imap(d.Info.Nodes[1], acc)
 	defer c.Close()
 	_, err := c.Select("Kept", nil).Wait()
 	o.must(err)
@@ -446,9 +446,9 @@ func (o *outside) emptied(d *demo, cred string) {
 	o.must(c.Store(all, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
 	o.must(c.Expunge().Close())
 	o.ok("backup", "pull", "--quiet", "--logs", "--credential", cred, "--repo", o.repo)
-	o.t.Log(o.ok("backup", "restore", "--config", d.info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
+	o.t.Log(o.ok("backup", "restore", "--config", d.Info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
 		"--account", acc.Address, "--mailbox", "Kept", "--into", "Then", "--at", at))
-	now, _ := o.mail(d.info.Nodes[2], acc)
+	now, _ := o.mail(d.Info.Nodes[2], acc)
 	had, got := 0, 0
 	for k := range before {
 		if strings.HasPrefix(k, "Kept/") {
@@ -466,7 +466,7 @@ func (o *outside) emptied(d *demo, cred string) {
 	if had == 0 || got != had {
 		o.t.Errorf("%d messages came back of %d", got, had)
 	}
-	if _, code := o.run("backup", "restore", "--config", d.info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
+	if _, code := o.run("backup", "restore", "--config", d.Info.Nodes[1].Config, "--repo", o.repo, "--identity", o.id,
 		"--account", acc.Address, "--at", "2100-01-01T00:00"); code != exit.Data {
 		o.t.Errorf("as of a time to come: exit code %d", code)
 	}
@@ -523,7 +523,7 @@ func (o *outside) killPulls(cred string, n int) {
 
 // mbsync syncs into a Maildir and returns the files in it with their times, nil
 // where mbsync is not installed.
-func (o *outside) mbsync(step string, n *demoNode, a demoAccount) map[string]string {
+func (o *outside) mbsync(step string, n *demo.Node, a demo.Account) map[string]string {
 	o.t.Helper()
 	path, err := exec.LookPath("mbsync")
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -69,10 +70,10 @@ func TestBackupUsage(t *testing.T) {
 
 // extract writes mail to a file without access to a node, and returns the command
 // that loads the file without the identity.
-func (o *outside) extract(d *demo, selection ...string) (load []string) {
+func (o *outside) extract(d *demo.Cluster, selection ...string) (load []string) {
 	o.t.Helper()
 	file := filepath.Join(o.t.TempDir(), "mail")
-	key := o.ok(append([]string{"backup", "restore", "--repo", o.repo, "--identity", o.id, "--account", d.info.Account.Address, "--out", file}, selection...)...)
+	key := o.ok(append([]string{"backup", "restore", "--repo", o.repo, "--identity", o.id, "--account", d.Info.Account.Address, "--out", file}, selection...)...)
 	o.must(os.WriteFile(file+".key", []byte(key), 0o600))
-	return []string{"backup", "load", file, "--password-file", file + ".key", "--config", d.info.Nodes[len(d.info.Nodes)/2].Config}
+	return []string{"backup", "load", file, "--password-file", file + ".key", "--config", d.Info.Nodes[len(d.Info.Nodes)/2].Config}
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
@@ -28,7 +29,7 @@ func (c *checkCmd) Run(e *env) error {
 	}
 	var r *adminpb.CheckResponse
 	if listens(cfg.AdminSocket()) {
-		a, err := dialSocket(cfg.AdminSocket())
+		a, err := adminclient.Dial(cfg.AdminSocket())
 		if err != nil {
 			return err
 		}

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"net/http"
 	"os"
 	"strings"
 	"syscall"
@@ -16,10 +15,10 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
@@ -45,29 +44,7 @@ func (f configFlag) dial() (adminpbconnect.AdminClient, error) {
 	if err != nil {
 		return nil, err
 	}
-	return dialSocket(c.AdminSocket())
-}
-
-func dialSocket(path string) (adminpbconnect.AdminClient, error) {
-	switch err := unix.Access(path, unix.W_OK); {
-	case errors.Is(err, os.ErrNotExist):
-		return nil, exit.Errorf(exit.Unavailable, "the node is not running (no %s)", path)
-	case errors.Is(err, os.ErrPermission):
-		return nil, exit.Errorf(exit.NotAllowed, "only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
-	case err != nil:
-		return nil, exit.Errorf(exit.Unavailable, "%s: %w", path, err)
-	}
-	hc := &http.Client{Transport: &http.Transport{
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			var d net.Dialer
-			conn, err := d.DialContext(ctx, "unix", path)
-			if errors.Is(err, unix.ECONNREFUSED) { // it was killed
-				err = fmt.Errorf("the node is not running (nobody answers at %s)", path)
-			}
-			return conn, err
-		},
-	}}
-	return adminpbconnect.NewAdminClient(hc, "http://altmail"), nil
+	return adminclient.Dial(c.AdminSocket())
 }
 
 // printJSON writes a response as one indented JSON object.

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
@@ -116,7 +117,7 @@ func (p *preflight) note(format string, a ...any) {
 func (p *preflight) checkPorts() {
 	var own []string // addresses of the running node; a restart frees them
 	if p.running {
-		st, err := nodeStatus(p.e.ctx, p.cfg.AdminSocket())
+		st, err := adminclient.FetchStatus(p.e.ctx, p.cfg.AdminSocket())
 		if err != nil || len(st.Listeners) == 0 {
 			p.note("ports were not checked: the running node did not report which ones it holds")
 			return

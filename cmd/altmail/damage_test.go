@@ -11,6 +11,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -50,7 +51,7 @@ func flip(t *testing.T, path string, eighth int) {
 }
 
 // largest returns the largest file of a node that a pattern names.
-func largest(t *testing.T, n *demoNode, pattern string) (path string) {
+func largest(t *testing.T, n *demo.Node, pattern string) (path string) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(n.DataDir, pattern))
 	if err != nil {
@@ -76,13 +77,13 @@ func TestDamage(t *testing.T) {
 	o := newOutside(t)
 	d := o.demo("cluster")
 	quick(o, d, 7*24*time.Hour)
-	o.must(d.start(3))
-	n := d.info.Nodes[2]
+	o.must(d.Start(3))
+	n := d.Info.Nodes[2]
 	for i := range 70 { // enough for a search index
-		o.deliver(d.info.Nodes[i%3], d.info.Account.Address, 3000)
+		o.deliver(d.Info.Nodes[i%3], d.Info.Account.Address, 3000)
 	}
 	o.same(n)
-	want, _ := o.mail(d.info.Nodes[0], d.info.Account)
+	want, _ := o.mail(d.Info.Nodes[0], d.Info.Account)
 	if len(want) != 70 {
 		t.Fatalf("%d messages", len(want))
 	}
@@ -110,7 +111,7 @@ func TestDamage(t *testing.T) {
 		t.Run(strings.ReplaceAll(c.name, " ", "-"), func(t *testing.T) {
 			if strings.HasPrefix(c.file, "search/") {
 				// An account is indexed once somebody searches it.
-				m := o.imap(n, d.info.Account)
+				m := o.imap(n, d.Info.Account)
 				_, err := m.Select("INBOX", nil).Wait()
 				o.must(err)
 				_, err = m.Search(&imap.SearchCriteria{Body: []string{"abc"}}, nil).Wait()
@@ -120,8 +121,8 @@ func TestDamage(t *testing.T) {
 			if strings.HasPrefix(c.file, "state/") {
 				// A small state that arrived from another node is in memory and the
 				// journal until the node starts again.
-				d.stop(t, n)
-				o.must(d.serve(n))
+				stopNode(t, d, n)
+				o.must(d.Serve(n))
 			}
 			for until := time.Now().Add(2 * patience); ; {
 				files, err := filepath.Glob(filepath.Join(n.DataDir, c.file))
@@ -136,7 +137,7 @@ func TestDamage(t *testing.T) {
 			// start.
 			for _, eighth := range []int{4, 2, 6, 1, 3, 5, 7} {
 				said := o.hurt(d, n, c.file, c.running, eighth)
-				if got, _ := o.mail(n, d.info.Account); !maps.Equal(got, want) {
+				if got, _ := o.mail(n, d.Info.Account); !maps.Equal(got, want) {
 					t.Errorf("%d messages, or others than the %d there were", len(got), len(want))
 				}
 				o.same(n)
@@ -151,10 +152,10 @@ func TestDamage(t *testing.T) {
 
 // hurt flips a bit at the given eighth of a node's file, waits until the node has
 // recovered, and returns its log output since then.
-func (o *outside) hurt(d *demo, n *demoNode, file string, running bool, eighth int) string {
+func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool, eighth int) string {
 	o.t.Helper()
 	if !running {
-		d.stop(o.t, n)
+		stopNode(o.t, d, n)
 	}
 	logPath := filepath.Join(filepath.Dir(n.Config), "log")
 	before, err := os.ReadFile(logPath)
@@ -163,16 +164,16 @@ func (o *outside) hurt(d *demo, n *demoNode, file string, running bool, eighth i
 	deadline := time.Now().Add(4 * patience)
 	for {
 		// systemd starts it again whenever it ends.
-		if d.ended(n) {
-			o.must(d.serve(n))
+		if hasEnded(d, n) {
+			o.must(d.Serve(n))
 		}
 		out, code := o.run("check", "--repair", "--bodies", "--config", n.Config)
-		if code == exit.Done && d.waitHealthy(3, time.Second) == nil {
+		if code == exit.Done && d.WaitHealthy(3, time.Second) == nil {
 			o.t.Log(out)
 			break
 		}
 		if time.Now().After(deadline) {
-			o.t.Fatalf("not healed: exit code %d: %s\n%s", code, out, tail(logPath))
+			o.t.Fatalf("not healed: exit code %d: %s\n%s", code, out, demo.TailLog(logPath))
 		}
 		if !pause(o.t.Context(), 100*time.Millisecond) {
 			o.t.Fatal("the test was ended")
@@ -189,17 +190,17 @@ func TestLostFiles(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	o.must(d.start(3))
-	n := d.info.Nodes[2]
+	o.must(d.Start(3))
+	n := d.Info.Nodes[2]
 	for range 5 {
-		o.deliver(n, d.info.Account.Address, 300)
+		o.deliver(n, d.Info.Account.Address, 300)
 	}
-	want, _ := o.mail(n, d.info.Account)
+	want, _ := o.mail(n, d.Info.Account)
 	for i, pattern := range []string{"MANIFEST-*", "*.sst"} {
-		d.stop(t, n)
-		o.must(d.serve(n)) // moves the rows into a table
-		o.must(d.waitHealthy(3, 2*patience))
-		d.stop(t, n)
+		stopNode(t, d, n)
+		o.must(d.Serve(n)) // moves the rows into a table
+		o.must(d.WaitHealthy(3, 2*patience))
+		stopNode(t, d, n)
 		files, err := filepath.Glob(filepath.Join(n.DataDir, "state", pattern))
 		o.must(err)
 		for _, f := range files {
@@ -211,10 +212,10 @@ func TestLostFiles(t *testing.T) {
 				o.must(os.Truncate(f, info.Size()-22))
 			}
 		}
-		o.must(d.serve(n))
-		o.must(d.waitHealthy(3, 2*patience))
+		o.must(d.Serve(n))
+		o.must(d.WaitHealthy(3, 2*patience))
 		o.same(n)
-		if got, _ := o.mail(n, d.info.Account); len(got) != 5 || !maps.Equal(got, want) {
+		if got, _ := o.mail(n, d.Info.Account); len(got) != 5 || !maps.Equal(got, want) {
 			t.Errorf("%s: the node shows %v, want %v", pattern, got, want)
 		}
 		log, err := os.ReadFile(filepath.Join(filepath.Dir(n.Config), "log"))
@@ -222,7 +223,7 @@ func TestLostFiles(t *testing.T) {
 			t.Fatalf("%s: %v\n%s", pattern, err, log)
 		}
 	}
-	d.stop(t, n)
+	stopNode(t, d, n)
 	ring := filepath.Join(n.DataDir, "keyring")
 	o.must(os.Remove(ring))
 	for verb, want := range map[string]int{"serve": exit.Config, "cluster init": exit.NotAllowed} {

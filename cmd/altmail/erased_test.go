@@ -25,6 +25,7 @@ import (
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
@@ -35,8 +36,8 @@ import (
 
 var insecure = &tls.Config{InsecureSkipVerify: true}
 
-// stop ends a node in good order and waits for it.
-func (d *demo) stop(t *testing.T, n *demoNode) {
+// stopNode ends a node in good order and waits for it.
+func stopNode(t *testing.T, d *demo.Cluster, n *demo.Node) {
 	t.Helper()
 	pid, ok := datadir.Holder(n.DataDir)
 	if !ok {
@@ -45,18 +46,13 @@ func (d *demo) stop(t *testing.T, n *demoNode) {
 	if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	d.mu.Lock()
-	p := d.procs[n.Name]
-	d.mu.Unlock()
-	<-p.done
+	<-d.Done(n)
 }
 
-// ended reports whether the process that was started last for a node has ended.
-func (d *demo) ended(n *demoNode) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// hasEnded reports whether the process that was started last for a node has ended.
+func hasEnded(d *demo.Cluster, n *demo.Node) bool {
 	select {
-	case <-d.procs[n.Name].done:
+	case <-d.Done(n):
 		return true
 	default:
 		return false
@@ -64,7 +60,7 @@ func (d *demo) ended(n *demoNode) bool {
 }
 
 // same waits until all replicas are equal, allowing for a leader change.
-func (o *outside) same(n *demoNode) {
+func (o *outside) same(n *demo.Node) {
 	o.t.Helper()
 	for deadline := time.Now().Add(2 * patience); ; {
 		out, code := o.run("cluster", "compare", "--config", n.Config)
@@ -78,9 +74,9 @@ func (o *outside) same(n *demoNode) {
 }
 
 // quick sets the erasure deadline of a cluster's nodes.
-func quick(o *outside, d *demo, within time.Duration) {
+func quick(o *outside, d *demo.Cluster, within time.Duration) {
 	for _, name := range []string{"node1", "node2", "node3"} {
-		n, err := d.configure(name)
+		n, err := d.Configure(name)
 		o.must(err)
 		cfg, err := config.Load(n.Config)
 		o.must(err)
@@ -101,7 +97,7 @@ type thief struct {
 }
 
 // openRing opens a node's keyring with today's keys.
-func openRing(o *outside, n *demoNode) *keyring.Ring {
+func openRing(o *outside, n *demo.Node) *keyring.Ring {
 	cfg, err := config.Load(n.Config)
 	o.must(err)
 	ring, err := keyring.Open(cfg.KeyringPath(), keyring.FileSource{Path: cfg.Key.File})
@@ -117,7 +113,7 @@ func (allLive) Applied(cluster.GroupID) uint64                           { retur
 func (allLive) DurableApplied(cluster.GroupID) uint64                    { return 0 }
 
 // rob copies that data from a stopped node.
-func rob(o *outside, n *demoNode) (th thief) {
+func rob(o *outside, n *demo.Node) (th thief) {
 	o.t.Helper()
 	cfg, err := config.Load(n.Config)
 	o.must(err)
@@ -158,7 +154,7 @@ func rob(o *outside, n *demoNode) (th thief) {
 }
 
 // holds looks for pieces of the ciphertext in every file of a node.
-func (th thief) holds(o *outside, n *demoNode) (found []string) {
+func (th thief) holds(o *outside, n *demo.Node) (found []string) {
 	o.t.Helper()
 	o.must(filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
 		if os.IsNotExist(err) {
@@ -186,7 +182,7 @@ func (th thief) holds(o *outside, n *demoNode) (found []string) {
 
 // opens lists the stolen files, and log entries of that time, that a node's current
 // keys can open.
-func (th thief) opens(o *outside, n *demoNode) (found []string) {
+func (th thief) opens(o *outside, n *demo.Node) (found []string) {
 	o.t.Helper()
 	ring := openRing(o, n)
 	defer ring.Close()
@@ -220,29 +216,29 @@ func TestErased(t *testing.T) {
 	d := o.demo("cluster")
 	const within = time.Minute
 	quick(o, d, within)
-	o.must(d.start(3))
-	nodes := d.info.Nodes
+	o.must(d.Start(3))
+	nodes := d.Info.Nodes
 	pw := filepath.Join(o.dir, "pw")
 	o.must(os.WriteFile(pw, []byte("correct horse battery\n"), 0o600))
-	closing := demoAccount{Address: "closing@altmail.example", Password: "correct horse battery"}
+	closing := demo.Account{Address: "closing@altmail.example", Password: "correct horse battery"}
 	o.ok("account", "add", closing.Address, "--config", nodes[0].Config, "--password-file", pw)
-	o.deliver(nodes[0], d.info.Account.Address, 20_000)
+	o.deliver(nodes[0], d.Info.Account.Address, 20_000)
 	o.deliver(nodes[1], closing.Address, 20_000)
 	o.same(nodes[0])
 
 	last := nodes[2]
-	d.stop(t, last)
+	stopNode(t, d, last)
 	th := rob(o, last)
 	if len(th.bodies) != 2 {
 		t.Fatalf("%d bodies, not 2", len(th.bodies))
 	}
-	o.must(d.serve(last))
-	o.must(d.waitHealthy(3, 2*patience))
+	o.must(d.Serve(last))
+	o.must(d.WaitHealthy(3, 2*patience))
 
 	// A client that has the mailbox open goes on asking.
 	open := make([]*imapclient.Client, len(nodes))
 	for i, n := range nodes {
-		open[i] = o.imap(n, d.info.Account)
+		open[i] = o.imap(n, d.Info.Account)
 		defer open[i].Close()
 		s, err := open[i].Select("INBOX", nil).Wait()
 		o.must(err)

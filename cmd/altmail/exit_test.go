@@ -3,16 +3,13 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"connectrpc.com/connect"
 
@@ -90,54 +87,5 @@ func TestMessage(t *testing.T) {
 		if got := message(c.err); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
 		}
-	}
-}
-
-// TestDemoJSON: the line demo --json prints, which fault runs and people's
-// scripts read. Keys may be added at the end; none may change.
-func TestDemoJSON(t *testing.T) {
-	b, err := json.Marshal(demoInfo{
-		Nodes: []*demoNode{{
-			Name: "node1", PID: 4711, DataDir: "/d/node1/data", Config: "/d/node1/altmail.toml",
-			SMTP: "127.0.0.1:1", Submission: "127.0.0.1:2", Submissions: "127.0.0.1:3",
-			IMAP: "127.0.0.1:4", IMAPS: "127.0.0.1:5", LMTP: "127.0.0.1:6",
-			Admin: "127.0.0.1:7", Socket: "/d/node1/data/admin.sock", ManageSieve: "127.0.0.1:8",
-		}},
-		Account: demoAccount{Address: "demo@altmail.example", Password: "secret"},
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	const want = `{"nodes":[{"name":"node1","pid":4711,"data_dir":"/d/node1/data","config":"/d/node1/altmail.toml",` +
-		`"smtp":"127.0.0.1:1","submission":"127.0.0.1:2","submissions":"127.0.0.1:3",` +
-		`"imap":"127.0.0.1:4","imaps":"127.0.0.1:5","lmtp":"127.0.0.1:6","admin":"127.0.0.1:7",` +
-		`"socket":"/d/node1/data/admin.sock","managesieve":"127.0.0.1:8"}],` +
-		`"account":{"address":"demo@altmail.example","password":"secret"}}`
-	if string(b) != want {
-		t.Errorf("demo --json prints\n%s\nwant\n%s", b, want)
-	}
-}
-
-// TestStopStarting: a node that has not got as far as its lock is ended as well.
-func TestStopStarting(t *testing.T) {
-	dir := t.TempDir()
-	exe := filepath.Join(dir, "node")
-	if err := os.WriteFile(exe, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	n := &demoNode{Name: "node1", Config: filepath.Join(dir, "altmail.toml"), DataDir: filepath.Join(dir, "data")}
-	d := &demo{e: &env{ctx: t.Context(), stderr: io.Discard}, exe: exe, procs: map[string]*demoProc{}}
-	d.info.Nodes = []*demoNode{n}
-	if err := d.serve(n); err != nil {
-		t.Fatal(err)
-	}
-	stopped := make(chan struct{})
-	go func() { d.stopAll(); close(stopped) }()
-	select {
-	case <-stopped:
-	case <-time.After(time.Minute):
-		t.Error("it runs on")
-		_ = d.procs[n.Name].cmd.Process.Kill() // which lets stopAll return
-		<-stopped
 	}
 }

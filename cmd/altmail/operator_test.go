@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -60,7 +61,7 @@ func TestDeadSocket(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	a, err := dialSocket(path)
+	a, err := adminclient.Dial(path)
 	if err != nil {
 		t.Fatal(err)
 	}

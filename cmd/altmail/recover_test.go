@@ -22,17 +22,18 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/cmd/altmail/server/offline"
 )
 
 // kill ends nodes at once and waits for them.
-func (o *outside) kill(d *demo, nodes ...*demoNode) {
+func (o *outside) kill(d *demo.Cluster, nodes ...*demo.Node) {
 	o.t.Helper()
 	for _, n := range nodes {
-		o.must(d.procs[n.Name].cmd.Process.Signal(syscall.SIGKILL))
-		<-d.procs[n.Name].done
+		o.must(syscall.Kill(n.PID, syscall.SIGKILL))
+		<-d.Done(n)
 	}
 }
 
@@ -55,7 +56,7 @@ func (o *outside) typed(answer string, args ...string) (string, int) {
 }
 
 // comeBack starts nodes of the lost cluster together; each must stop by itself.
-func (o *outside) comeBack(nodes ...*demoNode) {
+func (o *outside) comeBack(nodes ...*demo.Node) {
 	o.t.Helper()
 	out, codes := make([]string, len(nodes)), make([]int, len(nodes))
 	var wg sync.WaitGroup
@@ -76,9 +77,9 @@ func TestRecover(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.start(3))
-	acc := d.info.Account
-	one, two, last := d.info.Nodes[0], d.info.Nodes[1], d.info.Nodes[2]
+	o.must(d.Start(3))
+	acc := d.Info.Account
+	one, two, last := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
 	for range 40 { // by the node that stays, so that it has all that was answered
 		o.deliver(last, acc.Address, 300+o.rng.IntN(5000))
 	}
@@ -105,7 +106,7 @@ func TestRecover(t *testing.T) {
 		t.Log(out)
 	}
 	// The disks of the lost ones, for a second return.
-	saved := map[*demoNode]string{one: o.copy(one), two: o.copy(two)}
+	saved := map[*demo.Node]string{one: o.copy(one), two: o.copy(two)}
 	o.recoverCrashes(last)
 
 	out, code := recover("node1 node2\n", "--compare", other, "--accept-risk", "older-copy")
@@ -114,11 +115,11 @@ func TestRecover(t *testing.T) {
 	}
 	t.Log(out)
 
-	r := &demo{e: d.e, exe: d.exe, dir: d.dir, procs: map[string]*demoProc{}}
-	r.info.Nodes, r.info.Account = []*demoNode{last}, acc
-	t.Cleanup(r.stopAll)
-	o.must(r.serve(last))
-	o.must(r.waitHealthy(1, patience))
+	r := &demo.Cluster{Context: d.Context, Stderr: d.Stderr, Exe: d.Exe, Dir: d.Dir}
+	r.Info.Nodes, r.Info.Account = []*demo.Node{last}, acc
+	t.Cleanup(r.Stop)
+	o.must(r.Serve(last))
+	o.must(r.WaitHealthy(1, patience))
 	if out, code := o.typed("", "cluster", "status", "--config", last.Config); code != exit.Partly || !strings.Contains(out, "one copy of all mail") {
 		t.Errorf("status of the only node: exit code %d: %s", code, out)
 	}
@@ -143,21 +144,21 @@ func TestRecover(t *testing.T) {
 	o.comeBack(one) // it remembers
 
 	for _, name := range []string{"new1", "new2"} {
-		n, err := r.configure(name)
+		n, err := r.Configure(name)
 		o.must(err)
-		r.info.Nodes = append(r.info.Nodes, n)
+		r.Info.Nodes = append(r.Info.Nodes, n)
 	}
-	o.must(r.enter(1, r.info.Nodes[1]))
-	o.must(r.enter(2, r.info.Nodes[2]))
-	o.must(r.waitHealthy(3, 2*patience))
+	o.must(r.AddNode(1, r.Info.Nodes[1]))
+	o.must(r.AddNode(2, r.Info.Nodes[2]))
+	o.must(r.WaitHealthy(3, 2*patience))
 	for n, dir := range saved {
 		o.must(os.RemoveAll(n.DataDir))
 		o.must(os.Rename(dir, n.DataDir))
 	}
 	o.comeBack(one, two)
 
-	o.deliver(r.info.Nodes[1], acc.Address, 100)
-	got, _ := o.mail(r.info.Nodes[2], acc)
+	o.deliver(r.Info.Nodes[1], acc.Address, 100)
+	got, _ := o.mail(r.Info.Nodes[2], acc)
 	if len(got) != len(messages)+1 {
 		t.Errorf("%d messages, then %d", len(messages), len(got))
 	}
@@ -167,14 +168,14 @@ func TestRecover(t *testing.T) {
 			t.Errorf("the new message is %s (%v)", k, err)
 		}
 	}
-	if now := o.mbsync("new", r.info.Nodes[2], acc); len(now) != len(near)+1 && len(near) > 0 {
+	if now := o.mbsync("new", r.Info.Nodes[2], acc); len(now) != len(near)+1 && len(near) > 0 {
 		t.Errorf("mbsync had %d files, then %d", len(near), len(now))
 	}
 	o.ok("check", "--config", last.Config, "--bodies")
 }
 
 // copy copies the data directory of a node that does not run.
-func (o *outside) copy(n *demoNode) string {
+func (o *outside) copy(n *demo.Node) string {
 	o.t.Helper()
 	dir := filepath.Join(o.t.TempDir(), "data")
 	o.must(filepath.WalkDir(n.DataDir, func(path string, e fs.DirEntry, err error) error {
@@ -198,7 +199,7 @@ func (o *outside) copy(n *demoNode) string {
 
 // recoverCrashes recovers from copies of a node's disk, cut off after each step
 // in turn, and goes on.
-func (o *outside) recoverCrashes(n *demoNode) {
+func (o *outside) recoverCrashes(n *demo.Node) {
 	o.t.Helper()
 	errCut := errors.New("cut off")
 	steps := []string{"applied 0", "applied 1", "applied", "adopted", "founded", ""}

@@ -17,8 +17,8 @@ import (
 func TestRestoredCopy(t *testing.T) {
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.start(3))
-	one, two, three := d.info.Nodes[0], d.info.Nodes[1], d.info.Nodes[2]
+	o.must(d.Start(3))
+	one, two, three := d.Info.Nodes[0], d.Info.Nodes[1], d.Info.Nodes[2]
 	origin, err := os.ReadFile(filepath.Join(three.DataDir, node.OriginFile))
 	o.must(err)
 	if string(origin) == "0" {
@@ -40,32 +40,32 @@ func TestRestoredCopy(t *testing.T) {
 	o.same(one)
 	o.kill(d, two, three)
 	old := o.copy(three)
-	o.must(d.serve(three))
+	o.must(d.Serve(three))
 	await(exit.Done, "", "cluster", "transfer", one.Name, "--config", one.Config) // every group has a leader
 	for range 5 {
-		o.deliver(one, d.info.Account.Address, 500)
+		o.deliver(one, d.Info.Account.Address, 500)
 	}
-	want, _ := o.mail(one, d.info.Account)
+	want, _ := o.mail(one, d.Info.Account)
 	o.kill(d, one, three)
 	o.must(os.RemoveAll(three.DataDir))
 	o.must(os.Rename(old, three.DataDir))
 
-	o.must(d.serve(two))
-	o.must(d.serve(three))
+	o.must(d.Serve(two))
+	o.must(d.Serve(three))
 	await(exit.Partly, "data directory is a copy", "cluster", "status", "--config", two.Config)
 	if out, code := o.typed("", "cluster", "token", "--config", two.Config); code == exit.Done {
 		t.Fatalf("a change was accepted without node 1: %s", out)
 	}
-	o.must(d.serve(one))
-	o.must(d.waitHealthy(3, 4*patience))
-	if got, _ := o.mail(three, d.info.Account); len(got) < 5 || !maps.Equal(got, want) {
+	o.must(d.Serve(one))
+	o.must(d.WaitHealthy(3, 4*patience))
+	if got, _ := o.mail(three, d.Info.Account); len(got) < 5 || !maps.Equal(got, want) {
 		t.Errorf("%d of %d messages", len(got), len(want))
 	}
 
 	// The directory no longer counts as a copy: after a crash of all nodes, the
 	// same two nodes are a working majority.
 	o.kill(d, one, two, three)
-	o.must(d.serve(two))
-	o.must(d.serve(three))
+	o.must(d.Serve(two))
+	o.must(d.Serve(three))
 	await(exit.Done, "", "cluster", "token", "--config", two.Config)
 }

@@ -5,23 +5,24 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cmd/altmail/demo"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
 // putScript stores a script in the demo's account and activates it.
-func (o *outside) putScript(d *demo, name, text string) {
+func (o *outside) putScript(d *demo.Cluster, name, text string) {
 	o.t.Helper()
 	var said strings.Builder
-	args := []string{"sieve", "put", d.info.Account.Address, name, "--activate", "--config", d.info.Nodes[0].Config}
+	args := []string{"sieve", "put", d.Info.Account.Address, name, "--activate", "--config", d.Info.Nodes[0].Config}
 	if code := run(o.t.Context(), args, strings.NewReader(text), io.Discard, &said); code != exit.Done {
 		o.t.Fatalf("sieve put: exit code %d: %s", code, &said)
 	}
 }
 
 // hasScript checks the text of a script, or of the active one if name is empty.
-func (o *outside) hasScript(d *demo, name, want string) {
+func (o *outside) hasScript(d *demo.Cluster, name, want string) {
 	o.t.Helper()
-	if got := o.ok("sieve", "get", d.info.Account.Address, name, "--config", d.info.Nodes[0].Config); got != want {
+	if got := o.ok("sieve", "get", d.Info.Account.Address, name, "--config", d.Info.Nodes[0].Config); got != want {
 		o.t.Errorf("script %q is %q, want %q", name, got, want)
 	}
 }
@@ -31,7 +32,7 @@ func TestRestoreScripts(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("a")
-	o.must(d.start(1))
+	o.must(d.Start(1))
 	o.putScript(d, "main", "keep;")
 	o.pull(o.grant(d, "outside"))
 	o.putScript(d, "main", "stop;")

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"bytes"
@@ -10,23 +10,27 @@ import (
 	"syscall"
 	"time"
 
+	"connectrpc.com/connect"
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 	"github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // story implements demo --check: it runs the steps that the demo suggests to its user.
 // Each step prints one line about its result.
 type story struct {
-	d      *demo
-	victim *demoNode // leads the account's group at first, then killed
-	reader *demoNode // another one
-	writer *demoNode // a third
+	d      *Cluster
+	victim *Node // leads the account's group at first, then killed
+	reader *Node // another one
+	writer *Node // a third
 }
 
-func (d *demo) check() error {
+// Check runs the self-test on a started cluster of at least three nodes, and reports each
+// step to w.
+func (d *Cluster) Check(w io.Writer) error {
 	s := &story{d: d}
 	steps := []struct {
 		says string
@@ -44,16 +48,16 @@ func (d *demo) check() error {
 		{"every node's stores are consistent", s.consistent},
 	}
 	for i, st := range steps {
-		ctx, cancel := context.WithTimeout(d.e.ctx, 60*time.Second)
+		ctx, cancel := context.WithTimeout(d.Context, 60*time.Second)
 		start := time.Now()
 		err := st.do(ctx)
 		cancel()
 		if err != nil {
 			return fmt.Errorf("step %d (%s): %w", i+1, st.says, err)
 		}
-		fmt.Fprintf(d.e.stdout, "%2d. %s (%s)\n", i+1, st.says, time.Since(start).Round(time.Millisecond))
+		fmt.Fprintf(w, "%2d. %s (%s)\n", i+1, st.says, time.Since(start).Round(time.Millisecond))
 	}
-	fmt.Fprintln(d.e.stdout, "all checks passed")
+	fmt.Fprintln(w, "all checks passed")
 	return nil
 }
 
@@ -63,29 +67,29 @@ const (
 )
 
 func (s *story) cast(ctx context.Context) error {
-	a, err := adminOf(s.d.info.Nodes[0])
+	a, err := adminclient.Dial(s.d.Info.Nodes[0].Socket)
 	if err != nil {
 		return err
 	}
-	acct, err := unary(ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: s.d.info.Account.Address})
+	acct, err := a.ShowAccount(ctx, connect.NewRequest(&adminpb.ShowAccountRequest{Address: s.d.Info.Account.Address}))
 	if err != nil {
 		return err
 	}
-	st, err := unary(ctx, a.ClusterStatus, &adminpb.ClusterStatusRequest{})
+	st, err := a.ClusterStatus(ctx, connect.NewRequest(&adminpb.ClusterStatusRequest{}))
 	if err != nil {
 		return err
 	}
 	names := map[string]string{}
-	for _, n := range st.Nodes {
+	for _, n := range st.Msg.Nodes {
 		names[n.Id] = n.Name
 	}
 	var leader string
-	for _, g := range st.Groups {
-		if g.Group == acct.Group {
+	for _, g := range st.Msg.Groups {
+		if g.Group == acct.Msg.Group {
 			leader = names[g.Leader]
 		}
 	}
-	for _, n := range s.d.info.Nodes {
+	for _, n := range s.d.Info.Nodes {
 		switch {
 		case n.Name == leader:
 			s.victim = n
@@ -96,7 +100,7 @@ func (s *story) cast(ctx context.Context) error {
 		}
 	}
 	if s.victim == nil || s.reader == nil || s.writer == nil {
-		return fmt.Errorf("group %d has no leader among the nodes", acct.Group)
+		return fmt.Errorf("group %d has no leader among the nodes", acct.Msg.Group)
 	}
 	return nil
 }
@@ -107,7 +111,7 @@ func (s *story) deliver(context.Context) error {
 		return err
 	}
 	defer c.Close()
-	if err := c.SendMail("you@example.org", []string{s.d.info.Account.Address}, bytes.NewReader([]byte(storyOne))); err != nil {
+	if err := c.SendMail("you@example.org", []string{s.d.Info.Account.Address}, bytes.NewReader([]byte(storyOne))); err != nil {
 		return err
 	}
 	return c.Quit()
@@ -117,11 +121,8 @@ func (s *story) kill(ctx context.Context) error {
 	if err := syscall.Kill(s.victim.PID, syscall.SIGKILL); err != nil {
 		return err
 	}
-	s.d.mu.Lock()
-	p := s.d.procs[s.victim.Name]
-	s.d.mu.Unlock()
 	select {
-	case <-p.done:
+	case <-s.d.Done(s.victim):
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()
@@ -130,7 +131,7 @@ func (s *story) kill(ctx context.Context) error {
 
 // session logs in at a node and selects INBOX, retrying while no majority is
 // available.
-func (s *story) session(ctx context.Context, n *demoNode) (*imapclient.Client, *imap.SelectData, error) {
+func (s *story) session(ctx context.Context, n *Node) (*imapclient.Client, *imap.SelectData, error) {
 	for {
 		c, sel, err := s.open(n)
 		if err == nil {
@@ -144,13 +145,13 @@ func (s *story) session(ctx context.Context, n *demoNode) (*imapclient.Client, *
 	}
 }
 
-func (s *story) open(n *demoNode) (*imapclient.Client, *imap.SelectData, error) {
+func (s *story) open(n *Node) (*imapclient.Client, *imap.SelectData, error) {
 	// The demo's certificate is self-signed and the connection is loopback.
 	c, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := c.Login(s.d.info.Account.Address, s.d.info.Account.Password).Wait(); err != nil {
+	if err := c.Login(s.d.Info.Account.Address, s.d.Info.Account.Password).Wait(); err != nil {
 		return nil, nil, errors.Join(err, c.Close())
 	}
 	sel, err := c.Select("INBOX", nil).Wait()
@@ -230,7 +231,7 @@ func (s *story) change(ctx context.Context) error {
 	return err
 }
 
-func (s *story) look(ctx context.Context, n *demoNode) error {
+func (s *story) look(ctx context.Context, n *Node) error {
 	c, _, err := s.session(ctx, n)
 	if err != nil {
 		return err
@@ -246,44 +247,44 @@ func (s *story) look(ctx context.Context, n *demoNode) error {
 func (s *story) see(ctx context.Context) error { return s.look(ctx, s.writer) }
 
 func (s *story) restart(context.Context) error {
-	if err := s.d.serve(s.victim); err != nil {
+	if err := s.d.Serve(s.victim); err != nil {
 		return err
 	}
-	return s.d.waitHealthy(len(s.d.info.Nodes), 50*time.Second)
+	return s.d.WaitHealthy(len(s.d.Info.Nodes), 50*time.Second)
 }
 
 func (s *story) verify(ctx context.Context) error { return s.look(ctx, s.victim) }
 
 func (s *story) compare(ctx context.Context) error {
-	a, err := adminOf(s.reader)
+	a, err := adminclient.Dial(s.reader.Socket)
 	if err != nil {
 		return err
 	}
-	r, err := unary(ctx, a.CompareReplicas, &adminpb.CompareReplicasRequest{})
+	r, err := a.CompareReplicas(ctx, connect.NewRequest(&adminpb.CompareReplicasRequest{}))
 	if err != nil {
 		return err
 	}
-	if !r.Equal {
-		return fmt.Errorf("the replicas differ: %v", r.Groups)
+	if !r.Msg.Equal {
+		return fmt.Errorf("the replicas differ: %v", r.Msg.Groups)
 	}
 	return nil
 }
 
 func (s *story) consistent(ctx context.Context) error {
-	for _, n := range s.d.info.Nodes {
-		a, err := adminOf(n)
+	for _, n := range s.d.Info.Nodes {
+		a, err := adminclient.Dial(n.Socket)
 		if err != nil {
 			return err
 		}
-		r, err := unary(ctx, a.Check, &adminpb.CheckRequest{Bodies: true})
+		r, err := a.Check(ctx, connect.NewRequest(&adminpb.CheckRequest{Bodies: true}))
 		if err != nil {
 			return err
 		}
-		if len(r.Problems) > 0 {
-			return fmt.Errorf("%s: %v", n.Name, r.Problems)
+		if len(r.Msg.Problems) > 0 {
+			return fmt.Errorf("%s: %v", n.Name, r.Msg.Problems)
 		}
-		if r.Messages != 2 {
-			return fmt.Errorf("%s holds %d messages, not 2", n.Name, r.Messages)
+		if r.Msg.Messages != 2 {
+			return fmt.Errorf("%s holds %d messages, not 2", n.Name, r.Msg.Messages)
 		}
 	}
 	return nil

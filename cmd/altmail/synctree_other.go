@@ -4,9 +4,7 @@ package main
 
 import (
 	"io/fs"
-	"os/exec"
 	"path/filepath"
-	"syscall"
 
 	"altmail.se/altmail/cmd/altmail/datadir"
 )
@@ -20,7 +18,3 @@ func syncTree(dir string) error {
 		return datadir.Sync(path)
 	})
 }
-
-func childAttr() *syscall.SysProcAttr { return &syscall.SysProcAttr{Setpgid: true} }
-
-func startChild(cmd *exec.Cmd) error { return cmd.Start() }

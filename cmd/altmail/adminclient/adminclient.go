@@ -1,0 +1,57 @@
+// Package adminclient connects to the admin socket of a node.
+package adminclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/sys/unix"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+)
+
+// Dial returns the admin API behind a socket. Its errors carry an exit code.
+func Dial(path string) (adminpbconnect.AdminClient, error) {
+	switch err := unix.Access(path, unix.W_OK); {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, exit.Errorf(exit.Unavailable, "the node is not running (no %s)", path)
+	case errors.Is(err, os.ErrPermission):
+		return nil, exit.Errorf(exit.NotAllowed, "only root and the node's user may open %s; for monitoring, use altmail cluster status --http", path)
+	case err != nil:
+		return nil, exit.Errorf(exit.Unavailable, "%s: %w", path, err)
+	}
+	hc := &http.Client{Transport: &http.Transport{
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			var d net.Dialer
+			conn, err := d.DialContext(ctx, "unix", path)
+			if errors.Is(err, unix.ECONNREFUSED) { // it was killed
+				err = fmt.Errorf("the node is not running (nobody answers at %s)", path)
+			}
+			return conn, err
+		},
+	}}
+	return adminpbconnect.NewAdminClient(hc, "http://altmail"), nil
+}
+
+// FetchStatus asks the node behind a socket for the cluster's status. It waits at most 3 s.
+func FetchStatus(ctx context.Context, socket string) (*adminpb.ClusterStatusResponse, error) {
+	a, err := Dial(socket)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+	defer cancel()
+	r, err := a.ClusterStatus(ctx, connect.NewRequest(&adminpb.ClusterStatusRequest{}))
+	if err != nil {
+		return nil, err
+	}
+	return r.Msg, nil
+}

@@ -1,0 +1,402 @@
+// Package demo runs a whole cluster on loopback, as an operator would: one serve process
+// for each node, created by cluster init, token and join.
+package demo
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/base32"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"text/tabwriter"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cluster/ports"
+	"altmail.se/altmail/cmd/altmail/adminclient"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// Node is a node of the demo as printed by --json. Fields are only added.
+type Node struct {
+	Name        string `json:"name"`
+	PID         int    `json:"pid"`
+	DataDir     string `json:"data_dir"`
+	Config      string `json:"config"`
+	SMTP        string `json:"smtp"`
+	Submission  string `json:"submission"`
+	Submissions string `json:"submissions"`
+	IMAP        string `json:"imap"`
+	IMAPS       string `json:"imaps"`
+	LMTP        string `json:"lmtp"`
+	Admin       string `json:"admin"` // host:port of health, metrics and profiles
+	Socket      string `json:"socket"`
+	ManageSieve string `json:"managesieve"`
+}
+
+// Account is the demo's mail account.
+type Account struct {
+	Address  string `json:"address"`
+	Password string `json:"password"`
+}
+
+// Info is what --json prints.
+type Info struct {
+	Nodes   []*Node `json:"nodes"`
+	Account Account `json:"account"`
+}
+
+// Cluster is a demo cluster. Set the fields before Start, and call Stop even if Start fails.
+type Cluster struct {
+	Context   context.Context
+	Stderr    io.Writer
+	Exe       string // the altmail program
+	Dir       string
+	Smarthost string // host:port, or empty
+	Verbose   bool   // report each step of the start
+	Info      Info   // filled by Start
+
+	mu    sync.Mutex
+	procs map[string]*process
+}
+
+type process struct {
+	cmd  *exec.Cmd
+	done chan struct{} // closed when it has been waited for
+}
+
+// Start creates any missing nodes, starts all of them and sets up the account.
+func (d *Cluster) Start(nodes int) error {
+	if err := os.MkdirAll(d.Dir, 0o700); err != nil {
+		return err
+	}
+	for i := range nodes {
+		n, err := d.Configure(fmt.Sprintf("node%d", i+1))
+		if err != nil {
+			return err
+		}
+		d.Info.Nodes = append(d.Info.Nodes, n)
+	}
+	for i, n := range d.Info.Nodes {
+		d.reportProgress("starting %s in %s", n.Name, filepath.Dir(n.Config))
+		if err := d.AddNode(i, n); err != nil {
+			return fmt.Errorf("%s: %w", n.Name, err)
+		}
+	}
+	d.reportProgress("waiting until every node has a copy of the data")
+	if err := d.WaitHealthy(len(d.Info.Nodes), 60*time.Second); err != nil {
+		return err
+	}
+	d.reportProgress("creating the account")
+	return d.setUpAccount()
+}
+
+// Configure writes a node's configuration, or reads the one that is there.
+func (d *Cluster) Configure(name string) (*Node, error) {
+	dir := filepath.Join(d.Dir, name)
+	path := filepath.Join(dir, "altmail.toml")
+	n := &Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: path}
+	cfg, err := config.Load(path)
+	fresh := errors.Is(err, os.ErrNotExist)
+	if fresh {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			return nil, err
+		}
+		p, err := ports.Free(9)
+		if err != nil {
+			return nil, err
+		}
+		cfg = config.Default()
+		cfg.Name, cfg.DataDir, cfg.Hostname = name, n.DataDir, name+".altmail.example"
+		cfg.Key.File = filepath.Join(dir, "unlock.key")
+		cfg.Cluster.Listen = p[0]
+		cfg.SMTP.Listen, cfg.Submission.Listen, cfg.Submissions.Listen = p[1:2], p[2:3], p[3:4]
+		cfg.LMTP.Listen, cfg.IMAP.Listen, cfg.IMAPS.Listen = p[4:5], p[5:6], p[6:7]
+		cfg.Admin.HTTP, cfg.ManageSieve.Listen = p[7], p[8:9]
+		cfg.Limits.ConnectionsPerIP = 20000 // everything comes from one address here
+		cfg.Outbound.RecipientsPerDay, cfg.Outbound.NewRecipientsPerDay = 0, 0
+		cfg.Outbound.QueueMessages, cfg.Outbound.QueueSize = 1_000_000, 10<<30
+	} else if err != nil {
+		return nil, err
+	}
+	// The flag decides at each start, also for a directory of an earlier run.
+	if o := &cfg.Outbound; fresh || !o.LoopbackOnly || o.Smarthost != d.Smarthost {
+		o.LoopbackOnly, o.Smarthost, o.SmarthostTLS = true, d.Smarthost, "none"
+		b, err := cfg.Encode()
+		if err != nil {
+			return nil, err
+		}
+		if err := os.WriteFile(path, b, 0o600); err != nil {
+			return nil, err
+		}
+	}
+	n.SMTP, n.Submission, n.Submissions = cfg.SMTP.Listen[0], cfg.Submission.Listen[0], cfg.Submissions.Listen[0]
+	n.LMTP, n.IMAP, n.IMAPS = cfg.LMTP.Listen[0], cfg.IMAP.Listen[0], cfg.IMAPS.Listen[0]
+	n.Admin, n.Socket = cfg.Admin.HTTP, cfg.AdminSocket()
+	if l := cfg.ManageSieve.Listen; len(l) > 0 { // an older demo has none
+		n.ManageSieve = l[0]
+	}
+	return n, nil
+}
+
+// AddNode adds a node to the cluster, unless it is a member already, and starts it.
+func (d *Cluster) AddNode(i int, n *Node) error {
+	first := false
+	if _, err := os.Stat(filepath.Join(n.DataDir, "keyring")); errors.Is(err, os.ErrNotExist) {
+		if i == 0 {
+			if err := d.runCommand(nil, "cluster", "init", "--config", n.Config); err != nil {
+				return err
+			}
+			first = true
+		} else {
+			ctx, cancel := context.WithTimeout(d.Context, 30*time.Second)
+			defer cancel()
+			a, err := adminclient.Dial(d.Info.Nodes[0].Socket)
+			if err != nil {
+				return err
+			}
+			tok, err := a.CreateToken(ctx, connect.NewRequest(&adminpb.CreateTokenRequest{}))
+			if err != nil {
+				return err
+			}
+			if err := d.runCommand(strings.NewReader(tok.Msg.Token), "cluster", "join", "--token-file", "-", "--config", n.Config); err != nil {
+				return err
+			}
+		}
+	}
+	if err := d.Serve(n); err != nil {
+		return err
+	}
+	if first {
+		return d.WaitHealthy(1, 30*time.Second)
+	}
+	return nil
+}
+
+// runCommand runs this binary to its end.
+func (d *Cluster) runCommand(stdin io.Reader, args ...string) error {
+	cmd := exec.CommandContext(d.Context, d.Exe, args...)
+	cmd.Stdin = stdin
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("altmail %s: %w: %s", args[0], err, out.String())
+	}
+	return nil
+}
+
+// Serve starts a node's process; its log goes beside its configuration.
+func (d *Cluster) Serve(n *Node) error {
+	log, err := os.OpenFile(filepath.Join(filepath.Dir(n.Config), "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command(d.Exe, "serve", "--config", n.Config)
+	cmd.Stdout, cmd.Stderr = log, log
+	// The nodes end with the demo even when it is killed, and do not get the
+	// terminal's Ctrl-C, so that it is the demo that stops them in order.
+	cmd.SysProcAttr = childAttr()
+	if err := startChild(cmd); err != nil {
+		return err
+	}
+	p := &process{cmd: cmd, done: make(chan struct{})}
+	go func() {
+		defer close(p.done)
+		// How it ended is in its log; a node killed by hand stays down.
+		if err := cmd.Wait(); err != nil && d.Context.Err() == nil {
+			fmt.Fprintf(d.Stderr, "%s has ended: %v\n", n.Name, err)
+		}
+	}()
+	n.PID = cmd.Process.Pid
+	d.mu.Lock()
+	if d.procs == nil {
+		d.procs = map[string]*process{}
+	}
+	d.procs[n.Name] = p
+	d.mu.Unlock()
+	return nil
+}
+
+// Done returns a channel that is closed when the node's latest process has ended, or nil
+// if Serve has started none.
+func (d *Cluster) Done(n *Node) <-chan struct{} {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if p := d.procs[n.Name]; p != nil {
+		return p.done
+	}
+	return nil
+}
+
+// WaitHealthy waits until some node reports a healthy cluster of n nodes.
+func (d *Cluster) WaitHealthy(n int, within time.Duration) error {
+	ctx, cancel := context.WithTimeout(d.Context, within)
+	defer cancel()
+	last := "no node answers"
+	for {
+		for _, node := range d.Info.Nodes {
+			r, err := adminclient.FetchStatus(ctx, node.Socket)
+			if err != nil {
+				continue
+			}
+			last = strings.Join(r.Problems, "; ")
+			if r.Healthy && len(r.Nodes) == n {
+				return nil
+			}
+			if len(r.Nodes) != n {
+				last = fmt.Sprintf("%d of %d nodes", len(r.Nodes), n)
+			}
+		}
+		for _, node := range d.Info.Nodes {
+			select {
+			case <-d.Done(node):
+				return fmt.Errorf("%s has ended:\n%s", node.Name, TailLog(filepath.Join(filepath.Dir(node.Config), "log")))
+			default:
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("the cluster is not healthy after %s: %s", within, last)
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// setUpAccount makes the demo's account, or gives it a new password.
+func (d *Cluster) setUpAccount() error {
+	var raw [10]byte
+	if _, err := rand.Read(raw[:]); err != nil {
+		return err
+	}
+	d.Info.Account = Account{
+		Address:  "demo@altmail.example",
+		Password: strings.ToLower(base32.StdEncoding.EncodeToString(raw[:])),
+	}
+	ctx, cancel := context.WithTimeout(d.Context, 30*time.Second)
+	defer cancel()
+	a, err := adminclient.Dial(d.Info.Nodes[0].Socket)
+	if err != nil {
+		return err
+	}
+	if _, err := a.ShowAccount(ctx, connect.NewRequest(&adminpb.ShowAccountRequest{Address: d.Info.Account.Address})); err == nil {
+		_, err := a.SetPassword(ctx, connect.NewRequest(&adminpb.SetPasswordRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)}))
+		return err
+	}
+	_, err = a.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password), QuotaBytes: uint64(config.Default().Limits.DefaultQuota)}))
+	return err
+}
+
+// Stop ends every node, also one that was started again by hand: the pid in
+// a node's lock file counts when the lock is held.
+func (d *Cluster) Stop() {
+	var wg sync.WaitGroup
+	for _, n := range d.Info.Nodes {
+		pid, ok := datadir.Holder(n.DataDir)
+		if !ok {
+			continue
+		}
+		wg.Go(func() {
+			if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
+				return
+			}
+			deadline := time.Now().Add(20 * time.Second)
+			for {
+				if p, ok := datadir.Holder(n.DataDir); !ok || p != pid {
+					break
+				}
+				if time.Now().After(deadline) {
+					if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
+						fmt.Fprintf(d.Stderr, "%s: %v\n", n.Name, err)
+					}
+					break
+				}
+				time.Sleep(20 * time.Millisecond)
+			}
+		})
+	}
+	wg.Wait()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, p := range d.procs {
+		// The loop above misses a node that had not taken its lock yet.
+		if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
+			fmt.Fprintf(d.Stderr, "%v\n", err)
+		}
+		<-p.done
+	}
+}
+
+// Explain prints what to type into a mail client and what to kill.
+func (d *Cluster) Explain(w io.Writer) {
+	n := d.Info.Nodes
+	a := d.Info.Account
+	fmt.Fprintf(w, "\nThe cluster is running. Account: %s  password: %s\n\n", a.Address, a.Password)
+	tw := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(tw, "NODE\tPID\tSMTP\tSUBMISSION (TLS)\tIMAP (TLS)\tIMAP (STARTTLS)")
+	for _, x := range n {
+		fmt.Fprintf(tw, "%s\t%d\t%s\t%s\t%s\t%s\n", x.Name, x.PID, x.SMTP, x.Submissions, x.IMAPS, x.IMAP)
+	}
+	if err := tw.Flush(); err != nil {
+		return
+	}
+	first, last := n[0], n[len(n)-1]
+	send := func(at *Node, subject, text string) {
+		fmt.Fprintf(w, `  printf 'Subject: %s\r\n\r\n%s\r\n' | curl -sS smtp://%s --mail-from you@example.org --mail-rcpt %s -T -`+"\n", subject, text, at.SMTP, a.Address)
+	}
+	read := func(uid int) {
+		fmt.Fprintf(w, "  curl -sSk 'imaps://%s/INBOX;UID=%d' -u %s:%s\n", last.IMAPS, uid, a.Address, a.Password)
+	}
+	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\n", last.IMAPS, last.Submissions)
+	fmt.Fprintf(w, "\nIn another terminal, deliver a message to %s:\n", first.Name)
+	send(first, "one", "It works.")
+	if len(n) < 3 { // the cluster would not survive a kill
+		fmt.Fprintln(w, "Read it:")
+		read(1)
+	} else {
+		fmt.Fprintf(w, "Kill that node and read the message from %s:\n  kill -9 %d\n", last.Name, first.PID)
+		read(1)
+		fmt.Fprintln(w, "The other nodes still accept mail:")
+		send(n[1], "two", "It still works.")
+		read(2)
+		fmt.Fprintf(w, "Start %s again:\n  %s serve --config %s &\n", first.Name, d.Exe, first.Config)
+	}
+	fmt.Fprintf(w, "Show the cluster:\n  %s cluster status --config %s\n", d.Exe, last.Config)
+	fmt.Fprintln(w, "\nEach node's log is beside its altmail.toml. Ctrl-C ends the demo.")
+}
+
+// reportProgress reports a step of the start to a person who waits for it.
+func (d *Cluster) reportProgress(format string, a ...any) {
+	if d.Verbose {
+		fmt.Fprintf(d.Stderr, format+"\n", a...)
+	}
+}
+
+// TailLog returns the last lines of a log.
+func TailLog(path string) string {
+	f, err := os.Open(path)
+	if err != nil {
+		return err.Error()
+	}
+	defer f.Close()
+	var last []string
+	s := bufio.NewScanner(f)
+	for s.Scan() {
+		if last = append(last, s.Text()); len(last) > 20 {
+			last = last[1:]
+		}
+	}
+	return strings.Join(last, "\n")
+}
