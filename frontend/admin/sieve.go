@@ -10,7 +10,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -28,7 +28,7 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	switch {
 	case err == nil:
 		return connect.NewResponse(out), nil
-	case errors.Is(err, scripts.ErrInvalid), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName):
+	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	case errors.Is(err, commit.ErrUnsupported):
 		return nil, connect.NewError(connect.CodeFailedPrecondition, err)
@@ -88,8 +88,8 @@ var errNoneActive = reworded{lookup.ErrNoScript, "no script is active"}
 // PutScript stores a script and returns its warnings.
 func (s *Server) PutScript(ctx context.Context, r *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error) {
 	return onScripts(ctx, s, r.Msg.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		notes, err := scripts.Put(ctx, s.c.Commit, a, r.Msg.Name, r.Msg.Text)
-		if errors.Is(err, scripts.ErrInvalid) && r.Msg.KeepInvalid {
+		notes, err := provision.PutScript(ctx, s.c.Commit, a, r.Msg.Name, r.Msg.Text)
+		if errors.Is(err, provision.ErrInvalidScript) && r.Msg.KeepInvalid {
 			if active, _, _, aerr := a.ActiveScript(); aerr != nil || active == r.Msg.Name {
 				return nil, errors.Join(err, aerr)
 			}
@@ -103,7 +103,7 @@ func (s *Server) PutScript(ctx context.Context, r *connect.Request[adminpb.PutSc
 // ActivateScript makes a script the active one, or none.
 func (s *Server) ActivateScript(ctx context.Context, r *connect.Request[adminpb.ScriptRequest]) (*connect.Response[adminpb.Notes], error) {
 	return onScripts(ctx, s, r.Msg.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		return &adminpb.Notes{}, scripts.Activate(ctx, s.c.Commit, a, r.Msg.Name)
+		return &adminpb.Notes{}, provision.ActivateScript(ctx, s.c.Commit, a, r.Msg.Name)
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve"
@@ -252,7 +252,7 @@ func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 	if size > lookup.MaxScriptSize {
 		return nil, errScriptSize
 	}
-	all, err := scripts.List(s.account)
+	all, err := provision.ListScripts(s.account)
 	if len(all) >= lookup.MaxScripts && !slices.ContainsFunc(all, func(x lookup.Script) bool { return x.Name == name }) {
 		err = mailstore.ErrLimit
 	}
@@ -269,17 +269,17 @@ func warn(warnings []string, err error) (*response, error) {
 func (s *clientSession) putScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
-	return warn(scripts.Put(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
+	return warn(provision.PutScript(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
 }
 
 func (s *clientSession) checkScript(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
-	return warn(scripts.Check(ctx, s.account, "", args[0]))
+	return warn(provision.CheckScript(ctx, s.account, "", args[0]))
 }
 
 func (s *clientSession) listScripts([][]byte) (*response, error) {
-	all, err := scripts.List(s.account)
+	all, err := provision.ListScripts(s.account)
 	for _, x := range all {
 		if s.out = append(s.out, quote(x.Name)...); x.Active {
 			s.out = append(s.out, " ACTIVE"...)
@@ -290,7 +290,7 @@ func (s *clientSession) listScripts([][]byte) (*response, error) {
 }
 
 func (s *clientSession) getScript(args [][]byte) (*response, error) {
-	src, err := scripts.Get(s.account, string(args[0]), 0)
+	src, err := provision.GetScript(s.account, string(args[0]), 0)
 	if err == nil && len(src) > maxSmall {
 		err = s.hold(uint64(len(src)))
 	}
@@ -303,7 +303,7 @@ func (s *clientSession) getScript(args [][]byte) (*response, error) {
 func (s *clientSession) setActive(args [][]byte) (*response, error) {
 	ctx, cancel := s.quorum()
 	defer cancel()
-	return nil, scripts.Activate(ctx, s.cfg.Commit, s.account, string(args[0]))
+	return nil, provision.ActivateScript(ctx, s.cfg.Commit, s.account, string(args[0]))
 }
 
 func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
@@ -324,7 +324,7 @@ func (s *clientSession) remove(change func(context.Context) error) (*response, e
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
-	if err := scripts.CheckActive(ctx, s.account); err != nil {
+	if err := provision.CheckActiveScript(ctx, s.account); err != nil {
 		// The change is committed, so the answer is OK in any case.
 		return &response{"OK", "WARNINGS", "The active script cannot run: " + s.answer(err).text}, nil
 	}

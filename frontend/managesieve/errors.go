@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/frontend/scripts"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -63,7 +63,7 @@ func known(err error) *response {
 	if r, ok := errors.AsType[*response](err); ok {
 		return r
 	}
-	if errors.Is(err, scripts.ErrInvalid) {
+	if errors.Is(err, provision.ErrInvalidScript) {
 		return &response{"NO", "", err.Error()}
 	}
 	for i := range answers {

@@ -20,9 +20,9 @@ import (
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/ingest"
-	"altmail.se/altmail/frontend/scripts"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -159,7 +159,7 @@ func (f *Filter) decide(ctx context.Context, a *lookup.Account, current, applied
 // execute runs a script on d.host and sets d.out and d.fault.
 func (f *Filter) execute(d *decision, src []byte, budget int) error {
 	a, m, cfg := d.account, f.Message, &f.Runner.cfg
-	d.loader = scripts.NewLoader(d.ctx, a.ID())
+	d.loader = scriptcache.NewLoader(d.ctx, a.ID())
 	defer d.loader.Close()
 	mark := a.LoopMark()
 	in := &sieve.Input{

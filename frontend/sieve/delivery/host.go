@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"altmail.se/altmail/frontend/scripts"
 	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/frontend/sieve/scriptcache"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -28,7 +28,7 @@ type host struct {
 	synced  bool
 
 	included  map[string]*sieve.Script
-	loader    *scripts.Loader
+	loader    *scriptcache.Loader
 	read      int // bytes of scripts
 	mailboxes []mailstore.Mailbox
 }

@@ -1,4 +1,6 @@
-package scripts
+// Package scriptcache compiles Sieve scripts for deliveries and for checks, and caches the
+// results. It bounds the memory and the number of expensive runs of the whole process.
+package scriptcache
 
 import (
 	"context"
@@ -38,14 +40,19 @@ type cache struct {
 
 type digest = [sha256.Size]byte
 
+// Info is what the compiler found in a script. Its slices are shared: do not change them.
+type Info struct {
+	Err                error // why the script is not valid
+	Includes, Warnings []string
+}
+
 // entry is the result of a compilation. Only users changes.
 type entry struct {
-	script             *sieve.Script // nil if no run has needed it
-	err                error
-	includes, warnings []string
-	weight             int // of the script, even if it is nil
-	size               int // of the entry
-	users              int // runs that keep it from being evicted
+	Info
+	script *sieve.Script // nil if no run has needed it
+	weight int           // of the script, even if it is nil
+	size   int           // of the entry
+	users  int           // runs that keep it from being evicted
 }
 
 func newCache(limit, slots int) *cache {
@@ -55,13 +62,13 @@ func newCache(limit, slots int) *cache {
 // newEntry compiles a script, and keeps its tree if that takes at most room bytes.
 func newEntry(src []byte, room int) *entry {
 	s, err := sieve.Compile(src)
-	e := &entry{err: err, size: 512}
+	e := &entry{Info: Info{Err: err}, size: 512}
 	if err != nil {
 		e.size += len(err.Error())
 		return e
 	}
-	e.includes, e.warnings, e.weight = s.Includes(), s.Warnings(), s.Weight()
-	for _, text := range slices.Concat(e.includes, e.warnings) {
+	e.Includes, e.Warnings, e.weight = s.Includes(), s.Warnings(), s.Weight()
+	for _, text := range slices.Concat(e.Includes, e.Warnings) {
 		e.size += 32 + len(text)
 	}
 	if e.weight <= room {
@@ -76,7 +83,7 @@ func (c *cache) acquireEntry(key digest, room int) *entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
-	if e == nil || e.script == nil && e.err == nil && e.weight <= room {
+	if e == nil || e.script == nil && e.Err == nil && e.weight <= room {
 		return nil
 	}
 	e.users++
@@ -138,8 +145,8 @@ func (l *Loader) Load(src []byte) (*sieve.Script, error) {
 	switch {
 	case err != nil:
 		return nil, err
-	case e.err != nil:
-		return nil, e.err
+	case e.Err != nil:
+		return nil, e.Err
 	case e.weight > room:
 		return nil, &sieve.Error{Line: 1, Text: "the scripts together need too much memory"}
 	}
@@ -228,10 +235,14 @@ func (l *Loader) Close() {
 	}
 }
 
-// inspectScript returns a script's error, includes and warnings. It caches no tree, so
+// Inspect returns a script's error, includes and warnings. It caches no tree, so
 // checks do not evict the scripts that deliveries need.
-func inspectScript(ctx context.Context, account mailstore.AccountID, src []byte) (*entry, error) {
+func Inspect(ctx context.Context, account mailstore.AccountID, src []byte) (*Info, error) {
 	l := NewLoader(ctx, account)
 	defer l.Close()
-	return l.findEntry(src, 0)
+	e, err := l.findEntry(src, 0)
+	if err != nil {
+		return nil, err
+	}
+	return &e.Info, nil
 }

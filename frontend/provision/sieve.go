@@ -1,0 +1,126 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/frontend/sieve/scriptcache"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// ErrInvalidScript matches the errors that describe a fault of a script. Their text is meant for
+// its author.
+var ErrInvalidScript = errors.New("the script is not valid")
+
+type scriptError struct{ error }
+
+func (scriptError) Is(err error) bool { return err == ErrInvalidScript }
+
+// maxWarnings keeps an answer short.
+const maxWarnings = 10
+
+// CheckScript compiles a script that would be stored under a name ("" for none). A missing
+// included script is only a warning, so that clients can upload in any order.
+func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+	s, err := scriptcache.Inspect(ctx, a.ID(), src)
+	if err != nil {
+		return nil, err
+	} else if s.Err != nil {
+		return nil, scriptError{s.Err}
+	}
+	warnings, err = listBrokenIncludes(ctx, a, name, s)
+	warnings = append(warnings, s.Warnings...)
+	return warnings[:min(len(warnings), maxWarnings)], err
+}
+
+// listBrokenIncludes describes the scripts that s includes, directly or not, and that are
+// missing or not valid.
+func listBrokenIncludes(ctx context.Context, a *lookup.Account, name string, s *scriptcache.Info) (broken []string, err error) {
+	// One script answers to many spellings of its name; each is compiled once.
+	seen := map[string]bool{lookup.IncludeKey(name): true}
+	for todo := slices.Clone(s.Includes); len(todo) > 0 && len(broken) < maxWarnings; todo = todo[1:] {
+		key := lookup.IncludeKey(todo[0])
+		if seen[key] {
+			continue
+		}
+		seen[key] = true
+		src, err := a.Script(todo[0])
+		if errors.Is(err, lookup.ErrNoScript) {
+			broken = append(broken, fmt.Sprintf("the included script %q does not exist", todo[0]))
+		} else if err != nil {
+			return nil, err
+		} else if next, err := scriptcache.Inspect(ctx, a.ID(), src); err != nil {
+			return nil, err
+		} else if next.Err != nil {
+			broken = append(broken, fmt.Sprintf("the included script %q is not valid: %v", todo[0], next.Err))
+		} else {
+			todo = append(todo, next.Includes...)
+		}
+	}
+	return broken, nil
+}
+
+// PutScript stores a script if it compiles.
+func PutScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+	if warnings, err = CheckScript(ctx, a, name, src); err != nil {
+		return nil, err
+	}
+	return warnings, w.PutScript(ctx, a, name, src)
+}
+
+// ActivateScript makes a script the active one, or none if name is empty. It refuses a script
+// that would fail for every message.
+func ActivateScript(ctx context.Context, w *commit.Writer, a *lookup.Account, name string) error {
+	if name != "" {
+		src, err := GetScript(a, name, 0)
+		if err != nil {
+			return err
+		}
+		if err := checkRunnable(ctx, a, name, src); err != nil {
+			return err
+		}
+	}
+	return w.ActivateScript(ctx, a, name)
+}
+
+func checkRunnable(ctx context.Context, a *lookup.Account, name string, src []byte) error {
+	s, err := scriptcache.Inspect(ctx, a.ID(), src)
+	if err != nil {
+		return err
+	} else if s.Err != nil {
+		return scriptError{s.Err}
+	}
+	broken, err := listBrokenIncludes(ctx, a, name, s)
+	if len(broken) > 0 {
+		return scriptError{errors.New(strings.Join(broken, "; "))}
+	}
+	return err
+}
+
+// CheckActiveScript returns an error that matches ErrInvalidScript if the active script cannot run,
+// for example because a script that it includes was deleted.
+func CheckActiveScript(ctx context.Context, a *lookup.Account) error {
+	name, src, _, err := a.ActiveScript()
+	if err != nil || src == nil {
+		return err
+	}
+	return checkRunnable(ctx, a, name, src)
+}
+
+// GetScript returns a version (0: the current one) of a script, or lookup.ErrNoScript.
+func GetScript(a *lookup.Account, name string, version uint64) ([]byte, error) {
+	v := a.Read()
+	defer v.Close()
+	return v.Script(name, version)
+}
+
+// ListScripts returns the account's scripts by name.
+func ListScripts(a *lookup.Account) ([]lookup.Script, error) {
+	v := a.Read()
+	defer v.Close()
+	return v.Scripts()
+}
