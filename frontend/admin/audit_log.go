@@ -42,7 +42,7 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 	var account mailstore.AccountID
 	if q.Account != "" {
 		// A closed account can be found only by the address in its records.
-		if i, err := s.find(ctx, q.Account); err == nil {
+		if i, err := s.c.Provision.Find(ctx, q.Account); err == nil {
 			account = i.ID
 		}
 	}
@@ -136,8 +136,5 @@ func (s *Server) KeepAudit(ctx context.Context, r *connect.Request[adminpb.KeepA
 	if errors.Is(err, mailstore.ErrLimit) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	if err != nil {
-		return nil, fail(err)
-	}
-	return connect.NewResponse(&adminpb.KeepAuditResponse{}), nil
+	return reply(&adminpb.KeepAuditResponse{}, err)
 }

@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/imap"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -94,10 +95,11 @@ func socket(t *testing.T, s *storetest.Stack) adminpbconnect.AdminClient {
 func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.AdminClient {
 	t.Helper()
 	self := cluster.NodeID{1}
+	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
 	srv := New(Config{
 		Lookup: s.Lookup, Commit: s.Commit, Audit: s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring}),
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
-		Clients: session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }}),
+		Clients: clients, Provision: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)},
 	})
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(path)

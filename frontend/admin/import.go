@@ -34,24 +34,11 @@ const (
 	maxImportKeywords = 100
 )
 
-// open resolves an address to its account, with all acknowledged changes applied.
-func (s *Server) open(ctx context.Context, address string) (*lookup.Account, error) {
-	i, err := s.find(ctx, address)
-	if err != nil {
-		return nil, err
-	}
-	a, err := s.c.Lookup.Open(ctx, i.ID)
-	if err != nil {
-		return nil, err
-	}
-	return a, a.Sync(ctx)
-}
-
 // BeginImport makes an account ready for mail from a source.
 func (s *Server) BeginImport(ctx context.Context, r *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -64,17 +51,14 @@ func (s *Server) BeginImport(ctx context.Context, r *connect.Request[adminpb.Beg
 		return nil, connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
 			"the account has mail that did not come from this source; nothing was changed (--accept-risk=%s to add to it, with new UIDs where mailboxes are not new)", RiskMix))
 	}
-	if err != nil {
-		return nil, fail(err)
-	}
-	return connect.NewResponse(&adminpb.BeginImportResponse{}), nil
+	return reply(&adminpb.BeginImportResponse{}, err)
 }
 
 // OpenImport prepares a mailbox and returns the progress of its import.
 func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -175,7 +159,7 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	}
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.open(ctx, target.Address)
+	a, err := s.c.Provision.Open(ctx, target.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -285,7 +269,7 @@ func date(seconds int64, zone int32) time.Time {
 func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -325,7 +309,7 @@ func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.Fi
 func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, importTimeout)
 	defer cancel()
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -388,7 +372,7 @@ const octetsAtATime = 256 << 10
 
 // ExportAccount streams an account: mailboxes, messages, subscriptions.
 func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.ExportAccountRequest], st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return fail(err)
 	}

@@ -27,7 +27,7 @@ const (
 func (s *Server) ListImportMailboxes(ctx context.Context, r *connect.Request[adminpb.ListImportMailboxesRequest]) (*connect.Response[adminpb.ListImportMailboxesResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.open(ctx, r.Msg.Address)
+	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -45,7 +45,7 @@ func (s *Server) ListImportMailboxes(ctx context.Context, r *connect.Request[adm
 }
 
 func (s *Server) openMailbox(ctx context.Context, address, name string) (*lookup.Account, mailstore.Mailbox, error) {
-	a, err := s.open(ctx, address)
+	a, err := s.c.Provision.Open(ctx, address)
 	if err != nil {
 		return nil, mailstore.Mailbox{}, err
 	}

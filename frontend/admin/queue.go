@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -45,7 +46,7 @@ func invalid(format string, args ...any) error {
 func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f lookup.QueueFilter, text string, err error) {
 	var words []string
 	if q.GetAccount() != "" {
-		i, err := s.resolve(ctx, q.Account)
+		i, err := s.c.Provision.Resolve(ctx, q.Account)
 		if err != nil {
 			return f, "", fail(err)
 		}
@@ -58,8 +59,8 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 		words = append(words, f.ID)
 	}
 	if q.GetDomain() != "" {
-		if f.Domain, err = lookup.CleanDomain(q.Domain); err != nil {
-			return f, "", invalidName(q.Domain, err)
+		if f.Domain, err = provision.CleanDomain(q.Domain); err != nil {
+			return f, "", fail(err)
 		}
 		words = append(words, "domain="+f.Domain)
 	}

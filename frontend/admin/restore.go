@@ -85,7 +85,7 @@ func (r *restoring) step(ctx context.Context, m *adminpb.RestoreMessagesRequest)
 func (r *restoring) open(ctx context.Context, a *adminpb.RestoreMessagesRequest_Account) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	i, err := r.s.find(ctx, a.Address)
+	i, err := r.s.c.Provision.Find(ctx, a.Address)
 	if err == nil {
 		r.a, err = r.s.c.Lookup.Open(ctx, i.ID)
 	}

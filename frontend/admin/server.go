@@ -21,8 +21,7 @@ import (
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
-	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
@@ -46,16 +45,14 @@ type Config struct {
 	Audit   *audit.Log
 	Keys    *rekey.Keeper
 	Clients *session.Cluster
+	// Provision has the rules for accounts, addresses and domains.
+	Provision *provision.Service
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
 	// Check checks this node's stores, and repairs them if asked.
 	Check func(ctx context.Context, r *adminpb.CheckRequest) (*adminpb.CheckResponse, error)
 	// KeySource changes where this node's unlock key comes from.
 	KeySource func(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
-	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
-	NewDKIM func(now time.Time) (*sign.Pair, error)
-	// Resolver returns a DNS resolver with an empty cache.
-	Resolver func() (*dns.Resolver, error)
 	// Sieve tries scripts.
 	Sieve *delivery.Runner
 	// Problems, if set, returns further lines for cluster status.
@@ -180,6 +177,14 @@ func (s *Server) logged() connect.UnaryInterceptorFunc {
 	}
 }
 
+// reply returns msg, or the API error for err.
+func reply[T any](msg *T, err error) (*connect.Response[T], error) {
+	if err != nil {
+		return nil, fail(err)
+	}
+	return connect.NewResponse(msg), nil
+}
+
 // fail maps an error of a lower package to an API error.
 func fail(err error) error {
 	code := connect.CodeUnknown
@@ -245,8 +250,5 @@ func (s *Server) Stats(ctx context.Context, _ *connect.Request[adminpb.StatsRequ
 // Check answers with what the consistency check found.
 func (s *Server) Check(ctx context.Context, r *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error) {
 	resp, err := s.c.Check(ctx, r.Msg)
-	if err != nil {
-		return nil, fail(err)
-	}
-	return connect.NewResponse(resp), nil
+	return reply(resp, err)
 }

@@ -20,7 +20,7 @@ func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.Li
 	defer cancel()
 	var f session.Filter
 	if r.Msg.Account != "" {
-		i, err := s.find(ctx, r.Msg.Account)
+		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
 		if err != nil {
 			return nil, fail(err)
 		}
@@ -70,7 +70,7 @@ func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.Ki
 	var node cluster.NodeID
 	switch {
 	case r.Msg.Account != "":
-		i, err := s.find(ctx, r.Msg.Account)
+		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
 		if err != nil {
 			return nil, fail(err)
 		}

@@ -23,7 +23,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 	if !ok {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("rights must be read, write, none, or letters from lrswipkxtea"))
 	}
-	owner, err := s.open(ctx, r.Msg.Address)
+	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -40,7 +40,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 		verb = "account unshare with"
 	}
 	step := audit.Step(ctx, verb, r.Msg.User)
-	user, err := s.open(step, r.Msg.User)
+	user, err := s.c.Provision.Open(step, r.Msg.User)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -57,7 +57,7 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 func (s *Server) ListShares(ctx context.Context, r *connect.Request[adminpb.ListSharesRequest]) (*connect.Response[adminpb.ListSharesResponse], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	owner, err := s.open(ctx, r.Msg.Address)
+	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
 		return nil, fail(err)
 	}

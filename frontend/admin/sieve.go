@@ -20,7 +20,7 @@ import (
 func onScripts[T any](ctx context.Context, s *Server, address string, call func(context.Context, *lookup.Account) (*T, error)) (*connect.Response[T], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	a, err := s.open(ctx, address)
+	a, err := s.c.Provision.Open(ctx, address)
 	if err != nil {
 		return nil, fail(err)
 	}
@@ -28,7 +28,8 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	switch {
 	case err == nil:
 		return connect.NewResponse(out), nil
-	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName):
+	case errors.Is(err, provision.ErrInvalidScript), errors.Is(err, lookup.ErrNoScript), errors.Is(err, lookup.ErrScriptName),
+		errors.Is(err, errNoneActive), errors.Is(err, errNoVersion):
 		return nil, connect.NewError(connect.CodeInvalidArgument, err)
 	case errors.Is(err, commit.ErrUnsupported):
 		return nil, connect.NewError(connect.CodeFailedPrecondition, err)
@@ -77,25 +78,25 @@ func (s *Server) GetScript(ctx context.Context, r *connect.Request[adminpb.Scrip
 		}
 		text, err := v.Script(all[i].Name, r.Msg.Version)
 		if errors.Is(err, lookup.ErrNoScript) {
-			err = reworded{err, "the script has no such version; altmail sieve list --versions shows them"}
+			err = errNoVersion
 		}
 		return &adminpb.Script{Name: all[i].Name, Active: all[i].Active, Text: text}, err
 	})
 }
 
-var errNoneActive = reworded{lookup.ErrNoScript, "no script is active"}
+var (
+	errNoneActive = errors.New("no script is active")
+	errNoVersion  = errors.New("the script has no such version; altmail sieve list --versions shows them")
+)
 
 // PutScript stores a script and returns its warnings.
 func (s *Server) PutScript(ctx context.Context, r *connect.Request[adminpb.PutScriptRequest]) (*connect.Response[adminpb.Notes], error) {
 	return onScripts(ctx, s, r.Msg.Address, func(ctx context.Context, a *lookup.Account) (*adminpb.Notes, error) {
-		notes, err := provision.PutScript(ctx, s.c.Commit, a, r.Msg.Name, r.Msg.Text)
-		if errors.Is(err, provision.ErrInvalidScript) && r.Msg.KeepInvalid {
-			if active, _, _, aerr := a.ActiveScript(); aerr != nil || active == r.Msg.Name {
-				return nil, errors.Join(err, aerr)
-			}
-			notes = []string{"it is stored, but it is not valid: " + err.Error()}
-			err = s.c.Commit.PutScript(ctx, a, r.Msg.Name, r.Msg.Text)
+		put := provision.PutScript
+		if r.Msg.KeepInvalid {
+			put = provision.PutDraft
 		}
+		notes, err := put(ctx, s.c.Commit, a, r.Msg.Name, r.Msg.Text)
 		return &adminpb.Notes{Notes: notes}, err
 	})
 }

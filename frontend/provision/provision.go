@@ -7,3 +7,57 @@
 // scripts read this node's state, so their caller takes a read index first; their
 // warnings are sentences for the script's author.
 package provision
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Timeouts for one call. A new account in a new domain takes about ten commits and read
+// indexes; locking an account rewrites all its messages.
+const (
+	callTimeout = 10 * time.Second
+	addTimeout  = time.Minute
+	lockTimeout = 60 * time.Second
+)
+
+// Service applies the rules to a cluster. It is safe for concurrent use.
+type Service struct {
+	Lookup  *lookup.Reader
+	Commit  *commit.Writer
+	Clients *session.Cluster
+	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
+	NewDKIM func(now time.Time) (*sign.Pair, error)
+	// Resolver returns a DNS resolver with an empty cache.
+	Resolver func() (*dns.Resolver, error)
+	Log      *slog.Logger
+}
+
+// reworded replaces the text of an error and keeps its kind.
+type reworded struct {
+	err  error
+	text string
+}
+
+func (e reworded) Error() string { return e.text }
+func (e reworded) Unwrap() error { return e.err }
+
+// newError returns an error that matches kind but has only the given text.
+func newError(kind error, format string, a ...any) error {
+	return reworded{kind, fmt.Sprintf(format, a...)}
+}
+
+// invalidName returns the error for a malformed address or domain.
+func invalidName(name string, err error) error {
+	why := strings.TrimPrefix(err.Error(), mailstore.ErrNoAddress.Error()+": ")
+	return newError(mailstore.ErrBadName, "%q is not valid: %s", name, why)
+}

@@ -124,3 +124,16 @@ func ListScripts(a *lookup.Account) ([]lookup.Script, error) {
 	defer v.Close()
 	return v.Scripts()
 }
+
+// PutDraft is PutScript, but also stores a script that is not valid, with a warning, unless
+// it would replace the active one.
+func PutDraft(ctx context.Context, w *commit.Writer, a *lookup.Account, name string, src []byte) (warnings []string, err error) {
+	warnings, err = PutScript(ctx, w, a, name, src)
+	if !errors.Is(err, ErrInvalidScript) {
+		return warnings, err
+	}
+	if active, _, _, aerr := a.ActiveScript(); aerr != nil || active == name {
+		return nil, errors.Join(err, aerr)
+	}
+	return []string{"it is stored, but it is not valid: " + err.Error()}, w.PutScript(ctx, a, name, src)
+}

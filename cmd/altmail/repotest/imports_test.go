@@ -116,6 +116,19 @@ var rules = []rule{
 		why:   "the protocols share them",
 	},
 	{
+		name:  "provision does not import a protocol",
+		from:  []string{"frontend/provision"},
+		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
+		why:   "every way to administer a cluster must be able to apply the same rules",
+		tests: true,
+	},
+	{
+		name:  "the packages that provision uses do not import it",
+		from:  []string{"frontend/sieve/...", "frontend/session/...", "frontend/mailauth/...", "frontend/dns/..."},
+		never: []string{"./frontend/provision"},
+		why:   "the folders of frontend have no import cycle",
+	},
+	{
 		name:  "parsers do not import sessions or the queue",
 		from:  []string{"frontend/imap/imapwire", "frontend/imap/threading", "frontend/message/...", "frontend/mailauth/...", "frontend/sieve"},
 		never: []string{"./frontend/imap", "./frontend/session/...", "./frontend/queue/..."},
@@ -317,6 +330,8 @@ func TestRulesDetectViolations(t *testing.T) {
 		{"frontend/smtp", module + "/frontend/imap/imapwire", false, true},
 		{"frontend/message", module + "/frontend/smtp", false, true},
 		{"frontend/admin", module + "/cluster/member", false, false},
+		{"frontend/provision", module + "/frontend/admin/adminpb", false, true},
+		{"frontend/provision", "connectrpc.com/connect", false, true},
 		{"frontend/smtp", module + "/cluster/member", false, true},
 		{"frontend/smtp", module + "/mailstore/storetest", false, true},
 		{"bench/faults", module + "/frontend/message", true, true},

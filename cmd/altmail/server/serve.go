@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/provision"
 )
 
 // Times of an orderly stop.
@@ -230,7 +231,8 @@ func (n *Node) Start() error {
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metrics(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.probes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
-		Sieve: n.sender.sieve, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Bounce: n.bounce,
+		Sieve: n.sender.sieve, Bounce: n.bounce,
+		Provision: &provision.Service{Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log},
 	}))
 }
 

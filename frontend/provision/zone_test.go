@@ -1,19 +1,17 @@
-package admin
+package provision
 
 import (
+	"errors"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"connectrpc.com/connect"
-
-	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -22,15 +20,15 @@ func TestHostRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := func(host, source, hello6 string) member.NodeReport {
+	node := func(host, source, hello6 string) Node {
 		var address netip.Addr
 		if source != "" {
 			address = netip.MustParseAddr(source)
 		}
-		return member.NodeReport{Name: host, Public: member.Public{Host: host, IPv4: member.Origin{Name: host, Address: address}, IPv6: member.Origin{Name: hello6}}}
+		return Node{Name: host, Host: host, IPv4: Origin{Name: host, Address: address}, IPv6: Origin{Name: hello6}}
 	}
-	var z zone
-	z.hosts(t.Context(), resolver, "example.net", []member.NodeReport{
+	var z Zone
+	z.addHosts(t.Context(), resolver, "example.net", []Node{
 		node("Fixed.example.net", "192.0.2.1", "fixed.example.net"),
 		node("example.net", "", "example.net"),
 		node("nat.example.net", "10.0.0.3", "v6.example.net"),
@@ -60,11 +58,11 @@ func TestRotationWithoutKeys(t *testing.T) {
 	const domain = "example.net"
 	store, names, ctx := storetest.New(t), dnstest.Start(t, ""), t.Context()
 	pair := &sign.Pair{RSA: sign.Key{Selector: "r", Public: []byte{1}}, Ed25519: sign.Key{Selector: "e", Public: []byte{2}}}
-	s := New(Config{
+	s := &Service{
 		Lookup: store.Lookup, Commit: store.Commit,
 		NewDKIM:  func(time.Time) (*sign.Pair, error) { return pair, nil },
 		Resolver: func() (*dns.Resolver, error) { return dns.New(names.Addr) },
-	})
+	}
 	if err := store.Commit.AddDomain(ctx, domain); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +85,7 @@ func TestRotationWithoutKeys(t *testing.T) {
 	} {
 		names.Remove("e._domainkey.example.net")
 		names.Add(step.publish)
-		_, err := s.RotateDKIM(ctx, connect.NewRequest(&adminpb.RotateDKIMRequest{Domain: domain}))
+		_, err := s.RotateDKIM(ctx, domain, false)
 		if (err != nil) != (step.refusal != "") || err != nil && !strings.Contains(err.Error(), step.refusal) {
 			t.Fatalf("%+v: %v", step, err)
 		}
@@ -95,7 +93,7 @@ func TestRotationWithoutKeys(t *testing.T) {
 			t.Fatalf("%+v: keys %+v", step, k.KeySet)
 		}
 	}
-	if err := s.writeKeys(ctx, stale); connect.CodeOf(err) != connect.CodeAborted || read().Active == nil {
+	if err := s.writeKeys(ctx, stale); !errors.Is(err, mailstore.ErrConflict) || read().Active == nil {
 		t.Errorf("a concurrent command overwrote the keys: %v", err)
 	}
 	if err := store.Commit.RemoveDomain(ctx, domain); err != nil {

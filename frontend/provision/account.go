@@ -1,0 +1,216 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Find resolves an address and then writes the audit record if the call's rule requires
+// one in advance.
+func (s *Service) Find(ctx context.Context, address string) (lookup.AccountInfo, error) {
+	i, err := s.Resolve(ctx, address)
+	if err != nil {
+		return i, err
+	}
+	return i, audit.About(ctx, i.ID, address)
+}
+
+// checkMajority brings the directory up to date. It detects a missing majority early, even
+// if the rest of the call may take longer.
+func (s *Service) checkMajority(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.Lookup.SyncDirectory(ctx)
+}
+
+// Resolve returns the account of an address linearizably, regardless of status.
+func (s *Service) Resolve(ctx context.Context, address string) (lookup.AccountInfo, error) {
+	if _, _, ok := strings.Cut(address, "@"); !ok {
+		return lookup.AccountInfo{}, newError(mailstore.ErrNoAddress, "name the account by a whole address, like anna@example.org")
+	}
+	if err := s.checkMajority(ctx); err != nil {
+		return lookup.AccountInfo{}, err
+	}
+	i, err := s.Lookup.AccountByAddress(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		err = newError(err, "no account has the address %s", address)
+	}
+	return i, err
+}
+
+// Open resolves an address to its account, with all acknowledged changes applied.
+func (s *Service) Open(ctx context.Context, address string) (*lookup.Account, error) {
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return nil, err
+	}
+	return a, a.Sync(ctx)
+}
+
+// OpenSending opens an account and reads its sending state linearizably.
+func (s *Service) OpenSending(ctx context.Context, id mailstore.AccountID) (a *lookup.Account, st lookup.Sending, err error) {
+	if a, err = s.Lookup.Open(ctx, id); err == nil {
+		err = a.Sync(ctx)
+	}
+	if err == nil {
+		st, err = a.Sending(time.Now())
+	}
+	return a, st, err
+}
+
+// WithAccount runs f on the account of an address.
+func (s *Service) WithAccount(ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return err
+	}
+	return f(ctx, i.ID)
+}
+
+// changeAndDisconnect is like WithAccount but also closes the account's connections, even if the
+// outcome of the change is unknown.
+func (s *Service) changeAndDisconnect(ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error) error {
+	return s.WithAccount(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
+		err := f(ctx, a)
+		if err == nil || errors.Is(err, cluster.ErrUnavailable) {
+			s.disconnect(context.WithoutCancel(ctx), a) // it has a time limit of its own
+		}
+		return err
+	})
+}
+
+// disconnect ends the connections of an account, on all nodes.
+func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
+	if _, silent, err := s.Clients.Kick(ctx, cluster.NodeID{}, session.Filter{Account: a}); err != nil || len(silent) > 0 {
+		s.Log.Warn("could not close all connections of a changed account; use altmail session kick", "account", a, "silent", len(silent), "err", err)
+	}
+}
+
+// AddAccount creates an account, and its domain if that is new. A cluster's first
+// account becomes the default postmaster.
+func (s *Service) AddAccount(ctx context.Context, a commit.AddAccount) (notes []string, err error) {
+	keys, err := s.generateKeysForAddress(a.Address)
+	if err != nil {
+		return nil, err
+	}
+	if strings.HasPrefix(a.Address, lookup.CatchAll+"@") {
+		return nil, invalidName(a.Address, errors.New("a catch-all cannot be a main address; use altmail address add"))
+	}
+	if err := s.checkMajority(ctx); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, addTimeout)
+	defer cancel()
+	first := false
+	notes, err = s.withDomain(ctx, a.Address, keys, func() error {
+		if err := s.Lookup.SyncDirectory(ctx); err != nil {
+			return err
+		}
+		others, err := s.Lookup.Accounts(0, 1)
+		if err != nil {
+			return err
+		}
+		id, err := s.Commit.AddAccount(ctx, a)
+		if first = len(others) == 0; err != nil || !first {
+			return err
+		}
+		if err := s.Commit.SetPostmaster(ctx, id); err != nil {
+			return fmt.Errorf("%w; the account is created, now run: altmail domain postmaster %s", err, a.Address)
+		}
+		return nil
+	})
+	if err == nil && first {
+		notes = append(notes, a.Address+" is the first account, so it receives postmaster and abuse mail for all domains; to change that: altmail domain postmaster ADDRESS")
+	}
+	return notes, err
+}
+
+// SetPassword replaces an account's password, with a verifier if one is given. A locked
+// account needs its former password or recovery code. Connected clients must log in again.
+func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
+	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
+		switch {
+		case verifier != "":
+			return s.Commit.SetVerifier(ctx, a, verifier)
+		case len(former) > 0:
+			return s.Commit.ChangePassword(ctx, a, former, password)
+		}
+		return s.Commit.SetPassword(ctx, a, password)
+	})
+}
+
+// SuspendAccount stops logins and changes, and ends connections; mail still arrives.
+func (s *Service) SuspendAccount(ctx context.Context, address string) error {
+	return s.changeAndDisconnect(ctx, address, s.Commit.SuspendAccount)
+}
+
+// CloseAccount destroys the account's keys, unless the account has queued mail.
+func (s *Service) CloseAccount(ctx context.Context, address string) (notes []string, err error) {
+	err = s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
+		if err := s.refuseIfQueued(ctx, a, address); err != nil {
+			return err
+		}
+		if t, err := s.Lookup.Postmaster(); err == nil && t.Account == a {
+			notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
+		}
+		return s.Commit.CloseAccount(ctx, a)
+	})
+	return notes, err
+}
+
+// refuseIfQueued returns an error if closing an account would lose mail that it has sent.
+// An account that cannot be opened, because it is damaged or half closed, may be closed.
+func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, address string) error {
+	_, st, err := s.OpenSending(ctx, id)
+	switch {
+	case errors.Is(err, cluster.ErrUnavailable), ctx.Err() != nil:
+		return errors.Join(err, ctx.Err())
+	case st.Entries > 0:
+		return newError(mailstore.ErrNotPermitted,
+			"%[1]s has queued mail (entries: %[2]d); wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
+	}
+	return nil
+}
+
+// LockAccount locks an account's mail with its password, and returns the recovery code
+// and the number of messages. It closes existing connections, which lack the key.
+func (s *Service) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
+	defer cancel()
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return "", 0, err
+	}
+	if code, messages, err = s.Commit.LockAccount(ctx, i.ID, password); err == nil {
+		s.disconnect(ctx, i.ID)
+	}
+	return code, messages, err
+}
+
+// UnlockAccount removes the lock from an account's mail, given its password or recovery
+// code, and returns the number of messages.
+func (s *Service) UnlockAccount(ctx context.Context, address string, secret []byte) (messages int, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
+	defer cancel()
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return 0, err
+	}
+	return s.Commit.UnlockAccount(ctx, i.ID, secret)
+}

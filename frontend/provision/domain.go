@@ -1,0 +1,156 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// CleanDomain returns the canonical form of a domain's name, or an error that matches
+// mailstore.ErrBadName.
+func CleanDomain(name string) (string, error) {
+	domain, err := lookup.CleanDomain(name)
+	if err != nil {
+		return "", invalidName(name, err)
+	}
+	return domain, nil
+}
+
+func unknownDomain(domain string) error {
+	return newError(mailstore.ErrNoAddress, "%s is not a domain of this cluster; see altmail domain list", domain)
+}
+
+// AddDomain makes the cluster accept mail for a domain. Adding it twice is no error.
+func (s *Service) AddDomain(ctx context.Context, name string) (notes []string, err error) {
+	domain, err := CleanDomain(name)
+	if err != nil {
+		return nil, err
+	}
+	keys, err := s.generateFirstKeys(domain)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := s.addDomain(ctx, domain, keys); err != nil {
+		return nil, err
+	}
+	return []string{"mail for " + domain + " is now accepted here", s.postmasterNote(domain), recordsNote(domain)}, nil
+}
+
+// addDomain adds a domain and gives it keys, if it has none. A repeated call completes an
+// interrupted one.
+func (s *Service) addDomain(ctx context.Context, domain string, keys *sign.Pair) error {
+	if err := s.Commit.AddDomain(ctx, domain); err != nil || keys == nil {
+		return err
+	}
+	err := s.Commit.ChangeDomainKeys(ctx, domain, func(old []byte) ([]byte, error) {
+		if len(old) > 0 {
+			return old, nil
+		}
+		return (&sign.KeySet{Active: keys}).Encode()
+	})
+	if err != nil {
+		return fmt.Errorf("%w; the domain may lack DKIM keys, so run: altmail domain add %s", err, domain)
+	}
+	return nil
+}
+
+func recordsNote(domain string) string {
+	return "to see the DNS records to publish, run: altmail domain dns " + domain
+}
+
+// Domain describes a domain of the cluster.
+type Domain struct {
+	Name      string
+	Addresses int
+	// The main addresses of the accounts that receive such mail; "" if it is refused.
+	Postmaster, Abuse, CatchAll string
+}
+
+// ListDomains lists the domains by name.
+func (s *Service) ListDomains(ctx context.Context) (out []Domain, err error) {
+	counts, err := s.countAddresses(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(counts)) {
+		d := Domain{Name: name, Addresses: counts[name]}
+		for local, field := range map[string]*string{"postmaster": &d.Postmaster, "abuse": &d.Abuse, lookup.CatchAll: &d.CatchAll} {
+			if *field, err = s.findReceiver(local, name); err != nil {
+				return nil, err
+			}
+		}
+		out = append(out, d)
+	}
+	return out, nil
+}
+
+// RemoveDomain removes a domain that has no addresses.
+func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string, err error) {
+	domain, err := CleanDomain(name)
+	if err != nil {
+		return nil, err
+	}
+	counts, err := s.countAddresses(ctx)
+	switch n, ok := counts[domain]; {
+	case err != nil:
+		return nil, err
+	case !ok:
+		return nil, unknownDomain(domain)
+	case n > 0:
+		return nil, newError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them or close their accounts first; see altmail account list", domain, n)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := s.Commit.RemoveDomain(ctx, domain); err != nil {
+		return nil, err
+	}
+	return []string{"mail for " + domain + " is no longer accepted here"}, nil
+}
+
+// countAddresses returns the current number of addresses in each domain.
+func (s *Service) countAddresses(ctx context.Context) (map[string]int, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return nil, err
+	}
+	return s.Lookup.Domains()
+}
+
+// findReceiver returns the main address of the account that receives mail for an
+// address, or "" if such mail is refused.
+func (s *Service) findReceiver(local, domain string) (string, error) {
+	i, err := s.Lookup.AccountByAddress(local + "@" + domain)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		var t lookup.Target
+		if t, err = s.Lookup.Fallback(local, domain); errors.Is(err, mailstore.ErrNoAddress) {
+			return "", nil
+		} else if err == nil {
+			i, err = s.Lookup.AccountByID(t.Account)
+		}
+	}
+	if err != nil || len(i.Addresses) == 0 {
+		return "", err
+	}
+	return i.Addresses[0], nil
+}
+
+// postmasterNote says where a domain's postmaster mail goes.
+func (s *Service) postmasterNote(domain string) string {
+	switch to, err := s.findReceiver("postmaster", domain); {
+	case err != nil:
+		return fmt.Sprintf("could not look up postmaster@%s: %v", domain, err)
+	case to == "":
+		return fmt.Sprintf("no account receives postmaster@%s yet; choose one with: altmail domain postmaster ADDRESS", domain)
+	default:
+		return fmt.Sprintf("mail for postmaster@%s goes to %s; see altmail domain list", domain, to)
+	}
+}
