@@ -83,8 +83,8 @@ func (s *Service) WithAccount(ctx context.Context, address string, f func(contex
 	return f(ctx, i.ID)
 }
 
-// changeAndDisconnect is like WithAccount but also closes the account's connections, even if the
-// outcome of the change is unknown.
+// changeAndDisconnect is like WithAccount but also closes the account's connections, even
+// if the outcome of the change is unknown.
 func (s *Service) changeAndDisconnect(ctx context.Context, address string, f func(context.Context, mailstore.AccountID) error) error {
 	return s.WithAccount(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
 		err := f(ctx, a)

@@ -37,8 +37,8 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 }
 
 // withDomain runs add, which creates an address, after creating the address's domain
-// if that is new. keys is the result of generateKeysForAddress. A new domain is reported in the
-// notes, or in the error.
+// if that is new. keys is the result of generateKeysForAddress. A new domain is
+// reported in the notes, or in the error.
 func (s *Service) withDomain(ctx context.Context, address string, keys *sign.Pair, add func() error) (notes []string, err error) {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {

@@ -25,7 +25,8 @@ func (s *Service) generateFirstKeys(domain string) (*sign.Pair, error) {
 	return s.NewDKIM(time.Now())
 }
 
-// generateKeysForAddress is generateFirstKeys for the domain of an address, if that domain is new.
+// generateKeysForAddress is generateFirstKeys for the domain of an address, if that
+// domain is new.
 func (s *Service) generateKeysForAddress(address string) (*sign.Pair, error) {
 	_, name, _ := lookup.SplitAddress(address)
 	domain, err := lookup.CleanDomain(name)

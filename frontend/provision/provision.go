@@ -23,7 +23,7 @@ import (
 )
 
 // Timeouts for one call. A new account in a new domain takes about ten commits and read
-// indexes; locking an account rewrites all its messages.
+// indexes; locking an account handles each of its messages.
 const (
 	callTimeout = 10 * time.Second
 	addTimeout  = time.Minute

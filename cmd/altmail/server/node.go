@@ -93,14 +93,14 @@ type Node struct {
 	sources   sources
 	admin     []*http.Server
 	clock     *clock
-
-	damage *upkeep.Damage
-	upkeep *upkeep.Runner
+	damage    *upkeep.Damage
 
 	bg sync.WaitGroup
 	// wired is set once all fields above are. The directory group starts, and may call
 	// back, before membership and the write and read APIs exist.
 	wired atomic.Bool
+
+	upkeep *upkeep.Runner // set by Start, before the admin API is served
 }
 
 // errNotWired is returned on the cluster port until wired is set. Callers retry.
