@@ -42,7 +42,6 @@ type fetcher struct {
 	s        *clientSession
 	atts     []imapwire.FetchAtt
 	need     need
-	front    bool // the fronts of summaries suffice
 	markSeen bool
 
 	rows []mailstore.Message // looked up and not in a batch yet
@@ -141,16 +140,12 @@ func (f *fetcher) plan(q *imapwire.Fetch) {
 		// RFC 9051 section 6.4.9; a UIDFETCH response begins with it.
 		f.atts = append([]imapwire.FetchAtt{{Item: imapwire.FetchUID}}, f.atts...)
 	}
-	f.front = true
 	for _, a := range f.atts {
 		n := fetchNeed[a.Item]
 		if a.Item == imapwire.FetchSection && isHeader(a.Section) {
 			n = needSummary
 		}
 		f.need = max(f.need, n)
-		if n == needSummary {
-			f.front = f.front && (a.Item == imapwire.FetchBody || a.Item == imapwire.FetchBodyStructure)
-		}
 		if a.Section != nil && !a.Section.Peek && a.Item != imapwire.FetchBinarySize {
 			// RFC 4314 section 4: not without the right.
 			f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)

@@ -260,11 +260,7 @@ const maxOut = 1 << 20
 
 // summary answers m, the first of the rows, from its summary.
 func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
-	open := b.gathered.Open
-	if b.f.front {
-		open = b.gathered.OpenFront
-	}
-	if ok, err := open(len(b.ids)-len(b.rows), &b.content); !ok || err != nil {
+	if ok, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content); !ok || err != nil {
 		return err
 	}
 	o := &b.o

@@ -227,17 +227,6 @@ func (m *matcher) narrow() (mailstore.UIDSet, bool) {
 	return nil, false
 }
 
-// front reports whether the front of a summary decides, if the row does not.
-func (m *matcher) front() bool {
-	for _, k := range m.kids {
-		if !k.front() {
-			return false
-		}
-	}
-	return m.cost < costSummary || len(m.kids) > 0 ||
-		m.op == imapwire.SearchHeader && strings.EqualFold(m.field[0], "Subject")
-}
-
 // dayOf returns the date in its own zone as a sortable number (RFC 9051 section 6.4.4:
 // disregarding time and zone).
 func dayOf(t time.Time) int {

@@ -36,11 +36,7 @@ type octets struct {
 
 // newOctets opens the summary of a message.
 func (s *clientSession) newOctets(ctx context.Context, meter *fairshare.Meter, a *lookup.Account, c *lookup.Content) (octets, error) {
-	open := message.OpenSummary
-	if c.Front() {
-		open = message.OpenFront
-	}
-	sum, err := open(c.Summary)
+	sum, err := message.OpenSummary(c.Summary)
 	if err != nil {
 		return octets{}, errors.Join(mailstore.ErrDamaged, err)
 	}

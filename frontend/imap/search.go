@@ -97,7 +97,6 @@ type searchRun struct {
 	root   *matcher
 	modseq bool
 	whole  bool // none may be left out
-	front  bool // the fronts of summaries decide
 
 	found   []mailstore.UID    // ascending
 	order   []mailstore.UID    // in response order
@@ -250,7 +249,6 @@ func (r *searchRun) candidates() mailstore.UIDSet {
 // look finds what matches among the candidates.
 func (r *searchRun) look(ctx context.Context, uids mailstore.UIDSet) error {
 	r.cur.list = &r.box.list
-	r.front = !r.scored && r.root.front()
 	if r.root.cost == costNone && !r.modseq {
 		// The UIDs alone decide.
 		meter := r.c.s.budget.Meter(ctx)
@@ -426,11 +424,7 @@ func (b *searchBatch) evalRows(cand *candidate) error {
 
 // open evaluates a message by its summary or, if needed, its content.
 func (b *searchBatch) open(i int, cand *candidate) (answer verdict, score uint8, err error) {
-	open := b.gathered.Open
-	if b.r.front {
-		open = b.gathered.OpenFront
-	}
-	ok, err := open(i, &b.content)
+	ok, err := b.gathered.Open(i, &b.content)
 	if !ok || err != nil {
 		return never, 0, err
 	}

@@ -198,24 +198,6 @@ func check(t *testing.T, x *Index) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n := Front(b); n > 0 {
-		// It says the same of the tree and the subject, and nothing else.
-		f, err := OpenFront(b[:n])
-		if err != nil {
-			t.Fatalf("front: %v", err)
-		}
-		y, err := f.Index()
-		if err != nil || structure(y, true) != structure(x, true) {
-			t.Errorf("the front has another structure: %v", err)
-		}
-		got, ok := f.AppendFields(nil, []string{"subject"})
-		if want := AppendFields(nil, []string{"subject"}, false, x.raw[:x.HeaderLen]); !ok || !bytes.Equal(got, want) {
-			t.Errorf("the front has %v, %q for %q", ok, got, want)
-		}
-		if n < len(b) && (f.Kept("From") || f.Envelope(new(Envelope))) {
-			t.Error("the front answers for what it does not have")
-		}
-	}
 	if len(x.raw) < maxHeader {
 		for _, names := range [][]string{{"from", "TO", "Subject", "content-type"}, {"Message-Id"}, fieldNames[1:]} {
 			if got, ok := s.AppendFields(nil, names); ok {

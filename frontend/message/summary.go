@@ -196,22 +196,6 @@ func (x *Index) AppendBinary(dst []byte) ([]byte, error) {
 	return append(append(dst, kept.subject...), kept.rest...), nil
 }
 
-// Front returns the length of the summary prefix from which OpenFront can answer BODY,
-// BODYSTRUCTURE and Subject. It returns 0 if these need the whole summary or more.
-func Front(summary []byte) int {
-	s, err := OpenSummary(summary)
-	if err != nil || summary[0] == summaryOld || s.noTree || s.HeaderLen == s.Size || !s.kept.known.has(fieldSubject) {
-		return 0
-	}
-	if s.kept.place == 0 {
-		// None or several.
-		if _, ok := s.kept.value(fieldSubject); ok {
-			return 0
-		}
-	}
-	return len(summary) - len(s.kept.rest)
-}
-
 // Summary answers from the binary form of an index without decoding all of
 // it. It shares the bytes it was opened on. Opening does not allocate.
 type Summary struct {
@@ -219,21 +203,8 @@ type Summary struct {
 	HeaderLen int
 
 	noTree bool
-	front  bool // the rest of the fields is not here
 	kept   keptFields
 	tree   []byte
-}
-
-// OpenFront is OpenSummary for the Front of a summary. Fields outside the front count
-// as not kept.
-func OpenFront(b []byte) (Summary, error) {
-	s, err := OpenSummary(b)
-	if err != nil || len(s.kept.rest) > 0 {
-		return Summary{}, ErrSummary
-	}
-	s.front = true
-	s.kept.known.dropped = ^uint64(0) &^ (1 << fieldSubject)
-	return s, nil
 }
 
 // OpenSummary reads the fixed part of a summary.
@@ -314,13 +285,9 @@ func (s *Summary) AppendFields(dst []byte, names []string) ([]byte, bool) {
 		}
 		want |= 1 << id
 	}
-	place := s.kept.place
-	if s.front {
-		place = min(place, 1) // it is the only one here
-	}
 	b := s.kept.rest
 	for n := 1; ; n++ {
-		if n == place && want&(1<<fieldSubject) != 0 {
+		if n == s.kept.place && want&(1<<fieldSubject) != 0 {
 			_, raw, value, _, _ := s.kept.subject.next()
 			dst = appendKept(dst, fieldSubject, raw, value)
 		}
@@ -409,7 +376,7 @@ func (s *Summary) IndexInto(x *Index) error {
 		}
 		b = rest
 	}
-	if s.kept.place > n && !s.front {
+	if s.kept.place > n {
 		return ErrSummary
 	}
 	*x = Index{Size: s.Size, HeaderLen: s.HeaderLen, kept: s.kept, Parts: x.Parts[:0], params: x.params[:0]}

@@ -63,9 +63,6 @@ func TestGolden(t *testing.T) {
 		if again, err := x.AppendBinary(nil); err != nil || !bytes.Equal(again, b) {
 			t.Errorf("%s: version 1 holds something else: %v\n%s", name, err, hex.Dump(again))
 		}
-		if n := Front(old); n != 0 {
-			t.Errorf("%s: version 1 has a front of %d", name, n)
-		}
 		s, err := OpenSummary(old)
 		if err != nil {
 			t.Fatal(err)
@@ -194,10 +191,14 @@ func TestDecodeDamaged(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s, err := OpenSummary(good)
+	if err != nil {
+		t.Fatal(err)
+	}
 	for n := range good {
 		// Fields run to the end: between two of them a cut is not seen. What
 		// keeps summaries sees it.
-		if _, err := Decode(good[:n]); !errors.Is(err, ErrSummary) && (err != nil || n < Front(good)) {
+		if _, err := Decode(good[:n]); !errors.Is(err, ErrSummary) && (err != nil || n < len(good)-len(s.kept.rest)) {
 			t.Fatalf("cut at %d: %v", n, err)
 		}
 	}
@@ -252,7 +253,6 @@ func FuzzDecode(f *testing.F) {
 			f.Fatal(err)
 		}
 		f.Add(b)
-		f.Add(b[:Front(b)])
 	}
 	f.Add(undump(f, filepath.Join("testdata", "summary-nested.hex")))
 	f.Fuzz(func(t *testing.T, b []byte) {

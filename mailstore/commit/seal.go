@@ -1,7 +1,6 @@
 package commit
 
 import (
-	"bytes"
 	"crypto/rand"
 	"fmt"
 	"sync/atomic"
@@ -94,14 +93,10 @@ func (d *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, pre
 		Body:       s.ref.ID[:],
 		BodySize:   s.ref.Size,
 		WrappedKey: k.WrapKey(nil, id[:], &s.key),
+		Summary:    k.SealSummary(id, prefix, s.m.Summary),
 		Size:       uint32(len(prefix) + len(s.m.Raw)),
 		Threads:    threads(k, s.m),
 	}
-	front := s.m.Front
-	if bytes.Contains(bytes.ToLower(prefix), []byte("subject:")) {
-		front = 0 // a Subject here counts too
-	}
-	c.Summary = k.SealSummary(id, prefix, s.m.Summary, front)
 	if s.m.Subject != "" {
 		h := k.SubjectHash(s.m.Subject)
 		c.Subject = h[:]

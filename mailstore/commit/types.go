@@ -14,7 +14,6 @@ type Message struct {
 	Raw       []byte
 	HeaderLen int    // offset of the body in Raw
 	Summary   []byte // message.Index encoding of Raw, sealed for each account
-	Front     int    // message.Front of Summary: the part that can be opened alone, and faster
 
 	// For threads; they are hashed for each account. MessageID and
 	// References are without angle brackets, Subject is the base subject of

@@ -95,9 +95,6 @@ func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 
 // body returns the reader of a message whose sealed bytes are not open yet.
 func (a *Account) body(ctx context.Context, c *Content) (*Body, error) {
-	if c.front {
-		return nil, errors.New("lookup: a content of which only the front was opened")
-	}
 	key, err := a.keys.UnwrapKey(c.id[:], c.wrapped[:c.wrapLen])
 	if err != nil {
 		return nil, rowseal.Damaged("a message key", err)

@@ -68,14 +68,7 @@ func (v *View) Gather(g *Gathered, ids []mailstore.ContentID) error {
 
 // Open decrypts the i-th content into c, reusing c's memory. ok is false if the
 // content is gone.
-func (g *Gathered) Open(i int, c *Content) (ok bool, err error) { return g.open(i, c, false) }
-
-// OpenFront is like Open but takes half the time and yields only the front of the
-// summary, whose length commit.Message sets. c.Summary holds at least that, c.Prefix
-// may be missing, and the body cannot be opened.
-func (g *Gathered) OpenFront(i int, c *Content) (ok bool, err error) { return g.open(i, c, true) }
-
-func (g *Gathered) open(i int, c *Content, front bool) (ok bool, err error) {
+func (g *Gathered) Open(i int, c *Content) (ok bool, err error) {
 	r := &g.rows[i]
 	switch r.how {
 	case gatherGone:
@@ -95,5 +88,5 @@ func (g *Gathered) open(i int, c *Content, front bool) (ok bool, err error) {
 	}
 	wrapped := g.arena[r.off : r.off+r.wrapped]
 	sealed := g.arena[r.off+r.wrapped : r.off+r.wrapped+r.sealed]
-	return true, c.open(g.a.keys, r.id, r.body, r.size, wrapped, sealed, front)
+	return true, c.open(g.a.keys, r.id, r.body, r.size, wrapped, sealed)
 }

@@ -249,23 +249,17 @@ type Content struct {
 	wrapped [keyring.MaxWrappedKey]byte
 	wrapLen int
 	plain   []byte // the buffer behind Prefix and Summary
-	front   bool
 }
-
-// Front reports whether there is only the front of the summary, and no prefix
-// (Gathered.OpenFront).
-func (c *Content) Front() bool { return c.front }
 
 // ID returns the content's id.
 func (c *Content) ID() mailstore.ContentID { return c.id }
 
-// open fills the content from the fields of its row, with the front of the
-// summary alone if that is asked for.
-func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.BodyRef, size uint32, wrapped, sealed []byte, front bool) error {
+// open fills the content from the fields of its row.
+func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.BodyRef, size uint32, wrapped, sealed []byte) error {
 	c.id, c.body, c.Size = id, body, size
 	c.wrapLen = copy(c.wrapped[:], wrapped)
-	o, err := k.OpenSummary(c.plain[:0], id, sealed, front)
-	c.plain, c.Prefix, c.Summary, c.front = o.Plain, o.Prefix, o.Summary, o.Front
+	o, err := k.OpenSummary(c.plain[:0], id, sealed)
+	c.plain, c.Prefix, c.Summary = o.Plain, o.Prefix, o.Summary
 	return err
 }
 
@@ -282,7 +276,7 @@ func (v *View) Content(id mailstore.ContentID) (*Content, error) {
 		return nil, mailstore.ErrExpunged
 	}
 	c := new(Content)
-	return c, c.open(v.a.keys, row.ID, row.Body, row.Size, row.WrappedKey, row.Summary, false)
+	return c, c.open(v.a.keys, row.ID, row.Body, row.Size, row.WrappedKey, row.Summary)
 }
 
 // List returns the account's mailbox-list counter: it grows with every change

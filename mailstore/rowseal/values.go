@@ -100,42 +100,28 @@ func (k Keys) OpenVerifier(id []byte, sealed []byte) (string, error) {
 	return string(b), nil
 }
 
-// The first byte of a sealed summary's plaintext. Frozen.
+// The first byte of a sealed summary's plaintext. Frozen. Only the first form is still
+// written.
 const (
-	summaryPlain  = 1 // the rest is as it is
-	summaryPacked = 2 // the rest is packed; not written any more
-	summaryFront  = 3 // packed, with the most requested fields first
+	summaryPlain  = 1 // the length of the prefix, the prefix and the summary
+	summaryPacked = 2 // the same, packed
+	summaryFront  = 3 // an unused length and that of the prefix; then summary and prefix, packed
 )
 
-// beforePrefix stands between summary and prefix where they are packed: the
-// model writes the beginning of a prefix in a few bits after a capital.
+// beforePrefix separates summary and prefix in the form summaryFront.
 const beforePrefix = 'A'
 
 // MaxPrefix bounds the header lines that one recipient has of its own.
 const MaxPrefix = 64 << 10
 
 // SealSummary seals a recipient's own header lines and the summary of the shared
-// bytes, bound to the content id. The first front bytes of the summary are what
-// Gathered.OpenFront gives; 0: all of it.
-func (k Keys) SealSummary(id mailstore.ContentID, prefix, summary []byte, front int) []byte {
+// bytes, bound to the content id.
+func (k Keys) SealSummary(id mailstore.ContentID, prefix, summary []byte) []byte {
 	room := scratch.Get().(*[]byte)
-	b := append((*room)[:0], summary...)
-	if len(prefix) > 0 {
-		b = append(append(b, beforePrefix), prefix...)
-	}
-	n := len(b)
-	// The packed form follows the plain form in the same buffer.
-	b = append(b, summaryFront)
-	b = binary.AppendUvarint(b, uint64(front))
+	b := append((*room)[:0], summaryPlain)
 	b = binary.AppendUvarint(b, uint64(len(prefix)))
-	b, ok := pack.Append(b, b[:n])
-	if !ok {
-		b = append(b[:n], summaryPlain)
-		b = binary.AppendUvarint(b, uint64(len(prefix)))
-		b = append(append(b, prefix...), summary...)
-	}
-	plain := b[n:]
-	sealed := k.Seal(make([]byte, 0, len(plain)+keyring.Overhead), keyring.KindSummary, id[:], plain)
+	b = append(append(b, prefix...), summary...)
+	sealed := k.Seal(make([]byte, 0, len(b)+keyring.Overhead), keyring.KindSummary, id[:], b)
 	clear(b)
 	*room = b
 	scratch.Put(room)
@@ -165,17 +151,15 @@ var scratch = sync.Pool{New: func() any { return new([]byte) }}
 type Opened struct {
 	Plain           []byte // the buffer that holds Prefix and Summary
 	Prefix, Summary []byte
-	Front           bool // only the front of the summary was opened, and no prefix
 }
 
-// OpenSummary appends the plaintext to dst, unpacked, or only its front where
-// that is asked for and there is one.
-func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte, front bool) (Opened, error) {
+// OpenSummary appends the plaintext to dst, unpacked if necessary.
+func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte) (Opened, error) {
 	room := scratch.Get().(*[]byte)
 	b, err := k.Account.Open((*room)[:0], keyring.KindSummary, id[:], sealed)
 	o := Opened{Plain: dst}
 	if err == nil {
-		o, err = unpackSummary(dst, b, front)
+		o, err = unpackSummary(dst, b)
 	}
 	clear(b)
 	*room = b[:0]
@@ -189,7 +173,7 @@ func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte, fro
 var errTooShort = errors.New("its parts are longer than it")
 
 // unpackSummary decodes a summary's plaintext and appends it to dst.
-func unpackSummary(dst, b []byte, front bool) (o Opened, err error) {
+func unpackSummary(dst, b []byte) (o Opened, err error) {
 	if len(b) == 0 {
 		return o, errTooShort
 	}
@@ -210,11 +194,6 @@ func unpackSummary(dst, b []byte, front bool) (o Opened, err error) {
 				return o, errTooShort
 			}
 			b = b[k:]
-		}
-		if o.Front = front && n[0] > 0; o.Front {
-			o.Plain, err = pack.UnpackFront(dst, b, int(n[0]))
-			o.Summary = o.Plain[start:]
-			return o, err
 		}
 		if o.Plain, err = pack.Unpack(dst, b); err != nil {
 			return o, err

@@ -62,17 +62,15 @@ func TestSummary(t *testing.T) {
 	for _, tc := range []struct{ prefix, summary string }{
 		{"", ""}, {"", "index"}, {"Return-Path: <a@b>\r\n", "index"}, {strings.Repeat("p", 300), ""},
 	} {
-		sealed := k.SealSummary(id, []byte(tc.prefix), []byte(tc.summary), 0)
-		for _, front := range []bool{false, true} {
-			o, err := k.OpenSummary([]byte("before"), id, sealed, front)
-			if err != nil || string(o.Prefix) != tc.prefix || string(o.Summary) != tc.summary || !bytes.HasPrefix(o.Plain, []byte("before")) {
-				t.Errorf("%q, %q: %q, %q, %v", tc.prefix, tc.summary, o.Prefix, o.Summary, err)
-			}
+		sealed := k.SealSummary(id, []byte(tc.prefix), []byte(tc.summary))
+		o, err := k.OpenSummary([]byte("before"), id, sealed)
+		if err != nil || string(o.Prefix) != tc.prefix || string(o.Summary) != tc.summary || !bytes.HasPrefix(o.Plain, []byte("before")) {
+			t.Errorf("%q, %q: %q, %q, %v", tc.prefix, tc.summary, o.Prefix, o.Summary, err)
 		}
 		if bytes.Contains(sealed, []byte("index")) {
 			t.Error("the summary is not sealed")
 		}
-		if _, err := k.OpenSummary(nil, mailstore.ContentID{9}, sealed, false); !errors.Is(err, mailstore.ErrDamaged) {
+		if _, err := k.OpenSummary(nil, mailstore.ContentID{9}, sealed); !errors.Is(err, mailstore.ErrDamaged) {
 			t.Errorf("opens under another id: %v", err)
 		}
 	}
@@ -86,73 +84,42 @@ var goldenPrefix, goldenSummary = []byte("Return-Path: <anna@example.org>\r\nDel
 func TestSummaryGolden(t *testing.T) {
 	k := newKeys(t, 7)
 	id := mailstore.ContentID{1}
-	for name, of := range map[string]struct {
-		prefix, summary []byte
-		front           int
-	}{
-		"summary.golden":       {[]byte("Return-Path: <>\r\n"), []byte{0xca, 0xfe}, 1},
-		"summary-front.golden": {goldenPrefix, goldenSummary, 20},
-	} {
-		sealed := k.SealSummary(id, of.prefix, of.summary, of.front)
-		plain, err := k.Account.Open(nil, keyring.KindSummary, id[:], sealed)
-		if err != nil {
-			t.Fatal(err)
-		}
-		path := filepath.Join("testdata", name)
-		got := hex.EncodeToString(plain) + "\n"
-		if *update {
-			if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got != string(want) {
-			t.Errorf("%s: got %s, want %s", name, got, want)
-		}
+	sealed := k.SealSummary(id, []byte("Return-Path: <>\r\n"), []byte{0xca, 0xfe})
+	plain, err := k.Account.Open(nil, keyring.KindSummary, id[:], sealed)
+	if want := "\x01\x11Return-Path: <>\r\n\xca\xfe"; err != nil || string(plain) != want {
+		t.Errorf("got %q, %v, want %q", plain, err, want)
 	}
 }
 
-// Summaries in older formats still open, and so do those too long to pack.
-func TestSummaryOlder(t *testing.T) {
-	k := newKeys(t, 7)
-	id := mailstore.ContentID{1}
-	packed, err := os.ReadFile(filepath.Join("testdata", "summary-packed.golden"))
+// packedSummaries are what the files in testdata hold. Their encoder no longer exists.
+var packedSummaries = map[string]struct{ prefix, summary []byte }{
+	"summary-packed":     {goldenPrefix, goldenSummary},
+	"summary-front":      {goldenPrefix, goldenSummary},
+	"summary-front-bare": {nil, goldenSummary},
+	"summary":            {[]byte("Return-Path: <>\r\n"), []byte{0xca, 0xfe}},
+}
+
+func readPacked(t testing.TB, name string) []byte {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join("testdata", name+".golden"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if packed, err = hex.DecodeString(strings.TrimSpace(string(packed))); err != nil {
+	if b, err = hex.DecodeString(strings.TrimSpace(string(b))); err != nil {
 		t.Fatal(err)
 	}
-	long := bytes.Repeat([]byte("a header "), pack.Max/9+1)
-	for name, c := range map[string]struct{ sealed, prefix, summary []byte }{
-		"plain":  {k.Seal(nil, keyring.KindSummary, id[:], append([]byte("\x01\x11Return-Path: <>\r\n"), 0xca, 0xfe)), []byte("Return-Path: <>\r\n"), []byte{0xca, 0xfe}},
-		"packed": {k.Seal(nil, keyring.KindSummary, id[:], packed), goldenPrefix, goldenSummary},
-		"long":   {k.SealSummary(id, long, long, 9), long, long},
-	} {
-		for _, front := range []bool{false, true} {
-			o, err := k.OpenSummary(nil, id, c.sealed, front)
-			if err != nil || !bytes.Equal(o.Prefix, c.prefix) || !bytes.Equal(o.Summary, c.summary) || o.Front {
-				t.Errorf("%s: %q, %q, %v, %v", name, o.Prefix, o.Summary, o.Front, err)
-			}
-		}
-	}
+	return b
 }
 
-// Opening the front returns nothing beyond it.
-func TestSummaryFront(t *testing.T) {
+// Summaries in the packed forms still open.
+func TestSummaryOlder(t *testing.T) {
 	k := newKeys(t, 7)
 	id := mailstore.ContentID{1}
-	for n := 1; n <= len(goldenSummary); n++ {
-		sealed := k.SealSummary(id, goldenPrefix, goldenSummary, n)
-		o, err := k.OpenSummary([]byte("before"), id, sealed, true)
-		if err != nil || !o.Front || !bytes.Equal(o.Summary, goldenSummary[:n]) || o.Prefix != nil {
-			t.Fatalf("front of %d: %q, %q, %v", n, o.Summary, o.Prefix, err)
-		}
-		if o, err = k.OpenSummary(o.Plain[:0], id, sealed, false); err != nil || o.Front || !bytes.Equal(o.Summary, goldenSummary) || !bytes.Equal(o.Prefix, goldenPrefix) {
-			t.Fatalf("with a front of %d: %q, %q, %v", n, o.Summary, o.Prefix, err)
+	for name, want := range packedSummaries {
+		sealed := k.Seal(nil, keyring.KindSummary, id[:], readPacked(t, name))
+		o, err := k.OpenSummary([]byte("before"), id, sealed)
+		if err != nil || !bytes.Equal(o.Prefix, want.prefix) || !bytes.Equal(o.Summary, want.summary) {
+			t.Errorf("%s: %q, %q, %v", name, o.Prefix, o.Summary, err)
 		}
 	}
 }
@@ -163,22 +130,19 @@ func FuzzUnpackSummary(f *testing.F) {
 	f.Add([]byte{1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1})
 	f.Add([]byte{2})
 	f.Add([]byte{9, 0})
-	for _, head := range [][]byte{{summaryPacked}, {summaryFront, 20, byte(len(goldenPrefix))}, {summaryFront, 0, 200}, {summaryFront, 255, 255, 3, 0}} {
-		packed, ok := pack.Append(head, append([]byte{byte(len(goldenPrefix))}, string(goldenPrefix)+string(goldenSummary)...))
-		if !ok {
-			f.Fatal("not packed")
-		}
-		f.Add(packed)
+	for name := range packedSummaries {
+		f.Add(readPacked(f, name))
 	}
+	packed := readPacked(f, "summary-front")[3:]
+	f.Add(append([]byte{summaryFront, 0, 200}, packed...))
+	f.Add(append([]byte{summaryFront, 255, 255, 3, 0}, packed...))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		for _, front := range []bool{false, true} {
-			o, err := unpackSummary(nil, b, front)
-			if err != nil {
-				continue
-			}
-			if len(o.Plain) > max(len(b), pack.Max) || len(o.Prefix)+len(o.Summary) > len(o.Plain) {
-				t.Fatalf("%d bytes, %d and %d", len(o.Plain), len(o.Prefix), len(o.Summary))
-			}
+		o, err := unpackSummary(nil, b)
+		if err != nil {
+			return
+		}
+		if len(o.Plain) > max(len(b), pack.Max) || len(o.Prefix)+len(o.Summary) > len(o.Plain) {
+			t.Fatalf("%d bytes, %d and %d", len(o.Plain), len(o.Prefix), len(o.Summary))
 		}
 	})
 }
@@ -186,24 +150,26 @@ func FuzzUnpackSummary(f *testing.F) {
 func BenchmarkSummary(b *testing.B) {
 	k := newKeys(b, 7)
 	id := mailstore.ContentID{1}
-	sealed := k.SealSummary(id, goldenPrefix, goldenSummary, 20)
-	for name, front := range map[string]bool{"open": false, "front": true} {
+	for name, sealed := range map[string][]byte{
+		"open":   k.SealSummary(id, goldenPrefix, goldenSummary),
+		"packed": k.Seal(nil, keyring.KindSummary, id[:], readPacked(b, "summary-front")),
+	} {
 		b.Run(name, func(b *testing.B) {
-			var room []byte
+			var buf []byte
 			b.ReportAllocs()
 			for b.Loop() {
-				o, err := k.OpenSummary(room[:0], id, sealed, front)
+				o, err := k.OpenSummary(buf[:0], id, sealed)
 				if err != nil {
 					b.Fatal(err)
 				}
-				room = o.Plain
+				buf = o.Plain
 			}
 		})
 	}
 	b.Run("seal", func(b *testing.B) {
 		b.ReportAllocs()
 		for b.Loop() {
-			k.SealSummary(id, goldenPrefix, goldenSummary, 20)
+			k.SealSummary(id, goldenPrefix, goldenSummary)
 		}
 	})
 }

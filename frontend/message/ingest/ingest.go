@@ -17,7 +17,6 @@ func Message(raw []byte) (m commit.Message, err error) {
 	if m.Summary, err = x.AppendBinary(nil); err != nil {
 		return m, fmt.Errorf("incoming: %w", err)
 	}
-	m.Front = message.Front(m.Summary)
 	header := raw[:x.HeaderLen]
 	t := message.HeaderThread(header)
 	m.MessageID = string(t.ID)

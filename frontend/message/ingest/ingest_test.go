@@ -21,9 +21,6 @@ func TestMessage(t *testing.T) {
 	if m.MessageID != "3@x" || !slices.Equal(m.References, []string{"1@x", "2@x"}) || m.Subject != "sea chest" {
 		t.Errorf("%q %q %q", m.MessageID, m.References, m.Subject)
 	}
-	if m.Front == 0 || m.Front > len(m.Summary) {
-		t.Errorf("front %d of %d", m.Front, len(m.Summary))
-	}
 	for _, odd := range []string{"", "\r\n", "no header", "Subject"} {
 		if _, err := ingest.Message([]byte(odd)); err != nil {
 			t.Errorf("%q: %v", odd, err)

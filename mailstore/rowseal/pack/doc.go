@@ -1,4 +1,4 @@
-// Package pack makes the plaintext of a summary smaller before it is sealed: header
-// lines of a few hundred bytes, millions of them, each opened alone. FORMAT.md
-// describes the bytes.
+// Package pack decodes the compressed summaries that earlier versions wrote: Huffman
+// codes for bytes, fixed phrases and copies, chosen by the two preceding bytes. Nothing
+// writes this format any more.
 package pack

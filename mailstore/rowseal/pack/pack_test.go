@@ -6,17 +6,13 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
-	"flag"
-	"fmt"
 	"math/rand"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
-	"sync"
 	"testing"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 const ordinary = "\x42Return-Path: <anna.berg@example.org>\r\nDelivered-To: bo@example.com\r\n" +
 	"\x01\x00\xa5-\xa1\x17'\x00\x9b\x03\x01\x1fMon, 05 Jan 2026 08:00:13 +0100\x03\x21Anna Berg <anna.berg@example.org>" +
@@ -42,7 +38,7 @@ var texts = map[string]string{
 		return string(b) + string(b)
 	}(),
 	"far":       noise(1, 300) + strings.Repeat("word ", 1400) + noise(1, 300),
-	"long copy": noise(2, 1000) + noise(2, 1000),
+	"long-copy": noise(2, 1000) + noise(2, 1000),
 	"max":       strings.Repeat("to: someone@example.org, ", Max)[:Max],
 	"phrases":   strings.Repeat(phraseText, 8)[:Max],
 }
@@ -58,61 +54,32 @@ func TestFrozen(t *testing.T) {
 	}
 }
 
-func TestRoundTrip(t *testing.T) {
-	for name, text := range texts {
-		packed, ok := Append([]byte("before"), []byte(text))
-		if !ok || len(packed)-6 >= len(text) || string(packed[:6]) != "before" {
-			t.Errorf("%s: not packed: %d bytes of %d", name, len(packed), len(text))
-			continue
-		}
-		got, err := Unpack([]byte("and"), packed[6:])
-		if err != nil || string(got) != "and"+text {
-			t.Errorf("%s: %v, %d bytes of %d come back", name, err, len(got)-3, len(text))
-		}
+// golden returns one of texts as the encoder, which no longer exists, packed it.
+func golden(t testing.TB, name string) []byte {
+	t.Helper()
+	b, err := os.ReadFile(filepath.Join("testdata", name+".hex"))
+	if err != nil {
+		t.Fatal(err)
 	}
-	if p, ok := Append(nil, []byte(ordinary)); !ok || len(p) > len(ordinary)*45/100 {
-		t.Errorf("ordinary mail: %d bytes of %d", len(p), len(ordinary))
+	packed, err := hex.DecodeString(strings.TrimSpace(string(b)))
+	if err != nil {
+		t.Fatal(err)
 	}
+	return packed
 }
 
-func TestNotPacked(t *testing.T) {
-	for name, text := range map[string]string{"empty": "", "noise": noise(3, 200), "byte": "x", "long": strings.Repeat("a", Max+1)} {
-		if p, ok := Append([]byte("before"), []byte(text)); ok || string(p) != "before" {
-			t.Errorf("%s: %v, %q", name, ok, p)
-		}
-	}
-}
-
-// Packed data must unpack forever, although the packer may choose other encodings.
+// Packed data must unpack forever.
 func TestGolden(t *testing.T) {
-	for _, name := range []string{"ordinary", "fold", "all"} {
-		path := filepath.Join("testdata", name+".hex")
-		if *update {
-			p, _ := Append(nil, []byte(texts[name]))
-			if err := os.WriteFile(path, []byte(hex.EncodeToString(p)+"\n"), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		p, err := hex.DecodeString(strings.TrimSpace(string(b)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		got, err := Unpack(nil, p)
-		if err != nil || string(got) != texts[name] {
+	for name, text := range texts {
+		got, err := Unpack([]byte("and"), golden(t, name))
+		if err != nil || string(got) != "and"+text {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
 }
 
 func TestDamaged(t *testing.T) {
-	packed, ok := Append(nil, []byte(ordinary))
-	if !ok {
-		t.Fatal("not packed")
-	}
+	packed := golden(t, "ordinary")
 	huge := binary.AppendUvarint(nil, Max+1)
 	for name, b := range map[string][]byte{
 		"empty": nil, "too long": append(huge, packed[2:]...), "endless": bytes.Repeat([]byte{0xff}, 12),
@@ -124,94 +91,62 @@ func TestDamaged(t *testing.T) {
 	}
 	// A copy from before the start of the text.
 	m := theModel()
-	var bits, have uint64
-	put := func(v uint16, n uint8) { bits |= uint64(v) << have; have += uint64(n) }
-	put(m.codes[clsFirst][symCopy], m.lengths[clsFirst][symCopy])
-	put(m.distCodes[0], m.distLengths[0])
-	b := append([]byte{minCopy}, binary.LittleEndian.AppendUint64(nil, bits)[:(have+7)/8]...)
+	isCopy := func(e uint16) bool { return e>>4 == symCopy }
+	isNearest := func(e uint16) bool { return e != 0 && e>>4 == 0 }
+	table := m.table[clsFirst<<maxBits:]
+	code, dist := slices.IndexFunc(table, isCopy), slices.IndexFunc(m.distTable[:], isNearest)
+	bits, have := uint64(code|dist<<(table[code]&15)), table[code]&15+m.distTable[dist]&15
+	b := append([]byte{byte(lenBase[0])}, binary.LittleEndian.AppendUint64(nil, bits)[:(have+7)/8]...)
 	if _, err := Unpack(nil, b); !errors.Is(err, ErrDamaged) {
 		t.Errorf("a copy from before the text: %v", err)
 	}
 }
 
+// The slots of lengths and of distances leave no gaps.
 func TestSlots(t *testing.T) {
-	for d := 1; d <= Max; d++ {
-		slot, extra, rest := distSlot(d)
-		base, x := distBase(slot)
-		if slot >= distSlots || x != extra || base+int(rest) != d || rest >= 1<<x {
-			t.Fatalf("distance %d: slot %d, %d+%d in %d bits", d, slot, base, rest, x)
+	next := 1
+	for slot := range distSlots {
+		base, extra := distBase(slot)
+		if base != next {
+			t.Fatalf("distance slot %d begins at %d, not %d", slot, base, next)
 		}
+		next += 1 << extra
 	}
-	for n := minCopy; n <= maxCopy; n++ {
-		s := slotOf[n]
-		if n < lenBase[s] || n-lenBase[s] >= 1<<lenExtra[s] {
-			t.Fatalf("length %d in slot %d", n, s)
+	if next != Max+1 {
+		t.Errorf("distances end at %d", next)
+	}
+	for s := 1; s < slots; s++ {
+		if lenBase[s] != lenBase[s-1]+1<<lenExtra[s-1] {
+			t.Errorf("length slot %d begins at %d", s, lenBase[s])
 		}
 	}
 }
 
-// Every symbol of every context is read as it was written.
+// Every symbol of every context has its share of the table.
 func TestCodes(t *testing.T) {
 	m := theModel()
+	n := symPhrase + len(m.phrases)
 	for c := range contexts {
-		for s, l := range m.lengths[c] {
-			if l == 0 {
-				continue
-			}
-			for _, above := range []int{0, 1<<maxBits - 1} {
-				next := (int(m.codes[c][s]) | above<<l) & (1<<maxBits - 1)
-				if e := m.table[c<<maxBits|next]; e != uint16(s)<<4|uint16(l) {
-					t.Fatalf("context %d, symbol %d reads as %d", c, s, e>>4)
-				}
+		count := map[uint16]int{}
+		for _, e := range m.table[c<<maxBits : (c+1)<<maxBits] {
+			count[e]++
+		}
+		for s, l := range lengthData[c*n : (c+1)*n] {
+			if got := count[uint16(s)<<4|uint16(l)]; l != 0 && got != 1<<(maxBits-l) {
+				t.Fatalf("context %d, symbol %d of %d bits has %d entries", c, s, l, got)
 			}
 		}
 	}
 	for _, bad := range [][]uint8{{1, 1, 1}, {maxBits + 1}, {1, 2, 2, 2}} {
-		if err := codes(bad, make([]uint16, len(bad)), make([]uint16, 1<<maxBits)); err == nil {
+		if err := fillTable(make([]uint16, 1<<maxBits), bad); err == nil {
 			t.Errorf("%v is a code", bad)
 		}
 	}
 }
 
-func TestConcurrent(t *testing.T) {
-	var wg sync.WaitGroup
-	for g := range 8 {
-		wg.Go(func() {
-			for i := range 200 {
-				text := fmt.Sprintf("%s%d %d", ordinary, g, i)
-				p, ok := Append(nil, []byte(text))
-				if got, err := Unpack(nil, p); !ok || err != nil || string(got) != text {
-					t.Errorf("%q: %v", text, err)
-				}
-			}
-		})
-	}
-	wg.Wait()
-}
-
-func FuzzRoundTrip(f *testing.F) {
-	for _, t := range texts {
-		f.Add([]byte(t))
-	}
-	f.Fuzz(func(t *testing.T, text []byte) {
-		p, ok := Append(nil, text)
-		if !ok {
-			if len(p) > 0 {
-				t.Fatal("something came of it")
-			}
-			return
-		}
-		if got, err := Unpack(nil, p); err != nil || !bytes.Equal(got, text) || len(p) >= len(text) {
-			t.Fatalf("%q: %q, %v", text, got, err)
-		}
-	})
-}
-
 func FuzzUnpack(f *testing.F) {
-	for _, t := range texts {
-		if p, ok := Append(nil, []byte(t)); ok {
-			f.Add(p)
-		}
+	for name := range texts {
+		f.Add(golden(f, name))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := Unpack(nil, b)
@@ -223,30 +158,6 @@ func FuzzUnpack(f *testing.F) {
 		}
 		if len(got) > Max {
 			t.Fatalf("%d bytes", len(got))
-		}
-	})
-}
-
-func BenchmarkPack(b *testing.B) {
-	text := []byte(ordinary)
-	p, ok := Append(nil, text)
-	if !ok {
-		b.Fatal("not packed")
-	}
-	room := make([]byte, 0, Max)
-	b.Run("pack", func(b *testing.B) {
-		b.ReportAllocs()
-		for b.Loop() {
-			Append(room, text)
-		}
-		b.ReportMetric(float64(len(p))/float64(len(text)), "ratio")
-	})
-	b.Run("unpack", func(b *testing.B) {
-		b.ReportAllocs()
-		for b.Loop() {
-			if _, err := Unpack(room, p); err != nil {
-				b.Fatal(err)
-			}
 		}
 	})
 }

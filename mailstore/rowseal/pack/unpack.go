@@ -6,44 +6,38 @@ import (
 	"slices"
 )
 
-// ErrDamaged is returned for bytes that Append cannot have written.
+// Max is the length of the longest packed text, in bytes.
+const Max = 8 << 10
+
+// ErrDamaged is returned for bytes that are not a packed text.
 var ErrDamaged = errors.New("pack: damaged")
 
 // Unpack appends the unpacked text, at most Max bytes, to dst. It is safe for
 // concurrent use and allocates only to grow dst.
-func Unpack(dst, packed []byte) ([]byte, error) { return UnpackFront(dst, packed, Max) }
-
-// UnpackFront is Unpack for the first most bytes of the text. What follows them
-// is not looked at.
-func UnpackFront(dst, packed []byte, most int) ([]byte, error) {
+func Unpack(dst, packed []byte) ([]byte, error) {
 	n, w := binary.Uvarint(packed)
-	if w <= 0 || n > Max || most < 0 {
+	if w <= 0 || n > Max {
 		return dst, ErrDamaged
 	}
 	start := len(dst)
-	dst = slices.Grow(dst, int(n)+slack)
-	most = min(most, int(n))
-	if !theModel().unpack(dst[start:start+int(n)+slack], packed[w:], most) {
+	dst = slices.Grow(dst, int(n))[:start+int(n)]
+	if !theModel().unpack(dst[start:], packed[w:]) {
 		return dst[:start], ErrDamaged
 	}
-	return dst[:start+most], nil
+	return dst, nil
 }
 
-// slack is the room behind the text that lets whole words be written.
-const slack = 16
-
-// unpack decodes in to fill out, except for the slack, or at least its first most
-// bytes.
-func (m *model) unpack(out, in []byte, most int) bool {
+// unpack decodes in to fill out, and reports whether in is well formed.
+func (m *model) unpack(out, in []byte) bool {
 	var (
 		acc  uint64 // bits to come, the next one lowest
 		have int    // how many of acc are from in; below 0: in had too few
 		at   int
-		end  = len(out) - slack
+		end  = len(out)
 		ctx  = uint64(clsFirst)
 		kind uint8 // of the last byte
 	)
-	for at < most {
+	for at < end {
 		// A copy takes at most 10+8+10+11 bits. have stays below 48 only when the input is
 		// exhausted, so it is never negative when used as a shift.
 		if have < 48 {
@@ -77,15 +71,11 @@ func (m *model) unpack(out, in []byte, most int) bool {
 		case l == 0:
 			return false
 		case sym >= symPhrase:
-			h := &m.heads[sym-symPhrase]
-			if h.n > end-at {
+			phrase := m.phrases[sym-symPhrase]
+			if len(phrase) > end-at {
 				return false
 			}
-			binary.LittleEndian.PutUint64(out[at:], h.word)
-			if h.n > 8 {
-				copy(out[at+8:], m.phrases[sym-symPhrase][8:])
-			}
-			at += h.n
+			at += copy(out[at:], phrase)
 		case sym == symEscape:
 			out[at] = byte(acc)
 			acc >>= 8
@@ -120,10 +110,6 @@ func (m *model) unpack(out, in []byte, most int) bool {
 				for i := range to {
 					to[i] = small[from[i]]
 				}
-			case base >= 8 && n <= 16:
-				to = out[at : at+16]
-				binary.LittleEndian.PutUint64(to, binary.LittleEndian.Uint64(from))
-				binary.LittleEndian.PutUint64(to[8:], binary.LittleEndian.Uint64(from[8:]))
 			case base >= n:
 				copy(to, from)
 			default:
@@ -140,9 +126,6 @@ func (m *model) unpack(out, in []byte, most int) bool {
 		}
 		ctx = uint64(after[int(kind)<<8|int(c)])
 		kind = kinds[c]
-	}
-	if most < end {
-		return have >= 0
 	}
 	// Require that all input was consumed and the padding bits are 0, so that the
 	// encoding is unique.

@@ -10,10 +10,10 @@ import (
 	"altmail.se/altmail/frontend/message/fulltext"
 )
 
-// TestFront: SEARCH SUBJECT and BODYSTRUCTURE, which open the front of a summary
-// alone, say what the message itself says; whether it has a Subject, several, one
-// too large to be kept, or a header without an end.
-func TestFront(t *testing.T) {
+// TestAnswersFromSummary: SEARCH SUBJECT and BODYSTRUCTURE, which read the summary, say
+// what the message itself says; whether it has a Subject, several, one too large to be
+// kept, or a header without an end.
+func TestAnswersFromSummary(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(8, 8))
 	k := newKit(t, nil)
 	c := k.login("alice")
