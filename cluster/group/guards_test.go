@@ -7,9 +7,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
 )
 
@@ -368,12 +370,16 @@ func TestGuardStateAhead(t *testing.T) {
 
 func openBareStore(t *testing.T) *logstore.Store {
 	t.Helper()
-	s, err := logstore.Open(logstore.Options{Dir: t.TempDir(), Keys: bareKeys{}, Create: true, NoSync: true})
+	j, err := journal.Open(vfs.NewMem(), "journal", journal.Options{Fatal: func(err error) { t.Error(err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := logstore.Open(logstore.Options{Dir: t.TempDir(), Keys: bareKeys{}, Journal: j, Create: true, NoSync: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
+		if err := errors.Join(s.Close(), j.Close()); err != nil {
 			t.Error(err)
 		}
 	})

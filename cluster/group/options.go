@@ -41,9 +41,7 @@ type Options struct {
 	Stream  raft.StreamLayer
 	Router  *Router
 	Keys    logstore.Keys
-	// Journal stores the entries of all groups of the node with one sync. If it is nil,
-	// each group syncs its own file. A log that used a journal cannot be opened without
-	// it.
+	// Journal stores the entries of all groups of the node with one sync.
 	Journal *journal.Journal
 	// Space, if set, makes the writes of the log and the markers wait while the disk is
 	// full. Full, if set, reports that this node cannot store bodies; it then does not
@@ -175,7 +173,7 @@ func (o *Options) checkLocal() error {
 	switch {
 	case o.Node.IsZero():
 		return fmt.Errorf("group %s: no node id", o.Group)
-	case o.Machine == nil || o.Gate == nil || o.Keys == nil:
+	case o.Machine == nil || o.Gate == nil || o.Keys == nil || o.Journal == nil:
 		return fmt.Errorf("group %s: incomplete options", o.Group)
 	case o.Bootstrap && !o.Create:
 		return fmt.Errorf("group %s: bootstrap of a group that is not new", o.Group)

@@ -64,12 +64,10 @@ func (r *redo) noteOldest() {
 func (s *Store) Durable() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.redo != nil {
-		// Waiters get the error. Here a failed record just does not count.
-		_ = s.redo.arrive()
-		if u := s.redo.underway; len(u) > 0 {
-			return u[0].first - 1
-		}
+	// Waiters get the error. Here a failed record just does not count.
+	_ = s.redo.arrive()
+	if u := s.redo.underway; len(u) > 0 {
+		return u[0].first - 1
 	}
 	return max(s.last, s.base.Index)
 }
@@ -78,7 +76,7 @@ func (s *Store) Durable() uint64 {
 // fails. With Options.Ahead, call it before any action that must survive a crash.
 func (s *Store) WaitDurable(index uint64) error {
 	r := s.redo
-	if r == nil || r.oldest.Load() == 0 {
+	if r.oldest.Load() == 0 {
 		return nil
 	}
 	s.mu.Lock()
@@ -107,7 +105,7 @@ const all = ^uint64(0)
 // StoreLogs has returned, or 0 if none is.
 func (s *Store) Busy() time.Duration {
 	since := s.busySince.Load()
-	if r := s.redo; r != nil && r.oldest.Load() != 0 {
+	if r := s.redo; r.oldest.Load() != 0 {
 		s.mu.Lock()
 		_ = r.arrive() // a failed record stays the oldest; waiters get its error
 		s.mu.Unlock()

@@ -29,7 +29,7 @@ func (s *stallable) allow(err error) { s.word <- err }
 func openStallable(t *testing.T) (*Store, *stallable) {
 	t.Helper()
 	d := &stallable{word: make(chan error)}
-	o := testOptions(t.TempDir())
+	o := baseOptions(t.TempDir())
 	o.Ahead, o.CacheBytes = true, 1
 	failed := false
 	opened := make(chan struct{})

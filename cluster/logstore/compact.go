@@ -20,18 +20,12 @@ const (
 
 // Compact rewrites the file without the pages that deleted entries left behind,
 // so that erased content leaves the disk and space comes back. Reads of the file
-// and the vote wait meanwhile, and without a journal StoreLogs does; call it
-// after a truncation, when the file is small.
+// and the vote wait meanwhile; call it after a truncation, when the file is small.
 func (s *Store) Compact() (err error) {
-	if s.redo != nil {
-		s.redo.flushing.Lock()
-		defer s.redo.flushing.Unlock()
-		if err := s.flush(); err != nil {
-			return err
-		}
-	} else {
-		s.write.Lock()
-		defer s.write.Unlock()
+	s.redo.flushing.Lock()
+	defer s.redo.flushing.Unlock()
+	if err := s.flush(); err != nil {
+		return err
 	}
 	if err := s.broken(); err != nil {
 		return err
@@ -73,11 +67,9 @@ func (s *Store) copyTo(path string) (made time.Time, err error) {
 	if err != nil {
 		return made, err
 	}
-	var home []byte
-	if s.redo != nil {
-		if home, err = s.homeRecord(s.redo.home); err != nil {
-			return made, err
-		}
+	home, err := s.homeRecord(s.redo.home)
+	if err != nil {
+		return made, err
 	}
 	// Reseal the vote under the newest key too, so that old keys can be destroyed.
 	s.mu.Lock()
@@ -114,10 +106,7 @@ func (s *Store) copyTo(path string) (made time.Time, err error) {
 			if lineage != nil {
 				err = errors.Join(err, conf.Put([]byte(recordLineage), lineage))
 			}
-			if home != nil {
-				err = errors.Join(err, conf.Put([]byte(recordHome), home))
-			}
-			return err
+			return errors.Join(err, conf.Put([]byte(recordHome), home))
 		})
 	}
 	if err == nil {
@@ -144,7 +133,7 @@ func (s *Store) OldestEpoch() (uint32, error) {
 	// Check the pending records first, because a flush moves them to the file.
 	s.mu.Lock()
 	var pending []byte
-	if s.redo != nil && len(s.redo.pending) > 0 {
+	if len(s.redo.pending) > 0 {
 		pending = s.redo.pending[0].Data
 	}
 	s.mu.Unlock()

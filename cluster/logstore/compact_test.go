@@ -7,7 +7,10 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/journal"
 )
 
 // TestCompactCrash opens what a crash leaves between any two steps of a
@@ -16,7 +19,8 @@ import (
 // the same in each.
 func TestCompactCrash(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o, disk := baseOptions(dir), vfs.NewCrashableMem()
+	o.Journal = openJournal(t, disk, journal.Options{})
 	s, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -45,6 +49,7 @@ func TestCompactCrash(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+	must(t, o.Journal.Close())
 	fresh, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -55,8 +60,8 @@ func TestCompactCrash(t *testing.T) {
 
 	check := func(name string, db, beside []byte) {
 		t.Helper()
-		o := testOptions(filepath.Join(t.TempDir(), "group"))
-		o.Create = false
+		o := o
+		o.Dir, o.Create = filepath.Join(t.TempDir(), "group"), false
 		if err := os.Mkdir(o.Dir, 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -69,6 +74,7 @@ func TestCompactCrash(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		o.Journal = openJournal(t, disk.CrashClone(vfs.CrashCloneCfg{}), journal.Options{})
 		s := mustOpen(t, o)
 		if first, _ := s.FirstIndex(); first != 251 {
 			t.Errorf("%s: the log begins at %d", name, first)
@@ -92,6 +98,8 @@ func TestCompactCrash(t *testing.T) {
 		if err := s.StoreLogs(entries(301, 1, 4, "next")); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
+		must(t, s.Close())
+		must(t, o.Journal.Close())
 	}
 	const page = 4096
 	for cut := 0; cut <= len(fresh); cut += 2 * page {

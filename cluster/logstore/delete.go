@@ -15,10 +15,8 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	if err := s.WaitDurable(max); err != nil {
 		return err
 	}
-	if s.redo != nil {
-		s.redo.flushing.Lock()
-		defer s.redo.flushing.Unlock()
-	}
+	s.redo.flushing.Lock()
+	defer s.redo.flushing.Unlock()
 	if err := s.broken(); err != nil {
 		return err
 	}
@@ -49,13 +47,11 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	if min != first && max != last {
 		return s.fail(fmt.Errorf("%w: delete of [%d, %d] from [%d, %d]", ErrGap, min, max, first, last))
 	}
-	if s.redo != nil {
-		if err := s.settle(max); err != nil {
-			return err
-		}
-		if prefix {
-			unlock() // entries go on to the journal meanwhile
-		}
+	if err := s.settle(max); err != nil {
+		return err
+	}
+	if prefix {
+		unlock() // entries go on to the journal meanwhile
 	}
 	if !prefix {
 		return s.deletePiece(min, max, first, last)

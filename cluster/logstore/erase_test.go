@@ -16,7 +16,7 @@ import (
 // It fails with the seeded bug unsealed_log.
 func TestNoPlaintext(t *testing.T) {
 	dir := t.TempDir()
-	s := mustOpen(t, testOptions(dir))
+	s := mustOpen(t, testOptions(t, dir))
 	canary := "canary-7f3a9c-words-of-a-letter"
 	if err := s.StoreLogs([]*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogCommand, Data: []byte(canary), Extensions: []byte(canary)},
@@ -43,10 +43,11 @@ func TestNoPlaintext(t *testing.T) {
 // the file any more, not even sealed.
 func TestCompactErases(t *testing.T) {
 	dir := t.TempDir()
-	s := mustOpen(t, testOptions(dir))
+	s := mustOpen(t, testOptions(t, dir))
 	if err := s.StoreLogs(entries(1, 2000, 1, strings.Repeat("x", 200))); err != nil {
 		t.Fatal(err)
 	}
+	must(t, s.Compact()) // moves the entries from the journal to the file
 	var rec raft.Log
 	if err := s.db.GetLog(7, &rec); err != nil {
 		t.Fatal(err)
@@ -94,7 +95,7 @@ func TestCompactErases(t *testing.T) {
 }
 
 func TestHold(t *testing.T) {
-	s := mustOpen(t, testOptions(t.TempDir()))
+	s := mustOpen(t, testOptions(t, t.TempDir()))
 	if err := s.StoreLogs(entries(1, 100, 1, "x")); err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +117,7 @@ func TestHold(t *testing.T) {
 
 // TestBase: index and term of the marker stay readable after its entry is gone.
 func TestBase(t *testing.T) {
-	s := mustOpen(t, testOptions(t.TempDir()))
+	s := mustOpen(t, testOptions(t, t.TempDir()))
 	if err := s.StoreLogs(entries(1, 20, 3, "x")); err != nil {
 		t.Fatal(err)
 	}
@@ -145,7 +146,8 @@ func TestBase(t *testing.T) {
 func TestKeyEpochs(t *testing.T) {
 	dir := t.TempDir()
 	keys := &testKeys{epoch: 1, gone: map[uint32]bool{}}
-	o := testOptions(dir)
+	o := baseOptions(dir)
+	restart := restartJournal(t, &o)
 	o.Keys, o.CacheBytes = keys, 1
 	s := mustOpen(t, o)
 	if err := s.StoreLogs(entries(1, 1, 1, "old")); err != nil {
@@ -181,6 +183,7 @@ func TestKeyEpochs(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
+	restart()
 	s = mustOpen(t, o)
 	// Without the entry, and rewritten, nothing needs the old key.
 	if err := s.DeleteRange(1, 1); err != nil {

@@ -189,7 +189,7 @@ func powerLoss(t *testing.T, ahead bool) {
 		p := &power{dir: t.TempDir(), mem: vfs.NewCrashableMem(), rng: rand.New(rand.NewPCG(uint64(k), 6)), k: k}
 		p.acks = func() { then = m.clone() }
 		opts := journal.Options{SegmentSize: 12 << 10, Segments: 3}
-		o := testOptions(p.dir)
+		o := baseOptions(p.dir)
 		o.CacheBytes, o.Ahead = 1, ahead
 		o.Fault = func(Op) error { p.step(); return nil }
 		o.Journal = openJournal(t, errorfs.Wrap(p.mem, p), opts)
@@ -213,7 +213,7 @@ func powerLoss(t *testing.T, ahead bool) {
 		dir := t.TempDir()
 		must(t, os.WriteFile(filepath.Join(dir, FileName), p.file, 0o600))
 		for life := range 2 {
-			o = testOptions(dir)
+			o = baseOptions(dir)
 			o.Create, o.CacheBytes = false, 1
 			o.Journal = openJournal(t, p.kept, opts)
 			if s, err = Open(o); err != nil {

@@ -65,17 +65,7 @@ func (s *Store) openRedo() error {
 	if err != nil {
 		return err
 	}
-	j := s.o.Journal
-	if j == nil {
-		if noted {
-			return fmt.Errorf("logstore: group %s: this log goes with a journal, and none is given", s.o.Group)
-		}
-		return nil
-	}
-	r := &redo{
-		id: j.ID(), wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
-	}
-	r.room.L = &s.mu
+	j, r := s.o.Journal, s.redo
 	switch {
 	case noted && id != r.id:
 		return fmt.Errorf("%w: the journal that had the end of the log of group %s is gone", ErrDamaged, s.o.Group)
@@ -84,7 +74,6 @@ func (s *Store) openRedo() error {
 	case noted && j.Dropped(s.stream()):
 		return fmt.Errorf("logstore: group %s: the journal was settled before the log was opened", s.o.Group)
 	}
-	s.redo = r
 	if noted {
 		if err := s.replay(home); err != nil {
 			return err
@@ -257,7 +246,7 @@ func (r *redo) drop(n int) {
 
 // find returns a pending record; called with Store.mu.
 func (r *redo) find(index uint64, out *raft.Log) bool {
-	if r == nil || len(r.pending) == 0 || index < r.pending[0].Index || index-r.pending[0].Index >= uint64(len(r.pending)) {
+	if len(r.pending) == 0 || index < r.pending[0].Index || index-r.pending[0].Index >= uint64(len(r.pending)) {
 		return false
 	}
 	*out = r.pending[index-r.pending[0].Index]
@@ -324,7 +313,7 @@ func (s *Store) makeRoom() error {
 
 // storeLarge writes the pending entries and then logs directly to the file. It syncs
 // the journal first, because that holds the bodies that these entries name
-// (body.Options.LogInJournal).
+// (see body.Open).
 func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 	r := s.redo
 	if err := s.WaitDurable(all); err != nil {
@@ -377,9 +366,6 @@ func (s *Store) settle(hi uint64) error {
 // entries. write is held.
 func (s *Store) closeRedo() error {
 	r := s.redo
-	if r == nil || r.w == nil {
-		return nil
-	}
 	if r.stop != nil {
 		close(r.stop)
 		<-r.done

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/hashicorp/raft"
+	"go.etcd.io/bbolt"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/journal"
@@ -39,35 +40,12 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// memJournal gives testOptions a journal while a test of the file alone is run
-// again with one.
-var memJournal func() *journal.Journal
-
-// TestWithJournal repeats the file-only tests with a journal.
-func TestWithJournal(t *testing.T) {
-	for name, f := range map[string]func(*testing.T){
-		"RoundTrip": TestRoundTrip, "Contiguous": TestContiguous, "VoteIsOneWrite": TestVoteIsOneWrite,
-		"MissingAndForeign": TestMissingAndForeign, "Damage": TestDamage, "NoPlaintext": TestNoPlaintext,
-		"Hold": TestHold, "Base": TestBase, "Busy": TestBusy, "ScrubMeetsTruncation": TestScrubMeetsTruncation,
-	} {
-		t.Run(name, func(t *testing.T) {
-			memJournal = func() *journal.Journal {
-				j := openJournal(t, vfs.NewMem(), journal.Options{})
-				t.Cleanup(func() { must(t, j.Close()) })
-				return j
-			}
-			defer func() { memJournal = nil }()
-			f(t)
-		})
-	}
-}
-
 // TestDeletedStaysDeleted: a suffix that was deleted and stored anew is the new
 // one after a crash, wherever its entries were when they were deleted.
 func TestDeletedStaysDeleted(t *testing.T) {
 	for _, flushed := range []bool{false, true} {
 		dir, mem := t.TempDir(), vfs.NewCrashableMem()
-		o := testOptions(dir)
+		o := baseOptions(dir)
 		o.Journal = openJournal(t, mem, journal.Options{})
 		s, err := Open(o)
 		must(t, err)
@@ -81,7 +59,7 @@ func TestDeletedStaysDeleted(t *testing.T) {
 		must(t, s.DeleteRange(4, 15))
 		open := func(when string, last uint64, data string) {
 			t.Helper()
-			o := testOptions(t.TempDir())
+			o := baseOptions(t.TempDir())
 			o.Create, o.CacheBytes = false, 1
 			o.Journal = openJournal(t, mem.CrashClone(vfs.CrashCloneCfg{}), journal.Options{})
 			b, err := os.ReadFile(filepath.Join(dir, FileName))
@@ -107,16 +85,20 @@ func TestDeletedStaysDeleted(t *testing.T) {
 	}
 }
 
-// TestOtherJournal: a log whose journal is not the one it had, or none, is not
+// TestOtherJournal: a log whose journal is not the one it had is not
 // opened as if it were whole.
 func TestOtherJournal(t *testing.T) {
 	dir, fs := t.TempDir(), vfs.NewMem()
 	// A log from before there were journals gets one.
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	s, err := Open(o)
 	must(t, err)
 	must(t, s.StoreLogs(entries(1, 3, 1, "x")))
 	must(t, s.Close())
+	db, err := bbolt.Open(filepath.Join(dir, FileName), 0o600, nil)
+	must(t, err)
+	must(t, db.Update(func(tx *bbolt.Tx) error { return tx.Bucket([]byte("conf")).Delete([]byte(recordHome)) }))
+	must(t, db.Close())
 	o.Create = false
 	o.Journal = openJournal(t, fs, journal.Options{})
 	s, err = Open(o)
@@ -129,10 +111,6 @@ func TestOtherJournal(t *testing.T) {
 	must(t, o.Journal.Close())
 
 	p := o
-	p.Journal = nil
-	if _, err := Open(p); err == nil {
-		t.Error("opened without its journal")
-	}
 	p.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	if _, err := Open(p); !errors.Is(err, ErrDamaged) {
 		t.Errorf("opened with another journal: %v", err)
@@ -152,7 +130,7 @@ func TestOtherJournal(t *testing.T) {
 // get into the log of the one that comes after it.
 func TestMadeAnew(t *testing.T) {
 	dir, mem := t.TempDir(), vfs.NewCrashableMem()
-	o := testOptions(dir)
+	o := baseOptions(dir)
 	o.Journal = openJournal(t, mem, journal.Options{})
 	s, err := Open(o)
 	must(t, err)
@@ -203,7 +181,7 @@ func TestJournalFails(t *testing.T) {
 		return nil
 	}))
 	ended := 0
-	o := testOptions(t.TempDir())
+	o := baseOptions(t.TempDir())
 	o.Journal = openJournal(t, fs, journal.Options{Fatal: func(error) { ended++ }})
 	reports := 0
 	o.OnError = func(error) { reports++ }
@@ -232,7 +210,7 @@ func TestJournalFails(t *testing.T) {
 // TestFlushFails: a failed flush stops the store, also while StoreLogs waits for it.
 func TestFlushFails(t *testing.T) {
 	broken := errors.New("disk")
-	o := testOptions(t.TempDir())
+	o := baseOptions(t.TempDir())
 	o.Fault = func(op Op) error {
 		if op == OpFlush {
 			return broken
@@ -259,7 +237,7 @@ func TestFlushFails(t *testing.T) {
 // stays in order.
 func TestBounded(t *testing.T) {
 	dir, fs := t.TempDir(), vfs.NewMem()
-	o := testOptions(dir)
+	o := baseOptions(dir)
 	o.CacheBytes = 1
 	gate := make(chan struct{}, 1)
 	o.Fault = func(op Op) error {
@@ -342,7 +320,7 @@ func TestBounded(t *testing.T) {
 // journal, and the note does not keep one in use for ever.
 func TestPendingEpoch(t *testing.T) {
 	keys := &testKeys{epoch: 1}
-	o := testOptions(t.TempDir())
+	o := baseOptions(t.TempDir())
 	o.Keys = keys
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	s, err := Open(o)
@@ -384,7 +362,7 @@ func TestPendingEpoch(t *testing.T) {
 // TestRenewTakesHome: when the journal is renewed nothing of the store is left
 // in it.
 func TestRenewTakesHome(t *testing.T) {
-	o := testOptions(t.TempDir())
+	o := baseOptions(t.TempDir())
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{})
 	s, err := Open(o)
 	must(t, err)
@@ -471,50 +449,39 @@ func FuzzHome(f *testing.F) {
 
 func BenchmarkStoreLogsGroups(b *testing.B) {
 	for _, groups := range []int{1, 3} {
-		for _, with := range []bool{false, true} {
-			b.Run(fmt.Sprintf("groups=%d/journal=%t", groups, with), func(b *testing.B) {
-				var j *journal.Journal
-				dir := b.TempDir()
-				if with {
-					var err error
-					if j, err = journal.Open(vfs.Default, filepath.Join(dir, "journal"), journal.Options{Fatal: func(err error) { b.Error(err) }}); err != nil {
-						b.Fatal(err)
-					}
-				}
-				var stores []*Store
-				for g := range groups {
-					o := testOptions(filepath.Join(dir, fmt.Sprint(g)))
-					o.NoSync, o.Group, o.Journal = false, cluster.GroupID(g), j
-					s, err := Open(o)
-					must(b, err)
-					stores = append(stores, s)
-				}
-				if with {
-					must(b, j.Settle())
-				}
-				body := strings.Repeat("x", 1500)
-				b.ResetTimer()
-				var wg sync.WaitGroup
-				for g, s := range stores {
-					wg.Go(func() {
-						for i := range b.N / groups {
-							if err := s.StoreLogs(entries(uint64(i+1), 1, 1, body)); err != nil {
-								b.Errorf("group %d: %v", g, err)
-								return
-							}
+		b.Run(fmt.Sprintf("groups=%d", groups), func(b *testing.B) {
+			dir := b.TempDir()
+			j, err := journal.Open(vfs.Default, filepath.Join(dir, "journal"), journal.Options{Fatal: func(err error) { b.Error(err) }})
+			must(b, err)
+			var stores []*Store
+			for g := range groups {
+				o := baseOptions(filepath.Join(dir, fmt.Sprint(g)))
+				o.NoSync, o.Group, o.Journal = false, cluster.GroupID(g), j
+				s, err := Open(o)
+				must(b, err)
+				stores = append(stores, s)
+			}
+			must(b, j.Settle())
+			body := strings.Repeat("x", 1500)
+			b.ResetTimer()
+			var wg sync.WaitGroup
+			for g, s := range stores {
+				wg.Go(func() {
+					for i := range b.N / groups {
+						if err := s.StoreLogs(entries(uint64(i+1), 1, 1, body)); err != nil {
+							b.Errorf("group %d: %v", g, err)
+							return
 						}
-					})
-				}
-				wg.Wait()
-				b.StopTimer()
-				for _, s := range stores {
-					must(b, s.Close())
-				}
-				if with {
-					must(b, j.Close())
-				}
-			})
-		}
+					}
+				})
+			}
+			wg.Wait()
+			b.StopTimer()
+			for _, s := range stores {
+				must(b, s.Close())
+			}
+			must(b, j.Close())
+		})
 	}
 }
 
@@ -522,7 +489,7 @@ func BenchmarkStoreLogsGroups(b *testing.B) {
 // everything that was appended to it: the bodies they name may be there.
 func TestLargeComesAfter(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o := baseOptions(dir)
 	o.Journal = openJournal(t, vfs.NewMem(), journal.Options{Linger: time.Hour})
 	s, err := Open(o)
 	must(t, err)

@@ -58,13 +58,11 @@ func (s *Store) Scrub(ctx context.Context, rest func()) (int, error) {
 			rest()
 		}
 		var rec raft.Log
-		if s.redo != nil {
-			s.mu.Lock()
-			pending := s.redo.find(i, &rec)
-			s.mu.Unlock()
-			if pending {
-				break // the rest is in the journal
-			}
+		s.mu.Lock()
+		pending := s.redo.find(i, &rec)
+		s.mu.Unlock()
+		if pending {
+			break // the rest is in the journal
 		}
 		err := s.readLog(i, &rec)
 		if errors.Is(err, raft.ErrLogNotFound) {

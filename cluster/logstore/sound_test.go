@@ -15,7 +15,7 @@ import (
 // data. It never crashes the process, as a panic in bbolt's goroutine would.
 func TestDamagedPages(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	o.Create = true
 	s := mustOpen(t, o)
 	const entries = 120
@@ -84,7 +84,7 @@ func TestDamagedPages(t *testing.T) {
 // TestTruncatedFile: a file that is cut anywhere, even within a large entry, is reported
 // as damaged or still has every entry.
 func TestTruncatedFile(t *testing.T) {
-	o := testOptions(t.TempDir())
+	o := testOptions(t, t.TempDir())
 	s := mustOpen(t, o)
 	page := os.Getpagesize()
 	must(t, s.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))

@@ -50,9 +50,8 @@ type Options struct {
 	Node  cluster.NodeID
 	Group cluster.GroupID
 	Keys  Keys
-	// Journal stores the entries first, with one sync for all groups of the node. If it
-	// is nil, each StoreLogs is a file transaction. A file that used a journal cannot be
-	// opened without it.
+	// Journal stores the entries first, with one sync for all groups of the node. It is
+	// required, and a file opens only with the journal that it has used.
 	Journal *journal.Journal
 	// Space, if set, makes writes wait while the disk is full.
 	Space *diskfull.Waiter
@@ -85,11 +84,10 @@ type Store struct {
 	handle sync.RWMutex
 	db     *boltFile
 
-	// write orders StoreLogs, DeleteRange and Compact.
-	write   sync.Mutex
-	scratch []byte
-	plain   []byte
-	redo    *redo // nil without a journal
+	// write orders StoreLogs, DeleteRange and Close.
+	write sync.Mutex
+	plain []byte
+	redo  *redo
 
 	mu          sync.Mutex
 	first, last uint64 // 0, 0 when empty
@@ -137,7 +135,11 @@ func Open(o Options) (*Store, error) {
 		cache:  cache{limit: o.CacheBytes},
 		holds:  make(map[*hold]struct{}),
 		epoch:  time.Now(),
+		redo: &redo{
+			id: o.Journal.ID(), wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
+		},
 	}
+	s.redo.room.L = &s.mu
 	if err := o.Space.Retry(func() error { return makeDir(o.Dir) }); err != nil {
 		return nil, err
 	}
@@ -164,14 +166,12 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	if err := s.load(missing); err != nil {
-		if s.redo != nil && s.redo.w != nil {
+		if s.redo.w != nil {
 			err = errors.Join(err, s.redo.w.Close())
 		}
 		return nil, errors.Join(err, s.db.Close())
 	}
-	if s.redo != nil {
-		go s.flusher()
-	}
+	go s.flusher()
 	return s, nil
 }
 
@@ -254,9 +254,7 @@ func (s *Store) fail(err error) error {
 	seen := s.failed != nil
 	if !seen {
 		s.failed = err
-		if s.redo != nil {
-			s.redo.room.Broadcast()
-		}
+		s.redo.room.Broadcast()
 	}
 	s.mu.Unlock()
 	if !seen && errors.Is(err, ErrDamaged) {
@@ -377,12 +375,8 @@ func (s *Store) readLog(index uint64, rec *raft.Log) error {
 // again, from a hole in the file, which is damage. It compares the file with the
 // expected range while neither can change.
 func (s *Store) readAgain(index uint64, rec *raft.Log) error {
-	still := &s.write
-	if s.redo != nil {
-		still = &s.redo.flushing
-	}
-	still.Lock()
-	defer still.Unlock()
+	s.redo.flushing.Lock()
+	defer s.redo.flushing.Unlock()
 	s.mu.Lock()
 	first, last := s.first, s.last
 	expected := last != 0 && index >= first && index <= last && !s.redo.find(index, new(raft.Log))
@@ -405,8 +399,8 @@ func (s *Store) readAgain(index uint64, rec *raft.Log) error {
 // StoreLog stores one entry.
 func (s *Store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs makes the entries durable at once: with one record of the journal,
-// or in one transaction. They must follow the last stored entry without a gap.
+// StoreLogs makes the entries durable at once: with one record of the journal or, if
+// they are too large, in one transaction. They must follow the last entry without a gap.
 // With Options.Ahead commands may become durable after it has returned.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
@@ -443,19 +437,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if err := s.fault(OpStoreLogs); err != nil {
 		return s.fail(fmt.Errorf("logstore: store: %w", err))
 	}
-	if s.redo != nil {
-		err = s.storeRedo(logs, sealed, size)
-	} else {
-		s.handle.RLock()
-		err = s.db.StoreLogs(sealed)
-		s.handle.RUnlock()
-		if err == nil {
-			s.mu.Lock()
-			s.stored(logs)
-			s.mu.Unlock()
-		}
-	}
-	if err != nil {
+	if err := s.storeRedo(logs, sealed, size); err != nil {
 		return s.fail(fmt.Errorf("logstore: store: %w", err))
 	}
 	s.stats.batches.Add(1)
@@ -475,21 +457,14 @@ func (s *Store) stored(logs []*raft.Log) {
 	}
 }
 
-// sealBatch seals into a scratch buffer that is reused without a journal:
-// raft-boltdb copies it into its own encoding before it commits.
+// sealBatch seals the entries into one new buffer, which stays with them until they are
+// in the file. It also returns their sealed size in bytes.
 func (s *Store) sealBatch(logs []*raft.Log) ([]*raft.Log, int, error) {
 	need := 0
 	for _, l := range logs {
 		need += sealOverhead + binary.MaxVarintLen64 + len(l.Data) + len(l.Extensions)
 	}
-	if cap(s.scratch) < need {
-		room := need + need/2
-		if s.redo != nil {
-			room = need // it stays with the entries until they are in the file
-		}
-		s.scratch = make([]byte, 0, room)
-	}
-	buf := s.scratch[:0]
+	buf := make([]byte, 0, need)
 	recs := make([]raft.Log, len(logs))
 	out := make([]*raft.Log, len(logs))
 	for i, l := range logs {
@@ -503,9 +478,6 @@ func (s *Store) sealBatch(logs []*raft.Log) ([]*raft.Log, int, error) {
 		recs[i] = *l
 		recs[i].Data, recs[i].Extensions = buf[at:len(buf):len(buf)], nil
 		out[i] = &recs[i]
-	}
-	if s.redo != nil || cap(s.scratch) > 8<<20 {
-		s.scratch = nil
 	}
 	if cap(s.plain) > 1<<20 {
 		s.plain = nil

@@ -11,11 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 )
 
 type testKeys struct {
@@ -39,12 +41,30 @@ func (k *testKeys) LogKeyAt(e uint32) (*[32]byte, error) {
 	return &key, nil
 }
 
-func testOptions(dir string) Options {
-	o := Options{Dir: dir, Node: cluster.NodeID{1}, Group: 7, Keys: &testKeys{epoch: 1}, Create: true, NoSync: true}
-	if memJournal != nil {
-		o.Journal = memJournal()
-	}
+// baseOptions leaves the journal to the test.
+func baseOptions(dir string) Options {
+	return Options{Dir: dir, Node: cluster.NodeID{1}, Group: 7, Keys: &testKeys{epoch: 1}, Create: true, NoSync: true}
+}
+
+// testOptions has a journal in memory, which is closed when the test ends.
+func testOptions(t testing.TB, dir string) Options {
+	o := baseOptions(dir)
+	restartJournal(t, &o)
 	return o
+}
+
+// restartJournal gives o a journal in memory, and returns a function that closes it
+// and opens it again, as a new process does.
+func restartJournal(t testing.TB, o *Options) (restart func()) {
+	fs := vfs.NewMem()
+	j := openJournal(t, fs, journal.Options{})
+	t.Cleanup(func() { must(t, j.Close()) })
+	o.Journal = j
+	return func() {
+		must(t, j.Close())
+		j = openJournal(t, fs, journal.Options{})
+		o.Journal = j
+	}
 }
 
 func mustOpen(t testing.TB, o Options) *Store {
@@ -72,7 +92,7 @@ func entries(from, n uint64, term uint64, body string) []*raft.Log {
 
 func TestRoundTrip(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	o.CacheBytes = 1 // everything comes from the disk
 	s := mustOpen(t, o)
 	logs := []*raft.Log{
@@ -112,7 +132,7 @@ func TestTwin(t *testing.T) {
 		if err != nil {
 			r.Fatal(err)
 		}
-		o := testOptions(dir)
+		o := testOptions(t, dir)
 		o.CacheBytes = rapid.SampledFrom([]int{1, 1500, 1 << 20}).Draw(r, "cache")
 		s, err := Open(o)
 		if err != nil {
@@ -210,7 +230,7 @@ func TestTwin(t *testing.T) {
 // (guard G4).
 func TestContiguous(t *testing.T) {
 	var reported error
-	o := testOptions(t.TempDir())
+	o := testOptions(t, t.TempDir())
 	o.OnError = func(err error) { reported = err }
 	s := mustOpen(t, o)
 	if m, ok := any(s).(raft.MonotonicLogStore); !ok || !m.IsMonotonic() {
@@ -232,7 +252,7 @@ func TestContiguous(t *testing.T) {
 func TestVoteIsOneWrite(t *testing.T) {
 	dir := t.TempDir()
 	writes, fail := 0, false
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	o.Fault = func(op Op) error {
 		if op == OpSetStable {
 			writes++
@@ -292,7 +312,8 @@ func TestErrorAtOperation(t *testing.T) {
 	for k := 1; k <= 12; k++ {
 		dir := t.TempDir()
 		var n, reports atomic.Int32
-		o := testOptions(dir)
+		o := baseOptions(dir)
+		restart := restartJournal(t, &o)
 		o.Fault = func(Op) error {
 			if int(n.Add(1)) == k {
 				return errors.New("disk")
@@ -323,6 +344,7 @@ func TestErrorAtOperation(t *testing.T) {
 			t.Fatal(err)
 		}
 		o.Fault, o.Create = nil, false
+		restart()
 		s = mustOpen(t, o)
 		if last, _ := s.LastIndex(); last != acked {
 			t.Fatalf("k=%d: last %d, acknowledged %d", k, last, acked)
@@ -332,7 +354,7 @@ func TestErrorAtOperation(t *testing.T) {
 
 func TestMissingAndForeign(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	o.Create = false
 	if _, err := Open(o); !errors.Is(err, ErrMissing) {
 		t.Fatalf("a missing log was opened: %v", err)
@@ -363,7 +385,7 @@ func TestMissingAndForeign(t *testing.T) {
 // TestDamage flips bits in stored records through bbolt: each is noticed.
 func TestDamage(t *testing.T) {
 	dir := t.TempDir()
-	o := testOptions(dir)
+	o := testOptions(t, dir)
 	s := mustOpen(t, o)
 	if err := s.StoreLogs(entries(1, 3, 1, "content")); err != nil {
 		t.Fatal(err)
@@ -440,7 +462,7 @@ func TestDamage(t *testing.T) {
 
 func TestBusy(t *testing.T) {
 	hang, entered := make(chan struct{}), make(chan struct{})
-	o := testOptions(t.TempDir())
+	o := testOptions(t, t.TempDir())
 	o.Fault = func(op Op) error {
 		if op == OpStoreLogs {
 			close(entered)
@@ -470,7 +492,7 @@ func TestBusy(t *testing.T) {
 func BenchmarkStoreLogs(b *testing.B) {
 	for _, n := range []uint64{1, 16, 64} {
 		b.Run(fmt.Sprintf("entries=%d", n), func(b *testing.B) {
-			o := testOptions(b.TempDir())
+			o := testOptions(b, b.TempDir())
 			o.NoSync = false
 			s := mustOpen(b, o)
 			body := strings.Repeat("x", 300)

@@ -5,7 +5,7 @@ import "testing"
 // TestScrubMeetsTruncation: entries that a new leader takes back while the log is
 // being read again are no damage.
 func TestScrubMeetsTruncation(t *testing.T) {
-	o := testOptions(t.TempDir())
+	o := testOptions(t, t.TempDir())
 	o.CacheBytes = 1
 	o.OnError = func(err error) { t.Errorf("the log is given up: %v", err) }
 	s := mustOpen(t, o)

@@ -9,7 +9,7 @@ import (
 // its update in memory. The new file would get the old vote, and the node could vote
 // twice in one term.
 func TestVoteAndCompact(t *testing.T) {
-	o := testOptions(t.TempDir())
+	o := testOptions(t, t.TempDir())
 	var s *Store
 	armed := false
 	o.Fault = func(op Op) error {

@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 )
 
-// Config configures a Node. All fields but Journal, Space, Full and Wall are required.
+// Config configures a Node. All fields but Space, Full and Wall are required.
 type Config struct {
 	Dir    string // of the groups' logs; the node's data directory
 	Local  *member.Local
@@ -30,8 +30,8 @@ type Config struct {
 	Gate   cluster.Gate
 	Keys   logstore.Keys
 	Tuning group.Tuning
-	// Journal, from OpenJournal, takes the entries of all groups; nil means
-	// that each syncs its own file. It is closed after the Node.
+	// Journal, from OpenJournal, takes the entries of all groups. It is closed after
+	// the Node.
 	Journal *journal.Journal
 	// Space and Full are those of group.Options.
 	Space *diskfull.Waiter

@@ -41,7 +41,6 @@ type host struct {
 	resets   []cluster.GroupID
 	started  []cluster.GroupID
 	journal  *journal.Journal
-	plain    bool // without a journal
 	n        *Node
 }
 
@@ -74,13 +73,10 @@ func (h *host) start() error {
 	h.t.Helper()
 	peers := h.net.Node(h.id)
 	h.resets, h.started = nil, nil
-	h.journal = nil
-	if !h.plain {
-		var err error
-		fatal := func(err error) { h.t.Errorf("journal: %v", err) }
-		if h.journal, err = OpenJournal(vfs.Default, h.dir, fatal, slog.New(slog.DiscardHandler)); err != nil {
-			return err
-		}
+	var err error
+	fatal := func(err error) { h.t.Errorf("journal: %v", err) }
+	if h.journal, err = OpenJournal(vfs.Default, h.dir, fatal, slog.New(slog.DiscardHandler)); err != nil {
+		return err
 	}
 	h.n = New(Config{
 		Dir: h.dir, Local: h.local(), Peers: peers, Gate: grouptest.NewGate(), Keys: grouptest.Keys(1),
@@ -108,7 +104,7 @@ func (h *host) start() error {
 		Log:     slog.New(slog.DiscardHandler),
 		Journal: h.journal,
 	})
-	if err := h.n.Start(); err != nil || h.plain {
+	if err := h.n.Start(); err != nil {
 		return err
 	}
 	return h.journal.Settle()
@@ -119,10 +115,8 @@ func (h *host) stop() {
 	if err := h.n.Close(); err != nil {
 		h.t.Fatal(err)
 	}
-	if !h.plain {
-		if err := h.journal.Close(); err != nil {
-			h.t.Fatal(err)
-		}
+	if err := h.journal.Close(); err != nil {
+		h.t.Fatal(err)
 	}
 }
 
@@ -202,11 +196,9 @@ func TestIncarnations(t *testing.T) {
 	h.stop()
 }
 
-// TestJournal: a node from before there were journals gets one; one whose
-// journal is damaged or gone enters every group anew.
+// TestJournal: a node whose journal is damaged or gone enters every group anew.
 func TestJournal(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
-	h.plain = true
 	begin := func(what string, inc uint32, resets ...cluster.GroupID) {
 		t.Helper()
 		if err := h.start(); err != nil {
@@ -221,8 +213,7 @@ func TestJournal(t *testing.T) {
 	h.leads(1)
 	h.stop()
 	h.update(func(i *member.Identity) { i.Seed = nil })
-	h.plain = false
-	begin("with a journal", 1)
+	begin("restarted", 1)
 	h.leads(0)
 	h.leads(1)
 	if n := h.journal.Stats().Records; n < 4 {
@@ -270,7 +261,6 @@ func TestJournal(t *testing.T) {
 // can restore the state.
 func TestLastCopyIsKept(t *testing.T) {
 	h := newHost(t, &member.Seed{}, 0, 1)
-	h.plain = true
 	if err := h.start(); err != nil {
 		t.Fatal(err)
 	}
