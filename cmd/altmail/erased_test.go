@@ -129,7 +129,7 @@ func rob(o *outside, n *demo.Node) (th thief) {
 	defer func() { o.must(db.Close()) }() // after its machines
 	j, err := journal.Open(vfs.Default, node.JournalDir(cfg.DataDir), journal.Options{Fatal: func(err error) { o.t.Error(err) }})
 	o.must(err)
-	bodies, err := body.Open(vfs.Default, filepath.Join(cfg.DataDir, "bodies"), body.Options{Fatal: func(err error) { o.t.Error(err) }, Live: allLive{}, Journal: j})
+	bodies, err := body.Open(vfs.Default, filepath.Join(cfg.DataDir, "bodies"), j, body.Options{Fatal: func(err error) { o.t.Error(err) }, Live: allLive{}})
 	o.must(err)
 	for _, g := range local.Identity().Groups {
 		if g == cluster.Directory {

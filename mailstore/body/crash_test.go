@@ -44,7 +44,6 @@ func (c *crasher) MaybeError(op errorfs.Op) error {
 // workload puts bodies sequentially and concurrently, lets some die, and reclaims.
 // promised holds those that must survive a crash.
 type workload struct {
-	way      way
 	state    *fakeState
 	mu       sync.Mutex
 	promised map[cluster.BodyID]bool // answered and alive
@@ -86,7 +85,7 @@ func (w *workload) run(t *testing.T, fs vfs.FS, seed uint64) {
 	opts := testOpts(t)
 	opts.Live = w.state
 	opts.SegmentSize = 16 << 10
-	s := mustOpenBy(t, w.way, fs, opts)
+	s := mustOpen(t, fs, opts)
 	if err := s.Reconcile(context.Background(), 1, w.state.live); err != nil {
 		t.Fatalf("Reconcile: %v", err)
 	}
@@ -126,11 +125,10 @@ func (w *workload) run(t *testing.T, fs vfs.FS, seed uint64) {
 		}
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 }
 
-func newWorkload(w way) *workload {
-	return &workload{way: w, state: newState(), promised: make(map[cluster.BodyID]bool), ids: make(map[cluster.BodyID]bool)}
+func newWorkload() *workload {
+	return &workload{state: newState(), promised: make(map[cluster.BodyID]bool), ids: make(map[cluster.BodyID]bool)}
 }
 
 // TestCrashAtEveryWrite loses power before each changing operation in turn,
@@ -138,16 +136,10 @@ func newWorkload(w way) *workload {
 // answered and living body to be there, whole, after the store is opened
 // again; and once more after a second power loss directly after that.
 func TestCrashAtEveryWrite(t *testing.T) {
-	for _, w := range ways {
-		t.Run(w.String(), func(t *testing.T) { crashAtEveryWrite(t, w) })
-	}
-}
-
-func crashAtEveryWrite(t *testing.T, way way) {
 	total := int64(0)
 	{
 		c := &crasher{mem: vfs.NewCrashableMem()}
-		newWorkload(way).run(t, errorfs.Wrap(c.mem, c), 11)
+		newWorkload().run(t, errorfs.Wrap(c.mem, c), 11)
 		total = c.n.Load()
 	}
 	if total < 100 {
@@ -156,10 +148,10 @@ func crashAtEveryWrite(t *testing.T, way way) {
 	var recovered, redone uint64
 	for k := int64(1); k <= total; k++ {
 		for _, percent := range []int{0, 50, 100} {
-			if testing.Short() && k%5 != 0 || way != alone && percent != int(k)%3*50 {
+			if testing.Short() && k%5 != 0 || percent != int(k)%3*50 {
 				continue
 			}
-			w := newWorkload(way)
+			w := newWorkload()
 			c := &crasher{mem: vfs.NewCrashableMem(), k: k, cfg: vfs.CrashCloneCfg{
 				UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(uint64(k), uint64(percent))),
 			}}
@@ -181,7 +173,7 @@ func crashAtEveryWrite(t *testing.T, way way) {
 	if recovered == 0 {
 		t.Error("no crash left a segment without an index: the test proves nothing")
 	}
-	if way != alone && redone == 0 {
+	if redone == 0 {
 		t.Error("no crash left anything in the journal to redo: the test proves nothing")
 	}
 }
@@ -191,7 +183,7 @@ func checkCrash(t *testing.T, name string, fs *vfs.MemFS, w *workload, promised 
 	opts := testOpts(t)
 	opts.Live = w.state
 	opts.SegmentSize = 16 << 10
-	s, err := openBy(t, w.way, fs, opts)
+	s, err := openStore(fs, opts)
 	if err != nil {
 		t.Errorf("%s: Open: %v", name, err)
 		return Stats{}
@@ -211,8 +203,7 @@ func checkCrash(t *testing.T, name string, fs *vfs.MemFS, w *workload, promised 
 	}
 	st := s.Stats()
 	mustClose(t, s)
-	closeJournal(t, s)
-	s, err = openBy(t, w.way, second, opts)
+	s, err = openStore(second, opts)
 	if err != nil {
 		t.Errorf("%s: second Open: %v", name, err)
 		return st
@@ -223,7 +214,6 @@ func checkCrash(t *testing.T, name string, fs *vfs.MemFS, w *workload, promised 
 		}
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 	return st
 }
 
@@ -231,15 +221,13 @@ func checkCrash(t *testing.T, name string, fs *vfs.MemFS, w *workload, promised 
 // the batch in the page cache. Every body it reports must be on disk.
 func TestPageCacheIsNotTheDisk(t *testing.T) {
 	for _, full := range []bool{false, true} {
-		pageCache(t, alone, full)
+		pageCache(t, maxSmall+1, full) // synced in its segment
 	}
-	for _, w := range ways[1:] {
-		pageCache(t, w, false) // without room there is no journal either
-	}
+	pageCache(t, 5000, false) // in the journal
 }
 
 // pageCache runs the test with or without room to write the batch again.
-func pageCache(t *testing.T, way way, full bool) {
+func pageCache(t *testing.T, size int, full bool) {
 	mem := vfs.NewCrashableMem()
 	broken := errors.New("broken")
 	var fail atomic.Bool
@@ -250,15 +238,16 @@ func pageCache(t *testing.T, way way, full bool) {
 		return nil
 	}}
 	opts := testOpts(t)
+	opts.SegmentSize = 1 << 20
 	var fatal atomic.Int64
 	opts.Fatal = func(error) { fatal.Add(1) }
-	s := mustOpenBy(t, way, fs, opts)
+	s := mustOpen(t, fs, opts)
 	rng := seeded(15)
 	a, _ := randBody(rng, 5000)
 	first := mustPut(t, s, 1, a)
 	fail.Store(true)
-	b, second := randBody(rng, 5000)
-	if err := s.Put(t.Context(), 1, second.ID, b); !errors.Is(err, broken) || fatal.Load() == 0 || way == alone && fatal.Load() != 1 {
+	b, second := randBody(rng, size)
+	if err := s.Put(t.Context(), 1, second.ID, b); !errors.Is(err, broken) || fatal.Load() == 0 || size > maxSmall && fatal.Load() != 1 {
 		t.Fatalf("Put: %v, fatal %d", err, fatal.Load())
 	}
 	if err := s.Put(t.Context(), 1, cluster.BodyID{1}, nil); !errors.Is(err, broken) {
@@ -269,26 +258,24 @@ func pageCache(t *testing.T, way way, full bool) {
 	}
 	opts = testOpts(t)
 	again := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if full && op.Kind == errorfs.OpFileWriteAt {
+		if full && op.Kind == errorfs.OpFileWriteAt && strings.HasSuffix(op.Path, segSuffix) {
 			return syscall.ENOSPC
 		}
 		return nil
 	}))
-	s2 := mustOpenBy(t, way, again, opts) // the page cache as the first left it
+	s2 := mustOpen(t, again, opts) // the page cache as the first left it
 	if !s2.Has(1, second.ID) {
 		t.Fatal("the page cache was not looked at: the test proves nothing")
 	}
 	crashed := mem.CrashClone(vfs.CrashCloneCfg{})
 	mustClose(t, s2)
-	closeJournal(t, s2)
-	s3 := mustOpenBy(t, way, crashed, opts)
+	s3 := mustOpen(t, crashed, opts)
 	for _, r := range []cluster.BodyRef{first, second} {
 		if err := readBody(s3, 1, r.ID); err != nil {
 			t.Errorf("after the power loss, full %v: %v", full, err)
 		}
 	}
 	mustClose(t, s3)
-	closeJournal(t, s3)
 	if err := s.Close(); err != nil {
 		t.Errorf("Close of the failed store: %v", err)
 	}
@@ -308,6 +295,7 @@ func TestTornTail(t *testing.T) {
 		data, _ := randBody(rng, 50)
 		refs = append(refs, mustPut(t, s, 1, data))
 	}
+	emptyJournal(t, s)
 	crashed := mem.CrashClone(vfs.CrashCloneCfg{})
 	mustClose(t, s)
 	path := "data/bodies/1/" + fileName(1, segSuffix)
@@ -381,12 +369,6 @@ func writeAll(t testing.TB, fs vfs.FS, dir, name string, b []byte) {
 // survive a restart, and a failed write or sync must be fatal and stop all further
 // writes.
 func TestErrorAtEveryOperation(t *testing.T) {
-	for _, w := range ways {
-		t.Run(w.String(), func(t *testing.T) { errorAtEveryOperation(t, w) })
-	}
-}
-
-func errorAtEveryOperation(t *testing.T, way way) {
 	injected := errors.New("injected")
 	for k := int64(1); ; k++ {
 		mem := vfs.NewCrashableMem()
@@ -412,7 +394,7 @@ func errorAtEveryOperation(t *testing.T, way way) {
 		opts.Fatal = func(error) { fatal.Add(1) }
 		answered := make(map[cluster.BodyID]bool)
 		failed := 0
-		s, err := openBy(t, way, fs, opts)
+		s, err := openStore(fs, opts)
 		if err != nil && !errors.Is(err, injected) {
 			t.Fatalf("operation %d: Open: %v", k, err)
 		}
@@ -436,10 +418,8 @@ func errorAtEveryOperation(t *testing.T, way way) {
 			if err := s.Close(); err != nil && !errors.Is(err, injected) {
 				t.Errorf("operation %d: Close: %v", k, err)
 			}
-			if s.opts.Journal != nil {
-				if err := s.opts.Journal.Close(); err != nil && !errors.Is(err, injected) {
-					t.Errorf("operation %d: closing the journal: %v", k, err)
-				}
+			if err := s.journal.Close(); err != nil && !errors.Is(err, injected) {
+				t.Errorf("operation %d: closing the journal: %v", k, err)
 			}
 		}
 		op := kind.Load()
@@ -453,9 +433,8 @@ func errorAtEveryOperation(t *testing.T, way way) {
 		case errorfs.OpFileWriteAt, errorfs.OpFileWrite, errorfs.OpFileSync, errorfs.OpFileSyncData:
 			n := fatal.Load()
 			switch {
-			case way == alone && n == 1:
-			case way != alone && n >= 1 && n <= 2: // the journal's, and the store's
-			case way != alone && n == 0 && s == nil: // the journal's Open said it
+			case n >= 1 && n <= 2: // the journal's, and the store's
+			case n == 0 && s == nil: // the journal's Open said it
 			default:
 				t.Errorf("operation %d (%v of %s): Fatal was called %d times", k, op.Kind, op.Path, n)
 			}
@@ -465,14 +444,13 @@ func errorAtEveryOperation(t *testing.T, way way) {
 			t.Errorf("operation %d (%v): %d writes after the failure", k, op.Kind, after.Load())
 		}
 		crashed := mem.CrashClone(vfs.CrashCloneCfg{})
-		s = mustOpenBy(t, way, crashed, testOpts(t))
+		s = mustOpen(t, crashed, testOpts(t))
 		for id := range answered {
 			if err := readBody(s, 1, id); err != nil {
 				t.Errorf("operation %d (%v): an answered body: %v", k, op.Kind, err)
 			}
 		}
 		mustClose(t, s)
-		closeJournal(t, s)
 		if t.Failed() {
 			return
 		}
@@ -482,12 +460,6 @@ func errorAtEveryOperation(t *testing.T, way way) {
 // TestFullDisk: a write that meets a full disk is refused, not fatal, and the
 // store goes on when there is room again.
 func TestFullDisk(t *testing.T) {
-	for _, w := range ways {
-		t.Run(w.String(), func(t *testing.T) { fullDisk(t, w) })
-	}
-}
-
-func fullDisk(t *testing.T, way way) {
 	for _, kind := range []errorfs.OpKind{errorfs.OpFileWriteAt, errorfs.OpOpen, errorfs.OpFileWrite, errorfs.OpCreate} {
 		mem := vfs.NewCrashableMem()
 		var full atomic.Bool
@@ -502,7 +474,7 @@ func fullDisk(t *testing.T, way way) {
 		opts := testOpts(t)
 		opts.Live = state
 		opts.SegmentSize = 4 << 10
-		s := mustOpenBy(t, way, fs, opts)
+		s := mustOpen(t, fs, opts)
 		if err := s.Reconcile(context.Background(), 1, state.live); err != nil {
 			t.Fatal(err)
 		}
@@ -531,16 +503,14 @@ func fullDisk(t *testing.T, way way) {
 		}
 		crashed := mem.CrashClone(vfs.CrashCloneCfg{})
 		mustClose(t, s)
-		closeJournal(t, s)
 		for _, fs := range []vfs.FS{mem, crashed} {
-			s := mustOpenBy(t, way, fs, opts)
+			s := mustOpen(t, fs, opts)
 			for _, r := range refs {
 				if err := readBody(s, 1, r.ID); err != nil {
 					t.Errorf("%v: %v", kind, err)
 				}
 			}
 			mustClose(t, s)
-			closeJournal(t, s)
 		}
 	}
 }

@@ -36,16 +36,16 @@ func (a *degraded) MaybeError(op errorfs.Op) error {
 // referenced body is readable once the disk recovers.
 func TestDegradedDisk(t *testing.T) {
 	for seed := range uint64(12) {
-		degradedDisk(t, ways[seed%3], seed)
+		degradedDisk(t, seed)
 	}
 }
 
-func degradedDisk(t *testing.T, way way, seed uint64) {
+func degradedDisk(t *testing.T, seed uint64) {
 	rng := seeded(100 + seed)
 	state, sick, mem := newState(), new(degraded), vfs.NewCrashableMem()
 	opts := testOpts(t)
 	opts.Live, opts.SegmentSize = state, 16<<10
-	s := mustOpenBy(t, way, errorfs.Wrap(mem, sick), opts)
+	s := mustOpen(t, errorfs.Wrap(mem, sick), opts)
 	reconcile(t, s, state)
 	live := make(map[cluster.BodyID]cluster.BodyRef)
 	for range 60 {
@@ -79,9 +79,8 @@ func degradedDisk(t *testing.T, way way, seed uint64) {
 			sick.reads.Store(false)
 			crashed := mem.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * rng.IntN(3), RNG: rng})
 			mustClose(t, s)
-			closeJournal(t, s)
 			mem = crashed
-			s = mustOpenBy(t, way, errorfs.Wrap(mem, sick), opts)
+			s = mustOpen(t, errorfs.Wrap(mem, sick), opts)
 			reconcile(t, s, state)
 		}
 	}
@@ -90,9 +89,8 @@ func degradedDisk(t *testing.T, way way, seed uint64) {
 	reclaim(t, s)
 	for id := range live {
 		if err := readBody(s, 1, id); err != nil {
-			t.Errorf("seed %d, %v: %v", seed, way, err)
+			t.Errorf("seed %d: %v", seed, err)
 		}
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 }

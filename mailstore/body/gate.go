@@ -19,8 +19,8 @@ type waiter struct {
 	done  chan struct{}
 }
 
-// Ensure implements cluster.Gate. With Options.LogInJournal a body counts as present
-// once it is in the journal, because no later entry can become durable before it.
+// Ensure implements cluster.Gate. A body counts as present once it is in the journal,
+// because no later entry can become durable before it.
 // Ensure first waits for pushes and pulls the remaining bodies after a short grace
 // period. Pulls continue after ctx ends, so a body that takes longer than one RPC
 // timeout still arrives.

@@ -49,8 +49,8 @@ type group struct {
 	notesMu    sync.Mutex     // one writer of the notes file
 	savedNotes []byte         // under notesMu: the content of the notes file
 
-	jw      *journal.Writer // nil: every batch is synced in its segment
-	pending sync.WaitGroup  // batches that wait for the journal
+	jw      *journal.Writer
+	pending sync.WaitGroup // batches that wait for the journal
 
 	// Owned by the current writer, the goroutine that set writing.
 	buf  []byte
@@ -449,7 +449,7 @@ func (g *group) close() error {
 	g.mu.Unlock()
 	g.indexers.Wait()
 	if failed {
-		return g.leaveJournal() // reported by Fatal; nothing may be written any more
+		return g.jw.Close() // reported by Fatal; nothing may be written any more
 	}
-	return errors.Join(err, g.saveNotes(), g.leaveJournal())
+	return errors.Join(err, g.saveNotes(), g.jw.Close())
 }

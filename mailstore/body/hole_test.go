@@ -53,10 +53,11 @@ func TestHoleAtStart(t *testing.T) {
 		}
 		state.apply(refs, nil)
 		state.sync()
+		emptyJournal(t, s)
 		fs := &holeFS{mem.CrashClone(vfs.CrashCloneCfg{}), segHeaderLen + record*(recHeaderLen+5000) + 4500}
 		mustClose(t, s)
 
-		s, err := Open(fs, "data/bodies", opts)
+		s, err := openStore(fs, opts)
 		if err != nil {
 			t.Errorf("record %d: %v", record, err)
 			continue

@@ -11,10 +11,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 )
 
 // fakeState is a replicated state reduced to what Liveness asks of it.
@@ -101,21 +103,73 @@ func testOpts(t testing.TB) Options {
 	}
 }
 
+// openStore opens a store on fs, and beside it a journal with small files.
+func openStore(fs vfs.FS, opts Options) (*Store, error) {
+	j, err := journal.Open(fs, "data/journal", journal.Options{
+		Fatal: opts.Fatal, SegmentSize: 16 << 10, Segments: 3, Linger: time.Nanosecond,
+	})
+	if err != nil {
+		return nil, err
+	}
+	s, err := Open(fs, "data/bodies", j, opts)
+	if err != nil {
+		return nil, errors.Join(err, j.Close())
+	}
+	if err := j.Settle(); err != nil {
+		return nil, errors.Join(err, s.Close(), j.Close())
+	}
+	return s, nil
+}
+
 func mustOpen(t testing.TB, fs vfs.FS, opts Options) *Store {
 	t.Helper()
-	s, err := Open(fs, "data/bodies", opts)
+	s, err := openStore(fs, opts)
 	if err != nil {
 		t.Fatalf("Open: %v", err)
 	}
 	return s
 }
 
+// mustOpenWith opens a store with a journal of the test's, which it does not settle.
+func mustOpenWith(t testing.TB, fs vfs.FS, j *journal.Journal, opts Options) *Store {
+	t.Helper()
+	s, err := Open(fs, "data/bodies", j, opts)
+	if err != nil {
+		t.Fatalf("Open: %v", err)
+	}
+	return s
+}
+
+func newJournal(t testing.TB, fs vfs.FS, dir string) *journal.Journal {
+	t.Helper()
+	j, err := journal.Open(fs, dir, journal.Options{Fatal: func(err error) { t.Error(err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return j
+}
+
+// emptyJournal has the store sync its segments, so that the journal can repair nothing.
+func emptyJournal(t testing.TB, s *Store) {
+	t.Helper()
+	if err := s.journal.Renew(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// mustClose closes a store and its journal.
 func mustClose(t testing.TB, s *Store) {
 	t.Helper()
 	if err := s.Close(); err != nil {
 		t.Fatalf("Close: %v", err)
 	}
 	checkStore(t, s)
+	if held := s.journal.Stats().Held; held != 0 {
+		t.Errorf("the closed store left %d bytes in the journal", held)
+	}
+	if err := s.journal.Close(); err != nil {
+		t.Errorf("closing the journal: %v", err)
+	}
 }
 
 // checkStore compares the accounting of every segment with the table.

@@ -411,19 +411,13 @@ func TestSmallSegmentsAreMerged(t *testing.T) {
 // TestEverythingAtOnce lets writers, readers, expunges, reclaim and scrub run
 // against each other: a body that is referenced is always readable.
 func TestEverythingAtOnce(t *testing.T) {
-	for _, w := range ways {
-		t.Run(w.String(), func(t *testing.T) { everythingAtOnce(t, w) })
-	}
-}
-
-func everythingAtOnce(t *testing.T, way way) {
 	state := newState()
 	opts := testOpts(t)
 	opts.Live = state
 	opts.MaxFiles = 4
 	opts.EraseAfter = time.Nanosecond
 	fs := vfs.NewMem()
-	s := mustOpenBy(t, way, fs, opts)
+	s := mustOpen(t, fs, opts)
 	reconcile(t, s, state)
 	ctx, stop := context.WithCancel(t.Context())
 	var wg, work sync.WaitGroup
@@ -501,7 +495,6 @@ func everythingAtOnce(t *testing.T, way way) {
 		t.Errorf("nothing was reclaimed: %+v", st)
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 }
 
 // A state that loses its rows, at once or a few at a time, does not cost the bodies.

@@ -39,8 +39,8 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := g.joinJournal(); err != nil {
-		return nil, err
+	if g.jw, err = s.journal.Stream(g.stream(), g.flush); err != nil {
+		return nil, fmt.Errorf("joining the journal: %w", err)
 	}
 	go g.writeLoop()
 	err = g.settle(doubtful)

@@ -94,33 +94,11 @@ func (r redo) each(f func(id cluster.BodyID, data []byte) error) error {
 
 func (g *group) stream() journal.Stream { return journal.Stream{Group: g.id, Kind: journal.KindBody} }
 
-// joinJournal becomes the writer of the group's stream.
-func (g *group) joinJournal() (err error) {
-	if g.s.opts.Journal == nil {
-		return nil
-	}
-	if g.jw, err = g.s.opts.Journal.Stream(g.stream(), g.flush); err != nil {
-		return fmt.Errorf("joining the journal: %w", err)
-	}
-	return nil
-}
-
-// leaveJournal gives the stream up.
-func (g *group) leaveJournal() error {
-	if g.jw == nil {
-		return nil
-	}
-	return g.jw.Close()
-}
-
 // redo writes the journal's records back into their segments and syncs them, before
 // the segments are loaded. A segment that is missing or has another salt has since
 // been rewritten. redo cannot overwrite newer data, because segments are append-only
 // and only the process that created one appends to it.
 func (g *group) redo() (found bool, err error) {
-	if g.s.opts.Journal == nil {
-		return false, nil
-	}
 	files := make(map[uint32]*redoFile)
 	defer func() {
 		for _, f := range files {
@@ -129,7 +107,7 @@ func (g *group) redo() (found bool, err error) {
 			}
 		}
 	}()
-	err = g.s.opts.Journal.Replay(g.stream(), func(_ uint64, content []byte) error {
+	err = g.s.journal.Replay(g.stream(), func(_ uint64, content []byte) error {
 		r, err := parseRedo(content)
 		if err != nil {
 			return err
@@ -168,11 +146,11 @@ func (g *group) redo() (found bool, err error) {
 }
 
 // recall stores again the journal's bodies that belong to existing segments but are
-// missing from the table. This happens if the store was opened without its journal
+// missing from the table. This happens if the store was opened with another journal
 // after a power loss and indexed only the surviving records. recall runs after the
 // segments are loaded and ignores rewritten segments.
 func (g *group) recall() error {
-	err := g.s.opts.Journal.Replay(g.stream(), func(_ uint64, content []byte) error {
+	err := g.s.journal.Replay(g.stream(), func(_ uint64, content []byte) error {
 		r, err := parseRedo(content)
 		if err != nil {
 			return err
@@ -234,7 +212,7 @@ func (g *group) openRedo(seq uint32) (*redoFile, error) {
 // because they are large and not urgent. Recovery's do not, because a full journal
 // frees no space before Settle.
 func (g *group) small(batch []*request, fresh bool) bool {
-	if g.jw == nil || fresh {
+	if fresh {
 		return false
 	}
 	total := 0
@@ -252,11 +230,7 @@ func (g *group) small(batch []*request, fresh bool) bool {
 func (g *group) log(seg *segment, off int64, records []byte) (t journal.Ticket, ok bool, err error) {
 	var head [redoHeaderLen]byte
 	h := appendRedoHead(head[:0], seg.seq, seg.salt, uint32(off))
-	if g.s.opts.LogInJournal { // an entry that names them is about to follow
-		t, err = g.jw.AppendLazy(h, records)
-	} else {
-		t, err = g.jw.Append(h, records)
-	}
+	t, err = g.jw.AppendLazy(h, records) // an entry that names them is about to follow
 	switch {
 	case errors.Is(err, cluster.ErrStopped), errors.Is(err, cluster.ErrTooLarge):
 		return t, false, nil
@@ -274,11 +248,9 @@ func (g *group) later(batch []*request, seg *segment, end int64, t journal.Ticke
 	var ready []*waiter
 	g.mu.Lock()
 	seg.logged = t.End
-	if g.s.opts.LogInJournal {
-		for _, r := range batch {
-			r.staged = true
-			ready = g.arrived(r.id, ready)
-		}
+	for _, r := range batch {
+		r.staged = true
+		ready = g.arrived(r.id, ready)
 	}
 	g.mu.Unlock()
 	for _, w := range ready {

@@ -14,15 +14,13 @@ import (
 	"altmail.se/altmail/cluster/journal"
 )
 
-// BenchmarkPut4K puts small bodies, with and without a journal.
+// BenchmarkPut4K puts small bodies; each waits for the journal's Linger.
 func BenchmarkPut4K(b *testing.B) {
 	for _, groups := range []int{1, 3} {
 		for _, writers := range []int{1, 4, 16} {
-			for _, w := range ways[:2] {
-				b.Run(fmt.Sprintf("groups=%d/writers=%d/%v", groups, writers, w), func(b *testing.B) {
-					benchPut(b, w, writers, groups, false)
-				})
-			}
+			b.Run(fmt.Sprintf("groups=%d/writers=%d", groups, writers), func(b *testing.B) {
+				benchPut(b, writers, groups, false)
+			})
 		}
 	}
 }
@@ -31,29 +29,16 @@ func BenchmarkPut4K(b *testing.B) {
 // the journal, once the gate lets it: what a node does for a delivery.
 func BenchmarkDeliver4K(b *testing.B) {
 	for _, writers := range []int{1, 4, 16} {
-		for _, w := range ways {
-			b.Run(fmt.Sprintf("writers=%d/%v", writers, w), func(b *testing.B) { benchPut(b, w, writers, 3, true) })
-		}
+		b.Run(fmt.Sprintf("writers=%d", writers), func(b *testing.B) { benchPut(b, writers, 3, true) })
 	}
 }
 
-func benchPut(b *testing.B, w way, writers, groups int, deliver bool) {
+func benchPut(b *testing.B, writers, groups int, deliver bool) {
 	dir := b.TempDir()
 	opts := testOpts(b)
 	opts.SegmentSize = 256 << 20
-	j, err := journal.Open(vfs.Default, dir+"/journal", journal.Options{Fatal: opts.Fatal})
-	if err != nil {
-		b.Fatal(err)
-	}
-	defer func() {
-		if err := j.Close(); err != nil {
-			b.Error(err)
-		}
-	}()
-	if w != alone {
-		opts.Journal, opts.LogInJournal = j, w == shared
-	}
-	s, err := Open(vfs.Default, dir+"/bodies", opts)
+	j := newJournal(b, vfs.Default, dir+"/journal")
+	s, err := Open(vfs.Default, dir+"/bodies", j, opts)
 	if err == nil {
 		err = j.Settle()
 	}

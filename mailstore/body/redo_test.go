@@ -18,120 +18,55 @@ import (
 	"altmail.se/altmail/cluster/journal"
 )
 
-// way is how a store makes small bodies durable.
-type way int
-
-const (
-	alone  way = iota // by a sync of the segment
-	logged            // by the journal
-	shared            // by the journal, with the entries behind them
-)
-
-var ways = []way{alone, logged, shared}
-
-func (w way) String() string { return [...]string{"alone", "journal", "shared"}[w] }
-
-// openBy opens a store on fs and, if it needs one, the journal beside it.
-func openBy(t testing.TB, w way, fs vfs.FS, opts Options) (*Store, error) {
-	t.Helper()
-	if w == alone {
-		return Open(fs, "data/bodies", opts)
-	}
-	j, err := journal.Open(fs, "data/journal", journal.Options{
-		Fatal: opts.Fatal, SegmentSize: 16 << 10, Segments: 3, Linger: time.Nanosecond,
-	})
-	if err != nil {
-		return nil, err
-	}
-	opts.Journal, opts.LogInJournal = j, w == shared
-	s, err := Open(fs, "data/bodies", opts)
-	if err == nil {
-		err = j.Settle()
-	}
-	if err != nil {
-		if s != nil {
-			err = errors.Join(err, s.Close())
-		}
-		return nil, errors.Join(err, j.Close())
-	}
-	return s, nil
-}
-
-func mustOpenBy(t testing.TB, w way, fs vfs.FS, opts Options) *Store {
-	t.Helper()
-	s, err := openBy(t, w, fs, opts)
-	if err != nil {
-		t.Fatalf("Open: %v", err)
-	}
-	return s
-}
-
-func closeJournal(t testing.TB, s *Store) {
-	t.Helper()
-	if s.opts.Journal == nil {
-		return
-	}
-	if held := s.opts.Journal.Stats().Held; held != 0 {
-		t.Errorf("the closed store left %d bytes in the journal", held)
-	}
-	if err := s.opts.Journal.Close(); err != nil {
-		t.Errorf("closing the journal: %v", err)
-	}
-}
-
 // TestJournalSpares: small bodies need no segment sync, unlike large ones and the
 // first. One sync on the journal's request covers many bodies.
 func TestJournalSpares(t *testing.T) {
-	for _, w := range ways[1:] {
-		fs := vfs.NewCrashableMem()
-		opts := testOpts(t)
-		opts.SegmentSize = 4 << 20
-		s := mustOpenBy(t, w, fs, opts)
-		rng := seeded(81)
-		var refs []cluster.BodyRef
-		for range 100 {
-			data, _ := randBody(rng, 1000)
-			refs = append(refs, mustPut(t, s, 1, data))
-		}
-		st := s.Stats()
-		if st.Syncs != 1 || st.Journaled != 99 {
-			t.Errorf("%v: %d syncs of the segment, %d by the journal", w, st.Syncs, st.Journaled)
-		}
-		if st.Flushes == 0 || st.Flushes > 20 {
-			t.Errorf("%v: went home %d times for 100 kB in files of 16 kB", w, st.Flushes)
-		}
-		large, ref := randBody(rng, maxSmall+1)
-		refs = append(refs, mustPut(t, s, 1, large))
-		if held := s.opts.Journal.Stats().Held; held != 0 {
-			t.Errorf("%v: %d bytes are held behind a sync of the segment", w, held)
-		}
-		if got := s.Stats().Syncs; got != 2 {
-			t.Errorf("%v: a body of %d bytes: %d syncs", w, ref.Size, got)
-		}
+	fs := vfs.NewCrashableMem()
+	opts := testOpts(t)
+	opts.SegmentSize = 4 << 20
+	s := mustOpen(t, fs, opts)
+	rng := seeded(81)
+	var refs []cluster.BodyRef
+	for range 100 {
 		data, _ := randBody(rng, 1000)
 		refs = append(refs, mustPut(t, s, 1, data))
-		crashed := fs.CrashClone(vfs.CrashCloneCfg{})
-		mustClose(t, s)
-		closeJournal(t, s)
-		s = mustOpenBy(t, w, crashed, testOpts(t))
-		for _, r := range refs {
-			if err := readBody(s, 1, r.ID); err != nil {
-				t.Errorf("%v: %v", w, err)
-			}
-		}
-		if s.Stats().Redone == 0 {
-			t.Errorf("%v: nothing was redone", w)
-		}
-		mustClose(t, s)
-		closeJournal(t, s)
 	}
+	st := s.Stats()
+	if st.Syncs != 1 || st.Journaled != 99 {
+		t.Errorf("%d syncs of the segment, %d by the journal", st.Syncs, st.Journaled)
+	}
+	if st.Flushes == 0 || st.Flushes > 20 {
+		t.Errorf("went home %d times for 100 kB in files of 16 kB", st.Flushes)
+	}
+	large, ref := randBody(rng, maxSmall+1)
+	refs = append(refs, mustPut(t, s, 1, large))
+	if held := s.journal.Stats().Held; held != 0 {
+		t.Errorf("%d bytes are held behind a sync of the segment", held)
+	}
+	if got := s.Stats().Syncs; got != 2 {
+		t.Errorf("a body of %d bytes: %d syncs", ref.Size, got)
+	}
+	data, _ := randBody(rng, 1000)
+	refs = append(refs, mustPut(t, s, 1, data))
+	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
+	mustClose(t, s)
+	s = mustOpen(t, crashed, testOpts(t))
+	for _, r := range refs {
+		if err := readBody(s, 1, r.ID); err != nil {
+			t.Errorf("%v", err)
+		}
+	}
+	if s.Stats().Redone == 0 {
+		t.Error("nothing was redone")
+	}
+	mustClose(t, s)
 }
 
 // TestJournalRenew: after Renew the journal holds nothing of the bodies, and
 // they are in their segments.
 func TestJournalRenew(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	s := mustOpenBy(t, logged, fs, testOpts(t))
+	s := mustOpen(t, fs, testOpts(t))
 	rng := seeded(82)
 	data, _ := randBody(rng, 3000)
 	refs := []cluster.BodyRef{mustPut(t, s, 1, data)}
@@ -139,7 +74,7 @@ func TestJournalRenew(t *testing.T) {
 		data, _ = randBody(rng, 3000)
 		refs = append(refs, mustPut(t, s, 1, data), mustPut(t, s, 2, data))
 	}
-	if err := s.opts.Journal.Renew(); err != nil {
+	if err := s.journal.Renew(); err != nil {
 		t.Fatal(err)
 	}
 	names, err := fs.List("data/journal")
@@ -153,15 +88,13 @@ func TestJournalRenew(t *testing.T) {
 	}
 	crashed := fs.CrashClone(vfs.CrashCloneCfg{})
 	mustClose(t, s)
-	closeJournal(t, s)
-	s = mustOpenBy(t, logged, crashed, testOpts(t))
+	s = mustOpen(t, crashed, testOpts(t))
 	for _, r := range refs {
 		if err := readBody(s, 1, r.ID); err != nil {
 			t.Error(err)
 		}
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 }
 
 // TestMarks: while the journal is slow the writer goes on without marks, but not
@@ -183,8 +116,8 @@ func TestMarks(t *testing.T) {
 		t.Fatal(err)
 	}
 	opts := testOpts(t)
-	opts.Journal, opts.SegmentSize = j, 64<<20
-	s := mustOpen(t, fs, opts)
+	opts.SegmentSize = 64 << 20
+	s := mustOpenWith(t, fs, j, opts)
 	rng := seeded(87)
 	data, _ := randBody(rng, 100)
 	mustPut(t, s, 1, data)
@@ -236,7 +169,6 @@ func TestMarks(t *testing.T) {
 		t.Errorf("a mark after %d bytes", d)
 	}
 	mustClose(t, s)
-	closeJournal(t, s)
 }
 
 // TestRedoIdentity: redo writes nothing into a different segment of the same name or
@@ -244,7 +176,7 @@ func TestMarks(t *testing.T) {
 func TestRedoIdentity(t *testing.T) {
 	build := func() (*vfs.MemFS, []cluster.BodyRef) {
 		fs := vfs.NewCrashableMem()
-		s := mustOpenBy(t, logged, fs, testOpts(t))
+		s := mustOpen(t, fs, testOpts(t))
 		rng := seeded(83)
 		var refs []cluster.BodyRef
 		for range 6 {
@@ -253,12 +185,11 @@ func TestRedoIdentity(t *testing.T) {
 		}
 		crashed := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng})
 		mustClose(t, s)
-		closeJournal(t, s)
 		return crashed, refs
 	}
 	path := "data/bodies/1/" + fileName(1, segSuffix)
 	have := func(fs vfs.FS, refs []cluster.BodyRef) (n int, st Stats) {
-		s := mustOpenBy(t, logged, fs, testOpts(t))
+		s := mustOpen(t, fs, testOpts(t))
 		for _, r := range refs {
 			if !s.Has(1, r.ID) {
 				continue
@@ -270,7 +201,6 @@ func TestRedoIdentity(t *testing.T) {
 		}
 		st = s.Stats()
 		mustClose(t, s)
-		closeJournal(t, s)
 		return n, st
 	}
 	t.Run("whole", func(t *testing.T) {
@@ -301,11 +231,11 @@ func TestRedoIdentity(t *testing.T) {
 			}
 		}
 	})
-	t.Run("indexed without the journal", func(t *testing.T) {
+	t.Run("indexed with another journal", func(t *testing.T) {
 		fs, refs := build()
 		whole := readAll(t, fs, path)
 		writeAll(t, fs, "data/bodies/1", fileName(1, segSuffix), whole[:segHeaderLen+2*(recHeaderLen+1000)])
-		mustClose(t, mustOpen(t, fs, testOpts(t))) // as a tool may do
+		mustClose(t, mustOpenWith(t, fs, newJournal(t, vfs.NewMem(), "other"), testOpts(t)))
 		n, st := have(fs, refs)
 		if n != 6 || st.Recalled != 4 {
 			t.Errorf("%d bodies, %+v", n, st)
@@ -351,15 +281,12 @@ func TestRedoIdentity(t *testing.T) {
 		// segment was sealed, or rewritten and its name used again.
 		fs, refs := build()
 		for range 3 {
-			j, err := journal.Open(fs, "data/journal", journal.Options{Fatal: func(err error) { t.Error(err) }})
-			if err != nil {
-				t.Fatal(err)
-			}
+			j := newJournal(t, fs, "data/journal")
 			opts := testOpts(t)
 			state := newState()
 			state.apply(refs, nil)
-			opts.Live, opts.Journal = state, j
-			s := mustOpen(t, fs, opts)
+			opts.Live = state
+			s := mustOpenWith(t, fs, j, opts)
 			reconcile(t, s, state)
 			reclaim(t, s)
 			for _, r := range refs {
@@ -367,10 +294,10 @@ func TestRedoIdentity(t *testing.T) {
 					t.Error(err)
 				}
 			}
-			mustClose(t, s)
-			if err := j.Close(); err != nil {
+			if err := errors.Join(s.Close(), j.Close()); err != nil {
 				t.Error(err)
 			}
+			checkStore(t, s)
 		}
 	})
 }
@@ -379,11 +306,13 @@ func TestRedoIdentity(t *testing.T) {
 // it holds bodies that were answered.
 func TestRedoMalformed(t *testing.T) {
 	fs := vfs.NewMem()
-	s := mustOpenBy(t, logged, fs, testOpts(t))
+	s := mustOpen(t, fs, testOpts(t))
 	data, _ := randBody(seeded(85), 100)
 	mustPut(t, s, 1, data)
-	mustClose(t, s)
-	j := s.opts.Journal
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	j := s.journal
 	w, err := j.Stream(journal.Stream{Group: 1, Kind: journal.KindBody}, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -398,99 +327,74 @@ func TestRedoMalformed(t *testing.T) {
 	if err := j.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openBy(t, logged, fs, testOpts(t)); !errors.Is(err, errFormat) {
+	if _, err := openStore(fs, testOpts(t)); !errors.Is(err, errFormat) {
 		t.Errorf("Open: %v", err)
 	}
 }
 
-// TestEnsureShares: with the entries in the same journal, Ensure is content
-// with a body that an entry can't overtake, and one sync serves both. Without,
-// it waits for the sync.
+// TestEnsureShares: Ensure accepts a body in the journal, which an entry cannot
+// overtake, and one sync serves both.
 func TestEnsureShares(t *testing.T) {
-	for _, w := range ways[1:] {
-		mem := vfs.NewCrashableMem()
-		var held atomic.Bool
-		gate, reached := make(chan struct{}), make(chan struct{}, 1)
-		fs := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if held.Load() && op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".journal") {
-				select {
-				case reached <- struct{}{}:
-				default:
-				}
-				<-gate
-			}
-			return nil
-		}))
-		s := mustOpenBy(t, w, fs, testOpts(t))
-		entries, err := s.opts.Journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
-		if err != nil {
-			t.Fatal(err)
+	mem := vfs.NewCrashableMem()
+	var held atomic.Bool
+	gate := make(chan struct{})
+	fs := errorfs.Wrap(mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+		if held.Load() && op.Kind == errorfs.OpFileSyncData && strings.HasSuffix(op.Path, ".journal") {
+			<-gate
 		}
-		rng := seeded(86)
-		data, _ := randBody(rng, 500)
-		mustPut(t, s, 1, data)
-		held.Store(true)
-		data, ref := randBody(rng, 500)
-		put := make(chan error, 1)
-		go func() { put <- s.Put(context.Background(), 1, ref.ID, data) }()
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		ensured := make(chan error, 1)
-		go func() { ensured <- s.Ensure(ctx, 1, cluster.NodeID{}, 7, []cluster.BodyRef{ref}) }()
-		if w == shared {
-			if err := <-ensured; err != nil {
-				t.Errorf("Ensure: %v", err)
-			}
-		} else {
-			<-reached
-			select {
-			case err := <-ensured:
-				t.Errorf("Ensure returned %v before the sync", err)
-			default:
-			}
-		}
-		if s.Has(1, ref.ID) {
-			t.Error("Has is true before the sync")
-		}
-		select {
-		case err := <-put:
-			t.Errorf("Put returned %v before the sync", err)
-		default:
-		}
-		if w == shared {
-			// The body is readable as soon as the entry is stored.
-			if err := readBody(s, 1, ref.ID); err != nil {
-				t.Errorf("reading: %v", err)
-			}
-		}
-		tk, err := entries.Append([]byte("entry"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		held.Store(false)
-		close(gate)
-		if err := tk.Wait(); err != nil {
-			t.Fatal(err)
-		}
-		crashed := mem.CrashClone(vfs.CrashCloneCfg{}) // the entry is acknowledged
-		if err := errors.Join(<-put); err != nil {
-			t.Errorf("Put: %v", err)
-		}
-		if w == logged {
-			if err := <-ensured; err != nil {
-				t.Errorf("Ensure: %v", err)
-			}
-		}
-		cancel()
-		entries.Home(tk.End)
-		mustClose(t, s)
-		closeJournal(t, s)
-		s = mustOpenBy(t, w, crashed, testOpts(t))
-		if err := readBody(s, 1, ref.ID); err != nil {
-			t.Errorf("%v: the body of an acknowledged entry: %v", w, err)
-		}
-		mustClose(t, s)
-		closeJournal(t, s)
+		return nil
+	}))
+	s := mustOpen(t, fs, testOpts(t))
+	entries, err := s.journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
+	if err != nil {
+		t.Fatal(err)
 	}
+	rng := seeded(86)
+	data, _ := randBody(rng, 500)
+	mustPut(t, s, 1, data)
+	held.Store(true)
+	data, ref := randBody(rng, 500)
+	put := make(chan error, 1)
+	go func() { put <- s.Put(context.Background(), 1, ref.ID, data) }()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ensured := make(chan error, 1)
+	go func() { ensured <- s.Ensure(ctx, 1, cluster.NodeID{}, 7, []cluster.BodyRef{ref}) }()
+	if err := <-ensured; err != nil {
+		t.Errorf("Ensure: %v", err)
+	}
+	if s.Has(1, ref.ID) {
+		t.Error("Has is true before the sync")
+	}
+	select {
+	case err := <-put:
+		t.Errorf("Put returned %v before the sync", err)
+	default:
+	}
+	// The body is readable as soon as the entry is stored.
+	if err := readBody(s, 1, ref.ID); err != nil {
+		t.Errorf("reading: %v", err)
+	}
+	tk, err := entries.Append([]byte("entry"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	held.Store(false)
+	close(gate)
+	if err := tk.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	crashed := mem.CrashClone(vfs.CrashCloneCfg{}) // the entry is acknowledged
+	if err := errors.Join(<-put); err != nil {
+		t.Errorf("Put: %v", err)
+	}
+	cancel()
+	entries.Home(tk.End)
+	mustClose(t, s)
+	s = mustOpen(t, crashed, testOpts(t))
+	if err := readBody(s, 1, ref.ID); err != nil {
+		t.Errorf("the body of an acknowledged entry: %v", err)
+	}
+	mustClose(t, s)
 }
 
 // TestEnsureThenCrash loses power before each operation of a run in which
@@ -512,8 +416,8 @@ func TestEnsureThenCrash(t *testing.T) {
 		}
 		opts := testOpts(t)
 		opts.SegmentSize = 32 << 10
-		s := mustOpenBy(t, shared, errorfs.Wrap(c.mem, c), opts)
-		entries, err := s.opts.Journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
+		s := mustOpen(t, errorfs.Wrap(c.mem, c), opts)
+		entries, err := s.journal.Stream(journal.Stream{Group: 1, Kind: journal.KindLog}, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -549,14 +453,13 @@ func TestEnsureThenCrash(t *testing.T) {
 		}
 		wg.Wait()
 		mustClose(t, s)
-		closeJournal(t, s)
 		if c.clone == nil {
 			if k < 60 {
 				t.Fatalf("only %d operations", k)
 			}
 			return
 		}
-		s, err = openBy(t, shared, c.clone, testOpts(t))
+		s, err = openStore(c.clone, testOpts(t))
 		if err != nil {
 			t.Fatalf("crash at %d: %v", k, err)
 		}
@@ -566,7 +469,6 @@ func TestEnsureThenCrash(t *testing.T) {
 			}
 		}
 		mustClose(t, s)
-		closeJournal(t, s)
 		if t.Failed() {
 			return
 		}

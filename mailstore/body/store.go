@@ -58,18 +58,6 @@ type Options struct {
 	// folder. vfs.ErrUnsupported means unlimited.
 	DiskUsage func() (vfs.DiskUsage, error)
 
-	// Journal is the node's journal. If it is nil, every batch is synced in its segment.
-	// It must be open from before Open until Close, and its Settle must follow Open. A
-	// store written with a journal must be opened with it, or bodies that are only in
-	// the journal are lost.
-	Journal *journal.Journal
-	// LogInJournal declares that all groups store their entries through the same
-	// Journal, and that an entry stored another way becomes durable only after all
-	// earlier Journal records. Ensure then accepts a small body that is in the Journal
-	// but not yet synced, because the entry after it cannot be acknowledged before that
-	// sync.
-	LogInJournal bool
-
 	SegmentSize int64 // bytes at which a segment is sealed; 256 MiB
 	MaxBatch    int64 // bytes of one group commit; 16 MiB
 	MaxQueued   int64 // bytes waiting to be written, over all groups; 64 MiB
@@ -116,9 +104,6 @@ func (o *Options) fill() error {
 	def(&o.OrphanAfter, 24*time.Hour)
 	def(&o.ReclaimRate, 20<<20)
 	def(&o.ScrubRate, 20<<20)
-	if o.LogInJournal && o.Journal == nil {
-		return errors.New("body: Options.LogInJournal without a Journal")
-	}
 	if o.SegmentSize > maxSegment {
 		return fmt.Errorf("body: segments of %d bytes are over the limit of %d", o.SegmentSize, maxSegment)
 	}
@@ -134,10 +119,11 @@ func def[T int | int64 | time.Duration](v *T, d T) {
 // Store holds the bodies of every group on one node. All methods are safe for
 // concurrent use.
 type Store struct {
-	fs   vfs.FS
-	dir  string
-	opts Options
-	log  *slog.Logger
+	fs      vfs.FS
+	dir     string
+	journal *journal.Journal
+	opts    Options
+	log     *slog.Logger
 
 	mu     sync.RWMutex
 	groups map[cluster.GroupID]*group
@@ -160,12 +146,17 @@ type Store struct {
 // Open opens or creates the store in dir and registers the body RPC methods with
 // opts.Peers. It recovers every body whose Put succeeded and ignores torn tails. Until
 // Run is called, only requested pushes and pulls run in the background.
-func Open(fs vfs.FS, dir string, opts Options) (*Store, error) {
+//
+// j is the node's journal. It must be open until Close, and its Settle must follow Open.
+// A store opened with another journal lacks the bodies that are only in its own. Every
+// group must store its entries through j, or else make them durable only after all
+// earlier records of j, because Ensure does not wait for the sync of a small body.
+func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, error) {
 	if err := opts.fill(); err != nil {
 		return nil, err
 	}
 	s := &Store{
-		fs: fs, dir: dir, opts: opts, log: opts.Logger,
+		fs: fs, dir: dir, journal: j, opts: opts, log: opts.Logger,
 		groups:   make(map[cluster.GroupID]*group),
 		queued:   semaphore.NewWeighted(opts.MaxQueued),
 		fillKick: make(chan struct{}, 1),

@@ -175,7 +175,7 @@ func TestGroupCommit(t *testing.T) {
 		<-gate
 		return nil
 	}}
-	s := mustOpen(t, fs, testOpts(t))
+	s := mustOpenWith(t, fs, newJournal(t, fs.FS, "data/journal"), testOpts(t))
 	rng := seeded(5)
 	var wg sync.WaitGroup
 	put := func(data []byte, ref cluster.BodyRef) {
@@ -228,8 +228,8 @@ func TestGroupCommit(t *testing.T) {
 	}
 	close(gate)
 	wg.Wait()
-	if st := s.Stats(); st.Syncs != 2 || st.Puts != n+1 {
-		t.Errorf("%d syncs for %d puts, want 2 for %d", st.Syncs, st.Puts, n+1)
+	if st := s.Stats(); st.Syncs+st.Journaled != 2 || st.Puts != n+1 {
+		t.Errorf("%d syncs for %d puts, want 2 for %d", st.Syncs+st.Journaled, st.Puts, n+1)
 	}
 	if s.Has(1, lateRef.ID) {
 		t.Error("a cancelled body was written")
@@ -242,11 +242,11 @@ func TestGroupCommit(t *testing.T) {
 func TestCloseUnderPut(t *testing.T) {
 	entered, gate := make(chan struct{}, 100), make(chan struct{})
 	mem := vfs.NewMem()
-	s := mustOpen(t, &hookFS{FS: mem, syncData: func() error {
+	s := mustOpenWith(t, &hookFS{FS: mem, syncData: func() error {
 		entered <- struct{}{}
 		<-gate
 		return nil
-	}}, testOpts(t))
+	}}, newJournal(t, mem, "data/journal"), testOpts(t))
 	rng := seeded(6)
 	var refs []cluster.BodyRef
 	var wg sync.WaitGroup
@@ -285,6 +285,7 @@ func TestCloseUnderPut(t *testing.T) {
 	}
 	close(gate)
 	wg.Wait()
+	mustClose(t, s)
 	s = mustOpen(t, mem, testOpts(t))
 	for i, ref := range refs {
 		if !s.Has(1, ref.ID) {
@@ -383,7 +384,7 @@ func BenchmarkPut8K(b *testing.B) {
 		b.Run(fmt.Sprint(writers), func(b *testing.B) {
 			opts := testOpts(b)
 			opts.SegmentSize = 256 << 20
-			s, err := Open(vfs.Default, b.TempDir(), opts)
+			s, err := Open(vfs.Default, b.TempDir(), newJournal(b, vfs.Default, b.TempDir()), opts)
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -421,7 +422,7 @@ func BenchmarkPut8K(b *testing.B) {
 }
 
 func BenchmarkRead8K(b *testing.B) {
-	s, err := Open(vfs.Default, b.TempDir(), testOpts(b))
+	s, err := Open(vfs.Default, b.TempDir(), newJournal(b, vfs.Default, b.TempDir()), testOpts(b))
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -15,6 +15,7 @@ import (
 	"pgregory.net/rapid"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
@@ -320,12 +321,16 @@ func (never) Applied(cluster.GroupID) uint64                           { return 
 func (never) DurableApplied(cluster.GroupID) uint64                    { return 0 }
 
 func bodies(t testing.TB) *body.Store {
-	s, err := body.Open(vfs.NewMem(), "b", body.Options{Fatal: func(err error) { t.Error(err) }, Live: never{}})
+	j, err := journal.Open(vfs.NewMem(), "j", journal.Options{Fatal: func(err error) { t.Error(err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := body.Open(vfs.NewMem(), "b", j, body.Options{Fatal: func(err error) { t.Error(err) }, Live: never{}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
+		if err := errors.Join(s.Close(), j.Close()); err != nil {
 			t.Error(err)
 		}
 	})

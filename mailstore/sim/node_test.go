@@ -273,9 +273,9 @@ func (n *node) start() (err error) {
 		slow.Lock()
 		defer slow.Unlock()
 		return time.Duration(rng.Int64N(int64(w.plan.slow)))
-	}}, "bodies", body.Options{
+	}}, "bodies", p.jour, body.Options{
 		Fatal: fatal, Live: live{p}, Peers: p.port, Members: p.others, SegmentSize: 16 << 10,
-		DiskUsage: n.usage, Journal: p.jour, LogInJournal: true,
+		DiskUsage: n.usage,
 	}); err != nil {
 		return err
 	}

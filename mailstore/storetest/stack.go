@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
@@ -44,10 +45,11 @@ type Stack struct {
 	Bodies *body.Store
 	State  *machine.DB
 
-	t      testing.TB
-	groups map[cluster.GroupID]*Group
-	dir    *directory.Machine
-	mails  map[cluster.GroupID]*state.Mail
+	t       testing.TB
+	journal *journal.Journal
+	groups  map[cluster.GroupID]*Group
+	dir     *directory.Machine
+	mails   map[cluster.GroupID]*state.Mail
 
 	mu      sync.Mutex
 	skew    time.Duration
@@ -190,11 +192,18 @@ func (l live) DurableApplied(g cluster.GroupID) uint64 { return l.s.mails[g].Dur
 
 func (s *Stack) openBodies(fs vfs.FS) {
 	var err error
-	s.Bodies, err = body.Open(fs, "bodies", body.Options{
+	s.journal, err = journal.Open(fs, "journal", journal.Options{
+		Fatal: func(err error) { s.t.Errorf("journal: %v", err) },
+		// Small files save memory, and no log entry follows a body to start the sync.
+		SegmentSize: 128 << 10, Linger: time.Nanosecond,
+	})
+	s.must(err)
+	s.Bodies, err = body.Open(fs, "bodies", s.journal, body.Options{
 		Fatal: func(err error) { s.t.Errorf("bodies: %v", err) },
 		Live:  live{s},
 	})
 	s.must(err)
+	s.must(s.journal.Settle())
 }
 
 func (s *Stack) openGroups() {
@@ -223,6 +232,7 @@ func (s *Stack) close() {
 	}
 	s.closed(s.dir.Close())
 	s.closed(s.Bodies.Close())
+	s.closed(s.journal.Close())
 	s.closed(s.State.Close())
 	s.Ring.Close()
 	if n := s.Lookup.Stats().FailedCloses; n > 0 {

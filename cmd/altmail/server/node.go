@@ -142,7 +142,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	erase := time.Duration(cfg.Store.EraseWithin)
 	if err = n.openBodies(body.Options{
 		Fatal: die, Live: n.states, Peers: n.port, Members: n.others, Logger: log,
-		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8), Journal: n.journal, LogInJournal: true,
+		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8),
 		Healed: n.damage.HandleHeal, VerifyState: n.verifyState,
 	}); err != nil {
 		return nil, err
@@ -314,7 +314,7 @@ func (n *Node) openBodies(o body.Options) error {
 		return u, err
 	}
 	return n.space.Retry(func() (err error) {
-		n.bodies, err = body.Open(vfs.Default, n.cfg.BodyDir(), o)
+		n.bodies, err = body.Open(vfs.Default, n.cfg.BodyDir(), n.journal, o)
 		return err
 	})
 }

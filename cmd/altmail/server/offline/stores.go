@@ -75,8 +75,8 @@ func openStores(cfg *config.Config, ring *keyring.Ring, groups []cluster.GroupID
 		return o, err
 	}
 	o.opened = append(o.opened, o.journal.Close)
-	if o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), body.Options{
-		Fatal: die, Journal: o.journal, Live: o.states, Members: func(cluster.GroupID) []cluster.NodeID { return nil },
+	if o.bodies, err = body.Open(vfs.Default, cfg.BodyDir(), o.journal, body.Options{
+		Fatal: die, Live: o.states, Members: func(cluster.GroupID) []cluster.NodeID { return nil },
 	}); err != nil {
 		return o, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/mailstore/body"
 )
 
@@ -26,7 +27,12 @@ func TestCheckBody(t *testing.T) {
 		here, late := sha256.Sum256([]byte("here")), sha256.Sum256([]byte("late"))
 		lost, deleted := cluster.BodyID{1}, cluster.BodyID{2}
 		live := refers{here: true, late: true, lost: true}
-		s, err := body.Open(vfs.NewMem(), "bodies", body.Options{Live: live, Fatal: func(err error) { t.Error(err) }})
+		j, err := journal.Open(vfs.NewMem(), "journal", journal.Options{Fatal: func(err error) { t.Error(err) }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer j.Close()
+		s, err := body.Open(vfs.NewMem(), "bodies", j, body.Options{Live: live, Fatal: func(err error) { t.Error(err) }})
 		if err != nil {
 			t.Fatal(err)
 		}
