@@ -6,13 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 // found is a record that Open has read.
@@ -55,7 +56,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 }
 
 func (j *Journal) open() error {
-	if err := j.makeDir(j.dir); err != nil {
+	if err := disk.MakeDir(j.fs, j.dir); err != nil {
 		return err
 	}
 	if err := j.list(); err != nil {
@@ -77,27 +78,6 @@ func (j *Journal) open() error {
 	// unchanged until all its records are flushed.
 	j.next, j.durable = end, end
 	return j.advance(end, true)
-}
-
-func (j *Journal) makeDir(dir string) error {
-	parent := j.fs.PathDir(dir)
-	if _, err := j.fs.Stat(dir); errors.Is(err, os.ErrNotExist) {
-		if parent != dir {
-			if err := j.makeDir(parent); err != nil {
-				return err
-			}
-		}
-		if err := j.fs.MkdirAll(dir, 0o700); err != nil {
-			return err
-		}
-	} else if err != nil {
-		return err
-	}
-	d, err := j.fs.OpenDir(parent)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // list opens the files: those with a header into segs, by the order of their
@@ -328,7 +308,7 @@ func (j *Journal) trim(keep int) error {
 		if err := j.releaseFile(s); err != nil {
 			return errors.Join(j.fail(err), s.file.Close())
 		}
-		if err := errors.Join(s.file.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, s.name)), j.syncDir()); err != nil {
+		if err := errors.Join(s.file.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, s.name)), disk.SyncDir(j.fs, j.dir)); err != nil {
 			return fmt.Errorf("journal: removing a file: %w", err)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 // segment is one file of the journal. Segments are reused because overwriting changes
@@ -51,15 +53,7 @@ func (j *Journal) newSegment(serial uint32) (s *segment, err error) {
 	if err := f.Sync(); err != nil {
 		return nil, err
 	}
-	return s, j.syncDir()
-}
-
-func (j *Journal) syncDir() error {
-	d, err := j.fs.OpenDir(j.dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return s, disk.SyncDir(j.fs, j.dir)
 }
 
 // run is the only writer. It writes and syncs one batch while the next accumulates.

@@ -7,7 +7,10 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 // condemnedName is the file that marks a log found damaged at run time. The next start
@@ -17,7 +20,7 @@ const condemnedName = "damaged"
 func (s *Store) condemn() error {
 	f, err := os.OpenFile(filepath.Join(s.o.Dir, condemnedName), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		err = errors.Join(f.Close(), syncDir(s.o.Dir))
+		err = errors.Join(f.Close(), disk.SyncDir(vfs.Default, s.o.Dir))
 	}
 	if err != nil {
 		return fmt.Errorf("could not mark the Raft log as damaged: %w", err)

@@ -10,12 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 	berrors "go.etcd.io/bbolt/errors"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
@@ -140,7 +142,7 @@ func Open(o Options) (*Store, error) {
 		},
 	}
 	s.redo.room.L = &s.mu
-	if err := o.Space.Retry(func() error { return makeDir(o.Dir) }); err != nil {
+	if err := o.Space.Retry(func() error { return disk.MakeDir(vfs.Default, o.Dir) }); err != nil {
 		return nil, err
 	}
 	if err := condemned(o.Dir); err != nil {
@@ -228,7 +230,7 @@ func (s *Store) load(fresh bool) error {
 		if err := s.writeStamp(); err != nil {
 			return err
 		}
-		if err := syncDir(s.o.Dir); err != nil {
+		if err := disk.SyncDir(vfs.Default, s.o.Dir); err != nil {
 			return err
 		}
 	}

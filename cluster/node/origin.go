@@ -7,6 +7,7 @@ import (
 	"strconv"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 // OriginFile, in the data directory, contains its own identity in the file
@@ -32,22 +33,12 @@ func isCopy(dir string) (bool, error) {
 // stampOrigin replaces the origin file by a new one.
 func stampOrigin(dir string) error {
 	path := filepath.Join(dir, OriginFile)
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
+	// The file must exist to have an identity. disk.Private then writes it in place.
+	temp := path + ".new"
+	if err := os.WriteFile(temp, nil, 0o600); err != nil {
 		return err
 	}
-	_, err = f.WriteString(strconv.FormatUint(fileIdentity(f.Name()), 10))
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return disk.ReplaceFile(disk.Private, path, temp, strconv.AppendUint(nil, fileIdentity(temp), 10))
 }
 
 // checkOrigin marks all groups as copied if the data directory is a copy.

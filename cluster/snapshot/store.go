@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/logstore"
 )
 
@@ -56,12 +57,8 @@ type pin struct{ index uint64 }
 // Open reads the markers of a group.
 func Open(o Options) (*Store, error) {
 	s := &Store{o: o, pins: make(map[*pin]struct{})}
-	if err := o.FS.MkdirAll(o.Dir, 0o700); err != nil {
+	if err := disk.MakeDir(o.FS, o.Dir); err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)
-	}
-	// A marker is durable only if the directory it is in is.
-	if err := syncDir(o.FS, o.FS.PathDir(o.Dir)); err != nil {
-		return nil, err
 	}
 	names, err := o.FS.List(o.Dir)
 	if err != nil {
@@ -136,42 +133,14 @@ func (s *Store) read(name string) (m Marker, err error) {
 	return m, nil
 }
 
-// write makes a marker durable under a name: new file, synced, renamed, and the
-// directory synced.
-func (s *Store) write(name string, m Marker) (err error) {
+// write makes a marker durable under a name.
+func (s *Store) write(name string, m Marker) error {
 	b, err := m.encode(s.o.Sealer)
 	if err != nil {
 		return err
 	}
-	fs, path := s.o.FS, s.o.FS.PathJoin(s.o.Dir, name)
-	f, err := fs.Create(path+tempSuffix, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("snapshot: %s: %w", name, err)
-	}
-	if err := fs.Rename(path+tempSuffix, path); err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	return s.syncDir()
-}
-
-func (s *Store) syncDir() error { return syncDir(s.o.FS, s.o.Dir) }
-
-func syncDir(fs vfs.FS, dir string) error {
-	d, err := fs.OpenDir(dir)
-	if err != nil {
-		return fmt.Errorf("snapshot: %w", err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("snapshot: sync of the directory: %w", err)
-	}
-	return nil
+	path := s.o.FS.PathJoin(s.o.Dir, name)
+	return disk.ReplaceFile(s.o.FS, path, path+tempSuffix, b)
 }
 
 // Put makes m the newest marker. One below the newest is ErrOlder.
@@ -226,7 +195,7 @@ func (s *Store) drop(names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return s.syncDir()
+	return disk.SyncDir(s.o.FS, s.o.Dir)
 }
 
 // Newest returns the newest marker that the durable state covers.
@@ -338,7 +307,7 @@ func (s *Store) CommitInstall() error {
 	if err := s.o.FS.Rename(from, to); err != nil {
 		return fmt.Errorf("snapshot: %w", err)
 	}
-	if err := s.syncDir(); err != nil {
+	if err := disk.SyncDir(s.o.FS, s.o.Dir); err != nil {
 		return err
 	}
 	s.staged = nil
@@ -357,7 +326,7 @@ func (s *Store) AbortInstall() error {
 		return fmt.Errorf("snapshot: %w", err)
 	}
 	s.staged = nil
-	return s.syncDir()
+	return disk.SyncDir(s.o.FS, s.o.Dir)
 }
 
 // List returns the marker raft is to use: the newest that the durable state

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
@@ -220,7 +221,7 @@ func (g *group) commit(batch []*request) (later func(), err error) {
 	}
 	g.s.stats.syncs.Add(1)
 	if fresh {
-		if err := g.s.syncDir(g.dir); err != nil {
+		if err := g.s.failIfSync(disk.SyncDir(g.s.fs, g.dir)); err != nil {
 			return nil, err
 		}
 	}

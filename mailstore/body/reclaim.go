@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 const (
@@ -361,7 +362,7 @@ func (g *group) rewrite(ctx context.Context, seg *segment, pace *pacer) (int64, 
 			return 0, g.s.fail(fmt.Errorf("unlinking a segment: %w", err))
 		}
 	}
-	if err := g.s.syncDir(g.dir); err != nil {
+	if err := g.s.failIfSync(disk.SyncDir(g.s.fs, g.dir)); err != nil {
 		return 0, err
 	}
 	g.s.space.expire()

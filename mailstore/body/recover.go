@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 // badSuffix marks a segment that could not be read at all. It is kept for
@@ -28,7 +29,7 @@ const badSuffix = ".bad"
 // openGroup makes or opens a group's folder and starts its writer.
 func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	g := newGroup(s, id)
-	if err := s.mkdirDurable(g.dir); err != nil {
+	if err := s.failIfSync(disk.MakeDir(s.fs, g.dir)); err != nil {
 		return nil, fmt.Errorf("making its folder: %w", err)
 	}
 	found, err := g.redo()

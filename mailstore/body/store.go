@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"log/slog"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,6 +19,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 )
@@ -173,7 +173,7 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 }
 
 func (s *Store) openGroups() error {
-	if err := s.mkdirDurable(s.dir); err != nil {
+	if err := s.failIfSync(disk.MakeDir(s.fs, s.dir)); err != nil {
 		return fmt.Errorf("body: making the folder: %w", err)
 	}
 	names, err := s.fs.List(s.dir)
@@ -377,55 +377,23 @@ func (g *group) has(id cluster.BodyID) bool {
 	return ok
 }
 
-// mkdirDurable makes a folder and makes its name, and those of parents it had
-// to make, survive a power loss.
-func (s *Store) mkdirDurable(dir string) error {
-	parent := s.fs.PathDir(dir)
-	if _, err := s.fs.Stat(dir); err == nil {
-		return s.syncDir(parent) // its creator may have crashed before this sync
-	} else if !errors.Is(err, os.ErrNotExist) {
-		return err
+// failIfSync makes a failed sync of package disk fatal. It returns any other error as
+// it is.
+func (s *Store) failIfSync(err error) error {
+	if errors.Is(err, disk.ErrSync) {
+		return s.fail(err)
 	}
-	if parent != dir {
-		if err := s.mkdirDurable(parent); err != nil {
-			return err
-		}
-	}
-	if err := s.fs.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	return s.syncDir(parent)
-}
-
-// syncDir makes the names in dir durable; a failure is fatal.
-func (s *Store) syncDir(dir string) error {
-	d, err := s.fs.OpenDir(dir)
-	if err == nil {
-		err = errors.Join(d.Sync(), d.Close())
-	}
-	if err != nil {
-		return s.fail(fmt.Errorf("syncing a folder: %w", err))
-	}
-	return nil
+	return err
 }
 
 // replaceFile writes a small file durably under its name, whole or not at all.
 func (s *Store) replaceFile(dir, name string, data []byte) error {
-	path, temp := s.fs.PathJoin(dir, name), s.fs.PathJoin(dir, name+tempSuffix)
-	f, err := s.fs.Create(temp, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return s.smallWriteError(err)
+	path := s.fs.PathJoin(dir, name)
+	err := disk.ReplaceFile(s.fs, path, path+tempSuffix, data)
+	if err == nil || errors.Is(err, disk.ErrSync) {
+		return s.failIfSync(err)
 	}
-	if _, err := f.Write(data); err != nil {
-		return s.smallWriteError(errors.Join(err, f.Close()))
-	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		return s.fail(fmt.Errorf("syncing %s: %w", name, err))
-	}
-	if err := s.fs.Rename(temp, path); err != nil {
-		return s.smallWriteError(err)
-	}
-	return s.syncDir(dir)
+	return s.smallWriteError(err)
 }
 
 // smallWriteError: a full disk leaves the old file in place and can be tried

@@ -16,6 +16,7 @@ import (
 	"filippo.io/age"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 )
@@ -157,21 +158,7 @@ func (r *Receipt) Write(dir string) error {
 		return fmt.Errorf("escrow: %w", err)
 	}
 	path := filepath.Join(dir, ReceiptFile)
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("escrow: %w", err)
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(path+".new", path)
-	}
-	if err == nil {
-		err = syncDir(dir)
-	}
-	if err != nil {
+	if err := disk.ReplaceFile(disk.Private, path, path+".new", append(b, '\n')); err != nil {
 		return fmt.Errorf("escrow: %w", err)
 	}
 	return nil
@@ -184,20 +171,12 @@ func RemoveReceipt(dir string) error {
 		return nil
 	}
 	if err == nil {
-		err = syncDir(dir)
+		err = disk.SyncDir(disk.Private, dir)
 	}
 	if err != nil {
 		return fmt.Errorf("escrow: %w", err)
 	}
 	return nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 // Refresh keeps the addresses of the other members current: the receipt must find

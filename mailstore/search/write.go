@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 // category is what the writes of the index are counted as.
@@ -71,20 +73,10 @@ func (a *account) put(num uint64, fill func(vfs.File) error) (err error) {
 		a.x.stats.segments.Add(1)
 		a.x.stats.bytes.Add(info.Size())
 	}
-	return syncDirs(fs, a.dir, a.x.dir)
-}
-
-func syncDirs(fs vfs.FS, dirs ...string) error {
-	for _, dir := range dirs {
-		d, err := fs.OpenDir(dir)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(d.Sync(), d.Close()); err != nil {
-			return err
-		}
+	if err := disk.SyncDir(fs, a.dir); err != nil {
+		return err
 	}
-	return nil
+	return disk.SyncDir(fs, a.x.dir)
 }
 
 // fan is how many segments of about one size are merged.

@@ -1,29 +1,15 @@
 package datadir
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
-// WriteFile writes a file atomically.
+// WriteFile replaces a file atomically and durably, with mode 0600.
 func WriteFile(path string, b []byte) error {
-	temp := path + ".tmp"
-	f, err := os.OpenFile(temp, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(temp, path); err != nil {
-		return err
-	}
-	return Sync(filepath.Dir(path))
+	return disk.ReplaceFile(disk.Private, path, path+".tmp", b)
 }
 
 // Remove removes a file durably.
@@ -36,9 +22,5 @@ func Remove(path string) error {
 
 // Sync makes the entries of a directory durable.
 func Sync(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return disk.SyncDir(disk.Private, path)
 }

@@ -1,7 +1,6 @@
 package repo
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 // Dir is a repository in a directory. A file is written under another name,
@@ -108,43 +109,11 @@ func (d *Dir) Write(ctx context.Context, name string, parts ...[]byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	folder, base, ok := strings.Cut(name, "/")
-	if !ok {
-		folder, base = "", name
-	}
-	temp := d.join(tempFolder + "/" + base)
-	f, err := d.fs.Create(temp, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return fmt.Errorf("repo: write: %w", err)
-	}
-	for _, p := range parts {
-		// A vfs.File may change the slice, and the caller compares it with the file.
-		if _, err = f.Write(bytes.Clone(p)); err != nil {
-			break
-		}
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = d.fs.Rename(temp, d.join(name))
-	}
-	if err == nil {
-		err = d.syncDir(d.join(folder))
-	}
-	if err != nil {
+	if err := disk.ReplaceFile(d.fs, d.join(name), d.join(tempFolder+"/"+d.fs.PathBase(name)), parts...); err != nil {
 		// The next Lock removes the temporary file.
 		return fmt.Errorf("repo: write %s: %w", name, err)
 	}
 	return nil
-}
-
-func (d *Dir) syncDir(path string) error {
-	f, err := d.fs.OpenDir(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 // Remove implements Storage.
@@ -163,7 +132,7 @@ func (d *Dir) Remove(ctx context.Context, name string) error {
 	if !ok {
 		folder = ""
 	}
-	if err := d.syncDir(d.join(folder)); err != nil {
+	if err := disk.SyncDir(d.fs, d.join(folder)); err != nil {
 		return fmt.Errorf("repo: remove: %w", err)
 	}
 	return nil
@@ -192,7 +161,7 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 			return nil, fmt.Errorf("repo: %w", err)
 		}
 	}
-	if err := d.syncDir(d.path); err != nil {
+	if err := disk.SyncDir(d.fs, d.path); err != nil {
 		return nil, fmt.Errorf("repo: %w", err)
 	}
 	left, err := d.fs.List(d.join(tempFolder))

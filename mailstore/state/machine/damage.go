@@ -9,6 +9,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"altmail.se/altmail/cluster/disk"
 )
 
 var errDamaged = errors.New("the state database is damaged")
@@ -87,15 +89,7 @@ func (fs orderedMarkers) barrier(name string) error {
 	if !strings.HasPrefix(fs.PathBase(name), "marker.") {
 		return nil
 	}
-	return syncDir(fs, fs.PathDir(name))
-}
-
-func syncDir(fs vfs.FS, dir string) error {
-	d, err := fs.OpenDir(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return disk.SyncDir(fs, fs.PathDir(name))
 }
 
 // Create implements vfs.FS.

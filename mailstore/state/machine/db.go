@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 // pebbleFormat is pinned: a newer Pebble must not make a data directory that
@@ -240,7 +241,7 @@ func (db *DB) renewOptions() error {
 			return fmt.Errorf("state: renew options: %w", err)
 		}
 	}
-	if err := syncDir(db.fs, db.dir); err != nil {
+	if err := disk.SyncDir(db.fs, db.dir); err != nil {
 		return fmt.Errorf("state: renew options: %w", err)
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 )
 
 // doubtFile is an empty file. It marks a database that may have lost rows and has not
@@ -32,7 +33,7 @@ func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 	}
 	f, err := fs.Create(fs.PathJoin(dir, doubtFile), vfs.WriteCategoryUnspecified)
 	if err == nil {
-		err = errors.Join(f.Close(), syncDir(fs, dir))
+		err = errors.Join(f.Close(), disk.SyncDir(fs, dir))
 	}
 	if err != nil {
 		return false, fmt.Errorf("state: mark the database as unverified: %w", err)

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/mailstore/state/statetest"
 )
@@ -62,7 +63,7 @@ func killedState(t *testing.T) (clone func() *vfs.MemFS, names []string) {
 	_, _, err = r.m.Sync()
 	statetest.NoError(t, err)
 	r.db.p.TestOnlyWaitForCleaning()
-	statetest.NoError(t, syncDir(mem, "state"))
+	statetest.NoError(t, disk.SyncDir(mem, "state"))
 	all := vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))}
 	killed := mem.CrashClone(all)
 	names, err = killed.List("state")
