@@ -14,7 +14,7 @@ import (
 
 	"connectrpc.com/connect"
 
-	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/migrate"
@@ -65,7 +65,7 @@ func (c *accountExportCmd) Run(e *env) error {
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(tmp))
 	}
-	if err := datadir.Sync(filepath.Dir(c.To)); err != nil {
+	if err := disk.SyncDir(disk.Private, filepath.Dir(c.To)); err != nil {
 		return err
 	}
 	if _, err := fmt.Fprintf(e.stdout, "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes); err != nil {

@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cluster/disk"
 )
 
 // syncTree makes all that was written below a folder durable.
@@ -15,6 +15,6 @@ func syncTree(dir string) error {
 		if err != nil {
 			return err
 		}
-		return datadir.Sync(path)
+		return disk.SyncDir(disk.Private, path)
 	})
 }

@@ -17,10 +17,5 @@ func Remove(path string) error {
 	if err := os.Remove(path); err != nil {
 		return err
 	}
-	return Sync(filepath.Dir(path))
-}
-
-// Sync makes the entries of a directory durable.
-func Sync(path string) error {
-	return disk.SyncDir(disk.Private, path)
+	return disk.SyncDir(disk.Private, filepath.Dir(path))
 }

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/members"
@@ -104,13 +104,13 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {
 		return sum, err
 	}
-	if err := datadir.Sync(r.Config.DataDir); err != nil {
+	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
 		return sum, err
 	}
 	if err := o.found(r.Config, r.Ring, r.Plan); err != nil {
 		return sum, err
 	}
-	if err := datadir.Sync(r.Config.DataDir); err != nil {
+	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
 		return sum, err
 	}
 	err = o.close()

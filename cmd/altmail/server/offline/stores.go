@@ -13,12 +13,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
@@ -105,7 +105,7 @@ func (o *stores) found(cfg *config.Config, ring *keyring.Ring, next *member.Refo
 			return err
 		}
 	}
-	return datadir.Sync(cfg.GroupsDir())
+	return disk.SyncDir(disk.Private, cfg.GroupsDir())
 }
 
 // Check checks the stores of a stopped node. With read, it also reads every body.

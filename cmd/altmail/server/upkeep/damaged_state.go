@@ -7,9 +7,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/datadir"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
@@ -28,7 +28,7 @@ func suspectFile(cfg *config.Config) string { return cfg.StateDir() + ".suspect"
 func MarkDamage(cfg *config.Config, die func(error)) func(error) {
 	return func(err error) {
 		if machine.IsDamage(err) {
-			err = errors.Join(err, os.WriteFile(suspectFile(cfg), nil, 0o600), datadir.Sync(cfg.DataDir))
+			err = errors.Join(err, os.WriteFile(suspectFile(cfg), nil, 0o600), disk.SyncDir(disk.Private, cfg.DataDir))
 		}
 		die(err)
 	}
@@ -80,7 +80,7 @@ func OpenState(fs vfs.FS, cfg *config.Config, ring *keyring.Ring, id member.Iden
 	if err := os.Remove(suspectFile(cfg)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, err
 	}
-	if err := datadir.Sync(cfg.DataDir); err != nil {
+	if err := disk.SyncDir(disk.Private, cfg.DataDir); err != nil {
 		return nil, err
 	}
 	return open()
