@@ -426,8 +426,11 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 	}
 }
 
+// joinsPerMinute is both the rate and the burst of join calls.
+const joinsPerMinute = 30
+
 func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
-	if !m.joins.allow(m.now()) {
+	if !m.joins.AllowN(m.now(), 1) {
 		return nil, nil, errors.New("member: too many join calls, try again in a minute")
 	}
 	node, err := cluster.ParseNodeID(req.Node)

@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 )
@@ -195,7 +197,7 @@ type Manager struct {
 	ca      *authority              // cached
 	present map[cluster.NodeID]bool // in the member store at the last step
 	held    map[cluster.GroupID]time.Time
-	joins   limiter
+	joins   *rate.Limiter // of join calls, to prevent token guessing
 	removed bool
 	moves   map[cluster.NodeID]relocation
 
@@ -220,6 +222,7 @@ func New(c Config) *Manager {
 		Config: c, kick: make(chan struct{}, 1), stop: func() {}, now: c.Now, process: rand.Text(),
 		present: map[cluster.NodeID]bool{}, held: map[cluster.GroupID]time.Time{},
 		met: map[cluster.NodeID]uint64{}, moves: map[cluster.NodeID]relocation{},
+		joins: rate.NewLimiter(rate.Every(time.Minute/joinsPerMinute), joinsPerMinute),
 	}
 	if m.now == nil {
 		m.now = time.Now

@@ -8,6 +8,7 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/time/rate"
 )
 
 const (
@@ -46,7 +47,7 @@ func (h *holed) ReadAt(p []byte, off int64) (n int, err error) {
 // lookAgain rereads a segment that had holes when it was scanned and saves the bodies
 // found in them. lost is set if a hole is still unreadable and may hold a missing
 // body.
-func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *pacer) (lost bool, err error) {
+func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *rate.Limiter) (lost bool, err error) {
 	g.mu.Lock()
 	holes := seg.holes
 	g.mu.Unlock()

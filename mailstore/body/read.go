@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 )
@@ -138,7 +140,7 @@ func (s *Store) Verify(ctx context.Context, group cluster.GroupID, id cluster.Bo
 
 // verify reads one record and checks header and hash. With pace it goes no
 // faster than that allows.
-func (g *group) verify(ctx context.Context, seg *segment, e indexEntry, pace *pacer) error {
+func (g *group) verify(ctx context.Context, seg *segment, e indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -149,7 +151,7 @@ func (g *group) verify(ctx context.Context, seg *segment, e indexEntry, pace *pa
 	off, left := int64(e.off), recHeaderLen+int64(e.size)
 	for first := true; left > 0; first = false {
 		b := buf[:min(left, int64(len(buf)))]
-		if err := pace.wait(ctx, len(b)); err != nil {
+		if err := waitBytes(ctx, pace, len(b)); err != nil {
 			return err
 		}
 		if n, err := f.ReadAt(b, off); n < len(b) {
@@ -252,30 +254,14 @@ func (s *Store) Pin(group cluster.GroupID, refs []cluster.BodyRef) (release func
 	}
 }
 
-// pacer limits the rate of a background job. A nil pacer sets no limit.
-type pacer struct {
-	rate int64 // bytes per second
-	next time.Time
-}
+// paceBurst is how many bytes a background job may read without a pause.
+const paceBurst = 256 << 10
 
-// wait takes n bytes from the budget and returns when they are due.
-func (p *pacer) wait(ctx context.Context, n int) error {
-	if p == nil {
-		return ctx.Err()
-	}
-	now := time.Now()
-	if p.next.Before(now) {
-		p.next = now
-	}
-	due := p.next
-	p.next = p.next.Add(time.Duration(int64(n) * int64(time.Second) / p.rate))
-	// Let short delays accumulate, because timers are coarse.
-	if d := due.Sub(now); d > 5*time.Millisecond {
-		t := time.NewTimer(d)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
+// waitBytes waits until pace allows n bytes. A nil pace sets no limit.
+func waitBytes(ctx context.Context, pace *rate.Limiter, n int) error {
+	for ; pace != nil && n > 0; n -= paceBurst {
+		if err := pace.WaitN(ctx, min(n, paceBurst)); err != nil {
+			return err
 		}
 	}
 	return ctx.Err()

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/disk"
 )
@@ -74,7 +76,7 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	}
 	g.reclaimMu.Lock()
 	defer g.reclaimMu.Unlock()
-	pace := &pacer{rate: s.opts.ReclaimRate}
+	pace := rate.NewLimiter(rate.Limit(s.opts.ReclaimRate), paceBurst)
 	// A full disk postpones writes, but freeing must continue.
 	full := g.retryIndexes()
 	if full != nil && !errors.Is(full, cluster.ErrNoRoom) {
@@ -167,7 +169,7 @@ func (g *group) retryIndexes() error {
 // sweep finds unreferenced bodies in sealed segments: those whose entry never arrived,
 // and those whose hint was lost in a crash. Segments that existed at startup are swept
 // immediately, newer ones after OrphanAfter.
-func (g *group) sweep(ctx context.Context, pace *pacer) error {
+func (g *group) sweep(ctx context.Context, pace *rate.Limiter) error {
 	if g.s.opts.Live.Applied(g.id) == 0 {
 		// This node lost its log and is rejoining the group (R25). The state has not
 		// arrived yet and will reference these bodies.
@@ -190,7 +192,7 @@ func (g *group) sweep(ctx context.Context, pace *pacer) error {
 		}
 		for i := range entries {
 			e := &entries[i]
-			if err := pace.wait(ctx, indexEntryLen); err != nil {
+			if err := waitBytes(ctx, pace, indexEntryLen); err != nil {
 				return err
 			}
 			g.mu.Lock()
@@ -325,7 +327,7 @@ func (g *group) lives(seg *segment) bool {
 // depends on the order: the copies and their file's name are durable before the table
 // points to them, and no table entry points into seg when it is unlinked. Open readers
 // can still read seg.
-func (g *group) rewrite(ctx context.Context, seg *segment, pace *pacer) (int64, error) {
+func (g *group) rewrite(ctx context.Context, seg *segment, pace *rate.Limiter) (int64, error) {
 	entries, err := g.list(seg)
 	if err != nil {
 		return 0, fmt.Errorf("body: rewriting a segment: %w", err)
@@ -372,7 +374,7 @@ func (g *group) rewrite(ctx context.Context, seg *segment, pace *pacer) (int64, 
 }
 
 // move copies the live records among entries, with one sync.
-func (g *group) move(ctx context.Context, seg *segment, entries []indexEntry, pace *pacer) error {
+func (g *group) move(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -387,7 +389,7 @@ func (g *group) move(ctx context.Context, seg *segment, entries []indexEntry, pa
 		if !ok || p != at {
 			continue
 		}
-		if err := pace.wait(ctx, recHeaderLen+int(e.size)); err != nil {
+		if err := waitBytes(ctx, pace, recHeaderLen+int(e.size)); err != nil {
 			return errors.Join(err, g.awaitAll(reqs))
 		}
 		data, ok := readRecord(f, seg, e)
@@ -421,7 +423,7 @@ var errLastCopy = errors.New("no other node has supplied a copy of a damaged bod
 // arrived from a member, so that a transient disk error does not lose them. While one
 // is unreadable the segment is kept, but not past the erasure deadline of its dead
 // bodies.
-func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, pace *pacer) error {
+func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -454,7 +456,7 @@ func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, 
 
 // save stores the body of a record again if it is wanted and not here. ok is false
 // if it cannot be read.
-func (g *group) save(ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *pacer) (ok bool, err error) {
+func (g *group) save(ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *rate.Limiter) (ok bool, err error) {
 	g.mu.Lock()
 	_, here := g.locate(e.id)
 	wanted := g.pins[e.id] > 0
@@ -469,7 +471,7 @@ func (g *group) save(ctx context.Context, f io.ReaderAt, seg *segment, e indexEn
 			return true, nil
 		}
 	}
-	if err := pace.wait(ctx, recHeaderLen+int(e.size)); err != nil {
+	if err := waitBytes(ctx, pace, recHeaderLen+int(e.size)); err != nil {
 		return false, err
 	}
 	data, ok := readRecord(f, seg, e)

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 )
@@ -114,7 +116,7 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 		}
 	}
 	g.mu.Unlock()
-	pace := &pacer{rate: s.opts.ScrubRate}
+	pace := rate.NewLimiter(rate.Limit(s.opts.ScrubRate), paceBurst)
 	for _, seg := range todo {
 		err := g.scrub(ctx, seg, pace, &done)
 		if done.Damaged > 0 {
@@ -130,7 +132,7 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 	return done, nil
 }
 
-func (g *group) scrub(ctx context.Context, seg *segment, pace *pacer, done *Scrubbed) error {
+func (g *group) scrub(ctx context.Context, seg *segment, pace *rate.Limiter, done *Scrubbed) error {
 	entries, err := g.list(seg)
 	if errors.Is(err, errSegmentGone) {
 		return nil
