@@ -1,7 +1,6 @@
 package passwd
 
 import (
-	"container/list"
 	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
@@ -10,6 +9,8 @@ import (
 	"fmt"
 	"sync"
 	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 )
 
 // Cache remembers recently verified passwords, so that a repeated PLAIN login costs
@@ -19,18 +20,15 @@ import (
 type Cache struct {
 	key [32]byte
 	pad [32]byte
-	max int
 	ttl time.Duration
 
 	mu    sync.Mutex
-	byKey map[[32]byte]*list.Element
-	order *list.List // of cached, last used first
+	byKey *simplelru.LRU[[32]byte, cached]
 	hits  uint64
 	miss  uint64
 }
 
 type cached struct {
-	key    [32]byte
 	client [32]byte // the ClientKey, masked by a pad derived from the password
 	until  time.Time
 }
@@ -38,10 +36,11 @@ type cached struct {
 // NewCache makes a cache of at most size passwords, each trusted for ttl after
 // it was last proved against its verifier.
 func NewCache(size int, ttl time.Duration) (*Cache, error) {
-	if size < 1 {
-		return nil, fmt.Errorf("invalid password cache size %d", size)
+	byKey, err := simplelru.NewLRU[[32]byte, cached](size, nil)
+	if err != nil {
+		return nil, fmt.Errorf("invalid password cache size %d: %w", size, err)
 	}
-	c := &Cache{max: size, ttl: ttl, byKey: make(map[[32]byte]*list.Element), order: list.New()}
+	c := &Cache{ttl: ttl, byKey: byKey}
 	for _, key := range []*[32]byte{&c.key, &c.pad} {
 		if _, err := rand.Read(key[:]); err != nil {
 			return nil, fmt.Errorf("passwd: random cache key: %w", err)
@@ -90,15 +89,11 @@ func (c *Cache) find(account, version uint64, pw []byte) (client [32]byte, ok bo
 	key := c.entry(account, version, pw)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := c.byKey[key]
-	if e != nil && time.Now().Before(e.Value.(*cached).until) {
-		c.order.MoveToFront(e)
+	if e, ok := c.byKey.Get(key); ok && time.Now().Before(e.until) {
 		c.hits++
-		return e.Value.(*cached).client, true
+		return e.client, true
 	}
-	if e != nil {
-		c.remove(e)
-	}
+	c.byKey.Remove(key)
 	c.miss++
 	return client, false
 }
@@ -117,20 +112,7 @@ func (c *Cache) Add(account, version uint64, pw []byte, client *[32]byte) {
 	until := time.Now().Add(c.ttl)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e := c.byKey[key]; e != nil {
-		e.Value.(*cached).until, e.Value.(*cached).client = until, sealed
-		c.order.MoveToFront(e)
-		return
-	}
-	for c.order.Len() >= c.max {
-		c.remove(c.order.Back())
-	}
-	c.byKey[key] = c.order.PushFront(&cached{key, sealed, until})
-}
-
-func (c *Cache) remove(e *list.Element) {
-	delete(c.byKey, e.Value.(*cached).key)
-	c.order.Remove(e)
+	c.byKey.Add(key, cached{sealed, until})
 }
 
 // CacheStats counts what a Cache did.
@@ -143,5 +125,5 @@ type CacheStats struct {
 func (c *Cache) Stats() CacheStats {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return CacheStats{c.hits, c.miss, c.order.Len()}
+	return CacheStats{c.hits, c.miss, c.byKey.Len()}
 }

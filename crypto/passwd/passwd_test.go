@@ -221,8 +221,8 @@ func TestCache(t *testing.T) {
 		if got, ok := c.ClientKey(4, 1, []byte("other")); ok || got != [32]byte{} {
 			t.Errorf("with another password %x, %t", got, ok)
 		}
-		for e := c.order.Front(); e != nil; e = e.Next() {
-			if e.Value.(*cached).client == client {
+		for _, e := range c.byKey.Values() {
+			if e.client == client {
 				t.Error("it is kept in clear")
 			}
 		}

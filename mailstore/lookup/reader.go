@@ -2,13 +2,14 @@ package lookup
 
 import (
 	"bytes"
-	"container/list"
 	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
@@ -64,16 +65,15 @@ type Reader struct {
 	zones sync.Map // minutes east (int32) → *time.Location
 	// generation is raised to invalidate the accounts' cached plaintext.
 	generation atomic.Uint64
-	uids       uidCache
+	uids       *uidCache
 	logins     remembered[*Login]
 	shortNames remembered[string]
 	routes     remembered[Target]
 	local      remembered[bool]            // by domain
 	orgs       remembered[map[string]bool] // one value, for HasOrganization
 
-	mu    sync.Mutex
-	open  map[mailstore.AccountID]*list.Element
-	order *list.List // of *Account, most recently used first
+	mu   sync.Mutex
+	open *simplelru.LRU[mailstore.AccountID, *Account]
 
 	stats struct{ syncs, failedSyncs, hits, misses, failedCloses atomic.Uint64 }
 }
@@ -89,7 +89,16 @@ func New(cfg Config) *Reader {
 	if cfg.MaxAge <= 0 {
 		cfg.MaxAge = 5 * time.Second
 	}
-	return &Reader{cfg: cfg, open: map[mailstore.AccountID]*list.Element{}, order: list.New()}
+	return &Reader{cfg: cfg, uids: newUIDCache(), open: newLRU[mailstore.AccountID, *Account](cfg.Accounts, nil)}
+}
+
+// newLRU returns a list of at most size entries. It panics unless size is positive.
+func newLRU[K comparable, V any](size int, removed func(K, V)) *simplelru.LRU[K, V] {
+	l, err := simplelru.NewLRU(size, removed)
+	if err != nil {
+		panic(err)
+	}
+	return l
 }
 
 // Stats are counters since the start.
@@ -106,7 +115,7 @@ type Stats struct {
 // Stats returns the Reader's counters.
 func (d *Reader) Stats() Stats {
 	d.mu.Lock()
-	n := d.order.Len()
+	n := d.open.Len()
 	d.mu.Unlock()
 	return Stats{d.stats.syncs.Load(), d.stats.failedSyncs.Load(), d.stats.hits.Load(), d.stats.misses.Load(), n, d.stats.failedCloses.Load()}
 }
@@ -265,14 +274,11 @@ func (d *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, er
 func (d *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account, error) {
 	index, _ := d.cfg.Directory.Applied()
 	d.mu.Lock()
-	if e, ok := d.open[id]; ok {
+	if a, ok := d.open.Get(id); ok && a.checked == index {
 		// Nothing in the directory has changed since its row was looked at.
-		if a := e.Value.(*Account); a.checked == index {
-			d.order.MoveToFront(e)
-			d.mu.Unlock()
-			d.stats.hits.Add(1)
-			return a, nil
-		}
+		d.mu.Unlock()
+		d.stats.hits.Add(1)
+		return a, nil
 	}
 	d.mu.Unlock()
 	a, err := d.openLocal(id)
@@ -314,17 +320,12 @@ func (d *Reader) account(r *directory.Reader, row *directory.AccountRow) (*Accou
 		return nil, mailstore.ErrNoAccount // shredded
 	}
 	d.mu.Lock()
-	if e, ok := d.open[row.ID]; ok {
-		a := e.Value.(*Account)
-		if bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group {
-			d.order.MoveToFront(e)
-			d.mu.Unlock()
-			d.stats.hits.Add(1)
-			return a, nil
-		}
-		d.order.Remove(e)
-		delete(d.open, row.ID)
+	if a, ok := d.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group {
+		d.mu.Unlock()
+		d.stats.hits.Add(1)
+		return a, nil
 	}
+	d.open.Remove(row.ID)
 	d.mu.Unlock()
 	d.stats.misses.Add(1)
 	a, err := d.unwrap(r, row)
@@ -333,20 +334,11 @@ func (d *Reader) account(r *directory.Reader, row *directory.AccountRow) (*Accou
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if e, ok := d.open[row.ID]; ok {
+	if first, ok := d.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) {
 		// Another goroutine opened it meanwhile; sessions had better share.
-		if first := e.Value.(*Account); bytes.Equal(first.wrapped, a.wrapped) {
-			return first, nil
-		}
-		e.Value = a
-		d.order.MoveToFront(e)
-		return a, nil
+		return first, nil
 	}
-	d.open[row.ID] = d.order.PushFront(a)
-	for d.order.Len() > d.cfg.Accounts {
-		old := d.order.Remove(d.order.Back()).(*Account)
-		delete(d.open, old.id)
-	}
+	d.open.Add(row.ID, a)
 	return a, nil
 }
 
@@ -410,10 +402,7 @@ func (d *Reader) renewed(id mailstore.AccountID, e keyring.Epoch) (*keyring.Acco
 func (d *Reader) Forget(id mailstore.AccountID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if e, ok := d.open[id]; ok {
-		d.order.Remove(e)
-		delete(d.open, id)
-	}
+	d.open.Remove(id)
 }
 
 // Reset makes every account forget the names it has opened. It is to be called

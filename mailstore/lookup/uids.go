@@ -1,22 +1,22 @@
 package lookup
 
 import (
-	"container/list"
+	"math"
 	"slices"
 	"sync"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state"
 )
 
 // uidCache caches the UIDs of mailboxes as runs, for later SELECTs. An entry is valid
-// for one HIGHESTMODSEQ and is updated from the changes since. The zero value is ready
-// for use.
+// for one HIGHESTMODSEQ and is updated from the changes since.
 type uidCache struct {
-	mu    sync.Mutex
-	by    map[uidKey]*list.Element
-	order list.List // of *uidEntry, most recently used first
-	size  int
+	mu   sync.Mutex
+	by   *simplelru.LRU[uidKey, *uidEntry]
+	size int // bytes
 }
 
 type uidKey struct {
@@ -42,39 +42,30 @@ const (
 
 func (e *uidEntry) size() int { return 160 + 8*len(e.runs) }
 
+func newUIDCache() *uidCache {
+	c := new(uidCache)
+	c.by = newLRU(math.MaxInt, func(_ uidKey, e *uidEntry) { c.size -= e.size() })
+	return c
+}
+
 func (c *uidCache) get(k uidKey) *uidEntry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e, ok := c.by[k]
-	if !ok {
-		return nil
-	}
-	c.order.MoveToFront(e)
-	return e.Value.(*uidEntry)
+	e, _ := c.by.Get(k)
+	return e
 }
 
 func (c *uidCache) put(e *uidEntry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.by == nil {
-		c.by = map[uidKey]*list.Element{}
-	}
-	if old, ok := c.by[e.key]; ok {
-		c.drop(old)
-	}
+	c.by.Remove(e.key)
 	if e.size() > maxUIDsCache {
 		return
 	}
-	c.by[e.key] = c.order.PushFront(e)
+	c.by.Add(e.key, e)
 	for c.size += e.size(); c.size > maxUIDCache; {
-		c.drop(c.order.Back())
+		c.by.RemoveOldest()
 	}
-}
-
-func (c *uidCache) drop(el *list.Element) {
-	e := c.order.Remove(el).(*uidEntry)
-	delete(c.by, e.key)
-	c.size -= e.size()
 }
 
 // UIDs returns the UIDs of a mailbox, ascending, or mailstore.ErrNoMailbox.
@@ -110,7 +101,7 @@ func (v *View) runs(row *state.MailboxRow) (mailstore.UIDSet, error) {
 		key: uidKey{v.a.id, row.ID}, validity: row.UIDValidity, generation: v.a.d.generation.Load(),
 		modseq: row.HighestModSeq, next: row.UIDNext,
 	}
-	c := &v.a.d.uids
+	c := v.a.d.uids
 	old := c.get(e.key)
 	if old != nil && (old.validity != e.validity || old.generation != e.generation) {
 		old = nil
