@@ -144,7 +144,7 @@ func (l *Listener) begin(c net.Conn) bool {
 
 // read reads the header of one connection.
 func (l *Listener) read(c net.Conn) {
-	client, err := l.header(c)
+	client, ahead, err := l.header(c)
 	l.mu.Lock()
 	delete(l.reading, c)
 	l.mu.Unlock()
@@ -153,27 +153,38 @@ func (l *Listener) read(c net.Conn) {
 		l.drop(c)
 		return
 	}
+	proxied := &conn{c, c.RemoteAddr(), ahead}
 	if client != nil {
-		c = &conn{c, client}
+		proxied.client = client
 	}
-	l.give(accepted{conn: c})
+	l.give(accepted{conn: proxied})
 }
 
-func (l *Listener) header(c net.Conn) (*net.TCPAddr, error) {
+func (l *Listener) header(c net.Conn) (client *net.TCPAddr, ahead []byte, err error) {
 	if err := c.SetReadDeadline(time.Now().Add(l.cfg.Timeout)); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	client, err := readHeader(c)
-	if err != nil {
-		return nil, err
+	if client, ahead, err = readHeader(c); err != nil {
+		return nil, nil, err
 	}
-	return client, c.SetReadDeadline(time.Time{})
+	return client, ahead, c.SetReadDeadline(time.Time{})
 }
 
 // conn is a connection through a proxy.
 type conn struct {
 	net.Conn
-	client *net.TCPAddr
+	client net.Addr
+	ahead  []byte // read together with the header
+}
+
+// Read returns the bytes that follow the header.
+func (c *conn) Read(b []byte) (int, error) {
+	if len(c.ahead) == 0 {
+		return c.Conn.Read(b)
+	}
+	n := copy(b, c.ahead)
+	c.ahead = c.ahead[n:]
+	return n, nil
 }
 
 // RemoteAddr returns the client's address.

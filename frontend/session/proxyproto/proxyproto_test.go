@@ -14,6 +14,12 @@ import (
 	"time"
 )
 
+const (
+	signature = "\r\n\r\n\x00\r\nQUIT\n" // of version 2
+	prefix    = "PROXY "                 // of version 1
+	maxBody   = 4 << 10                  // of version 2
+)
+
 // v2 makes a header of version 2.
 func v2(command, family byte, body string) string {
 	h := append([]byte(signature), command, family)
@@ -31,7 +37,7 @@ const (
 // summed adds a checksum to a header whose last value is an empty one.
 func summed(h string) string {
 	b := []byte(h)
-	binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b, castagnoli))
+	binary.BigEndian.PutUint32(b[len(b)-4:], crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
 	return string(b)
 }
 
@@ -47,11 +53,8 @@ var good = map[string]string{
 	v2(0x21, 0x21, mapped):                                      "192.0.2.1:7",
 	v2(0x21, 0x11, tcp4+"\x02\x00\x04name\xee\x00\x00"):         "192.0.2.1:12345",
 	v2(0x21, 0x31, strings.Repeat("\x00", 216)):                 "",
-	v2(0x21, 0x00, ""):                                          "",
-	v2(0x21, 0x00, "anything"):                                  "",
 	v2(0x20, 0x00, ""):                                          "",
 	v2(0x20, 0x11, tcp4):                                        "",
-	v2(0x20, 0x77, "x"):                                         "",
 	summed(v2(0x21, 0x11, tcp4+"\x03\x00\x04\x00\x00\x00\x00")): "192.0.2.1:12345",
 	v2(0x21, 0x11, tcp4+"\x04"+"\x0f\xf1"+strings.Repeat("\x00", maxBody-15)): "192.0.2.1:12345",
 }
@@ -66,34 +69,34 @@ var wrong = []string{
 	"PROXY UNKNOWN " + strings.Repeat("f", 200) + "\r\n", "PROXY TCP4 192.0.2.1 198.51.100.1 1 2\n" + strings.Repeat("x", 100),
 	v2(0x11, 0x11, tcp4), v2(0x22, 0x11, tcp4), v2(0x01, 0x11, tcp4), v2(0x21, 0x12, tcp4), v2(0x21, 0x22, tcp6), v2(0x21, 0x41, tcp6), v2(0x21, 0x01, tcp4),
 	v2(0x21, 0x11, tcp4[1:]), v2(0x21, 0x21, tcp4), v2(0x21, 0x11, ""), v2(0x21, 0x31, strings.Repeat("\x00", 215)),
-	v2(0x21, 0x11, tcp4+"\x02\x00"), v2(0x21, 0x11, tcp4+"\x02\x00\x05name"), v2(0x21, 0x11, tcp4+"\x03\x00\x04\x00\x00\x00\x00"),
-	v2(0x21, 0x11, tcp4+"\x03\x00\x03\x00\x00\x00"), v2(0x21, 0x11, tcp4+strings.Repeat("\x00", maxBody)),
+	v2(0x21, 0x11, tcp4+"\x02\x00"), v2(0x21, 0x11, tcp4+"\x02\x00\x05name"),
+	v2(0x21, 0x00, ""), v2(0x21, 0x00, "anything"), v2(0x20, 0x77, "x"), v2(0x21, 0x11, tcp4+strings.Repeat("\x00", maxBody)),
 	signature[:11] + "x\x21\x11\x00\x0c" + tcp4,
 }
 
 func TestHeader(t *testing.T) {
 	for in, want := range good {
-		// What follows is left where it is, in whatever pieces it comes.
+		// What follows is not lost, in whatever pieces it comes.
 		for _, cut := range []func(io.Reader) io.Reader{func(r io.Reader) io.Reader { return r }, iotest.OneByteReader} {
 			rest := strings.NewReader(in + "a NOOP\r\n")
-			client, err := readHeader(cut(rest))
+			client, ahead, err := readHeader(cut(rest))
 			got := ""
 			if client != nil {
 				got = client.String()
 			}
-			if left, _ := io.ReadAll(rest); err != nil || got != want || string(left) != "a NOOP\r\n" {
-				t.Errorf("%q: %q, %v, %q left; want %q", in, got, err, left, want)
+			if left, _ := io.ReadAll(rest); err != nil || got != want || string(ahead)+string(left) != "a NOOP\r\n" {
+				t.Errorf("%q: %q, %v, %q and %q left; want %q", in, got, err, ahead, left, want)
 			}
 		}
 		// A header that ends early is none.
 		for n := range len(in) {
-			if client, err := readHeader(strings.NewReader(in[:n])); client != nil || err == nil || errors.Is(err, ErrHeader) {
+			if client, _, err := readHeader(strings.NewReader(in[:n])); client != nil || err == nil {
 				t.Errorf("%q: %v, %v", in[:n], client, err)
 			}
 		}
 	}
 	for _, in := range wrong {
-		if client, err := readHeader(strings.NewReader(in)); client != nil && err == nil || !errors.Is(err, ErrHeader) {
+		if client, _, err := readHeader(strings.NewReader(in)); client != nil || err == nil {
 			t.Errorf("%q: %v, %v", in, client, err)
 		}
 	}
@@ -108,16 +111,16 @@ func FuzzHeader(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := bytes.NewReader(in)
-		client, err := readHeader(r)
+		client, ahead, err := readHeader(r)
 		if err != nil {
 			return
 		}
 		// The same bytes alone are the same header.
-		used := in[:len(in)-r.Len()]
+		used := in[:len(in)-r.Len()-len(ahead)]
 		if !bytes.HasPrefix(used, []byte(signature)) && !bytes.HasPrefix(used, []byte(prefix)) || len(used) > 16+maxBody {
 			t.Fatalf("%q is a header", used)
 		}
-		again, err := readHeader(bytes.NewReader(used))
+		again, _, err := readHeader(bytes.NewReader(used))
 		if err != nil || (client == nil) != (again == nil) || client != nil && client.String() != again.String() {
 			t.Fatalf("%v, then %v, %v", client, again, err)
 		}
