@@ -209,7 +209,7 @@ func (g *Group) openDisk() (err error) {
 func (g *Group) openFiles() (err error) {
 	o := &g.o
 	if g.store, err = logstore.Open(logstore.Options{
-		Dir: o.Dir, Node: o.Node, Group: o.Group, Keys: o.Keys, Create: o.Create, Journal: o.Journal, Ahead: true,
+		Dir: o.Dir, Node: o.Node, Group: o.Group, Keys: o.Keys, Create: o.Create, Journal: o.Journal,
 		OnError: g.fatal, Space: o.Space, Fault: o.LogFault, NoSync: o.NoSync,
 	}); err != nil {
 		return fmt.Errorf("group %s: %w", o.Group, err)

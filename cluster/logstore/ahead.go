@@ -22,8 +22,8 @@ type underway struct {
 // mayGoAhead reports whether StoreLogs may return before the entries are durable. It
 // may not for entries that raft acts on when they commit: a configuration changes the
 // voters, and a new leader's no-op permits configuration changes.
-func (s *Store) mayGoAhead(logs []*raft.Log) bool {
-	return s.o.Ahead && !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type != raft.LogCommand })
+func mayGoAhead(logs []*raft.Log) bool {
+	return !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type != raft.LogCommand })
 }
 
 // arrive accounts for the records that have become durable. If the next one has
@@ -73,7 +73,7 @@ func (s *Store) Durable() uint64 {
 }
 
 // WaitDurable blocks until all stored entries up to index are durable, or a write
-// fails. With Options.Ahead, call it before any action that must survive a crash.
+// fails. Call it before any action that must survive a crash.
 func (s *Store) WaitDurable(index uint64) error {
 	r := s.redo
 	if r.oldest.Load() == 0 {

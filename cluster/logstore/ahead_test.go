@@ -30,7 +30,7 @@ func openStallable(t *testing.T) (*Store, *stallable) {
 	t.Helper()
 	d := &stallable{word: make(chan error)}
 	o := baseOptions(t.TempDir())
-	o.Ahead, o.CacheBytes = true, 1
+	o.CacheBytes = 1
 	failed := false
 	opened := make(chan struct{})
 	go func() { // allow the syncs needed for opening

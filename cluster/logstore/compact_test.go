@@ -26,7 +26,7 @@ func TestCompactCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, err := range []error{
-		s.StoreLogs(entries(1, 300, 3, "some mail")),
+		storeSynced(s, entries(1, 300, 3, "some mail")),
 		s.SetUint64([]byte(keyTerm), 4), s.SetUint64([]byte(keyVoteTerm), 4), s.Set([]byte(keyVoteCand), []byte("a node")),
 		s.DeleteRange(1, 250),
 		s.Close(),
@@ -95,7 +95,7 @@ func TestCompactCrash(t *testing.T) {
 		if _, err := os.Stat(left); !os.IsNotExist(err) {
 			t.Errorf("%s: the unfinished file is still there: %v", name, err)
 		}
-		if err := s.StoreLogs(entries(301, 1, 4, "next")); err != nil {
+		if err := storeSynced(s, entries(301, 1, 4, "next")); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		must(t, s.Close())

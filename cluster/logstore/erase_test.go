@@ -18,7 +18,7 @@ func TestNoPlaintext(t *testing.T) {
 	dir := t.TempDir()
 	s := mustOpen(t, testOptions(t, dir))
 	canary := "canary-7f3a9c-words-of-a-letter"
-	if err := s.StoreLogs([]*raft.Log{
+	if err := storeSynced(s, []*raft.Log{
 		{Index: 1, Term: 1, Type: raft.LogCommand, Data: []byte(canary), Extensions: []byte(canary)},
 		{Index: 2, Term: 1, Type: raft.LogConfiguration, Data: []byte(canary)},
 	}); err != nil {
@@ -44,7 +44,7 @@ func TestNoPlaintext(t *testing.T) {
 func TestCompactErases(t *testing.T) {
 	dir := t.TempDir()
 	s := mustOpen(t, testOptions(t, dir))
-	if err := s.StoreLogs(entries(1, 2000, 1, strings.Repeat("x", 200))); err != nil {
+	if err := storeSynced(s, entries(1, 2000, 1, strings.Repeat("x", 200))); err != nil {
 		t.Fatal(err)
 	}
 	must(t, s.Compact()) // moves the entries from the journal to the file
@@ -89,14 +89,14 @@ func TestCompactErases(t *testing.T) {
 	if after >= before/4 {
 		t.Fatalf("%d bytes before, %d after", before, after)
 	}
-	if err := s.StoreLogs(entries(2001, 1, 1, "y")); err != nil {
+	if err := storeSynced(s, entries(2001, 1, 1, "y")); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestHold(t *testing.T) {
 	s := mustOpen(t, testOptions(t, t.TempDir()))
-	if err := s.StoreLogs(entries(1, 100, 1, "x")); err != nil {
+	if err := storeSynced(s, entries(1, 100, 1, "x")); err != nil {
 		t.Fatal(err)
 	}
 	release := s.Hold(40)
@@ -118,7 +118,7 @@ func TestHold(t *testing.T) {
 // TestBase: index and term of the marker stay readable after its entry is gone.
 func TestBase(t *testing.T) {
 	s := mustOpen(t, testOptions(t, t.TempDir()))
-	if err := s.StoreLogs(entries(1, 20, 3, "x")); err != nil {
+	if err := storeSynced(s, entries(1, 20, 3, "x")); err != nil {
 		t.Fatal(err)
 	}
 	s.SetBase(10, 3)
@@ -150,11 +150,11 @@ func TestKeyEpochs(t *testing.T) {
 	restart := restartJournal(t, &o)
 	o.Keys, o.CacheBytes = keys, 1
 	s := mustOpen(t, o)
-	if err := s.StoreLogs(entries(1, 1, 1, "old")); err != nil {
+	if err := storeSynced(s, entries(1, 1, 1, "old")); err != nil {
 		t.Fatal(err)
 	}
 	keys.epoch = 2
-	if err := s.StoreLogs(entries(2, 2, 1, "new")); err != nil {
+	if err := storeSynced(s, entries(2, 2, 1, "new")); err != nil {
 		t.Fatal(err)
 	}
 	var l raft.Log

@@ -101,7 +101,7 @@ func (m *model) check(s *Store) error {
 }
 
 // script runs changes on a store until the power has gone.
-func (m *model) script(s *Store, rng *rand.Rand, steps int) error {
+func (m *model) script(s *Store, rng *rand.Rand, steps int, ahead bool) error {
 	for n := range steps {
 		m.mu.Lock()
 		first, last := m.first, m.last+uint64(len(m.more))
@@ -138,7 +138,7 @@ func (m *model) script(s *Store, rng *rand.Rand, steps int) error {
 				}
 				m.ends = append(m.ends[:len(m.ends):len(m.ends)], len(m.more))
 			})
-			if err, last = s.StoreLogs(logs), last+uint64(count); err == nil && !s.o.Ahead {
+			if err, last = s.StoreLogs(logs), last+uint64(count); err == nil && !ahead {
 				err = durable()
 			}
 		case x < 10: // from the back
@@ -173,7 +173,7 @@ func (m *model) script(s *Store, rng *rand.Rand, steps int) error {
 // log goes on.
 func TestPowerLoss(t *testing.T) { powerLoss(t, false) }
 
-// TestPowerLossAhead is TestPowerLoss with Options.Ahead. Entries confirmed by
+// TestPowerLossAhead is TestPowerLoss without a wait after each batch. Entries confirmed by
 // WaitDurable survive, and so does a prefix of the rest.
 func TestPowerLossAhead(t *testing.T) { powerLoss(t, true) }
 
@@ -190,7 +190,7 @@ func powerLoss(t *testing.T, ahead bool) {
 		p.acks = func() { then = m.clone() }
 		opts := journal.Options{SegmentSize: 12 << 10, Segments: 3}
 		o := baseOptions(p.dir)
-		o.CacheBytes, o.Ahead = 1, ahead
+		o.CacheBytes = 1
 		o.Fault = func(Op) error { p.step(); return nil }
 		o.Journal = openJournal(t, errorfs.Wrap(p.mem, p), opts)
 		s, err := Open(o)
@@ -198,7 +198,7 @@ func powerLoss(t *testing.T, ahead bool) {
 		must(t, o.Journal.Settle())
 		// Count from here: a member whose creation did not finish holds no data.
 		made := p.n
-		must(t, m.script(s, rng, 40))
+		must(t, m.script(s, rng, 40, ahead))
 		must(t, s.Close())
 		must(t, o.Journal.Close())
 		if then == nil {
@@ -225,7 +225,7 @@ func powerLoss(t *testing.T, ahead bool) {
 			if life == 0 {
 				must(t, o.Journal.Settle())
 				last, _ := s.LastIndex()
-				must(t, s.StoreLogs(entries(last+1, 1, 99, "after")))
+				must(t, storeSynced(s, entries(last+1, 1, 99, "after")))
 				then = &model{data: then.data, last: last + 1}
 				then.first, _ = s.FirstIndex()
 				then.data[last+1] = fmt.Sprintf("after %d", last+1)

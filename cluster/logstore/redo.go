@@ -254,7 +254,7 @@ func (r *redo) find(index uint64, out *raft.Log) bool {
 }
 
 // storeRedo makes entries durable in the journal, sealed; those too large for it
-// in the file. With Options.Ahead it may return before they are. write is held.
+// in the file. It may return before they are (mayGoAhead). write is held.
 func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	r := s.redo
 	if size+redoHeader+len(sealed)*redoEntry > min(maxRedo, s.o.Journal.MaxRecord()) {
@@ -265,7 +265,7 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	}
 	since := int64(time.Since(s.epoch))
 	t, err := r.w.Append(encodeRedo(sealed)...)
-	ahead := s.mayGoAhead(logs)
+	ahead := mayGoAhead(logs)
 	if err == nil && !ahead {
 		err = t.Wait()
 	}

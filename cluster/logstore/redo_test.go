@@ -49,13 +49,13 @@ func TestDeletedStaysDeleted(t *testing.T) {
 		o.Journal = openJournal(t, mem, journal.Options{})
 		s, err := Open(o)
 		must(t, err)
-		must(t, s.StoreLogs(entries(1, 10, 1, "old")))
+		must(t, storeSynced(s, entries(1, 10, 1, "old")))
 		if flushed {
 			s.redo.flushing.Lock()
 			must(t, s.flush())
 			s.redo.flushing.Unlock()
 		}
-		must(t, s.StoreLogs(entries(11, 5, 1, "old")))
+		must(t, storeSynced(s, entries(11, 5, 1, "old")))
 		must(t, s.DeleteRange(4, 15))
 		open := func(when string, last uint64, data string) {
 			t.Helper()
@@ -78,7 +78,7 @@ func TestDeletedStaysDeleted(t *testing.T) {
 			must(t, o.Journal.Close())
 		}
 		open("deleted", 3, "old")
-		must(t, s.StoreLogs(entries(4, 2, 2, "new")))
+		must(t, storeSynced(s, entries(4, 2, 2, "new")))
 		open("stored anew", 5, "new")
 		must(t, s.Close())
 		must(t, o.Journal.Close())
@@ -93,7 +93,7 @@ func TestOtherJournal(t *testing.T) {
 	o := testOptions(t, dir)
 	s, err := Open(o)
 	must(t, err)
-	must(t, s.StoreLogs(entries(1, 3, 1, "x")))
+	must(t, storeSynced(s, entries(1, 3, 1, "x")))
 	must(t, s.Close())
 	db, err := bbolt.Open(filepath.Join(dir, FileName), 0o600, nil)
 	must(t, err)
@@ -103,7 +103,7 @@ func TestOtherJournal(t *testing.T) {
 	o.Journal = openJournal(t, fs, journal.Options{})
 	s, err = Open(o)
 	must(t, err)
-	must(t, s.StoreLogs(entries(4, 3, 1, "x")))
+	must(t, storeSynced(s, entries(4, 3, 1, "x")))
 	if n := s.Stats().Flushes; n != 0 {
 		t.Errorf("%d flushes", n)
 	}
@@ -134,7 +134,7 @@ func TestMadeAnew(t *testing.T) {
 	o.Journal = openJournal(t, mem, journal.Options{})
 	s, err := Open(o)
 	must(t, err)
-	must(t, s.StoreLogs(entries(1, 10, 1, "old")))
+	must(t, storeSynced(s, entries(1, 10, 1, "old")))
 	left := mem.CrashClone(vfs.CrashCloneCfg{})
 	must(t, s.Close())
 	must(t, o.Journal.Close())
@@ -146,7 +146,7 @@ func TestMadeAnew(t *testing.T) {
 	if last, _ := s.LastIndex(); last != 0 {
 		t.Fatalf("a new log ends at %d", last)
 	}
-	must(t, s.StoreLogs(entries(7, 2, 5, "new")))
+	must(t, storeSynced(s, entries(7, 2, 5, "new")))
 	left = left.CrashClone(vfs.CrashCloneCfg{})
 	file, err := os.ReadFile(filepath.Join(dir, FileName))
 	must(t, err)
@@ -187,17 +187,17 @@ func TestJournalFails(t *testing.T) {
 	o.OnError = func(error) { reports++ }
 	s, err := Open(o)
 	must(t, err)
-	must(t, s.StoreLogs(entries(1, 1, 1, "x")))
+	must(t, storeSynced(s, entries(1, 1, 1, "x")))
 	mu.Lock()
 	on = true
 	mu.Unlock()
-	if err := s.StoreLogs(entries(2, 1, 1, "x")); err == nil {
+	if err := storeSynced(s, entries(2, 1, 1, "x")); err == nil {
 		t.Fatal("stored")
 	}
-	if last, _ := s.LastIndex(); last != 1 {
-		t.Errorf("the log ends at %d", last)
+	if last := s.Durable(); last != 1 {
+		t.Errorf("the log is durable up to %d", last)
 	}
-	if err := s.StoreLogs(entries(2, 1, 1, "x")); err == nil {
+	if err := storeSynced(s, entries(3, 1, 1, "x")); err == nil {
 		t.Fatal("stored after a failure")
 	}
 	if reports != 1 || ended != 1 {
@@ -224,7 +224,7 @@ func TestFlushFails(t *testing.T) {
 	must(t, err)
 	next := uint64(1)
 	for ; err == nil; next++ {
-		err = s.StoreLogs(entries(next, 1, 1, strings.Repeat("x", 100<<10)))
+		err = storeSynced(s, entries(next, 1, 1, strings.Repeat("x", 100<<10)))
 	}
 	if !errors.Is(err, broken) || !errors.Is(<-reports, broken) || len(reports) != 0 {
 		t.Errorf("stored %d: %v", next, err)
@@ -257,14 +257,14 @@ func TestBounded(t *testing.T) {
 		for i := uint64(1); i <= n; i++ {
 			if i%50 == 0 { // beyond maxRedo
 				body := strings.Repeat("y", 300<<10)
-				if err := s.StoreLogs(entries(i, 5, 1, body)); err != nil {
+				if err := storeSynced(s, entries(i, 5, 1, body)); err != nil {
 					done <- err
 					return
 				}
 				i += 4
 				continue
 			}
-			if err := s.StoreLogs(entries(i, 1, 1, body)); err != nil {
+			if err := storeSynced(s, entries(i, 1, 1, body)); err != nil {
 				done <- err
 				return
 			}
@@ -332,10 +332,10 @@ func TestPendingEpoch(t *testing.T) {
 		return e
 	}
 	keys.epoch = 2
-	must(t, s.StoreLogs(entries(1, 1, 1, "x")))
+	must(t, storeSynced(s, entries(1, 1, 1, "x")))
 	keys.epoch = 3
 	must(t, s.Compact()) // flushes the entry and rewrites the home record
-	must(t, s.StoreLogs(entries(2, 1, 1, "x")))
+	must(t, storeSynced(s, entries(2, 1, 1, "x")))
 	if e := oldest(); e != 2 {
 		t.Errorf("oldest epoch %d, want 2", e)
 	}
@@ -346,9 +346,9 @@ func TestPendingEpoch(t *testing.T) {
 		t.Errorf("oldest epoch %d, want 3", e)
 	}
 	must(t, s.Empty())
-	must(t, s.StoreLogs(entries(3, 1, 1, "x")))
+	must(t, storeSynced(s, entries(3, 1, 1, "x")))
 	keys.epoch = 5
-	must(t, s.StoreLogs(entries(4, 1, 1, "x")))
+	must(t, storeSynced(s, entries(4, 1, 1, "x")))
 	if len(s.redo.pending) != 2 {
 		t.Fatalf("%d pending", len(s.redo.pending))
 	}
@@ -367,7 +367,7 @@ func TestRenewTakesHome(t *testing.T) {
 	s, err := Open(o)
 	must(t, err)
 	must(t, o.Journal.Settle())
-	must(t, s.StoreLogs(entries(1, 20, 1, "x")))
+	must(t, storeSynced(s, entries(1, 20, 1, "x")))
 	must(t, o.Journal.Renew())
 	if n := s.Stats().Flushes; n != 1 {
 		t.Errorf("%d flushes", n)
@@ -468,7 +468,7 @@ func BenchmarkStoreLogsGroups(b *testing.B) {
 			for g, s := range stores {
 				wg.Go(func() {
 					for i := range b.N / groups {
-						if err := s.StoreLogs(entries(uint64(i+1), 1, 1, body)); err != nil {
+						if err := storeSynced(s, entries(uint64(i+1), 1, 1, body)); err != nil {
 							b.Errorf("group %d: %v", g, err)
 							return
 						}
@@ -497,7 +497,7 @@ func TestLargeComesAfter(t *testing.T) {
 	must(t, err)
 	lazy, err := w.AppendLazy([]byte("body"))
 	must(t, err)
-	must(t, s.StoreLogs(entries(1, 1, 1, strings.Repeat("x", maxRedo+1))))
+	must(t, storeSynced(s, entries(1, 1, 1, strings.Repeat("x", maxRedo+1))))
 	select {
 	case <-lazy.Done():
 	default:

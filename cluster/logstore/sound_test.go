@@ -23,7 +23,7 @@ func TestDamagedPages(t *testing.T) {
 	for i := range uint64(entries) {
 		logs = append(logs, &raft.Log{Index: i + 1, Term: 1, Data: bytes.Repeat([]byte{byte(i)}, 200)})
 	}
-	if err := s.StoreLogs(logs); err != nil {
+	if err := storeSynced(s, logs); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {
@@ -87,7 +87,7 @@ func TestTruncatedFile(t *testing.T) {
 	o := testOptions(t, t.TempDir())
 	s := mustOpen(t, o)
 	page := os.Getpagesize()
-	must(t, s.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))
+	must(t, storeSynced(s, []*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 8*page)}}))
 	must(t, s.Compact()) // puts the entry at the end of the file
 	must(t, s.Close())
 	path := filepath.Join(o.Dir, FileName)

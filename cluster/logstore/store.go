@@ -57,10 +57,6 @@ type Options struct {
 	Journal *journal.Journal
 	// Space, if set, makes writes wait while the disk is full.
 	Space *diskfull.Waiter
-	// Ahead lets StoreLogs return once commands are appended to the journal and
-	// readable, before their sync ends. The caller must not rely on them until
-	// WaitDurable returns.
-	Ahead bool
 	// Create makes the file when it is not there. Without it a missing file is
 	// ErrMissing: a member that lost its log may have lost its vote.
 	Create bool
@@ -401,9 +397,10 @@ func (s *Store) readAgain(index uint64, rec *raft.Log) error {
 // StoreLog stores one entry.
 func (s *Store) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs makes the entries durable at once: with one record of the journal or, if
-// they are too large, in one transaction. They must follow the last entry without a gap.
-// With Options.Ahead commands may become durable after it has returned.
+// StoreLogs stores the entries at once: in one record of the journal or, if they are too
+// large, in one transaction. They must follow the last entry without a gap. If all are
+// commands, it may return when they are readable but not yet synced; the caller must not
+// rely on them until WaitDurable returns.
 func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if len(logs) == 0 {
 		return nil

@@ -81,6 +81,14 @@ func mustOpen(t testing.TB, o Options) *Store {
 	return s
 }
 
+// storeSynced stores entries and waits until they are durable.
+func storeSynced(s *Store, logs []*raft.Log) error {
+	if err := s.StoreLogs(logs); err != nil {
+		return err
+	}
+	return s.WaitDurable(all)
+}
+
 func entries(from, n uint64, term uint64, body string) []*raft.Log {
 	out := make([]*raft.Log, n)
 	for i := range out {
@@ -100,7 +108,7 @@ func TestRoundTrip(t *testing.T) {
 		{Index: 6, Term: 2, Type: raft.LogNoop},
 		{Index: 7, Term: 3, Type: raft.LogCommand, Data: []byte("d"), Extensions: []byte("ext")},
 	}
-	if err := s.StoreLogs(logs); err != nil {
+	if err := storeSynced(s, logs); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range logs {
@@ -171,7 +179,7 @@ func TestTwin(t *testing.T) {
 					from = rapid.Uint64Range(1, 50).Draw(r, "from")
 				}
 				logs := entries(from, rapid.Uint64Range(1, 20).Draw(r, "n"), term, rapid.StringN(0, 40, -1).Draw(r, "data"))
-				if err := s.StoreLogs(logs); err != nil {
+				if err := storeSynced(s, logs); err != nil {
 					r.Fatal(err)
 				}
 				if first == 0 {
@@ -236,10 +244,10 @@ func TestContiguous(t *testing.T) {
 	if m, ok := any(s).(raft.MonotonicLogStore); !ok || !m.IsMonotonic() {
 		t.Fatal("the store must be monotonic")
 	}
-	if err := s.StoreLogs(entries(1, 3, 1, "x")); err != nil {
+	if err := storeSynced(s, entries(1, 3, 1, "x")); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.StoreLogs(entries(5, 1, 1, "x")); !errors.Is(err, ErrGap) {
+	if err := storeSynced(s, entries(5, 1, 1, "x")); !errors.Is(err, ErrGap) {
 		t.Fatalf("a gap was stored: %v", err)
 	}
 	if !errors.Is(reported, ErrGap) {
@@ -324,7 +332,7 @@ func TestErrorAtOperation(t *testing.T) {
 		s := mustOpen(t, o)
 		acked, failed := uint64(0), false
 		for i := uint64(1); i <= 6; i++ {
-			err := s.StoreLogs(entries(i, 1, 1, "x"))
+			err := storeSynced(s, entries(i, 1, 1, "x"))
 			if err == nil && failed {
 				t.Fatalf("k=%d: a write succeeded after a failed one", k)
 			}
@@ -387,7 +395,7 @@ func TestDamage(t *testing.T) {
 	dir := t.TempDir()
 	o := testOptions(t, dir)
 	s := mustOpen(t, o)
-	if err := s.StoreLogs(entries(1, 3, 1, "content")); err != nil {
+	if err := storeSynced(s, entries(1, 3, 1, "content")); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.SetUint64([]byte("CurrentTerm"), 3); err != nil {
@@ -475,7 +483,7 @@ func TestBusy(t *testing.T) {
 		t.Fatal("busy before any write")
 	}
 	done := make(chan error)
-	go func() { done <- s.StoreLogs(entries(1, 1, 1, "x")) }()
+	go func() { done <- storeSynced(s, entries(1, 1, 1, "x")) }()
 	<-entered
 	if s.Busy() <= 0 {
 		t.Fatal("not busy within a write")
@@ -499,7 +507,7 @@ func BenchmarkStoreLogs(b *testing.B) {
 			next := uint64(1)
 			b.ReportAllocs()
 			for b.Loop() {
-				if err := s.StoreLogs(entries(next, n, 1, body)); err != nil {
+				if err := storeSynced(s, entries(next, n, 1, body)); err != nil {
 					b.Fatal(err)
 				}
 				next += n

@@ -9,7 +9,7 @@ func TestScrubMeetsTruncation(t *testing.T) {
 	o.CacheBytes = 1
 	o.OnError = func(err error) { t.Errorf("the log is given up: %v", err) }
 	s := mustOpen(t, o)
-	if err := s.StoreLogs(entries(1, 300, 1, "old")); err != nil {
+	if err := storeSynced(s, entries(1, 300, 1, "old")); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Compact(); err != nil { // nothing is only in the journal
@@ -19,7 +19,7 @@ func TestScrubMeetsTruncation(t *testing.T) {
 		if err := s.DeleteRange(270, 300); err != nil {
 			t.Error(err)
 		}
-		if err := s.StoreLogs(entries(270, 1, 2, "new")); err != nil {
+		if err := storeSynced(s, entries(270, 1, 2, "new")); err != nil {
 			t.Error(err)
 		}
 		if err := s.Compact(); err != nil {
