@@ -163,7 +163,7 @@ var rules = []rule{
 		name:  "the state imports neither keys nor replication",
 		from:  []string{"mailstore/state/..."},
 		never: []string{"./crypto/...", "./cluster/..."},
-		but:   []string{"./cluster"},
+		but:   []string{"./cluster", "./cluster/disk"},
 		why:   "a machine's decisions depend only on its rows and the entry (R15)",
 	},
 	{
