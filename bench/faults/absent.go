@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // replica is the cached mailbox of a client that connects intermittently.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 var (

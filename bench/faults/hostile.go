@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // hostileUser is an account that sends the most expensive commands it can. The

@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/client"
 	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Run creates a cluster and runs rounds of fault injection under load, recovery and

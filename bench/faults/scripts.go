@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 const (

@@ -18,7 +18,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // sink is the smarthost of TestOutbound. It records the final dots and its refusals.

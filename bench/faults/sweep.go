@@ -2,7 +2,7 @@ package faults
 
 import (
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // sweep expunges the older messages, so that rounds stay of one size.

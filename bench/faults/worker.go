@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
-	"altmail.se/altmail/bench/faults/client"
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // The mailboxes of each account. INBOX receives deliveries. Flags is for clients that
