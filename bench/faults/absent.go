@@ -174,6 +174,7 @@ func (w *watcher) run(ctx context.Context) {
 }
 
 func (w *watcher) watch(ctx context.Context, n *Node, c *client.IMAP) {
+	defer context.AfterFunc(ctx, func() { c.Close() })()
 	c.OnUpdate = func(u client.Update) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -191,7 +192,7 @@ func (w *watcher) watch(ctx context.Context, n *Node, c *client.IMAP) {
 	w.node = n.Name
 	w.mu.Unlock()
 	for ctx.Err() == nil {
-		if err := c.Idle(5*time.Second, ctx.Done()); err != nil {
+		if err := c.Idle(5 * time.Second); err != nil {
 			return
 		}
 	}

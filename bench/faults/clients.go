@@ -13,49 +13,27 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
-	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // answerTime is how long a client waits for one answer: longer than the 5 s
 // within which a node without a majority must refuse.
 const answerTime = 12 * time.Second
 
+// sender is the envelope sender of the harness's mail.
+const sender = "writer@example.org"
+
 // Deliver sends one message by SMTP and returns the outcome.
 func Deliver(addr, to string, raw []byte) (Outcome, error) {
-	return deliverFrom(addr, "writer@example.org", to, raw)
-}
-
-func deliverFrom(addr, from, to string, raw []byte) (Outcome, error) {
-	conn, err := net.DialTimeout("tcp", addr, 2*time.Second)
-	if err != nil {
-		return Refused, err
+	switch a := client.Deliver(addr, false, sender, []string{to}, raw, answerTime)[0]; {
+	case a.Done:
+		return Answered, nil
+	case a.Refused:
+		return Refused, a.Err
+	default:
+		return Unknown, a.Err
 	}
-	c := smtp.NewClient(conn)
-	defer c.Close()
-	c.CommandTimeout, c.SubmissionTimeout = answerTime, answerTime
-	if err := c.Mail(from, nil); err != nil {
-		return Refused, err
-	}
-	if err := c.Rcpt(to, nil); err != nil {
-		return Refused, err
-	}
-	w, err := c.Data()
-	if err != nil {
-		return Refused, err
-	}
-	if _, err := w.Write(raw); err != nil {
-		return Unknown, err
-	}
-	if err := w.Close(); err != nil {
-		// Only 250 acknowledges the message. After a 451 the delivery may still happen;
-		// after a 5xx it must not.
-		var se *smtp.SMTPError
-		if errors.As(err, &se) && se.Code >= 500 {
-			return Refused, err
-		}
-		return Unknown, err
-	}
-	return Answered, nil
 }
 
 // Dial logs in to a node's IMAP and returns a client whose every read and

@@ -18,6 +18,8 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // run runs a client and returns what it printed; a client that fails, fails
@@ -316,3 +318,5 @@ func TestMbsync(t *testing.T) {
 		t.Error("a third run still changes something")
 	}
 }
+
+func subject(raw []byte) string { return client.Header(raw, "Subject") }

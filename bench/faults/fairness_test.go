@@ -104,7 +104,7 @@ func latencies(t *testing.T, c *Cluster, d time.Duration) (out [3][]time.Duratio
 			var err error
 			begin := time.Now()
 			if command == "" {
-				err = client.Deliver(c.Nodes[at].LMTP, true, []string{c.Account.Address}, raw, time.Minute)[0].Err
+				err = client.Deliver(c.Nodes[at].LMTP, true, sender, []string{c.Account.Address}, raw, time.Minute)[0].Err
 			} else {
 				_, err = sessions[at].Do(command)
 			}

@@ -1,13 +1,12 @@
 package faults
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
-	"strings"
 	"sync"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Outcome is the result of an operation as the client saw it.
@@ -34,7 +33,6 @@ type History struct {
 
 type record struct {
 	mailbox string
-	seed    uint64
 	outcome Outcome
 	// flags is the result of the last acknowledged STORE; maybe is the possible result
 	// of an unanswered one.
@@ -54,24 +52,8 @@ func (h *History) New(mailbox string, size int) (id string, raw []byte) {
 	defer h.mu.Unlock()
 	h.next++
 	id = fmt.Sprintf("m%06d", h.next)
-	seed := uint64(h.next)
-	h.msgs[id] = &record{mailbox: mailbox, seed: seed, outcome: Unknown}
-	return id, octets(id, seed, size)
-}
-
-// octets generates a message with its id in the header, its length in the body, and
-// text derived from the seed, so that any change is detectable.
-func octets(id string, seed uint64, size int) []byte {
-	var b bytes.Buffer
-	fmt.Fprintf(&b, "From: writer@example.org\r\nSubject: %s\r\nMessage-ID: <%s@example.org>\r\nX-Size: %d\r\n\r\n", id, id, size)
-	r := rand.New(rand.NewPCG(seed, 7))
-	for b.Len() < size {
-		for range 12 {
-			fmt.Fprintf(&b, "%x ", r.Uint32())
-		}
-		b.WriteString("\r\n")
-	}
-	return b.Bytes()
+	h.msgs[id] = &record{mailbox: mailbox, outcome: Unknown}
+	return id, client.Octets(id, size)
 }
 
 // Done records how storing a message ended.
@@ -142,7 +124,7 @@ func (h *History) Verify(mailbox string, validity uint32, seen []Seen) error {
 			bad("UID %d comes after UID %d", s.UID, last)
 		}
 		last = s.UID
-		id := subject(s.Raw)
+		id, damage := client.Judge(s.Raw, true)
 		r := h.msgs[id]
 		if r == nil {
 			bad("UID %d is a message nobody sent (%q)", s.UID, id)
@@ -162,11 +144,8 @@ func (h *History) Verify(mailbox string, validity uint32, seen []Seen) error {
 		if r.mailbox != mailbox {
 			bad("%s belongs into %s", id, r.mailbox)
 		}
-		var size int
-		if _, err := fmt.Sscanf(header(s.Raw, "X-Size"), "%d", &size); err != nil {
-			bad("%s: bytes differ (no size)", id)
-		} else if want := octets(id, r.seed, size); !bytes.HasSuffix(s.Raw, want) {
-			bad("%s: bytes differ", id)
+		if damage != "" {
+			bad("%s: bytes differ: %s", id, damage)
 		}
 		flags := slices.Sorted(slices.Values(s.Flags))
 		if !slices.Equal(flags, r.flags) && !(r.inDoubt && slices.Equal(flags, r.maybe)) {
@@ -196,16 +175,4 @@ func (h *History) Count() (answered, refused, unknown int) {
 		}
 	}
 	return
-}
-
-func subject(raw []byte) string { return header(raw, "Subject") }
-
-func header(raw []byte, name string) string {
-	head, _, _ := bytes.Cut(raw, []byte("\r\n\r\n"))
-	for line := range strings.SplitSeq(string(head), "\r\n") {
-		if v, ok := strings.CutPrefix(line, name+": "); ok {
-			return v
-		}
-	}
-	return ""
 }

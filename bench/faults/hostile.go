@@ -1,13 +1,10 @@
 package faults
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
-	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -108,42 +105,31 @@ func (h *hostileUser) run(ctx context.Context, nodes []*Node, sessions int, from
 
 // session repeats one attack until ctx ends. A NO does not stop it.
 func (h *hostileUser) session(ctx context.Context, at *Node, scratch string, a attack) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", at.IMAP)
+	c, err := client.Dialer{Timeout: time.Minute, Buffer: 64 << 10}.IMAP(ctx, at.IMAP)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	lines := bufio.NewScanner(conn)
-	lines.Buffer(make([]byte, 64<<10), 16<<20)
-	do := func(command string, unread bool) error {
-		if _, err := io.WriteString(conn, "! "+command+"\r\n"); err != nil {
-			return err
-		}
-		if unread {
-			<-ctx.Done()
-			return ctx.Err()
-		}
-		for lines.Scan() {
-			if b := lines.Bytes(); len(b) > 0 && b[0] == '!' {
-				if strings.HasPrefix(lines.Text(), "! BAD") {
-					return errors.New(lines.Text())
-				}
-				return nil
-			}
-		}
-		return errors.Join(io.ErrUnexpectedEOF, lines.Err())
+	defer c.Close()
+	c.Skim = true
+	if err := c.Login(h.Address, h.Password, false); err != nil {
+		return err
 	}
-	// CHECK is BAD unless the commands before it have succeeded.
-	for _, command := range []string{fmt.Sprintf("LOGIN %q %q", h.Address, h.Password), "SELECT " + a.mailbox, "CHECK"} {
-		if err := do(command, false); err != nil {
-			return err
-		}
+	if _, err := c.Do("SELECT " + a.mailbox); err != nil {
+		return err
 	}
 	for {
 		h.sent.Add(1)
 		for i, command := range a.commands {
-			if err := do(strings.ReplaceAll(command, "SCRATCH", scratch), a.unread && i == len(a.commands)-1); err != nil {
+			command = strings.ReplaceAll(command, "SCRATCH", scratch)
+			if a.unread && i == len(a.commands)-1 {
+				if err := c.Send(command); err != nil {
+					return err
+				}
+				<-ctx.Done()
+				return ctx.Err()
+			}
+			_, err := c.Do(command)
+			if reply, ok := errors.AsType[*client.ReplyError](err); err != nil && (!ok || reply.Status != "NO") {
 				return err
 			}
 		}

@@ -17,6 +17,8 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // canary returns a random word that nothing else contains.
@@ -67,7 +69,7 @@ func secrets(t *testing.T, c *Cluster) []Needle {
 		sender.Bytes, addr, subject.Bytes, body.Bytes, strings.Repeat(string(body.Bytes)+" ", 50), attached.Bytes,
 		base64.StdEncoding.EncodeToString(bytes.Repeat(append(attached.Bytes, ' '), 20)))
 	for range 20 {
-		if o, err := deliverFrom(c.Nodes[0].SMTP, string(sender.Bytes)+"@example.org", addr, []byte(mail)); o != Answered {
+		if err := client.Deliver(c.Nodes[0].SMTP, false, string(sender.Bytes)+"@example.org", []string{addr}, []byte(mail), answerTime)[0].Err; err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -17,7 +17,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // oddMail is mail that stores have choked on. by names the ways in that admit
@@ -116,8 +117,7 @@ func TestOddMail(t *testing.T) {
 	t.Run("over the limit", func(t *testing.T) {
 		huge := append([]byte("Subject: huge\r\n\r\n"), bytes.Repeat([]byte(strings.Repeat("x", 70)+"\r\n"), 51<<20/72)...)
 		_, err := Deliver(c.Nodes[0].SMTP, c.Account.Address, huge)
-		var se *smtp.SMTPError
-		if !errors.As(err, &se) || se.Code != 552 || se.EnhancedCode != (smtp.EnhancedCode{5, 3, 4}) {
+		if reply, ok := errors.AsType[*client.ReplyError](err); !ok || reply.Status != "552 5.3.4" {
 			t.Errorf("SMTP answered %v, not 552 5.3.4", err)
 		}
 		_, _, err = Append(cl, "INBOX", huge)

@@ -6,13 +6,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // refusedWithin is the time in which a node without a majority must refuse, plus a
@@ -154,8 +156,7 @@ func quorumLost(t *testing.T, how string) {
 	}
 	took("SMTP delivery", func() error {
 		_, err := Deliver(left.SMTP, c.Account.Address, []byte("Subject: no\r\n\r\nx\r\n"))
-		var se *smtp.SMTPError
-		if !errors.As(err, &se) || se.Code != 451 {
+		if reply, ok := errors.AsType[*client.ReplyError](err); !ok || !strings.HasPrefix(reply.Status, "451") {
 			return fmt.Errorf("answered %v, not 451", err)
 		}
 		return nil

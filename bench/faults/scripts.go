@@ -73,7 +73,7 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer cancel()
 	send := func(at *Node, to Account) bool {
 		raw := fmt.Appendf(nil, "From: writer@example.org\r\nSubject: %x\r\n\r\ntext\r\n", time.Now().UnixNano())
-		return client.Deliver(at.LMTP, true, []string{to.Address}, raw, 6*time.Second)[0].Done
+		return client.Deliver(at.LMTP, true, sender, []string{to.Address}, raw, 6*time.Second)[0].Done
 	}
 	var wg sync.WaitGroup
 	for _, n := range f.c.Nodes {

@@ -2,7 +2,6 @@ package faults
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -171,15 +170,10 @@ func (w *worker) failed(err error) check.Outcome {
 		return check.Answered
 	}
 	w.recordDenial(w.node, err)
-	var se *client.StatusError
-	if !errors.As(err, &se) || se.Kind == "BYE" {
-		w.drop()
-		return check.Unknown
-	}
 	if client.Refused(err) {
 		return check.Refused
 	}
-	// A node that replies UNAVAILABLE may be isolated, so try another.
+	// The session is broken, or the node replied UNAVAILABLE and may be isolated.
 	w.drop()
 	return check.Unknown
 }
@@ -238,7 +232,7 @@ func (w *worker) deliverTo(n *Node, to []string) bool {
 	if lmtp {
 		addr = n.LMTP
 	}
-	answers := client.Deliver(addr, lmtp, to, client.Octets(name, w.size()), answerTime)
+	answers := client.Deliver(addr, lmtp, sender, to, client.Octets(name, w.size()), answerTime)
 	verdict := func(a client.Answer) check.Outcome {
 		w.recordDenial(n, a.Err)
 		switch {

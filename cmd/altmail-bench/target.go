@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/term"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
@@ -168,7 +169,7 @@ func finish(e *env, asJSON bool, rs []*load.Result, err error) error {
 	switch {
 	case errors.Is(err, load.ErrTarget):
 		return exit.With(exit.Usage, err)
-	case errors.Is(err, load.ErrUnreachable):
+	case errors.Is(err, client.ErrUnreachable):
 		return exit.With(exit.Unavailable, err)
 	case err != nil:
 		return err

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -102,7 +103,7 @@ func TestBenchFinish(t *testing.T) {
 		{one(good), nil, exit.Done},
 		{one(bad), nil, exit.Partly},
 		{nil, fmt.Errorf("%w: x", load.ErrTarget), exit.Usage},
-		{nil, fmt.Errorf("%w: x", load.ErrUnreachable), exit.Unavailable},
+		{nil, fmt.Errorf("%w: x", client.ErrUnreachable), exit.Unavailable},
 		{one(good), errors.New("broke off"), exit.Failed},
 	} {
 		if got := exit.Code(finish(e, false, c.rs, c.err)); got != c.code {

@@ -12,32 +12,37 @@ import (
 	"time"
 )
 
-func TestReadLine(t *testing.T) {
+// newReader returns a connection that only reads in, through a small buffer.
+func newReader(in string) *Conn { return &Conn{r: bufio.NewReaderSize(strings.NewReader(in), 64)} }
+
+func TestReadResponse(t *testing.T) {
 	for _, c := range []struct {
 		in   string
-		want line
+		want response
 	}{
-		{"* 12 EXISTS\r\n", line{tag: "*", values: []any{"12", "EXISTS"}}},
-		{"* OK [UIDNEXT 7] next\r\n", line{tag: "*", values: []any{"OK"}, code: "UIDNEXT 7", text: "next"}},
-		{"c1 NO [UNAVAILABLE] later\r\n", line{tag: "c1", values: []any{"NO"}, code: "UNAVAILABLE", text: "later"}},
-		{"+ go on\r\n", line{tag: "+", text: "go on"}},
-		{"* 1 FETCH (UID 5 FLAGS (\\Seen kwa) BODY[HEADER.FIELDS (SUBJECT)] {5}\r\na\r\nb) MODSEQ (9))\r\n", line{tag: "*", values: []any{
+		{"* 12 EXISTS\r\n", response{values: []any{"12", "EXISTS"}}},
+		{"* OK [UIDNEXT 7] next\r\n", response{values: []any{"OK"}, code: "UIDNEXT 7"}},
+		{"* 1 FETCH (UID 5 FLAGS (\\Seen kwa) BODY[HEADER.FIELDS (SUBJECT)] {5}\r\na\r\nb) MODSEQ (9))\r\n", response{values: []any{
 			"1", "FETCH", []any{"UID", "5", "FLAGS", []any{`\Seen`, "kwa"}, "BODY[HEADER.FIELDS (SUBJECT)]", []byte("a\r\nb)"), "MODSEQ", []any{"9"}}}}},
-		{"* LIST () \"/\" \"a \\\"b\"\r\n", line{tag: "*", values: []any{"LIST", []any{}, []byte("/"), []byte(`a "b`)}}},
-		{"* VANISHED (EARLIER) 1:3\r\n", line{tag: "*", values: []any{"VANISHED", []any{"EARLIER"}, "1:3"}}},
+		{"* X {3}\r\n{1}\r\n", response{values: []any{"X", []byte("{1}")}}},
+		{"* X ~{0}\r\n\r\n", response{values: []any{"X", []byte{}}}},
+		{"* LIST () \"/\" \"a \\\"b\"\r\n", response{values: []any{"LIST", []any{}, []byte("/"), []byte(`a "b`)}}},
+		{"* VANISHED (EARLIER) 1:3\r\n", response{values: []any{"VANISHED", []any{"EARLIER"}, "1:3"}}},
 	} {
-		r := bufio.NewReader(strings.NewReader(c.in + "x"))
-		got, err := readLine(r)
-		if err != nil || !reflect.DeepEqual(*got, c.want) {
-			t.Errorf("%q: %+v, %v", c.in, got, err)
+		imap := &IMAP{Conn: newReader(c.in + "1 OK\r\nx"), tag: "1 "}
+		if _, err := imap.readResult(false); err != nil || len(imap.responses) != 1 || !reflect.DeepEqual(*imap.responses[0], c.want) {
+			t.Errorf("%q: %+v, %v", c.in, imap.responses, err)
 		}
-		if rest, err := io.ReadAll(r); err != nil || string(rest) != "x" {
+		if rest, err := io.ReadAll(imap.r); err != nil || string(rest) != "x" {
 			t.Errorf("%q: left %q, %v", c.in, rest, err)
 		}
 	}
-	for _, bad := range []string{"", "*", "* 1 FETCH (", "* x {99999999999}\r\n", "* \"a\r\n", "* a\rb", "* )\r\n"} {
-		if l, err := readLine(bufio.NewReader(strings.NewReader(bad))); err == nil {
-			t.Errorf("%q is read as %+v", bad, l)
+	for _, bad := range []string{
+		"\r\n", "*\r\n", "* \r\n", "* 1 FETCH (\r\n", "* x {99999999999}\r\n", "* x {99}\r\n", "* \"a\r\n", "* a\rb\r\n", "* a\n", "* )\r\n", "+ go on\r\n", "1 PERHAPS\r\n",
+	} {
+		imap := &IMAP{Conn: newReader(bad + "1 OK\r\n"), tag: "1 "}
+		if _, err := imap.readResult(false); err == nil || Refused(err) {
+			t.Errorf("%q: %v", bad, err)
 		}
 	}
 }
@@ -120,8 +125,11 @@ func TestIMAP(t *testing.T) {
 		"UID MOVE 1 \"Done\"", "* OK [COPYUID 6 1:2 8:9] moved\r\n* 1 EXPUNGE\r\nTAG OK done\r\n",
 		"UID EXPUNGE 7", "TAG NO [UNAVAILABLE] later\r\n",
 		"UID EXPUNGE 7", "TAG NO never\r\n",
+		"STATUS \"Done\" (MESSAGES)", "* STATUS Done (MESSAGES 2)\r\nTAG OK done\r\n",
+		"APPEND \"Done\" (kwa) {2}", "+ go on\r\n",
+		"ab", "8 OK [APPENDUID 6 10] done\r\n",
 		"IDLE", "+ idling\r\n* 3 EXISTS\r\n",
-		"DONE", "* 2 EXPUNGE\r\nc7 OK done\r\n",
+		"DONE", "* 2 EXPUNGE\r\n9 OK done\r\n",
 		"NOOP", "* BYE out\r\n",
 	)
 	c, err := DialIMAP(addr, "a", "b", 5*time.Second)
@@ -150,6 +158,12 @@ func TestIMAP(t *testing.T) {
 	if err := c.Expunge("7"); !Refused(err) {
 		t.Errorf("NO does not refuse: %v", err)
 	}
+	if n, err := c.CountMessages("Done"); err != nil || n != 2 {
+		t.Errorf("%d messages, %v", n, err)
+	}
+	if validity, uid, err := c.Append("Done", []string{"kwa"}, []byte("a"), []byte("b")); err != nil || validity != 6 || uid != 10 {
+		t.Errorf("APPEND: %d %d, %v", validity, uid, err)
+	}
 	var exists, expunged uint32
 	c.OnUpdate = func(u Update) {
 		if u.Exists != nil {
@@ -157,19 +171,19 @@ func TestIMAP(t *testing.T) {
 		}
 		expunged += u.Expunged
 	}
-	if err := c.Idle(5*time.Second, nil); err != nil || exists != 3 || expunged != 2 {
+	if err := c.Idle(5 * time.Second); err != nil || exists != 3 || expunged != 2 {
 		t.Errorf("%v: %d exist, %d expunged", err, exists, expunged)
 	}
 	_, err = c.Do("NOOP")
-	var se *StatusError
-	if !errors.As(err, &se) || se.Kind != "BYE" || Refused(err) {
+	var se *ReplyError
+	if !errors.As(err, &se) || se.Status != "BYE" || Refused(err) {
 		t.Errorf("BYE: %v", err)
 	}
 }
 
 func TestDeliver(t *testing.T) {
 	ehlo, mail := "EHLO faults.example.org", "MAIL FROM:<writer@example.org>"
-	begin := []string{ehlo, "250 x\r\n", mail, "250 ok\r\n", "RCPT TO:<a@x>", "250 ok\r\n", "DATA", "354 go\r\n", "A: b", "", "", "", "..x", ""}
+	begin := []string{ehlo, "250-x\r\n250 PIPELINING\r\n", mail, "250 ok\r\n", "RCPT TO:<a@x>", "250 ok\r\n", "DATA", "354 go\r\n", "A: b", "", "", "", "..x", ""}
 	for _, c := range []struct {
 		name   string
 		script []string
@@ -181,25 +195,70 @@ func TestDeliver(t *testing.T) {
 		{"lost", begin, Answer{}},
 		{"no such", []string{ehlo, "250 x\r\n", mail, "250 ok\r\n", "RCPT TO:<a@x>", "550 no\r\n"}, Answer{Refused: true}},
 	} {
-		got := Deliver(serve(t, "220 hi\r\n", c.script...), false, []string{"a@x"}, []byte("A: b\r\n\r\n.x\r\n"), 5*time.Second)
+		got := Deliver(serve(t, "220 hi\r\n", c.script...), false, "writer@example.org", []string{"a@x"}, []byte("A: b\r\n\r\n.x\r\n"), 5*time.Second)
 		if len(got) != 1 || got[0].Done != c.want.Done || got[0].Refused != c.want.Refused || (got[0].Err == nil) != c.want.Done {
 			t.Errorf("%s: %+v", c.name, got)
 		}
 	}
 	got := Deliver(serve(t, "220 hi\r\n", "LHLO faults.example.org", "250 x\r\n", mail, "250 ok\r\n", "RCPT TO:<a@x>", "250 ok\r\n", "RCPT TO:<b@x>", "250 ok\r\n",
-		"DATA", "354 go\r\n", "A: b", "", ".", "250 ok\r\n451 not you\r\n"), true, []string{"a@x", "b@x"}, []byte("A: b\r\n"), 5*time.Second)
+		"DATA", "354 go\r\n", "A: b", "", ".", "250 ok\r\n451 not you\r\n"), true, "writer@example.org", []string{"a@x", "b@x"}, []byte("A: b\r\n"), 5*time.Second)
 	if len(got) != 2 || !got[0].Done || got[1].Done || got[1].Refused {
 		t.Errorf("LMTP: %+v", got)
 	}
 }
 
-func FuzzReadLine(f *testing.F) {
-	f.Add([]byte("* 1 FETCH (UID 5 FLAGS (\\Seen) BODY[] {3}\r\nabc MODSEQ (9))\r\n"))
-	f.Add([]byte("c1 OK [COPYUID 1 2:3 4:5] done\r\n"))
-	f.Add([]byte("* VANISHED (EARLIER) 1:9,11\r\n"))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		if l, err := readLine(bufio.NewReader(bytes.NewReader(b))); err == nil && len(l.values) > 0 {
-			if _, _, err := update(l); err != nil {
+func TestParseReplyCode(t *testing.T) {
+	for _, c := range []struct{ line, want string }{
+		{"550 5.1.1 <me@example.org> unknown", "550 5.1.1"},
+		{"451 4.3.2", "451 4.3.2"},
+		{"451 4.3.2 x", "451 4.3.2"},
+		{"554 10.0.0.1 is listed", "554"},
+		{"554 me@example.org", "554"},
+		{"500", "500"},
+		{"552 5.2.123 full", "552 5.2.123"},
+	} {
+		if got := parseReplyCode([]byte(c.line)); got != c.want {
+			t.Errorf("%q: %q, want %q", c.line, got, c.want)
+		}
+	}
+}
+
+// FuzzReply: no server's words can do harm.
+func FuzzReply(f *testing.F) {
+	for _, s := range []string{"250 ok\r\n", "250-a\r\n250 b\r\n", "250\r\n", "2\r\n", "999 x\n", "421 4.3.2 bye\r\n", "250-\r\n"} {
+		f.Add(s)
+	}
+	f.Fuzz(func(t *testing.T, s string) {
+		c := &SMTP{Conn: newReader(s)}
+		for range 20 {
+			err := c.readReply("EHLO", '2')
+			var no *ReplyError
+			if errors.As(err, &no) && (len(no.Status) < 3 || len(no.Status) > 16) {
+				t.Errorf("code %q", no.Status)
+			}
+			if err != nil && no == nil {
+				return
+			}
+		}
+	})
+}
+
+func FuzzReadResult(f *testing.F) {
+	for _, s := range []string{
+		"* 1 FETCH (UID 5 FLAGS (\\Seen) BODY[] {3}\r\nabc MODSEQ (9))\r\n", "1 OK [COPYUID 1 2:3 4:5] done\r\n", "* VANISHED (EARLIER) 1:9,11\r\n",
+		"* SEARCH 1 2\r\n", "{9999999999999}\r\n", "+ \r\n", "* 5 EXISTS\r\n", "* x EXISTS\r\n", "{\r\n", "\n", "1 ",
+	} {
+		f.Add(s, false)
+		f.Add(s, true)
+	}
+	f.Fuzz(func(t *testing.T, s string, skim bool) {
+		c := &IMAP{Conn: newReader(s), Skim: skim, tag: "1 "}
+		for range 100 {
+			r, err := c.readResult(false)
+			if r.Literal < 0 || r.Literal > int64(len(s)) || r.Hits < 0 {
+				t.Errorf("%+v", r)
+			}
+			if err != nil && !Usable(err) {
 				return
 			}
 		}

@@ -2,305 +2,295 @@ package client
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
-	"net"
-	"net/textproto"
-	"slices"
+	"io"
+	"os"
 	"strconv"
 	"strings"
 	"time"
 )
 
-const dialTime = 2 * time.Second
+// maxResponse bounds the bytes of one response that are kept in memory.
+const maxResponse = 128 << 20
 
-// StatusError is a tagged NO or BAD, or a BYE.
-type StatusError struct{ Kind, Code, Text string }
-
-func (e *StatusError) Error() string {
-	if e.Code != "" {
-		return fmt.Sprintf("%s [%s] %s", e.Kind, e.Code, e.Text)
-	}
-	return e.Kind + " " + e.Text
-}
-
-// Refused reports whether an error of a command proves that it did nothing: a
-// NO or BAD that does not say UNAVAILABLE.
-func Refused(err error) bool {
-	var se *StatusError
-	return errors.As(err, &se) && se.Kind != "BYE" && se.Code != "UNAVAILABLE"
-}
-
-// Denied reports whether an IMAP or SMTP error says that the account, its password or a
-// mailbox is not valid, or that a message must not be sent again.
-func Denied(err error) bool {
-	if e, ok := errors.AsType[*textproto.Error](err); ok {
-		return e.Code >= 500
-	}
-	e, ok := errors.AsType[*StatusError](err)
-	return ok && slices.Contains([]string{"AUTHENTICATIONFAILED", "CONTACTADMIN", "NONEXISTENT", "TRYCREATE", "OVERQUOTA"}, e.Code)
-}
-
-// Fetched is a parsed FETCH response.
-type Fetched struct {
-	Seq, UID uint32
-	HasFlags bool
-	Flags    []string
-	ModSeq   uint64
-	Data     []byte // of the one body section asked for
-}
-
-// Update is an untagged response about the mailbox. One field is set.
-type Update struct {
-	Exists   *uint32
-	Expunged uint32   // a sequence number
-	Vanished []uint32 // UIDs
-	Earlier  bool     // of Vanished: before this session (RFC 7162 section 3.2.10)
-	Fetch    *Fetched
-}
-
-// IMAP is a session for one goroutine. Any error other than a *StatusError makes it
-// unusable.
+// IMAP is one IMAP connection (RFC 3501, RFC 9051).
 type IMAP struct {
+	*Conn
+	// Skim saves CPU: untagged responses are counted but not parsed, and literals are
+	// discarded. Methods that return untagged data, and OnUpdate, then see none.
+	Skim bool
 	// OnUpdate, if set, sees every untagged response about the mailbox.
 	OnUpdate func(Update)
+	// Exists is the number in the last EXISTS response.
+	Exists int
 
-	conn    net.Conn
-	r       *bufio.Reader
-	timeout time.Duration
-	tags    int
-	caps    []string
-	lines   []*line // untagged responses to the current command
+	tags      int
+	tag, step string       // of the current command; tag ends in a space
+	caps      string       // between spaces
+	buf       bytes.Buffer // the current response
+	responses []*response  // untagged responses to the current command
 }
 
-// DialIMAP connects without TLS and logs in.
-func DialIMAP(addr, account, password string, timeout time.Duration) (*IMAP, error) {
-	conn, err := net.DialTimeout("tcp", addr, dialTime)
+// Result summarizes the responses to a command.
+type Result struct {
+	Untagged int    // number of untagged responses
+	Literal  int64  // bytes in literals
+	Hits     int    // numbers in SEARCH responses
+	Code     string // of the tagged response, without brackets
+}
+
+// IMAP connects and reads the greeting.
+func (d Dialer) IMAP(ctx context.Context, addr string) (*IMAP, error) {
+	conn, err := d.Dial(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
-	c := &IMAP{conn: conn, r: bufio.NewReaderSize(conn, 32<<10), timeout: timeout}
-	if err := c.login(account, password); err != nil {
-		return nil, errors.Join(err, conn.Close())
+	c := &IMAP{Conn: conn, step: "greeting"}
+	if err := c.greet(d); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }
 
-func (c *IMAP) login(account, password string) error {
-	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
-		return err
-	}
-	l, err := readLine(c.r)
+func (c *IMAP) greet(d Dialer) error {
+	b, err := c.readResponse(&Result{})
 	if err != nil {
 		return err
 	}
-	if len(l.values) == 0 || l.values[0] != "OK" {
-		return &StatusError{"BYE", l.code, l.text}
+	if reply, _, _ := parseStatus(c.step, bytes.TrimPrefix(b, []byte("* "))); reply.Status != "OK" {
+		reply.Closed = true
+		return &reply
 	}
-	done, err := c.Do(fmt.Sprintf("LOGIN %s %s", quote(account), quote(password)))
-	if err != nil {
-		return err
-	}
-	if caps, ok := strings.CutPrefix(done.code, "CAPABILITY "); ok {
-		c.caps = strings.Fields(caps)
+	if !d.StartTLS {
 		return nil
 	}
-	if _, err := c.Do("CAPABILITY"); err != nil {
+	if _, err := c.Do("STARTTLS"); err != nil {
 		return err
 	}
-	for _, l := range c.lines {
-		if len(l.values) > 0 && l.values[0] == "CAPABILITY" {
-			for _, v := range l.values[1:] {
-				if s, ok := v.(string); ok {
-					c.caps = append(c.caps, s)
-				}
-			}
-		}
-	}
-	return nil
+	return c.encrypt(d.TLS)
 }
 
-// Close closes the connection without LOGOUT.
-func (c *IMAP) Close() error { return c.conn.Close() }
+// DialIMAP connects without TLS, logs in and learns the server's capabilities.
+func DialIMAP(addr, user, password string, timeout time.Duration) (*IMAP, error) {
+	c, err := Dialer{Timeout: timeout, DialTimeout: dialTime, Buffer: 32 << 10}.IMAP(context.Background(), addr)
+	if err != nil {
+		return nil, err
+	}
+	if err = c.Login(user, password, false); err == nil && c.caps == "" {
+		_, err = c.Do("CAPABILITY")
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}
 
-// Can reports whether the server announced a capability after login.
-func (c *IMAP) Can(name string) bool { return slices.Contains(c.caps, name) }
+// Login authenticates with LOGIN, or with AUTHENTICATE PLAIN if plain is set.
+func (c *IMAP) Login(user, password string, plain bool) error {
+	command := "LOGIN " + Quote(user) + " " + Quote(password)
+	if plain {
+		// The initial response, RFC 4959, saves a round trip.
+		command = "AUTHENTICATE PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00"+user+"\x00"+password))
+	}
+	if err := c.writeCommand("LOGIN", command); err != nil {
+		return err
+	}
+	r, err := c.readResult(false)
+	c.noteCapabilities(r.Code)
+	return err
+}
 
-// Do sends a command and waits for its tagged response. It passes untagged responses
-// to OnUpdate and keeps them in lines until the next command.
-func (c *IMAP) Do(command string) (*line, error) { return c.do(command, nil) }
+// Logout sends LOGOUT and closes the connection.
+func (c *IMAP) Logout() error {
+	_, err := c.Do("LOGOUT")
+	return cmp.Or(err, c.Close())
+}
 
-func (c *IMAP) do(command string, literal []byte) (*line, error) {
+func (c *IMAP) noteCapabilities(text string) {
+	if names, ok := strings.CutPrefix(text, "CAPABILITY "); ok {
+		c.caps = " " + strings.ToUpper(names) + " "
+	}
+}
+
+// Can reports whether the server announced a capability, given in upper case, in its
+// reply to Login or to CAPABILITY.
+func (c *IMAP) Can(name string) bool { return strings.Contains(c.caps, " "+name+" ") }
+
+var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+// Quote returns s as a quoted string, RFC 9051 section 9.
+func Quote(s string) string { return `"` + escaper.Replace(s) + `"` }
+
+// Do sends a command and waits for its tagged response.
+func (c *IMAP) Do(command string) (Result, error) {
+	if err := c.Send(command); err != nil {
+		return Result{}, err
+	}
+	return c.readResult(false)
+}
+
+// Send sends a command without reading its responses.
+func (c *IMAP) Send(command string) error {
+	step, _, _ := strings.Cut(strings.TrimPrefix(command, "UID "), " ")
+	return c.writeCommand(step, command)
+}
+
+// writeCommand writes a command's first line with a new tag, followed by more.
+func (c *IMAP) writeCommand(step, command string, more ...[]byte) error {
 	c.tags++
-	c.lines = nil
-	tag := "c" + strconv.Itoa(c.tags)
-	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
-		return nil, err
+	c.tag, c.step, c.responses = strconv.Itoa(c.tags)+" ", step, nil
+	if err := c.renewDeadline(step); err != nil {
+		return err
 	}
-	out := append([]byte(tag+" "+command), literal...)
-	if _, err := c.conn.Write(append(out, '\r', '\n')); err != nil {
-		return nil, err
-	}
-	return c.until(tag)
+	c.out = append(append(append(c.out[:0], c.tag...), command...), "\r\n"...)
+	return c.writeAll(step, append([][]byte{c.out}, more...)...)
 }
 
-func (c *IMAP) until(tag string) (*line, error) {
+// readResult reads up to the tagged OK or, if continuation is set, up to the "+".
+func (c *IMAP) readResult(continuation bool) (r Result, err error) {
 	for {
-		l, err := readLine(c.r)
+		b, err := c.readResponse(&r)
 		if err != nil {
-			return nil, err
+			return r, err
 		}
-		switch {
-		case l.tag == tag && len(l.values) > 0 && l.values[0] == "OK":
-			return l, nil
-		case l.tag == tag && len(l.values) > 0:
-			kind, _ := l.values[0].(string)
-			return nil, &StatusError{kind, l.code, l.text}
-		case l.tag == tag:
-			return nil, errors.New("an empty answer")
-		case l.tag == "*":
-			if err := c.untagged(l); err != nil {
-				return nil, err
+		if continuation && b[0] == '+' {
+			return r, nil
+		}
+		if rest, ok := bytes.CutPrefix(b, []byte(c.tag)); ok {
+			reply, code, _ := parseStatus(c.step, rest)
+			if reply.Status != "OK" || continuation {
+				return r, &reply
 			}
+			r.Code = code
+			return r, nil
+		}
+		if err := c.handleUntagged(b, &r); err != nil {
+			return r, err
 		}
 	}
 }
 
-func (c *IMAP) untagged(l *line) error {
-	if len(l.values) == 0 {
+// readResponse reads one response with its literals, unless Skim is set. The bytes are
+// valid until the next call.
+func (c *IMAP) readResponse(r *Result) ([]byte, error) {
+	c.buf.Reset()
+	for start := 0; c.buf.Len() <= maxResponse; {
+		b, err := c.r.ReadSlice('\n')
+		c.buf.Write(b)
+		if errors.Is(err, bufio.ErrBufferFull) {
+			continue
+		}
+		if err != nil {
+			return nil, &ConnError{c.step, err}
+		}
+		n, ok := parseLiteralSize(c.buf.Bytes()[start:])
+		if !ok {
+			return c.buf.Bytes(), nil
+		}
+		if c.Skim {
+			_, err = c.r.Discard(n)
+		} else {
+			// Allocate as data arrives; do not trust the announced size.
+			_, err = io.CopyN(&c.buf, c.r, int64(min(n, maxResponse)))
+		}
+		if err != nil {
+			return nil, &ConnError{c.step, err}
+		}
+		r.Literal += int64(n)
+		start = c.buf.Len()
+	}
+	return nil, &ConnError{c.step, fmt.Errorf("%w: more than %d bytes", ErrProtocol, maxResponse)}
+}
+
+// handleUntagged counts a response in r. Unless Skim is set, it also keeps the parsed
+// response and passes it to OnUpdate.
+func (c *IMAP) handleUntagged(b []byte, r *Result) error {
+	b, ok := bytes.CutPrefix(b, []byte("* "))
+	if !ok {
+		return &ConnError{c.step, ErrProtocol}
+	}
+	r.Untagged++
+	switch text := bytes.TrimRight(b, "\r\n"); {
+	case bytes.HasSuffix(text, []byte(" EXISTS")):
+		if n, err := strconv.Atoi(string(text[:len(text)-len(" EXISTS")])); err == nil {
+			c.Exists = n
+		}
+	case bytes.HasPrefix(text, []byte("SEARCH")):
+		r.Hits += bytes.Count(text, []byte(" "))
+	case bytes.HasPrefix(text, []byte("CAPABILITY ")):
+		c.noteCapabilities(string(text))
+	case bytes.HasPrefix(text, []byte("BYE")) && c.step != "LOGOUT":
+		reply, _, _ := parseStatus(c.step, text)
+		reply.Closed = true
+		return &reply
+	}
+	if c.Skim {
 		return nil
 	}
-	if l.values[0] == "BYE" {
-		return &StatusError{"BYE", l.code, l.text}
+	l, err := parseResponse(b)
+	if err != nil {
+		return &ConnError{c.step, fmt.Errorf("%w: %w", ErrProtocol, err)}
 	}
-	c.lines = append(c.lines, l)
-	u, ok, err := update(l)
+	c.responses = append(c.responses, l)
+	u, ok, err := parseUpdate(l)
 	if err == nil && ok && c.OnUpdate != nil {
 		c.OnUpdate(u)
 	}
 	return err
 }
 
-// update parses an untagged response about the mailbox.
-func update(l *line) (u Update, ok bool, err error) {
-	if l.values[0] == "VANISHED" {
-		for _, v := range l.values[1:] {
-			switch v := v.(type) {
-			case []any:
-				u.Earlier = true
-			case string:
-				u.Vanished, err = ParseSet(v)
-			}
-		}
-		return u, true, err
+// StartIdle starts IDLE (RFC 2177).
+func (c *IMAP) StartIdle() error {
+	if err := c.Send("IDLE"); err != nil {
+		return err
 	}
-	first, _ := l.values[0].(string)
-	n, nerr := strconv.ParseUint(first, 10, 32)
-	if nerr != nil || len(l.values) < 2 {
-		return u, false, nil
-	}
-	switch l.values[1] {
-	case "EXISTS":
-		x := uint32(n)
-		return Update{Exists: &x}, true, nil
-	case "EXPUNGE":
-		return Update{Expunged: uint32(n)}, true, nil
-	case "FETCH":
-		f, err := fetched(uint32(n), l)
-		return Update{Fetch: f}, err == nil, err
-	}
-	return u, false, nil
+	_, err := c.readResult(true)
+	return err
 }
 
-func fetched(seq uint32, l *line) (*Fetched, error) {
-	if len(l.values) != 3 {
-		return nil, fmt.Errorf("FETCH with %d values", len(l.values))
+// EndIdle ends IDLE and reads the remaining responses.
+func (c *IMAP) EndIdle() error {
+	if err := c.renewDeadline(c.step); err != nil {
+		return err
 	}
-	list, ok := l.values[2].([]any)
-	if !ok || len(list)%2 != 0 {
-		return nil, errors.New("FETCH without a list of pairs")
+	if err := c.writeAll(c.step, []byte("DONE\r\n")); err != nil {
+		return err
 	}
-	f := &Fetched{Seq: seq}
-	for i := 0; i < len(list); i += 2 {
-		name, _ := list[i].(string)
-		switch v := list[i+1].(type) {
-		case string:
-			if name == "UID" {
-				uid, err := strconv.ParseUint(v, 10, 32)
-				if err != nil {
-					return nil, err
-				}
-				f.UID = uint32(uid)
-			}
-		case []byte:
-			if strings.HasPrefix(name, "BODY[") {
-				f.Data = v
-			}
-		case []any:
-			switch name {
-			case "FLAGS":
-				f.HasFlags = true
-				for _, x := range v {
-					if s, ok := x.(string); ok {
-						f.Flags = append(f.Flags, s)
-					}
-				}
-			case "MODSEQ":
-				if len(v) != 1 {
-					return nil, errors.New("MODSEQ without one value")
-				}
-				s, _ := v[0].(string)
-				m, err := strconv.ParseUint(s, 10, 63)
-				if err != nil {
-					return nil, err
-				}
-				f.ModSeq = m
-			}
-		}
-	}
-	return f, nil
+	_, err := c.readResult(false)
+	return err
 }
 
-// ParseSet reads a set of UIDs without *, of at most a million.
-func ParseSet(s string) ([]uint32, error) {
-	var out []uint32
-	for part := range strings.SplitSeq(s, ",") {
-		a, b, isRange := strings.Cut(part, ":")
-		lo, err := strconv.ParseUint(a, 10, 32)
+// AwaitExists reads during IDLE until the server reports n messages. The caller sets
+// the read deadline.
+func (c *IMAP) AwaitExists(n int) error {
+	for r := (Result{}); c.Exists < n; {
+		b, err := c.readResponse(&r)
 		if err != nil {
-			return nil, fmt.Errorf("set %q: %w", s, err)
+			return err
 		}
-		hi := lo
-		if isRange {
-			if hi, err = strconv.ParseUint(b, 10, 32); err != nil {
-				return nil, fmt.Errorf("set %q: %w", s, err)
-			}
-		}
-		if lo > hi {
-			lo, hi = hi, lo
-		}
-		if len(out)+int(hi-lo) > 1_000_000 {
-			return nil, fmt.Errorf("set %q is too large", s)
-		}
-		for u := lo; u <= hi; u++ {
-			out = append(out, uint32(u))
+		if err := c.handleUntagged(b, &r); err != nil {
+			return err
 		}
 	}
-	return out, nil
+	return nil
 }
 
-// FormatSet writes a set of UIDs.
-func FormatSet(uids []uint32) string {
-	var b strings.Builder
-	for i, u := range uids {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		b.WriteString(strconv.FormatUint(uint64(u), 10))
+// Idle runs IDLE until a response arrives or d elapses.
+func (c *IMAP) Idle(d time.Duration) error {
+	if err := c.StartIdle(); err != nil {
+		return err
 	}
-	return b.String()
-}
-
-func quote(s string) string {
-	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(s) + `"`
+	if err := c.SetReadDeadline(time.Now().Add(d)); err != nil {
+		return err
+	}
+	// Peek consumes nothing, so EndIdle reads a response in progress in full.
+	if _, err := c.r.Peek(1); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
+		return err
+	}
+	return c.EndIdle()
 }

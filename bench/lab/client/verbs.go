@@ -3,9 +3,9 @@ package client
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Mailbox is the result of SELECT.
@@ -21,7 +21,7 @@ type Mailbox struct {
 // Select opens a mailbox. param is the parenthesized text after its name, such as
 // CONDSTORE or QRESYNC (67890 20).
 func (c *IMAP) Select(mailbox, param string) (*Mailbox, error) {
-	cmd := "SELECT " + quote(mailbox)
+	cmd := "SELECT " + Quote(mailbox)
 	if param != "" {
 		cmd += " (" + param + ")"
 	}
@@ -29,7 +29,7 @@ func (c *IMAP) Select(mailbox, param string) (*Mailbox, error) {
 		return nil, err
 	}
 	m := &Mailbox{}
-	for _, l := range c.lines {
+	for _, l := range c.responses {
 		if word, num, ok := strings.Cut(l.code, " "); ok {
 			n, err := strconv.ParseUint(num, 10, 63)
 			if err != nil {
@@ -45,10 +45,7 @@ func (c *IMAP) Select(mailbox, param string) (*Mailbox, error) {
 			}
 			continue
 		}
-		if len(l.values) == 0 {
-			continue
-		}
-		u, ok, err := update(l)
+		u, ok, err := parseUpdate(l)
 		switch {
 		case err != nil:
 			return nil, err
@@ -80,22 +77,43 @@ func (c *IMAP) Fetch(set, items, modifier string) ([]Fetched, error) {
 // fetches are the FETCH responses of the last command.
 func (c *IMAP) fetches() []Fetched {
 	var out []Fetched
-	for _, l := range c.lines {
-		if u, ok, err := update(l); ok && err == nil && u.Fetch != nil {
+	for _, l := range c.responses {
+		if u, ok, err := parseUpdate(l); ok && err == nil && u.Fetch != nil {
 			out = append(out, *u.Fetch)
 		}
 	}
 	return out
 }
 
-// Append stores a message and returns its UIDVALIDITY and UID.
-func (c *IMAP) Append(mailbox string, flags []string, raw []byte) (validity, uid uint32, err error) {
-	cmd := fmt.Sprintf("APPEND %s (%s) {%d+}\r\n", quote(mailbox), strings.Join(flags, " "), len(raw))
-	done, err := c.do(cmd, raw)
+// Append stores the message that consists of parts, in one round trip where the
+// server's known capabilities allow. It returns the UIDVALIDITY and UID, or zeros if
+// the server reports none.
+func (c *IMAP) Append(mailbox string, flags []string, parts ...[]byte) (validity, uid uint32, err error) {
+	size := 0
+	for _, p := range parts {
+		size += len(p)
+	}
+	cmd := "APPEND " + Quote(mailbox)
+	if len(flags) > 0 {
+		cmd += " (" + strings.Join(flags, " ") + ")"
+	}
+	cmd += " {" + strconv.Itoa(size)
+	parts = append(slices.Clip(parts), []byte("\r\n"))
+	if c.Can("LITERAL+") || c.Can("LITERAL-") && size <= 4096 { // RFC 7888 section 5
+		err = c.writeCommand("APPEND", cmd+"+}", parts...)
+	} else if err = c.Send(cmd + "}"); err == nil {
+		if _, err = c.readResult(true); err == nil {
+			err = c.writeAll("APPEND", parts...)
+		}
+	}
 	if err != nil {
 		return 0, 0, err
 	}
-	f := strings.Fields(done.code)
+	done, err := c.readResult(false)
+	if err != nil {
+		return 0, 0, err
+	}
+	f := strings.Fields(done.Code)
 	if len(f) != 3 || f[0] != "APPENDUID" {
 		return 0, 0, nil
 	}
@@ -116,12 +134,12 @@ func (c *IMAP) Copy(move bool, set, mailbox string) (*Copied, error) {
 	if move {
 		verb = "MOVE"
 	}
-	done, err := c.Do(fmt.Sprintf("UID %s %s %s", verb, set, quote(mailbox)))
+	done, err := c.Do(fmt.Sprintf("UID %s %s %s", verb, set, Quote(mailbox)))
 	if err != nil {
 		return nil, err
 	}
-	codes := []string{done.code}
-	for _, l := range c.lines {
+	codes := []string{done.Code}
+	for _, l := range c.responses {
 		codes = append(codes, l.code)
 	}
 	for _, code := range codes {
@@ -163,7 +181,7 @@ func (c *IMAP) Store(uid uint32, op string, flags []string, since uint64) (shown
 			shown = &f
 		}
 	}
-	return shown, strings.HasPrefix(done.code, "MODIFIED"), nil
+	return shown, strings.HasPrefix(done.Code, "MODIFIED"), nil
 }
 
 // Expunge removes the messages of a UID set that are marked \Deleted
@@ -179,7 +197,7 @@ func (c *IMAP) Search(criteria string) ([]uint32, error) {
 		return nil, err
 	}
 	var out []uint32
-	for _, l := range c.lines {
+	for _, l := range c.responses {
 		if l.values[0] != "SEARCH" {
 			continue
 		}
@@ -198,62 +216,15 @@ func (c *IMAP) Search(criteria string) ([]uint32, error) {
 	return out, nil
 }
 
-// Idle runs IDLE (RFC 2177) until a response arrives, d elapses or stop is closed. It
-// passes responses to OnUpdate.
-func (c *IMAP) Idle(d time.Duration, stop <-chan struct{}) error {
-	c.tags++
-	c.lines = nil
-	tag := "c" + strconv.Itoa(c.tags)
-	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
-		return err
+// CountMessages returns the number of messages in a mailbox that is not selected.
+func (c *IMAP) CountMessages(mailbox string) (int, error) {
+	if _, err := c.Do("STATUS " + Quote(mailbox) + " (MESSAGES)"); err != nil {
+		return 0, err
 	}
-	if _, err := c.conn.Write([]byte(tag + " IDLE\r\n")); err != nil {
-		return err
-	}
-	for {
-		l, err := readLine(c.r)
-		if err != nil {
-			return err
-		}
-		if l.tag == "+" {
-			break
-		}
-		if l.tag == tag {
-			return errors.New("IDLE was refused")
-		}
-		if err := c.untagged(l); err != nil {
-			return err
+	for _, l := range c.responses {
+		if items, ok := l.values[len(l.values)-1].([]any); ok && l.values[0] == "STATUS" && len(items) == 2 {
+			return strconv.Atoi(fmt.Sprint(items[1]))
 		}
 	}
-	// A deadline interrupts the read when the wait ends. Any response in progress is
-	// then read in full.
-	ended, gone := make(chan struct{}), make(chan struct{})
-	if err := c.conn.SetReadDeadline(time.Now().Add(d)); err != nil {
-		return err
-	}
-	go func() {
-		defer close(gone)
-		select {
-		case <-stop:
-			// An error means that the connection is gone, which the reader
-			// finds out.
-			_ = c.conn.SetReadDeadline(time.Unix(1, 0))
-		case <-ended:
-		}
-	}()
-	_, err := c.r.Peek(1)
-	close(ended)
-	<-gone
-	var te interface{ Timeout() bool }
-	if err != nil && !(errors.As(err, &te) && te.Timeout()) {
-		return err
-	}
-	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
-		return err
-	}
-	if _, err := c.conn.Write([]byte("DONE\r\n")); err != nil {
-		return err
-	}
-	_, err = c.until(tag)
-	return err
+	return 0, &ConnError{c.step, ErrProtocol}
 }

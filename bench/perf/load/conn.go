@@ -1,117 +1,87 @@
 package load
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
-	"strings"
 	"syscall"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 const (
 	opTimeout  = 60 * time.Second // default for one operation
-	maxLine    = 64 << 10         // of an answer that must be read whole
 	smallReads = 4 << 10
 	bulkReads  = 256 << 10
 )
 
-// line is a connection with buffered reads; writes go out at once.
-type line struct {
-	net.Conn
-	r    *bufio.Reader
-	stop func() bool // stops watching the context
-}
+var (
+	errMissed = errors.New("not announced in time")
+	errSource = errors.New("the corpus could not be read")
+)
 
-// Close ends the connection.
-func (l *line) Close() error {
-	l.stop()
-	return l.Conn.Close()
-}
-
-// dial connects, and encrypts when mode is TLSImplicit. The connection is cut
-// when the context ends.
-func (t *Target) dial(whole context.Context, addr string, mode TLSMode, buffer int) (*line, error) {
-	ctx, cancel := context.WithTimeout(whole, opTimeout)
-	defer cancel()
-	network := "tcp"
-	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
-		network, addr = "unix", path
-	}
-	var d net.Dialer
-	c, err := d.DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, &failure{"connect", fmt.Errorf("%w: %w", ErrUnreachable, err)}
-	}
-	l := &line{Conn: c, r: bufio.NewReaderSize(c, buffer)}
-	l.stop = context.AfterFunc(whole, func() { c.Close() })
-	if mode == TLSImplicit {
-		if err := l.encrypt(ctx, t.tlsConfig(addr)); err != nil {
-			return nil, err
+func (t *Target) newDialer(addr string, mode TLSMode, buffer int) client.Dialer {
+	d := client.Dialer{Timeout: opTimeout, StartTLS: mode == TLSStartTLS, Buffer: buffer}
+	if d.StartTLS || mode == TLSImplicit {
+		host, _, err := net.SplitHostPort(addr)
+		if err != nil {
+			host = addr
 		}
+		d.TLS = &tls.Config{ServerName: host, InsecureSkipVerify: t.InsecureTLS, MinVersion: tls.VersionTLS12}
 	}
-	return l, nil
+	return d
 }
 
-func (t *Target) tlsConfig(addr string) *tls.Config {
-	host, _, err := net.SplitHostPort(addr)
+// openSMTP connects and says hello. The connection is closed when ctx ends.
+func (t *Target) openSMTP(ctx context.Context, addr string) (*client.SMTP, error) {
+	name, err := os.Hostname()
+	if err != nil || name == "" {
+		name = "localhost"
+	}
+	return t.newDialer(addr, t.Delivery.TLS, smallReads).SMTP(ctx, addr, name, t.Delivery.Proto == LMTP)
+}
+
+// openIMAP connects and logs in, with AUTHENTICATE PLAIN if plain is set. The connection
+// skims its responses, and is closed when ctx ends.
+func (t *Target) openIMAP(ctx context.Context, addr string, a Account, plain bool, buffer int) (*client.IMAP, error) {
+	c, err := t.newDialer(addr, t.IMAP.TLS, buffer).IMAP(ctx, addr)
 	if err != nil {
-		host = addr
+		return nil, err
 	}
-	return &tls.Config{ServerName: host, InsecureSkipVerify: t.InsecureTLS, MinVersion: tls.VersionTLS12}
-}
-
-// encrypt runs the TLS handshake. It discards buffered plaintext to prevent response
-// injection.
-func (l *line) encrypt(ctx context.Context, cfg *tls.Config) error {
-	c := tls.Client(l.Conn, cfg)
-	if err := c.HandshakeContext(ctx); err != nil {
-		l.Close()
-		return &failure{"TLS", err}
+	c.Skim = true
+	if err := c.Login(a.user(), a.Password, plain); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
-	l.Conn = c
-	l.r.Reset(c)
-	return nil
+	return c, nil
 }
 
-// within sets the timeout of the next operation. Canceling the context also ends the
-// operation.
-func (l *line) within(d time.Duration) error { return l.SetDeadline(time.Now().Add(d)) }
+// selectCommand returns the command that opens a mailbox; empty means INBOX.
+func selectCommand(mailbox string) string { return "SELECT " + client.Quote(cmp.Or(mailbox, "INBOX")) }
 
-// failure is an error of the connection in one step of an operation.
-type failure struct {
-	step string
-	err  error
+// awaitExists reads until the server reports n messages. It returns errMissed when the
+// read deadline passes.
+func awaitExists(c *client.IMAP, n int) error {
+	err := c.AwaitExists(n)
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return errMissed
+	}
+	return err
 }
-
-func (f *failure) Error() string { return f.step + ": " + f.err.Error() }
-func (f *failure) Unwrap() error { return f.err }
-
-// refusal is a negative reply from the server.
-type refusal struct {
-	step string
-	code string // 451 4.3.2, NO [UNAVAILABLE]; omits text that may name people
-	dead bool   // the server closes the connection after it
-}
-
-func (r *refusal) Error() string { return r.step + ": " + r.code }
 
 // kind returns the label under which an error is counted. Labels are bounded and
 // contain no addresses.
 func kind(err error) string {
-	var no *refusal
-	if errors.As(err, &no) {
-		return no.Error()
+	if reply, ok := errors.AsType[*client.ReplyError](err); ok {
+		return reply.Label()
 	}
 	step := ""
-	var f *failure
-	if errors.As(err, &f) {
-		step = f.step + ": "
+	if f, ok := errors.AsType[*client.ConnError](err); ok {
+		step = f.Step + ": "
 	}
 	var ne net.Error
 	switch {
@@ -127,31 +97,8 @@ func kind(err error) string {
 		return step + "connection refused"
 	case errors.Is(err, syscall.ECONNRESET), errors.Is(err, syscall.EPIPE):
 		return step + "connection reset"
-	case errors.Is(err, errProtocol):
-		return step + errProtocol.Error()
+	case errors.Is(err, client.ErrProtocol):
+		return step + client.ErrProtocol.Error()
 	}
 	return step + "other error"
-}
-
-var (
-	errProtocol = errors.New("an answer that is none in this protocol")
-	errMissed   = errors.New("not announced in time")
-	errSource   = errors.New("the corpus could not be read")
-)
-
-// readLine returns the next line without its terminator, valid until the next read. An
-// overlong line is an error.
-func (l *line) readLine(step string) ([]byte, error) {
-	b, err := l.r.ReadSlice('\n')
-	if err != nil {
-		if errors.Is(err, bufio.ErrBufferFull) {
-			err = fmt.Errorf("%w: a line of more than %d octets", errProtocol, l.r.Size())
-		}
-		return nil, &failure{step, err}
-	}
-	b = b[:len(b)-1]
-	if n := len(b); n > 0 && b[n-1] == '\r' {
-		b = b[:n-1]
-	}
-	return b, nil
 }

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // IdleCrowd opens idle connections across all accounts and addresses and measures
@@ -42,7 +44,7 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 		if err != nil {
 			return nil, err
 		}
-		defer c.quit()
+		defer c.Quit()
 		crowd.smtp = append(crowd.smtp, c)
 	}
 	sums := newTally()
@@ -77,7 +79,7 @@ type crowd struct {
 	o     *IdleCrowdOptions
 	feed  *feed
 	conns []*waitingOnly
-	smtp  []*smtpClient
+	smtp  []*client.SMTP
 
 	answered []time.Time // by account: reply time of this round's delivery
 }
@@ -92,9 +94,9 @@ func (w *crowd) round(ctx context.Context, t *Target, round int, sums *tally) er
 	for i, c := range w.conns {
 		heard.Go(func() {
 			if errs[i] = c.c.SetReadDeadline(time.Time{}); errs[i] == nil {
-				want := c.c.exists + 1
+				want := c.c.Exists + 1
 				ready.Done()
-				errs[i] = c.c.hearExists(want)
+				errs[i] = awaitExists(c.c, want)
 				told[i] = time.Now()
 			} else {
 				ready.Done()
@@ -142,7 +144,7 @@ func (w *crowd) deliver(t *Target, round int) error {
 					continue
 				}
 				s := w.feed.get(int64(round*len(w.answered) + a))
-				if _, errs[k] = c.deliver(defaultFrom, t.Accounts[a].Address, s, false); errs[k] != nil {
+				if _, errs[k] = c.Send(s.mail(defaultFrom, t.Accounts[a].Address, false)); errs[k] != nil {
 					return
 				}
 				w.answered[a] = time.Now()

@@ -1,8 +1,11 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Deliver sends messages over persistent connections.
@@ -85,11 +88,11 @@ type deliverer struct {
 	feed    *feed
 	addr    string
 	account int // offset from FirstAccount of the next recipient
-	c       *smtpClient
+	c       *client.SMTP
 }
 
 func (d *deliverer) open(ctx context.Context) (err error) {
-	if d.c, err = d.t.openSMTP(ctx, d.addr); err == nil && d.o.BDAT && !d.c.chunking {
+	if d.c, err = d.t.openSMTP(ctx, d.addr); err == nil && d.o.BDAT && !d.c.Can("CHUNKING") {
 		return badTarget("the server does not offer CHUNKING")
 	}
 	return err
@@ -98,12 +101,8 @@ func (d *deliverer) open(ctx context.Context) (err error) {
 func (d *deliverer) do(_ context.Context, i int64) (done, error) {
 	to := d.t.Accounts[d.o.FirstAccount+d.account%d.o.Accounts].Address
 	d.account += d.o.Connections
-	from := d.o.From
-	if from == "" {
-		from = defaultFrom
-	}
 	s := d.feed.get(i)
-	sent, err := d.c.deliver(from, to, s, d.o.BDAT)
+	sent, err := d.c.Send(s.mail(cmp.Or(d.o.From, defaultFrom), to, d.o.BDAT))
 	if err != nil {
 		return done{}, err
 	}
@@ -112,7 +111,7 @@ func (d *deliverer) do(_ context.Context, i int64) (done, error) {
 
 func (d *deliverer) close() {
 	if d.c != nil {
-		d.c.quit()
+		d.c.Quit()
 		d.c = nil
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Failover repeatedly kills the leader of an account's group. After each kill it
@@ -88,7 +90,7 @@ type writer struct {
 	next *atomic.Int64 // index of the next message
 	addr string
 	to   string
-	c    *smtpClient
+	c    *client.SMTP
 }
 
 func (w *writer) open(ctx context.Context) (err error) {
@@ -112,8 +114,9 @@ func (w *writer) send(ctx context.Context, i int64) error {
 	if err := w.open(ctx); err != nil {
 		return err
 	}
-	_, err := w.c.deliver(defaultFrom, w.to, w.feed.get(i), false)
-	if err != nil && !isRefusal(err) {
+	s := w.feed.get(i)
+	_, err := w.c.Send(s.mail(defaultFrom, w.to, false))
+	if err != nil && !client.Usable(err) {
 		w.close()
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
 )
 
@@ -112,15 +113,13 @@ func (s *sending) parts(dots bool) [3][]byte {
 	return [3][]byte{b[:at], s.prefix, b[at:]}
 }
 
+// mail returns the message with its envelope.
+func (s *sending) mail(from, to string, bdat bool) client.Mail {
+	return client.Mail{From: from, To: to, Parts: s.parts(!bdat), Size: s.size(), EightBit: s.m.eight, BDAT: bdat}
+}
+
 func prepare(raw []byte) ready {
-	m := ready{raw: raw, stuffed: raw}
-	if bytes.Contains(raw, []byte("\r\n.")) || bytes.HasPrefix(raw, []byte(".")) {
-		s := bytes.ReplaceAll(raw, []byte("\r\n."), []byte("\r\n.."))
-		if s[0] == '.' {
-			s = append([]byte{'.'}, s...)
-		}
-		m.stuffed = s
-	}
+	m := ready{raw: raw, stuffed: client.StuffDots(raw)}
 	m.rawID, m.stuffedID = idAt(m.raw), idAt(m.stuffed)
 	for _, b := range raw {
 		if b >= 0x80 {

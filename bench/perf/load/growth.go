@@ -238,26 +238,13 @@ func (g *growth) restart(ctx context.Context, node int) (took float64, err error
 
 // count returns how many messages the large mailbox has.
 func (g *growth) count(ctx context.Context) (int, error) {
-	c, err := g.t.openIMAP(ctx, g.t.IMAP.Addrs[0], &g.t.Accounts[0], smallReads)
+	c, err := g.t.openIMAP(ctx, g.t.IMAP.Addrs[0], g.t.Accounts[0], false, smallReads)
 	if err != nil {
 		return 0, err
 	}
 	defer c.Close()
-	if err := c.within(10 * opTimeout); err != nil {
-		return 0, err
-	}
-	n := -1
-	_, err = c.command("STATUS", func(l []byte) {
-		if _, rest, ok := bytes.Cut(bytes.ToUpper(l), []byte("(MESSAGES ")); ok {
-			if _, err := fmt.Sscanf(string(rest), "%d", &n); err != nil {
-				n = -1
-			}
-		}
-	}, "STATUS INBOX (MESSAGES)")
-	if err == nil && n < 0 {
-		err = &failure{"STATUS", errProtocol}
-	}
-	return n, err
+	c.Timeout, c.Skim = 10*opTimeout, false
+	return c.CountMessages("INBOX")
 }
 
 // deliver sends n messages to the first accounts. It shuffles them, so that the
@@ -343,16 +330,14 @@ func (g *growth) selects(ctx context.Context, p *GrowthPoint) error {
 }
 
 func (g *growth) selectOnce(ctx context.Context, addr string) (float64, error) {
-	c, err := g.t.openIMAP(ctx, addr, &g.t.Accounts[0], smallReads)
+	c, err := g.t.openIMAP(ctx, addr, g.t.Accounts[0], false, smallReads)
 	if err != nil {
 		return 0, err
 	}
 	defer c.Close()
-	if err := c.within(10 * opTimeout); err != nil {
-		return 0, err
-	}
+	c.Timeout = 10 * opTimeout
 	began := time.Now()
-	if _, err := c.do("SELECT", "SELECT INBOX"); err != nil {
+	if _, err := c.Do("SELECT INBOX"); err != nil {
 		return 0, err
 	}
 	return ms(time.Since(began)), nil

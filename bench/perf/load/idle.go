@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Idle delivers messages at one node and measures the latency from each reply to the
@@ -49,8 +51,7 @@ type waiter struct {
 	session
 	o     *IdleOptions
 	feed  *feed
-	smtp  *smtpClient
-	tag   string
+	smtp  *client.SMTP
 	since time.Time
 }
 
@@ -58,20 +59,16 @@ func (w *waiter) open(ctx context.Context) (err error) {
 	if w.smtp, err = w.t.openSMTP(ctx, w.t.Delivery.Addrs[w.o.DeliverNode]); err != nil {
 		return err
 	}
-	if err := w.session.open(ctx); err != nil {
+	if err := w.openMailbox(ctx, w.o.Mailbox); err != nil {
 		return err
 	}
-	if _, err := w.c.selectBox(w.o.Mailbox); err != nil {
-		return err
-	}
-	w.tag, err = w.c.idle()
 	w.since = time.Now()
-	return err
+	return w.c.StartIdle()
 }
 
 func (w *waiter) close() {
 	if w.smtp != nil {
-		w.smtp.quit()
+		w.smtp.Quit()
 		w.smtp = nil
 	}
 	if w.c != nil {
@@ -83,22 +80,24 @@ func (w *waiter) close() {
 
 func (w *waiter) do(_ context.Context, i int64) (done, error) {
 	if time.Since(w.since) > renew {
-		if err := w.c.done(w.tag); err != nil {
+		if err := w.c.EndIdle(); err != nil {
 			return done{}, err
 		}
-		var err error
-		if w.tag, err = w.c.idle(); err != nil {
+		if err := w.c.StartIdle(); err != nil {
 			return done{}, err
 		}
 		w.since = time.Now()
 	}
-	want := w.c.exists + 1
+	want := w.c.Exists + 1
 	s := w.feed.get(i)
-	if _, err := w.smtp.deliver(defaultFrom, w.a.Address, s, false); err != nil {
+	if _, err := w.smtp.Send(s.mail(defaultFrom, w.a.Address, false)); err != nil {
 		return done{}, err
 	}
 	answered := time.Now()
-	if err := w.c.awaitExists(want, answered.Add(w.o.Timeout)); err != nil {
+	if err := w.c.SetReadDeadline(answered.Add(w.o.Timeout)); err != nil {
+		return done{}, &client.ConnError{Step: "IDLE", Err: err}
+	}
+	if err := awaitExists(w.c, want); err != nil {
 		return done{}, err
 	}
 	return done{bytes: int64(s.size()), took: max(time.Since(answered), time.Microsecond)}, nil
@@ -211,14 +210,10 @@ type waitingOnly struct {
 }
 
 func (w *waitingOnly) open(ctx context.Context) error {
-	var err error
-	if w.c, err = w.t.openIMAP(ctx, w.addr, &w.a, smallReads); err != nil {
+	if err := w.openMailbox(ctx, w.mailbox); err != nil {
 		return err
 	}
-	if _, err := w.c.selectBox(w.mailbox); err != nil {
-		return err
-	}
-	if _, err := w.c.idle(); err != nil {
+	if err := w.c.StartIdle(); err != nil {
 		return err
 	}
 	return w.c.SetDeadline(time.Time{})

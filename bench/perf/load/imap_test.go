@@ -16,6 +16,7 @@ import (
 
 	"github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
 )
 
@@ -302,13 +303,13 @@ func TestSkipping(t *testing.T) {
 func TestBadAnswers(t *testing.T) {
 	const flags = "FETCH 1:* (UID FLAGS)"
 	for answer, want := range map[string]string{
-		"hang up":                       "read: connection closed",
-		"* BYE [UNAVAILABLE] later\r\n": "read: BYE [UNAVAILABLE]",
-		"? what\r\n":                    "read: " + errProtocol.Error(),
-		"+ go on\r\n":                   "read: " + errProtocol.Error(),
-		"3 NO [LIMIT] x\r\n":            "read: NO [LIMIT]",
-		"3 BAD secret@x\r\n":            "read: BAD",
-		"3 PERHAPS\r\n":                 "read: no status",
+		"hang up":                       "FETCH: connection closed",
+		"* BYE [UNAVAILABLE] later\r\n": "FETCH: BYE [UNAVAILABLE]",
+		"? what\r\n":                    "FETCH: " + client.ErrProtocol.Error(),
+		"+ go on\r\n":                   "FETCH: " + client.ErrProtocol.Error(),
+		"3 NO [LIMIT] x\r\n":            "FETCH: NO [LIMIT]",
+		"3 BAD secret@x\r\n":            "FETCH: BAD",
+		"3 PERHAPS\r\n":                 "FETCH: no status",
 	} {
 		s := talker{`SELECT "INBOX"`: "* 3 EXISTS\r\nT OK done\r\n", flags: answer}
 		target := &Target{Accounts: accounts(1), IMAP: IMAP{Addrs: []string{s.listen(t)}}}
@@ -332,23 +333,4 @@ func TestCancelled(t *testing.T) {
 	if d := time.Since(began); d > 5*time.Second {
 		t.Errorf("it took %s to notice", d)
 	}
-}
-
-func FuzzNext(f *testing.F) {
-	for _, s := range []string{"* 1 FETCH (BODY[] {3}\r\nabc)\r\n", "* SEARCH 1 2\r\n", "1 OK\r\n", "{9999999999999}\r\n", "+ \r\n", "* 5 EXISTS\r\n", "* x EXISTS\r\n", "{\r\n", "\n", "1 "} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		c := &imapClient{line: &line{r: bufio.NewReaderSize(strings.NewReader(s), 64)}}
-		for range 100 {
-			a, err := c.finish("fuzz", "1", nil)
-			if a.literal < 0 || a.bytes < a.literal || a.hits < -1 || a.untagged < 0 {
-				t.Errorf("%+v", a)
-			}
-			var no *refusal
-			if err != nil && !errors.As(err, &no) {
-				return
-			}
-		}
-	})
 }

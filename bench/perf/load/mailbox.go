@@ -1,7 +1,13 @@
 package load
 
 import (
+	"cmp"
 	"context"
+	"strconv"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // Append adds messages by IMAP. Each connection uses the account with its index.
@@ -28,11 +34,20 @@ type session struct {
 	t    *Target
 	addr string
 	a    Account
-	c    *imapClient
+	c    *client.IMAP
 }
 
 func (s *session) open(ctx context.Context) (err error) {
-	s.c, err = s.t.openIMAP(ctx, s.addr, &s.a, smallReads)
+	s.c, err = s.t.openIMAP(ctx, s.addr, s.a, false, smallReads)
+	return err
+}
+
+// openMailbox logs in and selects a mailbox.
+func (s *session) openMailbox(ctx context.Context, name string) error {
+	if err := s.open(ctx); err != nil {
+		return err
+	}
+	_, err := s.c.Do(selectCommand(name))
 	return err
 }
 
@@ -40,12 +55,8 @@ func (s *session) close() {
 	if s.c == nil {
 		return
 	}
-	// An unanswered LOGOUT does not affect the results.
-	if err := s.c.within(opTimeout / 60); err == nil {
-		if err := s.c.logout(); err != nil {
-			s.c.Close()
-		}
-	}
+	s.c.Timeout = time.Second
+	_ = s.c.Logout() // an unanswered LOGOUT does not affect the results
 	s.c = nil
 }
 
@@ -59,12 +70,14 @@ func (a *appender) open(ctx context.Context) error {
 	if err := a.session.open(ctx); err != nil {
 		return err
 	}
-	return a.c.capabilities()
+	_, err := a.c.Do("CAPABILITY")
+	return err
 }
 
 func (a *appender) do(_ context.Context, i int64) (done, error) {
 	s := a.feed.get(i)
-	if err := a.c.append(a.o.Mailbox, a.o.Flags, s); err != nil {
+	parts := s.parts(false)
+	if _, _, err := a.c.Append(cmp.Or(a.o.Mailbox, "INBOX"), strings.Fields(a.o.Flags), parts[:]...); err != nil {
 		return done{}, err
 	}
 	return done{bytes: int64(s.size())}, nil
@@ -97,13 +110,10 @@ type storer struct {
 }
 
 func (s *storer) open(ctx context.Context) error {
-	if err := s.session.open(ctx); err != nil {
+	if err := s.openMailbox(ctx, s.o.Mailbox); err != nil {
 		return err
 	}
-	if _, err := s.c.selectBox(s.o.Mailbox); err != nil {
-		return err
-	}
-	if s.c.exists == 0 {
+	if s.c.Exists == 0 {
 		return badTarget("the mailbox to change flags in holds no message")
 	}
 	return nil
@@ -112,26 +122,14 @@ func (s *storer) open(ctx context.Context) error {
 // do sets a flag, and the next time clears it, so that every operation is a
 // change and a run leaves the mailbox as it was.
 func (s *storer) do(context.Context, int64) (done, error) {
-	if err := s.c.within(opTimeout); err != nil {
-		return done{}, &failure{"STORE", err}
-	}
-	tag := s.c.begun()
-	b := append(s.c.out, "STORE "...)
-	b = appendInt(b, 1+s.msg%s.c.exists)
+	item := "+FLAGS"
 	if s.set {
-		b = append(b, " -FLAGS"...)
-	} else {
-		b = append(b, " +FLAGS"...)
+		item = "-FLAGS"
 	}
 	if s.o.Silent {
-		b = append(b, ".SILENT"...)
+		item += ".SILENT"
 	}
-	b = append(b, " (\\Flagged)\r\n"...)
-	s.c.out = b
-	if err := s.c.writeAll("STORE", b); err != nil {
-		return done{}, err
-	}
-	if _, err := s.c.finish("STORE", tag, nil); err != nil {
+	if _, err := s.c.Do("STORE " + strconv.Itoa(1+s.msg%s.c.Exists) + " " + item + ` (\Flagged)`); err != nil {
 		return done{}, err
 	}
 	if s.set {
@@ -166,13 +164,9 @@ func (v *visitor) open(context.Context) error { return nil }
 func (v *visitor) close()                     {}
 
 func (v *visitor) do(ctx context.Context, i int64) (done, error) {
-	c, err := v.t.openIMAP(ctx, v.addr, nil, smallReads)
+	c, err := v.t.openIMAP(ctx, v.addr, v.t.Accounts[i%int64(len(v.t.Accounts))], v.o.Plain, smallReads)
 	if err != nil {
 		return done{}, err
 	}
-	if err := c.login(v.t.Accounts[i%int64(len(v.t.Accounts))], v.o.Plain); err != nil {
-		c.Close()
-		return done{}, err
-	}
-	return done{}, c.logout()
+	return done{}, c.Logout()
 }

@@ -11,10 +11,9 @@ import (
 
 	"github.com/HdrHistogram/hdrhistogram-go"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
 )
-
-func appendInt(b []byte, n int) []byte { return strconv.AppendInt(b, int64(n), 10) }
 
 const headerList = "BODY.PEEK[HEADER.FIELDS (From To Cc Subject Date Message-ID References In-Reply-To)]"
 
@@ -70,7 +69,7 @@ func Read(ctx context.Context, t *Target, o ReadOptions) ([]*Result, error) {
 type reader struct {
 	t     *Target
 	o     *ReadOptions
-	conns []*imapClient
+	conns []*client.IMAP
 }
 
 func (r *reader) close() {
@@ -82,15 +81,16 @@ func (r *reader) close() {
 // grow opens connections with the mailbox selected, up to n.
 func (r *reader) grow(ctx context.Context, n int) error {
 	for len(r.conns) < n {
-		c, err := r.t.openIMAP(ctx, r.t.IMAP.Addrs[r.o.Node], &r.t.Accounts[r.o.Account], bulkReads)
+		c, err := r.t.openIMAP(ctx, r.t.IMAP.Addrs[r.o.Node], r.t.Accounts[r.o.Account], false, bulkReads)
 		if err != nil {
 			return err
 		}
 		r.conns = append(r.conns, c)
-		if _, err := c.selectBox(r.o.Mailbox); err != nil {
+		if _, err := c.Do(selectCommand(r.o.Mailbox)); err != nil {
 			return err
 		}
-		if c.exists == 0 {
+		c.Timeout = r.o.Timeout
+		if c.Exists == 0 {
 			return badTarget("the mailbox to read holds no message")
 		}
 	}
@@ -101,7 +101,7 @@ func (r *reader) grow(ctx context.Context, n int) error {
 func (r *reader) command(work string) string {
 	switch work {
 	case "select":
-		return "SELECT " + quoted(box(r.o.Mailbox))
+		return selectCommand(r.o.Mailbox)
 	case "flags":
 		return "FETCH 1:* (UID FLAGS)"
 	case "envelope":
@@ -111,13 +111,13 @@ func (r *reader) command(work string) string {
 	case "headers":
 		return "FETCH 1:* (" + headerList + ")"
 	case "search-subject":
-		return "SEARCH SUBJECT " + quoted(r.o.Word)
+		return "SEARCH SUBJECT " + client.Quote(r.o.Word)
 	case "search-from":
 		return `SEARCH FROM "example.com"`
 	case "search-text":
-		return "SEARCH TEXT " + quoted(r.o.Word)
+		return "SEARCH TEXT " + client.Quote(r.o.Word)
 	case "search-body":
-		return "SEARCH BODY " + quoted(corpus.NoWord)
+		return "SEARCH BODY " + client.Quote(corpus.NoWord)
 	}
 	return "FETCH 1:* (BODY.PEEK[])"
 }
@@ -141,12 +141,12 @@ func (r *reader) work(ctx context.Context, work string) (*Result, error) {
 			break
 		}
 		began := time.Now()
-		var got answer
+		var got client.Result
 		var err error
 		if work == "body-random" {
-			got, err = r.random(ctx, h)
+			got, err = r.random(h)
 		} else {
-			got, err = r.all(ctx, r.conns[:n], r.command(work))
+			got, err = r.all(r.conns[:n], r.command(work))
 		}
 		if err != nil {
 			return nil, err
@@ -155,21 +155,21 @@ func (r *reader) work(ctx context.Context, work string) (*Result, error) {
 		if work != "body-random" {
 			record(h, took)
 		}
-		ops := int64(got.untagged)
+		ops := int64(got.Untagged)
 		if work == "select" || work == "search-subject" || work == "search-from" || work == "search-text" || work == "search-body" {
-			ops = int64(got.hits)
+			ops = int64(got.Hits)
 			if work == "select" {
 				ops = 1
 			}
 		}
-		if len(res.Runs) > 0 && (ops != res.Ops || got.literal != res.Bytes) && work != "body-random" {
+		if len(res.Runs) > 0 && (ops != res.Ops || got.Literal != res.Bytes) && work != "body-random" {
 			// Runs that read different data are not comparable.
 			if res.Errors == nil {
 				res.Errors = map[string]int64{}
 			}
 			res.Errors["runs differ in what they read"]++
 		}
-		res.Ops, res.Bytes = ops, got.literal
+		res.Ops, res.Bytes = ops, got.Literal
 		res.Runs = append(res.Runs, ms(took))
 	}
 	cpu := mark.since(r.t)
@@ -205,40 +205,30 @@ func median(v []float64) float64 {
 }
 
 // all runs a command on every connection at once and adds up the answers.
-func (r *reader) all(ctx context.Context, conns []*imapClient, cmd string) (answer, error) {
-	answers := make([]answer, len(conns))
+func (r *reader) all(conns []*client.IMAP, cmd string) (client.Result, error) {
+	answers := make([]client.Result, len(conns))
 	errs := make([]error, len(conns))
-	stop := context.AfterFunc(ctx, func() {
-		for _, c := range conns {
-			c.Close()
-		}
-	})
-	defer stop()
 	var wg sync.WaitGroup
 	for i, c := range conns {
-		wg.Go(func() {
-			if errs[i] = c.within(r.o.Timeout); errs[i] == nil {
-				answers[i], errs[i] = c.do("read", cmd)
-			}
-		})
+		wg.Go(func() { answers[i], errs[i] = c.Do(cmd) })
 	}
 	wg.Wait()
-	var sum answer
+	var sum client.Result
 	for i := range conns {
 		if errs[i] != nil {
 			return sum, errs[i]
 		}
-		sum.untagged += answers[i].untagged
-		sum.literal += answers[i].literal
-		sum.hits += answers[i].hits
+		sum.Untagged += answers[i].Untagged
+		sum.Literal += answers[i].Literal
+		sum.Hits += answers[i].Hits
 	}
 	return sum, nil
 }
 
 // random fetches single messages across the mailbox in an order that defeats
 // read-ahead.
-func (r *reader) random(ctx context.Context, h *hdrhistogram.Histogram) (answer, error) {
-	var sum answer
+func (r *reader) random(h *hdrhistogram.Histogram) (client.Result, error) {
+	var sum client.Result
 	c := r.conns[0]
 	x := uint64(88172645463325252)
 	for range r.o.Random {
@@ -246,13 +236,13 @@ func (r *reader) random(ctx context.Context, h *hdrhistogram.Histogram) (answer,
 		x ^= x >> 7
 		x ^= x << 17
 		began := time.Now()
-		a, err := r.all(ctx, r.conns[:1], "FETCH "+strconv.Itoa(1+int(x%uint64(c.exists)))+" (BODY.PEEK[])")
+		a, err := r.all(r.conns[:1], "FETCH "+strconv.Itoa(1+int(x%uint64(c.Exists)))+" (BODY.PEEK[])")
 		if err != nil {
 			return sum, err
 		}
 		record(h, time.Since(began))
-		sum.untagged += a.untagged
-		sum.literal += a.literal
+		sum.Untagged += a.Untagged
+		sum.Literal += a.Literal
 	}
 	return sum, nil
 }

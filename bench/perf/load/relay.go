@@ -168,13 +168,13 @@ func (s *submitter) open(ctx context.Context) (err error) {
 		return err
 	}
 	plain := base64.StdEncoding.EncodeToString([]byte("\x00" + s.as.user() + "\x00" + s.as.Password))
-	return s.c.step("AUTH", []byte("AUTH PLAIN "+plain+"\r\n"))
+	return s.c.Do("AUTH PLAIN " + plain)
 }
 
 func (s *submitter) do(_ context.Context, i int64) (done, error) {
 	m := s.feed.get(s.sent)
 	s.sent++
-	_, err := s.c.deliver(s.as.Address, fmt.Sprintf("friend%d@outside%d.example", i%100, i%10), m, false)
+	_, err := s.c.Send(m.mail(s.as.Address, fmt.Sprintf("friend%d@outside%d.example", i%100, i%10), false))
 	return done{bytes: int64(m.size())}, err
 }
 

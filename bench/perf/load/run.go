@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 const (
@@ -330,7 +332,7 @@ func (s *schedule) serve(ctx context.Context, w worker, sums *tally, end time.Ti
 			err = context.DeadlineExceeded // the run's end, not the server's fault alone
 		}
 		sums.add(due, time.Now(), warming, d, err)
-		if err != nil && !isRefusal(err) {
+		if err != nil && !client.Usable(err) {
 			w.close()
 			open = false
 		}

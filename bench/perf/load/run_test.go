@@ -19,6 +19,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // pretender is a worker whose operations take as long as it likes.
@@ -151,7 +153,7 @@ func TestReconnect(t *testing.T) {
 		n := 0
 		w := &pretender{began: time.Now(), takes: func(time.Duration) (time.Duration, error) {
 			if n++; n%2 == 0 {
-				return time.Millisecond, &refusal{step: "RCPT", code: "550"}
+				return time.Millisecond, &client.ReplyError{Step: "RCPT", Status: "550"}
 			}
 			return time.Millisecond, nil
 		}}
@@ -163,13 +165,13 @@ func TestReconnect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &pretender{began: time.Now(), takes: func(at time.Duration) (time.Duration, error) {
 			if at > time.Second {
-				return 0, &failure{"message", io.EOF}
+				return 0, &client.ConnError{Step: "message", Err: io.EOF}
 			}
 			return time.Millisecond, nil
 		}}
 		w.opens = func() error {
 			if w.opened > 1 {
-				return &failure{"connect", fmt.Errorf("%w: refused", ErrUnreachable)}
+				return &client.ConnError{Step: "connect", Err: fmt.Errorf("%w: refused", client.ErrUnreachable)}
 			}
 			return nil
 		}
@@ -188,7 +190,7 @@ func TestErrorKindsAreBounded(t *testing.T) {
 		n := 0
 		r, err := measure(t.Context(), "x", &Target{}, Options{Connections: 1, Count: 1000}, pretend(1, func(time.Duration) (time.Duration, error) {
 			n++
-			return time.Millisecond, &refusal{step: fmt.Sprint(n), code: "550"}
+			return time.Millisecond, &client.ReplyError{Step: fmt.Sprint(n), Status: "550"}
 		}))
 		if err != nil || len(r.Errors) != maxErrorKinds+1 || r.Failed() != 1000 {
 			t.Errorf("%d kinds, %d failed, %v", len(r.Errors), r.Failed(), err)

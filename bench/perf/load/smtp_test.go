@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"github.com/emersion/go-smtp"
+
+	"altmail.se/altmail/bench/lab/client"
 )
 
 // TestDeliver checks that every sending mode delivers the right bytes to the right
@@ -233,22 +235,6 @@ func TestWithoutExtensions(t *testing.T) {
 	}
 }
 
-func TestCode(t *testing.T) {
-	for _, c := range []struct{ line, want string }{
-		{"550 5.1.1 <me@example.org> unknown", "550 5.1.1"},
-		{"451 4.3.2", "451 4.3.2"},
-		{"451 4.3.2 x", "451 4.3.2"},
-		{"554 10.0.0.1 is listed", "554"},
-		{"554 me@example.org", "554"},
-		{"500", "500"},
-		{"552 5.2.123 full", "552 5.2.123"},
-	} {
-		if got := code([]byte(c.line)); got != c.want {
-			t.Errorf("%q: %q, want %q", c.line, got, c.want)
-		}
-	}
-}
-
 func TestTargetChecks(t *testing.T) {
 	full := func() *Target {
 		return &Target{Accounts: accounts(1), Delivery: Delivery{Addrs: []string{"127.0.0.1:1"}}, IMAP: IMAP{Addrs: []string{"127.0.0.1:1"}}}
@@ -323,27 +309,7 @@ func TestTargetChecks(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if _, err := Deliver(t.Context(), full(), DeliverOptions{Options: opt, Source: text}); !errors.Is(err, ErrUnreachable) {
+	if _, err := Deliver(t.Context(), full(), DeliverOptions{Options: opt, Source: text}); !errors.Is(err, client.ErrUnreachable) {
 		t.Errorf("nobody listens: %v", err)
 	}
-}
-
-// FuzzReply: no server's words can do harm.
-func FuzzReply(f *testing.F) {
-	for _, s := range []string{"250 ok\r\n", "250-a\r\n250 b\r\n", "250\r\n", "2\r\n", "999 x\n", "421 4.3.2 bye\r\n", "250-\r\n"} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		c := &smtpClient{line: &line{r: bufio.NewReaderSize(strings.NewReader(s), 64)}}
-		for range 20 {
-			err := c.reply("fuzz", '2', func([]byte) {})
-			var no *refusal
-			if errors.As(err, &no) && (len(no.code) < 3 || len(no.code) > 16) {
-				t.Errorf("code %q", no.code)
-			}
-			if err != nil && no == nil {
-				return
-			}
-		}
-	})
 }

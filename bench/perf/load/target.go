@@ -231,9 +231,6 @@ type FillOptions struct {
 // ErrTarget indicates an invalid Target or invalid options, not a server failure.
 var ErrTarget = errors.New("load: cannot be measured so")
 
-// ErrUnreachable means that no connection to the server succeeded.
-var ErrUnreachable = errors.New("load: can't connect")
-
 func badTarget(format string, a ...any) error {
 	return fmt.Errorf("%w: %s", ErrTarget, fmt.Sprintf(format, a...))
 }

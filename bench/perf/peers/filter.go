@@ -14,12 +14,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"time"
 
-	"github.com/emersion/go-imap/v2"
-	"github.com/emersion/go-imap/v2/imapclient"
 	"github.com/emersion/go-msgauth/dkim"
 	"github.com/miekg/dns"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/frontend/message"
@@ -123,18 +123,15 @@ func (s *Sender) Close() error {
 // CountChecked returns the number of messages that passed all checks and were filed by the script.
 func CountChecked(t *load.Target) (n int, err error) {
 	for _, a := range t.Accounts {
-		c, err := imapclient.DialInsecure(t.IMAP.Addrs[0], nil)
+		c, err := client.DialIMAP(t.IMAP.Addrs[0], a.Address, a.Password, time.Minute)
 		if err != nil {
 			return 0, err
 		}
-		var status *imap.StatusData
-		if err = c.Login(a.Address, a.Password).Wait(); err == nil {
-			status, err = c.Status("Checked", &imap.StatusOptions{NumMessages: true}).Wait()
-		}
+		count, err := c.CountMessages("Checked")
 		if err := errors.Join(err, c.Close()); err != nil {
 			return 0, fmt.Errorf("%s, mailbox Checked of %s: %w", t.Name, a.Address, err)
 		}
-		n += int(*status.NumMessages)
+		n += count
 	}
 	return n, nil
 }
@@ -190,7 +187,7 @@ func (p *postfix) startMilters(ctx context.Context, dir string) (string, error) 
 		}
 		p.milters = append(p.milters, proc)
 		if err := waitFor(ctx, proc.ended, func() error {
-			c, err := dial(ctx, addrs[i])
+			c, err := prober.Dial(ctx, addrs[i])
 			if err != nil {
 				return err
 			}

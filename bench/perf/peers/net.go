@@ -1,7 +1,7 @@
 package peers
 
 import (
-	"bufio"
+	"cmp"
 	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -15,9 +15,9 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab/client"
 	"altmail.se/altmail/bench/perf/load"
 )
 
@@ -73,7 +73,7 @@ func waitLogins(ctx context.Context, t *load.Target, running func() error) error
 	ctx, cancel := context.WithTimeout(ctx, 60*time.Second)
 	defer cancel()
 	for _, addr := range t.Delivery.Addrs {
-		if err := waitFor(ctx, running, func() error { return greeting(ctx, addr, "220") }); err != nil {
+		if err := waitFor(ctx, running, func() error { return probeDelivery(ctx, addr, t.Delivery.Proto) }); err != nil {
 			return fmt.Errorf("%s: delivery at %s: %w", t.Name, addr, err)
 		}
 	}
@@ -82,7 +82,7 @@ func waitLogins(ctx context.Context, t *load.Target, running func() error) error
 			if i > 0 && addr != t.IMAP.Addrs[0] {
 				break // one login shows that a further node serves
 			}
-			if err := waitFor(ctx, running, func() error { return login(ctx, addr, a) }); err != nil {
+			if err := waitFor(ctx, running, func() error { return probeLogin(addr, a) }); err != nil {
 				return fmt.Errorf("%s: login at %s: %w", t.Name, addr, err)
 			}
 		}
@@ -105,63 +105,24 @@ func waitFor(ctx context.Context, running func() error, try func() error) error 
 	return err
 }
 
-// dial opens a connection that does not outlive a few seconds.
-func dial(ctx context.Context, addr string) (net.Conn, error) {
-	network := "tcp"
-	if path, ok := strings.CutPrefix(addr, "unix:"); ok {
-		network, addr = "unix", path
-	}
-	d := net.Dialer{Timeout: 5 * time.Second}
-	c, err := d.DialContext(ctx, network, addr)
-	if err != nil {
-		return nil, err
-	}
-	return c, c.SetDeadline(time.Now().Add(10 * time.Second))
-}
+// prober opens the connections that check whether a server is ready.
+var prober = client.Dialer{Timeout: 10 * time.Second}
 
-func greeting(ctx context.Context, addr, want string) error {
-	c, err := dial(ctx, addr)
-	if err != nil {
-		return err
+// probeDelivery checks that an SMTP or LMTP server answers.
+func probeDelivery(ctx context.Context, addr string, proto load.Proto) error {
+	c, err := prober.SMTP(ctx, addr, "localhost", proto == load.LMTP)
+	if err == nil {
+		c.Quit()
 	}
-	defer c.Close()
-	line, err := bufio.NewReader(c).ReadString('\n')
-	if err != nil {
-		return err
-	}
-	if !strings.HasPrefix(line, want) {
-		return fmt.Errorf("greeted with %q", strings.TrimSpace(line))
-	}
-	_, err = fmt.Fprint(c, "QUIT\r\n")
 	return err
 }
 
-func login(ctx context.Context, addr string, a load.Account) error {
-	c, err := dial(ctx, addr)
+// probeLogin checks that an account can log in and select INBOX.
+func probeLogin(addr string, a load.Account) error {
+	c, err := client.DialIMAP(addr, cmp.Or(a.User, a.Address), a.Password, prober.Timeout)
 	if err != nil {
 		return err
 	}
-	defer c.Close()
-	user := a.User
-	if user == "" {
-		user = a.Address
-	}
-	if _, err := fmt.Fprintf(c, "a LOGIN %s %s\r\nb SELECT INBOX\r\nc LOGOUT\r\n", user, a.Password); err != nil {
-		return err
-	}
-	r := bufio.NewReader(c)
-	for {
-		line, err := r.ReadString('\n')
-		if err != nil {
-			return err
-		}
-		for _, tag := range []string{"a ", "b "} {
-			if strings.HasPrefix(line, tag) && !strings.HasPrefix(line, tag+"OK") {
-				return fmt.Errorf("answered %q", strings.TrimSpace(line))
-			}
-		}
-		if strings.HasPrefix(line, "c ") {
-			return nil
-		}
-	}
+	_, err = c.Do("SELECT INBOX")
+	return errors.Join(err, c.Logout())
 }

@@ -126,7 +126,7 @@ func (p *postfix) Start(ctx context.Context, dir string) (*load.Target, error) {
 	}
 	t.PIDs = func() []int { return pids }
 	return t, startedOr(ctx, p, waitFor(ctx, func() error { return errors.Join(mta.ended(), mda.ended()) },
-		func() error { return greeting(ctx, addr, "220") }))
+		func() error { return probeDelivery(ctx, addr, load.SMTP) }))
 }
 
 // startRelay starts Postfix alone. It trusts clients on loopback, so they do not log in.
@@ -140,7 +140,7 @@ func (p *postfix) startRelay(ctx context.Context, dir string) (*load.Target, err
 		Name: p.Name(), Accounts: []load.Account{{Address: "user@" + domain}},
 		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.pid()} },
 	}
-	return t, startedOr(ctx, p, waitFor(ctx, mta.ended, func() error { return greeting(ctx, addr, "220") }))
+	return t, startedOr(ctx, p, waitFor(ctx, mta.ended, func() error { return probeDelivery(ctx, addr, load.SMTP) }))
 }
 
 // startMTA starts Postfix with the given lines of main.cf and returns its address.

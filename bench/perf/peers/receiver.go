@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
 
@@ -178,7 +179,7 @@ func (r *Receiver) start(ctx context.Context, bin string, args ...string) (err e
 	if r.proc, err = run(ctx, r.Dir+"/pid", r.Dir+"/start.log", exec.Command(bin, args...)); err != nil {
 		return err
 	}
-	if err := waitFor(ctx, r.proc.ended, func() error { return greeting(ctx, r.MX, "220") }); err != nil {
+	if err := waitFor(ctx, r.proc.ended, func() error { return probeDelivery(ctx, r.MX, load.SMTP) }); err != nil {
 		return errors.Join(fmt.Errorf("%w\n%s", err, r.Log()), r.Stop(context.WithoutCancel(ctx)))
 	}
 	return nil
