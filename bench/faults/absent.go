@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -141,7 +142,7 @@ func (w *worker) changes(exists uint32, modifier string) ([]client.Fetched, erro
 // watcher follows an INBOX with IDLE.
 type watcher struct {
 	*load
-	account Account
+	account lab.Account
 	rng     *rand.Rand
 
 	mu    sync.Mutex
@@ -173,7 +174,7 @@ func (w *watcher) run(ctx context.Context) {
 	}
 }
 
-func (w *watcher) watch(ctx context.Context, n *Node, c *client.IMAP) {
+func (w *watcher) watch(ctx context.Context, n *lab.Node, c *client.IMAP) {
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	c.OnUpdate = func(u client.Update) {
 		w.mu.Lock()

@@ -12,11 +12,12 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/disk"
+	"altmail.se/altmail/bench/lab"
 )
 
-// shows waits until one node's status reports a problem of another node or, if want is
+// awaitProblem waits until one node's status reports a problem of another node or, if want is
 // false, stops reporting it.
-func (c *Cluster) shows(t *testing.T, at, of *Node, problem string, want bool) {
+func awaitProblem(t *testing.T, c *lab.Cluster, at, of *lab.Node, problem string, want bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -45,11 +46,11 @@ func TestDegradedDisks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("disks that can be hurt need root")
 	}
-	bin, err := Build(ctx, t.TempDir())
+	bin, err := lab.Build(ctx, t.TempDir())
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true, Disks: true}.Start(ctx)
+	c, err := lab.Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true, Disks: true}.Start(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +66,7 @@ func TestDegradedDisks(t *testing.T) {
 	})
 	h := NewHistory()
 	boxes := []string{"INBOX"}
-	deliver := func(n *Node, size int) Outcome {
+	deliver := func(n *lab.Node, size int) Outcome {
 		t.Helper()
 		id, raw := h.New("INBOX", size)
 		o, err := Deliver(n.SMTP, c.Account.Address, raw)
@@ -81,28 +82,28 @@ func TestDegradedDisks(t *testing.T) {
 	whole := func() {
 		t.Helper()
 		for _, n := range c.Nodes {
-			if err := c.VerifyAt(ctx, n, h, boxes); err != nil {
+			if err := VerifyAt(ctx, c, n, h, boxes); err != nil {
 				t.Error(err)
 			}
 		}
 	}
 
 	bad := c.Nodes[1]
-	if err := bad.disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Read, Err: syscall.EIO, P: 1}); err != nil {
+	if err := bad.Disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Read, Err: syscall.EIO, P: 1}); err != nil {
 		t.Fatal(err)
 	}
 	whole()
-	c.shows(t, c.Nodes[0], bad, "fails reads", true)
-	bad.disk.Clear()
+	awaitProblem(t, c, c.Nodes[0], bad, "fails reads", true)
+	bad.Disk.Clear()
 
-	full := func(n *Node) {
+	full := func(n *lab.Node) {
 		t.Helper()
-		used, err := usage(n.disk.Backing())
+		used, err := usage(n.Disk.Backing())
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.disk.SetCapacity(used + used/15)
-		c.shows(t, c.Nodes[0], n, "nearly full", true)
+		n.Disk.SetCapacity(used + used/15)
+		awaitProblem(t, c, c.Nodes[0], n, "nearly full", true)
 	}
 	// Nodes hear of each other's disks after a while.
 	takes := func(want bool) {
@@ -130,13 +131,13 @@ func TestDegradedDisks(t *testing.T) {
 		t.Error(err)
 	}
 	for _, n := range c.Nodes[1:] {
-		n.disk.SetCapacity(0)
-		c.shows(t, c.Nodes[0], n, "nearly full", false)
+		n.Disk.SetCapacity(0)
+		awaitProblem(t, c, c.Nodes[0], n, "nearly full", false)
 	}
 	takes(true)
 
 	// Another program takes all space: first while the node runs, then while it starts.
-	bad.disk.SetCapacity(1)
+	bad.Disk.SetCapacity(1)
 	reports := func() int { return strings.Count(bad.Log(10_000), "the disk is full") }
 	if err := c.Wait(ctx, func() (bool, error) { return deliver(c.Nodes[0], 1000) == Answered, nil }); err != nil {
 		t.Fatal("one full disk stops the other nodes")
@@ -150,19 +151,19 @@ func TestDegradedDisks(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
-	c.shows(t, c.Nodes[0], bad, "disk is full", true)
-	bad.disk.SetCapacity(0)
+	awaitProblem(t, c, c.Nodes[0], bad, "disk is full", true)
+	bad.Disk.SetCapacity(0)
 	takes(true)
 	if err := bad.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	bad.disk.SetCapacity(1)
+	bad.Disk.SetCapacity(1)
 	before, started := reports(), make(chan error, 1)
 	go func() { started <- c.Serve(ctx, bad) }()
 	if err := c.Wait(ctx, func() (bool, error) { return len(started) > 0 || reports() > before, nil }); err != nil {
 		t.Fatal(err)
 	}
-	bad.disk.SetCapacity(0)
+	bad.Disk.SetCapacity(0)
 	if err := <-started; err != nil {
 		t.Fatal(err)
 	}

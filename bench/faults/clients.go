@@ -14,6 +14,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -38,9 +39,9 @@ func Deliver(addr, to string, raw []byte) (Outcome, error) {
 
 // Dial logs in to a node's IMAP and returns a client whose every read and
 // write has a deadline.
-func Dial(n *Node, a Account) (*imapclient.Client, error) { return dialWith(n, a, nil) }
+func Dial(n *lab.Node, a lab.Account) (*imapclient.Client, error) { return dialWith(n, a, nil) }
 
-func dialWith(n *Node, a Account, o *imapclient.Options) (*imapclient.Client, error) {
+func dialWith(n *lab.Node, a lab.Account, o *imapclient.Options) (*imapclient.Client, error) {
 	raw, err := net.DialTimeout("tcp", n.IMAPS, 2*time.Second)
 	if err != nil {
 		return nil, err
@@ -180,7 +181,7 @@ func List(c *imapclient.Client, mailbox string) (validity uint32, seen []Seen, e
 
 // VerifyAt compares mailboxes as a node shows them with the history, waiting
 // for the node to answer within ctx.
-func (c *Cluster) VerifyAt(ctx context.Context, n *Node, h *History, mailboxes []string) error {
+func VerifyAt(ctx context.Context, c *lab.Cluster, n *lab.Node, h *History, mailboxes []string) error {
 	for _, box := range mailboxes {
 		var validity uint32
 		var seen []Seen

@@ -19,6 +19,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -126,7 +127,7 @@ func asExit(err error, ee **exec.ExitError) bool {
 	return ok
 }
 
-func idle(t *testing.T, c *Cluster) {
+func idle(t *testing.T, c *lab.Cluster) {
 	one, three := c.Nodes[0], c.Nodes[2]
 	heard := make(chan uint32, 100)
 	cl, err := dialWith(three, c.Account, &imapclient.Options{UnilateralDataHandler: &imapclient.UnilateralDataHandler{

@@ -11,10 +11,12 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // setClock puts a node's clock wrong, in the build with the tag faults.
-func setClock(ctx context.Context, n *Node, offset time.Duration, drift float64) error {
+func setClock(ctx context.Context, n *lab.Node, offset time.Duration, drift float64) error {
 	client := &http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -40,16 +42,16 @@ func setClock(ctx context.Context, n *Node, offset time.Duration, drift float64)
 
 // TestClocks: a leader whose clock is wrong by a day, either way, hands over;
 // a clock that runs twice as fast is as good as right until it is far; wrong
-// clocks of others do no harm. Mail flows at every node all the time, and
+// canSkewClocks of others do no harm. Mail flows at every node all the time, and
 // nothing is lost or doubled.
 func TestClocks(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	bin, err := Build(ctx, t.TempDir(), "faults")
+	bin, err := lab.Build(ctx, t.TempDir(), "faults")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := Start(ctx, bin, t.TempDir(), 3)
+	c, err := lab.Start(ctx, bin, t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,9 +88,9 @@ func TestClocks(t *testing.T) {
 			}
 		}
 	}
-	leader := func() *Node {
+	leader := func() *lab.Node {
 		t.Helper()
-		var l *Node
+		var l *lab.Node
 		if err := c.Wait(ctx, func() (bool, error) {
 			var err error
 			l, err = c.Leader(ctx, c.Nodes[0], group)
@@ -98,7 +100,7 @@ func TestClocks(t *testing.T) {
 		}
 		return l
 	}
-	set := func(n *Node, offset time.Duration, drift float64) {
+	set := func(n *lab.Node, offset time.Duration, drift float64) {
 		t.Helper()
 		if err := setClock(ctx, n, offset, drift); err != nil {
 			t.Fatal(err)
@@ -136,7 +138,7 @@ func TestClocks(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range c.Nodes {
-		if err := c.VerifyAt(ctx, n, h, []string{"INBOX"}); err != nil {
+		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 			t.Error(err)
 		}
 	}

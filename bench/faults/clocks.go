@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // clockKinds skew clocks. They need a binary with the build tag faults, whose admin
@@ -25,7 +27,7 @@ var clockKinds = []kind{
 const clockPath = "/faults/clock"
 
 // askSocket sends one request to a node's admin socket and returns its status.
-func (n *Node) askSocket(ctx context.Context, method, target string) (int, error) {
+func askSocket(ctx context.Context, n *lab.Node, method, target string) (int, error) {
 	socket := filepath.Join(filepath.Dir(n.Config), "admin.sock")
 	c := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -45,9 +47,9 @@ func (n *Node) askSocket(ctx context.Context, method, target string) (int, error
 	return resp.StatusCode, resp.Body.Close()
 }
 
-// clocks reports whether the binary supports clock faults.
-func (c *Cluster) clocks(ctx context.Context) (bool, error) {
-	code, err := c.Nodes[0].askSocket(ctx, http.MethodGet, clockPath)
+// canSkewClocks reports whether the binary supports clock faults.
+func canSkewClocks(ctx context.Context, c *lab.Cluster) (bool, error) {
+	code, err := askSocket(ctx, c.Nodes[0], http.MethodGet, clockPath)
 	return code == http.StatusOK, err
 }
 
@@ -63,17 +65,17 @@ func playClock(ctx context.Context, f *field, rng *rand.Rand) error {
 	drift := []float64{0, 0, 0.01, 1, -0.5}[rng.IntN(5)]
 	over := f.rec.fault(fmt.Sprintf("the clock of %s jumps by %s and drifts by %g", n.Name, offset.Round(time.Millisecond), drift))
 	defer over()
-	if err := n.skewClock(offset, drift); err != nil {
+	if err := skewClock(n, offset, drift); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, time.Second, 12*time.Second))
-	return n.skewClock(0, 0)
+	return skewClock(n, 0, 0)
 }
 
 // skewClock sets the offset of a node's clock, and its drift in seconds per second.
-func (n *Node) skewClock(offset time.Duration, drift float64) error {
+func skewClock(n *lab.Node, offset time.Duration, drift float64) error {
 	q := url.Values{"offset": {offset.String()}, "drift": {fmt.Sprint(drift)}}
-	code, err := n.askSocket(context.Background(), http.MethodPost, clockPath+"?"+q.Encode())
+	code, err := askSocket(context.Background(), n, http.MethodPost, clockPath+"?"+q.Encode())
 	if err == nil && code != http.StatusOK {
 		err = fmt.Errorf("%s: its clock can not be set: status %d", n.Name, code)
 	}
@@ -81,7 +83,7 @@ func (n *Node) skewClock(offset time.Duration, drift float64) error {
 }
 
 // takeRunning reserves n nodes and restarts those that a disk fault has ended.
-func (f *field) takeRunning(ctx context.Context, rng *rand.Rand, n int) ([]*Node, func(), error) {
+func (f *field) takeRunning(ctx context.Context, rng *rand.Rand, n int) ([]*lab.Node, func(), error) {
 	nodes, release, err := f.take(ctx, rng, n, nil)
 	if err != nil {
 		return nil, nil, err
@@ -106,11 +108,11 @@ func playClockSkew(ctx context.Context, f *field, rng *rand.Rand) error {
 	offset := []time.Duration{-45 * time.Second, 45 * time.Second, -3 * time.Hour, 3 * time.Hour}[rng.IntN(4)]
 	over := f.rec.fault(fmt.Sprintf("kill -9 %s while the clock of %s is %s off", killed.Name, skewed.Name, offset))
 	defer over()
-	if err := errors.Join(skewed.skewClock(offset, 0), killed.Kill()); err != nil {
+	if err := errors.Join(skewClock(skewed, offset, 0), killed.Kill()); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 2*time.Second, 8*time.Second))
-	return errors.Join(f.c.waitReady(f.c.without(killed)), skewed.skewClock(0, 0), f.revive(killed))
+	return errors.Join(waitReady(f.c, otherNodes(f.c, killed)), skewClock(skewed, 0, 0), f.revive(killed))
 }
 
 // playClockJump sets all clocks two years ahead and changes the leaders. Entry time must
@@ -125,11 +127,11 @@ func playClockJump(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	var errs []error
 	for _, n := range nodes {
-		errs = append(errs, n.skewClock(2*365*24*time.Hour, 0))
+		errs = append(errs, skewClock(n, 2*365*24*time.Hour, 0))
 	}
 	errs = append(errs, playTransfer(ctx, f, rng), playTransfer(ctx, f, rng))
 	for _, n := range nodes {
-		errs = append(errs, n.skewClock(0, 0))
+		errs = append(errs, skewClock(n, 0, 0))
 	}
 	// The command needs a majority, which a slow link may deny for a moment.
 	if out, _, err := f.c.CLI(ctx, nodes[0], "audit", "verify"); err == nil && strings.Contains(out, "dropped") {

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // TestDemoCheck plays the demo's own story, and shows that the demo takes its
@@ -22,7 +24,7 @@ func TestDemoCheck(t *testing.T) {
 	}
 	t.Logf("\n%s", out)
 
-	c, err := Start(ctx, binary(t), t.TempDir(), 3)
+	c, err := lab.Start(ctx, binary(t), t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -38,7 +40,7 @@ func TestDemoCheck(t *testing.T) {
 	if err := c.Stop(); err != nil {
 		t.Error(err)
 	}
-	c.Nodes[1].reap(t)
+	awaitCleanExit(t, c, c.Nodes[1])
 	for _, n := range c.Nodes {
 		if err := syscall.Kill(n.PID, 0); err == nil {
 			t.Errorf("%s still runs after the demo has ended", n.Name)
@@ -52,7 +54,7 @@ func TestDemoAgain(t *testing.T) {
 	defer cancel()
 	dir := t.TempDir()
 	for range 2 {
-		c, err := Start(ctx, binary(t), dir, 3)
+		c, err := lab.Start(ctx, binary(t), dir, 3)
 		if err != nil {
 			t.Fatal(err)
 		}

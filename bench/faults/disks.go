@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"path/filepath"
 	"sync"
 	"syscall"
 	"time"
 
 	"altmail.se/altmail/bench/faults/disk"
+	"altmail.se/altmail/bench/lab"
 )
 
 // diskKinds are the disk and power faults.
@@ -25,22 +25,11 @@ var diskKinds = []kind{
 	{name: "lostdisk", disk: true, play: playLostDisk},
 }
 
-// giveDisk mounts a fault-injecting disk at a node's data directory.
-func (c *Cluster) giveDisk(ctx context.Context, n *Node) error {
-	f, err := disk.Mount(ctx, filepath.Join(filepath.Dir(n.Config), "disk"), n.DataDir, disk.Options{
-		Rules: c.launch.DiskRules, Seed: c.launch.Seed, Log: c.launch.Log,
-	})
-	if err == nil {
-		n.disk = f
-	}
-	return err
-}
-
 // dark cuts the power of several nodes simultaneously. draw seeds the choice of
 // unsynced changes that survive; with 0 none do.
-func (f *field) dark(nodes []*Node, draw uint64) error {
+func (f *field) dark(nodes []*lab.Node, draw uint64) error {
 	for _, n := range nodes {
-		n.disk.Cut()
+		n.Disk.Cut()
 	}
 	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
@@ -53,7 +42,7 @@ func (f *field) dark(nodes []*Node, draw uint64) error {
 		if d != 0 {
 			d += uint64(i)
 		}
-		r, err := n.disk.PowerLoss(d)
+		r, err := n.Disk.PowerLoss(d)
 		errs = append(errs, err)
 		f.rec.say("%s lost power: %s", n.Name, r)
 	}
@@ -77,7 +66,7 @@ func playPower(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer release()
 	over := f.rec.fault("power loss of " + n.Name)
 	defer over()
-	if err := f.dark([]*Node{n}, drawn(rng)); err != nil {
+	if err := f.dark([]*lab.Node{n}, drawn(rng)); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 0, 4*time.Second))
@@ -110,7 +99,7 @@ const excuse = 20 * time.Second
 
 // repaired records that a node's disk has recovered. The fault may legitimately make
 // the node exit; mend then restarts it.
-func (f *field) repaired(n *Node) error {
+func (f *field) repaired(n *lab.Node) error {
 	f.mu.Lock()
 	f.frail[n] = time.Now()
 	f.mu.Unlock()
@@ -119,7 +108,7 @@ func (f *field) repaired(n *Node) error {
 
 // mend restarts a node that exited during the grace period of a disk fault. Any other
 // exit is an error.
-func (f *field) mend(n *Node) error {
+func (f *field) mend(n *lab.Node) error {
 	ended, how := n.Ended()
 	if !ended {
 		return nil
@@ -128,7 +117,7 @@ func (f *field) mend(n *Node) error {
 	since := time.Since(f.frail[n])
 	f.mu.Unlock()
 	if since > excuse {
-		return fmt.Errorf("%s has ended by itself: %w", n.Name, errors.Join(how, errEnded))
+		return fmt.Errorf("%s has ended by itself: %w", n.Name, errors.Join(how, lab.ErrEnded))
 	}
 	f.rec.say("%s had ended: %s", n.Name, n.Log(1))
 	return f.revive(n)
@@ -144,16 +133,16 @@ func playDiskFull(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err := syscall.Statfs(n.DataDir, &st); err != nil {
 		return err
 	}
-	used, err := usage(n.disk.Backing())
+	used, err := usage(n.Disk.Backing())
 	if err != nil {
 		return err
 	}
 	room := rng.Int64N(2) * rng.Int64N(1<<20)
 	over := f.rec.fault(fmt.Sprintf("disk of %s is full but for %d bytes", n.Name, room))
 	defer over()
-	n.disk.SetCapacity(used + room)
+	n.Disk.SetCapacity(used + room)
 	nap(ctx, between(rng, 2*time.Second, 12*time.Second))
-	n.disk.SetCapacity(0)
+	n.Disk.SetCapacity(0)
 	return f.mend(n) // a full disk is no reason to exit
 }
 
@@ -166,11 +155,11 @@ func playSlowFsync(ctx context.Context, f *field, rng *rand.Rand) error {
 	d := []time.Duration{20 * time.Millisecond, 300 * time.Millisecond, 2 * time.Second, 6 * time.Second}[rng.IntN(4)]
 	over := f.rec.fault(fmt.Sprintf("each fsync of %s takes %s and more", n.Name, d))
 	defer over()
-	if err := n.disk.Set(disk.Fault{Ops: disk.Fsync | disk.FsyncDir, Delay: d, Jitter: d}); err != nil {
+	if err := n.Disk.Set(disk.Fault{Ops: disk.Fsync | disk.FsyncDir, Delay: d, Jitter: d}); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 3*time.Second, 15*time.Second))
-	n.disk.Clear()
+	n.Disk.Clear()
 	return f.repaired(n)
 }
 
@@ -185,12 +174,12 @@ func playFailFsync(ctx context.Context, f *field, rng *rand.Rand) error {
 	path := []string{"", "bodies/", "*.db", "state/"}[rng.IntN(4)]
 	over := f.rec.fault(fmt.Sprintf("an fsync fails at %s (%s)", n.Name, path))
 	defer over()
-	if err := n.disk.Set(disk.Fault{Path: path, Ops: disk.Fsync, Err: syscall.EIO, Count: 1 + rng.IntN(2), Skip: rng.IntN(30)}); err != nil {
+	if err := n.Disk.Set(disk.Fault{Path: path, Ops: disk.Fsync, Err: syscall.EIO, Count: 1 + rng.IntN(2), Skip: rng.IntN(30)}); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, time.Second, 5*time.Second))
-	n.disk.Clear()
-	if err := f.dark([]*Node{n}, drawn(rng)); err != nil {
+	n.Disk.Clear()
+	if err := f.dark([]*lab.Node{n}, drawn(rng)); err != nil {
 		return err
 	}
 	return f.revive(n)
@@ -206,11 +195,11 @@ func playFailRead(ctx context.Context, f *field, rng *rand.Rand) error {
 	p := []float64{0.01, 0.2, 1}[rng.IntN(3)]
 	over := f.rec.fault(fmt.Sprintf("reads of %s (%s) fail, %g of them", n.Name, path, p))
 	defer over()
-	if err := n.disk.Set(disk.Fault{Path: path, Ops: disk.Read, Err: syscall.EIO, P: p}); err != nil {
+	if err := n.Disk.Set(disk.Fault{Path: path, Ops: disk.Read, Err: syscall.EIO, P: p}); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, time.Second, 8*time.Second))
-	n.disk.Clear()
+	n.Disk.Clear()
 	return f.repaired(n)
 }
 
@@ -219,7 +208,7 @@ func playFailRead(ctx context.Context, f *field, rng *rand.Rand) error {
 // body.
 func playLostDisk(ctx context.Context, f *field, rng *rand.Rand) error {
 	// Choose the preferred node before injecting any fault.
-	var like *Node
+	var like *lab.Node
 	if groups, err := f.c.Groups(ctx, f.c.Nodes[0]); err == nil && len(groups) > 0 {
 		like = groups[uint32(rng.IntN(len(groups)))]
 	}
@@ -234,7 +223,7 @@ func playLostDisk(ctx context.Context, f *field, rng *rand.Rand) error {
 	over := f.rec.fault(fmt.Sprintf("bodies are slow at %v, then the power goes and the disk of %s is destroyed", nodeNames(rest), lost.Name))
 	defer over()
 	for _, n := range rest {
-		if err := n.disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Fsync, Delay: 3 * time.Second}); err != nil {
+		if err := n.Disk.Set(disk.Fault{Path: "bodies/", Ops: disk.Fsync, Delay: 3 * time.Second}); err != nil {
 			return err
 		}
 	}
@@ -243,9 +232,9 @@ func playLostDisk(ctx context.Context, f *field, rng *rand.Rand) error {
 		return err
 	}
 	for _, n := range rest {
-		n.disk.Clear()
+		n.Disk.Clear()
 	}
-	if err := lost.destroy(); err != nil {
+	if err := destroyDisk(lost); err != nil {
 		return err
 	}
 	errs := make([]error, len(rest))

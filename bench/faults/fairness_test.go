@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -39,17 +40,17 @@ func TestFairness(t *testing.T) {
 	ctx, bin := t.Context(), *fairnessBin
 	if bin == "" {
 		var err error
-		bin, err = Build(ctx, t.TempDir())
+		bin, err = lab.Build(ctx, t.TempDir())
 		must(err)
 	}
-	c, err := Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true}.Start(ctx)
+	c, err := lab.Launch{Bin: bin, Dir: t.TempDir(), Nodes: 3, Plain: true}.Start(ctx)
 	must(err)
 	defer func() { must(c.Stop()) }()
 	group, err := c.AccountGroup(ctx, c.Nodes[0], c.Account.Address)
 	must(err)
-	var a Account
+	var a lab.Account
 	for i, g := 0, group+1; g != group; i++ {
-		a = Account{Address: fmt.Sprintf("hostile%d@altmail.example", i), Password: c.Account.Password}
+		a = lab.Account{Address: fmt.Sprintf("hostile%d@altmail.example", i), Password: c.Account.Password}
 		must(c.AddAccount(ctx, c.Nodes[0], a))
 		g, err = c.AccountGroup(ctx, c.Nodes[0], a.Address)
 		must(err)
@@ -80,7 +81,7 @@ func TestFairness(t *testing.T) {
 
 // latencies returns the sorted times of deliveries, STOREs and FETCHes, sent to
 // each node in turn.
-func latencies(t *testing.T, c *Cluster, d time.Duration) (out [3][]time.Duration) {
+func latencies(t *testing.T, c *lab.Cluster, d time.Duration) (out [3][]time.Duration) {
 	raw := []byte("Subject: probe\r\n\r\n" + numbered(100, "line %d\r\n"))
 	var sessions []*client.IMAP
 	for _, n := range c.Nodes {

@@ -12,26 +12,28 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 )
 
 // field is a cluster under fault injection. It tracks degraded nodes and limits them
 // to a minority, unless a fault deliberately removes the majority.
 type field struct {
-	c   *Cluster
+	c   *lab.Cluster
 	rec *recorder
 
 	hostile *hostileUser    // nil unless the kind hostileuser is played
 	scripts *hostileScripts // likewise for hostilescripts
 
-	mu      sync.Mutex
-	changed chan struct{} // closed and replaced when a node is released
-	hurt    map[*Node]bool
-	frail   map[*Node]time.Time // when each node's disk recovered
-	cut     map[wire]int        // how many faults cut it
+	mu           sync.Mutex
+	changed      chan struct{} // closed and replaced when a node is released
+	hurt         map[*lab.Node]bool
+	frail        map[*lab.Node]time.Time // when each node's disk recovered
+	stateDamaged map[*lab.Node]bool      // by playStateFile, at least once
+	cut          map[wire]int            // how many faults cut it
 
-	serving   func([]*Node) // sets the nodes that clients connect to
-	patience  time.Duration // timeout of a membership change during faults
-	member    chan struct{} // held while a node joins or leaves; guards what follows
+	serving   func([]*lab.Node) // sets the nodes that clients connect to
+	patience  time.Duration     // timeout of a membership change during faults
+	member    chan struct{}     // held while a node joins or leaves; guards what follows
 	guests    int
 	guestHost *lan.Host // host for guests (temporary members)
 }
@@ -42,12 +44,12 @@ type wire struct{ from, to *lan.Host }
 // newField wraps a running cluster. In a simulated network it creates the guest host
 // immediately, so that every partition includes it. Otherwise a guest could become
 // leader and serve a node that should be isolated.
-func newField(c *Cluster, rec *recorder) (*field, error) {
-	f := &field{c: c, rec: rec, changed: make(chan struct{}), hurt: map[*Node]bool{},
-		frail: map[*Node]time.Time{}, cut: map[wire]int{},
-		serving: func([]*Node) {}, member: make(chan struct{}, 1)}
-	if c.net != nil {
-		h, err := c.net.AddHost("guest")
+func newField(c *lab.Cluster, rec *recorder) (*field, error) {
+	f := &field{c: c, rec: rec, changed: make(chan struct{}), hurt: map[*lab.Node]bool{},
+		frail: map[*lab.Node]time.Time{}, stateDamaged: map[*lab.Node]bool{}, cut: map[wire]int{},
+		serving: func([]*lab.Node) {}, member: make(chan struct{}, 1)}
+	if c.Net != nil {
+		h, err := c.Net.AddHost("guest")
 		if err != nil {
 			return nil, err
 		}
@@ -60,16 +62,16 @@ func newField(c *Cluster, rec *recorder) (*field, error) {
 func (f *field) hosts() []*lan.Host {
 	var out []*lan.Host
 	for _, n := range f.c.Nodes {
-		out = append(out, n.host)
+		out = append(out, n.Host)
 	}
 	return append(out, f.guestHost)
 }
 
 // take waits until n more nodes may be degraded and reserves them, preferring like.
-func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *Node) ([]*Node, func(), error) {
+func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *lab.Node) ([]*lab.Node, func(), error) {
 	for {
 		f.mu.Lock()
-		var free []*Node
+		var free []*lab.Node
 		for _, x := range f.c.Nodes {
 			if !f.hurt[x] {
 				free = append(free, x)
@@ -97,7 +99,7 @@ func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *Node) ([]
 	}
 }
 
-func (f *field) release(nodes []*Node) {
+func (f *field) release(nodes []*lab.Node) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range nodes {
@@ -108,8 +110,8 @@ func (f *field) release(nodes []*Node) {
 }
 
 // victim reserves one node. Half the time it prefers a group leader.
-func (f *field) victim(ctx context.Context, rng *rand.Rand) (*Node, func(), error) {
-	var like *Node
+func (f *field) victim(ctx context.Context, rng *rand.Rand) (*lab.Node, func(), error) {
+	var like *lab.Node
 	if rng.IntN(2) == 0 {
 		at := f.c.Nodes[rng.IntN(len(f.c.Nodes))]
 		if at.Up() {
@@ -175,23 +177,23 @@ func (f *field) sever(wires []wire) (mend func()) {
 }
 
 func (f *field) setCut(w wire, cut bool) {
-	r := f.c.net.Rule(w.from, w.to)
+	r := f.c.Net.Rule(w.from, w.to)
 	r.Cut = cut
-	f.c.net.Set(w.from, w.to, r)
+	f.c.Net.Set(w.from, w.to, r)
 }
 
 // wiresOf are the wires between a node and all others, guests included: out of
 // it, into it, or both.
-func (f *field) wiresOf(n *Node, out, in bool) (w []wire) {
+func (f *field) wiresOf(n *lab.Node, out, in bool) (w []wire) {
 	for _, o := range f.hosts() {
-		if o == n.host {
+		if o == n.Host {
 			continue
 		}
 		if out {
-			w = append(w, wire{n.host, o})
+			w = append(w, wire{n.Host, o})
 		}
 		if in {
-			w = append(w, wire{o, n.host})
+			w = append(w, wire{o, n.Host})
 		}
 	}
 	return w
@@ -199,13 +201,13 @@ func (f *field) wiresOf(n *Node, out, in bool) (w []wire) {
 
 // calm restores the fault-free rule of every wire.
 func (f *field) calm() {
-	if f.c.net == nil {
+	if f.c.Net == nil {
 		return
 	}
 	f.mu.Lock()
 	clear(f.cut)
 	f.mu.Unlock()
-	f.lay(f.c.launch.wire)
+	f.lay(f.calmRule)
 }
 
 // lay sets each wire's rule by the indexes of its hosts. Cut wires stay cut, and
@@ -218,21 +220,22 @@ func (f *field) lay(rule func(i, j int) lan.Rule) {
 		for j, b := range hosts {
 			if a != b {
 				r := rule(i, j)
-				r.Cut, r.ClosedPort = f.cut[wire{a, b}] > 0, f.c.net.Rule(a, b).ClosedPort
-				f.c.net.Set(a, b, r)
+				r.Cut, r.ClosedPort = f.cut[wire{a, b}] > 0, f.c.Net.Rule(a, b).ClosedPort
+				f.c.Net.Set(a, b, r)
 			}
 		}
 	}
 }
 
-func (l *Launch) wire(i, j int) lan.Rule {
-	if l.Wires == nil {
+// calmRule returns the rule of the undisturbed wire from host i to host j.
+func (f *field) calmRule(i, j int) lan.Rule {
+	if f.c.Launch.Wires == nil {
 		return lan.Rule{}
 	}
-	return l.Wires(i, j)
+	return f.c.Launch.Wires(i, j)
 }
 
-func nodeNames(nodes []*Node) []string {
+func nodeNames(nodes []*lab.Node) []string {
 	var out []string
 	for _, n := range nodes {
 		out = append(out, n.Name)
@@ -274,7 +277,7 @@ func kinds() []kind {
 }
 
 // revive restarts a stopped node. A failure to start is a finding.
-func (f *field) revive(n *Node) error {
+func (f *field) revive(n *lab.Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), reviveTime)
 	defer cancel()
 	if err := f.c.Serve(ctx, n); err != nil {
@@ -324,7 +327,7 @@ func playRestart(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer release()
 	over := f.rec.fault("restart " + n.Name)
 	defer over()
-	if err := n.Terminate(stopTime); err != nil {
+	if err := n.Terminate(lab.StopTime); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 0, 2*time.Second))
@@ -394,9 +397,9 @@ func playPair(ctx context.Context, f *field, rng *rand.Rand) error {
 		return atEnd(err)
 	}
 	defer release()
-	others := f.c.without(n)
+	others := otherNodes(f.c, n)
 	o := others[rng.IntN(len(others))]
-	wires := []wire{{n.host, o.host}, {o.host, n.host}}
+	wires := []wire{{n.Host, o.Host}, {o.Host, n.Host}}
 	text := fmt.Sprintf("cut %s and %s apart", n.Name, o.Name)
 	if rng.IntN(2) == 0 {
 		wires = wires[:1]
@@ -443,7 +446,7 @@ func playSlowNet(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	f.lay(func(int, int) lan.Rule { return bad })
 	nap(ctx, between(rng, 3*time.Second, 15*time.Second))
-	f.lay(f.c.launch.wire)
+	f.lay(f.calmRule)
 	return nil
 }
 

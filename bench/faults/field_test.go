@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 )
 
 // TestCutOffFromGuests: a node that is cut off is cut off from a guest too,
@@ -35,22 +35,22 @@ func TestCutOffFromGuests(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	c := &Cluster{net: n, launch: &Launch{Wires: lan.Nordic}}
+	c := &lab.Cluster{Net: n, Launch: &lab.Launch{Wires: lan.Nordic}}
 	for _, name := range []string{"a", "b", "c"} {
 		h, err := n.AddHost(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.Nodes = append(c.Nodes, &Node{Name: name, host: h})
+		c.Nodes = append(c.Nodes, &lab.Node{Name: name, Host: h})
 	}
 	f, err := newField(c, newRecorder(io.Discard))
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.calm()
-	a, b, guest := c.Nodes[0].host, c.Nodes[1].host, f.guestHost
+	a, b, guest := c.Nodes[0].Host, c.Nodes[1].Host, f.guestHost
 	mend := f.sever(f.wiresOf(c.Nodes[0], false, true))
-	for _, from := range []*lan.Host{b, c.Nodes[2].host, guest} {
+	for _, from := range []*lan.Host{b, c.Nodes[2].Host, guest} {
 		if !n.Rule(from, a).Cut {
 			t.Errorf("%s to a is not cut", from.Name)
 		}
@@ -77,21 +77,18 @@ func TestCutOffFromGuests(t *testing.T) {
 // disk fault, when the node is restarted.
 func TestMend(t *testing.T) {
 	dir := t.TempDir()
-	n := &Node{Name: "a", Config: filepath.Join(dir, "altmail.toml")}
-	f, err := newField(&Cluster{Bin: "false", Nodes: []*Node{n}}, newRecorder(io.Discard))
+	n := &lab.Node{Name: "a", Config: filepath.Join(dir, "altmail.toml")}
+	f, err := newField(&lab.Cluster{Bin: "false", Nodes: []*lab.Node{n}}, newRecorder(io.Discard))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := f.mend(n); err != nil {
 		t.Errorf("never started: %v", err)
 	}
-	cmd := exec.Command("false")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
+	if err := f.c.Serve(t.Context(), n); !errors.Is(err, lab.ErrEnded) {
+		t.Fatalf("false serves: %v", err)
 	}
-	n.proc, n.up = watch(cmd), true
-	<-n.proc.done
-	if err := f.mend(n); !errors.Is(err, errEnded) || !strings.Contains(err.Error(), "by itself") {
+	if err := f.mend(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
 		t.Errorf("ended for no reason: %v", err)
 	}
 	f.frail[n] = time.Now()
@@ -100,7 +97,7 @@ func TestMend(t *testing.T) {
 		t.Errorf("ended after its disk was hurt: %v", err)
 	}
 	f.frail[n] = time.Now().Add(-2 * excuse)
-	if err := f.mend(n); !errors.Is(err, errEnded) || !strings.Contains(err.Error(), "by itself") {
+	if err := f.mend(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
 		t.Errorf("ended long after: %v", err)
 	}
 }

@@ -10,13 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
 // hostileUser is an account that sends the most expensive commands it can. The
 // rules do not check its mail.
 type hostileUser struct {
-	Account
+	lab.Account
 	sent atomic.Int64 // attacks
 }
 
@@ -47,7 +48,7 @@ func numbered(n int, format string) string {
 
 // newHostileUser fills an account with a header bomb and at least n messages. It
 // retries until ctx ends.
-func newHostileUser(ctx context.Context, c *Cluster, a Account, n uint32) (*hostileUser, error) {
+func newHostileUser(ctx context.Context, c *lab.Cluster, a lab.Account, n uint32) (*hostileUser, error) {
 	h := &hostileUser{Account: a}
 	var last error
 	if err := c.Wait(ctx, func() (bool, error) {
@@ -59,7 +60,7 @@ func newHostileUser(ctx context.Context, c *Cluster, a Account, n uint32) (*host
 	return h, nil
 }
 
-func (h *hostileUser) fill(at *Node, n uint32) error {
+func (h *hostileUser) fill(at *lab.Node, n uint32) error {
 	c, err := client.DialIMAP(at.IMAP, h.Address, h.Password, time.Minute)
 	if err != nil {
 		return err
@@ -85,7 +86,7 @@ func (h *hostileUser) fill(at *Node, n uint32) error {
 }
 
 // run plays attacks at random in the given number of sessions per node until ctx ends.
-func (h *hostileUser) run(ctx context.Context, nodes []*Node, sessions int, from []attack, seed uint64) {
+func (h *hostileUser) run(ctx context.Context, nodes []*lab.Node, sessions int, from []attack, seed uint64) {
 	var wg sync.WaitGroup
 	for i := range sessions * len(nodes) {
 		rng := rand.New(rand.NewPCG(seed, uint64(i)))
@@ -104,7 +105,7 @@ func (h *hostileUser) run(ctx context.Context, nodes []*Node, sessions int, from
 }
 
 // session repeats one attack until ctx ends. A NO does not stop it.
-func (h *hostileUser) session(ctx context.Context, at *Node, scratch string, a attack) error {
+func (h *hostileUser) session(ctx context.Context, at *lab.Node, scratch string, a attack) error {
 	c, err := client.Dialer{Timeout: time.Minute, Buffer: 64 << 10}.IMAP(ctx, at.IMAP)
 	if err != nil {
 		return err
@@ -151,7 +152,7 @@ func (f *field) prepareKinds(ctx context.Context, chosen []kind) error {
 
 // addHostileUser prepares the account of the fault kind hostileuser.
 func (f *field) addHostileUser(ctx context.Context) (err error) {
-	a := Account{Address: "hostile@altmail.example", Password: "password-of-the-hostile-user"}
+	a := lab.Account{Address: "hostile@altmail.example", Password: "password-of-the-hostile-user"}
 	if err := f.c.AddAccount(ctx, f.c.Nodes[0], a); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func TestInstall(t *testing.T) {
 	if !strings.Contains(n.Log(2000), "state-installed") {
 		t.Errorf("the new node did not get its state as a whole")
 	}
-	if err := c.VerifyAt(ctx, n, h, []string{"INBOX"}); err != nil {
+	if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 		t.Error(err)
 	}
 	if err := c.Compare(ctx, c.Nodes[0]); err != nil {
@@ -99,5 +99,5 @@ func TestInstall(t *testing.T) {
 	if err := n.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	n.reap(t)
+	awaitCleanExit(t, c, n)
 }

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // playJournal makes a node lose part of its journal in a power loss, and starts that node
@@ -31,7 +33,7 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
 	over := f.rec.fault(fmt.Sprintf("%s loses a journal file and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
 	defer over()
-	if err := errors.Join(forAll(all, f.mend), forAll(absent, func(n *Node) error { return n.Terminate(stopTime) })); err != nil {
+	if err := errors.Join(forAll(all, f.mend), forAll(absent, func(n *lab.Node) error { return n.Terminate(lab.StopTime) })); err != nil {
 		return err
 	}
 	// Nothing but the journal may show the loss. A start begins a new file, whose entries
@@ -41,7 +43,7 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 		return err
 	}
 	nap(ctx, between(rng, 200*time.Millisecond, 1500*time.Millisecond))
-	if err := errors.Join(f.dark([]*Node{victim}, 0), forAll(current, (*Node).Kill)); err != nil {
+	if err := errors.Join(f.dark([]*lab.Node{victim}, 0), forAll(current, (*lab.Node).Kill)); err != nil {
 		return err
 	}
 	what, err := damageJournal(filepath.Join(victim.DataDir, "journal"), rng)
@@ -49,7 +51,7 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 		return err
 	}
 	f.rec.say("%s: %s", victim.Name, what)
-	victim.disk.Sync()
+	victim.Disk.Sync()
 	if err := errors.Join(forAll(absent, f.revive), f.revive(victim)); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-imap/v2/imapclient"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/ports"
 )
 
@@ -50,7 +51,7 @@ func binary(t *testing.T) string {
 	t.Helper()
 	built.once.Do(func() {
 		if built.dir, built.err = os.MkdirTemp("", "altmail-e2e-"); built.err == nil {
-			built.bin, built.err = Build(context.Background(), built.dir)
+			built.bin, built.err = lab.Build(context.Background(), built.dir)
 		}
 	})
 	if built.err != nil {
@@ -61,12 +62,12 @@ func binary(t *testing.T) string {
 
 // start runs a cluster that ends with the test; on failure the ends of the
 // nodes' logs are printed.
-func start(t *testing.T, nodes int) *Cluster {
+func start(t *testing.T, nodes int) *lab.Cluster {
 	t.Helper()
 	bin := binary(t) // the build does not count towards the deadline
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	c, err := Start(ctx, bin, t.TempDir(), nodes)
+	c, err := lab.Start(ctx, bin, t.TempDir(), nodes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -195,7 +196,7 @@ func TestKill(t *testing.T) {
 			t.Fatal(err)
 		}
 		gate.Lock()
-		err := c.VerifyAt(wctx, victim, h, boxes)
+		err := VerifyAt(wctx, c, victim, h, boxes)
 		gate.Unlock()
 		cancel()
 		if err != nil {
@@ -211,7 +212,7 @@ func TestKill(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, n := range c.Nodes {
-		if err := c.VerifyAt(ctx, n, h, boxes); err != nil {
+		if err := VerifyAt(ctx, c, n, h, boxes); err != nil {
 			t.Errorf("at the end, seed %d: %v", *seed, err)
 		}
 	}
@@ -231,7 +232,7 @@ func TestKill(t *testing.T) {
 
 // writer appends to its mailbox and changes flags of what it appended, at
 // whichever node answers.
-func writer(ctx context.Context, c *Cluster, h *History, box string, r *rand.Rand, gate *sync.RWMutex) {
+func writer(ctx context.Context, c *lab.Cluster, h *History, box string, r *rand.Rand, gate *sync.RWMutex) {
 	type msg struct {
 		id  string
 		uid imap.UID

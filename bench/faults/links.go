@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 )
 
 // linkKinds are the faults of links between cities.
@@ -24,7 +25,7 @@ func playFarNet(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	f.lay(func(int, int) lan.Rule { return far })
 	nap(ctx, between(rng, 5*time.Second, 20*time.Second))
-	f.lay(f.c.launch.wire)
+	f.lay(f.calmRule)
 	return nil
 }
 
@@ -38,36 +39,36 @@ func playLeaderPort(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer release()
 	over := f.rec.fault("the cluster port of " + n.Name + " is closed")
 	defer over()
-	f.setClosedPort(n, clusterPort)
+	f.setClosedPort(n, lab.ClusterPort)
 	defer f.setClosedPort(n, 0)
 	nap(ctx, between(rng, time.Second, 12*time.Second))
-	return f.c.waitReady(f.c.without(n))
+	return waitReady(f.c, otherNodes(f.c, n))
 }
 
 // setClosedPort closes a node's port to all other hosts; 0 opens it again.
-func (f *field) setClosedPort(n *Node, port uint16) {
+func (f *field) setClosedPort(n *lab.Node, port uint16) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, w := range f.wiresOf(n, false, true) {
-		r := f.c.net.Rule(w.from, w.to)
+		r := f.c.Net.Rule(w.from, w.to)
 		r.ClosedPort = port
-		f.c.net.Set(w.from, w.to, r)
+		f.c.Net.Set(w.from, w.to, r)
 	}
 }
 
-// without returns the nodes other than n.
-func (c *Cluster) without(n *Node) []*Node {
-	return slices.DeleteFunc(slices.Clone(c.Nodes), func(x *Node) bool { return x == n })
+// otherNodes returns the nodes other than n.
+func otherNodes(c *lab.Cluster, n *lab.Node) []*lab.Node {
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(x *lab.Node) bool { return x == n })
 }
 
 // waitReady waits until one of the nodes reports that it can commit. The limit allows
 // for concurrent faults and a busy machine.
-func (c *Cluster) waitReady(nodes []*Node) error {
+func waitReady(c *lab.Cluster, nodes []*lab.Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	err := c.Wait(ctx, func() (bool, error) {
-		return slices.ContainsFunc(nodes, func(n *Node) bool {
-			code, err := n.askSocket(ctx, http.MethodGet, "/readyz")
+		return slices.ContainsFunc(nodes, func(n *lab.Node) bool {
+			code, err := askSocket(ctx, n, http.MethodGet, "/readyz")
 			return err == nil && code == http.StatusOK
 		}), nil
 	})

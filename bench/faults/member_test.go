@@ -11,11 +11,13 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // addNode makes the configuration of a further node from an existing one's,
 // with ports of its own, and joins it.
-func addNode(t *testing.T, c *Cluster, name string) *Node {
+func addNode(t *testing.T, c *lab.Cluster, name string) *lab.Node {
 	t.Helper()
 	dir := filepath.Join(c.Dir, name)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -26,7 +28,7 @@ func addNode(t *testing.T, c *Cluster, name string) *Node {
 		t.Fatal(err)
 	}
 	text := strings.ReplaceAll(string(b), c.Nodes[0].Name, name)
-	n := &Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: filepath.Join(dir, "altmail.toml")}
+	n := &lab.Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: filepath.Join(dir, "altmail.toml")}
 	// Every loopback address of the file becomes a free one.
 	var out []string
 	for line := range strings.SplitSeq(text, "\n") {
@@ -64,11 +66,11 @@ func addNode(t *testing.T, c *Cluster, name string) *Node {
 }
 
 // join gives a node a token from another one and starts it.
-func join(t *testing.T, c *Cluster, n *Node) {
+func join(t *testing.T, c *lab.Cluster, n *lab.Node) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	var from *Node
+	var from *lab.Node
 	for _, x := range c.Nodes {
 		if x.Up() && x != n {
 			from = x
@@ -89,7 +91,7 @@ func join(t *testing.T, c *Cluster, n *Node) {
 }
 
 // traffic delivers until stop is called, and counts into a history.
-func traffic(c *Cluster, h *History) (stop func()) {
+func traffic(c *lab.Cluster, h *History) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	for i := range 2 {
@@ -136,7 +138,7 @@ func TestWipedNodeComesBack(t *testing.T) {
 	}
 	stop()
 	for _, n := range c.Nodes {
-		if err := c.VerifyAt(ctx, n, h, []string{"INBOX"}); err != nil {
+		if err := VerifyAt(ctx, c, n, h, []string{"INBOX"}); err != nil {
 			t.Error(err)
 		}
 	}
@@ -150,7 +152,7 @@ func TestWipedNodeComesBack(t *testing.T) {
 	if err := c.Nodes[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.VerifyAt(ctx, victim, h, []string{"INBOX"}); err != nil {
+	if err := VerifyAt(ctx, c, victim, h, []string{"INBOX"}); err != nil {
 		t.Error(err)
 	}
 }
@@ -181,7 +183,7 @@ func TestFourthNode(t *testing.T) {
 			t.Errorf("group %d has %d voters, not 4", g.Group, voters)
 		}
 	}
-	if err := c.VerifyNow(ctx, n); err != nil {
+	if err := verifyNow(ctx, c, n); err != nil {
 		t.Error(err)
 	}
 	if _, _, err := c.CLI(ctx, n, "cluster", "leave"); err != nil {
@@ -190,14 +192,14 @@ func TestFourthNode(t *testing.T) {
 	if err := c.WaitHealthy(ctx, c.Nodes[0], 3); err != nil {
 		t.Fatal(err)
 	}
-	n.reap(t)
+	awaitCleanExit(t, c, n)
 	// A node that left refuses to start on its old data.
 	out, err := exec.CommandContext(ctx, c.Bin, "serve", "--config", n.Config).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "removed from its cluster") {
 		t.Errorf("a node that left starts again: %v\n%s", err, out)
 	}
 	stop()
-	if err := c.VerifyAt(ctx, c.Nodes[1], h, []string{"INBOX"}); err != nil {
+	if err := VerifyAt(ctx, c, c.Nodes[1], h, []string{"INBOX"}); err != nil {
 		t.Error(err)
 	}
 	if err := c.Compare(ctx, c.Nodes[0]); err != nil {
@@ -205,8 +207,8 @@ func TestFourthNode(t *testing.T) {
 	}
 }
 
-// VerifyNow checks that a node serves the account.
-func (c *Cluster) VerifyNow(ctx context.Context, n *Node) error {
+// verifyNow checks that a node serves the account.
+func verifyNow(ctx context.Context, c *lab.Cluster, n *lab.Node) error {
 	return c.Wait(ctx, func() (bool, error) {
 		cl, err := Dial(n, c.Account)
 		if err != nil {
@@ -218,18 +220,15 @@ func (c *Cluster) VerifyNow(ctx context.Context, n *Node) error {
 	})
 }
 
-// reap waits for a process of ours that ends by itself.
-func (n *Node) reap(t *testing.T) {
+// awaitCleanExit waits for a process of ours that ends by itself.
+func awaitCleanExit(t *testing.T, c *lab.Cluster, n *lab.Node) {
 	t.Helper()
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.proc == nil {
-		t.Fatal("not started by this test")
+	if err := c.Wait(t.Context(), func() (bool, error) { return n.Ended() }); err != nil {
+		t.Errorf("%s ended: %v\n%s", n.Name, err, n.Log(40))
 	}
-	if <-n.proc.done; n.proc.err != nil {
-		t.Errorf("%s ended: %v\n%s", n.Name, n.proc.err, n.Log(40))
+	if err := n.Kill(); err != nil { // marks it as down
+		t.Error(err)
 	}
-	n.proc, n.up = nil, false
 }
 
 // TestEvicted evicts a dead node and shows that its certificate opens nothing
@@ -273,7 +272,7 @@ func TestQuorumGuard(t *testing.T) {
 	if err := c.Nodes[2].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	refused := func(n *Node, args ...string) {
+	refused := func(n *lab.Node, args ...string) {
 		t.Helper()
 		_, code, err := c.CLI(ctx, n, args...)
 		if err == nil || code != 69 && code != 77 {

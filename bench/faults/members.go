@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // memberKinds are the membership changes.
@@ -52,18 +54,18 @@ func empty(dir string) error {
 	return errors.Join(errs...)
 }
 
-// destroy durably erases a node's disk.
-func (n *Node) destroy() error {
+// destroyDisk durably erases a node's disk.
+func destroyDisk(n *lab.Node) error {
 	err := empty(n.DataDir)
-	if n.disk != nil {
-		n.disk.Sync() // else a power loss would bring it back
+	if n.Disk != nil {
+		n.Disk.Sync() // else a power loss would bring it back
 	}
 	return err
 }
 
 // insist retries an admin command until it succeeds. Commands may be refused while
 // nodes are degraded.
-func (f *field) insist(ctx context.Context, what string, try func(at *Node) error) error {
+func (f *field) insist(ctx context.Context, what string, try func(at *lab.Node) error) error {
 	var last error
 	i := 0
 	err := f.c.Wait(ctx, func() (bool, error) {
@@ -89,8 +91,8 @@ const maxVoters = 5
 
 // enter joins a node with an empty data directory and waits until it is whole and, if
 // votes is set, a voter.
-func (f *field) enter(ctx context.Context, n *Node, votes bool) error {
-	if err := f.insist(ctx, n.Name+" joins", func(at *Node) error {
+func (f *field) enter(ctx context.Context, n *lab.Node, votes bool) error {
+	if err := f.insist(ctx, n.Name+" joins", func(at *lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
 		if at == n {
@@ -100,7 +102,7 @@ func (f *field) enter(ctx context.Context, n *Node, votes bool) error {
 		if err != nil {
 			return err
 		}
-		_, err = f.c.pipe(tctx, n, tok, "cluster", "join", "--token-file", "-")
+		_, err = f.c.Pipe(tctx, n, tok, "cluster", "join", "--token-file", "-")
 		return err
 	}); err != nil {
 		return err
@@ -113,11 +115,11 @@ func (f *field) enter(ctx context.Context, n *Node, votes bool) error {
 
 // whole waits until a node holds everything and, if it is to vote, votes
 // everywhere.
-func (f *field) whole(ctx context.Context, n *Node, vote bool) error {
+func (f *field) whole(ctx context.Context, n *lab.Node, vote bool) error {
 	var last string
 	err := f.c.Wait(ctx, func() (bool, error) {
 		if ended, err := n.Ended(); ended {
-			return false, fmt.Errorf("%s has ended: %w\n%s", n.Name, errors.Join(err, errEnded), n.Log(30))
+			return false, fmt.Errorf("%s has ended: %w\n%s", n.Name, errors.Join(err, lab.ErrEnded), n.Log(30))
 		}
 		sctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
@@ -172,18 +174,18 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		return err
 	}
 	defer func() {
-		if err := n.release(); err != nil {
+		if err := n.Unmount(); err != nil {
 			f.rec.say("%s: %v", name, err)
 		}
 	}()
 	if err := f.enter(ctx, n, len(f.c.Nodes) < maxVoters); err != nil {
-		return errors.Join(err, n.Terminate(stopTime))
+		return errors.Join(err, n.Terminate(lab.StopTime))
 	}
 	f.rec.say("%s is whole", name)
 	f.serving(append(f.c.Nodes[:len(f.c.Nodes):len(f.c.Nodes)], n))
 	nap(ctx, between(rng, time.Second, 5*time.Second))
 	f.serving(f.c.Nodes)
-	if err := f.insist(ctx, name+" leaves", func(*Node) error {
+	if err := f.insist(ctx, name+" leaves", func(*lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 40*time.Second)
 		defer cancel()
 		if ended, err := n.Ended(); ended {
@@ -192,7 +194,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		_, _, err := f.c.CLI(tctx, n, "cluster", "leave")
 		return err
 	}); err != nil {
-		return errors.Join(err, n.Terminate(stopTime))
+		return errors.Join(err, n.Terminate(lab.StopTime))
 	}
 	f.rec.say("%s has left", name)
 	// It ends by itself.
@@ -203,7 +205,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		}
 		return ended, nil
 	}); err != nil {
-		return errors.Join(err, n.Terminate(stopTime))
+		return errors.Join(err, n.Terminate(lab.StopTime))
 	}
 	return nil
 }
@@ -222,7 +224,7 @@ func playWipe(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err := n.Kill(); err != nil {
 		return err
 	}
-	if err := n.destroy(); err != nil {
+	if err := destroyDisk(n); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 0, 3*time.Second))
@@ -233,9 +235,9 @@ func playWipe(ctx context.Context, f *field, rng *rand.Rand) error {
 }
 
 // evict takes a dead node out of the cluster.
-func (f *field) evict(ctx context.Context, n *Node) error {
+func (f *field) evict(ctx context.Context, n *lab.Node) error {
 	asked := false
-	return f.insist(ctx, "evict "+n.Name, func(at *Node) error {
+	return f.insist(ctx, "evict "+n.Name, func(at *lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
 		if s, err := f.c.Status(tctx, at); err == nil && asked {

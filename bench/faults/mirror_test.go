@@ -15,6 +15,8 @@ import (
 	"sort"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // mirror is an mbsync channel between a node and a Maildir.
@@ -22,7 +24,7 @@ type mirror struct {
 	dir, rc string
 }
 
-func newMirror(t *testing.T, c *Cluster, n *Node) *mirror {
+func newMirror(t *testing.T, c *lab.Cluster, n *lab.Node) *mirror {
 	t.Helper()
 	need(t, "mbsync")
 	dir := t.TempDir()
@@ -77,7 +79,7 @@ func need(t *testing.T, name string) {
 }
 
 // certificate writes the node's IMAP certificate as PEM and returns the path.
-func certificate(t *testing.T, n *Node, dir string) string {
+func certificate(t *testing.T, n *lab.Node, dir string) string {
 	t.Helper()
 	c, err := tls.Dial("tcp", n.IMAPS, &tls.Config{InsecureSkipVerify: true}) // to learn it
 	if err != nil {

@@ -16,10 +16,11 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 )
 
 // awaitRefusal waits until all mail ports of a node refuse connections.
-func awaitRefusal(ctx context.Context, c *Cluster, n *Node) error {
+func awaitRefusal(ctx context.Context, c *lab.Cluster, n *lab.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for _, addr := range []string{n.SMTP, n.Submission, n.Submissions, n.LMTP, n.IMAP, n.IMAPS, n.ManageSieve} {
@@ -53,17 +54,17 @@ func TestOneNameThreeAddresses(t *testing.T) {
 	bin, dir := binary(t), t.TempDir()
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
-	ca, err := NewAuthority(dir)
+	ca, err := lab.NewAuthority(dir)
 	must(err)
 	cert, err := ca.Issue(name)
 	must(err)
-	c, err := Launch{Bin: bin, Dir: dir, Nodes: 3, MailGroups: 1, Seed: *seed, CertFile: cert.CertFile, KeyFile: cert.KeyFile}.Start(ctx)
+	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, MailGroups: 1, Seed: *seed, CertFile: cert.CertFile, KeyFile: cert.KeyFile}.Start(ctx)
 	must(err)
 	defer func() { must(c.Stop()) }()
 
 	alone, hosts := c.Nodes[0], ""
 	for _, n := range c.Nodes {
-		hosts += fmt.Sprintf("%s %s\n", n.host.Addr, name)
+		hosts += fmt.Sprintf("%s %s\n", n.Host.Addr, name)
 	}
 	values := strings.NewReplacer("NAME", name, "USER", c.Account.Address, "SECRET", c.Account.Password, "ROOTS", ca.CertFile)
 	for file, text := range map[string]string{
@@ -89,13 +90,13 @@ func TestOneNameThreeAddresses(t *testing.T) {
 		t.Logf("%s: %s", command, time.Since(begin).Round(time.Millisecond))
 		return string(out)
 	}
-	if got := run("getent ahosts NAME"); !strings.HasPrefix(got, alone.host.Addr.String()+" ") {
+	if got := run("getent ahosts NAME"); !strings.HasPrefix(got, alone.Host.Addr.String()+" ") {
 		t.Fatalf("the clients would not try %s first:\n%s", alone.Name, got)
 	}
 	setWires := func(r lan.Rule) {
 		for _, n := range c.Nodes[1:] {
-			c.net.Set(alone.host, n.host, r)
-			c.net.Set(n.host, alone.host, r)
+			c.Net.Set(alone.Host, n.Host, r)
+			c.Net.Set(n.Host, alone.Host, r)
 		}
 	}
 

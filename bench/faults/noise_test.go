@@ -18,6 +18,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -33,7 +34,7 @@ func canary(r *rand.Rand, n int) string {
 
 // secrets stores mail with known words in every place a cluster keeps, and
 // returns the words.
-func secrets(t *testing.T, c *Cluster) []Needle {
+func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -53,7 +54,7 @@ func secrets(t *testing.T, c *Cluster) []Needle {
 		{"password", []byte(c.Account.Password)}}
 	// Nothing a node writes is in clear, membership included.
 	for _, n := range c.Nodes {
-		addr, err := n.clusterAddr()
+		addr, err := readClusterAddr(n)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -120,7 +121,7 @@ func secrets(t *testing.T, c *Cluster) []Needle {
 }
 
 // settled waits until every replica has everything.
-func settled(t *testing.T, c *Cluster) {
+func settled(t *testing.T, c *lab.Cluster) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -138,7 +139,7 @@ func TestNoise(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	c, err := Start(ctx, binary(t), dir, 3)
+	c, err := lab.Start(ctx, binary(t), dir, 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,13 +171,13 @@ func TestNoise(t *testing.T) {
 func TestNoiseSeesUnsealed(t *testing.T) {
 	for _, bug := range []string{"unsealed_body", "unsealed_cryptfs", "unsealed_log"} {
 		t.Run(bug, func(t *testing.T) {
-			bin, err := BuildWithBug(t.Context(), t.TempDir(), bug)
+			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug)
 			if err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
-			c, err := Start(ctx, bin, t.TempDir(), 3)
+			c, err := lab.Start(ctx, bin, t.TempDir(), 3)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -211,9 +212,9 @@ func TestScan(t *testing.T) {
 	}
 }
 
-// clusterAddr reads the address of the port between nodes from the node's
+// readClusterAddr reads the address of the port between nodes from the node's
 // configuration.
-func (n *Node) clusterAddr() (string, error) {
+func readClusterAddr(n *lab.Node) (string, error) {
 	b, err := os.ReadFile(n.Config)
 	if err != nil {
 		return "", err

@@ -18,6 +18,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -134,7 +135,7 @@ func TestOddMail(t *testing.T) {
 }
 
 // newest reads the last message of INBOX at a node and compares it.
-func newest(n *Node, a Account, want []byte) error {
+func newest(n *lab.Node, a lab.Account, want []byte) error {
 	cl, err := Dial(n, a)
 	if err != nil {
 		return err
@@ -223,7 +224,7 @@ type rawClient struct {
 	n  int
 }
 
-func rawIMAP(n *Node, a Account) (*rawClient, error) {
+func rawIMAP(n *lab.Node, a lab.Account) (*rawClient, error) {
 	conn, err := tls.Dial("tcp", n.IMAPS, &tls.Config{InsecureSkipVerify: true}) // a self-signed test certificate on loopback
 	if err != nil {
 		return nil, err
@@ -268,7 +269,7 @@ func (r *rawClient) until(tag string) (string, error) {
 }
 
 // literal8 appends bytes that only a literal8 may hold (RFC 3516).
-func literal8(n *Node, a Account, raw []byte) (Outcome, error) {
+func literal8(n *lab.Node, a lab.Account, raw []byte) (Outcome, error) {
 	r, err := rawIMAP(n, a)
 	if err != nil {
 		return Refused, err

@@ -25,6 +25,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -52,7 +53,7 @@ func TestOutboundSabotage(t *testing.T) {
 	if !*patient {
 		t.Skip("takes long: -patient")
 	}
-	bin, err := BuildWithBug(t.Context(), t.TempDir(), "unclaimed_dot")
+	bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), "unclaimed_dot")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +93,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 	defer func() { must(network.Close()) }()
 	listener, err := net.Listen("tcp", network.Here().Addr.String()+":0")
 	must(err)
-	c, err := Launch{Bin: bin, Dir: dir, Nodes: 3, Accounts: 3, Seed: *seed, Network: network, Settings: func(string) string {
+	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, Accounts: 3, Seed: *seed, Network: network, Settings: func(string) string {
 		return fmt.Sprintf("[log]\naddresses = \"plain\"\n[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n"+
 			"reply_timeout = %q\nretry = [\"1s\"]\nrecipients_per_day = 0\nnew_recipients_per_day = 0\n", listener.Addr(), replyTimeout)
 	}}.Start(ctx)
@@ -101,7 +102,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 	defer func() { must(stop()) }()
 	s := &sink{rec: rec, nodes: map[string]string{}, rejected: map[string]bool{}}
 	for _, n := range c.Nodes {
-		s.nodes[n.host.Addr.String()] = n.Name
+		s.nodes[n.Host.Addr.String()] = n.Name
 	}
 	server := smtp.NewServer(s)
 	server.ErrorLog = slog.NewLogLogger(slog.NewTextHandler(log, nil), slog.LevelInfo)
@@ -179,7 +180,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 }
 
 // submitOutbound submits one message over a new connection.
-func submitOutbound(n *Node, a Account, s check.Submission) (check.Outcome, error) {
+func submitOutbound(n *lab.Node, a lab.Account, s check.Submission) (check.Outcome, error) {
 	conn, err := net.DialTimeout("tcp", n.Submission, answerTime)
 	if err != nil {
 		return check.Refused, err
@@ -217,7 +218,7 @@ func submitOutbound(n *Node, a Account, s check.Submission) (check.Outcome, erro
 
 // drainQueue waits until every node is healthy and lists an empty queue. It releases
 // held entries, as an operator would, and returns their number.
-func drainQueue(ctx context.Context, c *Cluster) (int, error) {
+func drainQueue(ctx context.Context, c *lab.Cluster) (int, error) {
 	released := map[string]bool{}
 	for _, n := range c.Nodes {
 		var out string
@@ -251,7 +252,7 @@ func drainQueue(ctx context.Context, c *Cluster) (int, error) {
 var failedRecipient = regexp.MustCompile(`Final-Recipient: rfc822; ?(\S+)\r\nAction: failed\r\n`)
 
 // readBounces counts the failure reports in all INBOXes by recipient.
-func readBounces(c *Cluster) (map[string]int, error) {
+func readBounces(c *lab.Cluster) (map[string]int, error) {
 	bounces := map[string]int{}
 	for _, a := range c.Accounts {
 		imap, err := client.DialIMAP(c.Nodes[0].IMAP, a.Address, a.Password, answerTime)
@@ -277,7 +278,7 @@ func readBounces(c *Cluster) (map[string]int, error) {
 var mailLogLine = regexp.MustCompile(`(?m)^time=(\S+) level=INFO msg="mail (claimed|sent)" .*?\bid=(\w+)(?:.* to=(\S+))?`)
 
 // readMailLogs returns the lines "claimed" and "sent" of all nodes.
-func readMailLogs(c *Cluster, begin time.Time) (lines []check.LogLine, err error) {
+func readMailLogs(c *lab.Cluster, begin time.Time) (lines []check.LogLine, err error) {
 	for _, n := range c.Nodes {
 		b, err := os.ReadFile(filepath.Join(filepath.Dir(n.Config), "log"))
 		if err != nil {

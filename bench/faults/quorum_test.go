@@ -14,6 +14,7 @@ import (
 
 	"github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -35,7 +36,7 @@ type pulse struct {
 	failed error
 }
 
-func newPulse(t *testing.T, n *Node, a Account) *pulse {
+func newPulse(t *testing.T, n *lab.Node, a lab.Account) *pulse {
 	cl, err := Dial(n, a)
 	if err != nil {
 		t.Fatal(err)
@@ -259,7 +260,7 @@ func quorumLost(t *testing.T, how string) {
 }
 
 // verifyIgnoring verifies INBOX without messages of one subject.
-func verifyIgnoring(ctx context.Context, c *Cluster, n *Node, h *History, subj string) error {
+func verifyIgnoring(ctx context.Context, c *lab.Cluster, n *lab.Node, h *History, subj string) error {
 	cl, err := Dial(n, c.Account)
 	if err != nil {
 		return err

@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // copyImage copies a data directory. It omits the file by which a node recognises
@@ -32,7 +34,7 @@ func copyImage(to, from string) error {
 }
 
 // forAll calls do for each node and joins the errors.
-func forAll(nodes []*Node, do func(*Node) error) (err error) {
+func forAll(nodes []*lab.Node, do func(*lab.Node) error) (err error) {
 	for _, n := range nodes {
 		err = errors.Join(err, do(n))
 	}
@@ -59,7 +61,7 @@ func playRollback(ctx context.Context, f *field, rng *rand.Rand) (err error) {
 	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
 	over := f.rec.fault(fmt.Sprintf("%s is rolled back and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
 	defer over()
-	image, err := os.MkdirTemp(f.c.launch.Dir, "image-")
+	image, err := os.MkdirTemp(f.c.Launch.Dir, "image-")
 	if err != nil {
 		return err
 	}
@@ -70,22 +72,22 @@ func playRollback(ctx context.Context, f *field, rng *rand.Rand) (err error) {
 	// The absent nodes must see the victim beyond its image. A comparison adds an
 	// entry to every group, and members exchange their positions every 2 s.
 	for range 3 {
-		if err := f.insist(ctx, "compare", func(at *Node) error {
+		if err := f.insist(ctx, "compare", func(at *lab.Node) error {
 			return errors.Join(forAll(all, f.mend), f.c.Compare(ctx, at))
 		}); err != nil {
 			return err
 		}
 		nap(ctx, 2*time.Second)
 	}
-	if err := forAll(absent, func(n *Node) error { return n.Terminate(stopTime) }); err != nil {
+	if err := forAll(absent, func(n *lab.Node) error { return n.Terminate(lab.StopTime) }); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 2*time.Second, 4*time.Second))
-	if err := errors.Join(forAll(current, (*Node).Kill), victim.Kill(), victim.destroy(), copyImage(victim.DataDir, image)); err != nil {
+	if err := errors.Join(forAll(current, (*lab.Node).Kill), victim.Kill(), destroyDisk(victim), copyImage(victim.DataDir, image)); err != nil {
 		return err
 	}
-	if victim.disk != nil {
-		victim.disk.Sync()
+	if victim.Disk != nil {
+		victim.Disk.Sync()
 	}
 	if err := errors.Join(forAll(absent, f.revive), f.revive(victim)); err != nil {
 		return err

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/bench/faults/check"
 	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/faults/lan"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -43,7 +44,7 @@ type trial struct {
 	res   *Result
 	kinds []kind
 	rec   *recorder
-	c     *Cluster
+	c     *lab.Cluster
 	field *field
 	load  *load
 	watch *worker // inspects mailboxes while clients are paused
@@ -126,7 +127,7 @@ func (r *trial) all(ctx context.Context) (err error) {
 	if !ok {
 		rules = []disk.Rules{disk.POSIX, disk.Loose, disk.Ext4}[r.o.Seed%3]
 	}
-	l := Launch{
+	l := lab.Launch{
 		Bin: r.o.Bin, Dir: r.o.Dir, Nodes: r.o.Nodes, Seed: r.o.Seed, Accounts: r.o.Accounts, Plain: r.o.Plain,
 		LogEntries: r.o.LogEntries, EraseWithin: r.o.Erase, Log: r.o.Log,
 		Disks: r.disks, DiskRules: rules, MailGroups: []int{1, 3}[r.o.Seed%2],
@@ -175,7 +176,7 @@ func (r *trial) all(ctx context.Context) (err error) {
 		if err != nil {
 			for _, n := range r.c.Nodes {
 				if ended, how := n.Ended(); ended {
-					err = fmt.Errorf("%w; %s has ended: %w", err, n.Name, errors.Join(how, errEnded))
+					err = fmt.Errorf("%w; %s has ended: %w", err, n.Name, errors.Join(how, lab.ErrEnded))
 				}
 			}
 			r.res.Failure = err.Error()
@@ -189,7 +190,7 @@ func (r *trial) all(ctx context.Context) (err error) {
 
 // onlyPossible omits the faults that this binary does not support.
 func (r *trial) onlyPossible(ctx context.Context) error {
-	ok, err := r.c.clocks(ctx)
+	ok, err := canSkewClocks(ctx, r.c)
 	if err != nil || ok {
 		return err
 	}
@@ -360,7 +361,7 @@ func (r *trial) answersAgain(ctx context.Context) error {
 }
 
 // at opens the verifier's session at a node.
-func (r *trial) at(n *Node, a Account) error {
+func (r *trial) at(n *lab.Node, a lab.Account) error {
 	r.watch.drop()
 	c, err := client.DialIMAP(n.IMAP, a.Address, a.Password, answerTime)
 	if err != nil {

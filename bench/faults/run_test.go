@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
+	"altmail.se/altmail/bench/lab"
 )
 
 var (
@@ -65,7 +66,7 @@ func play(t *testing.T, o Options) *Result {
 func TestRun(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	// With the tag faults clocks can be put wrong; nothing else is different.
-	bin, err := Build(t.Context(), t.TempDir(), "faults")
+	bin, err := lab.Build(t.Context(), t.TempDir(), "faults")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,7 +153,7 @@ func TestSabotage(t *testing.T) {
 			if c.slow && !*patient && *onlyBug == "" {
 				t.Skip("takes long: -patient")
 			}
-			bin, err := BuildWithBug(t.Context(), t.TempDir(), c.bug)
+			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), c.bug)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -20,8 +21,8 @@ const (
 // hostileScripts holds accounts with the most expensive Sieve scripts. The rules do not
 // check their mail.
 type hostileScripts struct {
-	heavy []Account
-	ring  []Account // each redirects to all the others
+	heavy []lab.Account
+	ring  []lab.Account // each redirects to all the others
 
 	mu       sync.Mutex // held during a play
 	ringSent int
@@ -31,12 +32,12 @@ type hostileScripts struct {
 func (f *field) addHostileScripts(ctx context.Context) error {
 	h := &hostileScripts{}
 	// add activates the last script. The others have the names 0, 1 and so on.
-	add := func(to *[]Account, name string, scripts ...string) error {
-		a := Account{Address: name + "@altmail.example", Password: "password-of-a-hostile-script"}
+	add := func(to *[]lab.Account, name string, scripts ...string) error {
+		a := lab.Account{Address: name + "@altmail.example", Password: "password-of-a-hostile-script"}
 		*to = append(*to, a)
 		err := f.c.AddAccount(ctx, f.c.Nodes[0], a)
 		for i := 0; i < len(scripts) && err == nil; i++ {
-			_, err = f.c.pipe(ctx, f.c.Nodes[0], scripts[i], "sieve", "put", a.Address, fmt.Sprint(i), fmt.Sprint("--activate=", i == len(scripts)-1))
+			_, err = f.c.Pipe(ctx, f.c.Nodes[0], scripts[i], "sieve", "put", a.Address, fmt.Sprint(i), fmt.Sprint("--activate=", i == len(scripts)-1))
 		}
 		return err
 	}
@@ -71,7 +72,7 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	ctx, cancel := context.WithTimeout(ctx, between(rng, 3*time.Second, 10*time.Second))
 	defer cancel()
-	send := func(at *Node, to Account) bool {
+	send := func(at *lab.Node, to lab.Account) bool {
 		raw := fmt.Appendf(nil, "From: writer@example.org\r\nSubject: %x\r\n\r\ntext\r\n", time.Now().UnixNano())
 		return client.Deliver(at.LMTP, true, sender, []string{to.Address}, raw, 6*time.Second)[0].Done
 	}
@@ -103,7 +104,7 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 }
 
 // countCopies returns the number of messages in the ring's accounts.
-func (h *hostileScripts) countCopies(at *Node) (copies int, err error) {
+func (h *hostileScripts) countCopies(at *lab.Node) (copies int, err error) {
 	for _, a := range h.ring {
 		c, err := client.DialIMAP(at.IMAP, a.Address, a.Password, 6*time.Second)
 		if err != nil {

@@ -7,6 +7,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 // playStateFile stops a node, truncates or removes one file of its state database,
@@ -27,11 +29,14 @@ func playStateFile(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err := f.reviveWhole(n); err != nil {
 		return err
 	}
-	if err := n.Terminate(stopTime); err != nil {
+	if err := n.Terminate(lab.StopTime); err != nil {
 		return err
 	}
-	what, err := damageState(filepath.Join(n.DataDir, "state"), !n.stateDamaged, rng)
-	n.stateDamaged = true
+	f.mu.Lock()
+	first := !f.stateDamaged[n]
+	f.stateDamaged[n] = true
+	f.mu.Unlock()
+	what, err := damageState(filepath.Join(n.DataDir, "state"), first, rng)
 	if err != nil {
 		return err
 	}
@@ -39,7 +44,7 @@ func playStateFile(ctx context.Context, f *field, rng *rand.Rand) error {
 	return f.reviveWhole(n)
 }
 
-func (f *field) reviveWhole(n *Node) error {
+func (f *field) reviveWhole(n *lab.Node) error {
 	if err := f.revive(n); err != nil {
 		return err
 	}

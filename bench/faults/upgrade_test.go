@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/emersion/go-imap/v2/imapclient"
+
+	"altmail.se/altmail/bench/lab"
 )
 
 var previous = flag.String("previous", "", "an altmail program of the previous feature level, for TestUpgrade")
@@ -24,7 +26,7 @@ func TestUpgrade(t *testing.T) {
 	current := binary(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	c, err := Start(ctx, *previous, t.TempDir(), 3)
+	c, err := lab.Start(ctx, *previous, t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,8 +44,8 @@ func TestUpgrade(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	sessions := map[*Node]*imapclient.Client{}
-	connect := func(n *Node) {
+	sessions := map[*lab.Node]*imapclient.Client{}
+	connect := func(n *lab.Node) {
 		// Unlike Dial's, this connection may be idle for any time.
 		cl, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
 		must(err)
@@ -106,7 +108,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	stop()
 	for _, n := range c.Nodes {
-		must(c.VerifyAt(ctx, n, h, []string{"INBOX"}))
+		must(VerifyAt(ctx, c, n, h, []string{"INBOX"}))
 	}
 	must(c.Check(ctx))
 	answered, _, _ := h.Count()
@@ -114,10 +116,10 @@ func TestUpgrade(t *testing.T) {
 
 	token, _, err := c.CLI(ctx, first, "cluster", "token")
 	must(err)
-	old := &Cluster{Bin: *previous, Dir: c.Dir, launch: &Launch{}}
+	old := &lab.Cluster{Bin: *previous, Dir: c.Dir, Launch: &lab.Launch{}}
 	late, err := old.Make(ctx, "late", nil)
 	must(err)
-	if _, err := old.pipe(ctx, late, token, "cluster", "join", "--token-file", "-"); err == nil || !strings.Contains(err.Error(), "too old") {
+	if _, err := old.Pipe(ctx, late, token, "cluster", "join", "--token-file", "-"); err == nil || !strings.Contains(err.Error(), "too old") {
 		t.Errorf("join with the previous program: %v", err)
 	}
 }

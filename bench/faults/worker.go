@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -19,7 +20,7 @@ var mailboxes = []string{"INBOX", "Flags", "Work", "Done"}
 
 // load is the set of clients that work on a cluster.
 type load struct {
-	c      *Cluster
+	c      *lab.Cluster
 	rec    *recorder
 	seed   uint64
 	think  time.Duration // mean pause of a client between operations
@@ -32,18 +33,18 @@ type load struct {
 	bg   sync.WaitGroup
 
 	mu       sync.Mutex
-	nodes    []*Node // where clients connect
+	nodes    []*lab.Node // where clients connect
 	watchers []*watcher
 }
 
 // serving sets the nodes that clients connect to.
-func (l *load) serving(nodes []*Node) {
+func (l *load) serving(nodes []*lab.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.nodes = slices.Clone(nodes)
 }
 
-func (l *load) pick(r *rand.Rand) *Node {
+func (l *load) pick(r *rand.Rand) *lab.Node {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.nodes[r.IntN(len(l.nodes))]
@@ -54,7 +55,7 @@ func (l *load) start() {
 	ctx, stop := context.WithCancel(context.Background())
 	l.stop = stop
 	id := uint64(0)
-	run := func(name string, a Account, step func(*worker)) {
+	run := func(name string, a lab.Account, step func(*worker)) {
 		id++
 		w := &worker{load: l, name: name, account: a, rng: rand.New(rand.NewPCG(l.seed, id))}
 		l.bg.Go(func() { w.run(ctx, step) })
@@ -93,10 +94,10 @@ func (l *load) end() {
 type worker struct {
 	*load
 	name    string
-	account Account
+	account lab.Account
 	rng     *rand.Rand
 
-	node *Node
+	node *lab.Node
 	imap *client.IMAP
 	uses int                    // of this session
 	rows map[string][]check.Row // as last seen, by mailbox
@@ -155,7 +156,7 @@ func (w *worker) session() bool {
 
 // recordDenial records an error if it is a permanent refusal. All requests of a worker
 // are valid.
-func (w *worker) recordDenial(n *Node, err error) {
+func (w *worker) recordDenial(n *lab.Node, err error) {
 	if client.Denied(err) {
 		op, done := w.op(check.Denial)
 		op.Node = n.Name
@@ -219,7 +220,7 @@ func (w *worker) deliver() {
 	w.deliverTo(w.pick(w.rng), to)
 }
 
-func (w *worker) deliverTo(n *Node, to []string) bool {
+func (w *worker) deliverTo(n *lab.Node, to []string) bool {
 	name := w.rec.name()
 	groups := map[uint32]bool{}
 	for _, a := range to {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
-	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 func TestMain(m *testing.M) {
@@ -18,7 +18,7 @@ func TestMain(m *testing.M) {
 // TestScripts runs the scripts in testdata against a new build of altmail.
 func TestScripts(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := faults.Build(t.Context(), dir); err != nil {
+	if _, err := lab.Build(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
 	testscript.Run(t, testscript.Params{

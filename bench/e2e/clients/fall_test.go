@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 // fallTime is how long clients wait for each other before a node is killed.
@@ -24,14 +24,14 @@ type fall struct {
 	waiting int
 	next    chan struct{} // closed when the node has been killed
 	err     error         // of the kill before
-	order   []*faults.Node
-	down    *faults.Node
+	order   []*lab.Node
+	down    *lab.Node
 	relays  []*relay
 	killed  []string
 }
 
 func newFall(h *house) *fall {
-	return &fall{h: h, next: make(chan struct{}), order: append([]*faults.Node(nil), h.Nodes...)}
+	return &fall{h: h, next: make(chan struct{}), order: append([]*lab.Node(nil), h.Nodes...)}
 }
 
 // join counts a client in.
@@ -122,8 +122,8 @@ func (f *fall) restore(ctx context.Context) error {
 }
 
 // targets are the nodes to try, in order.
-func (f *fall) targets() []*faults.Node {
+func (f *fall) targets() []*lab.Node {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return append([]*faults.Node(nil), f.order...)
+	return append([]*lab.Node(nil), f.order...)
 }

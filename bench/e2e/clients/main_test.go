@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/e2e/outbound"
-	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 var thunderbirdMessages = flag.Int("thunderbird", 600, "messages that Thunderbird syncs")
@@ -83,9 +83,9 @@ func TestClients(t *testing.T) {
 
 // house is a cluster with what its clients need to trust it.
 type house struct {
-	*faults.Cluster
+	*lab.Cluster
 	ca       string // PEM of the authority the nodes' certificate is from
-	accounts map[string]faults.Account
+	accounts map[string]lab.Account
 	fall     *fall
 
 	smarthost *outbound.MX // receives all mail for the outside
@@ -97,12 +97,12 @@ func open(t *testing.T, names []string) *house {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
 	dir := t.TempDir()
-	bin, err := faults.Build(ctx, dir)
+	bin, err := lab.Build(ctx, dir)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// As in a real cluster, all nodes share one certificate, and clients check it.
-	ca, err := faults.NewAuthority(dir)
+	ca, err := lab.NewAuthority(dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,7 +111,7 @@ func open(t *testing.T, names []string) *house {
 		t.Fatal(err)
 	}
 	smarthost := outbound.StartMX(t, "127.0.0.1:0", nil, nil)
-	c, err := faults.Launch{
+	c, err := lab.Launch{
 		Bin: bin, Dir: dir, Nodes: 3, Plain: true, CertFile: cert.CertFile, KeyFile: cert.KeyFile,
 		Settings: func(string) string {
 			return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = 'none'\nretry = ['1s']\n", smarthost.Addr)
@@ -130,13 +130,13 @@ func open(t *testing.T, names []string) *house {
 			t.Error(err)
 		}
 	})
-	h := &house{Cluster: c, ca: ca.CertFile, smarthost: smarthost, accounts: map[string]faults.Account{}}
+	h := &house{Cluster: c, ca: ca.CertFile, smarthost: smarthost, accounts: map[string]lab.Account{}}
 	var raw [8]byte
 	if _, err := rand.Read(raw[:]); err != nil {
 		t.Fatal(err)
 	}
 	for _, name := range names {
-		a := faults.Account{Address: strings.ToLower(name) + "@altmail.example", Password: hex.EncodeToString(raw[:])}
+		a := lab.Account{Address: strings.ToLower(name) + "@altmail.example", Password: hex.EncodeToString(raw[:])}
 		if err := c.AddAccount(ctx, c.Nodes[0], a); err != nil {
 			t.Fatal(err)
 		}

@@ -21,6 +21,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/corpus"
 )
 
@@ -33,7 +34,7 @@ type seat struct {
 	*testing.T
 	h        *house
 	cl       client
-	account  faults.Account
+	account  lab.Account
 	relay    *relay
 	dir      string // its home
 	ctx      context.Context
@@ -140,7 +141,7 @@ func (s *seat) available(what string, op func() error) {
 }
 
 // dial logs in to a node past the relay.
-func (s *seat) dial(n *faults.Node) *imapclient.Client {
+func (s *seat) dial(n *lab.Node) *imapclient.Client {
 	s.Helper()
 	var cl *imapclient.Client
 	s.available(n.Name, func() (err error) {
@@ -151,9 +152,9 @@ func (s *seat) dial(n *faults.Node) *imapclient.Client {
 }
 
 // other is a node that lives and that the client does not talk to.
-func (s *seat) other() *faults.Node {
+func (s *seat) other() *lab.Node {
 	s.Helper()
-	up := slices.DeleteFunc(s.h.fall.targets(), func(n *faults.Node) bool { return !n.Up() })
+	up := slices.DeleteFunc(s.h.fall.targets(), func(n *lab.Node) bool { return !n.Up() })
 	if len(up) < 2 {
 		s.Fatal("no second node is up")
 	}

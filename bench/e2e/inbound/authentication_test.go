@@ -25,6 +25,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
 
@@ -46,7 +47,7 @@ type signingWorld struct {
 	t       *testing.T
 	dir     string
 	dns     *dnstest.Server
-	cluster *faults.Cluster
+	cluster *lab.Cluster
 }
 
 func (w *signingWorld) must(err error) {
@@ -107,12 +108,12 @@ func newSigningWorld(t *testing.T) *signingWorld {
 
 	bin := os.Getenv("ALTMAIL_BIN")
 	if bin == "" {
-		bin, err = faults.Build(t.Context(), w.dir)
+		bin, err = lab.Build(t.Context(), w.dir)
 		w.must(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	w.cluster, err = faults.Launch{Bin: bin, Dir: filepath.Join(w.dir, "c"), Nodes: 1, Plain: true, Settings: func(string) string {
+	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(w.dir, "c"), Nodes: 1, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[inbound]\ntrusted = [\"127.0.0.1\"]\ndns_timeout = \"1m\"\n[outbound]\nresolver = %q\n", w.dns.Addr)
 	}}.Start(ctx)
 	w.must(err)

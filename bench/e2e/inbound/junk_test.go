@@ -24,6 +24,7 @@ import (
 	"github.com/emersion/go-imap/v2/imapclient"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
@@ -64,7 +65,7 @@ type rspamd struct {
 type junkWorld struct {
 	*testing.T
 	ctx     context.Context
-	cluster *faults.Cluster
+	cluster *lab.Cluster
 	filters map[string]*rspamd
 }
 
@@ -154,13 +155,13 @@ func newJunkWorld(t *testing.T) *junkWorld {
 	}
 	bin := os.Getenv("ALTMAIL_BIN")
 	if bin == "" {
-		bin, err = faults.Build(ctx, t.TempDir())
+		bin, err = lab.Build(ctx, t.TempDir())
 		w.must(err)
 	}
 	for _, r := range w.filters {
 		w.until("rspamd", func() bool { return w.get(r.normal, "/ping") != "" && w.get(r.controller, "/ping") != "" })
 	}
-	w.cluster, err = faults.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 1, Plain: true, Settings: func(node string) string {
+	w.cluster, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 1, Plain: true, Settings: func(node string) string {
 		r := w.filters[node]
 		filter := map[string]string{
 			"node1": fmt.Sprintf("rspamd = %q\ntimeout = \"1s\"", r.normal),
@@ -183,7 +184,7 @@ func newJunkWorld(t *testing.T) *junkWorld {
 
 // send returns the code of the reply to a message. It tries again while the cluster has no
 // leader, so a message may be stored twice.
-func (w *junkWorld) send(n *faults.Node, from, message string) (code int) {
+func (w *junkWorld) send(n *lab.Node, from, message string) (code int) {
 	w.Helper()
 	w.until("an answer of "+n.Name, func() bool {
 		c, err := smtp.Dial(n.SMTP)
@@ -208,7 +209,7 @@ func (w *junkWorld) send(n *faults.Node, from, message string) (code int) {
 	return code
 }
 
-func (w *junkWorld) expect(n *faults.Node, subject, text string, want int) {
+func (w *junkWorld) expect(n *lab.Node, subject, text string, want int) {
 	w.Helper()
 	message := fmt.Sprintf("From: x@example.net\r\nMessage-ID: <%s@example.net>\r\nSubject: %[1]s\r\n\r\n%s\r\n"+
 		"alpha bravo charlie delta echo foxtrot golf hotel india juliet kilo lima %[1]s\r\n", subject, text)
@@ -260,7 +261,7 @@ func (w *junkWorld) cli(args ...string) (out string) {
 }
 
 // taught waits until a node has taught exactly these numbers of messages since its start.
-func (w *junkWorld) taught(n *faults.Node, spam, ham int) {
+func (w *junkWorld) taught(n *lab.Node, spam, ham int) {
 	w.Helper()
 	w.until(fmt.Sprintf("%s to teach %d junk and %d wanted messages", n.Name, spam, ham), func() bool {
 		page := w.get("unix:"+filepath.Join(filepath.Dir(n.Config), "admin.sock"), "/metrics")

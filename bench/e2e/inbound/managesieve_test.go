@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 // Real clients edit scripts on node 1, and the next message at node 3 obeys.
@@ -30,10 +31,10 @@ func TestManageSieveClients(t *testing.T) {
 	t.Cleanup(func() { must(os.RemoveAll(dir)) })
 	bin := os.Getenv("ALTMAIL_BIN")
 	if bin == "" {
-		bin, err = faults.Build(ctx, dir)
+		bin, err = lab.Build(ctx, dir)
 		must(err)
 	}
-	c, err := faults.Start(ctx, bin, filepath.Join(dir, "demo"), 3)
+	c, err := lab.Start(ctx, bin, filepath.Join(dir, "demo"), 3)
 	must(err)
 	t.Cleanup(func() { must(c.Stop()) })
 	one, three, user := c.Nodes[0], c.Nodes[2], c.Account.Address
@@ -50,7 +51,7 @@ func TestManageSieveClients(t *testing.T) {
 			}
 		}
 	}
-	connect := func(n *faults.Node, more ...string) []string {
+	connect := func(n *lab.Node, more ...string) []string {
 		host, port, err := net.SplitHostPort(n.ManageSieve)
 		must(err)
 		return append([]string{"sieve-connect", "--nosrv", "--server", host, "--port", port, "--user", user, "--passwordfd", "0", "--notlsverify"}, more...)

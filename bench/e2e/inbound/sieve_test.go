@@ -22,6 +22,7 @@ import (
 	"github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 var sieveRounds = flag.Int("sieve.rounds", 2, "rounds of TestSieve in which a node is killed")
@@ -30,7 +31,7 @@ var sieveRounds = flag.Int("sieve.rounds", 2, "rounds of TestSieve in which a no
 type sieveWorld struct {
 	*testing.T
 	ctx context.Context
-	c   *faults.Cluster
+	c   *lab.Cluster
 
 	mu   sync.Mutex
 	sent map[string][]string // by recipient: the envelope sender in brackets, then the text
@@ -87,10 +88,10 @@ func newSieveWorld(t *testing.T) *sieveWorld {
 	t.Cleanup(func() { w.must(os.RemoveAll(dir)) })
 	bin := os.Getenv("ALTMAIL_BIN")
 	if bin == "" {
-		bin, err = faults.Build(ctx, dir)
+		bin, err = lab.Build(ctx, dir)
 		w.must(err)
 	}
-	w.c, err = faults.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 3, Plain: true, Settings: func(string) string {
+	w.c, err = lab.Launch{Bin: bin, Dir: filepath.Join(dir, "c"), Nodes: 3, Accounts: 3, Plain: true, Settings: func(string) string {
 		return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = \"none\"\n", l.Addr())
 	}}.Start(ctx)
 	w.must(err)
@@ -125,7 +126,7 @@ func (w *sieveWorld) send(node int, from, subject string, to ...string) (result 
 }
 
 // count returns how many messages of a mailbox contain each text.
-func (w *sieveWorld) count(account faults.Account, mailbox string, texts ...string) []int {
+func (w *sieveWorld) count(account lab.Account, mailbox string, texts ...string) []int {
 	var seen []faults.Seen
 	w.must(w.c.Wait(w.ctx, func() (bool, error) { // a group may be electing
 		c, err := faults.Dial(w.c.Nodes[1], account)
@@ -146,7 +147,7 @@ func (w *sieveWorld) count(account faults.Account, mailbox string, texts ...stri
 	return counts
 }
 
-func (w *sieveWorld) await(account faults.Account, mailbox, text string) {
+func (w *sieveWorld) await(account lab.Account, mailbox, text string) {
 	w.Helper()
 	if err := w.c.Wait(w.ctx, func() (bool, error) { return w.count(account, mailbox, text)[0] == 1, nil }); err != nil {
 		w.Fatalf("%s of %s has not one message with %q: %v", mailbox, account.Address, text, err)

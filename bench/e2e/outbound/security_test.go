@@ -19,7 +19,7 @@ import (
 
 	"github.com/emersion/go-msgauth/dkim"
 
-	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 // verdicts returns the results of go-msgauth, dkimpy and pyspf. They see only the records
@@ -99,15 +99,15 @@ func signed(t *testing.T, p *provider) {
 // transportSecurity presents each kind of certificate under each policy. A man in the middle
 // must not even see the envelope, and the message must stay in the queue.
 func transportSecurity(t *testing.T, p *provider) {
-	stranger, err := faults.NewAuthority(t.TempDir())
+	stranger, err := lab.NewAuthority(t.TempDir())
 	must(t, err)
-	type shown func(t *testing.T, host string, pinned *faults.Certificate) *faults.Certificate
+	type shown func(t *testing.T, host string, pinned *lab.Certificate) *lab.Certificate
 	var (
-		pinned    shown = func(_ *testing.T, _ string, c *faults.Certificate) *faults.Certificate { return c }
-		stripped  shown = func(*testing.T, string, *faults.Certificate) *faults.Certificate { return nil }
-		trusted   shown = func(t *testing.T, h string, _ *faults.Certificate) *faults.Certificate { return issue(t, p.ca, h) }
-		untrusted shown = func(t *testing.T, h string, _ *faults.Certificate) *faults.Certificate { return issue(t, stranger, h) }
-		misnamed  shown = func(t *testing.T, _ string, _ *faults.Certificate) *faults.Certificate {
+		pinned    shown = func(_ *testing.T, _ string, c *lab.Certificate) *lab.Certificate { return c }
+		stripped  shown = func(*testing.T, string, *lab.Certificate) *lab.Certificate { return nil }
+		trusted   shown = func(t *testing.T, h string, _ *lab.Certificate) *lab.Certificate { return issue(t, p.ca, h) }
+		untrusted shown = func(t *testing.T, h string, _ *lab.Certificate) *lab.Certificate { return issue(t, stranger, h) }
+		misnamed  shown = func(t *testing.T, _ string, _ *lab.Certificate) *lab.Certificate {
 			return issue(t, p.ca, "attacker.example.net")
 		}
 	)

@@ -18,6 +18,7 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 )
 
 // clientIP and clientName identify the user's machine. They must not leave the cluster.
@@ -97,14 +98,14 @@ func (d *dialogue) settled(from, message string, to ...string) string {
 
 // user is an account that belongs to one test. It submits to the first node.
 type user struct {
-	faults.Account
+	lab.Account
 	t *testing.T
 	p *provider
 }
 
 func (p *provider) user(t *testing.T) *user {
 	t.Helper()
-	a := faults.Account{Address: fmt.Sprintf("u%d@%s", p.serial.Add(1), home), Password: rand.Text()}
+	a := lab.Account{Address: fmt.Sprintf("u%d@%s", p.serial.Add(1), home), Password: rand.Text()}
 	p.cli(t, "account", "add", a.Address, "--password-file", writeFile(t, a.Password))
 	return &user{a, t, p}
 }

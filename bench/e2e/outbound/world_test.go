@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cluster/ports"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -78,7 +78,7 @@ func contains(t *testing.T, text string, parts ...string) {
 // world is the internet around the clusters.
 type world struct {
 	bin                  string
-	ca                   *faults.Certificate
+	ca                   *lab.Certificate
 	smtpPort, policyPort string
 	// resolvers has a DNS server for each node name, so that a test can give one node a
 	// different view.
@@ -91,10 +91,10 @@ func newWorld(t *testing.T) *world {
 	w := &world{bin: os.Getenv("ALTMAIL_BIN"), resolvers: map[string]*dnstest.Server{}}
 	var err error
 	if w.bin == "" {
-		w.bin, err = faults.Build(t.Context(), dir)
+		w.bin, err = lab.Build(t.Context(), dir)
 		must(t, err)
 	}
-	w.ca, err = faults.NewAuthority(dir)
+	w.ca, err = lab.NewAuthority(dir)
 	must(t, err)
 	free, err := ports.Free(2)
 	must(t, err)
@@ -138,7 +138,7 @@ func (d *destination) records() string {
 }
 
 // serve publishes a destination and starts its MX host. cert may be nil.
-func (w *world) serve(t *testing.T, d *destination, cert *faults.Certificate, script Script) *destination {
+func (w *world) serve(t *testing.T, d *destination, cert *lab.Certificate, script Script) *destination {
 	var c *tls.Certificate
 	if cert != nil {
 		c = &cert.Certificate
@@ -164,7 +164,7 @@ func (d *destination) arrived(t *testing.T, n int) []Mail {
 	return got
 }
 
-func issue(t *testing.T, ca *faults.Certificate, names ...string) *faults.Certificate {
+func issue(t *testing.T, ca *lab.Certificate, names ...string) *lab.Certificate {
 	t.Helper()
 	cert, err := ca.Issue(names[0], names[1:]...)
 	must(t, err)
@@ -174,7 +174,7 @@ func issue(t *testing.T, ca *faults.Certificate, names ...string) *faults.Certif
 // provider is a cluster in a world.
 type provider struct {
 	*world
-	*faults.Cluster
+	*lab.Cluster
 }
 
 // start starts a cluster. outbound continues the table [outbound] of every node.
@@ -182,7 +182,7 @@ func (w *world) start(t *testing.T, nodes int, outbound string) *provider {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	cert := issue(t, w.ca, "localhost", "127.0.0.1")
-	c, err := faults.Launch{
+	c, err := lab.Launch{
 		Bin: w.bin, Dir: tempDir(t), Nodes: nodes, Plain: true, CertFile: cert.CertFile, KeyFile: cert.KeyFile,
 		Settings: func(node string) string {
 			return fmt.Sprintf(`[inbound]

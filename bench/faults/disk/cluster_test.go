@@ -18,6 +18,7 @@ import (
 
 	"altmail.se/altmail/bench/faults"
 	"altmail.se/altmail/bench/faults/disk"
+	"altmail.se/altmail/bench/lab"
 )
 
 var (
@@ -29,7 +30,7 @@ var (
 // site is a cluster whose nodes keep their data on disks that can lose power.
 type site struct {
 	t     *testing.T
-	c     *faults.Cluster
+	c     *lab.Cluster
 	disks []*disk.FS
 	h     *faults.History
 }
@@ -42,9 +43,9 @@ func newSite(t *testing.T, n int, o disk.Options, bug string) *site {
 	bin := *prebuilt
 	var err error
 	if bug != "" {
-		bin, err = faults.BuildWithBug(ctx, t.TempDir(), bug)
+		bin, err = lab.BuildWithBug(ctx, t.TempDir(), bug)
 	} else if bin == "" {
-		bin, err = faults.Build(ctx, t.TempDir())
+		bin, err = lab.Build(ctx, t.TempDir())
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -65,7 +66,7 @@ func newSite(t *testing.T, n int, o disk.Options, bug string) *site {
 		})
 		s.disks = append(s.disks, f)
 	}
-	if s.c, err = faults.Start(ctx, bin, dir, n); err != nil {
+	if s.c, err = lab.Start(ctx, bin, dir, n); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
@@ -169,7 +170,7 @@ func (s *site) deliver(clients, count int, until <-chan struct{}) {
 func (s *site) verify(ctx context.Context) error {
 	var errs []error
 	for _, n := range s.c.Nodes {
-		errs = append(errs, s.c.VerifyAt(ctx, n, s.h, []string{"INBOX"}))
+		errs = append(errs, faults.VerifyAt(ctx, s.c, n, s.h, []string{"INBOX"}))
 	}
 	return errors.Join(append(errs, s.c.Compare(ctx, s.c.Nodes[0]), s.c.Check(ctx))...)
 }

@@ -1,4 +1,4 @@
-package faults
+package lab
 
 import (
 	"bufio"
@@ -41,10 +41,8 @@ type Node struct {
 	proc *process // set when it was started by us
 	up   bool
 
-	stateDamaged bool // by playStateFile, at least once
-
-	host *lan.Host // set in a simulated network
-	disk *disk.FS  // under the data directory, where there is one
+	Host *lan.Host // set in a simulated network
+	Disk *disk.FS  // under the data directory, where there is one
 }
 
 // process is a child process of the harness.
@@ -81,9 +79,9 @@ type Cluster struct {
 
 	demo *exec.Cmd
 	done chan error
-	net  *lan.Network
+	Net  *lan.Network
 
-	launch *Launch // how it was made, when not by a demo
+	Launch *Launch // how it was made, when not by a demo
 }
 
 // Build builds the altmail command into dir.
@@ -166,8 +164,8 @@ func (c *Cluster) UnmarshalJSON(b []byte) error {
 	return nil
 }
 
-// errEnded says that a node's process is not there any more.
-var errEnded = errors.New("the process has ended")
+// ErrEnded says that a node's process is not there any more.
+var ErrEnded = errors.New("the process has ended")
 
 // Stop ends every node.
 func (c *Cluster) Stop() error {
@@ -237,8 +235,8 @@ func (c *Cluster) Serve(ctx context.Context, n *Node) error {
 	cmd := exec.Command(c.Bin, "serve", "--config", n.Config)
 	cmd.Stdout, cmd.Stderr = log, log
 	begin := cmd.Start
-	if n.host != nil {
-		begin = func() error { return n.host.Start(cmd) }
+	if n.Host != nil {
+		begin = func() error { return n.Host.Start(cmd) }
 	}
 	if err := begin(); err != nil {
 		return err
@@ -250,7 +248,7 @@ func (c *Cluster) Serve(ctx context.Context, n *Node) error {
 	return c.Wait(ctx, func() (bool, error) {
 		select {
 		case <-p.done:
-			return false, fmt.Errorf("%s has ended: %w", n.Name, errors.Join(p.err, errEnded))
+			return false, fmt.Errorf("%s has ended: %w", n.Name, errors.Join(p.err, ErrEnded))
 		default:
 		}
 		_, _, err := c.CLI(ctx, n, "cluster", "status", "--json")

@@ -1,4 +1,4 @@
-package faults
+package lab
 
 import (
 	"bytes"
@@ -57,16 +57,16 @@ type Launch struct {
 // Start creates and starts the cluster and waits until it is healthy. Stop does all
 // cleanup.
 func (l Launch) Start(ctx context.Context) (*Cluster, error) {
-	c := &Cluster{Bin: l.Bin, Dir: l.Dir, launch: &l, net: l.Network}
+	c := &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: &l, Net: l.Network}
 	if l.Log == nil {
 		l.Log = slog.New(slog.DiscardHandler)
 	}
-	if !l.Plain && c.net == nil {
+	if !l.Plain && c.Net == nil {
 		n, err := lan.Open(l.Seed, l.Log)
 		if err != nil {
 			return nil, err
 		}
-		c.net = n
+		c.Net = n
 	}
 	if err := c.begin(ctx, l); err != nil {
 		return nil, errors.Join(err, c.Stop())
@@ -108,12 +108,12 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 
 // AddAccount makes a mail account.
 func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
-	_, err := c.pipe(ctx, at, a.Password+"\n", "account", "add", a.Address, "--password-file", "-")
+	_, err := c.Pipe(ctx, at, a.Password+"\n", "account", "add", a.Address, "--password-file", "-")
 	return err
 }
 
-// clusterPort is the cluster port of every node in a simulated network.
-const clusterPort = 7190
+// ClusterPort is the cluster port of every node in a simulated network.
+const ClusterPort = 7190
 
 // Make writes the configuration of a node that has not joined yet. In a simulated
 // network the node runs on host, or on a new host if host is nil.
@@ -125,16 +125,16 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node,
 	}
 	var peers string
 	addrs := []*string{&peers, &n.SMTP, &n.Submission, &n.Submissions, &n.LMTP, &n.IMAP, &n.IMAPS}
-	if c.net != nil {
+	if c.Net != nil {
 		h := host
 		if h == nil {
 			var err error
-			if h, err = c.net.AddHost(name); err != nil {
+			if h, err = c.Net.AddHost(name); err != nil {
 				return nil, err
 			}
 		}
-		n.host = h
-		for i, port := range []int{clusterPort, 25, 587, 465, 24, 143, 993} {
+		n.Host = h
+		for i, port := range []int{ClusterPort, 25, 587, 465, 24, 143, 993} {
 			*addrs[i] = fmt.Sprintf("%s:%d", h.Addr, port)
 		}
 	} else {
@@ -155,41 +155,52 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node,
 	// The socket is outside the data directory, because a simulated disk may hang.
 	// Clients log in without TLS, which would only add cost here.
 	fmt.Fprintf(&b, "[admin]\nsocket = %q\n[limits]\nconnections_per_ip = 20000\nsessions_per_account = 1000\nallow_plaintext_login = true\n[store]\ncache = \"16MiB\"\n", filepath.Join(dir, "admin.sock"))
-	if c.launch.LogEntries > 0 {
-		fmt.Fprintf(&b, "log_entries = %d\n", c.launch.LogEntries)
+	if c.Launch.LogEntries > 0 {
+		fmt.Fprintf(&b, "log_entries = %d\n", c.Launch.LogEntries)
 	}
-	if c.launch.EraseWithin > 0 {
-		fmt.Fprintf(&b, "erase_within = %q\n", c.launch.EraseWithin)
+	if c.Launch.EraseWithin > 0 {
+		fmt.Fprintf(&b, "erase_within = %q\n", c.Launch.EraseWithin)
 	}
-	if c.launch.CertFile != "" {
-		fmt.Fprintf(&b, "[tls]\ncert_file = %q\nkey_file = %q\n", c.launch.CertFile, c.launch.KeyFile)
+	if c.Launch.CertFile != "" {
+		fmt.Fprintf(&b, "[tls]\ncert_file = %q\nkey_file = %q\n", c.Launch.CertFile, c.Launch.KeyFile)
 	}
-	if c.net != nil {
+	if c.Net != nil {
 		// The simulated network has no DNS, and one host sends most of the mail.
-		hosts, err := json.Marshal(c.net.ListAddrs())
+		hosts, err := json.Marshal(c.Net.ListAddrs())
 		if err != nil {
 			return nil, err
 		}
 		fmt.Fprintf(&b, "[inbound]\ntrusted = %s\nexempt = %[1]s\n", hosts)
 	}
-	if c.launch.Settings != nil {
-		b.WriteString(c.launch.Settings(name))
+	if c.Launch.Settings != nil {
+		b.WriteString(c.Launch.Settings(name))
 	}
 	if err := os.WriteFile(n.Config, []byte(b.String()), 0o600); err != nil {
 		return nil, err
 	}
-	if c.launch.Disks {
+	if c.Launch.Disks {
 		return n, c.giveDisk(ctx, n)
 	}
 	return n, nil
 }
 
-// release unmounts a node's disk.
-func (n *Node) release() error {
-	if n.disk == nil {
+// giveDisk mounts a fault-injecting disk at a node's data directory.
+func (c *Cluster) giveDisk(ctx context.Context, n *Node) error {
+	f, err := disk.Mount(ctx, filepath.Join(filepath.Dir(n.Config), "disk"), n.DataDir, disk.Options{
+		Rules: c.Launch.DiskRules, Seed: c.Launch.Seed, Log: c.Launch.Log,
+	})
+	if err == nil {
+		n.Disk = f
+	}
+	return err
+}
+
+// Unmount unmounts a node's disk.
+func (n *Node) Unmount() error {
+	if n.Disk == nil {
 		return nil
 	}
-	return n.disk.Unmount()
+	return n.Disk.Unmount()
 }
 
 // Join makes a node a member with a token from another and serves it.
@@ -198,21 +209,21 @@ func (c *Cluster) Join(ctx context.Context, n, from *Node) error {
 	if err != nil {
 		return err
 	}
-	if _, err := c.pipe(ctx, n, tok, "cluster", "join", "--token-file", "-"); err != nil {
+	if _, err := c.Pipe(ctx, n, tok, "cluster", "join", "--token-file", "-"); err != nil {
 		return err
 	}
 	return c.Serve(ctx, n)
 }
 
-// pipe runs a command in a node's namespace with the given standard input.
-func (c *Cluster) pipe(ctx context.Context, n *Node, stdin string, args ...string) (string, error) {
+// Pipe runs a command in a node's namespace with the given standard input.
+func (c *Cluster) Pipe(ctx context.Context, n *Node, stdin string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, c.Bin, append(args, "--config", n.Config)...)
 	cmd.Stdin = strings.NewReader(stdin)
 	var out, errb bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errb
 	begin := cmd.Start
-	if n.host != nil {
-		begin = func() error { return n.host.Start(cmd) }
+	if n.Host != nil {
+		begin = func() error { return n.Host.Start(cmd) }
 	}
 	err := begin()
 	if err == nil {
@@ -224,8 +235,8 @@ func (c *Cluster) pipe(ctx context.Context, n *Node, stdin string, args ...strin
 	return out.String(), nil
 }
 
-// stopTime is how long a node may take to stop cleanly.
-const stopTime = 30 * time.Second
+// StopTime is how long a node may take to stop cleanly.
+const StopTime = 30 * time.Second
 
 // stopOwn stops the nodes of a launched cluster, by force if necessary, and closes its
 // network.
@@ -233,11 +244,11 @@ func (c *Cluster) stopOwn() error {
 	errs := make([]error, len(c.Nodes))
 	var wg sync.WaitGroup
 	for i, n := range c.Nodes {
-		wg.Go(func() { errs[i] = errors.Join(n.Terminate(stopTime), n.release()) })
+		wg.Go(func() { errs[i] = errors.Join(n.Terminate(StopTime), n.Unmount()) })
 	}
 	wg.Wait()
-	if c.net != nil {
-		errs = append(errs, c.net.Close())
+	if c.Net != nil {
+		errs = append(errs, c.Net.Close())
 	}
 	return errors.Join(errs...)
 }

@@ -1,4 +1,4 @@
-package faults
+package lab
 
 import (
 	"crypto/ecdsa"
