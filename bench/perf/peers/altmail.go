@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
@@ -26,7 +27,7 @@ type altmail struct {
 	cfg   Config
 	nodes int
 
-	procs []*process
+	procs []*process.Process
 	tls   []string
 	data  []string
 }
@@ -118,7 +119,7 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 // ended returns an error if a child process has exited.
 func (a *altmail) ended() error {
 	for _, p := range a.procs {
-		if err := p.ended(); err != nil {
+		if err := p.Ended(); err != nil {
 			return err
 		}
 	}
@@ -149,18 +150,15 @@ func (a *altmail) serve(ctx context.Context, dir string) (*demoInfo, error) {
 	return info, waitFor(ctx, a.ended, func() error { return a.healthy(ctx, info.Nodes[0].Config) })
 }
 
-// timerSlack equals TimerSlackNSec in deploy/altmail.service.
-const timerSlack = time.Millisecond
-
 // serveNode starts one node and records its process id in n.
 func (a *altmail) serveNode(ctx context.Context, n *DemoNode) error {
 	dir := filepath.Dir(n.Config)
 	cmd := exec.Command(a.cfg.Altmail, "serve", "--config", n.Config)
-	p, err := runWithSlack(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"), cmd, timerSlack)
+	p, err := process.StartWithSlack(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"), cmd, process.UnitSlack)
 	if err != nil {
 		return err
 	}
-	n.PID = p.pid()
+	n.PID = p.PID()
 	a.procs = append(a.procs, p)
 	return nil
 }
@@ -212,12 +210,12 @@ func (a *altmail) demo(ctx context.Context, dir string) ([]byte, error) {
 		cmd.Args = append(cmd.Args, "--smarthost", a.cfg.Smarthost)
 	}
 	cmd.Stdout = in
-	p, err := runWithSlack(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"), cmd, timerSlack)
+	p, err := process.StartWithSlack(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"), cmd, process.UnitSlack)
 	in.Close() // the child has its own
 	if err != nil {
 		return nil, err
 	}
-	a.procs = []*process{p}
+	a.procs = []*process.Process{p}
 	line := make(chan []byte, 1)
 	go func() {
 		// The read returns at the latest when out is closed. A missing line means that the
@@ -230,10 +228,10 @@ func (a *altmail) demo(ctx context.Context, dir string) ([]byte, error) {
 	select {
 	case b := <-line:
 		return b, nil
-	case <-p.done:
-		return nil, p.ended()
+	case <-p.Done:
+		return nil, p.Ended()
 	case <-ctx.Done():
-		return nil, fmt.Errorf("altmail demo: %w: %s", ctx.Err(), lastLines(p.log, 5))
+		return nil, fmt.Errorf("altmail demo: %w: %s", ctx.Err(), process.LastLines(p.Log, 5))
 	}
 }
 
@@ -331,7 +329,7 @@ func (a *altmail) Settle(ctx context.Context) error {
 	defer cancel()
 	var last int64 = -1
 	since := time.Now()
-	err := poll(ctx, 200*time.Millisecond, func() (bool, error) {
+	err := process.Poll(ctx, 200*time.Millisecond, func() (bool, error) {
 		now, err := allocated(a.data)
 		if err != nil {
 			return false, err
@@ -354,7 +352,7 @@ func (a *altmail) Stop(ctx context.Context) error {
 	errs := make([]error, len(procs))
 	var wg sync.WaitGroup
 	for i, p := range procs {
-		wg.Go(func() { errs[i] = p.stop(ctx) })
+		wg.Go(func() { errs[i] = p.Stop(ctx) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)

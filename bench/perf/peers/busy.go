@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 )
 
@@ -43,10 +44,10 @@ func busyNow(t *load.Target) busy {
 	}
 	seen := map[int]bool{}
 	for _, root := range append(t.PIDs(), os.Getpid()) {
-		for _, p := range tree(root) {
-			if !seen[p.pid] {
-				seen[p.pid] = true
-				out.own += ticks(p.pid)
+		for _, p := range process.Tree(root) {
+			if !seen[p.PID] {
+				seen[p.PID] = true
+				out.own += ticks(p.PID)
 			}
 		}
 	}

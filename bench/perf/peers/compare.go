@@ -12,6 +12,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/report"
@@ -441,7 +442,7 @@ func wipe(ctx context.Context, dir string) error {
 			return err
 		}
 		for _, f := range files {
-			if err := reap(ctx, f); err != nil {
+			if err := process.Reap(ctx, f); err != nil {
 				return err
 			}
 		}

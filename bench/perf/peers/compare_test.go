@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/report"
 )
@@ -178,14 +179,14 @@ func TestWipe(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p, err := run(t.Context(), filepath.Join(dir, "node2", "pid"), filepath.Join(dir, "log"), exec.Command("sleep", "600"))
+	p, err := process.Start(t.Context(), filepath.Join(dir, "node2", "pid"), filepath.Join(dir, "log"), exec.Command("sleep", "600"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := wipe(t.Context(), dir); err != nil {
 		t.Error(err)
 	}
-	<-p.done
+	<-p.Done
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 		t.Error(err)
 	}

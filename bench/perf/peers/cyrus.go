@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
@@ -17,7 +18,7 @@ import (
 type cyrus struct {
 	cfg Config
 
-	proc, idled *process
+	proc, idled *process.Process
 	tls         []string
 }
 
@@ -79,16 +80,16 @@ func (c *cyrus) Start(ctx context.Context, dir string) (*load.Target, error) {
 		return nil, fmt.Errorf("cyrus: %w", err)
 	}
 	conf := filepath.Join(dir, "imapd.conf")
-	if c.proc, err = run(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"),
+	if c.proc, err = process.Start(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"),
 		exec.Command(b.master, "-C", conf, "-M", filepath.Join(dir, "cyrus.conf"), "-p", filepath.Join(dir, "master.pid"))); err != nil {
 		return nil, err
 	}
 	// -d keeps it in the foreground, so that it can be ended with the rest.
-	if c.idled, err = run(ctx, filepath.Join(dir, "idled.pid"), filepath.Join(dir, "idled.log"),
+	if c.idled, err = process.Start(ctx, filepath.Join(dir, "idled.pid"), filepath.Join(dir, "idled.log"),
 		exec.Command(b.idled, "-C", conf, "-d")); err != nil {
 		return nil, startedOr(ctx, c, err)
 	}
-	pids := []int{c.proc.pid(), c.idled.pid()}
+	pids := []int{c.proc.PID(), c.idled.PID()}
 	c.tls = []string{addrs[2]}
 	t := &load.Target{
 		Name:     "cyrus",
@@ -99,7 +100,7 @@ func (c *cyrus) Start(ctx context.Context, dir string) (*load.Target, error) {
 		DataDirs: []string{filepath.Join(dir, "data")}, InsecureTLS: true,
 	}
 	main, idled := c.proc, c.idled
-	running := func() error { return errors.Join(main.ended(), idled.ended()) }
+	running := func() error { return errors.Join(main.Ended(), idled.Ended()) }
 	// Cyrus creates a mailbox at its first login and refuses mail until then, so
 	// waitLogins must log in to every account first.
 	if err := waitLogins(ctx, t, running); err != nil {
@@ -199,9 +200,9 @@ func (c *cyrus) Settle(context.Context) error { return nil }
 
 func (c *cyrus) Stop(ctx context.Context) error {
 	var err error
-	for _, p := range []**process{&c.proc, &c.idled} {
+	for _, p := range []**process.Process{&c.proc, &c.idled} {
 		if *p != nil {
-			err = errors.Join(err, (*p).stop(ctx))
+			err = errors.Join(err, (*p).Stop(ctx))
 			*p = nil
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"altmail.se/altmail/bench/lab/process"
 )
 
 // DemoNode is one node as altmail demo --json prints it.
@@ -74,7 +76,7 @@ func (d *Demo) exited(ctx context.Context, node int) error {
 	defer cancel()
 	n := d.Nodes()[node]
 	gone := func() (bool, error) { return errors.Is(syscall.Kill(n.PID, 0), syscall.ESRCH), nil }
-	if err := poll(ctx, 5*time.Millisecond, gone); err != nil {
+	if err := process.Poll(ctx, 5*time.Millisecond, gone); err != nil {
 		return fmt.Errorf("%s has not exited: %w", n.Name, err)
 	}
 	return nil
@@ -105,6 +107,6 @@ func (d *Demo) Restart(ctx context.Context, node int) error {
 func (d *Demo) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.peer.procs = slices.DeleteFunc(d.peer.procs, func(p *process) bool { return p.ended() != nil })
+	d.peer.procs = slices.DeleteFunc(d.peer.procs, func(p *process.Process) bool { return p.Ended() != nil })
 	return d.peer.Stop(context.Background())
 }

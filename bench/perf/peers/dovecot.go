@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
@@ -27,7 +28,7 @@ type dovecot struct {
 	name string
 	f    format
 
-	proc *process
+	proc *process.Process
 	tls  []string
 }
 
@@ -86,7 +87,7 @@ func (d *dovecot) Start(ctx context.Context, dir string) (*load.Target, error) {
 	if err != nil {
 		return nil, err
 	}
-	p, err := run(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"),
+	p, err := process.Start(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"),
 		exec.Command(bin, "-F", "-c", filepath.Join(dir, "dovecot.conf")))
 	if err != nil {
 		return nil, err
@@ -97,10 +98,10 @@ func (d *dovecot) Start(ctx context.Context, dir string) (*load.Target, error) {
 		Delivery: load.Delivery{Proto: load.LMTP, Addrs: []string{addrs[0]}},
 		IMAP:     load.IMAP{Addrs: []string{addrs[1]}},
 		Accounts: accts,
-		PIDs:     func() []int { return []int{p.pid()} },
+		PIDs:     func() []int { return []int{p.PID()} },
 		DataDirs: []string{filepath.Join(dir, "mail")}, InsecureTLS: true,
 	}
-	return t, startedOr(ctx, d, waitLogins(ctx, t, p.ended))
+	return t, startedOr(ctx, d, waitLogins(ctx, t, p.Ended))
 }
 
 // startedOr stops a peer that did not come up.
@@ -286,7 +287,7 @@ func (d *dovecot) Stop(ctx context.Context) error {
 	}
 	p := d.proc
 	d.proc = nil
-	return p.stop(ctx)
+	return p.Stop(ctx)
 }
 
 // identity is the user that a server's mail belongs to.

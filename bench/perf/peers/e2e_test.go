@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 )
 
@@ -56,9 +57,9 @@ func TestPeers(t *testing.T) {
 					t.Fatal(err)
 				}
 				t.Log("started in", time.Since(before))
-				var all []proc
+				var all []process.ID
 				for _, pid := range target.PIDs() {
-					all = append(all, tree(pid)...)
+					all = append(all, process.Tree(pid)...)
 				}
 				if len(all) == 0 {
 					t.Error("no process")
@@ -82,8 +83,8 @@ func TestPeers(t *testing.T) {
 				}
 				t.Log("stopped in", time.Since(before))
 				for _, q := range all {
-					if q.alive() {
-						t.Errorf("process %d is left", q.pid)
+					if q.Alive() {
+						t.Errorf("process %d is left", q.PID)
 					}
 				}
 				if out, err := exec.Command("pgrep", "-fa", dir).Output(); err == nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/miekg/dns"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/frontend/message"
@@ -180,13 +181,13 @@ func (p *postfix) startMilters(ctx context.Context, dir string) (string, error) 
 			return "", err
 		}
 		// Each milter sees its own resolv.conf, in a mount namespace.
-		proc, err := run(ctx, in(m.name+".pid"), in(m.name+".log"), exec.Command("unshare", "--mount", "sh", "-c",
+		proc, err := process.Start(ctx, in(m.name+".pid"), in(m.name+".log"), exec.Command("unshare", "--mount", "sh", "-c",
 			`mount --bind "$0" /etc/resolv.conf && exec "$@"`, in("resolv.conf"), bin, m.flag, in(m.name+".conf")))
 		if err != nil {
 			return "", err
 		}
 		p.milters = append(p.milters, proc)
-		if err := waitFor(ctx, proc.ended, func() error {
+		if err := waitFor(ctx, proc.Ended, func() error {
 			c, err := prober.Dial(ctx, addrs[i])
 			if err != nil {
 				return err

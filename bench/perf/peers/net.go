@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 )
 
@@ -92,7 +93,7 @@ func waitLogins(ctx context.Context, t *load.Target, running func() error) error
 
 func waitFor(ctx context.Context, running func() error, try func() error) error {
 	var last error
-	err := poll(ctx, 20*time.Millisecond, func() (bool, error) {
+	err := process.Poll(ctx, 20*time.Millisecond, func() (bool, error) {
 		if err := running(); err != nil {
 			return false, err
 		}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
@@ -20,8 +21,8 @@ type postfix struct {
 	cfg     Config
 	dovecot *dovecot
 
-	proc    *process
-	milters []*process
+	proc    *process.Process
+	milters []*process.Process
 	queue   string
 }
 
@@ -120,12 +121,12 @@ func (p *postfix) Start(ctx context.Context, dir string) (*load.Target, error) {
 	mda, mta := p.dovecot.proc, p.proc
 	t.Name = p.Name()
 	t.Delivery = load.Delivery{Proto: load.SMTP, Addrs: []string{addr}}
-	pids := []int{mta.pid(), mda.pid()}
+	pids := []int{mta.PID(), mda.PID()}
 	for _, m := range p.milters {
-		pids = append(pids, m.pid())
+		pids = append(pids, m.PID())
 	}
 	t.PIDs = func() []int { return pids }
-	return t, startedOr(ctx, p, waitFor(ctx, func() error { return errors.Join(mta.ended(), mda.ended()) },
+	return t, startedOr(ctx, p, waitFor(ctx, func() error { return errors.Join(mta.Ended(), mda.Ended()) },
 		func() error { return probeDelivery(ctx, addr, load.SMTP) }))
 }
 
@@ -138,9 +139,9 @@ func (p *postfix) startRelay(ctx context.Context, dir string) (*load.Target, err
 	mta := p.proc
 	t := &load.Target{
 		Name: p.Name(), Accounts: []load.Account{{Address: "user@" + domain}},
-		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.pid()} },
+		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.PID()} },
 	}
-	return t, startedOr(ctx, p, waitFor(ctx, mta.ended, func() error { return probeDelivery(ctx, addr, load.SMTP) }))
+	return t, startedOr(ctx, p, waitFor(ctx, mta.Ended, func() error { return probeDelivery(ctx, addr, load.SMTP) }))
 }
 
 // startMTA starts Postfix with the given lines of main.cf and returns its address.
@@ -198,14 +199,14 @@ maillog_file_prefixes = /
 			return "", err
 		}
 	}
-	p.proc, err = run(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "start.log"),
+	p.proc, err = process.Start(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "start.log"),
 		exec.CommandContext(context.WithoutCancel(ctx), bin, "-c", conf, "start-fg"))
 	return addrs[0], err
 }
 
 // Settle waits until the queue is empty.
 func (p *postfix) Settle(ctx context.Context) error {
-	return poll(ctx, 50*time.Millisecond, func() (bool, error) {
+	return process.Poll(ctx, 50*time.Millisecond, func() (bool, error) {
 		for _, sub := range []string{"incoming", "active", "deferred", "maildrop"} {
 			empty := true
 			err := filepath.WalkDir(filepath.Join(p.queue, sub), func(_ string, e fs.DirEntry, err error) error {
@@ -233,18 +234,18 @@ func (p *postfix) Stop(ctx context.Context) error {
 		p.proc = nil
 	}
 	for _, m := range p.milters {
-		err = errors.Join(err, m.stop(ctx))
+		err = errors.Join(err, m.Stop(ctx))
 	}
 	p.milters = nil
 	return errors.Join(err, p.dovecot.Stop(ctx))
 }
 
 // stopPostfix signals master itself, because the shell of start-fg passes no signal on.
-func stopPostfix(ctx context.Context, p *process) (err error) {
-	for _, c := range tree(p.pid()) {
-		if name, rerr := os.Readlink(fmt.Sprintf("/proc/%d/exe", c.pid)); rerr == nil && filepath.Base(name) == "master" {
-			err = errors.Join(err, terminate(c))
+func stopPostfix(ctx context.Context, p *process.Process) (err error) {
+	for _, c := range process.Tree(p.PID()) {
+		if name, rerr := os.Readlink(fmt.Sprintf("/proc/%d/exe", c.PID)); rerr == nil && filepath.Base(name) == "master" {
+			err = errors.Join(err, process.Terminate(c))
 		}
 	}
-	return errors.Join(err, p.stop(ctx))
+	return errors.Join(err, p.Stop(ctx))
 }

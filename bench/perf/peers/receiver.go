@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
 )
@@ -26,8 +27,8 @@ type Receiver struct {
 	StartTLS, ImplicitTLS string
 	User, Password        string
 
-	proc *process
-	stop func(context.Context, *process) error
+	proc *process.Process
+	stop func(context.Context, *process.Process) error
 }
 
 // StartPostfix starts the receiver as Postfix with Cyrus SASL.
@@ -144,7 +145,7 @@ LOGIN:
 	if err != nil {
 		return err
 	}
-	r.stop = func(ctx context.Context, p *process) error { return p.stop(ctx) }
+	r.stop = func(ctx context.Context, p *process.Process) error { return p.Stop(ctx) }
 	return r.start(ctx, bin, "-C", r.Dir+"/exim.conf", "-bdf")
 }
 
@@ -176,10 +177,10 @@ func (r *Receiver) write(files map[string]string) error {
 }
 
 func (r *Receiver) start(ctx context.Context, bin string, args ...string) (err error) {
-	if r.proc, err = run(ctx, r.Dir+"/pid", r.Dir+"/start.log", exec.Command(bin, args...)); err != nil {
+	if r.proc, err = process.Start(ctx, r.Dir+"/pid", r.Dir+"/start.log", exec.Command(bin, args...)); err != nil {
 		return err
 	}
-	if err := waitFor(ctx, r.proc.ended, func() error { return probeDelivery(ctx, r.MX, load.SMTP) }); err != nil {
+	if err := waitFor(ctx, r.proc.Ended, func() error { return probeDelivery(ctx, r.MX, load.SMTP) }); err != nil {
 		return errors.Join(fmt.Errorf("%w\n%s", err, r.Log()), r.Stop(context.WithoutCancel(ctx)))
 	}
 	return nil
@@ -192,10 +193,10 @@ func (r *Receiver) Stop(ctx context.Context) error { return r.stop(ctx, r.proc) 
 func (r *Receiver) Log() string {
 	for _, name := range []string{"data/log", "data/mainlog"} {
 		if _, err := os.Stat(filepath.Join(r.Dir, name)); err == nil {
-			return lastLines(filepath.Join(r.Dir, name), 40)
+			return process.LastLines(filepath.Join(r.Dir, name), 40)
 		}
 	}
-	return lastLines(r.Dir+"/start.log", 40)
+	return process.LastLines(r.Dir+"/start.log", 40)
 }
 
 // Messages returns the stored messages with CRLF line ends.

@@ -1,4 +1,4 @@
-package peers
+package process
 
 import (
 	"os"
@@ -14,9 +14,6 @@ import (
 func childAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 }
-
-// datasync makes a file's content durable, and its size only when it changed.
-func datasync(f *os.File) error { return syscall.Fdatasync(int(f.Fd())) }
 
 // setTimerSlack sets the timer slack of the calling thread, which a child process
 // inherits. Zero selects the thread's default.

@@ -1,4 +1,5 @@
-package peers
+// Package process starts and stops servers, and reads their process trees from /proc.
+package process
 
 import (
 	"bytes"
@@ -15,24 +16,27 @@ import (
 	"time"
 )
 
-// process is a server's main process, started by us.
-type process struct {
+// UnitSlack equals TimerSlackNSec in deploy/altmail.service.
+const UnitSlack = time.Millisecond
+
+// Process is a server's main process, started by us.
+type Process struct {
 	cmd  *exec.Cmd
-	log  string
-	done chan struct{} // closed when it has been waited for
+	Log  string
+	Done chan struct{} // closed when it has been waited for
 	err  error         // how it ended; read after done
 }
 
-// run starts a program with its output in a log file. It first stops any process that
+// Start starts a program with its output in a log file. It first stops any process that
 // a killed comparison left under the same pid file.
-func run(ctx context.Context, pidFile, log string, cmd *exec.Cmd) (*process, error) {
-	return runWithSlack(ctx, pidFile, log, cmd, 0)
+func Start(ctx context.Context, pidFile, log string, cmd *exec.Cmd) (*Process, error) {
+	return StartWithSlack(ctx, pidFile, log, cmd, 0)
 }
 
-// runWithSlack is run with a timer slack for the program and its children.
+// StartWithSlack is run with a timer slack for the program and its children.
 // Zero leaves the system's default.
-func runWithSlack(ctx context.Context, pidFile, log string, cmd *exec.Cmd, slack time.Duration) (*process, error) {
-	if err := reap(ctx, pidFile); err != nil {
+func StartWithSlack(ctx context.Context, pidFile, log string, cmd *exec.Cmd, slack time.Duration) (*Process, error) {
+	if err := Reap(ctx, pidFile); err != nil {
 		return nil, err
 	}
 	f, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -45,7 +49,7 @@ func runWithSlack(ctx context.Context, pidFile, log string, cmd *exec.Cmd, slack
 	}
 	cmd.Stderr = f
 	cmd.SysProcAttr = childAttr()
-	p := &process{cmd: cmd, log: log, done: make(chan struct{})}
+	p := &Process{cmd: cmd, Log: log, Done: make(chan struct{})}
 	started := make(chan error, 1)
 	go func() {
 		// The thread that starts a child has to live as long as it:
@@ -59,24 +63,24 @@ func runWithSlack(ctx context.Context, pidFile, log string, cmd *exec.Cmd, slack
 		started <- err
 		if err == nil {
 			p.err = cmd.Wait()
-			close(p.done)
+			close(p.Done)
 		}
 	}()
 	if err := <-started; err != nil {
 		return nil, err
 	}
 	var lines strings.Builder
-	if all := tree(p.pid()); len(all) > 0 {
-		fmt.Fprintf(&lines, "%d %s\n", all[0].pid, all[0].start)
+	if all := Tree(p.PID()); len(all) > 0 {
+		fmt.Fprintf(&lines, "%d %s\n", all[0].PID, all[0].start)
 	}
 	if err := os.WriteFile(pidFile, []byte(lines.String()), 0o644); err != nil {
-		return nil, errors.Join(err, p.stop(ctx))
+		return nil, errors.Join(err, p.Stop(ctx))
 	}
 	return p, nil
 }
 
-// reap stops the processes that an earlier run left under a pid file.
-func reap(ctx context.Context, pidFile string) error {
+// Reap stops the processes that an earlier run left under a pid file.
+func Reap(ctx context.Context, pidFile string) error {
 	b, err := os.ReadFile(pidFile)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -84,34 +88,34 @@ func reap(ctx context.Context, pidFile string) error {
 	if err != nil {
 		return err
 	}
-	var old proc
-	if n, err := fmt.Sscan(string(b), &old.pid, &old.start); err != nil || n != 2 || !old.alive() {
+	var old ID
+	if n, err := fmt.Sscan(string(b), &old.PID, &old.start); err != nil || n != 2 || !old.Alive() {
 		return os.Remove(pidFile) // the process has already exited
 	}
-	if err := end(ctx, tree(old.pid), func() error { return syscall.Kill(old.pid, syscall.SIGTERM) }); err != nil {
+	if err := end(ctx, Tree(old.PID), func() error { return syscall.Kill(old.PID, syscall.SIGTERM) }); err != nil {
 		return fmt.Errorf("left from an earlier run: %w", err)
 	}
 	return os.Remove(pidFile)
 }
 
-func (p *process) pid() int { return p.cmd.Process.Pid }
+func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// ended returns an error that describes the process's exit, or nil while it runs.
-func (p *process) ended() error {
+// Ended returns an error that describes the process's exit, or nil while it runs.
+func (p *Process) Ended() error {
 	select {
-	case <-p.done:
-		return fmt.Errorf("%s has ended (%v): %s", filepath.Base(p.cmd.Path), p.err, lastLines(p.log, 10))
+	case <-p.Done:
+		return fmt.Errorf("%s has ended (%v): %s", filepath.Base(p.cmd.Path), p.err, LastLines(p.Log, 10))
 	default:
 		return nil
 	}
 }
 
-// stop asks the process to end and waits until it and all its descendants are
+// Stop asks the process to end and waits until it and all its descendants are
 // gone.
-func (p *process) stop(ctx context.Context) error {
-	err := end(ctx, tree(p.pid()), func() error {
+func (p *Process) Stop(ctx context.Context) error {
+	err := end(ctx, Tree(p.PID()), func() error {
 		select {
-		case <-p.done:
+		case <-p.Done:
 			return nil
 		default:
 		}
@@ -123,15 +127,15 @@ func (p *process) stop(ctx context.Context) error {
 	if err != nil {
 		err = fmt.Errorf("%s: %w", filepath.Base(p.cmd.Path), err)
 	}
-	<-p.done
+	<-p.Done
 	return err
 }
 
 // end asks processes to exit and kills the remaining ones when ctx ends or after 20 s.
-func end(ctx context.Context, all []proc, ask func() error) error {
+func end(ctx context.Context, all []ID, ask func() error) error {
 	gone := func() (bool, error) {
 		for _, c := range all {
-			if c.alive() {
+			if c.Alive() {
 				return false, nil
 			}
 		}
@@ -141,28 +145,28 @@ func end(ctx context.Context, all []proc, ask func() error) error {
 	defer cancel()
 	err := ask()
 	if err == nil {
-		if err = poll(actx, 5*time.Millisecond, gone); err == nil {
+		if err = Poll(actx, 5*time.Millisecond, gone); err == nil {
 			return nil
 		}
 		err = fmt.Errorf("does not end by itself: %w", err)
 	}
 	for _, c := range all {
-		if !c.alive() {
+		if !c.Alive() {
 			continue
 		}
-		if kerr := syscall.Kill(c.pid, syscall.SIGKILL); kerr != nil && !errors.Is(kerr, syscall.ESRCH) {
+		if kerr := syscall.Kill(c.PID, syscall.SIGKILL); kerr != nil && !errors.Is(kerr, syscall.ESRCH) {
 			err = errors.Join(err, kerr)
 		}
 	}
 	// Use a separate timeout: ctx may have ended, and no process may remain.
 	kctx, kcancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer kcancel()
-	return errors.Join(err, poll(kctx, 5*time.Millisecond, gone))
+	return errors.Join(err, Poll(kctx, 5*time.Millisecond, gone))
 }
 
-// proc identifies a process by pid and start time, because pids are reused.
-type proc struct {
-	pid   int
+// ID identifies a process by pid and start time, because pids are reused.
+type ID struct {
+	PID   int
 	start string
 }
 
@@ -185,15 +189,15 @@ func stat(pid int) (ppid int, state, start string, ok bool) {
 	return ppid, f[0], f[19], err == nil
 }
 
-func (p proc) alive() bool {
-	_, state, start, ok := stat(p.pid)
+func (p ID) Alive() bool {
+	_, state, start, ok := stat(p.PID)
 	return ok && start == p.start && state != "Z"
 }
 
-// tree returns a process and all its descendants.
-func tree(root int) []proc {
-	children := map[int][]proc{}
-	var out []proc
+// Tree returns a process and all its descendants.
+func Tree(root int) []ID {
+	children := map[int][]ID{}
+	var out []ID
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil
@@ -207,20 +211,20 @@ func tree(root int) []proc {
 		if !ok {
 			continue
 		}
-		p := proc{pid, start}
+		p := ID{pid, start}
 		if pid == root {
 			out = append(out, p)
 		}
 		children[ppid] = append(children[ppid], p)
 	}
 	for i := 0; i < len(out); i++ {
-		out = append(out, children[out[i].pid]...)
+		out = append(out, children[out[i].PID]...)
 	}
 	return out
 }
 
-// poll asks until cond holds, fails, or ctx ends.
-func poll(ctx context.Context, every time.Duration, cond func() (bool, error)) error {
+// Poll asks until cond holds, fails, or ctx ends.
+func Poll(ctx context.Context, every time.Duration, cond func() (bool, error)) error {
 	t := time.NewTicker(every)
 	defer t.Stop()
 	for {
@@ -235,8 +239,8 @@ func poll(ctx context.Context, every time.Duration, cond func() (bool, error)) e
 	}
 }
 
-// lastLines returns the end of a log file.
-func lastLines(path string, n int) string {
+// LastLines returns the end of a log file.
+func LastLines(path string, n int) string {
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
@@ -245,9 +249,9 @@ func lastLines(path string, n int) string {
 	return strings.Join(all[max(0, len(all)-n):], "\n")
 }
 
-// terminate asks one process to end.
-func terminate(p proc) error {
-	if err := syscall.Kill(p.pid, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
+// Terminate asks one process to end.
+func Terminate(p ID) error {
+	if err := syscall.Kill(p.PID, syscall.SIGTERM); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return err
 	}
 	return nil

@@ -1,4 +1,4 @@
-package peers
+package process
 
 import (
 	"fmt"
@@ -12,7 +12,7 @@ import (
 // Nodes are measured with the timer slack that the systemd unit gives them.
 func TestTimerSlack(t *testing.T) {
 	unit, err := os.ReadFile("../../../deploy/altmail.service")
-	if want := fmt.Sprintf("\nTimerSlackNSec=%s\n", timerSlack); err != nil || !strings.Contains(string(unit), want) {
+	if want := fmt.Sprintf("\nTimerSlackNSec=%s\n", UnitSlack); err != nil || !strings.Contains(string(unit), want) {
 		t.Errorf("the unit lacks %q: %v", want, err)
 	}
 	const file = "/proc/self/timerslack_ns"
@@ -20,12 +20,12 @@ func TestTimerSlack(t *testing.T) {
 		t.Skip("the kernel does not show the timer slack:", err)
 	}
 	dir := t.TempDir()
-	p, err := runWithSlack(t.Context(), filepath.Join(dir, "pid"), filepath.Join(dir, "log"), exec.Command("cat", file), timerSlack)
+	p, err := StartWithSlack(t.Context(), filepath.Join(dir, "pid"), filepath.Join(dir, "log"), exec.Command("cat", file), UnitSlack)
 	if err != nil {
 		t.Fatal(err)
 	}
-	<-p.done
-	if got := lastLines(p.log, 1); got != fmt.Sprint(timerSlack.Nanoseconds()) {
+	<-p.Done
+	if got := LastLines(p.Log, 1); got != fmt.Sprint(UnitSlack.Nanoseconds()) {
 		t.Errorf("the child's timer slack is %s ns", got)
 	}
 }

@@ -1,4 +1,4 @@
-package peers
+package process
 
 import (
 	"os/exec"
@@ -10,21 +10,21 @@ import (
 func TestReap(t *testing.T) {
 	dir := t.TempDir()
 	pid := filepath.Join(dir, "pid")
-	first, err := run(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
+	first, err := Start(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	second, err := run(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
+	second, err := Start(t.Context(), pid, filepath.Join(dir, "log"), exec.Command("sleep", "600"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if first.ended() == nil {
+	if first.Ended() == nil {
 		t.Error("the first one still runs")
 	}
-	if second.ended() != nil {
+	if second.Ended() != nil {
 		t.Error("the second one does not run")
 	}
-	if err := second.stop(t.Context()); err != nil {
+	if err := second.Stop(t.Context()); err != nil {
 		t.Error(err)
 	}
 }
