@@ -51,7 +51,7 @@ func TestClocks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, err := lab.Start(ctx, bin, t.TempDir(), 3)
+	c, err := lab.StartDemo(ctx, bin, t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"net/url"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -28,12 +27,11 @@ const clockPath = "/faults/clock"
 
 // askSocket sends one request to a node's admin socket and returns its status.
 func askSocket(ctx context.Context, n *lab.Node, method, target string) (int, error) {
-	socket := filepath.Join(filepath.Dir(n.Config), "admin.sock")
 	c := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 			var d net.Dialer
-			return d.DialContext(ctx, "unix", socket)
+			return d.DialContext(ctx, "unix", n.Socket)
 		},
 	}, Timeout: 10 * time.Second}
 	req, err := http.NewRequestWithContext(ctx, method, "http://node"+target, nil)

@@ -24,7 +24,7 @@ func TestDemoCheck(t *testing.T) {
 	}
 	t.Logf("\n%s", out)
 
-	c, err := lab.Start(ctx, binary(t), t.TempDir(), 3)
+	c, err := lab.StartDemo(ctx, binary(t), t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +54,7 @@ func TestDemoAgain(t *testing.T) {
 	defer cancel()
 	dir := t.TempDir()
 	for range 2 {
-		c, err := lab.Start(ctx, binary(t), dir, 3)
+		c, err := lab.StartDemo(ctx, binary(t), dir, 3)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -327,7 +327,7 @@ func playRestart(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer release()
 	over := f.rec.fault("restart " + n.Name)
 	defer over()
-	if err := n.Terminate(lab.StopTime); err != nil {
+	if err := n.Terminate(); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 0, 2*time.Second))

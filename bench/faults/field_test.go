@@ -35,7 +35,7 @@ func TestCutOffFromGuests(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	c := &lab.Cluster{Net: n, Launch: &lab.Launch{Wires: lan.Nordic}}
+	c := &lab.Cluster{Net: n, Launch: lab.Launch{Wires: lan.Nordic}}
 	for _, name := range []string{"a", "b", "c"} {
 		h, err := n.AddHost(name)
 		if err != nil {

@@ -33,7 +33,7 @@ func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
 	over := f.rec.fault(fmt.Sprintf("%s loses a journal file and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
 	defer over()
-	if err := errors.Join(forAll(all, f.mend), forAll(absent, func(n *lab.Node) error { return n.Terminate(lab.StopTime) })); err != nil {
+	if err := errors.Join(forAll(all, f.mend), forAll(absent, (*lab.Node).Terminate)); err != nil {
 		return err
 	}
 	// Nothing but the journal may show the loss. A start begins a new file, whose entries

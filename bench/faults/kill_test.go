@@ -67,7 +67,7 @@ func start(t *testing.T, nodes int) *lab.Cluster {
 	bin := binary(t) // the build does not count towards the deadline
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	c, err := lab.Start(ctx, bin, t.TempDir(), nodes)
+	c, err := lab.StartDemo(ctx, bin, t.TempDir(), nodes)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -179,7 +179,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		}
 	}()
 	if err := f.enter(ctx, n, len(f.c.Nodes) < maxVoters); err != nil {
-		return errors.Join(err, n.Terminate(lab.StopTime))
+		return errors.Join(err, n.Terminate())
 	}
 	f.rec.say("%s is whole", name)
 	f.serving(append(f.c.Nodes[:len(f.c.Nodes):len(f.c.Nodes)], n))
@@ -194,7 +194,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		_, _, err := f.c.CLI(tctx, n, "cluster", "leave")
 		return err
 	}); err != nil {
-		return errors.Join(err, n.Terminate(lab.StopTime))
+		return errors.Join(err, n.Terminate())
 	}
 	f.rec.say("%s has left", name)
 	// It ends by itself.
@@ -205,7 +205,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 		}
 		return ended, nil
 	}); err != nil {
-		return errors.Join(err, n.Terminate(lab.StopTime))
+		return errors.Join(err, n.Terminate())
 	}
 	return nil
 }

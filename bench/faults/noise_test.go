@@ -139,7 +139,7 @@ func TestNoise(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	c, err := lab.Start(ctx, binary(t), dir, 3)
+	c, err := lab.StartDemo(ctx, binary(t), dir, 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,7 +177,7 @@ func TestNoiseSeesUnsealed(t *testing.T) {
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 			defer cancel()
-			c, err := lab.Start(ctx, bin, t.TempDir(), 3)
+			c, err := lab.StartDemo(ctx, bin, t.TempDir(), 3)
 			if err != nil {
 				t.Fatal(err)
 			}

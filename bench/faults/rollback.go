@@ -79,7 +79,7 @@ func playRollback(ctx context.Context, f *field, rng *rand.Rand) (err error) {
 		}
 		nap(ctx, 2*time.Second)
 	}
-	if err := forAll(absent, func(n *lab.Node) error { return n.Terminate(lab.StopTime) }); err != nil {
+	if err := forAll(absent, (*lab.Node).Terminate); err != nil {
 		return err
 	}
 	nap(ctx, between(rng, 2*time.Second, 4*time.Second))

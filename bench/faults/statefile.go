@@ -29,7 +29,7 @@ func playStateFile(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err := f.reviveWhole(n); err != nil {
 		return err
 	}
-	if err := n.Terminate(lab.StopTime); err != nil {
+	if err := n.Terminate(); err != nil {
 		return err
 	}
 	f.mu.Lock()

@@ -26,7 +26,7 @@ func TestUpgrade(t *testing.T) {
 	current := binary(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	c, err := lab.Start(ctx, *previous, t.TempDir(), 3)
+	c, err := lab.StartDemo(ctx, *previous, t.TempDir(), 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,7 +116,7 @@ func TestUpgrade(t *testing.T) {
 
 	token, _, err := c.CLI(ctx, first, "cluster", "token")
 	must(err)
-	old := &lab.Cluster{Bin: *previous, Dir: c.Dir, Launch: &lab.Launch{}}
+	old := &lab.Cluster{Bin: *previous, Dir: c.Dir}
 	late, err := old.Make(ctx, "late", nil)
 	must(err)
 	if _, err := old.Pipe(ctx, late, token, "cluster", "join", "--token-file", "-"); err == nil || !strings.Contains(err.Error(), "too old") {

@@ -23,7 +23,7 @@ type Certificate struct {
 
 // NewAuthority creates a certificate authority with its files in dir.
 func NewAuthority(dir string) (*Certificate, error) {
-	return certify(dir, nil, &x509.Certificate{
+	return certify(newFiles(dir), nil, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "altmail test authority"},
 		IsCA:    true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	})
@@ -31,6 +31,26 @@ func NewAuthority(dir string) (*Certificate, error) {
 
 // Issue creates a server certificate for host names and IP addresses.
 func (ca *Certificate) Issue(name string, more ...string) (*Certificate, error) {
+	return certify(newFiles(filepath.Dir(ca.CertFile)), ca, newLeaf(name, more...))
+}
+
+// WriteSelfSigned returns the files of a self-signed certificate for loopback in dir,
+// which it creates at the first call.
+func WriteSelfSigned(dir string) (cert, key string, err error) {
+	c := &Certificate{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
+	if _, err = os.Stat(c.KeyFile); err != nil {
+		_, err = certify(c, nil, newLeaf("localhost", "127.0.0.1"))
+	}
+	return c.CertFile, c.KeyFile, err
+}
+
+// newFiles returns an empty certificate with unused file names in dir.
+func newFiles(dir string) *Certificate {
+	base := filepath.Join(dir, rand.Text())
+	return &Certificate{CertFile: base + ".pem", KeyFile: base + ".key"}
+}
+
+func newLeaf(name string, more ...string) *x509.Certificate {
 	leaf := &x509.Certificate{
 		Subject:  pkix.Name{CommonName: name},
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
@@ -42,16 +62,16 @@ func (ca *Certificate) Issue(name string, more ...string) (*Certificate, error) 
 			leaf.DNSNames = append(leaf.DNSNames, n)
 		}
 	}
-	return certify(filepath.Dir(ca.CertFile), ca, leaf)
+	return leaf
 }
 
-// certify completes a certificate. Without an issuer it is self-signed.
-func certify(dir string, issuer *Certificate, template *x509.Certificate) (*Certificate, error) {
+// certify completes c and writes its files. Without an issuer it is self-signed.
+func certify(c, issuer *Certificate, template *x509.Certificate) (*Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err
 	}
-	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour)
+	template.NotBefore, template.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(30*24*time.Hour)
 	template.BasicConstraintsValid = true
 	if issuer == nil {
 		issuer = &Certificate{Certificate: tls.Certificate{Leaf: template, PrivateKey: key}}
@@ -64,10 +84,8 @@ func certify(dir string, issuer *Certificate, template *x509.Certificate) (*Cert
 	if err != nil {
 		return nil, err
 	}
-	base := filepath.Join(dir, rand.Text())
-	c := &Certificate{CertFile: base + ".pem", KeyFile: base + ".key"}
 	if err := errors.Join(
-		os.WriteFile(c.CertFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600),
+		os.WriteFile(c.CertFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644),
 		os.WriteFile(c.KeyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER}), 0o600),
 	); err != nil {
 		return nil, err

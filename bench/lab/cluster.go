@@ -1,66 +1,23 @@
 package lab
 
 import (
-	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
-	"altmail.se/altmail/bench/faults/disk"
 	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/faults/sabotage"
+	"altmail.se/altmail/bench/lab/process"
 )
-
-// Node is one node of a Cluster, as altmail demo --json prints it.
-type Node struct {
-	Name        string `json:"name"`
-	PID         int    `json:"pid"`
-	DataDir     string `json:"data_dir"`
-	Config      string `json:"config"`
-	SMTP        string `json:"smtp"`
-	Submission  string `json:"submission"`
-	Submissions string `json:"submissions"`
-	IMAP        string `json:"imap"`
-	IMAPS       string `json:"imaps"`
-	LMTP        string `json:"lmtp"`
-	Admin       string `json:"admin"`
-	ManageSieve string `json:"managesieve"` // only in a demo
-
-	mu   sync.Mutex
-	proc *process // set when it was started by us
-	up   bool
-
-	Host *lan.Host // set in a simulated network
-	Disk *disk.FS  // under the data directory, where there is one
-}
-
-// process is a child process of the harness.
-type process struct {
-	cmd  *exec.Cmd
-	done chan struct{} // closed once it has ended
-	err  error         // how it ended, after done
-}
-
-// watch waits for a started command.
-func watch(cmd *exec.Cmd) *process {
-	p := &process{cmd: cmd, done: make(chan struct{})}
-	go func() {
-		p.err = cmd.Wait()
-		close(p.done)
-	}()
-	return p
-}
 
 // Account is one mail account of a Cluster.
 type Account struct {
@@ -68,20 +25,19 @@ type Account struct {
 	Password string `json:"password"`
 }
 
-// Cluster is a set of altmail processes on loopback.
+// Cluster is a set of altmail processes. Its JSON form is what altmail demo --json prints.
 type Cluster struct {
-	Bin     string
-	Dir     string
-	Nodes   []*Node
-	Account Account
+	Nodes   []*Node `json:"nodes"`
+	Account Account `json:"account"`
 
-	Accounts []Account // of a launched cluster; the first is Account
+	Bin      string
+	Dir      string
+	Accounts []Account    // made by Launch.Start; the first is Account
+	Launch   Launch       // how it was made
+	Net      *lan.Network // nil on loopback
 
-	demo *exec.Cmd
-	done chan error
-	Net  *lan.Network
-
-	Launch *Launch // how it was made, when not by a demo
+	demo      *process.Process // nil unless altmail demo formed the cluster
+	benchmark bool             // made by Launch.StartBenchmark
 }
 
 // Build builds the altmail command into dir.
@@ -108,204 +64,149 @@ func build(ctx context.Context, bin string, flags ...string) (string, error) {
 	return bin, nil
 }
 
-// Start runs altmail demo and waits until every node serves.
-func Start(ctx context.Context, bin, dir string, nodes int) (*Cluster, error) {
-	c := &Cluster{Bin: bin, Dir: dir, done: make(chan error, 1)}
-	c.demo = exec.Command(bin, "demo", "--json", "--dir", dir, "--nodes", fmt.Sprint(nodes))
-	out, err := c.demo.StdoutPipe()
-	if err != nil {
-		return nil, err
-	}
-	var stderr bytes.Buffer
-	c.demo.Stderr = &stderr
-	if err := c.demo.Start(); err != nil {
-		return nil, err
-	}
-	line := make(chan string, 1)
-	go func() {
-		r := bufio.NewReader(out)
-		s, err := r.ReadString('\n')
-		if err == nil {
-			line <- s
-		}
-		// Nothing else comes; the pipe is drained so that Wait can end.
-		if _, err := io.Copy(io.Discard, r); err != nil {
-			c.done <- err
-			return
-		}
-		c.done <- c.demo.Wait()
-	}()
-	select {
-	case s := <-line:
-		if err := json.Unmarshal([]byte(s), c); err != nil {
-			return nil, errors.Join(fmt.Errorf("demo --json: %w", err), c.Stop())
-		}
-	case err := <-c.done:
-		return nil, fmt.Errorf("demo ended: %w\n%s", err, stderr.String())
-	case <-ctx.Done():
-		return nil, errors.Join(ctx.Err(), c.Stop())
-	}
-	for _, n := range c.Nodes {
-		n.up = true
-	}
-	return c, nil
+// StartDemo runs altmail demo in dir, where an earlier one may have left its cluster, and
+// waits until every node serves.
+func StartDemo(ctx context.Context, bin, dir string, nodes int) (*Cluster, error) {
+	c := &Cluster{Bin: bin, Dir: dir}
+	return c, c.runDemo(ctx, nodes)
 }
 
-// UnmarshalJSON reads what demo --json prints.
-func (c *Cluster) UnmarshalJSON(b []byte) error {
-	var v struct {
-		Nodes   []*Node `json:"nodes"`
-		Account Account `json:"account"`
-	}
-	if err := json.Unmarshal(b, &v); err != nil {
+// runDemo starts altmail demo and reads its nodes. After an error nothing of it runs.
+func (c *Cluster) runDemo(ctx context.Context, nodes int, flags ...string) error {
+	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
 		return err
 	}
-	c.Nodes, c.Account = v.Nodes, v.Account
+	out, in, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer out.Close()
+	cmd := exec.Command(c.Bin, append([]string{"demo", "--json", "--dir", c.Dir, "--nodes", fmt.Sprint(nodes)}, flags...)...)
+	cmd.Stdout = in
+	c.demo, err = c.startProcess(ctx, c.Dir, cmd, nil)
+	in.Close() // the child has its own
+	if err != nil {
+		return err
+	}
+	// The read ends when the demo prints its nodes or exits, or when ctx ends.
+	defer context.AfterFunc(ctx, func() { out.Close() })()
+	if err := json.NewDecoder(out).Decode(c); err != nil {
+		err = errors.Join(cmp.Or(ctx.Err(), err), c.Stop())
+		return fmt.Errorf("altmail demo: %w\n%s", err, process.LastLines(c.demo.Log, 40))
+	}
+	for _, n := range c.Nodes {
+		if n.handle, err = os.FindProcess(n.PID); err != nil {
+			return errors.Join(err, c.Stop())
+		}
+	}
 	return nil
 }
 
-// ErrEnded says that a node's process is not there any more.
-var ErrEnded = errors.New("the process has ended")
+// startProcess starts cmd with its log and pid file in dir, on host unless that is nil.
+func (c *Cluster) startProcess(ctx context.Context, dir string, cmd *exec.Cmd, host *lan.Host) (*process.Process, error) {
+	start := (*exec.Cmd).Start
+	if host != nil {
+		start = host.Start
+	} else if c.benchmark {
+		start = process.UnitSlack
+	}
+	return process.StartWith(ctx, filepath.Join(dir, "pid"), filepath.Join(dir, "log"), cmd, start)
+}
 
-// Stop ends every node.
+// Stop ends every node, by force if necessary, and releases its disks and network.
 func (c *Cluster) Stop() error {
-	if c.demo == nil {
-		return c.stopOwn()
+	if c.demo != nil {
+		// The demo also stops the nodes that Serve started.
+		err := c.demo.Stop(context.Background())
+		return errors.Join(err, c.demo.Err)
 	}
-	if err := c.demo.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return err
+	// Stop all nodes together, or the last ones would shut down without a majority.
+	errs := make([]error, len(c.Nodes))
+	var wg sync.WaitGroup
+	for i, n := range c.Nodes {
+		wg.Go(func() { errs[i] = errors.Join(n.Terminate(), n.Unmount()) })
 	}
-	select {
-	case err := <-c.done:
-		return err
-	case <-time.After(60 * time.Second):
-		return errors.Join(errors.New("faults: the demo does not end"), c.demo.Process.Kill())
+	wg.Wait()
+	if c.Net != nil {
+		errs = append(errs, c.Net.Close())
 	}
+	return errors.Join(errs...)
 }
 
-// Up reports whether the node runs as far as this harness knows.
-func (n *Node) Up() bool {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	return n.up
+// PIDs returns the id of each node's latest process.
+func (c *Cluster) PIDs() (pids []int) {
+	for _, n := range c.Nodes {
+		n.mu.Lock()
+		pids = append(pids, n.PID)
+		n.mu.Unlock()
+	}
+	return pids
 }
 
-// Signal sends a signal to the node's process.
-func (n *Node) Signal(s syscall.Signal) error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.proc != nil {
-		return n.proc.cmd.Process.Signal(s)
-	}
-	return syscall.Kill(n.PID, s)
-}
-
-// Kill ends the node immediately to simulate a crash.
-func (n *Node) Kill() error {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.up = false
-	if n.proc != nil {
-		if err := n.proc.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-			return err
-		}
-		<-n.proc.done
-		n.proc = nil
-		return nil
-	}
-	if err := syscall.Kill(n.PID, syscall.SIGKILL); err != nil {
+// StartNode starts a stopped node. It does not wait until the node serves.
+func (c *Cluster) StartNode(ctx context.Context, n *Node) error {
+	p, err := c.startProcess(ctx, filepath.Dir(n.Config), exec.Command(c.Bin, "serve", "--config", n.Config), n.Host)
+	if err != nil {
 		return err
 	}
-	// The demo process reaps the node.
-	for {
-		if err := syscall.Kill(n.PID, 0); errors.Is(err, syscall.ESRCH) {
-			return nil
-		}
-		time.Sleep(time.Millisecond)
-	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.handle, n.child, n.PID = p.Process, p, p.Pid
+	return nil
 }
 
 // Serve starts a stopped node and waits until it answers admin commands.
 func (c *Cluster) Serve(ctx context.Context, n *Node) error {
-	log, err := os.OpenFile(filepath.Join(filepath.Dir(n.Config), "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
+	if err := c.StartNode(ctx, n); err != nil {
 		return err
 	}
-	defer log.Close()
-	cmd := exec.Command(c.Bin, "serve", "--config", n.Config)
-	cmd.Stdout, cmd.Stderr = log, log
-	begin := cmd.Start
-	if n.Host != nil {
-		begin = func() error { return n.Host.Start(cmd) }
-	}
-	if err := begin(); err != nil {
-		return err
-	}
-	p := watch(cmd)
-	n.mu.Lock()
-	n.proc, n.PID, n.up = p, cmd.Process.Pid, true
-	n.mu.Unlock()
 	return c.Wait(ctx, func() (bool, error) {
-		select {
-		case <-p.done:
-			return false, fmt.Errorf("%s has ended: %w", n.Name, errors.Join(p.err, ErrEnded))
-		default:
+		if ended, err := n.Ended(); ended || !n.Up() {
+			return false, fmt.Errorf("%s has ended: %w", n.Name, errors.Join(err, ErrEnded))
 		}
 		_, _, err := c.CLI(ctx, n, "cluster", "status", "--json")
 		return err == nil, nil
 	})
 }
 
-// Log returns the end of a node's log, without the lines of the mail log.
-func (n *Node) Log(lines int) string {
-	b, err := os.ReadFile(filepath.Join(filepath.Dir(n.Config), "log"))
-	if err != nil {
-		return err.Error()
-	}
-	all := strings.Split(strings.TrimRight(string(b), "\n"), "\n")
-	all = slices.DeleteFunc(all, func(l string) bool {
-		return strings.Contains(l, `msg="mail delivered"`) || strings.Contains(l, "level=INFO") && strings.Contains(l, " remote=")
-	})
-	return strings.Join(all[max(0, len(all)-lines):], "\n")
-}
-
 // CLI runs an altmail command on a node and returns its output and exit code.
 // The error is set when it could not be run or ended with a code other than 0
 // and 3.
 func (c *Cluster) CLI(ctx context.Context, n *Node, args ...string) (stdout string, code int, err error) {
+	if stdout, code, err = c.runCommand(ctx, n, nil, "", args); code == 3 {
+		err = nil
+	}
+	return stdout, code, err
+}
+
+// Pipe runs a command in a node's network namespace with the given standard input. Any
+// exit code but 0 is an error.
+func (c *Cluster) Pipe(ctx context.Context, n *Node, stdin string, args ...string) (string, error) {
+	stdout, _, err := c.runCommand(ctx, n, n.Host, stdin, args)
+	return stdout, err
+}
+
+func (c *Cluster) runCommand(ctx context.Context, n *Node, host *lan.Host, stdin string, args []string) (stdout string, code int, err error) {
 	cmd := exec.CommandContext(ctx, c.Bin, append(args, "--config", n.Config)...)
 	var out, errb bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errb
-	err = cmd.Run()
-	code = cmd.ProcessState.ExitCode()
-	var ee *exec.ExitError
-	if errors.As(err, &ee) {
-		err = nil
+	if stdin != "" {
+		cmd.Stdin = strings.NewReader(stdin)
 	}
-	if err == nil && code != 0 && code != 3 {
-		err = fmt.Errorf("altmail %s: exit %d: %s", strings.Join(args, " "), code, strings.TrimSpace(errb.String()))
+	if host == nil {
+		err = cmd.Run()
+	} else if err = host.Start(cmd); err == nil {
+		err = cmd.Wait()
 	}
-	return out.String(), code, err
+	if err != nil {
+		err = fmt.Errorf("altmail %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(errb.String()))
+	}
+	return out.String(), cmd.ProcessState.ExitCode(), err
 }
 
-// Wait polls a condition until it holds, within ctx.
+// Wait polls a condition ten times a second until it holds, fails, or ctx ends.
 func (c *Cluster) Wait(ctx context.Context, cond func() (bool, error)) error {
-	t := time.NewTicker(100 * time.Millisecond)
-	defer t.Stop()
-	for {
-		ok, err := cond()
-		if err != nil {
-			return err
-		}
-		if ok {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-t.C:
-		}
-	}
+	return process.Poll(ctx, 100*time.Millisecond, cond)
 }
 
 // Status is the output of altmail cluster status --json.
@@ -356,28 +257,35 @@ func (c *Cluster) WaitHealthy(ctx context.Context, at *Node, n int) error {
 	return nil
 }
 
-// Leader returns the node that leads a group, as a node sees it.
-func (c *Cluster) Leader(ctx context.Context, at *Node, group uint32) (*Node, error) {
+// Groups returns the leader of each group known to a node, or nil for a leaderless
+// group.
+func (c *Cluster) Groups(ctx context.Context, at *Node) (map[uint32]*Node, error) {
 	s, err := c.Status(ctx, at)
 	if err != nil {
 		return nil, err
 	}
-	for _, g := range s.Groups {
-		if g.Group != group {
-			continue
-		}
-		for _, sn := range s.Nodes {
-			if sn.ID != g.Leader {
-				continue
-			}
-			for _, n := range c.Nodes {
-				if n.Name == sn.Name {
-					return n, nil
-				}
+	names := map[string]*Node{}
+	for _, sn := range s.Nodes {
+		for _, n := range c.Nodes {
+			if n.Name == sn.Name {
+				names[sn.ID] = n
 			}
 		}
 	}
-	return nil, fmt.Errorf("group %d has no leader", group)
+	out := map[uint32]*Node{}
+	for _, g := range s.Groups {
+		out[g.Group] = names[g.Leader]
+	}
+	return out, nil
+}
+
+// Leader returns the node that leads a group, as a node sees it.
+func (c *Cluster) Leader(ctx context.Context, at *Node, group uint32) (*Node, error) {
+	leaders, err := c.Groups(ctx, at)
+	if err == nil && leaders[group] == nil {
+		err = fmt.Errorf("group %d has no leader", group)
+	}
+	return leaders[group], err
 }
 
 // AccountGroup returns the mail group an account lives in.

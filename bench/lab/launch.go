@@ -1,7 +1,6 @@
 package lab
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -9,11 +8,8 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
-	"syscall"
 	"time"
 
 	"altmail.se/altmail/bench/faults/disk"
@@ -24,7 +20,7 @@ import (
 // Launch describes a cluster to create.
 type Launch struct {
 	Bin   string
-	Dir   string // base directory; must not hold a cluster yet
+	Dir   string // base directory; for Start it must not hold a cluster yet
 	Nodes int
 	Seed  uint64
 	// Accounts is how many mail accounts are made.
@@ -57,10 +53,10 @@ type Launch struct {
 // Start creates and starts the cluster and waits until it is healthy. Stop does all
 // cleanup.
 func (l Launch) Start(ctx context.Context) (*Cluster, error) {
-	c := &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: &l, Net: l.Network}
 	if l.Log == nil {
 		l.Log = slog.New(slog.DiscardHandler)
 	}
+	c := &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: l, Net: l.Network}
 	if !l.Plain && c.Net == nil {
 		n, err := lan.Open(l.Seed, l.Log)
 		if err != nil {
@@ -106,6 +102,38 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 	return nil
 }
 
+// StartBenchmark starts a cluster on loopback to be measured, or the one that an earlier
+// call left in Dir, and waits until it is healthy. The nodes have the default settings
+// but for limits, and the timer slack of the systemd unit. Of l it uses only Bin, Dir,
+// Nodes and Settings. flags are passed to altmail demo.
+func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (c *Cluster, err error) {
+	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
+		return nil, err
+	}
+	if l.CertFile, l.KeyFile, err = WriteSelfSigned(l.Dir); err != nil {
+		return nil, err
+	}
+	c = &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: l, benchmark: true}
+	// Allocate all ports together, or two nodes might get the same port.
+	each := len(listeners) + 1
+	free, err := ports.Free(each * l.Nodes)
+	if err != nil {
+		return nil, err
+	}
+	for i := range l.Nodes {
+		n, addrs := c.newNode(fmt.Sprintf("node%d", i+1)), free[each*i:]
+		if _, err := os.Stat(n.Config); err == nil {
+			continue
+		}
+		if err := c.writeConfig(n, addrs[1:], fmt.Sprintf("[admin]\nhttp = %q\n", addrs[0])); err != nil {
+			return nil, err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	return c, c.runDemo(ctx, l.Nodes, flags...)
+}
+
 // AddAccount makes a mail account.
 func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
 	_, err := c.Pipe(ctx, at, a.Password+"\n", "account", "add", a.Address, "--password-file", "-")
@@ -115,92 +143,79 @@ func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
 // ClusterPort is the cluster port of every node in a simulated network.
 const ClusterPort = 7190
 
-// Make writes the configuration of a node that has not joined yet. In a simulated
-// network the node runs on host, or on a new host if host is nil.
-func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (*Node, error) {
+// listeners are a node's listeners, with their ports in a simulated network.
+var listeners = []struct {
+	table string
+	port  int
+}{{"cluster", ClusterPort}, {"smtp", 25}, {"submission", 587}, {"submissions", 465}, {"lmtp", 24}, {"imap", 143}, {"imaps", 993}}
+
+func (c *Cluster) newNode(name string) *Node {
 	dir := filepath.Join(c.Dir, name)
-	n := &Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: filepath.Join(dir, "altmail.toml")}
-	if err := os.MkdirAll(n.DataDir, 0o700); err != nil {
-		return nil, err
-	}
-	var peers string
-	addrs := []*string{&peers, &n.SMTP, &n.Submission, &n.Submissions, &n.LMTP, &n.IMAP, &n.IMAPS}
-	if c.Net != nil {
-		h := host
-		if h == nil {
-			var err error
-			if h, err = c.Net.AddHost(name); err != nil {
-				return nil, err
-			}
-		}
-		n.Host = h
-		for i, port := range []int{ClusterPort, 25, 587, 465, 24, 143, 993} {
-			*addrs[i] = fmt.Sprintf("%s:%d", h.Addr, port)
-		}
-	} else {
-		free, err := ports.Free(len(addrs))
-		if err != nil {
-			return nil, err
-		}
-		for i, a := range addrs {
-			*a = free[i]
-		}
-	}
+	return &Node{Name: name, DataDir: filepath.Join(dir, "data"), Config: filepath.Join(dir, "altmail.toml")}
+}
+
+// writeConfig writes a node's configuration, with one address for each of listeners and
+// further tables. It allows logins without TLS, which would only add cost here, and
+// raises the limits because all clients share one address.
+func (c *Cluster) writeConfig(n *Node, addrs []string, tables string) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "name = %q\ndata_dir = %q\nhostname = \"%s.altmail.example\"\n", name, n.DataDir, name)
-	fmt.Fprintf(&b, "[key]\nsource = \"file\"\nfile = %q\n[cluster]\nlisten = %q\n", filepath.Join(dir, "unlock.key"), peers)
-	for i, s := range []string{"smtp", "submission", "submissions", "lmtp", "imap", "imaps"} {
-		fmt.Fprintf(&b, "[%s]\nlisten = [%q]\n", s, *addrs[i+1])
+	fmt.Fprintf(&b, "name = %q\ndata_dir = %q\nhostname = \"%[1]s.altmail.example\"\n", n.Name, n.DataDir)
+	fmt.Fprintf(&b, "[key]\nsource = \"file\"\nfile = %q\n[cluster]\nlisten = %q\n", n.path("unlock.key"), addrs[0])
+	for i, field := range []*string{&n.SMTP, &n.Submission, &n.Submissions, &n.LMTP, &n.IMAP, &n.IMAPS} {
+		*field = addrs[i+1]
+		fmt.Fprintf(&b, "[%s]\nlisten = [%q]\n", listeners[i+1].table, *field)
 	}
-	// The socket is outside the data directory, because a simulated disk may hang.
-	// Clients log in without TLS, which would only add cost here.
-	fmt.Fprintf(&b, "[admin]\nsocket = %q\n[limits]\nconnections_per_ip = 20000\nsessions_per_account = 1000\nallow_plaintext_login = true\n[store]\ncache = \"16MiB\"\n", filepath.Join(dir, "admin.sock"))
-	if c.Launch.LogEntries > 0 {
-		fmt.Fprintf(&b, "log_entries = %d\n", c.Launch.LogEntries)
-	}
-	if c.Launch.EraseWithin > 0 {
-		fmt.Fprintf(&b, "erase_within = %q\n", c.Launch.EraseWithin)
-	}
+	b.WriteString("[limits]\nconnections_per_ip = 20000\nsessions_per_account = 20000\nallow_plaintext_login = true\n")
 	if c.Launch.CertFile != "" {
 		fmt.Fprintf(&b, "[tls]\ncert_file = %q\nkey_file = %q\n", c.Launch.CertFile, c.Launch.KeyFile)
 	}
+	b.WriteString(tables)
+	if c.Launch.Settings != nil {
+		b.WriteString(c.Launch.Settings(n.Name))
+	}
+	if err := os.MkdirAll(n.DataDir, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(n.Config, []byte(b.String()), 0o600)
+}
+
+// Make writes the configuration of a node that has not joined yet, and mounts its
+// simulated disk. In a simulated network the node runs on host, or on a new host if host
+// is nil.
+func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Node, err error) {
+	n, l := c.newNode(name), c.Launch
+	// The socket is outside the data directory, because a simulated disk may hang.
+	n.Socket = n.path("admin.sock")
+	tables := fmt.Sprintf("[admin]\nsocket = %q\n[store]\ncache = \"16MiB\"\n", n.Socket)
+	if l.LogEntries > 0 {
+		tables += fmt.Sprintf("log_entries = %d\n", l.LogEntries)
+	}
+	if l.EraseWithin > 0 {
+		tables += fmt.Sprintf("erase_within = %q\n", l.EraseWithin)
+	}
+	var addrs []string
 	if c.Net != nil {
+		if n.Host = host; host == nil {
+			if n.Host, err = c.Net.AddHost(name); err != nil {
+				return nil, err
+			}
+		}
+		for _, listener := range listeners {
+			addrs = append(addrs, fmt.Sprintf("%s:%d", n.Host.Addr, listener.port))
+		}
 		// The simulated network has no DNS, and one host sends most of the mail.
 		hosts, err := json.Marshal(c.Net.ListAddrs())
 		if err != nil {
 			return nil, err
 		}
-		fmt.Fprintf(&b, "[inbound]\ntrusted = %s\nexempt = %[1]s\n", hosts)
-	}
-	if c.Launch.Settings != nil {
-		b.WriteString(c.Launch.Settings(name))
-	}
-	if err := os.WriteFile(n.Config, []byte(b.String()), 0o600); err != nil {
+		tables += fmt.Sprintf("[inbound]\ntrusted = %s\nexempt = %[1]s\n", hosts)
+	} else if addrs, err = ports.Free(len(listeners)); err != nil {
 		return nil, err
 	}
-	if c.Launch.Disks {
-		return n, c.giveDisk(ctx, n)
+	if err = c.writeConfig(n, addrs, tables); err == nil && l.Disks {
+		n.Disk, err = disk.Mount(ctx, n.path("disk"), n.DataDir, disk.Options{Rules: l.DiskRules, Seed: l.Seed, Log: l.Log})
 	}
-	return n, nil
-}
-
-// giveDisk mounts a fault-injecting disk at a node's data directory.
-func (c *Cluster) giveDisk(ctx context.Context, n *Node) error {
-	f, err := disk.Mount(ctx, filepath.Join(filepath.Dir(n.Config), "disk"), n.DataDir, disk.Options{
-		Rules: c.Launch.DiskRules, Seed: c.Launch.Seed, Log: c.Launch.Log,
-	})
-	if err == nil {
-		n.Disk = f
-	}
-	return err
-}
-
-// Unmount unmounts a node's disk.
-func (n *Node) Unmount() error {
-	if n.Disk == nil {
-		return nil
-	}
-	return n.Disk.Unmount()
+	return n, err
 }
 
 // Join makes a node a member with a token from another and serves it.
@@ -213,105 +228,4 @@ func (c *Cluster) Join(ctx context.Context, n, from *Node) error {
 		return err
 	}
 	return c.Serve(ctx, n)
-}
-
-// Pipe runs a command in a node's namespace with the given standard input.
-func (c *Cluster) Pipe(ctx context.Context, n *Node, stdin string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, c.Bin, append(args, "--config", n.Config)...)
-	cmd.Stdin = strings.NewReader(stdin)
-	var out, errb bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &errb
-	begin := cmd.Start
-	if n.Host != nil {
-		begin = func() error { return n.Host.Start(cmd) }
-	}
-	err := begin()
-	if err == nil {
-		err = cmd.Wait()
-	}
-	if err != nil {
-		return out.String(), fmt.Errorf("altmail %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(errb.String()))
-	}
-	return out.String(), nil
-}
-
-// StopTime is how long a node may take to stop cleanly.
-const StopTime = 30 * time.Second
-
-// stopOwn stops the nodes of a launched cluster, by force if necessary, and closes its
-// network.
-func (c *Cluster) stopOwn() error {
-	errs := make([]error, len(c.Nodes))
-	var wg sync.WaitGroup
-	for i, n := range c.Nodes {
-		wg.Go(func() { errs[i] = errors.Join(n.Terminate(StopTime), n.Unmount()) })
-	}
-	wg.Wait()
-	if c.Net != nil {
-		errs = append(errs, c.Net.Close())
-	}
-	return errors.Join(errs...)
-}
-
-// Terminate asks the node to end, waits, and kills it if it does not.
-func (n *Node) Terminate(within time.Duration) error {
-	n.mu.Lock()
-	p := n.proc
-	n.up = false
-	n.mu.Unlock()
-	if p == nil {
-		return nil
-	}
-	for _, s := range []syscall.Signal{syscall.SIGCONT, syscall.SIGTERM} {
-		if err := p.cmd.Process.Signal(s); err != nil && !errors.Is(err, os.ErrProcessDone) {
-			return err
-		}
-	}
-	select {
-	case <-p.done:
-		n.mu.Lock()
-		n.proc = nil
-		n.mu.Unlock()
-		return nil
-	case <-time.After(within):
-	}
-	return errors.Join(fmt.Errorf("%s does not end within %s of SIGTERM", n.Name, within), n.Kill())
-}
-
-// Ended reports whether a node that should run has ended by itself, and how.
-func (n *Node) Ended() (bool, error) {
-	n.mu.Lock()
-	p, up := n.proc, n.up
-	n.mu.Unlock()
-	if p == nil || !up {
-		return false, nil
-	}
-	select {
-	case <-p.done:
-		return true, p.err
-	default:
-		return false, nil
-	}
-}
-
-// Groups returns the leader of each group known to a node, or nil for a leaderless
-// group.
-func (c *Cluster) Groups(ctx context.Context, at *Node) (map[uint32]*Node, error) {
-	s, err := c.Status(ctx, at)
-	if err != nil {
-		return nil, err
-	}
-	names := map[string]*Node{}
-	for _, sn := range s.Nodes {
-		for _, n := range c.Nodes {
-			if n.Name == sn.Name {
-				names[sn.ID] = n
-			}
-		}
-	}
-	out := map[uint32]*Node{}
-	for _, g := range s.Groups {
-		out[g.Group] = names[g.Leader]
-	}
-	return out, nil
 }

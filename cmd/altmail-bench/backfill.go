@@ -73,12 +73,12 @@ func (c *benchBackfillCmd) absences(t *load.Target) (load.Absences, error) {
 
 // Holding asks a node of the demo.
 func (d *demoNodes) Holding(ctx context.Context, node int) (load.Holding, error) {
-	return holding(ctx, d.Nodes()[node].Socket)
+	return holding(ctx, d.cluster.Nodes[node].Socket)
 }
 
 // Verify checks a node of the demo.
 func (d *demoNodes) Verify(ctx context.Context, node int) error {
-	return verifyNode(ctx, d.Nodes()[node].Socket)
+	return verifyNode(ctx, d.cluster.Nodes[node].Socket)
 }
 
 // shellAbsences are nodes that commands stop and start.

@@ -122,7 +122,7 @@ const growWorkers = 16
 // grow ensures that the demo has the first n bench accounts. Only the first account's
 // password is known, from had; the others only receive mail.
 func (d *demoNodes) grow(ctx context.Context, had []load.Account, n int) ([]load.Account, error) {
-	a := adminAt(d.Nodes()[0].Socket)
+	a := adminAt(d.cluster.Nodes[0].Socket)
 	there := map[string]bool{}
 	for after := ""; ; {
 		r, err := unary(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})

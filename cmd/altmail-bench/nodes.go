@@ -4,19 +4,20 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
-	"encoding/base32"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
-	"altmail.se/altmail/bench/perf/peers"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
@@ -66,12 +67,12 @@ func (b *benchTarget) demo(e *env, tls load.TLSMode) (*load.Target, func(), erro
 		}
 		remove = func() error { return os.RemoveAll(dir) }
 	}
-	d, err := peers.StartDemo(e.ctx, bin, dir, b.Nodes)
+	d, err := lab.Launch{Bin: bin, Dir: dir, Nodes: b.Nodes}.StartBenchmark(e.ctx)
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())
 	}
 	stop := func() {
-		if err := errors.Join(d.Close(), remove()); err != nil {
+		if err := errors.Join(d.Stop(), remove()); err != nil {
 			fmt.Fprintln(e.stderr, "altmail-bench:", err)
 		}
 	}
@@ -88,7 +89,7 @@ func (b *benchTarget) demoTarget(ctx context.Context, d *demoNodes, tls load.TLS
 	if t.Name == "" {
 		t.Name = fmt.Sprintf("altmail-%d", b.Nodes)
 	}
-	for _, n := range d.Nodes() {
+	for _, n := range d.cluster.Nodes {
 		t.Delivery.Addrs = append(t.Delivery.Addrs, n.LMTP)
 		t.DataDirs = append(t.DataDirs, n.DataDir)
 		if tls == load.TLSImplicit {
@@ -97,14 +98,7 @@ func (b *benchTarget) demoTarget(ctx context.Context, d *demoNodes, tls load.TLS
 			t.IMAP.Addrs = append(t.IMAP.Addrs, n.IMAP)
 		}
 	}
-	t.PIDs = func() []int {
-		var pids []int
-		for _, n := range d.Nodes() {
-			pids = append(pids, n.PID)
-		}
-		return pids
-	}
-	t.Nodes = d
+	t.PIDs, t.Nodes = d.cluster.PIDs, d
 	var err error
 	t.Accounts, err = d.benchAccounts(ctx, b.DemoAccounts)
 	return t, err
@@ -112,12 +106,8 @@ func (b *benchTarget) demoTarget(ctx context.Context, d *demoNodes, tls load.TLS
 
 // benchAccounts makes accounts, or gives those that are there a new password.
 func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, error) {
-	var raw [10]byte
-	if _, err := rand.Read(raw[:]); err != nil {
-		return nil, err
-	}
-	password := strings.ToLower(base32.StdEncoding.EncodeToString(raw[:]))
-	a := adminAt(d.Nodes()[0].Socket)
+	password := rand.Text()
+	a := adminAt(d.cluster.Nodes[0].Socket)
 	ctx, cancel := context.WithTimeout(ctx, time.Minute+time.Duration(n)*time.Second)
 	defer cancel()
 	out := make([]load.Account, n)
@@ -137,49 +127,54 @@ func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, e
 	return out, nil
 }
 
-// demoNodes adds the calls of the admin API to a demo.
-type demoNodes struct{ *peers.Demo }
+// demoNodes lets workloads stop and start the nodes of a demo.
+type demoNodes struct{ cluster *lab.Cluster }
 
-// Leader asks the first node that answers.
+// Leader asks the first node, for up to 30 seconds.
 func (d *demoNodes) Leader(ctx context.Context, a load.Account) (int, error) {
-	deadline := time.Now().Add(30 * time.Second)
-	for {
-		i, err := d.leader(ctx, a)
-		if err == nil || time.Now().After(deadline) || ctx.Err() != nil {
-			return i, err
-		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(20 * time.Millisecond):
-		}
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	c := d.cluster
+	group, err := c.AccountGroup(ctx, c.Nodes[0], a.Address)
+	if err != nil {
+		return 0, err
 	}
+	var leader *lab.Node
+	timeout := c.Wait(ctx, func() (bool, error) {
+		leader, err = c.Leader(ctx, c.Nodes[0], group)
+		return err == nil, nil
+	})
+	return slices.Index(c.Nodes, leader), errors.Join(timeout, err)
 }
 
-func (d *demoNodes) leader(ctx context.Context, a load.Account) (int, error) {
-	api := adminAt(d.Nodes()[0].Socket)
-	acct, err := unary(ctx, api.ShowAccount, &adminpb.ShowAccountRequest{Address: a.Address})
-	if err != nil {
-		return 0, err
+// Kill does not wait for the exit, which would delay the probes of a failover.
+func (d *demoNodes) Kill(node int) error { return d.cluster.Nodes[node].Signal(syscall.SIGKILL) }
+
+func (d *demoNodes) Stop(_ context.Context, node int) error { return d.cluster.Nodes[node].Terminate() }
+
+func (d *demoNodes) Start(ctx context.Context, node int) error {
+	return d.cluster.StartNode(ctx, d.cluster.Nodes[node])
+}
+
+// Restart waits until the restarted node itself reports a healthy cluster: the others may
+// not have noticed yet that it was down. The wait is measured, so it polls often.
+func (d *demoNodes) Restart(ctx context.Context, node int) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	n := d.cluster.Nodes[node]
+	if err := n.WaitExit(ctx); err != nil {
+		return fmt.Errorf("%s has not exited: %w", n.Name, err)
 	}
-	st, err := unary(ctx, api.ClusterStatus, &adminpb.ClusterStatusRequest{})
-	if err != nil {
-		return 0, err
+	if err := d.cluster.StartNode(ctx, n); err != nil {
+		return err
 	}
-	names := map[string]string{}
-	for _, x := range st.Nodes {
-		names[x.Id] = x.Name
+	if err := process.Poll(ctx, 20*time.Millisecond, func() (bool, error) {
+		s, err := d.cluster.Status(ctx, n)
+		return err == nil && s.Healthy && len(s.Nodes) == len(d.cluster.Nodes), nil
+	}); err != nil {
+		return fmt.Errorf("%s is not healthy: %w\n%s", n.Name, err, n.Log(10))
 	}
-	for _, g := range st.Groups {
-		if g.Group != acct.Group {
-			continue
-		}
-		for i, x := range d.Nodes() {
-			if x.Name == names[g.Leader] {
-				return i, nil
-			}
-		}
-	}
-	return 0, errors.New("the account's group has no leader")
+	return nil
 }
 
 // shellNodes are nodes started by a shell command. The leader is unknown, so each node

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/bench/perf/peers"
@@ -126,11 +127,11 @@ func (c *benchRelayCmd) dead(e *env, t *load.Target, dir string, mail corpus.Sou
 				entries += sign * int64(index)
 			}
 			for node, pid := range pids {
-				used, err := load.CPUTime(pid)
+				stat, err := process.ReadStat(pid)
 				if err != nil {
 					return err
 				}
-				percent[node] += float64(sign) * 100 * used.Seconds() / c.Watch.Seconds()
+				percent[node] += float64(sign) * 100 * stat.CPU.Seconds() / c.Watch.Seconds()
 			}
 		}
 		if c.JSON {

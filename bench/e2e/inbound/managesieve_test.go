@@ -34,7 +34,7 @@ func TestManageSieveClients(t *testing.T) {
 		bin, err = lab.Build(ctx, dir)
 		must(err)
 	}
-	c, err := lab.Start(ctx, bin, filepath.Join(dir, "demo"), 3)
+	c, err := lab.StartDemo(ctx, bin, filepath.Join(dir, "demo"), 3)
 	must(err)
 	t.Cleanup(func() { must(c.Stop()) })
 	one, three, user := c.Nodes[0], c.Nodes[2], c.Account.Address

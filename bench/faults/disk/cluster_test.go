@@ -66,7 +66,7 @@ func newSite(t *testing.T, n int, o disk.Options, bug string) *site {
 		})
 		s.disks = append(s.disks, f)
 	}
-	if s.c, err = lab.Start(ctx, bin, dir, n); err != nil {
+	if s.c, err = lab.StartDemo(ctx, bin, dir, n); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {

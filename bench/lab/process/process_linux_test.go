@@ -12,7 +12,7 @@ import (
 // Nodes are measured with the timer slack that the systemd unit gives them.
 func TestTimerSlack(t *testing.T) {
 	unit, err := os.ReadFile("../../../deploy/altmail.service")
-	if want := fmt.Sprintf("\nTimerSlackNSec=%s\n", UnitSlack); err != nil || !strings.Contains(string(unit), want) {
+	if want := fmt.Sprintf("\nTimerSlackNSec=%s\n", unitSlack); err != nil || !strings.Contains(string(unit), want) {
 		t.Errorf("the unit lacks %q: %v", want, err)
 	}
 	const file = "/proc/self/timerslack_ns"
@@ -20,12 +20,12 @@ func TestTimerSlack(t *testing.T) {
 		t.Skip("the kernel does not show the timer slack:", err)
 	}
 	dir := t.TempDir()
-	p, err := StartWithSlack(t.Context(), filepath.Join(dir, "pid"), filepath.Join(dir, "log"), exec.Command("cat", file), UnitSlack)
+	p, err := StartWith(t.Context(), filepath.Join(dir, "pid"), filepath.Join(dir, "log"), exec.Command("cat", file), UnitSlack)
 	if err != nil {
 		t.Fatal(err)
 	}
 	<-p.Done
-	if got := LastLines(p.Log, 1); got != fmt.Sprint(UnitSlack.Nanoseconds()) {
+	if got := LastLines(p.Log, 1); got != fmt.Sprint(unitSlack.Nanoseconds()) {
 		t.Errorf("the child's timer slack is %s ns", got)
 	}
 }

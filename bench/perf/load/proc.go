@@ -7,111 +7,35 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
+
+	"altmail.se/altmail/bench/lab/process"
 )
 
-// ticksPerSecond is USER_HZ, 100 on every Linux that Go runs on.
-const ticksPerSecond = 100
-
-// procStat holds the needed fields of /proc/PID/stat, proc(5).
-type procStat struct {
-	parent int
-	ticks  uint64 // of itself and of children it has waited for
-}
-
-func readStat(pid int) (procStat, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return procStat{}, err
-	}
-	return parseStat(b)
-}
-
-func parseStat(b []byte) (procStat, error) {
-	// The name in parentheses may hold anything, parentheses too.
-	i := bytes.LastIndexByte(b, ')')
-	if i < 0 {
-		return procStat{}, errors.New("load: /proc/PID/stat without a name")
-	}
-	f := bytes.Fields(b[i+1:])
-	if len(f) < 15 {
-		return procStat{}, errors.New("load: /proc/PID/stat is too short")
-	}
-	var s procStat
-	var err error
-	if s.parent, err = strconv.Atoi(string(f[1])); err != nil {
-		return s, err
-	}
-	for _, field := range f[11:15] { // utime, stime, cutime, cstime
-		n, err := strconv.ParseUint(string(field), 10, 64)
-		if err != nil {
-			return s, err
-		}
-		s.ticks += n
-	}
-	return s, nil
-}
-
-// ProcessTree returns the processes and all their living descendants, in
-// ascending order.
-func ProcessTree(roots []int) []int {
-	children := map[int][]int{}
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil
-	}
-	alive := map[int]bool{}
-	for _, e := range entries {
-		pid, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		// A process may end while it is looked at.
-		if s, err := readStat(pid); err == nil {
-			alive[pid] = true
-			children[s.parent] = append(children[s.parent], pid)
-		}
-	}
-	seen := map[int]bool{}
-	var out []int
-	for todo := slices.Clone(roots); len(todo) > 0; {
-		pid := todo[0]
-		todo = todo[1:]
-		if seen[pid] || !alive[pid] {
-			continue
-		}
-		seen[pid] = true
-		out = append(out, pid)
-		todo = append(todo, children[pid]...)
-	}
-	slices.Sort(out)
-	return out
-}
-
 // tree is the target's processes; none when they are not known.
-func (t *Target) tree() []int {
+func (t *Target) tree() (pids []int) {
 	if t.PIDs == nil {
 		return nil
 	}
-	return ProcessTree(t.PIDs())
+	for _, s := range process.Tree(t.PIDs()...) {
+		pids = append(pids, s.PID)
+	}
+	return pids
 }
 
 // cpuMark is the processor time used up to a moment.
 type cpuMark struct {
-	server uint64
+	server time.Duration
 	self   time.Duration
 	at     time.Time
 }
 
 func markCPU(t *Target) *cpuMark {
 	m := &cpuMark{self: selfCPU(), at: time.Now()}
-	for _, pid := range t.tree() {
-		if s, err := readStat(pid); err == nil {
-			m.server += s.ticks
-		}
+	if t.PIDs != nil {
+		m.server = process.TreeCPU(t.PIDs()...)
 	}
 	return m
 }
@@ -122,7 +46,7 @@ func (m *cpuMark) since(t *Target) *CPU {
 	now := markCPU(t)
 	c := &CPU{Client: (now.self - m.self).Seconds(), Processes: len(t.tree())}
 	if now.server > m.server {
-		c.Server = float64(now.server-m.server) / ticksPerSecond
+		c.Server = (now.server - m.server).Seconds()
 	}
 	if s := now.at.Sub(m.at).Seconds(); s > 0 {
 		c.Busy = (c.Server + c.Client) / s

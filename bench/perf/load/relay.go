@@ -177,9 +177,3 @@ func (s *submitter) do(_ context.Context, i int64) (done, error) {
 	_, err := s.c.Send(m.mail(s.as.Address, fmt.Sprintf("friend%d@outside%d.example", i%100, i%10), false))
 	return done{bytes: int64(m.size())}, err
 }
-
-// CPUTime returns the processor time that a process has used.
-func CPUTime(pid int) (time.Duration, error) {
-	s, err := readStat(pid)
-	return time.Duration(s.ticks) * time.Second / ticksPerSecond, err
-}

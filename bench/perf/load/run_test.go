@@ -10,7 +10,6 @@ import (
 	"maps"
 	"math"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -296,56 +295,9 @@ func TestFeed(t *testing.T) {
 	}
 }
 
-func TestParseStat(t *testing.T) {
-	s, err := parseStat([]byte("12 (a) b (c)) S 7 12 12 0 -1 4194304 100 0 0 0 11 22 33 44 20 0 1 0 5 6 7\n"))
-	if err != nil || s.parent != 7 || s.ticks != 110 {
-		t.Errorf("%+v, %v", s, err)
-	}
-	for _, bad := range []string{"", "12 (a", "12 (a) S 1 2", "12 (a) S x 12 12 0 -1 4194304 100 0 0 0 11 22 33 44 20"} {
-		if _, err := parseStat([]byte(bad)); err == nil {
-			t.Errorf("%q: no error", bad)
-		}
-	}
+func TestParseRollup(t *testing.T) {
 	if pss, rss := parseRollup([]byte("5500-7fff ---p 0 00:00 0 [rollup]\nRss:  2048 kB\nPss:   1024 kB\nPss_Dirty: 5 kB\n")); pss != 1<<20 || rss != 2<<20 {
 		t.Errorf("%d %d", pss, rss)
-	}
-}
-
-// TestProcessTree: a server's children are the server's.
-func TestProcessTree(t *testing.T) {
-	sh := exec.Command("/bin/sh", "-c", "echo; cat; exit")
-	in, err := sh.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	out, err := sh.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := sh.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		in.Close()
-		if err := sh.Wait(); err != nil {
-			t.Error(err)
-		}
-	}()
-	if _, err := out.Read(make([]byte, 1)); err != nil {
-		t.Fatal(err)
-	}
-	deadline := time.Now().Add(10 * time.Second)
-	for len(ProcessTree([]int{sh.Process.Pid})) != 2 && time.Now().Before(deadline) {
-		<-time.After(time.Millisecond)
-	}
-	if tree := ProcessTree([]int{sh.Process.Pid}); len(tree) != 2 || tree[0] != sh.Process.Pid {
-		t.Errorf("a shell with a child: %v", tree)
-	}
-	if tree := ProcessTree([]int{1 << 29}); len(tree) != 0 {
-		t.Errorf("nobody: %v", tree)
-	}
-	if tree := ProcessTree([]int{os.Getpid()}); len(tree) < 3 {
-		t.Errorf("ourselves and the shell's two: %v", tree)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
@@ -89,7 +90,7 @@ func (c *cyrus) Start(ctx context.Context, dir string) (*load.Target, error) {
 		exec.Command(b.idled, "-C", conf, "-d")); err != nil {
 		return nil, startedOr(ctx, c, err)
 	}
-	pids := []int{c.proc.PID(), c.idled.PID()}
+	pids := []int{c.proc.Pid, c.idled.Pid}
 	c.tls = []string{addrs[2]}
 	t := &load.Target{
 		Name:     "cyrus",
@@ -147,7 +148,7 @@ func (c *cyrus) prepare(ctx context.Context, dir string, addrs []string, b cyrus
 	if err := who.own(db); err != nil {
 		return nil, err
 	}
-	cert, key, err := certificate(dir)
+	cert, key, err := lab.WriteSelfSigned(dir)
 	if err != nil {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cluster/ports"
@@ -98,7 +99,7 @@ func (d *dovecot) Start(ctx context.Context, dir string) (*load.Target, error) {
 		Delivery: load.Delivery{Proto: load.LMTP, Addrs: []string{addrs[0]}},
 		IMAP:     load.IMAP{Addrs: []string{addrs[1]}},
 		Accounts: accts,
-		PIDs:     func() []int { return []int{p.PID()} },
+		PIDs:     func() []int { return []int{p.Pid} },
 		DataDirs: []string{filepath.Join(dir, "mail")}, InsecureTLS: true,
 	}
 	return t, startedOr(ctx, d, waitLogins(ctx, t, p.Ended))
@@ -143,7 +144,7 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 	if err := d.users(ctx, filepath.Join(dir, "users"), accts); err != nil {
 		return nil, err
 	}
-	cert, key, err := certificate(dir)
+	cert, key, err := lab.WriteSelfSigned(dir)
 	if err != nil {
 		return nil, err
 	}

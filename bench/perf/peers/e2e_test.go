@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/load"
 )
@@ -23,9 +24,9 @@ import (
 func TestPeers(t *testing.T) {
 	bin := os.Getenv("ALTMAIL_BIN") // one that was built already
 	if bin == "" {
-		bin = filepath.Join(t.TempDir(), "altmail")
-		if out, err := exec.Command("go", "build", "-o", bin, "altmail.se/altmail/cmd/altmail").CombinedOutput(); err != nil {
-			t.Fatalf("%v\n%s", err, out)
+		var err error
+		if bin, err = lab.Build(t.Context(), t.TempDir()); err != nil {
+			t.Fatal(err)
 		}
 	}
 	cfg := Config{Altmail: bin, Accounts: 3, Roots: []string{"/opt/altmail-peers"}}
@@ -57,7 +58,7 @@ func TestPeers(t *testing.T) {
 					t.Fatal(err)
 				}
 				t.Log("started in", time.Since(before))
-				var all []process.ID
+				var all []process.Stat
 				for _, pid := range target.PIDs() {
 					all = append(all, process.Tree(pid)...)
 				}
@@ -74,7 +75,7 @@ func TestPeers(t *testing.T) {
 				if len(IMAPS(p)) != len(target.IMAP.Addrs) {
 					t.Errorf("addresses with TLS: %v", IMAPS(p))
 				}
-				if n, err := allocated(target.DataDirs); err != nil || n == 0 {
+				if n, _, _, err := load.DiskUse(target.DataDirs); err != nil || n == 0 {
 					t.Errorf("%d bytes on disk, %v", n, err)
 				}
 				before = time.Now()

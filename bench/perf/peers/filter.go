@@ -137,18 +137,6 @@ func CountChecked(t *load.Target) (n int, err error) {
 	return n, nil
 }
 
-// putRules gives every account the script.
-func (a *altmail) putRules(ctx context.Context, config string, accts []load.Account) error {
-	for _, acct := range accts {
-		cmd := exec.CommandContext(ctx, a.cfg.Altmail, "sieve", "put", "--activate", "--config", config, acct.Address, "rules")
-		cmd.Stdin = strings.NewReader(rules)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("sieve put: %w: %s", err, out)
-		}
-	}
-	return nil
-}
-
 // pigeonhole stores the script and returns the settings that make Dovecot run it. Dovecot
 // compiles it once, because the directory is writable.
 func pigeonhole(dir string, who identity) (string, error) {

@@ -121,9 +121,9 @@ func (p *postfix) Start(ctx context.Context, dir string) (*load.Target, error) {
 	mda, mta := p.dovecot.proc, p.proc
 	t.Name = p.Name()
 	t.Delivery = load.Delivery{Proto: load.SMTP, Addrs: []string{addr}}
-	pids := []int{mta.PID(), mda.PID()}
+	pids := []int{mta.Pid, mda.Pid}
 	for _, m := range p.milters {
-		pids = append(pids, m.PID())
+		pids = append(pids, m.Pid)
 	}
 	t.PIDs = func() []int { return pids }
 	return t, startedOr(ctx, p, waitFor(ctx, func() error { return errors.Join(mta.Ended(), mda.Ended()) },
@@ -139,7 +139,7 @@ func (p *postfix) startRelay(ctx context.Context, dir string) (*load.Target, err
 	mta := p.proc
 	t := &load.Target{
 		Name: p.Name(), Accounts: []load.Account{{Address: "user@" + domain}},
-		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.PID()} },
+		Delivery: load.Delivery{Addrs: []string{addr}}, PIDs: func() []int { return []int{mta.Pid} },
 	}
 	return t, startedOr(ctx, p, waitFor(ctx, mta.Ended, func() error { return probeDelivery(ctx, addr, load.SMTP) }))
 }
@@ -242,9 +242,9 @@ func (p *postfix) Stop(ctx context.Context) error {
 
 // stopPostfix signals master itself, because the shell of start-fg passes no signal on.
 func stopPostfix(ctx context.Context, p *process.Process) (err error) {
-	for _, c := range process.Tree(p.PID()) {
+	for _, c := range process.Tree(p.Pid) {
 		if name, rerr := os.Readlink(fmt.Sprintf("/proc/%d/exe", c.PID)); rerr == nil && filepath.Base(name) == "master" {
-			err = errors.Join(err, process.Terminate(c))
+			err = errors.Join(err, c.Terminate())
 		}
 	}
 	return errors.Join(err, p.Stop(ctx))
