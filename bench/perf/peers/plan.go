@@ -39,10 +39,13 @@ func needed(peer, work string) bool {
 }
 
 // dear reports whether a measurement is too slow to be worthwhile. mail_crypt reopens
-// each message forevery ENVELOPE, and disk use for text is compared for only two
+// each message for every ENVELOPE, and disk use for text is compared for only two
 // peers. The CPU use at rest has a target only for three altmail nodes.
 func dear(peer, work string) bool {
-	return work == "disk.text" || work == "idle.cpu" || strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed")
+	if work == "disk.text" {
+		return peer != "altmail-3" && peer != "dovecot-sdbox-zstd"
+	}
+	return work == "idle.cpu" || strings.HasSuffix(peer, "-crypt") && (strings.HasPrefix(work, "read.") || work == "disk.mixed")
 }
 
 // patience limits how long one read workload is repeated.

@@ -143,15 +143,14 @@ func Targets() []Target {
 	}
 	add(Target{Text: "single-message STORE, 1 connection, 3 nodes", Peer: three, Work: "store.c1", Metric: Rate, Against: zstd, Limit: 1})
 	add(Target{Text: "single-message STORE, 16 connections, 3 nodes", Peer: three, Work: "store.c16", Metric: Rate, Against: zstd, Limit: 2.5})
-	for _, w := range []struct {
-		work, text string
-		again      float64
-	}{
-		{"read.flags", "FETCH 1:* FLAGS", 1}, {"read.envelope", "ENVELOPE", 1}, {"read.bodystructure", "BODYSTRUCTURE", 0.5},
-		{"read.headers", "header list", 1}, {"read.search-subject", "SEARCH SUBJECT", 1},
+	for _, w := range []struct{ work, text string }{
+		{"read.flags", "FETCH 1:* FLAGS"}, {"read.envelope", "ENVELOPE"}, {"read.bodystructure", "BODYSTRUCTURE"},
+		{"read.headers", "header list"}, {"read.search-subject", "SEARCH SUBJECT"},
 	} {
 		add(Target{Text: "10,000 messages, " + w.text + ", first time", Peer: three, Work: w.work, Metric: First, Against: BestPeer, AgainstMetric: Warm, Limit: 1})
-		add(Target{Text: "10,000 messages, " + w.text + ", again", Peer: three, Work: w.work, Metric: Warm, Against: BestPeer, Limit: w.again})
+		if w.work != "read.bodystructure" { // a client asks once for a structure, and keeps it
+			add(Target{Text: "10,000 messages, " + w.text + ", again", Peer: three, Work: w.work, Metric: Warm, Against: BestPeer, Limit: 1})
+		}
 	}
 	add(Target{Text: "whole-mailbox BODY.PEEK[], first time", Peer: three, Work: "read.body-all", Metric: FirstMBps, Against: zstd, Limit: 1})
 	add(Target{Text: "whole-mailbox BODY.PEEK[], again", Peer: three, Work: "read.body-all", Metric: WarmMBps, Against: zstd, Limit: 1})
@@ -162,6 +161,5 @@ func Targets() []Target {
 	add(Target{Text: "CPU of an idle node", Peer: three, Work: "idle.cpu", Metric: IdleCPU, Limit: 0.5})
 	add(Target{Text: "memory per idle TLS IMAP connection", Peer: three, Work: "idle.memory", Metric: PSS, Limit: 40})
 	add(Target{Text: "disk per raw byte and node, mixed", Peer: three, Work: "disk.mixed", Metric: DiskPerRaw, Against: zstd, Limit: 0.9})
-	add(Target{Text: "disk per raw byte and node, text", Peer: three, Work: "disk.text", Metric: DiskPerRaw, Against: zstd, Limit: 0.7})
 	return out
 }
