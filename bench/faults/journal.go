@@ -13,54 +13,29 @@ import (
 	"altmail.se/altmail/bench/lab"
 )
 
-// playJournal makes a node lose part of its journal in a power loss, and starts that node
-// with only the nodes that missed the latest changes. They are a majority, but must wait.
+// playJournal makes a node lose part of its journal in a power loss before a stale start.
 func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
-	select {
-	case f.member <- struct{}{}:
-		defer func() { <-f.member }()
-	default:
-		return nil // a guest would change the majority
-	}
-	all, release, err := f.take(ctx, rng, len(f.c.Nodes), nil)
-	if err != nil {
-		return atEnd(err)
-	}
-	defer release()
-	// The fault is played to its end, also after the round.
-	ctx, cancel := context.WithTimeout(context.Background(), f.patience)
-	defer cancel()
-	victim, absent, current := all[0], all[1:1+len(all)/2], all[1+len(all)/2:]
-	over := f.rec.fault(fmt.Sprintf("%s loses a journal file and starts with %v, before %v", victim.Name, nodeNames(absent), nodeNames(current)))
-	defer over()
-	if err := errors.Join(forAll(all, f.mend), forAll(absent, (*lab.Node).Terminate)); err != nil {
-		return err
-	}
-	// Nothing but the journal may show the loss. A start begins a new file, whose entries
-	// the absent nodes have not seen. The power fails before the victim has synced its
-	// state or saved its lineage.
-	if err := errors.Join(victim.Kill(), f.revive(victim)); err != nil {
-		return err
-	}
-	nap(ctx, between(rng, 200*time.Millisecond, 1500*time.Millisecond))
-	if err := errors.Join(f.dark([]*lab.Node{victim}, 0), forAll(current, (*lab.Node).Kill)); err != nil {
-		return err
-	}
-	what, err := damageJournal(filepath.Join(victim.DataDir, "journal"), rng)
-	if err != nil {
-		return err
-	}
-	f.rec.say("%s: %s", victim.Name, what)
-	victim.Disk.Sync()
-	if err := errors.Join(forAll(absent, f.revive), f.revive(victim)); err != nil {
-		return err
-	}
-	nap(ctx, between(rng, 3*time.Second, 4*time.Second))
-	if err := forAll(current, f.revive); err != nil {
-		return err
-	}
-	// The victim has no vote until it has caught up, so no other node may fail.
-	return f.c.WaitHealthy(ctx, victim, len(all))
+	return f.playStaleStart(ctx, rng, "loses a journal file", func(ctx context.Context, s staleStart) error {
+		if err := errors.Join(forAll(s.all, f.mend), forAll(s.absent, (*lab.Node).Terminate)); err != nil {
+			return err
+		}
+		// Nothing but the journal may show the loss. A start begins a new file, whose entries
+		// the absent nodes have not seen. The power fails before the victim has synced its
+		// state or saved its lineage.
+		if err := errors.Join(s.victim.Kill(), f.revive(s.victim)); err != nil {
+			return err
+		}
+		nap(ctx, between(rng, 200*time.Millisecond, 1500*time.Millisecond))
+		if err := errors.Join(f.dark([]*lab.Node{s.victim}, 0), forAll(s.current, (*lab.Node).Kill)); err != nil {
+			return err
+		}
+		what, err := damageJournal(filepath.Join(s.victim.DataDir, "journal"), rng)
+		if err != nil {
+			return err
+		}
+		f.rec.say("%s: %s", s.victim.Name, what)
+		return nil
+	})
 }
 
 // damageJournal removes, empties or cuts a file of a journal and describes the damage.
