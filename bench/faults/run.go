@@ -1,6 +1,7 @@
 package faults
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -55,27 +56,13 @@ type trial struct {
 
 func (r *trial) prepare() error {
 	o := &r.o
-	if o.Round == 0 {
-		o.Round = 20 * time.Second
-	}
-	if o.Nodes == 0 {
-		o.Nodes = 3
-	}
-	if o.Accounts == 0 {
-		o.Accounts = 3
-	}
-	if o.Heal == 0 {
-		o.Heal = 2 * time.Minute
-	}
-	if o.Erase == 0 {
-		o.Erase = 2 * time.Minute
-	}
-	if o.LogEntries == 0 {
-		o.LogEntries = 256
-	}
-	if o.Think == 0 {
-		o.Think = 150 * time.Millisecond
-	}
+	o.Round = cmp.Or(o.Round, 20*time.Second)
+	o.Nodes = cmp.Or(o.Nodes, 3)
+	o.Accounts = cmp.Or(o.Accounts, 3)
+	o.Heal = cmp.Or(o.Heal, 2*time.Minute)
+	o.Erase = cmp.Or(o.Erase, 2*time.Minute)
+	o.LogEntries = cmp.Or(o.LogEntries, 256)
+	o.Think = cmp.Or(o.Think, 150*time.Millisecond)
 	if o.Progress == nil {
 		o.Progress = io.Discard
 	}

@@ -29,7 +29,6 @@ type Node struct {
 	IMAP        string `json:"imap"`
 	IMAPS       string `json:"imaps"`
 	LMTP        string `json:"lmtp"`
-	Admin       string `json:"admin"`
 	Socket      string `json:"socket"`      // of the admin API
 	ManageSieve string `json:"managesieve"` // only in a demo
 

@@ -56,7 +56,6 @@ const (
 	Deleted
 	KeywordA
 	KeywordB
-	allFlags = 1<<iota - 1
 )
 
 var flagNames = [...]string{`\Seen`, `\Flagged`, `\Answered`, `\Draft`, `\Deleted`, "kwa", "kwb"}

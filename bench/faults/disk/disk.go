@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 	"path"
@@ -46,12 +47,8 @@ type Options struct {
 }
 
 func (o Options) filled() Options {
-	if o.Block == 0 {
-		o.Block = 4096
-	}
-	if o.MaxUndo == 0 {
-		o.MaxUndo = 256 << 20
-	}
+	o.Block = cmp.Or(o.Block, 4096)
+	o.MaxUndo = cmp.Or(o.MaxUndo, 256<<20)
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}

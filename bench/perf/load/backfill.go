@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -113,27 +114,15 @@ func (o *BackfillOptions) check(t *Target) error {
 	if o.Node < 0 || o.Node >= len(t.Delivery.Addrs) || o.Messages < 0 || o.Connections < 0 || o.Rate < 0 || o.SteadyConnections < 0 || o.Quiet < 0 || o.Timeout < 0 {
 		return badTarget("node %d, %d messages, %d and %d connections, rate %g, %s, %s", o.Node, o.Messages, o.Connections, o.SteadyConnections, o.Rate, o.Quiet, o.Timeout)
 	}
-	if o.Messages == 0 {
-		o.Messages = 10_000
-	}
-	if o.Connections == 0 {
-		o.Connections = 16
-	}
-	if o.Rate == 0 {
-		o.Rate = 50
-	}
-	if o.SteadyConnections == 0 {
-		o.SteadyConnections = 4
-	}
+	o.Messages = cmp.Or(o.Messages, 10_000)
+	o.Connections = cmp.Or(o.Connections, 16)
+	o.Rate = cmp.Or(o.Rate, 50)
+	o.SteadyConnections = cmp.Or(o.SteadyConnections, 4)
 	if o.SteadySource == nil {
 		o.SteadySource = corpus.New(corpus.Text, 1)
 	}
-	if o.Quiet == 0 {
-		o.Quiet = 10 * time.Second
-	}
-	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Minute
-	}
+	o.Quiet = cmp.Or(o.Quiet, 10*time.Second)
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Minute)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"sync"
@@ -19,12 +20,8 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 	if err := t.canDeliver(); err != nil {
 		return nil, err
 	}
-	if o.Rounds == 0 {
-		o.Rounds = 3
-	}
-	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Second
-	}
+	o.Rounds = cmp.Or(o.Rounds, 3)
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
 	if o.Rounds < 0 || o.Timeout < 0 {
 		return nil, badTarget("%d rounds of %s", o.Rounds, o.Timeout)
 	}

@@ -16,9 +16,7 @@ func Deliver(ctx context.Context, t *Target, o DeliverOptions) (*Result, error) 
 	if err := t.canDeliver(); err != nil {
 		return nil, err
 	}
-	if o.Accounts == 0 {
-		o.Accounts = len(t.Accounts) - o.FirstAccount
-	}
+	o.Accounts = cmp.Or(o.Accounts, len(t.Accounts)-o.FirstAccount)
 	if o.FirstAccount < 0 || o.Accounts <= 0 || o.FirstAccount+o.Accounts > len(t.Accounts) {
 		return nil, badTarget("%d accounts from %d of %d", o.Accounts, o.FirstAccount, len(t.Accounts))
 	}
@@ -121,9 +119,7 @@ func Fill(ctx context.Context, t *Target, o FillOptions) (*Result, error) {
 	if o.Account < 0 || o.Account >= len(t.Accounts) {
 		return nil, badTarget("account %d of %d", o.Account, len(t.Accounts))
 	}
-	if o.Connections == 0 {
-		o.Connections = 4
-	}
+	o.Connections = cmp.Or(o.Connections, 4)
 	run := Options{Connections: o.Connections, Count: o.Count, Progress: o.Progress}
 	var r *Result
 	var err error

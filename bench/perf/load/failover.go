@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -23,18 +24,10 @@ func Failover(ctx context.Context, t *Target, o FailoverOptions) (*Result, error
 	if len(t.Delivery.Addrs) < 3 {
 		return nil, badTarget("%d delivery addresses: a failover needs at least three nodes, each with its own", len(t.Delivery.Addrs))
 	}
-	if o.Kills == 0 {
-		o.Kills = 10
-	}
-	if o.Probes == 0 {
-		o.Probes = 2
-	}
-	if o.Timeout == 0 {
-		o.Timeout = 30 * time.Second
-	}
-	if o.Pause == 0 {
-		o.Pause = time.Second
-	}
+	o.Kills = cmp.Or(o.Kills, 10)
+	o.Probes = cmp.Or(o.Probes, 2)
+	o.Timeout = cmp.Or(o.Timeout, 30*time.Second)
+	o.Pause = cmp.Or(o.Pause, time.Second)
 	if o.Kills < 0 || o.Probes < 0 || o.Probes > 64 || o.Pause < 0 || o.Timeout < 0 {
 		return nil, badTarget("%d kills, %d probes, pause %s, timeout %s", o.Kills, o.Probes, o.Pause, o.Timeout)
 	}

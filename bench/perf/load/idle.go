@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"sync"
 	"time"
@@ -21,9 +22,7 @@ func Idle(ctx context.Context, t *Target, o IdleOptions) (*Result, error) {
 	if err := t.canRead(); err != nil {
 		return nil, err
 	}
-	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Second
-	}
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Second)
 	if o.DeliverNode < 0 || o.DeliverNode >= len(t.Delivery.Addrs) || o.IMAPNode < 0 || o.IMAPNode >= len(t.IMAP.Addrs) {
 		return nil, badTarget("delivery at %d of %d, IMAP at %d of %d", o.DeliverNode, len(t.Delivery.Addrs), o.IMAPNode, len(t.IMAP.Addrs))
 	}
@@ -123,18 +122,14 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 	if err := t.canRead(); err != nil {
 		return nil, nil, err
 	}
-	if o.Connections == 0 {
-		o.Connections = 1000
-	}
+	o.Connections = cmp.Or(o.Connections, 1000)
 	if o.Connections < 0 || o.Connections > 20_000 {
 		return nil, nil, badTarget("%d connections", o.Connections)
 	}
 	if err := checkFiles(o.Connections); err != nil {
 		return nil, nil, err
 	}
-	if o.Settle == 0 {
-		o.Settle = 2 * time.Second
-	}
+	o.Settle = cmp.Or(o.Settle, 2*time.Second)
 	conns := make([]*waitingOnly, o.Connections)
 	for i := range conns {
 		// Spread each account over all addresses, even if one count divides the other.

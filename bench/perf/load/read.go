@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -23,21 +24,11 @@ func Read(ctx context.Context, t *Target, o ReadOptions) ([]*Result, error) {
 	if err := t.canRead(); err != nil {
 		return nil, err
 	}
-	if o.Repeat == 0 {
-		o.Repeat = 5
-	}
-	if o.Connections == 0 {
-		o.Connections = 1
-	}
-	if o.Random == 0 {
-		o.Random = 500
-	}
-	if o.Timeout == 0 {
-		o.Timeout = 10 * time.Minute
-	}
-	if o.Word == "" {
-		o.Word = corpus.Word
-	}
+	o.Repeat = cmp.Or(o.Repeat, 5)
+	o.Connections = cmp.Or(o.Connections, 1)
+	o.Random = cmp.Or(o.Random, 500)
+	o.Timeout = cmp.Or(o.Timeout, 10*time.Minute)
+	o.Word = cmp.Or(o.Word, corpus.Word)
 	works := o.Works
 	if len(works) == 0 {
 		works = ReadWorks

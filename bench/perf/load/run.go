@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -123,9 +124,7 @@ func (s *schedule) due(i int64) time.Time {
 
 // check rejects invalid options.
 func (o *Options) check() error {
-	if o.Connections == 0 {
-		o.Connections = 1
-	}
+	o.Connections = cmp.Or(o.Connections, 1)
 	switch {
 	case o.Connections < 0 || o.Connections > 20_000:
 		return badTarget("%d connections", o.Connections)

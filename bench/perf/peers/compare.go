@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -111,9 +112,7 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 	if _, err := os.Stat(path); err == nil {
 		return nil, fmt.Errorf("%w: %s holds a comparison already", load.ErrTarget, dir)
 	}
-	if o.Scratch == "" {
-		o.Scratch = filepath.Join(dir, "s")
-	}
+	o.Scratch = cmp.Or(o.Scratch, filepath.Join(dir, "s"))
 	// Copy the binary, so that all rounds use the same one even if it is rebuilt.
 	if o.Peer.Altmail != "" {
 		own := filepath.Join(dir, "altmail")
