@@ -228,7 +228,8 @@ type Answer struct {
 
 // Deliver sends a message on a new connection and returns a result per recipient. With
 // SMTP all results are equal; with LMTP they may differ. It does not pipeline, so that
-// a failure before the final dot proves that no recipient got the message.
+// a failure before the final dot proves that no recipient got the message. raw must end
+// in CRLF.
 func Deliver(addr string, lmtp bool, from string, to []string, raw []byte, timeout time.Duration) []Answer {
 	all := func(a Answer) []Answer { return slices.Repeat([]Answer{a}, len(to)) }
 	c, err := Dialer{Timeout: timeout, DialTimeout: dialTime}.SMTP(context.Background(), addr, "faults.example.org", lmtp)
