@@ -5,6 +5,7 @@ package faults
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -155,6 +156,11 @@ func TestDegradedDisks(t *testing.T) {
 	bad.Disk.SetCapacity(0)
 	takes(true)
 	if err := bad.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	// The next process id may have more digits. A real disk has room for them in the lock
+	// file's block, but the simulated one counts bytes.
+	if err := os.Truncate(filepath.Join(bad.DataDir, "lock"), 32); err != nil {
 		t.Fatal(err)
 	}
 	bad.Disk.SetCapacity(1)
