@@ -173,14 +173,14 @@ type Gate interface {
 	// bodies.
 	Present(group GroupID, refs []BodyRef) bool
 	// Backfill queues bodies of a committed entry to be fetched; the node is
-	// not whole until they are here.
+	// not complete until they are here.
 	Backfill(group GroupID, index uint64, refs []BodyRef)
 	// Pin keeps bodies from being reclaimed until release is called.
 	Pin(group GroupID, refs []BodyRef) (release func())
-	// Whole reports whether every live body of the group is durable here.
-	Whole(group GroupID) bool
-	// Room reports whether new bodies may be accepted (disk space).
-	Room(group GroupID) bool
+	// Complete reports whether every live body of the group is durable here.
+	Complete(group GroupID) bool
+	// HasSpace reports whether new bodies may be accepted (disk space).
+	HasSpace(group GroupID) bool
 }
 
 // Proposal is one command offered to a group.

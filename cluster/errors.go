@@ -12,8 +12,8 @@ var (
 	ErrRefused = errors.New("refused, nothing was changed")
 	// ErrTooLarge: the command exceeds the entry limit.
 	ErrTooLarge = errors.New("the change is too large")
-	// ErrNoRoom: too few voters have room for new bodies.
-	ErrNoRoom = errors.New("not enough disk space for new mail")
+	// ErrNoSpace: too few voters have room for new bodies.
+	ErrNoSpace = errors.New("not enough disk space for new mail")
 	// ErrDiskFull accompanies ErrUnavailable while this node's writes wait for space.
 	ErrDiskFull = errors.New("this node's disk is full")
 	// ErrStopped: the node or group is shutting down or has failed.

@@ -8,7 +8,7 @@ var (
 	ErrNoAccount     = errors.New("mailstore: no such account")
 	ErrNoAddress     = errors.New("mailstore: no such address")
 	ErrSuspended     = errors.New("mailstore: account suspended")
-	ErrHeld          = errors.New("mailstore: logins are closed until the operator opens them")
+	ErrLoginsClosed  = errors.New("mailstore: logins are closed until the operator opens them")
 	ErrLocked        = errors.New("mailstore: locked with its owner's password")
 	ErrNoMailbox     = errors.New("mailstore: no such mailbox")
 	ErrMailboxExists = errors.New("mailstore: mailbox exists")

@@ -23,7 +23,7 @@ func UIDSetOf(uids []UID) (s UIDSet) {
 // possible. It drops UID 0 and ranges with First > Last. It does not modify
 // ranges, and returns that same slice if there is nothing to change.
 func MergeRanges(ranges []Range) UIDSet {
-	if merged(ranges) {
+	if isMerged(ranges) {
 		return ranges
 	}
 	sorted := slices.Clone(ranges)
@@ -43,7 +43,7 @@ func MergeRanges(ranges []Range) UIDSet {
 	return s
 }
 
-func merged(ranges []Range) bool {
+func isMerged(ranges []Range) bool {
 	for i, r := range ranges {
 		if r.First == 0 || r.First > r.Last || i > 0 && r.First-1 <= ranges[i-1].Last {
 			return false

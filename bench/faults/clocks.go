@@ -53,20 +53,20 @@ func canSkewClocks(ctx context.Context, c *lab.Cluster) (bool, error) {
 
 // playClock lets the clock of one node jump, either way, and run fast or slow.
 func playClock(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
 	most := []time.Duration{time.Second, 20 * time.Second, time.Hour, 48 * time.Hour}[rng.IntN(4)]
-	offset := between(rng, -most, most)
+	offset := randomDuration(rng, -most, most)
 	drift := []float64{0, 0, 0.01, 1, -0.5}[rng.IntN(5)]
-	over := f.rec.fault(fmt.Sprintf("the clock of %s jumps by %s and drifts by %g", n.Name, offset.Round(time.Millisecond), drift))
+	over := f.rec.recordFault(fmt.Sprintf("the clock of %s jumps by %s and drifts by %g", n.Name, offset.Round(time.Millisecond), drift))
 	defer over()
 	if err := skewClock(n, offset, drift); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, time.Second, 12*time.Second))
+	waitInRound(ctx, randomDuration(rng, time.Second, 12*time.Second))
 	return skewClock(n, 0, 0)
 }
 
@@ -82,12 +82,12 @@ func skewClock(n *lab.Node, offset time.Duration, drift float64) error {
 
 // takeRunning reserves n nodes and restarts those that a disk fault has ended.
 func (f *field) takeRunning(ctx context.Context, rng *rand.Rand, n int) ([]*lab.Node, func(), error) {
-	nodes, release, err := f.take(ctx, rng, n, nil)
+	nodes, release, err := f.reserveNodes(ctx, rng, n, nil)
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, n := range nodes {
-		if err := f.mend(n); err != nil {
+		if err := f.restartExited(n); err != nil {
 			release()
 			return nil, nil, err
 		}
@@ -104,13 +104,13 @@ func playClockSkew(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer release()
 	skewed, killed := nodes[0], nodes[1]
 	offset := []time.Duration{-45 * time.Second, 45 * time.Second, -3 * time.Hour, 3 * time.Hour}[rng.IntN(4)]
-	over := f.rec.fault(fmt.Sprintf("kill -9 %s while the clock of %s is %s off", killed.Name, skewed.Name, offset))
+	over := f.rec.recordFault(fmt.Sprintf("kill -9 %s while the clock of %s is %s off", killed.Name, skewed.Name, offset))
 	defer over()
 	if err := errors.Join(skewClock(skewed, offset, 0), killed.Kill()); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 2*time.Second, 8*time.Second))
-	return errors.Join(waitReady(f.c, otherNodes(f.c, killed)), skewClock(skewed, 0, 0), f.revive(killed))
+	waitInRound(ctx, randomDuration(rng, 2*time.Second, 8*time.Second))
+	return errors.Join(waitReady(f.c, otherNodes(f.c, killed)), skewClock(skewed, 0, 0), f.restartNode(killed))
 }
 
 // playClockJump sets all clocks two years ahead and changes the leaders. Entry time must
@@ -121,7 +121,7 @@ func playClockJump(ctx context.Context, f *field, rng *rand.Rand) error {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("all clocks jump by two years")
+	over := f.rec.recordFault("all clocks jump by two years")
 	defer over()
 	var errs []error
 	for _, n := range nodes {

@@ -99,7 +99,7 @@ func TestDegradedDisks(t *testing.T) {
 
 	full := func(n *lab.Node) {
 		t.Helper()
-		used, err := usage(n.Disk.Backing())
+		used, err := diskUsage(n.Disk.Backing())
 		if err != nil {
 			t.Fatal(err)
 		}

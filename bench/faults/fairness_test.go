@@ -101,7 +101,7 @@ func latencies(t *testing.T, c *lab.Cluster, d time.Duration) (out [3][]time.Dur
 	for i, end := 0, time.Now().Add(d); time.Now().Before(end); i++ {
 		at := i % len(sessions)
 		for kind, command := range []string{"", fmt.Sprintf(`STORE 1 %cFLAGS (\Flagged)`, "+-"[i%2]), "FETCH 1 BODY.PEEK[]"} {
-			nap(t.Context(), 5*time.Millisecond)
+			waitInRound(t.Context(), 5*time.Millisecond)
 			var err error
 			begin := time.Now()
 			if command == "" {

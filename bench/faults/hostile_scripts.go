@@ -68,9 +68,9 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 	h := f.scripts
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	over := f.rec.fault("hostile scripts on all nodes")
+	over := f.rec.recordFault("hostile scripts on all nodes")
 	defer over()
-	ctx, cancel := context.WithTimeout(ctx, between(rng, 3*time.Second, 10*time.Second))
+	ctx, cancel := context.WithTimeout(ctx, randomDuration(rng, 3*time.Second, 10*time.Second))
 	defer cancel()
 	send := func(at *lab.Node, to lab.Account) bool {
 		raw := fmt.Appendf(nil, "From: writer@example.org\r\nSubject: %x\r\n\r\ntext\r\n", time.Now().UnixNano())
@@ -85,7 +85,7 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 			wg.Go(func() {
 				for ctx.Err() == nil {
 					send(n, h.heavy[i%len(h.heavy)])
-					nap(ctx, 200*time.Millisecond) // bounds the mail that the checks must read
+					waitInRound(ctx, 200*time.Millisecond) // bounds the mail that the checks must read
 				}
 			})
 		}
@@ -93,13 +93,13 @@ func playHostileScripts(ctx context.Context, f *field, rng *rand.Rand) error {
 	wg.Wait()
 	copies, err := h.countCopies(f.c.Nodes[rng.IntN(len(f.c.Nodes))])
 	if err != nil {
-		f.rec.say("could not count the mail of the redirect ring: %v", err) // another fault may be the cause
+		f.rec.logLine("could not count the mail of the redirect ring: %v", err) // another fault may be the cause
 		return nil
 	}
 	if copies > maxCopies*h.ringSent {
 		return fmt.Errorf("the redirect ring made %d copies of %d messages", copies, h.ringSent)
 	}
-	f.rec.say("the redirect ring has %d copies of %d messages so far", copies, h.ringSent)
+	f.rec.logLine("the redirect ring has %d copies of %d messages so far", copies, h.ringSent)
 	return nil
 }
 

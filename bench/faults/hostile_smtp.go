@@ -19,17 +19,17 @@ var errUndefended = errors.New("port 25 is not defended")
 // not count as degraded, and none of the stranger's messages may be stored.
 func playStranger(ctx context.Context, f *field, rng *rand.Rand) error {
 	n := f.c.Nodes[rng.IntN(len(f.c.Nodes))]
-	over := f.rec.fault("hostile stranger at " + n.Name)
+	over := f.rec.recordFault("hostile stranger at " + n.Name)
 	defer over()
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel() // closes the connections
 	s := stranger{f: f, rng: rng, addr: n.SMTP}
-	for _, attack := range []func(context.Context) error{s.slowSenders, s.headerBomb, s.harvest} {
+	for _, attack := range []func(context.Context) error{s.slowSenders, s.headerBomb, s.guessAddresses} {
 		if err := attack(ctx); errors.Is(err, errUndefended) {
 			return fmt.Errorf("%s: %w", n.Name, err)
 		} else if err != nil {
-			f.rec.say("stranger at %s: %v", n.Name, err)
-			nap(ctx, time.Second)
+			f.rec.logLine("stranger at %s: %v", n.Name, err)
+			waitInRound(ctx, time.Second)
 		}
 	}
 	return nil
@@ -61,7 +61,7 @@ func (s stranger) open(ctx context.Context, commands ...string) (*textproto.Conn
 		return nil, err
 	}
 	for _, command := range append([]string{"EHLO stranger.example"}, commands...) {
-		if code, text, err := s.ask(c, command); err != nil {
+		if code, text, err := s.sendCommand(c, command); err != nil {
 			return nil, err
 		} else if code >= 400 {
 			return nil, fmt.Errorf("%s: %d %s", command, code, text)
@@ -70,15 +70,15 @@ func (s stranger) open(ctx context.Context, commands ...string) (*textproto.Conn
 	return c, nil
 }
 
-func (stranger) ask(c *textproto.Conn, line string) (int, string, error) {
+func (stranger) sendCommand(c *textproto.Conn, line string) (int, string, error) {
 	if err := c.PrintfLine("%s", line); err != nil {
 		return 0, "", err
 	}
 	return c.ReadResponse(0)
 }
 
-// data opens a connection and begins a message announced with the largest size.
-func (s stranger) data(ctx context.Context) (*textproto.Conn, error) {
+// beginData opens a connection and begins a message announced with the largest size.
+func (s stranger) beginData(ctx context.Context) (*textproto.Conn, error) {
 	return s.open(ctx, "MAIL FROM:<x@stranger.example> SIZE=52428800", "RCPT TO:<"+s.f.c.Account.Address+">", "DATA")
 }
 
@@ -87,7 +87,7 @@ func (s stranger) data(ctx context.Context) (*textproto.Conn, error) {
 func (s stranger) slowSenders(ctx context.Context) error {
 	var slow []*textproto.Conn
 	for range 6 {
-		c, err := s.data(ctx)
+		c, err := s.beginData(ctx)
 		if err != nil {
 			return err
 		}
@@ -99,13 +99,13 @@ func (s stranger) slowSenders(ctx context.Context) error {
 				return err
 			}
 		}
-		nap(ctx, 100*time.Millisecond)
+		waitInRound(ctx, 100*time.Millisecond)
 	}
-	c, err := s.data(ctx)
+	c, err := s.beginData(ctx)
 	if err != nil {
 		return err
 	}
-	code, text, err := s.ask(c, "\x00\r\n.")
+	code, text, err := s.sendCommand(c, "\x00\r\n.")
 	if code == 452 && !strings.Contains(text, "disk") { // another fault may have filled the disk
 		return fmt.Errorf("%w: six slow senders cause 452 %s", errUndefended, text)
 	}
@@ -113,22 +113,22 @@ func (s stranger) slowSenders(ctx context.Context) error {
 }
 
 func (s stranger) headerBomb(ctx context.Context) error {
-	c, err := s.data(ctx)
+	c, err := s.beginData(ctx)
 	if err != nil {
 		return err
 	}
 	piece := []string{"a@b.example, ", "a@b.example,\r\n ", "a@b.example\r\nTo: "}[s.rng.IntN(3)]
 	header := "To: " + strings.Repeat(piece, (1<<20+s.rng.IntN(3<<20))/len(piece))
-	code, _, err := s.ask(c, header+"\r\n\r\nbody\r\n.")
+	code, _, err := s.sendCommand(c, header+"\r\n\r\nbody\r\n.")
 	if code == 250 {
 		return fmt.Errorf("%w: a header of %d bytes was stored", errUndefended, len(header))
 	}
 	return err
 }
 
-// harvest guesses addresses until an answer is slow or the guess is deferred. A busy
+// guessAddresses guesses addresses until an answer is slow or the guess is deferred. A busy
 // machine can only end it early.
-func (s stranger) harvest(ctx context.Context) error {
+func (s stranger) guessAddresses(ctx context.Context) error {
 	c, err := s.open(ctx, "MAIL FROM:<>")
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (s stranger) harvest(ctx context.Context) error {
 	const guesses = 100
 	for range guesses {
 		began := time.Now()
-		code, _, err := s.ask(c, fmt.Sprintf("RCPT TO:<guess%d@%s>", s.rng.Uint32(), domain))
+		code, _, err := s.sendCommand(c, fmt.Sprintf("RCPT TO:<guess%d@%s>", s.rng.Uint32(), domain))
 		if err != nil || code != 550 || time.Since(began) > 500*time.Millisecond {
 			return err
 		}

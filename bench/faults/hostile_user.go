@@ -52,7 +52,7 @@ func newHostileUser(ctx context.Context, c *lab.Cluster, a lab.Account, n uint32
 	h := &hostileUser{Account: a}
 	var last error
 	if err := c.Wait(ctx, func() (bool, error) {
-		last = h.fill(c.Nodes[0], n)
+		last = h.fillMailbox(c.Nodes[0], n)
 		return last == nil, nil
 	}); err != nil {
 		return nil, fmt.Errorf("fill the hostile account: %w", errors.Join(err, last))
@@ -60,7 +60,7 @@ func newHostileUser(ctx context.Context, c *lab.Cluster, a lab.Account, n uint32
 	return h, nil
 }
 
-func (h *hostileUser) fill(at *lab.Node, n uint32) error {
+func (h *hostileUser) fillMailbox(at *lab.Node, n uint32) error {
 	c, err := client.DialIMAP(at.IMAP, h.Address, h.Password, time.Minute)
 	if err != nil {
 		return err
@@ -93,9 +93,9 @@ func (h *hostileUser) run(ctx context.Context, nodes []*lab.Node, sessions int, 
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				// Searches and unread responses would keep a session forever.
-				try, cancel := context.WithTimeout(ctx, between(rng, 5*time.Second, 15*time.Second))
-				if h.session(try, nodes[i%len(nodes)], fmt.Sprint("Scratch", i), from[rng.IntN(len(from))]) != nil {
-					nap(try, 200*time.Millisecond) // the node may be down
+				try, cancel := context.WithTimeout(ctx, randomDuration(rng, 5*time.Second, 15*time.Second))
+				if h.repeatAttack(try, nodes[i%len(nodes)], fmt.Sprint("Scratch", i), from[rng.IntN(len(from))]) != nil {
+					waitInRound(try, 200*time.Millisecond) // the node may be down
 				}
 				cancel()
 			}
@@ -104,8 +104,8 @@ func (h *hostileUser) run(ctx context.Context, nodes []*lab.Node, sessions int, 
 	wg.Wait()
 }
 
-// session repeats one attack until ctx ends. A NO does not stop it.
-func (h *hostileUser) session(ctx context.Context, at *lab.Node, scratch string, a attack) error {
+// repeatAttack repeats one attack until ctx ends. A NO does not stop it.
+func (h *hostileUser) repeatAttack(ctx context.Context, at *lab.Node, scratch string, a attack) error {
 	c, err := client.Dialer{Timeout: time.Minute, Buffer: 64 << 10}.IMAP(ctx, at.IMAP)
 	if err != nil {
 		return err
@@ -162,11 +162,11 @@ func (f *field) addHostileUser(ctx context.Context) (err error) {
 
 // playHostileUser attacks every node. No node counts as faulty meanwhile.
 func playHostileUser(ctx context.Context, f *field, rng *rand.Rand) error {
-	over := f.rec.fault("hostile user on all nodes")
+	over := f.rec.recordFault("hostile user on all nodes")
 	defer over()
-	ctx, cancel := context.WithTimeout(ctx, between(rng, 3*time.Second, 10*time.Second))
+	ctx, cancel := context.WithTimeout(ctx, randomDuration(rng, 3*time.Second, 10*time.Second))
 	defer cancel()
 	f.hostile.run(ctx, f.c.Nodes, 4, attacks, rng.Uint64())
-	f.rec.say("the hostile user has sent %d attacks so far", f.hostile.sent.Load())
+	f.rec.logLine("the hostile user has sent %d attacks so far", f.hostile.sent.Load())
 	return nil
 }

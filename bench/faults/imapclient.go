@@ -74,9 +74,9 @@ func (d *deadlineConn) Write(p []byte) (int, error) {
 	return d.Conn.Write(p)
 }
 
-// outcome classifies the result of an IMAP command. NO [UNAVAILABLE] is Unknown; any
+// classifyResult classifies the result of an IMAP command. NO [UNAVAILABLE] is Unknown; any
 // other NO or BAD is Refused.
-func outcome(err error) Outcome {
+func classifyResult(err error) Outcome {
 	if err == nil {
 		return Answered
 	}
@@ -98,7 +98,7 @@ func Append(c *imapclient.Client, mailbox string, raw []byte) (imap.UID, Outcome
 	}
 	d, err := cmd.Wait()
 	if err != nil {
-		return 0, outcome(err), err
+		return 0, classifyResult(err), err
 	}
 	return d.UID, Answered, nil
 }
@@ -111,13 +111,13 @@ func SetFlags(c *imapclient.Client, uid imap.UID, flags []string) (Outcome, erro
 	}
 	got, err := c.Store(imap.UIDSetNum(uid), &imap.StoreFlags{Op: imap.StoreFlagsSet, Flags: fs}, nil).Collect()
 	if err != nil {
-		return outcome(err), err
+		return classifyResult(err), err
 	}
 	// STORE on an expunged message returns OK without a FETCH, so require a FETCH with
 	// the new flags.
 	for _, m := range got {
 		if m.UID == uid || m.UID == 0 {
-			have := slices.Sorted(slices.Values(names(m.Flags)))
+			have := slices.Sorted(slices.Values(imapFlagNames(m.Flags)))
 			if want := slices.Sorted(slices.Values(flags)); !slices.Equal(have, want) {
 				return Unknown, fmt.Errorf("STORE of %v answered FETCH %v", want, have)
 			}
@@ -126,7 +126,7 @@ func SetFlags(c *imapclient.Client, uid imap.UID, flags []string) (Outcome, erro
 	return Answered, nil
 }
 
-func names(fs []imap.Flag) []string {
+func imapFlagNames(fs []imap.Flag) []string {
 	var out []string
 	for _, f := range fs {
 		if !strings.EqualFold(string(f), `\Recent`) {
@@ -167,7 +167,7 @@ func List(c *imapclient.Client, mailbox string) (validity uint32, seen []Seen, e
 		if len(m.BodySection) != 1 {
 			return 0, nil, fmt.Errorf("UID %d came without its body", m.UID)
 		}
-		seen = append(seen, Seen{UID: uint32(m.UID), Flags: names(m.Flags), Raw: bytes.Clone(m.BodySection[0].Bytes)})
+		seen = append(seen, Seen{UID: uint32(m.UID), Flags: imapFlagNames(m.Flags), Raw: bytes.Clone(m.BodySection[0].Bytes)})
 	}
 	announced := sel.NumMessages
 	if box := c.Mailbox(); box != nil {

@@ -67,8 +67,8 @@ func (f *field) hosts() []*lan.Host {
 	return append(out, f.guestHost)
 }
 
-// take waits until n more nodes may be degraded and reserves them, preferring like.
-func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *lab.Node) ([]*lab.Node, func(), error) {
+// reserveNodes waits until n more nodes may be degraded and reserves them, preferring like.
+func (f *field) reserveNodes(ctx context.Context, rng *rand.Rand, n int, like *lab.Node) ([]*lab.Node, func(), error) {
 	for {
 		f.mu.Lock()
 		var free []*lab.Node
@@ -87,7 +87,7 @@ func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *lab.Node)
 				f.hurt[x] = true
 			}
 			f.mu.Unlock()
-			return got, sync.OnceFunc(func() { f.release(got) }), nil
+			return got, sync.OnceFunc(func() { f.releaseNodes(got) }), nil
 		}
 		wait := f.changed
 		f.mu.Unlock()
@@ -99,7 +99,7 @@ func (f *field) take(ctx context.Context, rng *rand.Rand, n int, like *lab.Node)
 	}
 }
 
-func (f *field) release(nodes []*lab.Node) {
+func (f *field) releaseNodes(nodes []*lab.Node) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, n := range nodes {
@@ -109,8 +109,8 @@ func (f *field) release(nodes []*lab.Node) {
 	f.changed = make(chan struct{})
 }
 
-// victim reserves one node. Half the time it prefers a group leader.
-func (f *field) victim(ctx context.Context, rng *rand.Rand) (*lab.Node, func(), error) {
+// reserveOneNode reserves one node. Half the time it prefers a group leader.
+func (f *field) reserveOneNode(ctx context.Context, rng *rand.Rand) (*lab.Node, func(), error) {
 	var like *lab.Node
 	if rng.IntN(2) == 0 {
 		at := f.c.Nodes[rng.IntN(len(f.c.Nodes))]
@@ -123,11 +123,11 @@ func (f *field) victim(ctx context.Context, rng *rand.Rand) (*lab.Node, func(), 
 			}
 		}
 	}
-	got, release, err := f.take(ctx, rng, 1, like)
+	got, release, err := f.reserveNodes(ctx, rng, 1, like)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := f.mend(got[0]); err != nil {
+	if err := f.restartExited(got[0]); err != nil {
 		release()
 		return nil, nil, err
 	}
@@ -142,8 +142,8 @@ func atEnd(err error) error {
 	return err
 }
 
-// nap waits, cut short by the end of the round.
-func nap(ctx context.Context, d time.Duration) {
+// waitInRound waits, cut short by the end of the round.
+func waitInRound(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -152,13 +152,13 @@ func nap(ctx context.Context, d time.Duration) {
 	}
 }
 
-func between(rng *rand.Rand, lo, hi time.Duration) time.Duration {
+func randomDuration(rng *rand.Rand, lo, hi time.Duration) time.Duration {
 	return lo + time.Duration(rng.Int64N(int64(hi-lo)+1))
 }
 
-// sever cuts wires and returns a function that restores them. Overlapping cuts are
+// cutWires cuts wires and returns a function that restores them. Overlapping cuts are
 // counted.
-func (f *field) sever(wires []wire) (mend func()) {
+func (f *field) cutWires(wires []wire) (mend func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, w := range wires {
@@ -199,20 +199,20 @@ func (f *field) wiresOf(n *lab.Node, out, in bool) (w []wire) {
 	return w
 }
 
-// calm restores the fault-free rule of every wire.
-func (f *field) calm() {
+// resetWires restores the fault-free rule of every wire.
+func (f *field) resetWires() {
 	if f.c.Net == nil {
 		return
 	}
 	f.mu.Lock()
 	clear(f.cut)
 	f.mu.Unlock()
-	f.lay(f.calmRule)
+	f.setWireRules(f.calmRule)
 }
 
-// lay sets each wire's rule by the indexes of its hosts. Cut wires stay cut, and
+// setWireRules sets each wire's rule by the indexes of its hosts. Cut wires stay cut, and
 // closed ports closed.
-func (f *field) lay(rule func(i, j int) lan.Rule) {
+func (f *field) setWireRules(rule func(i, j int) lan.Rule) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	hosts := f.hosts()
@@ -255,8 +255,8 @@ type kind struct {
 	prepare func(f *field, ctx context.Context) error
 }
 
-// kinds returns all fault kinds, by name.
-func kinds() []kind {
+// faultKinds returns all fault kinds, by name.
+func faultKinds() []kind {
 	return slices.Concat([]kind{
 		{name: "kill", play: playKill},
 		{name: "stop", play: playStop},
@@ -276,8 +276,8 @@ func kinds() []kind {
 	}, diskKinds, memberKinds, linkKinds, clockKinds)
 }
 
-// revive restarts a stopped node. A failure to start is a finding.
-func (f *field) revive(n *lab.Node) error {
+// restartNode restarts a stopped node. A failure to start is a finding.
+func (f *field) restartNode(n *lab.Node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), reviveTime)
 	defer cancel()
 	if err := f.c.Serve(ctx, n); err != nil {
@@ -289,49 +289,49 @@ func (f *field) revive(n *lab.Node) error {
 const reviveTime = 60 * time.Second
 
 func playKill(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("kill -9 " + n.Name)
+	over := f.rec.recordFault("kill -9 " + n.Name)
 	defer over()
 	if err := n.Kill(); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 0, 6*time.Second))
-	return f.revive(n)
+	waitInRound(ctx, randomDuration(rng, 0, 6*time.Second))
+	return f.restartNode(n)
 }
 
 func playStop(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	d := between(rng, time.Second, 15*time.Second)
-	over := f.rec.fault(fmt.Sprintf("SIGSTOP %s for %s", n.Name, d.Round(time.Millisecond)))
+	d := randomDuration(rng, time.Second, 15*time.Second)
+	over := f.rec.recordFault(fmt.Sprintf("SIGSTOP %s for %s", n.Name, d.Round(time.Millisecond)))
 	defer over()
 	if err := n.Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	nap(ctx, d)
+	waitInRound(ctx, d)
 	return n.Signal(syscall.SIGCONT)
 }
 
 func playRestart(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("restart " + n.Name)
+	over := f.rec.recordFault("restart " + n.Name)
 	defer over()
 	if err := n.Terminate(); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 0, 2*time.Second))
-	return f.revive(n)
+	waitInRound(ctx, randomDuration(rng, 0, 2*time.Second))
+	return f.restartNode(n)
 }
 
 func playTransfer(ctx context.Context, f *field, rng *rand.Rand) error {
@@ -343,34 +343,34 @@ func playTransfer(ctx context.Context, f *field, rng *rand.Rand) error {
 	if rng.IntN(2) == 0 {
 		args = append(args, f.c.Nodes[rng.IntN(len(f.c.Nodes))].Name)
 	}
-	over := f.rec.fault("at " + at.Name + ": " + strings.Join(args, " "))
+	over := f.rec.recordFault("at " + at.Name + ": " + strings.Join(args, " "))
 	defer over()
 	tctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
 	// The command may be refused because of concurrent faults.
 	if _, _, err := f.c.CLI(tctx, at, args...); err != nil {
-		f.rec.say("transfer: %v", err)
+		f.rec.logLine("transfer: %v", err)
 	}
-	nap(ctx, between(rng, 0, 2*time.Second))
+	waitInRound(ctx, randomDuration(rng, 0, 2*time.Second))
 	return nil
 }
 
 func playIsolate(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	mend := f.sever(f.wiresOf(n, true, true))
-	over := f.rec.fault("cut off "+n.Name, n.Name)
-	nap(ctx, between(rng, time.Second, 15*time.Second))
+	mend := f.cutWires(f.wiresOf(n, true, true))
+	over := f.rec.recordFault("cut off "+n.Name, n.Name)
+	waitInRound(ctx, randomDuration(rng, time.Second, 15*time.Second))
 	over()
 	mend()
 	return nil
 }
 
 func playOneWay(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
@@ -381,9 +381,9 @@ func playOneWay(ctx context.Context, f *field, rng *rand.Rand) error {
 		way = "nothing comes out of "
 	}
 	// Cutting one direction is enough to deny the node a majority.
-	mend := f.sever(f.wiresOf(n, out, !out))
-	over := f.rec.fault(way+n.Name, n.Name)
-	nap(ctx, between(rng, time.Second, 15*time.Second))
+	mend := f.cutWires(f.wiresOf(n, out, !out))
+	over := f.rec.recordFault(way+n.Name, n.Name)
+	waitInRound(ctx, randomDuration(rng, time.Second, 15*time.Second))
 	over()
 	mend()
 	return nil
@@ -392,7 +392,7 @@ func playOneWay(ctx context.Context, f *field, rng *rand.Rand) error {
 // playPair cuts one wire, in one or both directions: with three nodes, the
 // third is a bridge.
 func playPair(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
@@ -405,27 +405,27 @@ func playPair(ctx context.Context, f *field, rng *rand.Rand) error {
 		wires = wires[:1]
 		text = fmt.Sprintf("cut %s to %s", n.Name, o.Name)
 	}
-	mend := f.sever(wires)
-	over := f.rec.fault(text)
-	nap(ctx, between(rng, time.Second, 15*time.Second))
+	mend := f.cutWires(wires)
+	over := f.rec.recordFault(text)
+	waitInRound(ctx, randomDuration(rng, time.Second, 15*time.Second))
 	over()
 	mend()
 	return nil
 }
 
 func playFlap(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("flapping " + n.Name)
+	over := f.rec.recordFault("flapping " + n.Name)
 	defer over()
 	for range 3 + rng.IntN(10) {
-		mend := f.sever(f.wiresOf(n, true, true))
-		nap(ctx, between(rng, 100*time.Millisecond, 1500*time.Millisecond))
+		mend := f.cutWires(f.wiresOf(n, true, true))
+		waitInRound(ctx, randomDuration(rng, 100*time.Millisecond, 1500*time.Millisecond))
 		mend()
-		nap(ctx, between(rng, 100*time.Millisecond, 1500*time.Millisecond))
+		waitInRound(ctx, randomDuration(rng, 100*time.Millisecond, 1500*time.Millisecond))
 		if ctx.Err() != nil {
 			break
 		}
@@ -436,17 +436,17 @@ func playFlap(ctx context.Context, f *field, rng *rand.Rand) error {
 // playSlowNet degrades all wires for a while without isolating any node.
 func playSlowNet(ctx context.Context, f *field, rng *rand.Rand) error {
 	bad := lan.Rule{
-		Delay: between(rng, 0, 60*time.Millisecond), Jitter: between(rng, 0, 30*time.Millisecond),
+		Delay: randomDuration(rng, 0, 60*time.Millisecond), Jitter: randomDuration(rng, 0, 30*time.Millisecond),
 		Loss: rng.Float64() * 0.05, Duplicate: rng.Float64() * 0.05, Reorder: rng.Float64() * 0.1,
 	}
 	if rng.IntN(3) == 0 {
 		bad.Bandwidth = 500_000 + rng.Int64N(5_000_000)
 	}
-	over := f.rec.fault("all wires " + bad.String())
+	over := f.rec.recordFault("all wires " + bad.String())
 	defer over()
-	f.lay(func(int, int) lan.Rule { return bad })
-	nap(ctx, between(rng, 3*time.Second, 15*time.Second))
-	f.lay(f.calmRule)
+	f.setWireRules(func(int, int) lan.Rule { return bad })
+	waitInRound(ctx, randomDuration(rng, 3*time.Second, 15*time.Second))
+	f.setWireRules(f.calmRule)
 	return nil
 }
 
@@ -454,12 +454,12 @@ func playSlowNet(ctx context.Context, f *field, rng *rand.Rand) error {
 // meanwhile.
 func playMajority(ctx context.Context, f *field, rng *rand.Rand) error {
 	size := len(f.c.Nodes)/2 + 1
-	gone, release, err := f.take(ctx, rng, size, nil)
+	gone, release, err := f.reserveNodes(ctx, rng, size, nil)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	d := between(rng, 2*time.Second, 10*time.Second)
+	d := randomDuration(rng, 2*time.Second, 10*time.Second)
 	var left []string
 	for _, n := range f.c.Nodes {
 		if !slices.Contains(gone, n) {
@@ -473,7 +473,7 @@ func playMajority(ctx context.Context, f *field, rng *rand.Rand) error {
 	}
 	var errs []error
 	for _, n := range gone {
-		if err := f.mend(n); err != nil {
+		if err := f.restartExited(n); err != nil {
 			return err
 		}
 	}
@@ -484,12 +484,12 @@ func playMajority(ctx context.Context, f *field, rng *rand.Rand) error {
 			errs = append(errs, n.Signal(syscall.SIGSTOP))
 		}
 	}
-	over := f.rec.fault(fmt.Sprintf("%s of a majority: %v", text, nodeNames(gone)), left...)
-	nap(ctx, d)
+	over := f.rec.recordFault(fmt.Sprintf("%s of a majority: %v", text, nodeNames(gone)), left...)
+	waitInRound(ctx, d)
 	over()
 	for _, n := range gone {
 		if kill {
-			errs = append(errs, f.revive(n))
+			errs = append(errs, f.restartNode(n))
 		} else {
 			errs = append(errs, n.Signal(syscall.SIGCONT))
 		}
@@ -499,12 +499,12 @@ func playMajority(ctx context.Context, f *field, rng *rand.Rand) error {
 
 // playKillAll kills every node at one moment.
 func playKillAll(ctx context.Context, f *field, rng *rand.Rand) error {
-	all, release, err := f.take(ctx, rng, len(f.c.Nodes), nil)
+	all, release, err := f.reserveNodes(ctx, rng, len(f.c.Nodes), nil)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("kill -9 of all nodes")
+	over := f.rec.recordFault("kill -9 of all nodes")
 	defer over()
 	errs := make([]error, len(all))
 	var wg sync.WaitGroup
@@ -512,9 +512,9 @@ func playKillAll(ctx context.Context, f *field, rng *rand.Rand) error {
 		wg.Go(func() { errs[i] = n.Kill() })
 	}
 	wg.Wait()
-	nap(ctx, between(rng, 0, 2*time.Second))
+	waitInRound(ctx, randomDuration(rng, 0, 2*time.Second))
 	for i, n := range all {
-		wg.Go(func() { errs[i] = errors.Join(errs[i], f.revive(n)) })
+		wg.Go(func() { errs[i] = errors.Join(errs[i], f.restartNode(n)) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)

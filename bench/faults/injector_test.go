@@ -47,9 +47,9 @@ func TestCutOffFromGuests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.calm()
+	f.resetWires()
 	a, b, guest := c.Nodes[0].Host, c.Nodes[1].Host, f.guestHost
-	mend := f.sever(f.wiresOf(c.Nodes[0], false, true))
+	mend := f.cutWires(f.wiresOf(c.Nodes[0], false, true))
 	for _, from := range []*lan.Host{b, c.Nodes[2].Host, guest} {
 		if !n.Rule(from, a).Cut {
 			t.Errorf("%s to a is not cut", from.Name)
@@ -59,7 +59,7 @@ func TestCutOffFromGuests(t *testing.T) {
 		}
 	}
 	// Other faults change the wires meanwhile.
-	f.lay(func(int, int) lan.Rule { return lan.Rule{Delay: time.Millisecond} })
+	f.setWireRules(func(int, int) lan.Rule { return lan.Rule{Delay: time.Millisecond} })
 	if r := n.Rule(guest, a); !r.Cut || r.Delay != time.Millisecond {
 		t.Errorf("guest to a: %v", r)
 	}
@@ -67,7 +67,7 @@ func TestCutOffFromGuests(t *testing.T) {
 	if r := n.Rule(guest, a); r.Cut {
 		t.Errorf("mended, guest to a: %v", r)
 	}
-	f.calm()
+	f.resetWires()
 	if r, want := n.Rule(b, a), lan.Nordic(1, 0); r != want {
 		t.Errorf("calm, b to a: %v, not %v", r, want)
 	}
@@ -82,22 +82,22 @@ func TestMend(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := f.mend(n); err != nil {
+	if err := f.restartExited(n); err != nil {
 		t.Errorf("never started: %v", err)
 	}
 	if err := f.c.Serve(t.Context(), n); !errors.Is(err, lab.ErrEnded) {
 		t.Fatalf("false serves: %v", err)
 	}
-	if err := f.mend(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
+	if err := f.restartExited(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
 		t.Errorf("ended for no reason: %v", err)
 	}
 	f.frail[n] = time.Now()
 	// The program does not serve; that it was started is what counts.
-	if err := f.mend(n); err == nil || !strings.Contains(err.Error(), "does not start again") {
+	if err := f.restartExited(n); err == nil || !strings.Contains(err.Error(), "does not start again") {
 		t.Errorf("ended after its disk was hurt: %v", err)
 	}
 	f.frail[n] = time.Now().Add(-2 * excuse)
-	if err := f.mend(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
+	if err := f.restartExited(n); !errors.Is(err, lab.ErrEnded) || !strings.Contains(err.Error(), "by itself") {
 		t.Errorf("ended long after: %v", err)
 	}
 }
@@ -114,7 +114,7 @@ func TestJudged(t *testing.T) {
 		ctx  context.Context
 		want int
 	}{{t.Context(), 2}, {late, 2}, {stopped, 1}} {
-		if got := judged(c.ctx, slices.Clone(seen), asked); len(got) != c.want || got[0].Rule != "presence" {
+		if got := mergeViolations(c.ctx, slices.Clone(seen), asked); len(got) != c.want || got[0].Rule != "presence" {
 			t.Errorf("%v: %v", c.ctx.Err(), got)
 		}
 	}

@@ -16,24 +16,24 @@ import (
 // playJournal makes a node lose part of its journal in a power loss before a stale start.
 func playJournal(ctx context.Context, f *field, rng *rand.Rand) error {
 	return f.playStaleStart(ctx, rng, "loses a journal file", func(ctx context.Context, s staleStart) error {
-		if err := errors.Join(forAll(s.all, f.mend), forAll(s.absent, (*lab.Node).Terminate)); err != nil {
+		if err := errors.Join(forAll(s.all, f.restartExited), forAll(s.absent, (*lab.Node).Terminate)); err != nil {
 			return err
 		}
 		// Nothing but the journal may show the loss. A start begins a new file, whose entries
 		// the absent nodes have not seen. The power fails before the victim has synced its
 		// state or saved its lineage.
-		if err := errors.Join(s.victim.Kill(), f.revive(s.victim)); err != nil {
+		if err := errors.Join(s.victim.Kill(), f.restartNode(s.victim)); err != nil {
 			return err
 		}
-		nap(ctx, between(rng, 200*time.Millisecond, 1500*time.Millisecond))
-		if err := errors.Join(f.dark([]*lab.Node{s.victim}, 0), forAll(s.current, (*lab.Node).Kill)); err != nil {
+		waitInRound(ctx, randomDuration(rng, 200*time.Millisecond, 1500*time.Millisecond))
+		if err := errors.Join(f.cutPower([]*lab.Node{s.victim}, 0), forAll(s.current, (*lab.Node).Kill)); err != nil {
 			return err
 		}
 		what, err := damageJournal(filepath.Join(s.victim.DataDir, "journal"), rng)
 		if err != nil {
 			return err
 		}
-		f.rec.say("%s: %s", s.victim.Name, what)
+		f.rec.logLine("%s: %s", s.victim.Name, what)
 		return nil
 	})
 }

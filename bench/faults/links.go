@@ -20,28 +20,28 @@ var linkKinds = []kind{
 
 // playFarNet gives all wires a round trip of 100 to 300 ms for a while.
 func playFarNet(ctx context.Context, f *field, rng *rand.Rand) error {
-	far := lan.Rule{Delay: min(between(rng, 50*time.Millisecond, 180*time.Millisecond), 150*time.Millisecond)}
-	over := f.rec.fault("all wires " + far.String())
+	far := lan.Rule{Delay: min(randomDuration(rng, 50*time.Millisecond, 180*time.Millisecond), 150*time.Millisecond)}
+	over := f.rec.recordFault("all wires " + far.String())
 	defer over()
-	f.lay(func(int, int) lan.Rule { return far })
-	nap(ctx, between(rng, 5*time.Second, 20*time.Second))
-	f.lay(f.calmRule)
+	f.setWireRules(func(int, int) lan.Rule { return far })
+	waitInRound(ctx, randomDuration(rng, 5*time.Second, 20*time.Second))
+	f.setWireRules(f.calmRule)
 	return nil
 }
 
 // playLeaderPort drops the packets for the cluster port of a node, which leads half the
 // time. Its own connections still work. Another node must become ready.
 func playLeaderPort(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("the cluster port of " + n.Name + " is closed")
+	over := f.rec.recordFault("the cluster port of " + n.Name + " is closed")
 	defer over()
 	f.setClosedPort(n, lab.ClusterPort)
 	defer f.setClosedPort(n, 0)
-	nap(ctx, between(rng, time.Second, 12*time.Second))
+	waitInRound(ctx, randomDuration(rng, time.Second, 12*time.Second))
 	return waitReady(f.c, otherNodes(f.c, n))
 }
 

@@ -20,8 +20,8 @@ var memberKinds = []kind{
 	{name: "rollback", play: playRollback},
 }
 
-// usage is how many bytes the files of a directory tree take.
-func usage(dir string) (n int64, err error) {
+// diskUsage is how many bytes the files of a directory tree take.
+func diskUsage(dir string) (n int64, err error) {
 	err = filepath.WalkDir(dir, func(_ string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -41,8 +41,8 @@ func usage(dir string) (n int64, err error) {
 	return n, err
 }
 
-// empty removes everything in a directory, which may be a mount.
-func empty(dir string) error {
+// emptyDir removes everything in a directory, which may be a mount.
+func emptyDir(dir string) error {
 	list, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -56,16 +56,16 @@ func empty(dir string) error {
 
 // destroyDisk durably erases a node's disk.
 func destroyDisk(n *lab.Node) error {
-	err := empty(n.DataDir)
+	err := emptyDir(n.DataDir)
 	if n.Disk != nil {
 		n.Disk.Sync() // else a power loss would bring it back
 	}
 	return err
 }
 
-// insist retries an admin command until it succeeds. Commands may be refused while
+// retryCommand retries an admin command until it succeeds. Commands may be refused while
 // nodes are degraded.
-func (f *field) insist(ctx context.Context, what string, try func(at *lab.Node) error) error {
+func (f *field) retryCommand(ctx context.Context, what string, try func(at *lab.Node) error) error {
 	var last error
 	i := 0
 	err := f.c.Wait(ctx, func() (bool, error) {
@@ -76,7 +76,7 @@ func (f *field) insist(ctx context.Context, what string, try func(at *lab.Node) 
 		}
 		last = try(at)
 		if last != nil {
-			f.rec.say("%s: %v", what, last)
+			f.rec.logLine("%s: %v", what, last)
 		}
 		return last == nil, nil
 	})
@@ -89,10 +89,10 @@ func (f *field) insist(ctx context.Context, what string, try func(at *lab.Node) 
 // maxVoters is the maximum number of voters; further members are standbys.
 const maxVoters = 5
 
-// enter joins a node with an empty data directory and waits until it is whole and, if
+// joinNode joins a node with an empty data directory and waits until it is complete and, if
 // votes is set, a voter.
-func (f *field) enter(ctx context.Context, n *lab.Node, votes bool) error {
-	if err := f.insist(ctx, n.Name+" joins", func(at *lab.Node) error {
+func (f *field) joinNode(ctx context.Context, n *lab.Node, votes bool) error {
+	if err := f.retryCommand(ctx, n.Name+" joins", func(at *lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 		defer cancel()
 		if at == n {
@@ -107,15 +107,15 @@ func (f *field) enter(ctx context.Context, n *lab.Node, votes bool) error {
 	}); err != nil {
 		return err
 	}
-	if err := f.revive(n); err != nil {
+	if err := f.restartNode(n); err != nil {
 		return err
 	}
-	return f.whole(ctx, n, votes)
+	return f.waitComplete(ctx, n, votes)
 }
 
-// whole waits until a node holds everything and, if it is to vote, votes
+// waitComplete waits until a node holds everything and, if it is to vote, votes
 // everywhere.
-func (f *field) whole(ctx context.Context, n *lab.Node, vote bool) error {
+func (f *field) waitComplete(ctx context.Context, n *lab.Node, vote bool) error {
 	var last string
 	err := f.c.Wait(ctx, func() (bool, error) {
 		if ended, err := n.Ended(); ended {
@@ -132,7 +132,7 @@ func (f *field) whole(ctx context.Context, n *lab.Node, vote bool) error {
 		}
 		whole := false
 		for _, x := range s.Nodes {
-			whole = whole || x.ID == s.Self && x.Whole
+			whole = whole || x.ID == s.Self && x.Complete
 		}
 		var mute []uint32
 		for _, g := range s.Groups {
@@ -167,7 +167,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 	}
 	f.guests++
 	name := fmt.Sprintf("guest%d", f.guests)
-	over := f.rec.fault(name + " joins and leaves")
+	over := f.rec.recordFault(name + " joins and leaves")
 	defer over()
 	n, err := f.c.Make(ctx, name, f.guestHost)
 	if err != nil {
@@ -175,17 +175,17 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 	}
 	defer func() {
 		if err := n.Unmount(); err != nil {
-			f.rec.say("%s: %v", name, err)
+			f.rec.logLine("%s: %v", name, err)
 		}
 	}()
-	if err := f.enter(ctx, n, len(f.c.Nodes) < maxVoters); err != nil {
+	if err := f.joinNode(ctx, n, len(f.c.Nodes) < maxVoters); err != nil {
 		return errors.Join(err, n.Terminate())
 	}
-	f.rec.say("%s is whole", name)
+	f.rec.logLine("%s is whole", name)
 	f.serving(append(f.c.Nodes[:len(f.c.Nodes):len(f.c.Nodes)], n))
-	nap(ctx, between(rng, time.Second, 5*time.Second))
+	waitInRound(ctx, randomDuration(rng, time.Second, 5*time.Second))
 	f.serving(f.c.Nodes)
-	if err := f.insist(ctx, name+" leaves", func(*lab.Node) error {
+	if err := f.retryCommand(ctx, name+" leaves", func(*lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 40*time.Second)
 		defer cancel()
 		if ended, err := n.Ended(); ended {
@@ -196,7 +196,7 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 	}); err != nil {
 		return errors.Join(err, n.Terminate())
 	}
-	f.rec.say("%s has left", name)
+	f.rec.logLine("%s has left", name)
 	// It ends by itself.
 	if err := f.c.Wait(ctx, func() (bool, error) {
 		ended, err := n.Ended()
@@ -212,14 +212,14 @@ func playJoinLeave(_ context.Context, f *field, rng *rand.Rand) error {
 
 // playWipe destroys a node's disk; it is evicted and comes back as a new one.
 func playWipe(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
 	mctx, cancel := context.WithTimeout(context.Background(), f.patience)
 	defer cancel()
-	over := f.rec.fault("the disk of " + n.Name + " is destroyed")
+	over := f.rec.recordFault("the disk of " + n.Name + " is destroyed")
 	defer over()
 	if err := n.Kill(); err != nil {
 		return err
@@ -227,17 +227,17 @@ func playWipe(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err := destroyDisk(n); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 0, 3*time.Second))
-	if err := f.evict(mctx, n); err != nil {
+	waitInRound(ctx, randomDuration(rng, 0, 3*time.Second))
+	if err := f.evictNode(mctx, n); err != nil {
 		return err
 	}
-	return f.enter(mctx, n, true)
+	return f.joinNode(mctx, n, true)
 }
 
-// evict takes a dead node out of the cluster.
-func (f *field) evict(ctx context.Context, n *lab.Node) error {
+// evictNode takes a dead node out of the cluster.
+func (f *field) evictNode(ctx context.Context, n *lab.Node) error {
 	asked := false
-	return f.insist(ctx, "evict "+n.Name, func(at *lab.Node) error {
+	return f.retryCommand(ctx, "evict "+n.Name, func(at *lab.Node) error {
 		tctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
 		if s, err := f.c.Status(tctx, at); err == nil && asked {

@@ -59,7 +59,7 @@ var diskRules = map[string]disk.Rules{"posix": disk.POSIX, "loose": disk.Loose, 
 // KindNames are the names of all kinds of faults.
 func KindNames() []string {
 	var out []string
-	for _, k := range kinds() {
+	for _, k := range faultKinds() {
 		out = append(out, k.name)
 	}
 	return out

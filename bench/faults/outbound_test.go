@@ -124,8 +124,8 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 			// Each client submits new messages until a node accepts one.
 			clients.Go(func() {
 				for sub := (check.Submission{}); sub.Outcome != check.Answered && ctx.Err() == nil; {
-					nap(ctx, between(own, 0, time.Second))
-					sub = check.Submission{Msg: rec.name()}
+					waitInRound(ctx, randomDuration(own, 0, time.Second))
+					sub = check.Submission{Msg: rec.newMessageName()}
 					for k := range 1 + own.IntN(3) {
 						sub.To = append(sub.To, fmt.Sprintf("open.%s.%d@outside%d.example", sub.Msg, k, own.IntN(2)))
 					}
@@ -134,7 +134,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 					}
 					var err error
 					if sub.Outcome, err = submitOutbound(c.Nodes[own.IntN(len(c.Nodes))], c.Accounts[own.IntN(len(c.Accounts))], sub); err != nil {
-						rec.say("%s: %v", sub.Msg, err)
+						rec.logLine("%s: %v", sub.Msg, err)
 					}
 					mu.Lock()
 					h.Submissions = append(h.Submissions, sub)
@@ -142,7 +142,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 				}
 			})
 		}
-		nap(ctx, between(rng, 300*time.Millisecond, 900*time.Millisecond))
+		waitInRound(ctx, randomDuration(rng, 300*time.Millisecond, 900*time.Millisecond))
 		limit := time.Second
 		if round%10 == 9 {
 			limit = claimLife + 2*time.Second // other nodes may take over claimed entries
@@ -151,7 +151,7 @@ func runOutbound(t *testing.T, bin string, rounds int) (check.OutboundCounts, []
 		rctx, end := context.WithCancel(ctx)
 		clients.Go(func() {
 			if c.Wait(rctx, func() (bool, error) { return len(rec.history().Faults) > round, nil }) == nil {
-				nap(rctx, limit)
+				waitInRound(rctx, limit)
 				end()
 			}
 		})

@@ -22,9 +22,9 @@ type Needle struct {
 	Bytes []byte
 }
 
-// forms returns the encodings of a needle: raw, base64 at three alignments, and UTF-16
+// encodingsOf returns the encodings of a needle: raw, base64 at three alignments, and UTF-16
 // in both byte orders.
-func forms(n Needle) []Needle {
+func encodingsOf(n Needle) []Needle {
 	out := []Needle{n}
 	for shift := range 3 {
 		// Only the first and last characters of a base64 run depend on the surrounding
@@ -96,7 +96,7 @@ func inflate(b []byte) ([]byte, error) {
 func Scan(dir string, needles []Needle) (found []string, read int64, err error) {
 	var all []Needle
 	for _, n := range needles {
-		all = append(all, forms(n)...)
+		all = append(all, encodingsOf(n)...)
 	}
 	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -201,7 +201,7 @@ func TestNoiseSeesUnsealed(t *testing.T) {
 func TestScan(t *testing.T) {
 	dir := t.TempDir()
 	needle := Needle{"word", []byte("quixoticzephyrword")}
-	for _, f := range append(forms(needle), Needle{"an address", []byte("somebody@example.org")}) {
+	for _, f := range append(encodingsOf(needle), Needle{"an address", []byte("somebody@example.org")}) {
 		if err := os.WriteFile(filepath.Join(dir, "x"), append([]byte{0, 1, 200}, f.Bytes...), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -37,8 +37,8 @@ func newRecorder(log io.Writer) *recorder {
 
 func (r *recorder) now() time.Duration { return time.Since(r.begin) }
 
-// name makes the name of a new message.
-func (r *recorder) name() string {
+// newMessageName makes the name of a new message.
+func (r *recorder) newMessageName() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.names++
@@ -61,8 +61,8 @@ func (r *recorder) add(op check.Op) int {
 	return op.ID
 }
 
-// say writes a line to the fault log.
-func (r *recorder) say(format string, a ...any) {
+// logLine writes a line to the fault log.
+func (r *recorder) logLine(format string, a ...any) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.write(format, a...)
@@ -75,9 +75,9 @@ func (r *recorder) write(format string, a ...any) {
 	}
 }
 
-// fault records a fault that lasts until over is called. silent lists the nodes that
+// recordFault records a fault that lasts until over is called. silent lists the nodes that
 // have no majority meanwhile.
-func (r *recorder) fault(text string, silent ...string) (over func()) {
+func (r *recorder) recordFault(text string, silent ...string) (over func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.write("%s", text)
@@ -114,17 +114,17 @@ func (r *recorder) latency() (p50, p99 time.Duration, n int) {
 	return s[len(s)/2], s[len(s)*99/100], len(s)
 }
 
-// total counts operations by outcome since the beginning.
-func (r *recorder) total() (answered, refused, unknown int) {
+// countOutcomes counts operations by outcome since the beginning.
+func (r *recorder) countOutcomes() (answered, refused, unknown int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.counts[check.Answered], r.counts[check.Refused], r.counts[check.Unknown]
 }
 
-// forget compacts the history for later rounds. It keeps the messages in rest (as if
+// compactHistory compacts the history for later rounds. It keeps the messages in rest (as if
 // newly stored with their current flags), the operations that may still take effect,
 // and the message of every UID.
-func (r *recorder) forget(rest []check.Op) {
+func (r *recorder) compactHistory(rest []check.Op) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	created := map[check.Place]map[string]check.Op{}
@@ -184,8 +184,8 @@ func (r *recorder) forget(rest []check.Op) {
 // proposals have ended by then.
 const keepUnknown = 2 * time.Minute
 
-// save writes the history as JSON lines.
-func (r *recorder) save(dir string) error {
+// saveHistory writes the history as JSON lines.
+func (r *recorder) saveHistory(dir string) error {
 	h := r.history()
 	f, err := os.Create(filepath.Join(dir, "history.jsonl"))
 	if err != nil {

@@ -11,12 +11,12 @@ import (
 	"altmail.se/altmail/bench/faults/check"
 )
 
-// keep saves the evidence of a failure.
-func (r *trial) keep() error {
+// saveEvidence saves the evidence of a failure.
+func (r *trial) saveEvidence() error {
 	r.res.Dir = r.o.Dir
-	errs := []error{r.rec.save(r.o.Dir)}
+	errs := []error{r.rec.saveHistory(r.o.Dir)}
 	var b strings.Builder
-	r.explain(&b)
+	r.explainViolations(&b)
 	errs = append(errs, os.WriteFile(filepath.Join(r.o.Dir, "violation.txt"), []byte(b.String()), 0o600))
 	if _, err := io.WriteString(r.o.Progress, b.String()); err != nil {
 		errs = append(errs, err)
@@ -24,8 +24,8 @@ func (r *trial) keep() error {
 	return errors.Join(errs...)
 }
 
-// explain describes the violations and their context.
-func (r *trial) explain(b *strings.Builder) {
+// explainViolations describes the violations and their context.
+func (r *trial) explainViolations(b *strings.Builder) {
 	fmt.Fprintf(b, "seed %d, round %d, everything is kept in %s\n", r.o.Seed, r.res.Rounds, r.o.Dir)
 	if r.res.Failure != "" {
 		fmt.Fprintf(b, "failure: %s\n", r.res.Failure)
@@ -44,7 +44,7 @@ func (r *trial) explain(b *strings.Builder) {
 		}
 	}
 	for _, n := range r.c.Nodes {
-		fmt.Fprintf(b, "\n--- end of the log of %s (%s)\n%s\n", n.Name, filepath.Join(filepath.Dir(n.Config), "log"), clip(n.Log(15)))
+		fmt.Fprintf(b, "\n--- end of the log of %s (%s)\n%s\n", n.Name, filepath.Join(filepath.Dir(n.Config), "log"), clipLines(n.Log(15)))
 	}
 }
 
@@ -69,8 +69,8 @@ func opLine(op check.Op) string {
 		s += fmt.Sprintf(" unchanged since %d", op.Since)
 	}
 	s += " " + string(op.Outcome)
-	if op.Told != nil {
-		s += fmt.Sprintf(" showed (%s) at %d", op.Told.Flags, op.Told.ModSeq)
+	if op.Reported != nil {
+		s += fmt.Sprintf(" showed (%s) at %d", op.Reported.Flags, op.Reported.ModSeq)
 	}
 	if op.View != nil {
 		s += fmt.Sprintf(" UIDNEXT %d HIGHESTMODSEQ %d", op.View.Next, op.View.Highest)
@@ -87,8 +87,8 @@ func opLine(op check.Op) string {
 	return s
 }
 
-// clip shortens long lines; the whole log is kept.
-func clip(text string) string {
+// clipLines shortens long lines; the whole log is kept.
+func clipLines(text string) string {
 	lines := strings.Split(text, "\n")
 	for i, l := range lines {
 		if len(l) > 300 {

@@ -24,9 +24,9 @@ type replica struct {
 // comeBack reopens a mailbox, resynchronizes incrementally (RFC 7162 sections 3.1.4
 // and 3.2.5), and compares the result with a full listing.
 func (w *worker) comeBack() {
-	w.drop()
+	w.dropSession()
 	box := []string{"Flags", "INBOX"}[w.rng.IntN(2)]
-	if w.session() {
+	if w.ensureSession() {
 		_, _ = w.catchUp(box, false) // catchUp records the result
 	}
 }
@@ -34,7 +34,7 @@ func (w *worker) comeBack() {
 func (w *worker) catchUp(box string, rest bool) (*check.Op, error) {
 	op, err := w.tryCatchUp(box, rest)
 	if err != nil {
-		w.failed(err)
+		w.classifyFailure(err)
 	}
 	return op, err
 }
@@ -46,7 +46,7 @@ func (w *worker) tryCatchUp(box string, rest bool) (*check.Op, error) {
 			return nil, err
 		}
 	}
-	op, done := w.op(check.Look)
+	op, done := w.beginOp(check.Look)
 	op.From = w.place(box)
 	was := w.kept[box]
 	param := "CONDSTORE"
@@ -98,12 +98,12 @@ func (w *worker) tryCatchUp(box string, rest bool) (*check.Op, error) {
 	}
 	for _, f := range changed {
 		if f.HasFlags && f.UID != 0 {
-			now.rows[f.UID] = row(&f, box, false)
+			now.rows[f.UID] = rowFromFetch(&f, box, false)
 		}
 	}
 	v := &check.View{Validity: sel.Validity, Next: sel.Next, Highest: sel.Highest, Rest: rest, KeptAt: sel.Highest, KeptNext: sel.Next}
 	if sel.Exists > 0 {
-		if v.Rows, err = w.list(box, false); err != nil {
+		if v.Rows, err = w.listSelected(box, false); err != nil {
 			return nil, err
 		}
 	}
@@ -150,8 +150,8 @@ type watcher struct {
 	count int    // message count reported by the server
 }
 
-// heard returns the watcher's node and message count.
-func (w *watcher) heard() (node string, count int) {
+// lastCount returns the watcher's node and message count.
+func (w *watcher) lastCount() (node string, count int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.node, w.count
@@ -159,7 +159,7 @@ func (w *watcher) heard() (node string, count int) {
 
 func (w *watcher) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		n := w.pick(w.rng)
+		n := w.pickNode(w.rng)
 		if c, err := client.DialIMAP(n.IMAP, w.account.Address, w.account.Password, answerTime); err == nil {
 			w.watch(ctx, n, c)
 			_ = c.Close() // it has ended already

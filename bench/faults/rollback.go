@@ -48,23 +48,23 @@ func playRollback(ctx context.Context, f *field, rng *rand.Rand) error {
 			return err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(image)) }()
-		if err := errors.Join(forAll(s.all, f.mend), s.victim.Kill(), copyImage(image, s.victim.DataDir), f.revive(s.victim)); err != nil {
+		if err := errors.Join(forAll(s.all, f.restartExited), s.victim.Kill(), copyImage(image, s.victim.DataDir), f.restartNode(s.victim)); err != nil {
 			return err
 		}
 		// The absent nodes must see the victim beyond its image. A comparison adds an
 		// entry to every group, and members exchange their positions every 2 s.
 		for range 3 {
-			if err := f.insist(ctx, "compare", func(at *lab.Node) error {
-				return errors.Join(forAll(s.all, f.mend), f.c.Compare(ctx, at))
+			if err := f.retryCommand(ctx, "compare", func(at *lab.Node) error {
+				return errors.Join(forAll(s.all, f.restartExited), f.c.Compare(ctx, at))
 			}); err != nil {
 				return err
 			}
-			nap(ctx, 2*time.Second)
+			waitInRound(ctx, 2*time.Second)
 		}
 		if err := forAll(s.absent, (*lab.Node).Terminate); err != nil {
 			return err
 		}
-		nap(ctx, between(rng, 2*time.Second, 4*time.Second))
+		waitInRound(ctx, randomDuration(rng, 2*time.Second, 4*time.Second))
 		return errors.Join(forAll(s.current, (*lab.Node).Kill), s.victim.Kill(), destroyDisk(s.victim), copyImage(s.victim.DataDir, image))
 	})
 }

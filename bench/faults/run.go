@@ -31,10 +31,10 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return r.res, err
 	}
 	begin := time.Now()
-	err := r.all(ctx)
+	err := r.runRounds(ctx)
 	r.res.Seconds = time.Since(begin).Seconds()
 	if r.rec != nil {
-		r.res.Answered, r.res.Refused, r.res.Unknown = r.rec.total()
+		r.res.Answered, r.res.Refused, r.res.Unknown = r.rec.countOutcomes()
 	}
 	return r.res, err
 }
@@ -69,7 +69,7 @@ func (r *trial) prepare() error {
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	all := kinds()
+	all := faultKinds()
 	for _, name := range o.Faults {
 		if !slices.ContainsFunc(all, func(k kind) bool { return k.name == name }) {
 			return fmt.Errorf("no kind of fault is called %q; there are %s", name, strings.Join(KindNames(), " "))
@@ -100,7 +100,7 @@ func (r *trial) prepare() error {
 	return nil
 }
 
-func (r *trial) all(ctx context.Context) (err error) {
+func (r *trial) runRounds(ctx context.Context) (err error) {
 	if err := os.MkdirAll(r.o.Dir, 0o700); err != nil {
 		return err
 	}
@@ -140,23 +140,23 @@ func (r *trial) all(ctx context.Context) (err error) {
 	if r.field, err = newField(r.c, r.rec); err != nil {
 		return err
 	}
-	r.field.calm()
+	r.field.resetWires()
 	r.load = &load{c: r.c, rec: r.rec, seed: r.o.Seed, think: r.o.Think, groups: map[string]uint32{}}
-	r.load.serving(r.c.Nodes)
-	r.field.serving, r.field.patience = r.load.serving, r.o.Heal*3/2
+	r.load.setNodes(r.c.Nodes)
+	r.field.serving, r.field.patience = r.load.setNodes, r.o.Heal*3/2
 	r.watch = &worker{load: r.load, name: "verifier", rng: rand.New(rand.NewPCG(r.o.Seed, 999)), rows: map[string][]check.Row{}, used: map[string]bool{}, kept: map[string]*replica{}}
-	if err := r.mailboxes(sctx); err != nil {
+	if err := r.createMailboxes(sctx); err != nil {
 		return err
 	}
 	if err := r.field.prepareKinds(sctx, r.kinds); err != nil {
 		return err
 	}
 	r.load.start()
-	defer r.load.end()
+	defer r.load.stopClients()
 	rng := rand.New(rand.NewPCG(r.o.Seed, 0))
 	for begin := time.Now(); ctx.Err() == nil && (r.res.Rounds == 0 || time.Since(begin) < r.o.Duration); {
 		r.res.Rounds++
-		ok, err := r.round(ctx, rng)
+		ok, err := r.runRound(ctx, rng)
 		if err != nil && ctx.Err() != nil {
 			return nil // canceled
 		}
@@ -169,7 +169,7 @@ func (r *trial) all(ctx context.Context) (err error) {
 			r.res.Failure = err.Error()
 		}
 		if err != nil || !ok {
-			return r.keep()
+			return r.saveEvidence()
 		}
 	}
 	return nil
@@ -193,8 +193,8 @@ func (r *trial) onlyPossible(ctx context.Context) error {
 	return nil
 }
 
-// mailboxes makes the mailboxes of every account and learns where they live.
-func (r *trial) mailboxes(ctx context.Context) error {
+// createMailboxes makes the mailboxes of every account and learns where they live.
+func (r *trial) createMailboxes(ctx context.Context) error {
 	for _, a := range r.c.Accounts {
 		g, err := r.c.AccountGroup(ctx, r.c.Nodes[0], a.Address)
 		if err != nil {
@@ -217,22 +217,22 @@ func (r *trial) mailboxes(ctx context.Context) error {
 	return nil
 }
 
-// round injects faults, waits for recovery and verifies the cluster.
-func (r *trial) round(ctx context.Context, rng *rand.Rand) (bool, error) {
-	if err := r.sweep(); err != nil {
+// runRound injects faults, waits for recovery and verifies the cluster.
+func (r *trial) runRound(ctx context.Context, rng *rand.Rand) (bool, error) {
+	if err := r.expungeOld(); err != nil {
 		return false, err
 	}
 	begin := time.Now()
-	was := r.counts()
-	if err := r.hurt(ctx, rng); err != nil {
+	was := r.faultCounts()
+	if err := r.injectFaults(ctx, rng); err != nil {
 		return false, err
 	}
-	r.rec.say("healing")
-	r.field.calm()
+	r.rec.logLine("healing")
+	r.field.resetWires()
 	hctx, cancel := context.WithTimeout(ctx, r.o.Heal)
 	defer cancel()
 	healed := time.Now()
-	if err := r.healthy(hctx); err != nil {
+	if err := r.waitHealthy(hctx); err != nil {
 		return false, err
 	}
 	if err := r.answersAgain(hctx); err != nil {
@@ -243,16 +243,16 @@ func (r *trial) round(ctx context.Context, rng *rand.Rand) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	a, ref, u := r.rec.total()
+	a, ref, u := r.rec.countOutcomes()
 	p50, p99, n := r.rec.latency()
 	fmt.Fprintf(r.o.Progress, "round %d  %s  answered %d refused %d unknown %d  (+%d, p50 %s p99 %s)  healthy after %s  %s\n",
 		r.res.Rounds, time.Since(begin).Round(time.Second), a, ref, u, n, p50.Round(time.Millisecond), p99.Round(time.Millisecond),
-		took.Round(100*time.Millisecond), r.since(was))
+		took.Round(100*time.Millisecond), r.describeFaultsSince(was))
 	r.res.Violations = violations
 	return len(violations) == 0, nil
 }
 
-func (r *trial) counts() map[string]int {
+func (r *trial) faultCounts() map[string]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := map[string]int{}
@@ -262,18 +262,18 @@ func (r *trial) counts() map[string]int {
 	return out
 }
 
-func (r *trial) since(was map[string]int) string {
+func (r *trial) describeFaultsSince(was map[string]int) string {
 	var out []string
 	for _, k := range r.kinds {
-		if n := r.counts()[k.name] - was[k.name]; n > 0 {
+		if n := r.faultCounts()[k.name] - was[k.name]; n > 0 {
 			out = append(out, fmt.Sprintf("%s×%d", k.name, n))
 		}
 	}
 	return strings.Join(out, " ")
 }
 
-// hurt injects faults, one or two at a time, for the duration of a round.
-func (r *trial) hurt(ctx context.Context, rng *rand.Rand) error {
+// injectFaults injects faults, one or two at a time, for the duration of a round.
+func (r *trial) injectFaults(ctx context.Context, rng *rand.Rand) error {
 	rctx, cancel := context.WithTimeout(ctx, r.o.Round)
 	defer cancel()
 	players := 1 + rng.IntN(2)
@@ -283,7 +283,7 @@ func (r *trial) hurt(ctx context.Context, rng *rand.Rand) error {
 		own := rand.New(rand.NewPCG(rng.Uint64(), uint64(i)))
 		wg.Go(func() {
 			for rctx.Err() == nil && errs[i] == nil {
-				nap(rctx, between(own, 0, 2*time.Second))
+				waitInRound(rctx, randomDuration(own, 0, 2*time.Second))
 				if rctx.Err() != nil {
 					return
 				}
@@ -302,13 +302,13 @@ func (r *trial) hurt(ctx context.Context, rng *rand.Rand) error {
 	return errors.Join(errs...)
 }
 
-// healthy waits until every node reports a healthy cluster. A node may exit meanwhile
+// waitHealthy waits until every node reports a healthy cluster. A node may exit meanwhile
 // only because of a recent disk fault.
-func (r *trial) healthy(ctx context.Context) error {
+func (r *trial) waitHealthy(ctx context.Context) error {
 	for _, n := range r.c.Nodes {
 		var ill []string
 		if err := r.c.Wait(ctx, func() (bool, error) {
-			if err := r.mend(); err != nil {
+			if err := r.restartExited(); err != nil {
 				return false, err
 			}
 			s, err := r.c.Status(ctx, n)
@@ -324,10 +324,10 @@ func (r *trial) healthy(ctx context.Context) error {
 	return nil
 }
 
-// mend restarts nodes that exited because of a disk fault.
-func (r *trial) mend() error {
+// restartExited restarts nodes that exited because of a disk fault.
+func (r *trial) restartExited() error {
 	for _, n := range r.c.Nodes {
-		if err := r.field.mend(n); err != nil {
+		if err := r.field.restartExited(n); err != nil {
 			return err
 		}
 	}
@@ -339,7 +339,7 @@ func (r *trial) answersAgain(ctx context.Context) error {
 	for _, n := range r.c.Nodes {
 		for _, a := range r.c.Accounts {
 			r.watch.account = a
-			if err := r.c.Wait(ctx, func() (bool, error) { return r.watch.deliverTo(n, []string{a.Address}), r.mend() }); err != nil {
+			if err := r.c.Wait(ctx, func() (bool, error) { return r.watch.deliverTo(n, []string{a.Address}), r.restartExited() }); err != nil {
 				return fmt.Errorf("%s takes no mail for %s again: %w", n.Name, a.Address, err)
 			}
 		}
@@ -347,9 +347,9 @@ func (r *trial) answersAgain(ctx context.Context) error {
 	return nil
 }
 
-// at opens the verifier's session at a node.
-func (r *trial) at(n *lab.Node, a lab.Account) error {
-	r.watch.drop()
+// sessionAt opens the verifier's session at a node.
+func (r *trial) sessionAt(n *lab.Node, a lab.Account) error {
+	r.watch.dropSession()
 	c, err := client.DialIMAP(n.IMAP, a.Address, a.Password, answerTime)
 	if err != nil {
 		return fmt.Errorf("%s: %s: %w", n.Name, a.Address, err)
@@ -360,22 +360,22 @@ func (r *trial) at(n *lab.Node, a lab.Account) error {
 
 // verify pauses the clients and runs all checks.
 func (r *trial) verify(ctx context.Context) ([]check.Violation, error) {
-	resume := r.load.rest()
+	resume := r.load.pauseClients()
 	defer resume()
-	defer r.watch.drop()
-	r.rec.say("at rest")
-	if err := r.arrived(ctx); err != nil {
+	defer r.watch.dropSession()
+	r.rec.logLine("at rest")
+	if err := r.waitHandoffs(ctx); err != nil {
 		return nil, err
 	}
 	var last []check.Op // what the last node shows
 	for _, n := range r.c.Nodes {
 		last = nil
 		for _, a := range r.c.Accounts {
-			if err := r.at(n, a); err != nil {
+			if err := r.sessionAt(n, a); err != nil {
 				return nil, err
 			}
 			for _, box := range mailboxes {
-				l, err := r.watch.look(box, true, true)
+				l, err := r.watch.listMailbox(box, true, true)
 				if err != nil {
 					return nil, fmt.Errorf("%s: %s/%s: %w", n.Name, a.Address, box, err)
 				}
@@ -391,39 +391,39 @@ func (r *trial) verify(ctx context.Context) ([]check.Violation, error) {
 	violations := check.All(r.rec.history())
 	var asked []check.Violation
 	if len(violations) == 0 { // otherwise the IDLE sessions may never agree
-		asked = r.heard(ctx, last)
+		asked = r.checkIdleCounts(ctx, last)
 	}
-	if err := r.equal(ctx); err != nil {
+	if err := r.compareReplicas(ctx); err != nil {
 		asked = append(asked, check.Violation{Rule: "compare", At: r.rec.now(), Text: err.Error()})
 	}
 	if len(violations)+len(asked) == 0 {
 		// A replica that was behind may have caught up only now, and still fetch bodies.
-		if err := r.healthy(ctx); err != nil {
+		if err := r.waitHealthy(ctx); err != nil {
 			return nil, err
 		}
 	}
 	if err := r.c.Check(ctx); err != nil {
 		asked = append(asked, check.Violation{Rule: "check", At: r.rec.now(), Text: err.Error()})
 	}
-	if violations = judged(ctx, violations, asked); len(violations) == 0 {
-		r.rec.forget(last)
+	if violations = mergeViolations(ctx, violations, asked); len(violations) == 0 {
+		r.rec.compactHistory(last)
 	}
 	return violations, nil
 }
 
-// judged merges the violations from the history with those from the final queries to
+// mergeViolations merges the violations from the history with those from the final queries to
 // the nodes. A query that failed because the run was canceled is not a finding; a
 // timeout is.
-func judged(ctx context.Context, history, asked []check.Violation) []check.Violation {
+func mergeViolations(ctx context.Context, history, asked []check.Violation) []check.Violation {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return history
 	}
 	return append(history, asked...)
 }
 
-// equal compares all replicas. It retries for a while, because a leader change can
+// compareReplicas compares all replicas. It retries for a while, because a leader change can
 // cause a refusal or missing replies. Real differences persist across retries.
-func (r *trial) equal(ctx context.Context) error {
+func (r *trial) compareReplicas(ctx context.Context) error {
 	wctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
 	var last error
@@ -450,9 +450,9 @@ func (w *worker) catchUpAs(who, box string) (*check.Op, error) {
 	return op, err
 }
 
-// arrived waits for handoffs between groups to complete. The rules report messages
+// waitHandoffs waits for handoffs between groups to complete. The rules report messages
 // that do not arrive in time.
-func (r *trial) arrived(ctx context.Context) error {
+func (r *trial) waitHandoffs(ctx context.Context) error {
 	want := map[check.Place]map[string]bool{}
 	for _, op := range r.rec.history().Ops {
 		if op.Later && op.Outcome == check.Answered && op.Kind == check.Deliver {
@@ -476,11 +476,11 @@ func (r *trial) arrived(ctx context.Context) error {
 		p := check.Place{Account: a.Address, Mailbox: "INBOX"}
 		var failed error
 		err := r.c.Wait(wctx, func() (bool, error) {
-			if err := r.at(r.c.Nodes[0], a); err != nil {
+			if err := r.sessionAt(r.c.Nodes[0], a); err != nil {
 				failed = err
 				return false, nil
 			}
-			l, err := r.watch.look("INBOX", false, false)
+			l, err := r.watch.listMailbox("INBOX", false, false)
 			if err != nil {
 				failed = err
 				return false, nil
@@ -501,14 +501,14 @@ func (r *trial) arrived(ctx context.Context) error {
 			return failed
 		}
 		if err != nil {
-			r.rec.say("not all that was handed over to %s has come", p)
+			r.rec.logLine("not all that was handed over to %s has come", p)
 		}
 	}
 	return nil
 }
 
-// heard checks that every IDLE session has the correct message count.
-func (r *trial) heard(ctx context.Context, rest []check.Op) (out []check.Violation) {
+// checkIdleCounts checks that every IDLE session has the correct message count.
+func (r *trial) checkIdleCounts(ctx context.Context, rest []check.Op) (out []check.Violation) {
 	wctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()
 	for _, w := range r.load.watchers {
@@ -520,7 +520,7 @@ func (r *trial) heard(ctx context.Context, rest []check.Op) (out []check.Violati
 			var count int
 			// A disconnected watcher will reconnect and get a fresh count.
 			if err := r.c.Wait(wctx, func() (bool, error) {
-				node, count = w.heard()
+				node, count = w.lastCount()
 				return node != "" && count == len(l.View.Rows), nil
 			}); err != nil {
 				out = append(out, check.Violation{

@@ -49,7 +49,7 @@ func (s *sinkSession) Logout() error { return nil }
 // dawdle delays a third of the replies, so that faults hit every stage of a transaction.
 func dawdle() {
 	if rand.N(3) == 0 {
-		nap(context.Background(), rand.N(600*time.Millisecond))
+		waitInRound(context.Background(), rand.N(600*time.Millisecond))
 	}
 }
 

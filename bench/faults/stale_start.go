@@ -27,7 +27,7 @@ func (f *field) playStaleStart(ctx context.Context, rng *rand.Rand, what string,
 	default:
 		return nil // a guest would change the majority
 	}
-	all, release, err := f.take(ctx, rng, len(f.c.Nodes), nil)
+	all, release, err := f.reserveNodes(ctx, rng, len(f.c.Nodes), nil)
 	if err != nil {
 		return atEnd(err)
 	}
@@ -36,7 +36,7 @@ func (f *field) playStaleStart(ctx context.Context, rng *rand.Rand, what string,
 	ctx, cancel := context.WithTimeout(context.Background(), f.patience)
 	defer cancel()
 	s := staleStart{victim: all[0], all: all, absent: all[1 : 1+len(all)/2], current: all[1+len(all)/2:]}
-	over := f.rec.fault(fmt.Sprintf("%s %s and starts with %v, before %v", s.victim.Name, what, nodeNames(s.absent), nodeNames(s.current)))
+	over := f.rec.recordFault(fmt.Sprintf("%s %s and starts with %v, before %v", s.victim.Name, what, nodeNames(s.absent), nodeNames(s.current)))
 	defer over()
 	if err := damage(ctx, s); err != nil {
 		return err
@@ -44,11 +44,11 @@ func (f *field) playStaleStart(ctx context.Context, rng *rand.Rand, what string,
 	if s.victim.Disk != nil {
 		s.victim.Disk.Sync()
 	}
-	if err := errors.Join(forAll(s.absent, f.revive), f.revive(s.victim)); err != nil {
+	if err := errors.Join(forAll(s.absent, f.restartNode), f.restartNode(s.victim)); err != nil {
 		return err
 	}
-	nap(ctx, between(rng, 3*time.Second, 5*time.Second))
-	if err := forAll(s.current, f.revive); err != nil {
+	waitInRound(ctx, randomDuration(rng, 3*time.Second, 5*time.Second))
+	if err := forAll(s.current, f.restartNode); err != nil {
 		return err
 	}
 	// The victim has no vote until it has caught up, so no other node may fail.

@@ -14,19 +14,19 @@ import (
 // playStateFile stops a node, truncates or removes one file of its state database,
 // and starts it again. The node counts as degraded until it has recovered.
 func playStateFile(ctx context.Context, f *field, rng *rand.Rand) error {
-	n, release, err := f.victim(ctx, rng)
+	n, release, err := f.reserveOneNode(ctx, rng)
 	if err != nil {
 		return atEnd(err)
 	}
 	defer release()
-	over := f.rec.fault("a state file of " + n.Name + " is cut or removed")
+	over := f.rec.recordFault("a state file of " + n.Name + " is cut or removed")
 	defer over()
 	if err := n.Kill(); err != nil {
 		return err
 	}
 	// A start moves the rows from the log into a table, which the manifest's last
 	// record names. Without it a young node has no table to lose.
-	if err := f.reviveWhole(n); err != nil {
+	if err := f.restartAndWait(n); err != nil {
 		return err
 	}
 	if err := n.Terminate(); err != nil {
@@ -40,17 +40,17 @@ func playStateFile(ctx context.Context, f *field, rng *rand.Rand) error {
 	if err != nil {
 		return err
 	}
-	f.rec.say("%s: %s", n.Name, what)
-	return f.reviveWhole(n)
+	f.rec.logLine("%s: %s", n.Name, what)
+	return f.restartAndWait(n)
 }
 
-func (f *field) reviveWhole(n *lab.Node) error {
-	if err := f.revive(n); err != nil {
+func (f *field) restartAndWait(n *lab.Node) error {
+	if err := f.restartNode(n); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), f.patience)
 	defer cancel()
-	return f.whole(ctx, n, true)
+	return f.waitComplete(ctx, n, true)
 }
 
 // damageState damages the newest file of one kind in dir and describes the damage.

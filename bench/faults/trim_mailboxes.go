@@ -5,17 +5,17 @@ import (
 	"altmail.se/altmail/bench/lab/client"
 )
 
-// sweep expunges the older messages, so that rounds stay of one size.
-func (r *trial) sweep() error {
-	resume := r.load.rest()
+// expungeOld expunges the older messages, so that rounds stay of one size.
+func (r *trial) expungeOld() error {
+	resume := r.load.pauseClients()
 	defer resume()
-	defer r.watch.drop()
+	defer r.watch.dropSession()
 	for _, a := range r.c.Accounts {
-		if err := r.at(r.c.Nodes[r.res.Rounds%len(r.c.Nodes)], a); err != nil {
+		if err := r.sessionAt(r.c.Nodes[r.res.Rounds%len(r.c.Nodes)], a); err != nil {
 			return err
 		}
 		for _, box := range mailboxes {
-			l, err := r.watch.look(box, false, false)
+			l, err := r.watch.listMailbox(box, false, false)
 			if err != nil {
 				return err
 			}
@@ -38,14 +38,14 @@ func (r *trial) expungeAll(box string, rows []check.Row) error {
 	for _, row := range rows {
 		set = append(set, row.UID)
 	}
-	op, _ := w.op(check.Expunge)
+	op, _ := w.beginOp(check.Expunge)
 	_, err := w.imap.Do("UID STORE " + client.FormatSet(set) + " +FLAGS.SILENT (\\Deleted)")
-	mark := w.failed(err)
+	mark := w.classifyFailure(err)
 	marked := w.rec.now()
 	gone := check.Refused
 	if mark == check.Answered {
 		err = w.imap.Expunge(client.FormatSet(set))
-		gone = w.failed(err)
+		gone = w.classifyFailure(err)
 	}
 	end := w.rec.now()
 	for _, row := range rows {

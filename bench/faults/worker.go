@@ -37,14 +37,14 @@ type load struct {
 	watchers []*watcher
 }
 
-// serving sets the nodes that clients connect to.
-func (l *load) serving(nodes []*lab.Node) {
+// setNodes sets the nodes that clients connect to.
+func (l *load) setNodes(nodes []*lab.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.nodes = slices.Clone(nodes)
 }
 
-func (l *load) pick(r *rand.Rand) *lab.Node {
+func (l *load) pickNode(r *rand.Rand) *lab.Node {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.nodes[r.IntN(len(l.nodes))]
@@ -69,7 +69,7 @@ func (l *load) start() {
 		run(who("mover"), a, (*worker).move)
 		run(who("expunger"), a, (*worker).expunge)
 		run(who("absent"), a, (*worker).comeBack)
-		run(who("reader"), a, (*worker).read)
+		run(who("reader"), a, (*worker).readMessage)
 		run(who("twonodes"), a, (*worker).twoNodes)
 		id++
 		w := &watcher{load: l, account: a, rng: rand.New(rand.NewPCG(l.seed, id))}
@@ -78,14 +78,14 @@ func (l *load) start() {
 	}
 }
 
-// rest pauses all clients until resume is called.
-func (l *load) rest() (resume func()) {
+// pauseClients pauses all clients until resume is called.
+func (l *load) pauseClients() (resume func()) {
 	l.gate.Lock()
 	return l.gate.Unlock
 }
 
-// end stops the clients for good.
-func (l *load) end() {
+// stopClients stops the clients for good.
+func (l *load) stopClients() {
 	l.stop()
 	l.bg.Wait()
 }
@@ -107,7 +107,7 @@ type worker struct {
 }
 
 func (w *worker) run(ctx context.Context, step func(*worker)) {
-	defer w.drop()
+	defer w.dropSession()
 	w.rows, w.used, w.have, w.kept = map[string][]check.Row{}, map[string]bool{}, map[string]check.Flags{}, map[string]*replica{}
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -126,8 +126,8 @@ func (w *worker) run(ctx context.Context, step func(*worker)) {
 	}
 }
 
-// drop ends the session.
-func (w *worker) drop() {
+// dropSession ends the session.
+func (w *worker) dropSession() {
 	if w.imap != nil {
 		// The close error does not matter.
 		_ = w.imap.Close()
@@ -135,16 +135,16 @@ func (w *worker) drop() {
 	w.imap, w.node, w.uses = nil, nil, 0
 }
 
-// session ensures that the worker has a session, and occasionally reconnects to a
+// ensureSession ensures that the worker has a session, and occasionally reconnects to a
 // random node. It returns false if it cannot connect.
-func (w *worker) session() bool {
+func (w *worker) ensureSession() bool {
 	if w.uses++; w.imap != nil && w.uses > 10 && w.rng.IntN(20) == 0 {
-		w.drop()
+		w.dropSession()
 	}
 	if w.imap != nil {
 		return true
 	}
-	n := w.pick(w.rng)
+	n := w.pickNode(w.rng)
 	c, err := client.DialIMAP(n.IMAP, w.account.Address, w.account.Password, answerTime)
 	if err != nil {
 		w.recordDenial(n, err)
@@ -158,15 +158,15 @@ func (w *worker) session() bool {
 // are valid.
 func (w *worker) recordDenial(n *lab.Node, err error) {
 	if client.Denied(err) {
-		op, done := w.op(check.Denial)
+		op, done := w.beginOp(check.Denial)
 		op.Node = n.Name
 		done(op, err, check.Refused)
 	}
 }
 
-// failed returns the outcome of a failed command and drops the session if it is
+// classifyFailure returns the outcome of a failed command and drops the session if it is
 // unusable.
-func (w *worker) failed(err error) check.Outcome {
+func (w *worker) classifyFailure(err error) check.Outcome {
 	if err == nil {
 		return check.Answered
 	}
@@ -175,7 +175,7 @@ func (w *worker) failed(err error) check.Outcome {
 		return check.Refused
 	}
 	// The session is broken, or the node replied UNAVAILABLE and may be isolated.
-	w.drop()
+	w.dropSession()
 	return check.Unknown
 }
 
@@ -183,8 +183,8 @@ func (w *worker) place(box string) check.Place {
 	return check.Place{Account: w.account.Address, Mailbox: box}
 }
 
-// op begins an operation; done records it.
-func (w *worker) op(k check.Kind) (op check.Op, done func(check.Op, error, check.Outcome) *check.Op) {
+// beginOp begins an operation; done records it.
+func (w *worker) beginOp(k check.Kind) (op check.Op, done func(check.Op, error, check.Outcome) *check.Op) {
 	node := ""
 	if w.node != nil {
 		node = w.node.Name
@@ -200,7 +200,7 @@ func (w *worker) op(k check.Kind) (op check.Op, done func(check.Op, error, check
 	}
 }
 
-func (w *worker) size() int {
+func (w *worker) randomSize() int {
 	if w.rng.IntN(60) == 0 {
 		return 300_000
 	}
@@ -217,23 +217,23 @@ func (w *worker) deliver() {
 			}
 		}
 	}
-	w.deliverTo(w.pick(w.rng), to)
+	w.deliverTo(w.pickNode(w.rng), to)
 }
 
 func (w *worker) deliverTo(n *lab.Node, to []string) bool {
-	name := w.rec.name()
+	name := w.rec.newMessageName()
 	groups := map[uint32]bool{}
 	for _, a := range to {
 		groups[w.groups[a]] = true
 	}
-	op, done := w.op(check.Deliver)
+	op, done := w.beginOp(check.Deliver)
 	op.Node, op.Msg, op.Later = n.Name, name, len(groups) > 1
 	lmtp := w.rng.IntN(3) == 0
 	addr := n.SMTP
 	if lmtp {
 		addr = n.LMTP
 	}
-	answers := client.Deliver(addr, lmtp, sender, to, client.Octets(name, w.size()), answerTime)
+	answers := client.Deliver(addr, lmtp, sender, to, client.Octets(name, w.randomSize()), answerTime)
 	verdict := func(a client.Answer) check.Outcome {
 		w.recordDenial(n, a.Err)
 		switch {
@@ -261,7 +261,7 @@ func (w *worker) deliverTo(n *lab.Node, to []string) bool {
 
 var usualFlags = []check.Flags{check.Seen, check.Flagged, check.AnsweredFlag, check.Draft, check.KeywordA, check.KeywordB}
 
-func (w *worker) flags() check.Flags {
+func (w *worker) randomFlags() check.Flags {
 	var f check.Flags
 	for _, x := range usualFlags {
 		if w.rng.IntN(3) == 0 {
@@ -272,35 +272,35 @@ func (w *worker) flags() check.Flags {
 }
 
 func (w *worker) append() {
-	if w.session() {
+	if w.ensureSession() {
 		w.appendTo("Flags")
 	}
 }
 
 func (w *worker) appendTo(box string) (uint32, check.Flags, string, bool) {
-	op, done := w.op(check.Append)
-	op.Msg, op.To, op.Flags = w.rec.name(), []check.Place{w.place(box)}, w.flags()
+	op, done := w.beginOp(check.Append)
+	op.Msg, op.To, op.Flags = w.rec.newMessageName(), []check.Place{w.place(box)}, w.randomFlags()
 	var err error
-	op.Validity, op.ToUID, err = w.imap.Append(box, flagNames(op.Flags), client.Octets(op.Msg, w.size()))
-	o := w.failed(err)
+	op.Validity, op.ToUID, err = w.imap.Append(box, flagNames(op.Flags), client.Octets(op.Msg, w.randomSize()))
+	o := w.classifyFailure(err)
 	done(op, err, o)
 	return op.ToUID, op.Flags, op.Msg, o == check.Answered
 }
 
-// look selects and lists a mailbox, with full messages if bodies is set, and records
+// listMailbox selects and lists a mailbox, with full messages if bodies is set, and records
 // the result.
-func (w *worker) look(box string, bodies, rest bool) (*check.Op, error) {
-	op, done := w.op(check.Look)
+func (w *worker) listMailbox(box string, bodies, rest bool) (*check.Op, error) {
+	op, done := w.beginOp(check.Look)
 	op.From = w.place(box)
 	sel, err := w.imap.Select(box, "CONDSTORE")
 	if err != nil {
-		w.failed(err)
+		w.classifyFailure(err)
 		return nil, err
 	}
 	v := &check.View{Validity: sel.Validity, Next: sel.Next, Highest: sel.Highest, Rest: rest}
 	if sel.Exists > 0 {
-		if v.Rows, err = w.list(box, bodies); err != nil {
-			w.failed(err)
+		if v.Rows, err = w.listSelected(box, bodies); err != nil {
+			w.classifyFailure(err)
 			return nil, err
 		}
 	}
@@ -309,8 +309,8 @@ func (w *worker) look(box string, bodies, rest bool) (*check.Op, error) {
 	return done(op, nil, check.Answered), nil
 }
 
-// list lists the open mailbox.
-func (w *worker) list(box string, bodies bool) ([]check.Row, error) {
+// listSelected lists the open mailbox.
+func (w *worker) listSelected(box string, bodies bool) ([]check.Row, error) {
 	item := "BODY.PEEK[HEADER.FIELDS (SUBJECT)]"
 	if bodies {
 		item = "BODY.PEEK[]"
@@ -324,13 +324,13 @@ func (w *worker) list(box string, bodies bool) ([]check.Row, error) {
 		if f.Data == nil {
 			continue // unsolicited response for another session's change
 		}
-		rows = append(rows, row(&f, box, bodies))
+		rows = append(rows, rowFromFetch(&f, box, bodies))
 	}
 	return rows, nil
 }
 
-// row converts a FETCH response to a Row.
-func row(f *client.Fetched, box string, bodies bool) check.Row {
+// rowFromFetch converts a FETCH response to a Row.
+func rowFromFetch(f *client.Fetched, box string, bodies bool) check.Row {
 	r := check.Row{UID: f.UID, ModSeq: f.ModSeq}
 	for _, s := range f.Flags {
 		x, err := check.ParseFlag(s)
@@ -360,28 +360,28 @@ func flagNames(f check.Flags) []string {
 	return []string{f.String()}
 }
 
-// read looks into a mailbox and reads one message in full.
-func (w *worker) read() {
-	if !w.session() {
+// readMessage looks into a mailbox and reads one message in full.
+func (w *worker) readMessage() {
+	if !w.ensureSession() {
 		return
 	}
 	box := mailboxes[w.rng.IntN(len(mailboxes))]
-	l, err := w.look(box, false, false)
+	l, err := w.listMailbox(box, false, false)
 	if err != nil || len(l.View.Rows) == 0 {
 		return
 	}
 	uid := l.View.Rows[w.rng.IntN(len(l.View.Rows))].UID
-	op, done := w.op(check.Fetch)
+	op, done := w.beginOp(check.Fetch)
 	op.From, op.UID = w.place(box), uid
 	got, err := w.imap.Fetch(fmt.Sprint(uid), "UID BODY.PEEK[]", "")
 	if err != nil {
-		w.failed(err)
+		w.classifyFailure(err)
 		return
 	}
 	for _, f := range got {
 		if f.UID == uid && f.Data != nil {
-			r := row(&f, box, true)
-			op.Told, op.Msg = &r, r.Msg
+			r := rowFromFetch(&f, box, true)
+			op.Reported, op.Msg = &r, r.Msg
 			done(op, nil, check.Answered)
 		}
 	}
@@ -390,18 +390,18 @@ func (w *worker) read() {
 // twoNodes changes something at one node and looks for it at another.
 func (w *worker) twoNodes() {
 	if w.rng.IntN(2) == 0 {
-		if w.deliverTo(w.pick(w.rng), []string{w.account.Address}) && w.session() {
-			_, _ = w.look("INBOX", false, false) // look records the result
+		if w.deliverTo(w.pickNode(w.rng), []string{w.account.Address}) && w.ensureSession() {
+			_, _ = w.listMailbox("INBOX", false, false) // look records the result
 		}
 		return
 	}
-	if !w.session() {
+	if !w.ensureSession() {
 		return
 	}
 	if _, _, _, ok := w.appendTo("Flags"); ok {
-		w.drop()
-		if w.session() {
-			_, _ = w.look("Flags", false, false)
+		w.dropSession()
+		if w.ensureSession() {
+			_, _ = w.listMailbox("Flags", false, false)
 		}
 	}
 }
@@ -412,32 +412,32 @@ func (w *worker) store() {
 	if w.rng.IntN(4) == 0 {
 		box = "INBOX"
 	}
-	if !w.session() {
+	if !w.ensureSession() {
 		return
 	}
-	l, err := w.look(box, false, false)
+	l, err := w.listMailbox(box, false, false)
 	if err != nil || len(l.View.Rows) == 0 {
 		return
 	}
 	for range 1 + w.rng.IntN(8) {
 		i := w.rng.IntN(len(l.View.Rows))
 		r := &l.View.Rows[i]
-		op, done := w.op(check.Store)
-		op.Msg, op.From, op.UID, op.Flags = r.Msg, w.place(box), r.UID, w.flags()
+		op, done := w.beginOp(check.Store)
+		op.Msg, op.From, op.UID, op.Flags = r.Msg, w.place(box), r.UID, w.randomFlags()
 		op.Mode = []check.Mode{check.Set, check.Add, check.Remove}[w.rng.IntN(3)]
 		verb := map[check.Mode]string{check.Set: "FLAGS", check.Add: "+FLAGS", check.Remove: "-FLAGS"}[op.Mode]
 		if w.rng.IntN(4) == 0 && r.ModSeq > 1 {
 			op.Since = r.ModSeq - uint64(w.rng.IntN(2))
 		}
 		shown, modified, err := w.imap.Store(r.UID, verb, flagNames(op.Flags), op.Since)
-		o := w.failed(err)
+		o := w.classifyFailure(err)
 		if modified {
 			op.Kind = check.Modified
 		}
 		if shown != nil && !modified {
-			x := row(shown, box, false)
+			x := rowFromFetch(shown, box, false)
 			x.Msg = r.Msg
-			op.Told = &x
+			op.Reported = &x
 		}
 		done(op, err, o)
 		if err != nil {
@@ -448,7 +448,7 @@ func (w *worker) store() {
 
 // move appends to Work and copies or moves from there to Done, or expunges.
 func (w *worker) move() {
-	if !w.session() {
+	if !w.ensureSession() {
 		return
 	}
 	if w.rng.IntN(3) == 0 || len(w.rows["Work"]) == 0 {
@@ -458,7 +458,7 @@ func (w *worker) move() {
 			return
 		}
 	}
-	l, err := w.look("Work", false, false)
+	l, err := w.listMailbox("Work", false, false)
 	if err != nil {
 		return
 	}
@@ -479,23 +479,23 @@ func (w *worker) move() {
 	if w.rng.IntN(2) == 0 {
 		kind = check.Move
 	}
-	op, done := w.op(kind)
+	op, done := w.beginOp(kind)
 	var set []uint32
 	for _, r := range rows {
 		set = append(set, r.UID)
 		w.used[r.Msg] = true
 	}
 	got, err := w.imap.Copy(kind == check.Move, client.FormatSet(set), "Done")
-	o := w.failed(err)
-	told := map[uint32]uint32{}
+	o := w.classifyFailure(err)
+	copiedTo := map[uint32]uint32{}
 	if got != nil {
 		for i, u := range got.From {
-			told[u] = got.To[i]
+			copiedTo[u] = got.To[i]
 		}
 	}
 	for _, r := range rows {
 		op.Msg, op.From, op.UID, op.To, op.Flags = r.Msg, w.place("Work"), r.UID, []check.Place{w.place("Done")}, w.have[r.Msg]
-		op.ToUID = told[r.UID]
+		op.ToUID = copiedTo[r.UID]
 		if got != nil {
 			op.Validity = got.Validity
 		}
@@ -509,11 +509,11 @@ func (w *worker) move() {
 
 // expunge removes one message of some mailbox.
 func (w *worker) expunge() {
-	if !w.session() || w.rng.IntN(2) == 0 {
+	if !w.ensureSession() || w.rng.IntN(2) == 0 {
 		return
 	}
 	box := []string{"INBOX", "Flags", "Done"}[w.rng.IntN(3)]
-	l, err := w.look(box, false, false)
+	l, err := w.listMailbox(box, false, false)
 	if err != nil || len(l.View.Rows) == 0 {
 		return
 	}
@@ -525,23 +525,23 @@ func (w *worker) expunge() {
 // client may have cleared the flag.
 func (w *worker) expungeRow(box string, r check.Row) {
 	w.used[r.Msg] = true
-	op, done := w.op(check.Store)
+	op, done := w.beginOp(check.Store)
 	op.Msg, op.From, op.UID, op.Mode, op.Flags = r.Msg, w.place(box), r.UID, check.Add, check.Deleted
 	_, _, err := w.imap.Store(r.UID, "+FLAGS", flagNames(op.Flags), 0)
-	o := w.failed(err)
+	o := w.classifyFailure(err)
 	done(op, err, o)
 	if o != check.Answered {
 		return
 	}
-	op, done = w.op(check.Expunge)
+	op, done = w.beginOp(check.Expunge)
 	op.Msg, op.From, op.UID = r.Msg, w.place(box), r.UID
 	err = w.imap.Expunge(fmt.Sprint(r.UID))
-	o = w.failed(err)
+	o = w.classifyFailure(err)
 	if o == check.Answered {
 		left, serr := w.imap.Search(fmt.Sprintf("UID %d", r.UID))
 		if err = serr; err != nil || len(left) > 0 {
 			o = check.Unknown
-			w.failed(err)
+			w.classifyFailure(err)
 		}
 	}
 	done(op, err, o)

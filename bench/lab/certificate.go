@@ -23,7 +23,7 @@ type Certificate struct {
 
 // NewAuthority creates a certificate authority with its files in dir.
 func NewAuthority(dir string) (*Certificate, error) {
-	return certify(newFiles(dir), nil, &x509.Certificate{
+	return writeCertificate(newFiles(dir), nil, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "altmail test authority"},
 		IsCA:    true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	})
@@ -31,7 +31,7 @@ func NewAuthority(dir string) (*Certificate, error) {
 
 // Issue creates a server certificate for host names and IP addresses.
 func (ca *Certificate) Issue(name string, more ...string) (*Certificate, error) {
-	return certify(newFiles(filepath.Dir(ca.CertFile)), ca, newLeaf(name, more...))
+	return writeCertificate(newFiles(filepath.Dir(ca.CertFile)), ca, newLeaf(name, more...))
 }
 
 // WriteSelfSigned returns the files of a self-signed certificate for loopback in dir,
@@ -39,7 +39,7 @@ func (ca *Certificate) Issue(name string, more ...string) (*Certificate, error) 
 func WriteSelfSigned(dir string) (cert, key string, err error) {
 	c := &Certificate{CertFile: filepath.Join(dir, "cert.pem"), KeyFile: filepath.Join(dir, "key.pem")}
 	if _, err = os.Stat(c.KeyFile); err != nil {
-		_, err = certify(c, nil, newLeaf("localhost", "127.0.0.1"))
+		_, err = writeCertificate(c, nil, newLeaf("localhost", "127.0.0.1"))
 	}
 	return c.CertFile, c.KeyFile, err
 }
@@ -65,8 +65,8 @@ func newLeaf(name string, more ...string) *x509.Certificate {
 	return leaf
 }
 
-// certify completes c and writes its files. Without an issuer it is self-signed.
-func certify(c, issuer *Certificate, template *x509.Certificate) (*Certificate, error) {
+// writeCertificate completes c and writes its files. Without an issuer it is self-signed.
+func writeCertificate(c, issuer *Certificate, template *x509.Certificate) (*Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return nil, err

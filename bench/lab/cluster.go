@@ -217,7 +217,7 @@ type Status struct {
 		ID        string `json:"id"`
 		Name      string `json:"name"`
 		Reachable bool   `json:"reachable"`
-		Whole     bool   `json:"whole"`
+		Complete  bool   `json:"whole"`
 	} `json:"nodes"`
 	Groups []struct {
 		Group    uint32 `json:"group"`

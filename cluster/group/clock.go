@@ -44,21 +44,21 @@ type leaderClock struct {
 
 func (c *leaderClock) wallMillis() uint64 { return uint64(max(0, c.wall().UnixMilli())) }
 
-// estimate returns the entry time by the monotonic clock, or 0 if no entry was seen. mu
+// estimateTime returns the entry time by the monotonic clock, or 0 if no entry was seen. mu
 // is held.
-func (c *leaderClock) estimate() uint64 {
+func (c *leaderClock) estimateTime() uint64 {
 	if c.seen == 0 {
 		return 0
 	}
 	return c.seen + uint64(time.Since(c.seenAt).Milliseconds())
 }
 
-// observe records the time of an applied entry. live means that the entry is of the
+// observeEntryTime records the time of an applied entry. live means that the entry is of the
 // current term.
-func (c *leaderClock) observe(entryTime uint64, live bool) {
+func (c *leaderClock) observeEntryTime(entryTime uint64, live bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if entryTime > c.estimate() {
+	if entryTime > c.estimateTime() {
 		c.seen, c.seenAt = entryTime, time.Now()
 	}
 	if live && !c.current {
@@ -66,10 +66,10 @@ func (c *leaderClock) observe(entryTime uint64, live bool) {
 	}
 }
 
-// begin starts a leadership. Stamps continue from floor, the machine time, plus the time
+// beginLeadership starts a leadership. Stamps continue from floor, the machine time, plus the time
 // that has passed by the monotonic clock. agreed means that a majority has the same wall
 // clock. That is no proof, because all nodes may follow one wrong time server.
-func (c *leaderClock) begin(floor uint64, agreed bool) {
+func (c *leaderClock) beginLeadership(floor uint64, agreed bool) {
 	now := c.wallMillis()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -77,7 +77,7 @@ func (c *leaderClock) begin(floor uint64, agreed bool) {
 	if c.current {
 		step = maxTakeoverStep
 	}
-	known := max(floor, c.estimate())
+	known := max(floor, c.estimateTime())
 	if known == 0 || agreed && now <= known+uint64(step.Milliseconds()) {
 		known = now
 	}
@@ -95,13 +95,13 @@ func (c *leaderClock) skipAhead() {
 	c.last = c.base
 }
 
-// lag returns how far the wall clock is ahead of entry time, or 0 if that is no more than
+// wallClockLead returns how far the wall clock is ahead of entry time, or 0 if that is no more than
 // a takeover may skip.
-func (c *leaderClock) lag() time.Duration {
+func (c *leaderClock) wallClockLead() time.Duration {
 	now := c.wall()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if known := c.estimate(); known > 0 {
+	if known := c.estimateTime(); known > 0 {
 		if lag := now.Sub(time.UnixMilli(int64(known))); lag > maxTakeoverStep {
 			return lag
 		}
@@ -109,8 +109,8 @@ func (c *leaderClock) lag() time.Duration {
 	return 0
 }
 
-// stamp returns the time of the next entry in ms since the Unix epoch.
-func (c *leaderClock) stamp() uint64 {
+// nextTimestamp returns the time of the next entry in ms since the Unix epoch.
+func (c *leaderClock) nextTimestamp() uint64 {
 	now := c.wallMillis()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -127,7 +127,7 @@ func (c *leaderClock) stamp() uint64 {
 // Now returns the wall clock's time, or entry time if the wall clock has jumped ahead of
 // that. Whatever expires outside the replicated state goes by it (H21).
 func (g *Group) Now() time.Time {
-	lag := g.clock.lag()
+	lag := g.clock.wallClockLead()
 	return g.o.Wall().Add(-lag)
 }
 
@@ -142,7 +142,7 @@ func (g *Group) ConfirmTime(ctx context.Context) error {
 	polled := time.Now()
 	pollCtx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait)
 	defer cancel()
-	g.look(pollCtx)
+	g.pollStatus(pollCtx)
 	if !g.clockAgreed(0, polled) {
 		return fmt.Errorf("%w: no majority of the nodes has the leader's time", cluster.ErrRefused)
 	}

@@ -11,21 +11,21 @@ import (
 func TestLeaderClock(t *testing.T) {
 	now := time.UnixMilli(1_000_000)
 	c := leaderClock{wall: func() time.Time { return now }}
-	c.begin(500_000, true)
-	if s := c.stamp(); s != 1_000_000 {
+	c.beginLeadership(500_000, true)
+	if s := c.nextTimestamp(); s != 1_000_000 {
 		t.Fatalf("stamp %d", s)
 	}
 	now = now.Add(24 * time.Hour)
-	if s := c.stamp(); s > 1_000_000+2000 {
+	if s := c.nextTimestamp(); s > 1_000_000+2000 {
 		t.Fatalf("a jump ahead moved the stamp to %d", s)
 	}
-	last := c.stamp()
+	last := c.nextTimestamp()
 	now = now.Add(-48 * time.Hour)
-	if s := c.stamp(); s < last {
+	if s := c.nextTimestamp(); s < last {
 		t.Fatalf("the stamp went back from %d to %d", last, s)
 	}
-	c.begin(5_000_000, true) // the machine is ahead of this wall clock
-	if s := c.stamp(); s < 5_000_000 {
+	c.beginLeadership(5_000_000, true) // the machine is ahead of this wall clock
+	if s := c.nextTimestamp(); s < 5_000_000 {
 		t.Fatalf("stamp %d below the machine's time", s)
 	}
 }
@@ -36,16 +36,16 @@ func TestLeaderClockCatchesUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		behind := 10 * time.Hour
 		c := leaderClock{wall: func() time.Time { return time.Now().Add(-behind) }}
-		c.begin(0, true)
+		c.beginLeadership(0, true)
 		behind = 0
-		before := c.stamp()
+		before := c.nextTimestamp()
 		time.Sleep(time.Hour)
-		if passed := time.Duration(c.stamp()-before) * time.Millisecond; passed > 2*time.Hour+clockStep {
+		if passed := time.Duration(c.nextTimestamp()-before) * time.Millisecond; passed > 2*time.Hour+clockStep {
 			t.Errorf("%s passed in an hour", passed)
 		}
 		time.Sleep(9 * time.Hour)
-		if now := uint64(time.Now().UnixMilli()); c.stamp() != now {
-			t.Errorf("the stamp is %d ms off", int64(now-c.stamp()))
+		if now := uint64(time.Now().UnixMilli()); c.nextTimestamp() != now {
+			t.Errorf("the stamp is %d ms off", int64(now-c.nextTimestamp()))
 		}
 	})
 }
@@ -55,15 +55,15 @@ func TestLeaderClockCatchesUp(t *testing.T) {
 func TestLeaderClockGoesOn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := leaderClock{wall: time.Now}
-		c.begin(uint64(time.Now().Add(2*time.Hour).UnixMilli()), true)
-		before := c.stamp()
+		c.beginLeadership(uint64(time.Now().Add(2*time.Hour).UnixMilli()), true)
+		before := c.nextTimestamp()
 		time.Sleep(time.Minute)
-		if passed := time.Duration(c.stamp()-before) * time.Millisecond; passed != 30*time.Second {
+		if passed := time.Duration(c.nextTimestamp()-before) * time.Millisecond; passed != 30*time.Second {
 			t.Errorf("%s passed in a minute", passed)
 		}
 		time.Sleep(4 * time.Hour)
-		if now := uint64(time.Now().UnixMilli()); c.stamp() != now {
-			t.Errorf("the stamp is %d ms off", int64(now-c.stamp()))
+		if now := uint64(time.Now().UnixMilli()); c.nextTimestamp() != now {
+			t.Errorf("the stamp is %d ms off", int64(now-c.nextTimestamp()))
 		}
 	})
 }
@@ -73,18 +73,18 @@ func TestLeaderClockStaysBound(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		off := 2 * time.Hour
 		c := leaderClock{wall: func() time.Time { return time.Now().Add(off) }}
-		c.begin(0, true)
+		c.beginLeadership(0, true)
 		lead := func(d time.Duration) {
 			for range d / time.Minute {
 				time.Sleep(time.Minute)
-				c.stamp()
+				c.nextTimestamp()
 			}
 		}
 		passes := func(most time.Duration) {
 			t.Helper()
-			before := c.stamp()
+			before := c.nextTimestamp()
 			time.Sleep(time.Minute)
-			if passed := time.Duration(c.stamp()-before) * time.Millisecond; passed < 30*time.Second || passed > most {
+			if passed := time.Duration(c.nextTimestamp()-before) * time.Millisecond; passed < 30*time.Second || passed > most {
 				t.Errorf("%s passed in a minute", passed)
 			}
 		}
@@ -149,7 +149,7 @@ func TestClocksWithoutMajority(t *testing.T) {
 	l, f := w.leader(), w.followers()
 	skewClocks(-45*time.Second, f[0])
 	skewClocks(20*time.Hour, f[1])
-	l.g.look(t.Context())
+	l.g.pollStatus(t.Context())
 	if _, err := l.propose(20*time.Second, "set a 1"); err != nil {
 		t.Fatalf("three different clocks: %v", err)
 	}

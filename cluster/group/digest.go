@@ -62,8 +62,8 @@ func (c *checks) get(index uint64) (cluster.Digest, bool) {
 	return d, ok
 }
 
-// newest returns the index of the last check this node has applied.
-func (c *checks) newest() (index uint64, ok bool) {
+// newestIndex returns the index of the last check this node has applied.
+func (c *checks) newestIndex() (index uint64, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.order) == 0 {
@@ -89,7 +89,7 @@ func (g *Group) handleDigest(_ context.Context, _ cluster.NodeID, req []byte) ([
 	if len(req) != 10 || req[0] != wireVersion {
 		return nil, fmt.Errorf("%w: digest", errWire)
 	}
-	if err := g.down(); err != nil {
+	if err := g.stopReason(); err != nil {
 		return nil, err
 	}
 	index := binary.BigEndian.Uint64(req[2:])
@@ -107,7 +107,7 @@ func (g *Group) handleDigest(_ context.Context, _ cluster.NodeID, req []byte) ([
 			g.spawn(func() {
 				ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
 				defer cancel()
-				if err := g.compare(ctx, index, false); err != nil && g.ctx.Err() == nil {
+				if err := g.compareDigests(ctx, index, false); err != nil && g.ctx.Err() == nil {
 					g.o.Log.Warn("could not compare the replicas", "check", index, "err", err)
 				}
 			})
@@ -139,7 +139,7 @@ func (g *Group) digestOf(ctx context.Context, node cluster.NodeID, op byte, inde
 // nothing on a node that does not lead.
 func (g *Group) Check(ctx context.Context) error {
 	r := g.raft.Load()
-	term := g.leading()
+	term := g.leadingTerm()
 	if r == nil || term == 0 {
 		return errNotLeader
 	}
@@ -148,14 +148,14 @@ func (g *Group) Check(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("group %s: digest check: %w", g.o.Group, err)
 	}
-	return g.compare(ctx, index, true)
+	return g.compareDigests(ctx, index, true)
 }
 
-// compare asks every voter for its digest at a check. The value of a majority of all
+// compareDigests asks every voter for its digest at a check. The value of a majority of all
 // voters is correct. If this node differs, it repairs itself from a node of the
 // majority; a leader asks other differing nodes to run their own comparison. Without a
 // majority value, nothing is repaired and the group refuses changes.
-func (g *Group) compare(ctx context.Context, index uint64, lead bool) error {
+func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) error {
 	r := g.raft.Load()
 	if r == nil {
 		return errNotLeader
@@ -195,7 +195,7 @@ func (g *Group) compare(ctx context.Context, index uint64, lead bool) error {
 					ch <- vote{node, d, true}
 					return
 				}
-				t := time.NewTimer(g.o.Tuning.retry())
+				t := time.NewTimer(g.o.Tuning.retryDelay())
 				select {
 				case <-t.C:
 				case <-actx.Done():
@@ -237,7 +237,7 @@ func (g *Group) compare(ctx context.Context, index uint64, lead bool) error {
 			return nil // the missing answers could still form a majority
 		}
 		if !g.checks.readOnly.Swap(true) {
-			g.alarm(Alarm{Kind: AlarmNoMajority, Index: index})
+			g.raiseAlarm(Alarm{Kind: AlarmNoMajority, Index: index})
 		}
 		return nil
 	}
@@ -254,11 +254,11 @@ func (g *Group) compare(ctx context.Context, index uint64, lead bool) error {
 	if own == truth {
 		return nil
 	}
-	g.alarm(Alarm{Kind: AlarmDiverged, Index: index})
+	g.raiseAlarm(Alarm{Kind: AlarmDiverged, Index: index})
 	var err error
 	for _, v := range votes {
 		if v.ok && v.d == truth && v.node != g.o.Node {
-			if err = g.repair(ctx, v.node); err == nil || errors.Is(err, errBusy) {
+			if err = g.repairState(ctx, v.node); err == nil || errors.Is(err, errBusy) {
 				return nil
 			}
 		}

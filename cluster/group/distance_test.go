@@ -47,7 +47,7 @@ func TestForwardFromAfar(t *testing.T) {
 		for _, n := range w.nodes {
 			n.gate.Put(body(1).ID)
 		}
-		w.eventually("the change", func() bool { return l.g.appliedIndex() > before && !l.g.inflight.any() })
+		w.eventually("the change", func() bool { return l.g.appliedIndex() > before && !l.g.inflight.hasPending() })
 	}))
 	proposeOnce(withBodies(body(1)), 2)
 }
@@ -115,7 +115,7 @@ func TestReady(t *testing.T) {
 		"the followers do not acknowledge": func(l, _ *testNode) func() {
 			before := l.g.store.Durable()
 			l.gate.Put(body(1).ID)
-			l.g.begin(t.Context(), l.id, withBodies(body(1)))
+			l.g.beginProposal(t.Context(), l.id, withBodies(body(1)))
 			w.eventually("the entry", func() bool { return l.g.store.Durable() > before })
 			return func() {
 				for _, n := range w.nodes {

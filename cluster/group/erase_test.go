@@ -31,7 +31,7 @@ func TestLostState(t *testing.T) {
 	if f.alarmed(AlarmInstalled) || len(f.fatals()) > 0 {
 		t.Errorf("it took an install, or failed: %v", f.fatals())
 	}
-	// It is whole again: a restart finds nothing to do.
+	// It is complete again: a restart finds nothing to do.
 	f.kill()
 	f.open(false, false)
 	f.must("set end 1")
@@ -152,7 +152,7 @@ func TestClockWasAhead(t *testing.T) {
 		t.Fatal(ok, err)
 	}
 	w.nodes[0].must("set secret 1")
-	if due, err := g.markerDue(g.trailing()); err != nil || !due {
+	if due, err := g.markerDue(g.trailingEntries()); err != nil || !due {
 		t.Errorf("no marker is due, %v", err)
 	}
 }

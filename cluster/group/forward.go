@@ -54,8 +54,8 @@ func (op *fwdOp) fail(err error) {
 	op.done <- fwdResult{err: err}
 }
 
-// offer forwards a proposal and returns its outcome once this node has applied it.
-func (f *forwarder) offer(ctx context.Context, id raft.ServerID, to cluster.NodeID, p cluster.Proposal) (cluster.Outcome, error) {
+// forwardProposal forwards a proposal and returns its outcome once this node has applied it.
+func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, to cluster.NodeID, p cluster.Proposal) (cluster.Outcome, error) {
 	op := &fwdOp{ctx: ctx, id: id, to: to, p: p, done: make(chan fwdResult, 1)}
 	f.mu.Lock()
 	f.queue = append(f.queue, op)
@@ -65,34 +65,34 @@ func (f *forwarder) offer(ctx context.Context, id raft.ServerID, to cluster.Node
 	}
 	f.mu.Unlock()
 	if start {
-		go f.fly()
+		go f.sendQueued()
 	}
 	select {
 	case r := <-op.done:
 		return r.out, r.err
 	case <-ctx.Done():
-		f.g.applied.forget(&op.here)
+		f.g.applied.cancelWaiter(&op.here)
 		return cluster.Outcome{}, fmt.Errorf("%w: %w", errUnknown, ctx.Err())
 	}
 }
 
-// fly sends batches until the queue is empty.
-func (f *forwarder) fly() {
+// sendQueued sends batches until the queue is empty.
+func (f *forwarder) sendQueued() {
 	for {
 		f.mu.Lock()
-		batch := f.take()
+		batch := f.takeBatch()
 		if len(batch) == 0 {
 			f.flying--
 			f.mu.Unlock()
 			return
 		}
 		f.mu.Unlock()
-		f.send(batch)
+		f.sendBatch(batch)
 	}
 }
 
-// take removes a batch for one leader from the queue. mu is held.
-func (f *forwarder) take() []*fwdOp {
+// takeBatch removes a batch for one leader from the queue. mu is held.
+func (f *forwarder) takeBatch() []*fwdOp {
 	var batch []*fwdOp
 	size := 0
 	rest := f.queue[:0]
@@ -113,7 +113,7 @@ func (f *forwarder) take() []*fwdOp {
 	return batch
 }
 
-func (f *forwarder) send(batch []*fwdOp) {
+func (f *forwarder) sendBatch(batch []*fwdOp) {
 	g := f.g
 	id, to := batch[0].id, batch[0].to
 	req := []byte{wireVersion}
@@ -174,7 +174,7 @@ func (f *forwarder) send(batch []*fwdOp) {
 		notice.index = max(notice.index, a.index)
 		// A client must see its own change on this node, so the local apply wakes the
 		// caller.
-		g.applied.then(&op.here, a.index, func(err error) {
+		g.applied.onApplied(&op.here, a.index, func(err error) {
 			if err != nil {
 				err = fmt.Errorf("%w: %w", errUnknown, err)
 			}
@@ -187,7 +187,7 @@ func (f *forwarder) send(batch []*fwdOp) {
 		f.mu.Unlock()
 	}
 	if notice.index > 0 && term > 0 {
-		g.trans.learn(notice)
+		g.trans.passCommitNotice(notice)
 	}
 }
 
@@ -234,7 +234,7 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 		return nil, err
 	}
 	as := make([]answer, len(ops))
-	term := g.leading()
+	term := g.leadingTerm()
 	if term == 0 {
 		for i := range as {
 			as[i].code = codeNotLeader
@@ -244,7 +244,7 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 	work := make([]*op, len(ops))
 	for i := range ops {
 		octx, cancel := context.WithTimeout(ctx, ops[i].left)
-		work[i] = g.begin(octx, from, ops[i].p)
+		work[i] = g.beginProposal(octx, from, ops[i].p)
 		cancel()
 	}
 	// A submitted operation takes a round trip or two. Answering early would add another.
@@ -275,17 +275,17 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 			}
 		default:
 			as[i].code = codePending
-			g.inflight.keep(ops[i].p.Op, o, &g.o.Tuning)
+			g.inflight.keepForRetry(ops[i].p.Op, o, &g.o.Tuning)
 		}
 	}
 	if term != 0 {
-		var told uint64
+		var carried uint64
 		for _, a := range as {
 			if a.code == codeDone {
-				told = max(told, a.index)
+				carried = max(carried, a.index)
 			}
 		}
-		g.notices.carried(from, told)
+		g.notices.recordCarried(from, carried)
 	}
 	return appendAnswers(nil, term, as), nil
 }

@@ -17,8 +17,8 @@ func TestForwardNotSent(t *testing.T) {
 	for _, c := range []struct {
 		first, want error
 	}{
-		{port.ErrNotSent, cluster.ErrNoRoom},
-		{port.ErrNoMethod, cluster.ErrNoRoom},
+		{port.ErrNotSent, cluster.ErrNoSpace},
+		{port.ErrNoMethod, cluster.ErrNoSpace},
 		{port.ErrUnknown, cluster.ErrUnavailable},
 	} {
 		t.Run(c.first.Error(), func(t *testing.T) {
@@ -39,10 +39,10 @@ func TestForwardNotSent(t *testing.T) {
 				n.gate.Put(body(1).ID)
 				n.gate.SetFull(true)
 			}
-			w.eventually("the reports", func() bool { return !l.g.health.roomy(l.g) })
+			w.eventually("the reports", func() bool { return !l.g.health.hasSpace(l.g) })
 			fail.Store(true)
 			_, err := w.followers()[0].proposeOp(time.Second, withBodies(body(1)))
-			if !errors.Is(err, c.want) || c.want == cluster.ErrUnavailable && errors.Is(err, cluster.ErrNoRoom) {
+			if !errors.Is(err, c.want) || c.want == cluster.ErrUnavailable && errors.Is(err, cluster.ErrNoSpace) {
 				t.Fatalf("%v, not %v", err, c.want)
 			}
 			if fail.Load() {
@@ -76,7 +76,7 @@ func TestForwardPending(t *testing.T) {
 			for _, n := range w.nodes {
 				n.gate.SetFull(true)
 			}
-			w.eventually("the reports", func() bool { return !l.g.health.roomy(l.g) })
+			w.eventually("the reports", func() bool { return !l.g.health.hasSpace(l.g) })
 			return port.ErrNotSent
 		}
 	}
@@ -88,7 +88,7 @@ func TestForwardPending(t *testing.T) {
 	if happened.Load() != 1 {
 		t.Fatalf("it did not happen: the test shows nothing: %v", err)
 	}
-	if !errors.Is(err, cluster.ErrUnavailable) || errors.Is(err, cluster.ErrNoRoom) {
+	if !errors.Is(err, cluster.ErrUnavailable) || errors.Is(err, cluster.ErrNoSpace) {
 		t.Fatalf("it happened, and the answer is: %v", err)
 	}
 }

@@ -19,7 +19,7 @@ type applied struct {
 	err error
 }
 
-var errHeld = errors.New("group: the state is being replaced")
+var errPaused = errors.New("group: the state is being replaced")
 
 // fsm is the thin adapter between raft and the machine. Raft's state machine
 // goroutine calls it; the repair takes mu to swap the state under it.
@@ -27,7 +27,7 @@ type fsm struct {
 	g *Group
 
 	mu      sync.Mutex
-	held    bool   // entries are not applied: they are read from the log later
+	paused  bool   // entries are not applied: they are read from the log later
 	upTo    uint64 // the newest entry received while held
 	entries []cluster.Entry
 }
@@ -42,7 +42,7 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	for i := range out {
 		resp[i] = &out[i]
 	}
-	if err := f.g.committed(logs[len(logs)-1].Index); err != nil {
+	if err := f.g.waitCommitted(logs[len(logs)-1].Index); err != nil {
 		for i := range out {
 			out[i].err = err
 		}
@@ -50,25 +50,25 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.held {
+	if f.paused {
 		for i := range out {
-			out[i].err = errHeld
+			out[i].err = errPaused
 		}
 		f.upTo = logs[len(logs)-1].Index
 		return resp
 	}
-	if err := f.apply(logs, out); err != nil {
+	if err := f.applyEntries(logs, out); err != nil {
 		for i := range out {
 			out[i] = applied{err: err}
 		}
-		f.g.fatal(err)
+		f.g.stopFatally(err)
 	}
 	return resp
 }
 
-// apply executes the entries above the applied index. It skips the others, which were
+// applyEntries executes the entries above the applied index. It skips the others, which were
 // applied before a restart or are part of an installed state. out may be nil.
-func (f *fsm) apply(logs []*raft.Log, out []applied) error {
+func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
 	g := f.g
 	if err := g.failure(); err != nil {
 		return err
@@ -84,7 +84,7 @@ func (f *fsm) apply(logs []*raft.Log, out []applied) error {
 	// A state that came with an install is ahead of raft's configurations.
 	for _, l := range logs {
 		if l.Type == raft.LogConfiguration {
-			g.configured(l.Index, raft.DecodeConfiguration(l.Data))
+			g.recordConfiguration(l.Index, raft.DecodeConfiguration(l.Data))
 		}
 	}
 	logs = logs[skip:]
@@ -116,28 +116,28 @@ func (f *fsm) apply(logs []*raft.Log, out []applied) error {
 		}
 	}
 	index, term := last.Index, last.Term
-	g.memory.applied(position{haveTerm, have}, f.entries)
-	g.clock.observe(g.o.Machine.Time(), term == g.term())
+	g.memory.recordApplied(position{haveTerm, have}, f.entries)
+	g.clock.observeEntryTime(g.o.Machine.Time(), term == g.term())
 	clear(f.entries)
 	g.applied.advance(index, term)
 	if g.leadTerm.Load() != 0 {
-		g.notices.committed()
+		g.notices.wakePusher()
 	}
 	g.stats.applied.Add(uint64(len(logs)))
 	return nil
 }
 
-// configured records an applied configuration. A member that is absent from it counts
+// recordConfiguration records an applied configuration. A member that is absent from it counts
 // as removed only if an earlier one included it, because a joining member replays
 // configurations that predate it.
-func (g *Group) configured(index uint64, c raft.Configuration) {
+func (g *Group) recordConfiguration(index uint64, c raft.Configuration) {
 	g.confs.add(index, c)
 	in := false
 	for _, s := range c.Servers {
 		in = in || s.ID == g.self
 	}
 	if was := g.included.Swap(in); was && !in {
-		g.alarm(Alarm{Kind: AlarmRemoved, Index: index})
+		g.raiseAlarm(Alarm{Kind: AlarmRemoved, Index: index})
 	}
 }
 
@@ -145,8 +145,8 @@ func (g *Group) configured(index uint64, c raft.Configuration) {
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.held {
-		return nil, errHeld
+	if f.paused {
+		return nil, errPaused
 	}
 	if err := f.g.failure(); err != nil {
 		return nil, err
@@ -180,7 +180,7 @@ func (m marking) Persist(sink raft.SnapshotSink) error {
 	if err := k.Close(); err != nil {
 		return err
 	}
-	m.g.rebase()
+	m.g.rebaseOnMarker()
 	return nil
 }
 

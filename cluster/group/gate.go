@@ -14,10 +14,10 @@ import (
 // gateParallel bounds how many entries of one request wait for bodies at once.
 const gateParallel = 16
 
-// admit waits until this node may acknowledge an append: the bodies of all uncommitted
+// admitAppend waits until this node may acknowledge an append: the bodies of all uncommitted
 // entries must be stored and pinned. An entry that is committed, or becomes committed
 // during the wait, passes without its bodies, which are fetched later (rule R9).
-func (g *Group) admit(req *raft.AppendEntriesRequest) ([]held, error) {
+func (g *Group) admitAppend(req *raft.AppendEntriesRequest) ([]pinned, error) {
 	var want []refsOf
 	for _, e := range req.Entries {
 		if e.Type != raft.LogCommand {
@@ -39,9 +39,9 @@ func (g *Group) admit(req *raft.AppendEntriesRequest) ([]held, error) {
 	if len(want) == 0 {
 		return nil, nil
 	}
-	pins := make([]held, len(want))
+	pins := make([]pinned, len(want))
 	for i, w := range want {
-		pins[i] = held{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
+		pins[i] = pinned{w.index, g.o.Gate.Pin(g.o.Group, w.refs)}
 	}
 	missing := slices.DeleteFunc(slices.Clone(want), func(w refsOf) bool { return g.o.Gate.Present(g.o.Group, w.refs) })
 	if len(missing) == 0 {
@@ -49,11 +49,11 @@ func (g *Group) admit(req *raft.AppendEntriesRequest) ([]held, error) {
 	}
 	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.GateWait)
 	defer cancel()
-	done := g.trans.waits(&gateWait{req.Term, want[len(want)-1].index, cancel})
+	done := g.trans.onCommitted(&gateWait{req.Term, want[len(want)-1].index, cancel})
 	from := nodeOf(raft.ServerID(req.RPCHeader.ID))
-	err := g.ensure(ctx, from, missing)
+	err := g.ensureBodies(ctx, from, missing)
 	if committed := done(); err != nil {
-		g.pins.drop(pins)
+		g.pins.releaseUnlogged(pins)
 		if committed {
 			for _, w := range want {
 				g.o.Gate.Backfill(g.o.Group, w.index, w.refs)
@@ -66,7 +66,7 @@ func (g *Group) admit(req *raft.AppendEntriesRequest) ([]held, error) {
 	return pins, nil
 }
 
-func (g *Group) ensure(ctx context.Context, from cluster.NodeID, want []refsOf) error {
+func (g *Group) ensureBodies(ctx context.Context, from cluster.NodeID, want []refsOf) error {
 	if len(want) == 1 {
 		return g.o.Gate.Ensure(ctx, g.o.Group, from, want[0].index, want[0].refs)
 	}

@@ -43,7 +43,7 @@ func TestGateHoldsAppends(t *testing.T) {
 	// The entry is committed now: the last node takes it without the body and
 	// fetches that behind it (rule R9).
 	w.eventually("the last node", func() bool { return f[1].m.Get("body") == "yes" })
-	if f[1].gate.Missing() != 1 || f[1].g.Status().Whole {
+	if f[1].gate.Missing() != 1 || f[1].g.Status().Complete {
 		t.Fatal("the missing body is not queued")
 	}
 	f[1].gate.Put(body(1).ID)
@@ -174,13 +174,13 @@ func TestRoom(t *testing.T) {
 		n.gate.Put(body(1).ID)
 	}
 	f[0].gate.SetFull(true)
-	w.eventually("the report", func() bool { p, _ := l.g.health.get(f[0].id); return !p.room })
+	w.eventually("the report", func() bool { p, _ := l.g.health.get(f[0].id); return !p.hasSpace })
 	if _, err := f[0].proposeOp(2*time.Second, withBodies(body(1))); err != nil {
 		t.Fatalf("one full disk of three: %v", err)
 	}
 	l.gate.SetFull(true)
 	for _, n := range []*testNode{l, f[1]} {
-		if _, err := n.proposeOp(2*time.Second, withBodies(body(1))); !errors.Is(err, cluster.ErrNoRoom) {
+		if _, err := n.proposeOp(2*time.Second, withBodies(body(1))); !errors.Is(err, cluster.ErrNoSpace) {
 			t.Fatalf("two full disks of three, on node %d: %v", n.i, err)
 		}
 		n.must("set without 1")

@@ -65,10 +65,10 @@ type Group struct {
 	notices  notices
 	memory   memory
 
-	room     *semaphore.Weighted
-	slots    *semaphore.Weighted
-	inflight inflight
-	lane     lane
+	inFlightBytes *semaphore.Weighted
+	slots         *semaphore.Weighted
+	inflight      inflight
+	lane          lane
 
 	checking atomic.Bool
 	// lost means that the state was set aside as damaged and is being fetched from
@@ -101,7 +101,7 @@ func Open(o Options) (_ *Group, err error) {
 		g.cancel()
 		return nil, err
 	}
-	// A ticket may arrive before raft runs. Its install must wait for the start.
+	// An offer may arrive before raft runs. Its install must wait for the start.
 	g.life.Lock()
 	defer func() {
 		if err != nil {
@@ -113,7 +113,7 @@ func Open(o Options) (_ *Group, err error) {
 		g.life.Unlock()
 		if err != nil {
 			if g.trans != nil {
-				err = errors.Join(err, g.trans.shut())
+				err = errors.Join(err, g.trans.shutDown())
 			}
 			g.wg.Wait()
 			err = errors.Join(err, g.store.Close())
@@ -123,7 +123,7 @@ func Open(o Options) (_ *Group, err error) {
 		return nil, err
 	}
 	g.source = snapshot.NewSource(snapshot.SourceOptions{
-		View: o.Machine.View, Term: g.term, Configuration: g.confs.at, Hold: g.holdLog,
+		View: o.Machine.View, Term: g.term, Configuration: g.confs.at, PinLog: g.pinLog,
 		Idle: o.Tuning.SessionIdle, Linger: o.Tuning.SessionLinger,
 	})
 	index, term := o.Machine.Applied()
@@ -132,7 +132,7 @@ func Open(o Options) (_ *Group, err error) {
 	if g.lost.Load() {
 		g.fetch.begin() // no other fetch can be running yet
 		g.fetch.repairing.Store(true)
-		g.fsm.hold()
+		g.fsm.pauseApply()
 	}
 
 	streams := newStreams(vetted{o.Stream, g}, g.self)
@@ -142,23 +142,23 @@ func Open(o Options) (_ *Group, err error) {
 		Logger:          newRaftLog(o.Log),
 	}), streams)
 	g.trans.wg.Add(1)
-	go g.trans.pump()
+	go g.trans.pumpRequests()
 	if o.Bootstrap {
 		if err = g.bootstrap(); err != nil {
 			return nil, err
 		}
 	}
-	if err = g.start(); err != nil {
+	if err = g.startRaft(); err != nil {
 		return nil, err
 	}
 	if err = o.Router.add(g); err != nil {
 		return nil, errors.Join(err, g.stopRaft())
 	}
 	if g.lost.Load() {
-		g.spawn(g.rebuild)
+		g.spawn(g.rebuildState)
 	}
 	g.spawn(g.watchDisk)
-	g.spawn(g.upkeep)
+	g.spawn(g.runUpkeep)
 	g.spawn(g.watchLineage)
 	g.spawn(g.pushCommits)
 	return g, nil
@@ -167,21 +167,21 @@ func Open(o Options) (_ *Group, err error) {
 func newGroup(o Options) *Group {
 	g := &Group{
 		o: o, self: raft.ServerID(ServerName(o.Node, o.Incarnation)),
-		changed: make(chan struct{}),
-		watches: make(map[*watch]struct{}),
-		room:    semaphore.NewWeighted(o.Tuning.ProposeBytes),
-		slots:   semaphore.NewWeighted(o.Tuning.ProposeCount),
+		changed:       make(chan struct{}),
+		watches:       make(map[*watch]struct{}),
+		inFlightBytes: semaphore.NewWeighted(o.Tuning.ProposeBytes),
+		slots:         semaphore.NewWeighted(o.Tuning.ProposeCount),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.fsm = &fsm{g: g}
-	g.lane = lane{propose: g.offer, life: g.ctx.Done(), full: make(chan struct{}, 1)}
+	g.lane = lane{propose: g.submitEntries, life: g.ctx.Done(), full: make(chan struct{}, 1)}
 	g.inflight.ops = make(map[cluster.OpID]*op)
 	g.inflight.kept = make(map[cluster.OpID]*keptOp)
 	g.health.peers = make(map[cluster.NodeID]*peerReport)
 	g.clock.wall = o.Wall
-	g.clock.observe(o.Machine.Time(), false)
+	g.clock.observeEntryTime(o.Machine.Time(), false)
 	g.notices.wake = make(chan struct{}, 1)
-	g.notices.peers = make(map[cluster.NodeID]*told)
+	g.notices.peers = make(map[cluster.NodeID]*noticeState)
 	g.readIdx.round = g.readRound
 	g.fwd.g = g
 	return g
@@ -210,23 +210,23 @@ func (g *Group) openFiles() (err error) {
 	o := &g.o
 	if g.store, err = logstore.Open(logstore.Options{
 		Dir: o.Dir, Node: o.Node, Group: o.Group, Keys: o.Keys, Create: o.Create, Journal: o.Journal,
-		OnError: g.fatal, Space: o.Space, Fault: o.LogFault, NoSync: o.NoSync,
+		OnError: g.stopFatally, Space: o.Space, Fault: o.LogFault, NoSync: o.NoSync,
 	}); err != nil {
 		return fmt.Errorf("group %s: %w", o.Group, err)
 	}
 	if g.snaps, err = snapshot.Open(snapshot.Options{
 		FS: o.Space.Wrap(o.FS), Dir: filepath.Join(o.Dir, "markers"), Node: o.Node, Group: o.Group,
-		Sealer: g.store.Sealer(), Durable: g.durable,
+		Sealer: g.store.Sealer(), Durable: g.durableIndex,
 	}); err != nil {
 		return errors.Join(fmt.Errorf("group %s: %w", o.Group, err), g.store.Close())
 	}
 	return nil
 }
 
-// durable returns the state's durable index. A lost state counts as covering every
+// durableIndex returns the state's durable index. A lost state counts as covering every
 // marker, so raft continues from the newest one. Entries are held until the state is
 // rebuilt.
-func (g *Group) durable() uint64 {
+func (g *Group) durableIndex() uint64 {
 	if g.lost.Load() {
 		return math.MaxUint64
 	}
@@ -288,7 +288,7 @@ func (g *Group) checkDisk() error {
 	if has {
 		g.confs.reset(marker.ConfigurationIndex, marker.Configuration)
 	}
-	g.rebase()
+	g.rebaseOnMarker()
 	applied, _ := g.o.Machine.Applied()
 	from := max(first, min(marker.Index, durable)+1)
 	for i := from; i <= last && last > 0; i++ {
@@ -309,25 +309,25 @@ func (g *Group) checkDisk() error {
 			return fmt.Errorf("group %s: entry %d: %w", g.o.Group, i, err)
 		}
 		if len(refs) > 0 {
-			g.pins.keep([]held{{i, g.o.Gate.Pin(g.o.Group, refs)}})
+			g.pins.keepLogged([]pinned{{i, g.o.Gate.Pin(g.o.Group, refs)}})
 		}
 	}
 	return nil
 }
 
-// rebase records the newest marker as the base below which appends need not match the
+// rebaseOnMarker records the newest marker as the base below which appends need not match the
 // log.
-func (g *Group) rebase() {
+func (g *Group) rebaseOnMarker() {
 	if m, ok := g.snaps.Newest(); ok {
 		g.base.Store(&base{m.Index, m.Term})
 		g.store.SetBase(m.Index, m.Term)
 	}
 }
 
-// start creates a raft instance from the data on disk. life is held.
-func (g *Group) start() error {
+// startRaft creates a raft instance from the data on disk. life is held.
+func (g *Group) startRaft() error {
 	conf := g.o.raftConfig(g.o.Log)
-	conf.TrailingLogs = g.trailing()
+	conf.TrailingLogs = g.trailingEntries()
 	notify := make(chan bool, 64)
 	conf.NotifyCh = notify
 	r, err := raft.NewRaft(conf, g.fsm, g.store, g.store, g.snaps, g.trans)
@@ -361,9 +361,9 @@ func (g *Group) start() error {
 				} else {
 					g.leadTerm.Store(0)
 				}
-				g.announce()
+				g.signalLeaderChange()
 			case <-seen:
-				g.announce()
+				g.signalLeaderChange()
 			case <-done:
 				return
 			}
@@ -380,17 +380,17 @@ func (g *Group) stopRaft() error {
 	}
 	g.leadTerm.Store(0)
 	f := r.Shutdown()
-	g.trans.s.cut(false)
+	g.trans.s.closeAll(false)
 	err := f.Error()
 	close(g.done)
 	g.lane.giveUp()
-	g.inflight.abort()
-	g.announce()
+	g.inflight.abortAll()
+	g.signalLeaderChange()
 	return err
 }
 
-// announce wakes the goroutines that wait for a leader change.
-func (g *Group) announce() {
+// signalLeaderChange wakes the goroutines that wait for a leader change.
+func (g *Group) signalLeaderChange() {
 	g.mu.Lock()
 	close(g.changed)
 	g.changed = make(chan struct{})
@@ -398,15 +398,15 @@ func (g *Group) announce() {
 	g.dropWatches()
 }
 
-func (g *Group) change() <-chan struct{} {
+func (g *Group) leaderChanged() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.changed
 }
 
-// fatal stops the group for good: the disk or the state can't be trusted. The
+// stopFatally stops the group for good: the disk or the state can't be trusted. The
 // first failure is reported, once.
-func (g *Group) fatal(err error) {
+func (g *Group) stopFatally(err error) {
 	g.mu.Lock()
 	if g.failed != nil || g.closing {
 		g.mu.Unlock()
@@ -417,7 +417,7 @@ func (g *Group) fatal(err error) {
 	g.leadTerm.Store(0)
 	g.applied.stop()
 	g.o.Log.Error("group stopped", "err", err)
-	g.announce()
+	g.signalLeaderChange()
 	g.o.Fatal(fmt.Errorf("group %s: %w", g.o.Group, err))
 }
 
@@ -430,8 +430,8 @@ func (g *Group) failure() error {
 	return nil
 }
 
-// down returns the reason why the group has stopped, or nil.
-func (g *Group) down() error {
+// stopReason returns the reason why the group has stopped, or nil.
+func (g *Group) stopReason() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -461,18 +461,18 @@ func (g *Group) shutdown(sync bool) error {
 	g.o.Router.remove(g)
 	g.cancel()
 	g.applied.stop()
-	g.announce()
+	g.signalLeaderChange()
 	g.life.Lock()
 	err := g.stopRaft()
 	g.life.Unlock() // an install that waits for it sees that the group closes
-	err = errors.Join(err, g.trans.shut())
+	err = errors.Join(err, g.trans.shutDown())
 	g.wg.Wait()
 	err = errors.Join(err, g.source.Close())
 	if sync && !failed {
 		_, _, serr := g.o.Machine.Sync()
 		err = errors.Join(err, serr, g.saveLineage())
 	}
-	g.pins.drop(g.pins.all())
+	g.pins.releaseUnlogged(g.pins.all())
 	return errors.Join(err, g.store.Close())
 }
 
@@ -496,14 +496,14 @@ func (g *Group) leader() (raft.ServerID, cluster.NodeID) {
 
 // IsLeader reports whether this node leads and has applied an entry of its own
 // term.
-func (g *Group) IsLeader() bool { return g.leading() != 0 }
+func (g *Group) IsLeader() bool { return g.leadingTerm() != 0 }
 
-// leading returns the term in which this node leads and may serve, 0 if it
+// leadingTerm returns the term in which this node leads and may serve, 0 if it
 // does not.
-func (g *Group) leading() uint64 {
+func (g *Group) leadingTerm() uint64 {
 	t := g.leadTerm.Load()
 	r := g.raft.Load()
-	if t == 0 || r == nil || r.State() != raft.Leader || r.CurrentTerm() != t || g.silent() {
+	if t == 0 || r == nil || r.State() != raft.Leader || r.CurrentTerm() != t || g.mustStopSending() {
 		return 0
 	}
 	return t
@@ -529,9 +529,9 @@ func (g *Group) WaitApplied(ctx context.Context, index uint64) error {
 func (g *Group) syncMachine() (uint64, uint64, error) {
 	index, term, err := g.o.Machine.Sync()
 	if err != nil {
-		g.fatal(fmt.Errorf("sync of the state: %w", err))
+		g.stopFatally(fmt.Errorf("sync of the state: %w", err))
 		return 0, 0, err
 	}
-	g.pins.durable(index)
+	g.pins.releaseDurable(index)
 	return index, term, nil
 }

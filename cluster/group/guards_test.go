@@ -198,7 +198,7 @@ func TestGuardCommitCap(t *testing.T) {
 		g.base.Store(c.base)
 		tr.known = c.known
 		req := c.req
-		tr.prove(&req)
+		tr.capAtProven(&req)
 		if req.PrevLogEntry != c.prev || req.PrevLogTerm != c.term || len(req.Entries) != c.entries || req.LeaderCommitIndex != c.commit {
 			t.Errorf("%s: prev %d/%d, %d entries, commit %d", c.name, req.PrevLogEntry, req.PrevLogTerm, len(req.Entries), req.LeaderCommitIndex)
 		}
@@ -275,7 +275,7 @@ func TestPauseIsNoHang(t *testing.T) {
 		{1, 0, 0}, {2, 1, 1}, {3, 2, 2}, // a write began at 1
 		{63, 62, 0}, {64, 63, 1}, {65, 0, 0}, {66, 1, 1}, {76, 11, 11}, {86, 21, 21},
 	} {
-		if got := h.look(begin.Add(c.at*time.Second), c.busy*time.Second, limit); got != c.hung*time.Second {
+		if got := h.measureHang(begin.Add(c.at*time.Second), c.busy*time.Second, limit); got != c.hung*time.Second {
 			t.Errorf("after %d s it has hung for %s, not %d s", c.at, got, c.hung)
 		}
 	}

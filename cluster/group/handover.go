@@ -58,7 +58,7 @@ func (g *Group) prefersOtherLeader(leader raft.ServerID) bool {
 	}
 	ctx, cancel = context.WithTimeout(g.ctx, g.o.Tuning.CallWait/2)
 	defer cancel()
-	g.look(ctx)
+	g.pollStatus(ctx)
 	reports, majority := g.voterReports(polled)
 	return len(reports)+1 >= majority && !slices.ContainsFunc(reports, func(p peerReport) bool { return p.server == leader })
 }
@@ -66,7 +66,7 @@ func (g *Group) prefersOtherLeader(leader raft.ServerID) bool {
 // yieldIfUnfit hands over if the voters' reports since polled show that another node
 // would lead better. It reports whether it tried.
 func (g *Group) yieldIfUnfit(polled time.Time) bool {
-	r, term := g.raft.Load(), g.leading()
+	r, term := g.raft.Load(), g.leadingTerm()
 	if r == nil || term == 0 {
 		return false
 	}
@@ -90,7 +90,7 @@ func (g *Group) yieldIfUnfit(polled time.Time) bool {
 	if heir >= 0 {
 		to = nodeOf(reports[heir].server)
 	}
-	g.alarm(Alarm{Kind: why})
+	g.raiseAlarm(Alarm{Kind: why})
 	if err := g.handOver(r, to); err != nil {
 		g.o.Log.Warn("could not transfer leadership", "err", err)
 	}

@@ -15,18 +15,18 @@ import (
 
 // peerReport is a member's status from its latest confirm reply.
 type peerReport struct {
-	at      time.Time     // when it was asked
-	offset  time.Duration // its clock minus ours, about
-	server  raft.ServerID
-	voter   bool // by its own latest configuration
-	whole   bool
-	room    bool
-	held    bool // its state is being repaired
-	patient bool // it needs a heartbeat only every Tuning.beat
-	term    uint64
-	last    uint64
-	applied uint64
-	durable uint64
+	at        time.Time     // when it was asked
+	offset    time.Duration // its clock minus ours, about
+	server    raft.ServerID
+	voter     bool // by its own latest configuration
+	complete  bool
+	hasSpace  bool
+	repairing bool // its state is being repaired
+	patient   bool // it needs a heartbeat only every Tuning.heartbeatInterval
+	term      uint64
+	last      uint64
+	applied   uint64
+	durable   uint64
 
 	shutOut  bool // it can call a majority, but not the leader of its term
 	refusing bool // it leads, but would refuse a proposal with a body
@@ -57,9 +57,9 @@ func (h *health) get(n cluster.NodeID) (peerReport, bool) {
 // reportAge is how long a report stays valid.
 const reportAge = 30 * time.Second
 
-// roomy reports whether new bodies may be accepted: at most a minority of the voters
+// hasSpace reports whether new bodies may be accepted: at most a minority of the voters
 // is short of disk space (rule R10). A silent voter does not count as full.
-func (h *health) roomy(g *Group) bool {
+func (h *health) hasSpace(g *Group) bool {
 	r := g.raft.Load()
 	if r == nil {
 		return false
@@ -71,10 +71,10 @@ func (h *health) roomy(g *Group) bool {
 		}
 		voters++
 		if s.ID == g.self {
-			if !g.o.Gate.Room(g.o.Group) {
+			if !g.o.Gate.HasSpace(g.o.Group) {
 				full++
 			}
-		} else if p, ok := h.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && !p.room {
+		} else if p, ok := h.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && !p.hasSpace {
 			full++
 		}
 	}
@@ -111,10 +111,10 @@ func (h *health) roundTrip() (longest time.Duration) {
 
 const (
 	flagVoter = 1 << iota
-	flagWhole
-	flagRoom
+	flagComplete
+	flagHasSpace
 	flagInTerm
-	flagHeld
+	flagRepairing
 	flagPatient
 	flagShutOut
 	flagRefusing
@@ -122,9 +122,9 @@ const (
 
 const reportSize = 1 + 1 + 8*5
 
-// ask asks one member whether it is a voter in term, and keeps what it reports.
-func (g *Group) ask(ctx context.Context, s raft.Server, term uint64) bool {
-	if g.memory.forked(s.ID) {
+// askVoter asks one member whether it is a voter in term, and keeps what it reports.
+func (g *Group) askVoter(ctx context.Context, s raft.Server, term uint64) bool {
+	if g.memory.hasForked(s.ID) {
 		return false
 	}
 	node := nodeOf(s.ID)
@@ -141,7 +141,7 @@ func (g *Group) ask(ctx context.Context, s raft.Server, term uint64) bool {
 	theirs := time.UnixMilli(int64(u(4)))
 	p := &peerReport{
 		at: sent, offset: theirs.Sub(wall.Add(took / 2)), server: raft.ServerID(resp[reportSize:]),
-		voter: flags&flagVoter != 0, whole: flags&flagWhole != 0, room: flags&flagRoom != 0, held: flags&flagHeld != 0,
+		voter: flags&flagVoter != 0, complete: flags&flagComplete != 0, hasSpace: flags&flagHasSpace != 0, repairing: flags&flagRepairing != 0,
 		patient: flags&flagPatient != 0,
 		term:    u(0), last: u(1), applied: u(2), durable: u(3),
 		shutOut: flags&flagShutOut != 0, refusing: flags&flagRefusing != 0, took: took,
@@ -160,7 +160,7 @@ func (g *Group) ask(ctx context.Context, s raft.Server, term uint64) bool {
 // pollMember returns a member's present status, and false if it does not answer.
 func (g *Group) pollMember(ctx context.Context, id raft.ServerID) (peerReport, bool) {
 	polled := time.Now()
-	g.ask(ctx, raft.Server{ID: id}, g.term())
+	g.askVoter(ctx, raft.Server{ID: id}, g.term())
 	p, ok := g.health.get(nodeOf(id))
 	return p, ok && !p.at.Before(polled)
 }
@@ -170,7 +170,7 @@ func (g *Group) handleConfirm(_ context.Context, from cluster.NodeID, req []byte
 	if len(req) != 9 || req[0] != wireVersion {
 		return nil, fmt.Errorf("%w: confirm", errWire)
 	}
-	r, err := g.running()
+	r, err := g.runningRaft()
 	if err != nil {
 		return nil, err
 	}
@@ -178,16 +178,16 @@ func (g *Group) handleConfirm(_ context.Context, from cluster.NodeID, req []byte
 	if hasVote(r.GetConfiguration().Configuration(), g.self) {
 		flags |= flagVoter
 	}
-	if g.whole() {
-		flags |= flagWhole
+	if g.isComplete() {
+		flags |= flagComplete
 	}
-	if g.o.Gate.Room(g.o.Group) {
-		flags |= flagRoom
+	if g.o.Gate.HasSpace(g.o.Group) {
+		flags |= flagHasSpace
 	}
 	if g.fetch.repairing.Load() {
-		flags |= flagHeld
+		flags |= flagRepairing
 	}
-	if g.leading() != 0 && g.checkAccepting() != nil {
+	if g.leadingTerm() != 0 && g.checkAccepting() != nil {
 		flags |= flagRefusing
 	}
 	if id, leader := g.leader(); leader == from && g.callBack(id, r.CurrentTerm()) {
@@ -210,13 +210,13 @@ func (g *Group) handleConfirm(_ context.Context, from cluster.NodeID, req []byte
 	return append(b, g.self...), nil
 }
 
-// whole reports whether this node has its state and every live body.
-func (g *Group) whole() bool {
-	return !g.fetch.active() && !g.fetch.repairing.Load() && g.o.Gate.Whole(g.o.Group)
+// isComplete reports whether this node has its state and every live body.
+func (g *Group) isComplete() bool {
+	return !g.fetch.active() && !g.fetch.repairing.Load() && g.o.Gate.Complete(g.o.Group)
 }
 
-// look polls the status of all other members, until all have answered or ctx ends.
-func (g *Group) look(ctx context.Context) {
+// pollStatus polls the status of all other members, until all have answered or ctx ends.
+func (g *Group) pollStatus(ctx context.Context) {
 	r := g.raft.Load()
 	if r == nil {
 		return
@@ -230,7 +230,7 @@ func (g *Group) look(ctx context.Context) {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
-			g.ask(ctx, s, term)
+			g.askVoter(ctx, s, term)
 		}()
 	}
 	wg.Wait()

@@ -13,12 +13,12 @@ import (
 // Raft's timers are random, so each one wakes an idle process separately. This file
 // moves heartbeats and their supervision to common ticks; see "Times" in DESIGN.md.
 
-// beat returns the interval between heartbeats to a member that answers.
-func (t *Tuning) beat() time.Duration { return t.Heartbeat / 2 }
+// heartbeatInterval returns the interval between heartbeats to a member that answers.
+func (t *Tuning) heartbeatInterval() time.Duration { return t.Heartbeat / 2 }
 
-// jitter returns the longest random delay that a follower adds to the heartbeat
+// maxJitter returns the longest random delay that a follower adds to the heartbeat
 // timeout, so that two followers seldom campaign at the same moment.
-func (t *Tuning) jitter() time.Duration { return t.Heartbeat / 4 }
+func (t *Tuning) maxJitter() time.Duration { return t.Heartbeat / 4 }
 
 // slowdown lengthens raft's timeouts on a follower while keepTime supervises the leader.
 const slowdown = 50
@@ -28,25 +28,25 @@ const slowdown = 50
 // shorter timeout.
 func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	g, node := t.g, nodeOf(id)
-	if p, _ := g.health.get(node); p.patient && !t.pause(time.Until(t.reach.due(id)), args.Term) {
+	if p, _ := g.health.get(node); p.patient && !t.waitFor(time.Until(t.reach.nextHeartbeat(id)), args.Term) {
 		return errNotLeader
 	}
 	sent := time.Now()
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
-	t.reach.told(id, sent.Add(cluster.Until(sent, g.o.Tuning.beat())), err)
-	g.notices.probed(node, err == nil, g.appliedIndex())
+	t.reach.recordHeartbeat(id, sent.Add(cluster.Until(sent, g.o.Tuning.heartbeatInterval())), err)
+	g.notices.recordHeartbeat(node, err == nil, g.appliedIndex())
 	return err
 }
 
-// pause waits for d. It returns false as soon as this node does not lead in term.
-func (t *transport) pause(d time.Duration, term uint64) bool {
+// waitFor waits for d. It returns false as soon as this node does not lead in term.
+func (t *transport) waitFor(d time.Duration, term uint64) bool {
 	if d <= 0 {
 		return true
 	}
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	for {
-		changed := t.g.change()
+		changed := t.g.leaderChanged()
 		if t.g.leaderIn(term) == nil {
 			return false
 		}
@@ -81,7 +81,7 @@ func (g *Group) leaderIn(term uint64) *raft.Raft {
 func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 	t := &g.o.Tuning
 	set := func(extra time.Duration) error {
-		return g.reload(r, func(c *raft.ReloadableConfig) {
+		return g.reloadConfig(r, func(c *raft.ReloadableConfig) {
 			// A vote on a new connection takes four round trips.
 			c.HeartbeatTimeout, c.ElectionTimeout = t.Heartbeat+extra, t.Election+extra+4*g.health.roundTrip()
 		})
@@ -89,15 +89,15 @@ func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 	// Two followers split the vote if they campaign within half a round trip.
 	silence := func() time.Duration {
 		roundTrip := g.health.roundTrip()
-		return t.Heartbeat + 2*roundTrip + rand.N(t.jitter()+2*roundTrip)
+		return t.Heartbeat + 2*roundTrip + rand.N(t.maxJitter()+2*roundTrip)
 	}
 	heard, timeout := time.Now(), silence()
 	for {
-		changed := g.change()
+		changed := g.leaderChanged()
 		if at := r.LastContact(); at.After(heard) {
 			heard, timeout = at, silence()
 		}
-		wait, left := cluster.Until(time.Now(), t.beat()), timeout-time.Since(heard)
+		wait, left := cluster.Until(time.Now(), t.heartbeatInterval()), timeout-time.Since(heard)
 		var err error
 		switch state := r.State(); {
 		case state == raft.Leader:
@@ -108,7 +108,7 @@ func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 			err = set(0)
 		}
 		if err != nil {
-			g.fatal(err)
+			g.stopFatally(err)
 			return
 		}
 		select {
@@ -120,8 +120,8 @@ func (g *Group) keepTime(r *raft.Raft, done <-chan struct{}) {
 	}
 }
 
-// reload changes settings of a running raft instance.
-func (g *Group) reload(r *raft.Raft, change func(*raft.ReloadableConfig)) error {
+// reloadConfig changes settings of a running raft instance.
+func (g *Group) reloadConfig(r *raft.Raft, change func(*raft.ReloadableConfig)) error {
 	g.reloading.Lock()
 	defer g.reloading.Unlock()
 	c := r.ReloadableConfig()

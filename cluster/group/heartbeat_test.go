@@ -30,7 +30,7 @@ func idleWorld(t *testing.T, test testSwitches) *world {
 func TestOneHeartbeatPerTick(t *testing.T) {
 	var beats atomic.Int64
 	w := idleWorld(t, testSwitches{onAppend: func(_ raft.ServerAddress, req *raft.AppendEntriesRequest) error {
-		if heartbeat(req) {
+		if isHeartbeat(req) {
 			beats.Add(1)
 		}
 		return nil
@@ -39,7 +39,7 @@ func TestOneHeartbeatPerTick(t *testing.T) {
 	w.eventually("two heartbeats per tick", func() bool {
 		start, before := time.Now(), beats.Load()
 		w.eventually("heartbeats", func() bool { return beats.Load() >= before+2*ticks })
-		return time.Since(start) >= (ticks-2)*w.tune.beat()
+		return time.Since(start) >= (ticks-2)*w.tune.heartbeatInterval()
 	})
 }
 
@@ -59,7 +59,7 @@ func TestHeartbeatWaits(t *testing.T) {
 		g.health.mu.Lock()
 		g.health.peers[node] = &peerReport{patient: c.patient}
 		g.health.mu.Unlock()
-		g.trans.reach.told(id, time.Now().Add(time.Hour), c.previous)
+		g.trans.reach.recordHeartbeat(id, time.Now().Add(time.Hour), c.previous)
 		// This node does not lead, so a wait ends at once and nothing is sent.
 		err := g.trans.AppendEntries(id, raft.ServerAddress(id), &raft.AppendEntriesRequest{Term: 3}, new(raft.AppendEntriesResponse))
 		if err == nil || errors.Is(err, errNotLeader) != c.waits {
@@ -91,7 +91,7 @@ func TestAppendIsRepeated(t *testing.T) {
 	w := idleWorld(t, testSwitches{})
 	for i := range 5 {
 		l := w.leader()
-		l.g.trans.s.cut(false)
+		l.g.trans.s.closeAll(false)
 		l.must("set a %d", i)
 		w.same()
 	}

@@ -25,7 +25,7 @@ type fetching struct {
 	running   bool
 	repairing atomic.Bool
 	bytes     atomic.Uint64
-	// offered is the index of the newest ticket received during the transfer. A ticket
+	// offered is the index of the newest offer received during the transfer. An offer
 	// means that the leader's log no longer reaches back to the end of ours.
 	offered atomic.Uint64
 }
@@ -54,8 +54,8 @@ func (f *fetching) active() bool {
 	return f.running
 }
 
-// startFetch starts fetching the state that a ticket names, unless a fetch is running.
-func (g *Group) startFetch(t snapshot.Ticket) {
+// startFetch starts fetching the state that an offer names, unless a fetch is running.
+func (g *Group) startFetch(t snapshot.Offer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closing || g.failed != nil {
@@ -72,24 +72,24 @@ func (g *Group) startFetch(t snapshot.Ticket) {
 		g.spawn(func() { g.watchSource(ctx, t.Source, cancel) })
 		f, err := g.fetchFrom(ctx, t.Source, t.Index)
 		if err == nil {
-			err = g.install(f)
+			err = g.installState(f)
 		}
 		if err != nil && g.ctx.Err() == nil {
 			g.o.Log.Warn("could not install the copied state", "err", err)
-			g.alarm(Alarm{Kind: AlarmFetch, Index: t.Index})
+			g.raiseAlarm(Alarm{Kind: AlarmFetch, Index: t.Index})
 		}
 	})
 }
 
 // watchSource calls giveUp if another node leads and the source of an install neither
-// sends nor answers. The fetch would retry for minutes and ignore the new leader's tickets.
+// sends nor answers. The fetch would retry for minutes and ignore the new leader's offers.
 func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp func()) {
 	for {
 		received := g.fetch.bytes.Load()
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(g.o.Tuning.retry()):
+		case <-time.After(g.o.Tuning.retryDelay()):
 		}
 		if leader, known := g.Leader(); !known || leader == source {
 			continue
@@ -117,35 +117,35 @@ func (g *Group) fetchFrom(ctx context.Context, source cluster.NodeID, atLeast ui
 	})
 }
 
-// install swaps in a fetched state while raft is stopped. Each step is durable before
+// installState swaps in a fetched state while raft is stopped. Each step is durable before
 // the next: intent, state, term, empty log, marker. After a crash, recoverInstall uses
 // the state to decide where to resume.
-func (g *Group) install(f snapshot.Fetched) error {
+func (g *Group) installState(f snapshot.Fetched) error {
 	g.life.Lock()
 	defer g.life.Unlock()
-	if err := g.down(); err != nil {
+	if err := g.stopReason(); err != nil {
 		return errors.Join(err, f.Stage.Abort())
 	}
 	if err := g.stopRaft(); err != nil {
 		return errors.Join(err, f.Stage.Abort())
 	}
-	done, err := g.swap(f)
+	done, err := g.swapState(f)
 	if err != nil {
-		g.fatal(fmt.Errorf("install at %d: %w", f.Index, err))
+		g.stopFatally(fmt.Errorf("install at %d: %w", f.Index, err))
 		return err
 	}
-	if err := g.start(); err != nil {
-		g.fatal(err)
+	if err := g.startRaft(); err != nil {
+		g.stopFatally(err)
 		return err
 	}
 	if done {
 		g.stats.installs.Add(1)
-		g.alarm(Alarm{Kind: AlarmInstalled, Index: f.Index})
+		g.raiseAlarm(Alarm{Kind: AlarmInstalled, Index: f.Index})
 	}
 	return nil
 }
 
-func (g *Group) swap(f snapshot.Fetched) (bool, error) {
+func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	have, _ := g.o.Machine.Applied()
 	var l raft.Log
 	err := g.store.GetLog(f.Index, &l)
@@ -162,22 +162,22 @@ func (g *Group) swap(f snapshot.Fetched) (bool, error) {
 	if err := g.snaps.StageInstall(f.Marker()); err != nil {
 		return false, err
 	}
-	if err := g.step("staged"); err != nil {
+	if err := g.reachInstallStep("staged"); err != nil {
 		return false, err
 	}
 	if err := f.Stage.Install(); err != nil {
 		return false, err
 	}
-	if err := g.step("swapped"); err != nil {
+	if err := g.reachInstallStep("swapped"); err != nil {
 		return false, err
 	}
 	if err := g.finishInstall(f.Marker()); err != nil {
 		return false, err
 	}
-	g.pins.drop(g.pins.all())
+	g.pins.releaseUnlogged(g.pins.all())
 	g.confs.reset(f.ConfigurationIndex, f.Configuration)
-	g.rebase()
-	g.memory.applied(position{f.Term, f.Index}, nil)
+	g.rebaseOnMarker()
+	g.memory.recordApplied(position{f.Term, f.Index}, nil)
 	g.applied.advance(f.Index, f.Term)
 	return true, nil
 }
@@ -189,20 +189,20 @@ func (g *Group) finishInstall(m snapshot.Marker) error {
 	if err := g.store.RaiseTerm(m.Floor); err != nil {
 		return err
 	}
-	if err := g.step("term raised"); err != nil {
+	if err := g.reachInstallStep("term raised"); err != nil {
 		return err
 	}
 	if err := g.store.Empty(); err != nil {
 		return err
 	}
-	if err := g.step("log emptied"); err != nil {
+	if err := g.reachInstallStep("log emptied"); err != nil {
 		return err
 	}
 	return g.snaps.CommitInstall()
 }
 
-// step lets a test end the install here.
-func (g *Group) step(name string) error {
+// reachInstallStep lets a test end the install here.
+func (g *Group) reachInstallStep(name string) error {
 	if f := g.o.test.onInstall; f != nil {
 		return f(name)
 	}
@@ -221,15 +221,15 @@ func (g *Group) recoverInstall() error {
 	return g.finishInstall(m)
 }
 
-// holdLog keeps the offered marker and the log after it, so that a node fetching this
+// pinLog keeps the offered marker and the log after it, so that a node fetching this
 // state can continue from the log afterwards.
-func (g *Group) holdLog() (release func()) {
+func (g *Group) pinLog() (release func()) {
 	index, unpin := g.snaps.Pin()
-	unhold := g.store.Hold(index)
+	unpinLog := g.store.Pin(index)
 	var once sync.Once
 	return func() {
 		once.Do(func() {
-			unhold()
+			unpinLog()
 			unpin()
 		})
 	}
@@ -237,7 +237,7 @@ func (g *Group) holdLog() (release func()) {
 
 // handleFetch serves this node's state.
 func (g *Group) handleFetch(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
-	if err := g.down(); err != nil {
+	if err := g.stopReason(); err != nil {
 		return nil, err
 	}
 	if g.fetch.repairing.Load() {

@@ -72,7 +72,7 @@ func TestInstall(t *testing.T) {
 }
 
 // TestInstallFromClosedPort: a copy from a former leader that cannot be called ends, so
-// that the new leader's ticket counts. Until then the group has no majority.
+// that the new leader's offer counts. Until then the group has no majority.
 func TestInstallFromClosedPort(t *testing.T) {
 	w := newWorld(t, 3, shortLogs())
 	w.start()
@@ -212,7 +212,7 @@ func TestInstallKeepsAcknowledged(t *testing.T) {
 	}
 	w.same()
 	last, _ := f.g.store.LastIndex()
-	if err := f.g.install(got); err != nil {
+	if err := f.g.installState(got); err != nil {
 		t.Fatal(err)
 	}
 	if now, _ := f.g.store.LastIndex(); now < last {
@@ -236,12 +236,12 @@ func TestPrefixBelowMarker(t *testing.T) {
 	l := w.leader()
 	name := []byte(l.g.self)
 	for _, prev := range []uint64{b.index - 5, b.index} {
-		resp, ok := f.g.trans.ask(func() *raft.AppendEntriesRequest {
+		resp, ok := f.g.trans.callRaft(func() *raft.AppendEntriesRequest {
 			req := &raft.AppendEntriesRequest{
 				RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: name, Addr: name},
 				Term:      l.g.term(), PrevLogEntry: prev, PrevLogTerm: b.term, LeaderCommitIndex: b.index,
 			}
-			f.g.trans.prove(req)
+			f.g.trans.capAtProven(req)
 			return req
 		}())
 		if a, isA := resp.Response.(*raft.AppendEntriesResponse); !ok || !isA || !a.Success {

@@ -20,14 +20,14 @@ func (g *Group) takeOver(r *raft.Raft) {
 	}
 	pause := 5 * time.Millisecond
 	for mine() {
-		err := g.epoch(r, term)
+		err := g.logTermStart(r, term)
 		if err == nil {
 			g.leadTerm.Store(term)
 			if !mine() {
 				g.leadTerm.CompareAndSwap(term, 0)
 			}
-			g.notices.committed()
-			g.announce()
+			g.notices.wakePusher()
+			g.signalLeaderChange()
 			if g.checks.readOnly.Load() {
 				g.checkNow()
 			}
@@ -55,7 +55,7 @@ func (g *Group) takeOver(r *raft.Raft) {
 // can. A leader must have every body that it proposes.
 func (g *Group) yieldIfFull() {
 	r := g.raft.Load()
-	if r == nil || g.o.Full == nil || !g.o.Full() || !g.o.Gate.Room(g.o.Group) {
+	if r == nil || g.o.Full == nil || !g.o.Full() || !g.o.Gate.HasSpace(g.o.Group) {
 		return
 	}
 	if err := g.handOver(r, cluster.NodeID{}); err != nil {
@@ -66,37 +66,37 @@ func (g *Group) yieldIfFull() {
 // handOver transfers the leadership to a voter, or for the zero id to the most
 // up-to-date one.
 func (g *Group) handOver(r *raft.Raft, to cluster.NodeID) error {
-	s, err := g.heir(g.ctx, r, to)
+	s, err := g.chooseSuccessor(g.ctx, r, to)
 	if err != nil {
 		return err
 	}
-	return g.pass(r, s, func(f raft.Future) error { return g.await(r, f) })
+	return g.transferLeadership(r, s, func(f raft.Future) error { return g.awaitApply(r, f) })
 }
 
-// epoch logs the first entry of a leader's term.
-func (g *Group) epoch(r *raft.Raft, term uint64) error {
+// logTermStart logs the first entry of a leader's term.
+func (g *Group) logTermStart(r *raft.Raft, term uint64) error {
 	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
 	defer cancel()
 	start := time.Now()
-	if err := g.confirm(ctx, r, term); err != nil {
+	if err := g.confirmLeadership(ctx, r, term); err != nil {
 		return fmt.Errorf("epoch: %w", err)
 	}
 	if !g.clockAgreed(0, start) {
 		// The voters that confirmed the term may not be those whose clocks agree.
 		lctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
-		g.look(lctx)
+		g.pollStatus(lctx)
 		cancel()
 	}
-	g.clock.begin(g.o.Machine.Time(), g.clockAgreed(0, start))
+	g.clock.beginLeadership(g.o.Machine.Time(), g.clockAgreed(0, start))
 	buf := appendEntry(nil, &cluster.Entry{Kind: cluster.KindEpoch})
 	_, _, _, err := g.applyTo(r, term, buf)
 	return err
 }
 
-// silent reports whether this leader must stop sending. If a disk write hangs, raft's
+// mustStopSending reports whether this leader must stop sending. If a disk write hangs, raft's
 // main loop can neither step down nor hand over (guard G5). Without heartbeats, the
 // other members elect a new leader.
-func (g *Group) silent() bool {
+func (g *Group) mustStopSending() bool {
 	if max(g.store.Busy(), g.o.Space.Waited()) < g.o.Tuning.SilentAfter {
 		return false
 	}
@@ -116,8 +116,8 @@ func (g *Group) watchDisk() {
 			if g.o.Space.Waited() > 0 {
 				h.since = time.Now() // a restart would not make space
 			}
-			if d := h.look(time.Now(), g.store.Busy(), limit); d > limit {
-				g.fatal(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", d.Round(time.Millisecond)))
+			if d := h.measureHang(time.Now(), g.store.Busy(), limit); d > limit {
+				g.stopFatally(fmt.Errorf("a write to the Raft log has not finished after %s: check the disk", d.Round(time.Millisecond)))
 				return
 			}
 		}
@@ -131,9 +131,9 @@ type hang struct {
 	since time.Time // first check after a suspension
 }
 
-// look returns how much of the disk's busy time counts as a hang. It must be called
+// measureHang returns how much of the disk's busy time counts as a hang. It must be called
 // many times per limit.
-func (h *hang) look(now time.Time, busy, limit time.Duration) time.Duration {
+func (h *hang) measureHang(now time.Time, busy, limit time.Duration) time.Duration {
 	if now.Sub(h.seen) > limit/2 {
 		h.since = now
 	}
@@ -184,7 +184,7 @@ var alarmTexts = map[AlarmKind]string{
 	AlarmForked:     "another node holds a different history, and both are kept: wipe nothing, see altmail cluster status",
 }
 
-func (g *Group) alarm(a Alarm) {
+func (g *Group) raiseAlarm(a Alarm) {
 	a.Group = g.o.Group
 	g.o.Log.Warn(cmp.Or(alarmTexts[a.Kind], "alarm"), "alarm", string(a.Kind), "index", a.Index)
 	if g.o.Alarm != nil {

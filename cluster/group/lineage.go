@@ -48,26 +48,26 @@ type lineage struct {
 	acks       []ack
 }
 
-// committed reports whether match holds for an entry that l proves committed.
-func (l *lineage) committed(match func(position) bool) bool {
+// provesCommitted reports whether match holds for an entry that l proves committed.
+func (l *lineage) provesCommitted(match func(position) bool) bool {
 	return match(l.tip) || slices.ContainsFunc(l.links, func(k link) bool { return match(k.prev) || match(k.next) })
 }
 
-// excludes reports whether other has committed an entry that a link of l rules out.
-func (l *lineage) excludes(other *lineage) bool {
+// rulesOut reports whether other has committed an entry that a link of l rules out.
+func (l *lineage) rulesOut(other *lineage) bool {
 	return slices.ContainsFunc(l.links, func(k link) bool {
-		return other.committed(func(p position) bool { return k.prev.before(p) && p.before(k.next) }) ||
+		return other.provesCommitted(func(p position) bool { return k.prev.before(p) && p.before(k.next) }) ||
 			slices.ContainsFunc(other.links, func(o link) bool { return o.next.term == k.next.term && o != k })
 	})
 }
 
-// conflicts reports whether neither history can be a prefix of the other.
-func (l *lineage) conflicts(other *lineage) bool { return l.excludes(other) || other.excludes(l) }
+// conflictsWith reports whether neither history can be a prefix of the other.
+func (l *lineage) conflictsWith(other *lineage) bool { return l.rulesOut(other) || other.rulesOut(l) }
 
 func (l *lineage) encode() []byte {
 	b := []byte{wireVersion}
 	member := func(s raft.ServerID, flag bool) {
-		b = append(append(b, greeting(string(s))...), 0)
+		b = append(append(b, encodeGreeting(string(s))...), 0)
 		if flag {
 			b[len(b)-1] = 1
 		}

@@ -47,18 +47,18 @@ func (g *Group) Configuration() []Member {
 }
 
 func (g *Group) leaderRaft() (*raft.Raft, error) {
-	if err := g.down(); err != nil {
+	if err := g.stopReason(); err != nil {
 		return nil, err
 	}
 	r := g.raft.Load()
-	if r == nil || g.leading() == 0 {
+	if r == nil || g.leadingTerm() == 0 {
 		return nil, ErrNotLeader
 	}
 	return r, nil
 }
 
-// await waits for a future within ctx. The change may happen after ctx ends.
-func await(ctx context.Context, f raft.Future) error {
+// awaitFuture waits for a future within ctx. The change may happen after ctx ends.
+func awaitFuture(ctx context.Context, f raft.Future) error {
 	ch := make(chan error, 1)
 	go func() { ch <- f.Error() }()
 	select {
@@ -72,7 +72,7 @@ func await(ctx context.Context, f raft.Future) error {
 	}
 }
 
-func patience(ctx context.Context) time.Duration {
+func changeTimeout(ctx context.Context) time.Duration {
 	if d, ok := ctx.Deadline(); ok {
 		return max(time.Until(d), time.Millisecond)
 	}
@@ -93,11 +93,11 @@ func (g *Group) AddNonvoter(ctx context.Context, node cluster.NodeID, incarnatio
 		}
 		return fmt.Errorf("%w: the node is a member under another incarnation, remove that first", cluster.ErrRefused)
 	}
-	return await(ctx, r.AddNonvoter(raft.ServerID(name), raft.ServerAddress(name), 0, patience(ctx)))
+	return awaitFuture(ctx, r.AddNonvoter(raft.ServerID(name), raft.ServerAddress(name), 0, changeTimeout(ctx)))
 }
 
 // Promote makes a non-voter a voter, if it has caught up and has all bodies.
-// risk allows a majority of voters that are not whole.
+// risk allows a majority of voters that are not complete.
 func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) error {
 	r, err := g.leaderRaft()
 	if err != nil {
@@ -111,38 +111,38 @@ func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) err
 	if s.Suffrage == raft.Voter {
 		return nil
 	}
-	g.look(ctx)
+	g.pollStatus(ctx)
 	p, ok := g.health.get(node)
 	if !ok || time.Since(p.at) > reportAge || p.server != s.ID {
 		return fmt.Errorf("%w: it does not answer", ErrBehind)
 	}
-	if last := r.LastIndex(); p.last+promoteLag < last || p.applied+promoteLag < last || p.held {
+	if last := r.LastIndex(); p.last+promoteLag < last || p.applied+promoteLag < last || p.repairing {
 		return fmt.Errorf("%w: at %d of %d", ErrBehind, p.applied, last)
 	}
-	if !p.whole && !risk {
+	if !p.complete && !risk {
 		return fmt.Errorf("%w: it lacks bodies", ErrBehind)
 	}
 	next := conf.Clone()
 	setSuffrage(&next, s.ID, raft.Voter)
-	if err := g.wholeMajority(next, risk); err != nil {
+	if err := g.checkCompleteMajority(next, risk); err != nil {
 		return err
 	}
-	return await(ctx, r.AddVoter(s.ID, s.Address, 0, patience(ctx)))
+	return awaitFuture(ctx, r.AddVoter(s.ID, s.Address, 0, changeTimeout(ctx)))
 }
 
 // Remove takes a node out of the group.
 func (g *Group) Remove(ctx context.Context, node cluster.NodeID, risk bool) error {
-	r, s, err := g.leaving(ctx, node, risk)
+	r, s, err := g.prepareRemoval(ctx, node, risk)
 	if errors.Is(err, cluster.ErrNotMember) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return await(ctx, r.RemoveServer(s.ID, 0, patience(ctx)))
+	return awaitFuture(ctx, r.RemoveServer(s.ID, 0, changeTimeout(ctx)))
 }
 
-func (g *Group) leaving(ctx context.Context, node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
+func (g *Group) prepareRemoval(ctx context.Context, node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
 	r, err := g.leaderRaft()
 	if err != nil {
 		return nil, raft.Server{}, err
@@ -156,10 +156,10 @@ func (g *Group) leaving(ctx context.Context, node cluster.NodeID, risk bool) (*r
 		if countVoters(conf) == 1 {
 			return nil, s, fmt.Errorf("%w: the last voter", cluster.ErrQuorum)
 		}
-		g.look(ctx)
+		g.pollStatus(ctx)
 		next := conf.Clone()
 		setSuffrage(&next, s.ID, raft.Nonvoter)
-		if err := g.wholeMajority(next, risk); err != nil {
+		if err := g.checkCompleteMajority(next, risk); err != nil {
 			return nil, s, err
 		}
 	}
@@ -174,26 +174,26 @@ func setSuffrage(c *raft.Configuration, id raft.ServerID, to raft.ServerSuffrage
 	}
 }
 
-// wholeMajority refuses a configuration unless a majority of its voters is reachable
+// checkCompleteMajority refuses a configuration unless a majority of its voters is reachable
 // and has every body (rule R12). Otherwise the next failure could lose bodies. risk
 // overrides the check.
-func (g *Group) wholeMajority(c raft.Configuration, risk bool) error {
-	voters, whole := 0, 0
+func (g *Group) checkCompleteMajority(c raft.Configuration, risk bool) error {
+	voters, complete := 0, 0
 	for _, s := range c.Servers {
 		if s.Suffrage != raft.Voter {
 			continue
 		}
 		voters++
 		if s.ID == g.self {
-			if g.whole() {
-				whole++
+			if g.isComplete() {
+				complete++
 			}
-		} else if p, ok := g.health.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && p.server == s.ID && p.whole {
-			whole++
+		} else if p, ok := g.health.get(nodeOf(s.ID)); ok && time.Since(p.at) < reportAge && p.server == s.ID && p.complete {
+			complete++
 		}
 	}
-	if whole < voters/2+1 && !risk {
-		return fmt.Errorf("%w: only %d of %d voters would hold all mail", cluster.ErrQuorum, whole, voters)
+	if complete < voters/2+1 && !risk {
+		return fmt.Errorf("%w: only %d of %d voters would hold all mail", cluster.ErrQuorum, complete, voters)
 	}
 	return nil
 }
@@ -216,11 +216,11 @@ func (g *Group) TransferLeadership(ctx context.Context, to cluster.NodeID) error
 			return nil
 		}
 	}
-	s, err := g.heir(ctx, r, to)
+	s, err := g.chooseSuccessor(ctx, r, to)
 	if err != nil {
 		return err
 	}
-	return g.pass(r, s, func(f raft.Future) error { return await(ctx, f) })
+	return g.transferLeadership(r, s, func(f raft.Future) error { return awaitFuture(ctx, f) })
 }
 
 // asked records the targets of unanswered leadership transfers, with the last log
@@ -232,14 +232,14 @@ type asked struct {
 	until map[raft.ServerID]uint64
 }
 
-func (a *asked) waits(s raft.ServerID, last uint64) bool {
+func (a *asked) isWaitingFor(s raft.ServerID, last uint64) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return last < a.until[s]
 }
 
-// pass gives the leadership to a member that heir has chosen.
-func (g *Group) pass(r *raft.Raft, s raft.Server, await func(raft.Future) error) error {
+// transferLeadership gives the leadership to a member that heir has chosen.
+func (g *Group) transferLeadership(r *raft.Raft, s raft.Server, await func(raft.Future) error) error {
 	last := r.LastIndex()
 	err := await(r.LeadershipTransferToServer(s.ID, s.Address))
 	g.asked.mu.Lock()
@@ -255,14 +255,14 @@ func (g *Group) pass(r *raft.Raft, s raft.Server, await func(raft.Future) error)
 	return err
 }
 
-// heir selects the target of a leadership transfer: to, or the most up-to-date voter
+// chooseSuccessor selects the target of a leadership transfer: to, or the most up-to-date voter
 // if to is zero. The target must be reachable. Raft refuses all proposals during a
 // transfer, and hold can delay an append to an unreachable member for days.
-func (g *Group) heir(ctx context.Context, r *raft.Raft, to cluster.NodeID) (heir raft.Server, err error) {
+func (g *Group) chooseSuccessor(ctx context.Context, r *raft.Raft, to cluster.NodeID) (heir raft.Server, err error) {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
 	defer cancel()
-	g.look(ctx)
+	g.pollStatus(ctx)
 	var most uint64
 	for _, s := range r.GetConfiguration().Configuration().Servers {
 		node := nodeOf(s.ID)
@@ -270,7 +270,7 @@ func (g *Group) heir(ctx context.Context, r *raft.Raft, to cluster.NodeID) (heir
 			continue
 		}
 		p, ok := g.health.get(node)
-		if !ok || p.at.Before(start) || p.server != s.ID || p.held || g.trans.reach.away(s.ID) != nil || g.asked.waits(s.ID, p.last) {
+		if !ok || p.at.Before(start) || p.server != s.ID || p.repairing || g.trans.reach.whenReachable(s.ID) != nil || g.asked.isWaitingFor(s.ID, p.last) {
 			continue
 		}
 		if heir.ID == "" || p.last > most {

@@ -42,7 +42,7 @@ func TestMembers(t *testing.T) {
 	// A node that lacks bodies gets no vote, and a change that would leave no
 	// majority of whole voters is refused (rule R12).
 	n := w.add(3)
-	n.gate.SetWhole(false)
+	n.gate.SetComplete(false)
 	n.open(true, false)
 	if err := l.g.AddNonvoter(ctx, n.id, 0); err != nil {
 		t.Fatal(err)
@@ -51,20 +51,20 @@ func TestMembers(t *testing.T) {
 	if err := l.g.Promote(ctx, n.id, false); !errors.Is(err, ErrBehind) {
 		t.Fatalf("a node without its bodies was promoted: %v", err)
 	}
-	n.gate.SetWhole(true)
+	n.gate.SetComplete(true)
 	if err := l.g.Promote(ctx, n.id, false); err != nil {
 		t.Fatal(err)
 	}
-	f[0].gate.SetWhole(false)
-	f[1].gate.SetWhole(false)
+	f[0].gate.SetComplete(false)
+	f[1].gate.SetComplete(false)
 	if err := l.g.Remove(ctx, n.id, false); !errors.Is(err, cluster.ErrQuorum) {
 		t.Fatalf("a removal that leaves one whole voter of three: %v", err)
 	}
 	if err := l.g.Remove(ctx, n.id, true); err != nil {
 		t.Fatalf("the same with the risk accepted: %v", err)
 	}
-	f[0].gate.SetWhole(true)
-	f[1].gate.SetWhole(true)
+	f[0].gate.SetComplete(true)
+	f[1].gate.SetComplete(true)
 	if err := n.g.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -30,38 +30,38 @@ type notices struct {
 	wake chan struct{} // capacity 1
 
 	mu    sync.Mutex
-	peers map[cluster.NodeID]*told
+	peers map[cluster.NodeID]*noticeState
 }
 
-// told is the notice state of one member.
-type told struct {
+// noticeState is the notice state of one member.
+type noticeState struct {
 	index     uint64 // highest commit index sent to it
 	up        bool   // the newest append, heartbeat or notice to it was answered
 	appending bool   // an append is under way
 	calling   bool   // a notice is under way
 }
 
-// committed makes the pusher look at the applied index again.
-func (n *notices) committed() {
+// wakePusher makes the pusher look at the applied index again.
+func (n *notices) wakePusher() {
 	select {
 	case n.wake <- struct{}{}:
 	default: // already signaled
 	}
 }
 
-// peer returns the notice state of a member. mu is held.
-func (n *notices) peer(id cluster.NodeID) *told {
+// peerState returns the notice state of a member. mu is held.
+func (n *notices) peerState(id cluster.NodeID) *noticeState {
 	p := n.peers[id]
 	if p == nil {
-		p = new(told)
+		p = new(noticeState)
 		n.peers[id] = p
 	}
 	return p
 }
 
-// carried records that another message carried a commit index to a member. It ignores
+// recordCarried records that another message carried a commit index to a member. It ignores
 // members that have not been sent an append yet.
-func (n *notices) carried(id cluster.NodeID, index uint64) {
+func (n *notices) recordCarried(id cluster.NodeID, index uint64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if p := n.peers[id]; p != nil {
@@ -69,18 +69,18 @@ func (n *notices) carried(id cluster.NodeID, index uint64) {
 	}
 }
 
-// appending notes that an append is about to be sent.
-func (n *notices) appending(id cluster.NodeID) {
+// recordAppendStart notes that an append is about to be sent.
+func (n *notices) recordAppendStart(id cluster.NodeID) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.peer(id).appending = true
+	n.peerState(id).appending = true
 }
 
-// appended records the result of an append: whether the follower accepted it, and the
+// recordAppendResult records the result of an append: whether the follower accepted it, and the
 // commit index it carried. now is the current index.
-func (n *notices) appended(id cluster.NodeID, taken bool, index, now uint64) {
+func (n *notices) recordAppendResult(id cluster.NodeID, taken bool, index, now uint64) {
 	n.mu.Lock()
-	p := n.peer(id)
+	p := n.peerState(id)
 	p.appending, p.up = false, taken
 	if taken {
 		p.index = max(p.index, index)
@@ -88,43 +88,43 @@ func (n *notices) appended(id cluster.NodeID, taken bool, index, now uint64) {
 	behind := taken && p.index < now
 	n.mu.Unlock()
 	if behind {
-		n.committed()
+		n.wakePusher()
 	}
 }
 
-// probed records the result of a heartbeat. A member that answers gets a notice if it
+// recordHeartbeat records the result of a heartbeat. A member that answers gets a notice if it
 // lacks one. A member that does not may be restarting, and then forgets the commit
 // index. now is the current index.
-func (n *notices) probed(id cluster.NodeID, answered bool, now uint64) {
+func (n *notices) recordHeartbeat(id cluster.NodeID, answered bool, now uint64) {
 	n.mu.Lock()
-	p := n.peer(id)
+	p := n.peerState(id)
 	if p.up = answered; !answered {
 		p.index = 0
 	}
 	behind := answered && p.index < now
 	n.mu.Unlock()
 	if behind {
-		n.committed()
+		n.wakePusher()
 	}
 }
 
-// tells returns the commit index that an append conveys, capped at the last entry it
+// conveyedCommitIndex returns the commit index that an append conveys, capped at the last entry it
 // matches (guard G9).
-func tells(req *raft.AppendEntriesRequest) uint64 {
-	return min(req.LeaderCommitIndex, proves(req))
+func conveyedCommitIndex(req *raft.AppendEntriesRequest) uint64 {
+	return min(req.LeaderCommitIndex, provenMatchIndex(req))
 }
 
-// proves returns the index up to which a log that accepts req matches the leader's.
-func proves(req *raft.AppendEntriesRequest) uint64 {
+// provenMatchIndex returns the index up to which a log that accepts req matches the leader's.
+func provenMatchIndex(req *raft.AppendEntriesRequest) uint64 {
 	if k := len(req.Entries); k > 0 {
 		return req.Entries[k-1].Index
 	}
 	return req.PrevLogEntry
 }
 
-// heartbeat reports whether req is a heartbeat. Raft sends these in parallel with
+// isHeartbeat reports whether req is a heartbeat. Raft sends these in parallel with
 // appends, without log position or commit index.
-func heartbeat(req *raft.AppendEntriesRequest) bool {
+func isHeartbeat(req *raft.AppendEntriesRequest) bool {
 	return len(req.Entries) == 0 && req.PrevLogEntry == 0 && req.LeaderCommitIndex == 0
 }
 
@@ -150,28 +150,28 @@ func (g *Group) pushCommits() {
 		// Notices include commits made during the wait, but the wait ends once the members
 		// know of target.
 		target := g.appliedIndex()
-		if g.o.test.quiet || g.leading() == 0 || !pause(noticeLinger) {
+		if g.o.test.quiet || g.leadingTerm() == 0 || !pause(noticeLinger) {
 			continue
 		}
-		if g.push(target, false) && pause(noticePatience-noticeLinger) {
-			g.push(target, true)
+		if g.pushNotices(target, false) && pause(noticePatience-noticeLinger) {
+			g.pushNotices(target, true)
 		}
 	}
 }
 
-// push sends a notice to each member that does not know of target. Unless now is set,
+// pushNotices sends a notice to each member that does not know of target. Unless now is set,
 // it skips members with an append in flight or imminent, and reports whether it
 // skipped any.
-func (g *Group) push(target uint64, now bool) (soon bool) {
+func (g *Group) pushNotices(target uint64, now bool) (soon bool) {
 	r := g.raft.Load()
-	term := g.leading()
+	term := g.leadingTerm()
 	index, at := g.applied.get()
 	if r == nil || term == 0 || at != term {
 		return false // an entry of an older term proves nothing; wait for the epoch entry
 	}
 	n := &g.notices
 	servers := r.GetConfiguration().Configuration().Servers
-	busy := g.store.Busy() > 0 || g.inflight.any()
+	busy := g.store.Busy() > 0 || g.inflight.hasPending()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, s := range servers {
@@ -179,7 +179,7 @@ func (g *Group) push(target uint64, now bool) (soon bool) {
 		if s.ID == g.self || node.IsZero() {
 			continue
 		}
-		p := n.peer(node)
+		p := n.peerState(node)
 		switch {
 		case !p.up || p.calling || p.index >= target:
 			// The member is unreachable, up to date, or rechecked when its call ends.
@@ -187,17 +187,17 @@ func (g *Group) push(target uint64, now bool) (soon bool) {
 			soon = true
 		default:
 			p.calling = true
-			g.spawn(func() { g.notify(node, p, term, index) })
+			g.spawn(func() { g.sendNotice(node, p, term, index) })
 		}
 	}
 	if len(n.peers) >= len(servers) {
-		n.prune(servers)
+		n.pruneMembers(servers)
 	}
 	return soon
 }
 
-// prune forgets former members. mu is held.
-func (n *notices) prune(servers []raft.Server) {
+// pruneMembers forgets former members. mu is held.
+func (n *notices) pruneMembers(servers []raft.Server) {
 	for id := range n.peers {
 		if _, ok := findNode(raft.Configuration{Servers: servers}, id); !ok {
 			delete(n.peers, id)
@@ -205,9 +205,9 @@ func (n *notices) prune(servers []raft.Server) {
 	}
 }
 
-// notify sends one notice. The member replies after its raft has processed it, so a
+// sendNotice sends one notice. The member replies after its raft has processed it, so a
 // slow member gets fewer notices.
-func (g *Group) notify(to cluster.NodeID, p *told, term, index uint64) {
+func (g *Group) sendNotice(to cluster.NodeID, p *noticeState, term, index uint64) {
 	g.stats.notices.Add(1)
 	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
 	defer cancel()
@@ -226,7 +226,7 @@ func (g *Group) notify(to cluster.NodeID, p *told, term, index uint64) {
 	}
 	p.index = max(p.index, index)
 	if g.appliedIndex() > index {
-		n.committed()
+		n.wakePusher()
 	}
 }
 
@@ -239,10 +239,10 @@ func (g *Group) handleNotice(_ context.Context, from cluster.NodeID, req []byte)
 	if nodeOf(n.leader) != from {
 		return nil, fmt.Errorf("%w: a notice in another node's name", errWire)
 	}
-	if err := g.down(); err != nil {
+	if err := g.stopReason(); err != nil {
 		return nil, err
 	}
-	g.trans.learn(n)
+	g.trans.passCommitNotice(n)
 	return []byte{wireVersion}, nil
 }
 

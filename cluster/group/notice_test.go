@@ -110,7 +110,7 @@ func TestNoticeMeansNoMore(t *testing.T) {
 			default:
 				return nil
 			}
-			if isHeld() && (i == 0 || string(target) == string(old.g.self) && !heartbeat(req)) {
+			if isHeld() && (i == 0 || string(target) == string(old.g.self) && !isHeartbeat(req)) {
 				return errors.New("blocked")
 			}
 			return nil
@@ -229,7 +229,7 @@ func TestNoticeDuringAppend(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		tr.learn(n)
+		tr.passCommitNotice(n)
 	}()
 	for range 2 {
 		select {

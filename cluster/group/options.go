@@ -123,43 +123,43 @@ type Tuning struct {
 	SessionLinger time.Duration
 }
 
-func def[T comparable](v *T, d T) {
+func setDefault[T comparable](v *T, d T) {
 	var zero T
 	if *v == zero {
 		*v = d
 	}
 }
 
-func (t *Tuning) fill() {
-	def(&t.Heartbeat, 2*cluster.Beat)
-	def(&t.Election, t.Heartbeat)
-	def(&t.Lease, t.Heartbeat)
-	def(&t.Commit, 2*time.Second)
-	def(&t.GateWait, 5*time.Second)
-	def(&t.CallWait, cluster.CallTimeout)
-	def(&t.Health, 2*time.Second)
-	def(&t.SyncEvery, 10*time.Second)
-	def(&t.SnapshotThreshold, 20_000)
-	def(&t.TrailingMax, 200_000)
-	def(&t.TrailingBytes, 64<<20)
-	def(&t.EraseWithin, 7*24*time.Hour)
+func (t *Tuning) setDefaults() {
+	setDefault(&t.Heartbeat, 2*cluster.Beat)
+	setDefault(&t.Election, t.Heartbeat)
+	setDefault(&t.Lease, t.Heartbeat)
+	setDefault(&t.Commit, 2*time.Second)
+	setDefault(&t.GateWait, 5*time.Second)
+	setDefault(&t.CallWait, cluster.CallTimeout)
+	setDefault(&t.Health, 2*time.Second)
+	setDefault(&t.SyncEvery, 10*time.Second)
+	setDefault(&t.SnapshotThreshold, 20_000)
+	setDefault(&t.TrailingMax, 200_000)
+	setDefault(&t.TrailingBytes, 64<<20)
+	setDefault(&t.EraseWithin, 7*24*time.Hour)
 	// In an idle group, the last entry can be deleted only after a check entry follows
 	// it.
-	def(&t.CheckEvery, min(time.Minute, t.EraseWithin/16))
-	def(&t.SnapshotEvery, min(24*time.Hour, t.EraseWithin/8))
-	def(&t.Upkeep, min(time.Minute, t.EraseWithin/32))
-	def(&t.CompactEvery, t.EraseWithin/8)
-	def(&t.ProposeBytes, 16<<20)
-	def(&t.ProposeCount, 2048)
-	def(&t.ClockSlack, 30*time.Second)
-	def(&t.SilentAfter, 3*time.Second)
-	def(&t.ExitAfter, 20*time.Second)
-	def(&t.ForwardWindow, 4)
-	def(&t.MaxAppend, 256)
+	setDefault(&t.CheckEvery, min(time.Minute, t.EraseWithin/16))
+	setDefault(&t.SnapshotEvery, min(24*time.Hour, t.EraseWithin/8))
+	setDefault(&t.Upkeep, min(time.Minute, t.EraseWithin/32))
+	setDefault(&t.CompactEvery, t.EraseWithin/8)
+	setDefault(&t.ProposeBytes, 16<<20)
+	setDefault(&t.ProposeCount, 2048)
+	setDefault(&t.ClockSlack, 30*time.Second)
+	setDefault(&t.SilentAfter, 3*time.Second)
+	setDefault(&t.ExitAfter, 20*time.Second)
+	setDefault(&t.ForwardWindow, 4)
+	setDefault(&t.MaxAppend, 256)
 }
 
-// retry returns the pause before a repair or a digest check looks again.
-func (t *Tuning) retry() time.Duration { return min(t.Commit, 250*time.Millisecond) }
+// retryDelay returns the pause before a repair or a digest check looks again.
+func (t *Tuning) retryDelay() time.Duration { return min(t.Commit, 250*time.Millisecond) }
 
 func (o *Options) check() error {
 	if o.Stream == nil || o.Router == nil || o.Fatal == nil {
@@ -188,7 +188,7 @@ func (o *Options) checkLocal() error {
 		o.Wall = time.Now
 	}
 	o.Log = o.Log.With("group", uint32(o.Group))
-	o.Tuning.fill()
+	o.Tuning.setDefaults()
 	return nil
 }
 

@@ -11,39 +11,39 @@ import "github.com/hashicorp/raft"
 
 // early disables these waits, for tests.
 type early struct {
-	tell  bool // a commit index
-	apply bool // a committed entry
-	ack   bool // an append
+	commitIndex bool // a commit index
+	apply       bool // a committed entry
+	ack         bool // an append
 }
 
-// mayTell limits raft's commit index to the value that this node may publish in an
+// capAtDurable limits raft's commit index to the value that this node may publish in an
 // append or as a read index.
-func (g *Group) mayTell(commit uint64) uint64 {
-	if g.o.test.early.tell || commit == 0 {
+func (g *Group) capAtDurable(commit uint64) uint64 {
+	if g.o.test.early.commitIndex || commit == 0 {
 		return commit
 	}
 	return min(commit, g.store.Durable())
 }
 
-// committed waits until an entry that raft considers committed really is. It must not
+// waitCommitted waits until an entry that raft considers committed really is. It must not
 // be applied earlier, because results, the applied index and notices are visible to
 // others. The wait also keeps the state from getting ahead of the log.
 //
 // This is also correct after a loss of leadership: the node still has the entry, so it
 // has not voted for a candidate that lacks it.
-func (g *Group) committed(index uint64) error {
+func (g *Group) waitCommitted(index uint64) error {
 	if g.o.test.early.apply {
 		return nil
 	}
 	return g.store.WaitDurable(index)
 }
 
-// stored waits until all entries matched by a successful append are durable, because
+// waitStored waits until all entries matched by a successful append are durable, because
 // the leader will count them. Raft stores only the new entries, and a former leader
 // may still have unsynced ones from its own term.
-func (g *Group) stored(req *raft.AppendEntriesRequest) error {
+func (g *Group) waitStored(req *raft.AppendEntriesRequest) error {
 	if g.o.test.early.ack {
 		return nil
 	}
-	return g.store.WaitDurable(proves(req))
+	return g.store.WaitDurable(provenMatchIndex(req))
 }

@@ -51,7 +51,7 @@ func cutShort(t *testing.T, off early, leader bool) (answered, applied, gone boo
 		n.test.onAppend = func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error {
 			l := late.Load()
 			if l != nil && string(target) == string(l.g.self) {
-				if !heartbeat(req) {
+				if !isHeartbeat(req) {
 					return errors.New("blocked")
 				}
 				return nil
@@ -132,7 +132,7 @@ func TestPowerLossUnsynced(t *testing.T) {
 		{"leader", early{}, true},
 		{"follower", early{}, false},
 		{"leader applies early", early{apply: true}, true},
-		{"leader tells early", early{tell: true}, true},
+		{"leader tells early", early{commitIndex: true}, true},
 		{"follower answers early", early{ack: true}, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {

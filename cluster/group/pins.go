@@ -9,63 +9,63 @@ import (
 // pins keep bodies from being reclaimed from before they are checked until the
 // entry that names them is durably applied (rule R11).
 type pins struct {
-	mu   sync.Mutex
-	held []held
+	mu      sync.Mutex
+	entries []pinned
 }
 
-type held struct {
+type pinned struct {
 	index   uint64
 	release func()
 }
 
-// keep holds on to pins of entries that are in the log now.
-func (p *pins) keep(h []held) {
+// keepLogged holds on to pins of entries that are in the log now.
+func (p *pins) keepLogged(h []pinned) {
 	if len(h) == 0 {
 		return
 	}
 	p.mu.Lock()
-	p.held = append(p.held, h...)
+	p.entries = append(p.entries, h...)
 	p.mu.Unlock()
 }
 
-// drop releases pins of entries that did not get into the log.
-func (p *pins) drop(h []held) {
+// releaseUnlogged releases pins of entries that did not get into the log.
+func (p *pins) releaseUnlogged(h []pinned) {
 	for _, x := range h {
 		x.release()
 	}
 }
 
-// durable releases the pins of durably applied entries. The pins of an overwritten
+// releaseDurable releases the pins of durably applied entries. The pins of an overwritten
 // entry are released when its replacement is applied.
-func (p *pins) durable(index uint64) {
+func (p *pins) releaseDurable(index uint64) {
 	p.mu.Lock()
-	var free []held
-	kept := p.held[:0]
-	for _, x := range p.held {
+	var free []pinned
+	kept := p.entries[:0]
+	for _, x := range p.entries {
 		if x.index <= index {
 			free = append(free, x)
 		} else {
 			kept = append(kept, x)
 		}
 	}
-	clear(p.held[len(kept):])
-	p.held = kept
+	clear(p.entries[len(kept):])
+	p.entries = kept
 	p.mu.Unlock()
-	p.drop(free)
+	p.releaseUnlogged(free)
 }
 
-func (p *pins) all() []held {
+func (p *pins) all() []pinned {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	h := p.held
-	p.held = nil
+	h := p.entries
+	p.entries = nil
 	return h
 }
 
 func (p *pins) len() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.held)
+	return len(p.entries)
 }
 
 // refsOf is the bodies of one entry.

@@ -49,14 +49,14 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 	pause := retryPause
 	var last error
 	for {
-		if err := g.down(); err != nil {
+		if err := g.stopReason(); err != nil {
 			return cluster.Outcome{}, err
 		}
 		if ctx.Err() != nil {
-			return cluster.Outcome{}, unavailable(ctx, last)
+			return cluster.Outcome{}, unavailableError(ctx, last)
 		}
-		changed := g.change()
-		out, err := g.attempt(ctx, p)
+		changed := g.leaderChanged()
+		out, err := g.proposeOnce(ctx, p)
 		if err == nil {
 			return out, nil
 		}
@@ -64,7 +64,7 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 		case errors.Is(err, errUnknown):
 			unknown = true
 		case errors.Is(err, errNotLeader):
-		case errors.Is(err, cluster.ErrNoRoom), errors.Is(err, cluster.ErrClock), errors.Is(err, cluster.ErrTooLarge), errors.Is(err, cluster.ErrRefused):
+		case errors.Is(err, cluster.ErrNoSpace), errors.Is(err, cluster.ErrClock), errors.Is(err, cluster.ErrTooLarge), errors.Is(err, cluster.ErrRefused):
 			if !unknown {
 				return cluster.Outcome{}, err
 			}
@@ -83,7 +83,7 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 	}
 }
 
-func unavailable(ctx context.Context, last error) error {
+func unavailableError(ctx context.Context, last error) error {
 	if last == nil {
 		return fmt.Errorf("%w: %w", cluster.ErrUnavailable, context.Cause(ctx))
 	}
@@ -91,10 +91,10 @@ func unavailable(ctx context.Context, last error) error {
 	return fmt.Errorf("%w: %w: %v", cluster.ErrUnavailable, context.Cause(ctx), last)
 }
 
-// attempt submits the proposal once to the current leader.
-func (g *Group) attempt(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
-	if g.leading() != 0 {
-		o := g.begin(ctx, g.o.Node, p)
+// proposeOnce submits the proposal once to the current leader.
+func (g *Group) proposeOnce(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
+	if g.leadingTerm() != 0 {
+		o := g.beginProposal(ctx, g.o.Node, p)
 		return o.wait(ctx)
 	}
 	id, node := g.leader()
@@ -106,12 +106,12 @@ func (g *Group) attempt(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 	if err := g.slots.Acquire(ctx, 1); err != nil {
 		return cluster.Outcome{}, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
-	if err := g.room.Acquire(ctx, size); err != nil {
+	if err := g.inFlightBytes.Acquire(ctx, size); err != nil {
 		g.slots.Release(1)
 		return cluster.Outcome{}, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
-	out, err := g.fwd.offer(ctx, id, node, p)
-	g.room.Release(size)
+	out, err := g.fwd.forwardProposal(ctx, id, node, p)
+	g.inFlightBytes.Release(size)
 	g.slots.Release(1)
 	return out, err
 }
@@ -130,10 +130,10 @@ type keptOp struct {
 	expiry *time.Timer
 }
 
-// keep holds an operation for the follower's next forward, which takes a round trip. If
+// keepForRetry holds an operation for the follower's next forward, which takes a round trip. If
 // the operation ends meanwhile, that forward gets its result and proposes nothing.
 // Beyond the bound it proposes again, and the machine repeats its first result (R13).
-func (f *inflight) keep(id cluster.OpID, o *op, t *Tuning) {
+func (f *inflight) keepForRetry(id cluster.OpID, o *op, t *Tuning) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if int64(len(f.kept)) >= t.ProposeCount {
@@ -150,9 +150,9 @@ func (f *inflight) keep(id cluster.OpID, o *op, t *Tuning) {
 	f.kept[id] = k
 }
 
-// join returns the running or kept operation with an id, or nil. A kept result is given
+// findOperation returns the running or kept operation with an id, or nil. A kept result is given
 // out once, because a stale command leaves its id free for another. mu is held.
-func (f *inflight) join(id cluster.OpID) *op {
+func (f *inflight) findOperation(id cluster.OpID) *op {
 	if k := f.kept[id]; k != nil {
 		k.expiry.Stop()
 		delete(f.kept, id)
@@ -171,8 +171,8 @@ type op struct {
 	err  error
 }
 
-// any reports whether there are proposals under way.
-func (f *inflight) any() bool {
+// hasPending reports whether there are proposals under way.
+func (f *inflight) hasPending() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.ops) > 0
@@ -191,9 +191,9 @@ func (f *inflight) finish(id cluster.OpID, o *op, out cluster.Outcome, term uint
 	})
 }
 
-// abort fails all pending operations, because a stopped raft instance drops its queue
+// abortAll fails all pending operations, because a stopped raft instance drops its queue
 // without answering.
-func (f *inflight) abort() {
+func (f *inflight) abortAll() {
 	f.mu.Lock()
 	ops := maps.Clone(f.ops)
 	f.mu.Unlock()
@@ -211,11 +211,11 @@ func (o *op) wait(ctx context.Context) (cluster.Outcome, error) {
 	}
 }
 
-// begin starts a proposal on this leader, or joins the one with its id. The
+// beginProposal starts a proposal on this leader, or joins the one with its id. The
 // bytes of p are not used after it returns.
-func (g *Group) begin(ctx context.Context, from cluster.NodeID, p cluster.Proposal) *op {
+func (g *Group) beginProposal(ctx context.Context, from cluster.NodeID, p cluster.Proposal) *op {
 	g.inflight.mu.Lock()
-	if o := g.inflight.join(p.Op); o != nil {
+	if o := g.inflight.findOperation(p.Op); o != nil {
 		g.inflight.mu.Unlock()
 		return o
 	}
@@ -230,31 +230,31 @@ func (g *Group) begin(ctx context.Context, from cluster.NodeID, p cluster.Propos
 	if d, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(d))
 	}
-	if len(bodies) == 0 && g.quick(p.Op, o, buf) {
+	if len(bodies) == 0 && g.submitInline(p.Op, o, buf) {
 		return o
 	}
 	id := p.Op
 	go func() {
-		out, term, err := g.run(o, limit, from, buf, bodies)
+		out, term, err := g.runProposal(o, limit, from, buf, bodies)
 		g.inflight.finish(id, o, out, term, err)
 	}()
 	return o
 }
 
-// quick submits an entry without starting a goroutine if it need not wait for
+// submitInline submits an entry without starting a goroutine if it need not wait for
 // anything, and reports whether it did.
-func (g *Group) quick(id cluster.OpID, o *op, buf []byte) bool {
+func (g *Group) submitInline(id cluster.OpID, o *op, buf []byte) bool {
 	if g.mayNot() != nil || !g.slots.TryAcquire(1) {
 		return false
 	}
 	size := min(int64(len(buf)), g.o.Tuning.ProposeBytes)
-	if !g.room.TryAcquire(size) {
+	if !g.inFlightBytes.TryAcquire(size) {
 		g.slots.Release(1)
 		return false
 	}
 	o.submitted.Store(true)
 	g.lane.add(&offer{buf: buf, done: func(res cluster.Result, index, term uint64, err error) {
-		g.room.Release(size)
+		g.inFlightBytes.Release(size)
 		g.slots.Release(1)
 		g.inflight.finish(id, o, cluster.Outcome{Index: index, Value: res.Value}, term, err)
 	}})
@@ -269,8 +269,8 @@ func (g *Group) mayNot() error {
 	return nil
 }
 
-// run takes an encoded entry through raft on this leader.
-func (g *Group) run(o *op, limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef) (out cluster.Outcome, term uint64, err error) {
+// runProposal takes an encoded entry through raft on this leader.
+func (g *Group) runProposal(o *op, limit time.Duration, from cluster.NodeID, buf []byte, bodies []cluster.BodyRef) (out cluster.Outcome, term uint64, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, limit)
 	defer cancel()
 	size := min(int64(len(buf)), g.o.Tuning.ProposeBytes)
@@ -278,20 +278,20 @@ func (g *Group) run(o *op, limit time.Duration, from cluster.NodeID, buf []byte,
 		return out, 0, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
 	defer g.slots.Release(1)
-	if err := g.room.Acquire(ctx, size); err != nil {
+	if err := g.inFlightBytes.Acquire(ctx, size); err != nil {
 		return out, 0, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
-	defer g.room.Release(size)
+	defer g.inFlightBytes.Release(size)
 
 	if len(bodies) > 0 {
-		if !g.health.roomy(g) {
-			return out, 0, cluster.ErrNoRoom
+		if !g.health.hasSpace(g) {
+			return out, 0, cluster.ErrNoSpace
 		}
 		release := g.o.Gate.Pin(g.o.Group, bodies)
 		defer func() {
 			// An entry that may be in the log keeps its pin until it is durably applied.
 			if err == nil || errors.Is(err, errUnknown) {
-				g.pins.keep([]held{{g.lastIndex(), release}})
+				g.pins.keepLogged([]pinned{{g.lastIndex(), release}})
 			} else {
 				release()
 			}
@@ -316,20 +316,20 @@ func (g *Group) run(o *op, limit time.Duration, from cluster.NodeID, buf []byte,
 // applyTo stamps an encoded internal entry and submits it to a raft instance that
 // leads in term.
 func (g *Group) applyTo(r *raft.Raft, term uint64, buf []byte) (res cluster.Result, index, _ uint64, err error) {
-	binary.BigEndian.PutUint64(buf[2:], g.clock.stamp())
+	binary.BigEndian.PutUint64(buf[2:], g.clock.nextTimestamp())
 	before := g.appliedIndex()
 	fut := r.ApplyLog(raft.Log{Data: buf}, 0)
-	res, index, err = g.outcome(fut, g.await(r, fut), before)
+	res, index, err = g.interpretResponse(fut, g.awaitApply(r, fut), before)
 	if err != nil {
 		return res, 0, 0, err
 	}
 	return res, index, term, nil
 }
 
-// await waits for a raft future. Raft never completes futures that are queued during
+// awaitApply waits for a raft future. Raft never completes futures that are queued during
 // or after its shutdown. The wait therefore also ends, with an unknown outcome, when
 // the group or this raft instance stops (an install starts a new one).
-func (g *Group) await(r *raft.Raft, fut raft.Future) error {
+func (g *Group) awaitApply(r *raft.Raft, fut raft.Future) error {
 	answered := make(chan error, 1)
 	go func() { answered <- fut.Error() }()
 	t := time.NewTicker(time.Second)

@@ -71,13 +71,13 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 	pause := retryPause
 	var last error
 	for {
-		if err := g.down(); err != nil {
+		if err := g.stopReason(); err != nil {
 			return err
 		}
 		if ctx.Err() != nil {
-			return unavailable(ctx, last)
+			return unavailableError(ctx, last)
 		}
-		changed := g.change()
+		changed := g.leaderChanged()
 		index, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
 		if err == nil {
 			return g.WaitApplied(ctx, index)
@@ -98,7 +98,7 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 // readRound gets a read index from the leader, which may be this node.
 func (g *Group) readRound(ctx context.Context) (uint64, error) {
 	g.stats.readRounds.Add(1)
-	if g.leading() != 0 {
+	if g.leadingTerm() != 0 {
 		index, _, err := g.confirmRead(ctx)
 		return index, err
 	}
@@ -121,7 +121,7 @@ func (g *Group) readRound(ctx context.Context) (uint64, error) {
 		return 0, errNotLeader
 	}
 	term, index := binary.BigEndian.Uint64(resp[2:]), binary.BigEndian.Uint64(resp[10:])
-	g.trans.learn(commitNotice{leader: id, term: term, index: index})
+	g.trans.passCommitNotice(commitNotice{leader: id, term: term, index: index})
 	return index, nil
 }
 
@@ -132,12 +132,12 @@ func (g *Group) readRound(ctx context.Context) (uint64, error) {
 // applied an entry of its own term.
 func (g *Group) confirmRead(ctx context.Context) (index, term uint64, err error) {
 	r := g.raft.Load()
-	term = g.leading()
+	term = g.leadingTerm()
 	if r == nil || term == 0 {
 		return 0, 0, errNotLeader
 	}
-	index = g.mayTell(r.CommitIndex())
-	if err := g.confirm(ctx, r, term); err != nil {
+	index = g.capAtDurable(r.CommitIndex())
+	if err := g.confirmLeadership(ctx, r, term); err != nil {
 		return 0, 0, err
 	}
 	return index, term, nil
@@ -150,22 +150,22 @@ func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, req []
 	}
 	resp := make([]byte, 0, 18)
 	resp = append(resp, wireVersion, codeNotLeader)
-	term := g.leading()
+	term := g.leadingTerm()
 	var index uint64
 	if term != 0 {
 		var err error
-		if index, err = g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait); err == nil && g.leading() == term {
+		if index, err = g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait); err == nil && g.leadingTerm() == term {
 			resp[1] = codeDone
-			g.notices.carried(from, index)
+			g.notices.recordCarried(from, index)
 		}
 	}
 	resp = binary.BigEndian.AppendUint64(resp, term)
 	return binary.BigEndian.AppendUint64(resp, index), nil
 }
 
-// confirm asks the voters of the latest configuration whether they are in term,
+// confirmLeadership asks the voters of the latest configuration whether they are in term,
 // and returns nil on a majority of them. This node counts if it votes.
-func (g *Group) confirm(ctx context.Context, r *raft.Raft, term uint64) error {
+func (g *Group) confirmLeadership(ctx context.Context, r *raft.Raft, term uint64) error {
 	conf := r.GetConfiguration().Configuration()
 	need := countVoters(conf)/2 + 1
 	have, asked := 0, 0
@@ -179,7 +179,7 @@ func (g *Group) confirm(ctx context.Context, r *raft.Raft, term uint64) error {
 			continue
 		}
 		asked++
-		go func() { ch <- g.ask(ctx, s, term) }()
+		go func() { ch <- g.askVoter(ctx, s, term) }()
 	}
 	for ; have < need && asked > 0; asked-- {
 		select {
@@ -220,8 +220,8 @@ func (g *Group) CheckReady(ctx context.Context) error {
 
 // checkAccepting returns why this leader would refuse a proposal with a body, or nil.
 func (g *Group) checkAccepting() error {
-	if !g.health.roomy(g) {
-		return cluster.ErrNoRoom
+	if !g.health.hasSpace(g) {
+		return cluster.ErrNoSpace
 	}
 	return g.mayNot()
 }

@@ -56,7 +56,7 @@ func Recover(o Options, members []Member) (rec Recovered, err error) {
 		return rec, err
 	}
 	defer func() {
-		g.pins.drop(g.pins.all())
+		g.pins.releaseUnlogged(g.pins.all())
 		err = errors.Join(err, broken, g.store.Close())
 	}()
 
@@ -85,7 +85,7 @@ func Recover(o Options, members []Member) (rec Recovered, err error) {
 			continue
 		}
 		if logs = append(logs, l); len(logs) == chunk || i == last {
-			if err := g.fsm.apply(logs, nil); err != nil {
+			if err := g.fsm.applyEntries(logs, nil); err != nil {
 				return rec, err
 			}
 			logs = logs[:0]
@@ -108,8 +108,8 @@ func Recover(o Options, members []Member) (rec Recovered, err error) {
 	return rec, g.store.Empty()
 }
 
-// Held describes a stopped node's replica of a group.
-type Held struct {
+// StoppedReplica describes a stopped node's replica of a group.
+type StoppedReplica struct {
 	Group   cluster.GroupID
 	Applied uint64 // index of the state on the disk
 	// Index and Term are those of the newest entry: of two copies, the one with
@@ -128,7 +128,7 @@ type Held struct {
 // Look inspects this node's replica of a group that lost its majority. The directory
 // must not be in use. It takes the same options as Recover and changes no more than a
 // normal start.
-func Look(o Options) (h Held, err error) {
+func Look(o Options) (h StoppedReplica, err error) {
 	o.Create, o.Bootstrap = false, false
 	if err := o.checkLocal(); err != nil {
 		return h, err
@@ -150,7 +150,7 @@ func Look(o Options) (h Held, err error) {
 		return h, err
 	}
 	defer func() {
-		g.pins.drop(g.pins.all())
+		g.pins.releaseUnlogged(g.pins.all())
 		err = errors.Join(err, broken, g.store.Close())
 	}()
 	first, err := g.store.FirstIndex()

@@ -17,25 +17,25 @@ var errBusy = errors.New("group: a copy of the state is under way already")
 // Repair replaces this node's damaged state with another voter's and returns when that
 // is done.
 func (g *Group) Repair(ctx context.Context) error {
-	g.alarm(Alarm{Kind: AlarmDamaged, Index: g.appliedIndex()})
+	g.raiseAlarm(Alarm{Kind: AlarmDamaged, Index: g.appliedIndex()})
 	err := fmt.Errorf("group %s: repair: %w: there is no other voter", g.o.Group, cluster.ErrRefused)
 	for _, m := range g.Configuration() {
 		if !m.Voter || m.Node == g.o.Node {
 			continue
 		}
 		// A copy is compared with its source's running digest before it is used.
-		if err = g.repair(ctx, m.Node); err == nil {
+		if err = g.repairState(ctx, m.Node); err == nil {
 			return nil
 		}
 	}
 	return err
 }
 
-// repair replaces this node's state with that of a node in the majority, keeping log
+// repairState replaces this node's state with that of a node in the majority, keeping log
 // and vote. Meanwhile raft keeps storing entries, but none are applied. The new state
 // is at or above the old applied index, and applying resumes from the log after the
 // swap.
-func (g *Group) repair(ctx context.Context, source cluster.NodeID) (err error) {
+func (g *Group) repairState(ctx context.Context, source cluster.NodeID) (err error) {
 	if !g.fetch.begin() {
 		return errBusy
 	}
@@ -47,29 +47,29 @@ func (g *Group) repair(ctx context.Context, source cluster.NodeID) (err error) {
 			return fmt.Errorf("group: repair: the leadership can't be handed over: %w", err)
 		}
 	}
-	g.fsm.hold()
+	g.fsm.pauseApply()
 	defer func() {
-		if rerr := g.fsm.resume(); rerr != nil {
+		if rerr := g.fsm.resumeApply(); rerr != nil {
 			err = errors.Join(err, rerr)
-			g.fatal(rerr)
+			g.stopFatally(rerr)
 		}
 	}()
 	f, err := g.fetchFrom(ctx, source, g.appliedIndex())
 	if err != nil {
 		return err
 	}
-	return g.replace(ctx, f)
+	return g.replaceState(ctx, f)
 }
 
-// replace puts a fetched state in, while entries are held.
-func (g *Group) replace(ctx context.Context, f snapshot.Fetched) error {
+// replaceState puts a fetched state in, while applying is paused.
+func (g *Group) replaceState(ctx context.Context, f snapshot.Fetched) error {
 	// The state must not get ahead of the log: a crash would leave a log that
 	// ends below it.
 	for g.store.Durable() < f.Index {
 		if g.fetch.offered.Load() > g.store.Durable() {
 			return g.replaceAll(f)
 		}
-		t := time.NewTimer(g.o.Tuning.retry())
+		t := time.NewTimer(g.o.Tuning.retryDelay())
 		select {
 		case <-t.C:
 		case <-ctx.Done():
@@ -77,21 +77,21 @@ func (g *Group) replace(ctx context.Context, f snapshot.Fetched) error {
 			return errors.Join(ctx.Err(), f.Stage.Abort())
 		}
 	}
-	if err := g.fsm.swap(f.Stage); err != nil {
-		g.fatal(fmt.Errorf("repair at %d: %w", f.Index, err))
+	if err := g.fsm.swapStaged(f.Stage); err != nil {
+		g.stopFatally(fmt.Errorf("repair at %d: %w", f.Index, err))
 		return err
 	}
 	g.applied.advance(f.Index, f.Term)
 	g.confs.add(f.ConfigurationIndex, f.Configuration) // its entry may be among those skipped
 	g.checks.forget()
-	g.alarm(Alarm{Kind: AlarmRepaired, Index: f.Index})
+	g.raiseAlarm(Alarm{Kind: AlarmRepaired, Index: f.Index})
 	return nil
 }
 
 // replaceAll installs a fetched state and empties the log. It is used when no member
 // has the entries between the end of this log and the state.
 func (g *Group) replaceAll(f snapshot.Fetched) error {
-	if err := g.install(f); err != nil {
+	if err := g.installState(f); err != nil {
 		return err
 	}
 	if index, _ := g.o.Machine.Applied(); index < f.Index {
@@ -101,14 +101,14 @@ func (g *Group) replaceAll(f snapshot.Fetched) error {
 	return nil
 }
 
-// rebuild fetches a replacement for a lost state from any member, retrying until it
+// rebuildState fetches a replacement for a lost state from any member, retrying until it
 // succeeds. Meanwhile this member votes and stores entries but serves no requests.
 // Open has already reserved the fetch and paused applying.
-func (g *Group) rebuild() {
+func (g *Group) rebuildState() {
 	defer g.fetch.end()
 	defer g.fetch.repairing.Store(false)
 	marker, _ := g.snaps.Newest()
-	pause := g.o.Tuning.retry()
+	pause := g.o.Tuning.retryDelay()
 	for {
 		// Use the log's configuration, because the members in the marker's may all have
 		// left.
@@ -119,18 +119,18 @@ func (g *Group) rebuild() {
 			ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
 			f, err := g.fetchFrom(ctx, m.Node, marker.Index)
 			if err == nil {
-				err = g.replace(ctx, f)
+				err = g.replaceState(ctx, f)
 			}
 			cancel()
 			if err == nil {
 				g.lost.Store(false)
-				g.rebase()
-				if err := g.fsm.resume(); err != nil {
-					g.fatal(err)
+				g.rebaseOnMarker()
+				if err := g.fsm.resumeApply(); err != nil {
+					g.stopFatally(err)
 				}
 				return
 			}
-			if g.down() != nil {
+			if g.stopReason() != nil {
 				return
 			}
 			g.o.Log.Warn("could not rebuild the lost state; retrying", "from", m.Node, "err", err)
@@ -152,24 +152,24 @@ func (g *Group) ScrubLog(ctx context.Context, rest func()) (entries int, err err
 	return g.store.Scrub(ctx, rest)
 }
 
-// hold makes the adapter take entries without applying them.
-func (f *fsm) hold() {
+// pauseApply makes the adapter take entries without applying them.
+func (f *fsm) pauseApply() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.held, f.upTo = true, 0
+	f.paused, f.upTo = true, 0
 }
 
-// swap puts the staged state in, between two batches.
-func (f *fsm) swap(s cluster.Stage) error {
+// swapStaged puts the staged state in, between two batches.
+func (f *fsm) swapStaged(s cluster.Stage) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return s.Install()
 }
 
-// resume applies the entries that arrived while held, then ends the hold. It must not
+// resumeApply applies the entries that arrived during the pause, then ends the pause. It must not
 // block raft's state machine goroutine, or the main loop would soon stop answering
 // appends and votes.
-func (f *fsm) resume() error {
+func (f *fsm) resumeApply() error {
 	have, _ := f.g.o.Machine.Applied()
 	for next, more := have+1, true; more; {
 		var err error
@@ -180,7 +180,7 @@ func (f *fsm) resume() error {
 	return nil
 }
 
-// catchUp applies a batch of held entries starting at next, and ends the hold when
+// catchUp applies a batch of waiting entries starting at next, and ends the pause when
 // none remain.
 func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
 	const chunk = 256
@@ -197,10 +197,10 @@ func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
 		}
 	}
 	if len(logs) > 0 {
-		if err := f.apply(logs, nil); err != nil {
+		if err := f.applyEntries(logs, nil); err != nil {
 			return next, false, err
 		}
 	}
-	f.held = next <= f.upTo
-	return next, f.held, nil
+	f.paused = next <= f.upTo
+	return next, f.paused, nil
 }

@@ -39,8 +39,8 @@ type sizeMark struct {
 	sum   int64
 }
 
-// follow counts the entries appended since the last call.
-func (s *logSizes) follow(log raft.LogStore) error {
+// countAppended counts the entries appended since the last call.
+func (s *logSizes) countAppended(log raft.LogStore) error {
 	first, err := log.FirstIndex()
 	if err != nil {
 		return err
@@ -92,9 +92,9 @@ func (s *logSizes) follow(log raft.LogStore) error {
 	return nil
 }
 
-// newest returns the first index of a log suffix of at most max bytes, accurate to the
+// suffixStart returns the first index of a log suffix of at most max bytes, accurate to the
 // distance between two marks. The suffix always includes the last entry.
-func (s *logSizes) newest(max int64) uint64 {
+func (s *logSizes) suffixStart(max int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := sort.Search(len(s.marks), func(i int) bool { return s.sum-s.marks[i].sum <= max })
@@ -104,9 +104,9 @@ func (s *logSizes) newest(max int64) uint64 {
 	return s.marks[n].index
 }
 
-// lowest returns the lowest index that another member has applied, as far as
+// lowestApplied returns the lowest index that another member has applied, as far as
 // this node knows: 0 if it has not heard of one of them since it started.
-func (h *health) lowest(members []raft.Server, self raft.ServerID) uint64 {
+func (h *health) lowestApplied(members []raft.Server, self raft.ServerID) uint64 {
 	low := ^uint64(0)
 	for _, s := range members {
 		if s.ID == self {
@@ -121,17 +121,17 @@ func (h *health) lowest(members []raft.Server, self raft.ServerID) uint64 {
 	return low
 }
 
-// trailing returns how many entries stay in the log behind a marker: those that
+// trailingEntries returns how many entries stay in the log behind a marker: those that
 // another member has not applied, and the newest keptFloor bytes. TrailingMax,
 // TrailingBytes and the age limit (rule R16) bound the result. Before raft runs, the
 // members are unknown and it returns TrailingMax.
-func (g *Group) trailing() uint64 {
+func (g *Group) trailingEntries() uint64 {
 	most := max(g.o.Tuning.TrailingMax, minTrailing)
 	r := g.raft.Load()
 	if r == nil {
 		return most
 	}
-	n, err := g.behind(g.health.lowest(r.GetConfiguration().Configuration().Servers, g.self))
+	n, err := g.minTrailingEntries(g.health.lowestApplied(r.GetConfiguration().Configuration().Servers, g.self))
 	if err != nil {
 		// The store has reported its failure. Excess entries are deleted once it works
 		// again.
@@ -141,12 +141,12 @@ func (g *Group) trailing() uint64 {
 	return min(n, most)
 }
 
-// behind returns how many entries stay if all other members have applied low. It keeps
+// minTrailingEntries returns how many entries stay if all other members have applied low. It keeps
 // at least minTrailing unless they have expired, plus the preceding entry, to which
 // the next append refers.
-func (g *Group) behind(low uint64) (uint64, error) {
+func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
 	kept := &g.health.kept
-	if err := kept.follow(g.store); err != nil {
+	if err := kept.countAppended(g.store); err != nil {
 		return 0, err
 	}
 	first, err := g.store.FirstIndex()
@@ -157,14 +157,14 @@ func (g *Group) behind(low uint64) (uint64, error) {
 	if err != nil || last == 0 {
 		return minTrailing, err
 	}
-	from := kept.newest(keptFloor)
+	from := kept.suffixStart(keptFloor)
 	if low < from { // without other members, low is above every index
 		from = low + 1
 	}
-	from = max(from, kept.newest(g.o.Tuning.TrailingBytes), first)
+	from = max(from, kept.suffixStart(g.o.Tuning.TrailingBytes), first)
 	// The log may grow or lose a suffix concurrently.
 	from = max(min(from, last+1, last+1-min(last, minTrailing)), first)
-	young, err := g.youngest(from, last)
+	young, err := g.firstRetainable(from, last)
 	if young > from {
 		young--
 	}
@@ -175,9 +175,9 @@ func (g *Group) behind(low uint64) (uint64, error) {
 // deadline is needed to make a marker, rewrite the file and destroy the key.
 func (t *Tuning) keepFor() time.Duration { return t.EraseWithin * 3 / 8 }
 
-// youngest returns the first entry from an index on that may stay, last+1 if
+// firstRetainable returns the first entry from an index on that may stay, last+1 if
 // there is none.
-func (g *Group) youngest(from, last uint64) (uint64, error) {
+func (g *Group) firstRetainable(from, last uint64) (uint64, error) {
 	lo, hi := from, last+1
 	for lo < hi {
 		mid := lo + (hi-lo)/2
@@ -201,10 +201,10 @@ func (g *Group) olderThan(index uint64, d time.Duration) (bool, error) {
 	if errors.Is(err, raft.ErrLogNotFound) {
 		return true, nil // truncated meanwhile
 	}
-	return err == nil && past(l.AppendedAt, d), err
+	return err == nil && isFurtherThan(l.AppendedAt, d), err
 }
 
-// past reports whether at is more than d in the past or the future. A future time
+// isFurtherThan reports whether at is more than d in the past or the future. A future time
 // means that the clock is or was wrong and the age is unknown; the data must not stay
 // on disk until that time.
-func past(at time.Time, d time.Duration) bool { return time.Since(at).Abs() > d }
+func isFurtherThan(at time.Time, d time.Duration) bool { return time.Since(at).Abs() > d }

@@ -21,7 +21,7 @@ func fill(t *testing.T, l *raft.InmemStore, from, to uint64, size int) {
 // counted checks where the newest max bytes begin against adding them up.
 func counted(t *testing.T, s *logSizes, l *raft.InmemStore, max int64) {
 	t.Helper()
-	if err := s.follow(l); err != nil {
+	if err := s.countAppended(l); err != nil {
 		t.Fatal(err)
 	}
 	first, _ := l.FirstIndex()
@@ -37,7 +37,7 @@ func counted(t *testing.T, s *logSizes, l *raft.InmemStore, max int64) {
 		}
 		want--
 	}
-	got := s.newest(max)
+	got := s.suffixStart(max)
 	if first > 0 && got < first && got+sizeStep > first {
 		got = first // the first mark may lie before the log
 	}
@@ -54,10 +54,10 @@ func counted(t *testing.T, s *logSizes, l *raft.InmemStore, max int64) {
 // emptied and begins elsewhere.
 func TestLogSizes(t *testing.T) {
 	l, s := memLog(t), &logSizes{}
-	if err := s.follow(l); err != nil {
+	if err := s.countAppended(l); err != nil {
 		t.Fatal(err)
 	}
-	if got := s.newest(1 << 20); got != 0 {
+	if got := s.suffixStart(1 << 20); got != 0 {
 		t.Fatalf("an empty log begins at %d", got)
 	}
 	look := func() {
@@ -113,7 +113,7 @@ func TestKeptForAbsent(t *testing.T) {
 	}
 	trim := func(o *testNode) uint64 {
 		t.Helper()
-		o.g.look(t.Context())
+		o.g.pollStatus(t.Context())
 		if err := o.g.Trim(); err != nil {
 			t.Fatal(err)
 		}
@@ -163,7 +163,7 @@ func TestKeptAlone(t *testing.T) {
 	for i := range 120 {
 		n.must("set k%d %s", i%7, big)
 	}
-	kept, err := n.g.behind(n.g.health.lowest(n.g.raft.Load().GetConfiguration().Configuration().Servers, n.g.self))
+	kept, err := n.g.minTrailingEntries(n.g.health.lowestApplied(n.g.raft.Load().GetConfiguration().Configuration().Servers, n.g.self))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -50,8 +50,8 @@ func (m *memory) ackOf(id raft.ServerID) *ack {
 	return nil
 }
 
-// acknowledged records that a committed index is durable in a member's log.
-func (m *memory) acknowledged(id raft.ServerID, index uint64) {
+// recordAcknowledged records that a committed index is durable in a member's log.
+func (m *memory) recordAcknowledged(id raft.ServerID, index uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if a := m.ackOf(id); a != nil {
@@ -61,16 +61,16 @@ func (m *memory) acknowledged(id raft.ServerID, index uint64) {
 	}
 }
 
-// forked reports whether a member has committed a different history.
-func (m *memory) forked(id raft.ServerID) bool {
+// hasForked reports whether a member has committed a different history.
+func (m *memory) hasForked(id raft.ServerID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	a := m.ackOf(id)
 	return a != nil && a.forked
 }
 
-// applied records the entries that the state has applied directly after prev.
-func (m *memory) applied(prev position, entries []cluster.Entry) {
+// recordApplied records the entries that the state has applied directly after prev.
+func (m *memory) recordApplied(prev position, entries []cluster.Entry) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for i := range entries {
@@ -87,23 +87,23 @@ func (m *memory) applied(prev position, entries []cluster.Entry) {
 	}
 }
 
-// overwrites reports whether an append would replace a committed entry.
-func (m *memory) overwrites(entries []*raft.Log) bool {
+// wouldOverwrite reports whether an append would replace a committed entry.
+func (m *memory) wouldOverwrite(entries []*raft.Log) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries {
 		if e.Index > m.own.tip.index {
 			break
 		}
-		if m.own.committed(func(p position) bool { return e.Index <= p.index && e.Term > p.term }) {
+		if m.own.provesCommitted(func(p position) bool { return e.Index <= p.index && e.Term > p.term }) {
 			return true
 		}
 	}
 	return false
 }
 
-// retain forgets servers that are no longer members.
-func (m *memory) retain(servers []raft.Server) {
+// retainMembers forgets servers that are no longer members.
+func (m *memory) retainMembers(servers []raft.Server) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.own.acks = slices.DeleteFunc(m.own.acks, func(a ack) bool {
@@ -145,7 +145,7 @@ func (g *Group) loadLineage() (err error) {
 	}
 	m.own.server, m.copied, m.heard = g.self, g.o.Copied, map[raft.ServerID]logEnds{}
 	index, term := g.o.Machine.Applied()
-	m.applied(position{term, index}, nil)
+	m.recordApplied(position{term, index}, nil)
 	return nil
 }
 
@@ -159,9 +159,9 @@ func (m *memory) encode(last position) []byte {
 	return l.encode()
 }
 
-// running returns the raft instance, or the reason why there is none.
-func (g *Group) running() (*raft.Raft, error) {
-	if err := g.down(); err != nil {
+// runningRaft returns the raft instance, or the reason why there is none.
+func (g *Group) runningRaft() (*raft.Raft, error) {
+	if err := g.stopReason(); err != nil {
 		return nil, err
 	}
 	if r := g.raft.Load(); r != nil {
@@ -172,7 +172,7 @@ func (g *Group) running() (*raft.Raft, error) {
 
 // lineageMessage returns this member's lineage for another member.
 func (g *Group) lineageMessage() ([]byte, error) {
-	r, err := g.running()
+	r, err := g.runningRaft()
 	if err != nil {
 		return nil, err
 	}
@@ -198,22 +198,22 @@ func (g *Group) compareLineage(from cluster.NodeID, msg []byte) error {
 	if nodeOf(theirs.server) != from {
 		return fmt.Errorf("%w: lineage of another node", errWire)
 	}
-	r, err := g.running()
+	r, err := g.runningRaft()
 	if err != nil {
 		return err
 	}
 	// Read after the message has arrived, so it covers every acknowledgement in it.
 	have := max(r.LastIndex(), g.appliedIndex())
-	g.memory.acknowledged(theirs.server, theirs.tip.index)
-	if a, ok := g.memory.compare(&theirs, have); ok {
-		g.alarm(a)
+	g.memory.recordAcknowledged(theirs.server, theirs.tip.index)
+	if a, ok := g.memory.compareLineage(&theirs, have); ok {
+		g.raiseAlarm(a)
 	}
 	return nil
 }
 
-// compare records what theirs proves, given that the local log ends at have. It
+// compareLineage records what theirs proves, given that the local log ends at have. It
 // returns an alarm for a new finding.
-func (m *memory) compare(theirs *lineage, have uint64) (Alarm, bool) {
+func (m *memory) compareLineage(theirs *lineage, have uint64) (Alarm, bool) {
 	var us ack
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -224,7 +224,7 @@ func (m *memory) compare(theirs *lineage, have uint64) (Alarm, bool) {
 	if them == nil || them.forked {
 		return Alarm{}, false
 	}
-	if us.forked || m.own.conflicts(theirs) {
+	if us.forked || m.own.conflictsWith(theirs) {
 		them.forked = true
 		delete(m.heard, theirs.server)
 		return Alarm{Kind: AlarmForked, Index: m.own.tip.index}, true
@@ -245,8 +245,8 @@ func (g *Group) handleLineage(_ context.Context, from cluster.NodeID, req []byte
 	return g.lineageMessage()
 }
 
-// exchange swaps lineages with a node. Afterwards both have compared them.
-func (g *Group) exchange(node cluster.NodeID) error {
+// exchangeLineage swaps lineages with a node. Afterwards both have compared them.
+func (g *Group) exchangeLineage(node cluster.NodeID) error {
 	if g.o.test.noLineage {
 		return nil
 	}
@@ -275,31 +275,31 @@ type vetted struct {
 
 func (v vetted) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id := raft.ServerID(addr)
-	if !v.g.memory.forked(id) {
-		if err := v.g.exchange(nodeOf(id)); err != nil {
+	if !v.g.memory.hasForked(id) {
+		if err := v.g.exchangeLineage(nodeOf(id)); err != nil {
 			return nil, err
 		}
 	}
-	if v.g.memory.forked(id) {
+	if v.g.memory.hasForked(id) {
 		return nil, errForked
 	}
 	return v.StreamLayer.Dial(addr, timeout)
 }
 
-// poll exchanges lineages with all other members and reports whether all answered.
-func (g *Group) poll() bool {
+// pollLineages exchanges lineages with all other members and reports whether all answered.
+func (g *Group) pollLineages() bool {
 	r := g.raft.Load()
 	if r == nil {
 		return false
 	}
 	servers := r.GetConfiguration().Configuration().Servers
-	g.memory.retain(servers)
+	g.memory.retainMembers(servers)
 	var wg sync.WaitGroup
 	var reached, missed atomic.Bool
 	for _, s := range servers {
 		if s.ID != g.self {
 			wg.Go(func() {
-				if g.exchange(nodeOf(s.ID)) == nil {
+				if g.exchangeLineage(nodeOf(s.ID)) == nil {
 					reached.Store(true)
 				} else {
 					missed.Store(true)
@@ -326,18 +326,18 @@ func (g *Group) watchLineage() {
 	var known []byte // the lineage that all members have
 	for skipped := 0; ; {
 		var changed <-chan struct{}
-		next := g.change()
+		next := g.leaderChanged()
 		own, err := g.lineageMessage()
 		if _, led := g.Leader(); led && err == nil && skipped < restingPolls && bytes.Equal(own, known) {
 			skipped, changed = skipped+1, next
-		} else if skipped, known = 0, nil; g.poll() {
+		} else if skipped, known = 0, nil; g.pollLineages() {
 			known = own
 		}
 		pause := g.o.Tuning.Health
 		if !g.caughtUp() || !g.memory.polled.Load() {
 			pause = min(pause, g.o.Tuning.Heartbeat/4)
 		}
-		if g.down() != nil || g.saveLineage() != nil {
+		if g.stopReason() != nil || g.saveLineage() != nil {
 			return // the store reports its failure and stops the group
 		}
 		select {
@@ -370,7 +370,7 @@ func (g *Group) caughtUp() bool {
 	m.mu.Lock()
 	m.own.rolledBack, m.copied = false, false
 	m.mu.Unlock()
-	g.alarm(Alarm{Kind: AlarmCaughtUp, Index: g.appliedIndex()})
+	g.raiseAlarm(Alarm{Kind: AlarmCaughtUp, Index: g.appliedIndex()})
 	return true
 }
 
@@ -399,17 +399,17 @@ func (g *Group) mayElect(last position) bool {
 	return true
 }
 
-// screen returns an error for an incoming request that must not reach raft.
-func (g *Group) screen(cmd any) error {
+// screenRequest returns an error for an incoming request that must not reach raft.
+func (g *Group) screenRequest(cmd any) error {
 	if g.o.test.noLineage {
 		return nil
 	}
-	if h, ok := cmd.(raft.WithRPCHeader); ok && g.memory.forked(raft.ServerID(h.GetRPCHeader().ID)) {
+	if h, ok := cmd.(raft.WithRPCHeader); ok && g.memory.hasForked(raft.ServerID(h.GetRPCHeader().ID)) {
 		return errForked
 	}
 	switch req := cmd.(type) {
 	case *raft.AppendEntriesRequest:
-		if req.Term >= g.term() && g.memory.overwrites(req.Entries) {
+		if req.Term >= g.term() && g.memory.wouldOverwrite(req.Entries) {
 			return errForked
 		}
 	case *raft.RequestVoteRequest:
@@ -424,9 +424,9 @@ func (g *Group) screen(cmd any) error {
 	return nil
 }
 
-// campaign sends a request for a vote if this member may lead. It checks again
+// requestVoteIfEligible sends a request for a vote if this member may lead. It checks again
 // afterwards, because opening the connection can reveal a rollback.
-func (t *transport) campaign(last position, send func() error) error {
+func (t *transport) requestVoteIfEligible(last position, send func() error) error {
 	if !t.g.mayElect(last) {
 		return errAbstain
 	}
@@ -439,7 +439,7 @@ func (t *transport) campaign(last position, send func() error) error {
 
 // RequestVote asks for a vote unless this member may lack committed entries.
 func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	return t.campaign(position{args.LastLogTerm, args.LastLogIndex}, func() error {
+	return t.requestVoteIfEligible(position{args.LastLogTerm, args.LastLogIndex}, func() error {
 		return t.NetworkTransport.RequestVote(id, target, args, resp)
 	})
 }
@@ -449,7 +449,7 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 // with the longest log would lose an election timeout whenever it campaigns first.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
 	ask := func() error {
-		return t.campaign(position{args.LastLogTerm, args.LastLogIndex}, func() error {
+		return t.requestVoteIfEligible(position{args.LastLogTerm, args.LastLogIndex}, func() error {
 			return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 		})
 	}
@@ -457,7 +457,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 		return err
 	}
 	select {
-	case <-time.After(t.g.o.Tuning.jitter()*5/4 + t.g.health.roundTrip()):
+	case <-time.After(t.g.o.Tuning.maxJitter()*5/4 + t.g.health.roundTrip()):
 	case <-t.g.ctx.Done():
 		return nil
 	}

@@ -50,7 +50,7 @@ func rolledBack(t *testing.T, witnessed bool) (w *world, a, b, c *testNode, inde
 	c.open(false, false)
 	if witnessed {
 		c.must("set k seen")
-		w.eventually("exchange", func() bool { return b.g.exchange(c.id) == nil })
+		w.eventually("exchange", func() bool { return b.g.exchangeLineage(c.id) == nil })
 		b.stopCleanly()
 	}
 	for range 10 {
@@ -123,7 +123,7 @@ func TestRollbackForkIsKept(t *testing.T) {
 			for _, n := range []*testNode{b, c} {
 				if name == "trimmed" {
 					w.eventually("marker", func() bool { return n.g.raft.Load().Snapshot().Error() == nil })
-					if err := n.g.truncate(1); err != nil {
+					if err := n.g.truncateLog(1); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -161,7 +161,7 @@ func historyOf(terms string) *memory {
 		entries = append(entries, cluster.Entry{Index: uint64(i + 1), Term: uint64(c & 31), Time: uint64(c)})
 	}
 	m := new(memory)
-	m.applied(position{}, entries)
+	m.recordApplied(position{}, entries)
 	return m
 }
 
@@ -170,19 +170,19 @@ func TestLineageConflicts(t *testing.T) {
 	for _, x := range all {
 		for _, y := range all {
 			n := min(len(x), len(y))
-			if got := historyOf(x).own.conflicts(&historyOf(y).own); got != (x[:n] != y[:n]) {
+			if got := historyOf(x).own.conflictsWith(&historyOf(y).own); got != (x[:n] != y[:n]) {
 				t.Errorf("%q and %q: conflict is %v", x, y, got)
 			}
 		}
 	}
 	m := historyOf("aabb")
 	for p, want := range map[position]bool{{1, 2}: false, {2, 2}: true, {2, 4}: false, {3, 4}: true, {3, 5}: false} {
-		if got := m.overwrites([]*raft.Log{{Term: p.term, Index: p.index}}); got != want {
+		if got := m.wouldOverwrite([]*raft.Log{{Term: p.term, Index: p.index}}); got != want {
 			t.Errorf("%+v: overwrites is %v", p, got)
 		}
 	}
 	for i := range uint64(2 * maxLinks) {
-		m.applied(m.own.tip, []cluster.Entry{{Index: 5 + i, Term: 3 + i}})
+		m.recordApplied(m.own.tip, []cluster.Entry{{Index: 5 + i, Term: 3 + i}})
 	}
 	if len(m.own.links) != maxLinks {
 		t.Errorf("%d links", len(m.own.links))

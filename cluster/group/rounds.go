@@ -53,7 +53,7 @@ type offer struct {
 	done func(res cluster.Result, index, term uint64, err error)
 }
 
-func (o *offer) end(res cluster.Result, index, term uint64, err error) {
+func (o *offer) finishOffer(res cluster.Result, index, term uint64, err error) {
 	if o.ended.CompareAndSwap(false, true) {
 		o.done(res, index, term, err)
 	}
@@ -66,7 +66,7 @@ func (l *lane) add(o *offer) {
 	l.queue = append(l.queue, o)
 	if l.round == nil {
 		l.round = new(round)
-		go l.run(l.round)
+		go l.runRounds(l.round)
 	} else if len(l.queue) == l.crowd {
 		select {
 		case l.full <- struct{}{}:
@@ -75,10 +75,10 @@ func (l *lane) add(o *offer) {
 	}
 }
 
-// run executes rounds until the queue is empty or giveUp is called.
-func (l *lane) run(now *round) {
+// runRounds executes rounds until the queue is empty or giveUp is called.
+func (l *lane) runRounds(now *round) {
 	for {
-		l.gather(now)
+		l.waitForCallers(now)
 		l.mu.Lock()
 		if now.over {
 			l.mu.Unlock()
@@ -108,9 +108,9 @@ func (l *lane) run(now *round) {
 	}
 }
 
-// gather waits briefly for the callers of the last round, which often propose again at
+// waitForCallers waits briefly for the callers of the last round, which often propose again at
 // once. Each round costs every node a synced write.
-func (l *lane) gather(now *round) {
+func (l *lane) waitForCallers(now *round) {
 	l.mu.Lock()
 	wait := min(l.took/gatherShare, gatherMost)
 	enough := l.crowd < 2 || len(l.queue) >= l.crowd
@@ -146,43 +146,43 @@ func (l *lane) giveUp() {
 	}
 	l.mu.Unlock()
 	for _, o := range waiting {
-		o.end(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))
+		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))
 	}
 	for _, o := range batch {
-		o.end(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errUnknown))
+		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errUnknown))
 	}
 }
 
-// offer stamps entries, submits them to raft and completes each offer with its result.
+// submitEntries stamps entries, submits them to raft and completes each offer with its result.
 // It may never return if raft stops in the meantime.
-func (g *Group) offer(batch []*offer) {
+func (g *Group) submitEntries(batch []*offer) {
 	r := g.raft.Load()
-	term := g.leading()
+	term := g.leadingTerm()
 	if r == nil || term == 0 {
 		for _, o := range batch {
-			o.end(cluster.Result{}, 0, 0, errNotLeader)
+			o.finishOffer(cluster.Result{}, 0, 0, errNotLeader)
 		}
 		return
 	}
 	before := g.appliedIndex()
 	futs := make([]raft.ApplyFuture, len(batch))
 	for i, o := range batch {
-		binary.BigEndian.PutUint64(o.buf[2:], g.clock.stamp())
+		binary.BigEndian.PutUint64(o.buf[2:], g.clock.nextTimestamp())
 		futs[i] = r.ApplyLog(raft.Log{Data: o.buf}, 0)
 	}
 	for i, o := range batch {
-		res, index, err := g.outcome(futs[i], futs[i].Error(), before)
+		res, index, err := g.interpretResponse(futs[i], futs[i].Error(), before)
 		if err != nil {
-			o.end(res, 0, 0, err)
+			o.finishOffer(res, 0, 0, err)
 			continue
 		}
-		o.end(res, index, term, nil)
+		o.finishOffer(res, index, term, nil)
 	}
 }
 
-// outcome interprets raft's response to a proposal. before is the applied index at the
+// interpretResponse interprets raft's response to a proposal. before is the applied index at the
 // time of the proposal.
-func (g *Group) outcome(fut raft.ApplyFuture, err error, before uint64) (res cluster.Result, index uint64, _ error) {
+func (g *Group) interpretResponse(fut raft.ApplyFuture, err error, before uint64) (res cluster.Result, index uint64, _ error) {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress), errors.Is(err, raft.ErrEnqueueTimeout):
 		return res, 0, fmt.Errorf("%w: %w", errNotLeader, err)
@@ -199,7 +199,7 @@ func (g *Group) outcome(fut raft.ApplyFuture, err error, before uint64) (res clu
 	if index = fut.Index(); a.res.Skipped || index <= before {
 		// The state is ahead of the log (rule R4), so all further results would be wrong.
 		err := fmt.Errorf("proposal at index %d, but the state was at %d", index, before)
-		g.fatal(err)
+		g.stopFatally(err)
 		return res, 0, fmt.Errorf("%w: %w", errUnknown, err)
 	}
 	return a.res, index, nil

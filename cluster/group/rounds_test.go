@@ -20,7 +20,7 @@ func TestLaneRounds(t *testing.T) {
 			sizes = append(sizes, len(batch))
 			time.Sleep(work)
 			for _, o := range batch {
-				o.end(cluster.Result{}, 1, 1, nil)
+				o.finishOffer(cluster.Result{}, 1, 1, nil)
 			}
 		}
 		ask := func(n int) chan error {
@@ -101,7 +101,7 @@ func TestLaneGiveUp(t *testing.T) {
 		l.propose = func(batch []*offer) {
 			<-hang
 			for _, o := range batch {
-				o.end(cluster.Result{}, 7, 1, nil)
+				o.finishOffer(cluster.Result{}, 7, 1, nil)
 			}
 		}
 		var had, waited error

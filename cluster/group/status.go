@@ -26,7 +26,7 @@ type Status struct {
 	// never.
 	LastContact time.Duration
 	Removed     bool // this node is not in the newest configuration
-	Whole       bool
+	Complete    bool
 	Fetching    uint64 // bytes of a state being copied, 0 when none is
 	Repairing   bool
 	ReadOnly    bool // no digest has a majority
@@ -42,11 +42,11 @@ type Status struct {
 // Member is set.
 type MemberStatus struct {
 	Member
-	Seen             time.Time // zero: never
-	Last             uint64
-	Applied, Durable uint64
-	Whole, Room      bool
-	ClockOffset      time.Duration
+	Seen               time.Time // zero: never
+	Last               uint64
+	Applied, Durable   uint64
+	Complete, HasSpace bool
+	ClockOffset        time.Duration
 }
 
 // Status returns the present state of the group on this node.
@@ -54,8 +54,8 @@ func (g *Group) Status() Status {
 	s := Status{
 		Group: g.o.Group, Role: "stopped", Serving: g.IsLeader(), Term: g.term(),
 		Applied: g.appliedIndex(), Durable: g.o.Machine.Durable(), LastContact: -1, Past: g.memory.past(),
-		Whole: g.whole(), Repairing: g.fetch.repairing.Load(), ReadOnly: g.checks.readOnly.Load(),
-		ClockLag: g.clock.lag(),
+		Complete: g.isComplete(), Repairing: g.fetch.repairing.Load(), ReadOnly: g.checks.readOnly.Load(),
+		ClockLag: g.clock.wallClockLead(),
 	}
 	if g.fetch.active() {
 		s.Fetching = g.fetch.bytes.Load()
@@ -87,7 +87,7 @@ func (g *Group) Status() Status {
 	if at := r.LastContact(); s.Role != "leader" && !at.IsZero() {
 		s.LastContact = time.Since(at)
 	}
-	s.Last, s.Commit = r.LastIndex(), g.mayTell(r.CommitIndex())
+	s.Last, s.Commit = r.LastIndex(), g.capAtDurable(r.CommitIndex())
 	s.Removed = true
 	for _, m := range g.Configuration() {
 		if m.Node == g.o.Node && m.Incarnation == g.o.Incarnation {
@@ -96,7 +96,7 @@ func (g *Group) Status() Status {
 		ms := MemberStatus{Member: m}
 		if p, ok := g.health.get(m.Node); ok && s.Role == "leader" {
 			ms.Seen, ms.Last, ms.Applied, ms.Durable = p.at, p.last, p.applied, p.durable
-			ms.Whole, ms.Room, ms.ClockOffset = p.whole, p.room, p.offset
+			ms.Complete, ms.HasSpace, ms.ClockOffset = p.complete, p.hasSpace, p.offset
 		}
 		s.Members = append(s.Members, ms)
 	}

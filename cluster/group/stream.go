@@ -38,10 +38,10 @@ func newStreams(l raft.StreamLayer, self raft.ServerID) *streams {
 	return &streams{StreamLayer: l, self: string(self), conns: make(map[*trackedConn]struct{})}
 }
 
-func greeting(name string) []byte { return append([]byte{byte(len(name))}, name...) }
+func encodeGreeting(name string) []byte { return append([]byte{byte(len(name))}, name...) }
 
-func (s *streams) track(c net.Conn, incoming bool, name string) (net.Conn, error) {
-	t := &trackedConn{Conn: c, s: s, incoming: incoming, greet: greeting(name)}
+func (s *streams) trackConn(c net.Conn, incoming bool, name string) (net.Conn, error) {
+	t := &trackedConn{Conn: c, s: s, incoming: incoming, greet: encodeGreeting(name)}
 	s.mu.Lock()
 	if s.closed {
 		s.mu.Unlock()
@@ -57,7 +57,7 @@ func (s *streams) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c, true, s.self)
+	return s.trackConn(c, true, s.self)
 }
 
 // Read checks the name first. A name that differs ends the connection.
@@ -93,11 +93,11 @@ func (s *streams) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn
 	if err != nil {
 		return nil, err
 	}
-	return s.track(c, false, string(addr))
+	return s.trackConn(c, false, string(addr))
 }
 
-// cut closes every open connection; for good if last.
-func (s *streams) cut(last bool) {
+// closeAll closes every open connection; for good if last.
+func (s *streams) closeAll(last bool) {
 	s.mu.Lock()
 	s.closed = s.closed || last
 	all := make([]*trackedConn, 0, len(s.conns))

@@ -20,7 +20,7 @@ func TestTransferToDead(t *testing.T) {
 	f[0].kill()
 	name := ServerName(f[0].id, f[0].inc)
 	l.must("set k 2")
-	w.eventually("missed heartbeats", func() bool { return l.g.trans.reach.away(raft.ServerID(name)) != nil })
+	w.eventually("missed heartbeats", func() bool { return l.g.trans.reach.whenReachable(raft.ServerID(name)) != nil })
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		if err := l.g.TransferLeadership(ctx, f[0].id); err == nil {

@@ -82,10 +82,10 @@ func (t *transport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { r
 // install restarts raft on the same one. The group closes it.
 func (t *transport) Close() error { return nil }
 
-func (t *transport) shut() error {
+func (t *transport) shutDown() error {
 	close(t.stop)
 	err := t.NetworkTransport.Close()
-	t.s.cut(true)
+	t.s.closeAll(true)
 	t.wg.Wait()
 	return err
 }
@@ -93,10 +93,10 @@ func (t *transport) shut() error {
 // AppendEntries truncates the request to maxAppendBytes. Raft rereads args after the
 // call and continues after the last entry sent.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.g.silent() {
+	if t.g.mustStopSending() {
 		return errSilent
 	}
-	args.LeaderCommitIndex = t.g.mayTell(args.LeaderCommitIndex)
+	args.LeaderCommitIndex = t.g.capAtDurable(args.LeaderCommitIndex)
 	if f := t.g.o.test.onAppend; f != nil {
 		if err := f(target, args); err != nil {
 			return err
@@ -110,28 +110,28 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 			break
 		}
 	}
-	if heartbeat(args) {
+	if isHeartbeat(args) {
 		return t.sendHeartbeat(id, target, args, resp)
 	}
-	return t.insist(id, args, func() error { return t.sendAppend(id, target, args, resp) })
+	return t.retryAppend(id, args, func() error { return t.sendAppend(id, target, args, resp) })
 }
 
 // sendAppend makes one attempt to send an append.
 func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if err := t.hold(id, args.Term); err != nil {
+	if err := t.delayAppend(id, args.Term); err != nil {
 		return err
 	}
 	if f := t.g.o.test.onAttempt; f != nil {
 		f(id)
 	}
 	node := nodeOf(id)
-	t.g.notices.appending(node)
+	t.g.notices.recordAppendStart(node)
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	taken := err == nil && resp.Success
 	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
-		t.g.memory.acknowledged(id, tells(args))
+		t.g.memory.recordAcknowledged(id, conveyedCommitIndex(args))
 	}
-	t.g.notices.appended(node, taken, tells(args), t.g.appliedIndex())
+	t.g.notices.recordAppendResult(node, taken, conveyedCommitIndex(args), t.g.appliedIndex())
 	return err
 }
 
@@ -141,17 +141,17 @@ func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (ra
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-// InstallSnapshot sends a ticket.
+// InstallSnapshot sends an offer.
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	if t.g.silent() {
+	if t.g.mustStopSending() {
 		return errSilent
 	}
 	return t.NetworkTransport.InstallSnapshot(id, target, args, resp, data)
 }
 
-// pump passes requests from the network to raft. Requests that must wait do so
+// pumpRequests passes requests from the network to raft. Requests that must wait do so
 // concurrently, so they never delay a heartbeat or a vote.
-func (t *transport) pump() {
+func (t *transport) pumpRequests() {
 	defer t.wg.Done()
 	in := t.NetworkTransport.Consumer()
 	for {
@@ -159,7 +159,7 @@ func (t *transport) pump() {
 		case <-t.stop:
 			return
 		case rpc := <-in:
-			if err := t.g.screen(rpc.Command); err != nil {
+			if err := t.g.screenRequest(rpc.Command); err != nil {
 				rpc.Respond(nil, err)
 				continue
 			}
@@ -169,12 +169,12 @@ func (t *transport) pump() {
 					t.spawn(func() { t.serveAppend(rpc, req) })
 					continue
 				}
-				t.prove(req)
+				t.capAtProven(req)
 			case *raft.InstallSnapshotRequest:
 				t.spawn(func() { t.serveInstall(rpc, req) })
 				continue
 			}
-			t.pass(rpc)
+			t.passToRaft(rpc)
 		}
 	}
 }
@@ -187,8 +187,8 @@ func (t *transport) spawn(f func()) {
 	}()
 }
 
-// pass gives a request to raft, which answers it.
-func (t *transport) pass(rpc raft.RPC) bool {
+// passToRaft gives a request to raft, which answers it.
+func (t *transport) passToRaft(rpc raft.RPC) bool {
 	select {
 	case t.out <- rpc:
 		return true
@@ -197,10 +197,10 @@ func (t *transport) pass(rpc raft.RPC) bool {
 	}
 }
 
-// ask gives a request to raft and waits for its answer.
-func (t *transport) ask(cmd any) (raft.RPCResponse, bool) {
+// callRaft gives a request to raft and waits for its answer.
+func (t *transport) callRaft(cmd any) (raft.RPCResponse, bool) {
 	ch := make(chan raft.RPCResponse, 1)
-	if !t.pass(raft.RPC{Command: cmd, RespChan: ch}) {
+	if !t.passToRaft(raft.RPC{Command: cmd, RespChan: ch}) {
 		return raft.RPCResponse{}, false
 	}
 	select {
@@ -211,14 +211,14 @@ func (t *transport) ask(cmd any) (raft.RPCResponse, bool) {
 	}
 }
 
-// prove caps the commit index of a request and skips entries below the marker.
+// capAtProven caps the commit index of a request and skips entries below the marker.
 //
 // Raft commits min(LeaderCommitIndex, own last index), whereas the paper stops at the
 // last entry that the request matched. Entries below this node's marker are committed
 // and therefore match. A request that starts below the marker is advanced to it; raft
 // would refuse it forever, because the log no longer has the previous entry.
-func (t *transport) prove(req *raft.AppendEntriesRequest) {
-	if heartbeat(req) {
+func (t *transport) capAtProven(req *raft.AppendEntriesRequest) {
+	if isHeartbeat(req) {
 		return
 	}
 	if base := t.g.base.Load(); base != nil && req.PrevLogEntry < base.index && req.Term >= t.g.term() {
@@ -227,7 +227,7 @@ func (t *transport) prove(req *raft.AppendEntriesRequest) {
 		}
 		req.PrevLogEntry, req.PrevLogTerm = base.index, base.term
 	}
-	proven := proves(req)
+	proven := provenMatchIndex(req)
 	t.mu.Lock()
 	if known := t.known; known.term == req.Term && known.index > req.LeaderCommitIndex {
 		req.LeaderCommitIndex = known.index
@@ -241,33 +241,33 @@ func (t *transport) prove(req *raft.AppendEntriesRequest) {
 // serveAppend holds a request with entries until this node has the bodies it
 // must have to acknowledge it.
 func (t *transport) serveAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
-	t.prove(req)
-	pins, err := t.g.admit(req)
+	t.capAtProven(req)
+	pins, err := t.g.admitAppend(req)
 	if err != nil {
 		rpc.Respond(&raft.AppendEntriesResponse{Term: t.g.term()}, err)
 		return
 	}
-	resp, ok := t.ask(req)
+	resp, ok := t.callRaft(req)
 	if !ok {
-		t.g.pins.drop(pins)
+		t.g.pins.releaseUnlogged(pins)
 		return
 	}
 	if a, ok := resp.Response.(*raft.AppendEntriesResponse); ok && a.Success && resp.Error == nil {
-		t.g.pins.keep(pins)
-		if err := t.g.stored(req); err != nil {
+		t.g.pins.keepLogged(pins)
+		if err := t.g.waitStored(req); err != nil {
 			resp = raft.RPCResponse{Response: &raft.AppendEntriesResponse{Term: a.Term}, Error: err}
 		}
 	} else {
-		t.g.pins.drop(pins)
+		t.g.pins.releaseUnlogged(pins)
 	}
 	rpc.RespChan <- resp
-	t.inject()
+	t.injectEmptyAppend()
 }
 
-// learn passes a commit notice to raft at once. The notice was pushed, or came in the
+// passCommitNotice passes a commit notice to raft at once. The notice was pushed, or came in the
 // reply to a forward or a read index. Raft alone would learn of the commit with the
 // next entry or after up to two commit timeouts.
-func (t *transport) learn(n commitNotice) {
+func (t *transport) passCommitNotice(n commitNotice) {
 	t.mu.Lock()
 	if n.term < t.known.term || n.term == t.known.term && n.index <= t.known.index {
 		t.mu.Unlock()
@@ -280,7 +280,7 @@ func (t *transport) learn(n commitNotice) {
 		}
 	}
 	t.mu.Unlock()
-	t.inject()
+	t.injectEmptyAppend()
 }
 
 // gateWait is an append of a term's leader, up to entry last, that waits for bodies.
@@ -289,9 +289,9 @@ type gateWait struct {
 	end        context.CancelFunc
 }
 
-// waits arranges for end to be called when the leader reports the append's entries as
+// onCommitted arranges for end to be called when the leader reports the append's entries as
 // committed. The caller must call done, which reports whether they are.
-func (t *transport) waits(w *gateWait) (done func() bool) {
+func (t *transport) onCommitted(w *gateWait) (done func() bool) {
 	committed := func() bool { return t.known.term == w.term && t.known.index >= w.last }
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -307,13 +307,13 @@ func (t *transport) waits(w *gateWait) (done func() bool) {
 	}
 }
 
-// inject lets raft handle the empty AppendEntries that the leader could have
+// injectEmptyAppend lets raft handle the empty AppendEntries that the leader could have
 // sent with the notice. Raft checks its term and that the log has the entry.
 //
 // If the log ends below the notice and its last entry has the notice's term, the whole
 // log is committed: that leader wrote the entry, never overwrites its own entries, and
 // has committed past it.
-func (t *transport) inject() {
+func (t *transport) injectEmptyAppend() {
 	for {
 		t.mu.Lock()
 		n := t.known
@@ -329,7 +329,7 @@ func (t *transport) inject() {
 		if !t.busy.CompareAndSwap(false, true) {
 			return // the running injection rechecks when it finishes
 		}
-		resp, ok := t.ask(&raft.AppendEntriesRequest{
+		resp, ok := t.callRaft(&raft.AppendEntriesRequest{
 			RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.leader), Addr: []byte(n.leader)},
 			Term:      n.term, PrevLogEntry: index, PrevLogTerm: n.term, LeaderCommitIndex: index,
 		})
@@ -349,37 +349,37 @@ func (t *transport) inject() {
 	}
 }
 
-// serveInstall answers a ticket. It never reaches raft: the group installs a
+// serveInstall answers an offer. It never reaches raft: the group installs a
 // fetched state with raft stopped, and until then the answer is "not yet".
 func (t *transport) serveInstall(rpc raft.RPC, req *raft.InstallSnapshotRequest) {
 	term := t.g.term()
 	resp := &raft.InstallSnapshotResponse{Term: term}
-	ticket, err := readTicket(rpc.Reader, req)
+	stateOffer, err := readOffer(rpc.Reader, req)
 	switch {
 	case err != nil:
-	case ticket.Group != t.g.o.Group || ticket.Index != req.LastLogIndex || ticket.Source == t.g.o.Node:
-		err = fmt.Errorf("group: ticket for group %s at %d", ticket.Group, ticket.Index)
+	case stateOffer.Group != t.g.o.Group || stateOffer.Index != req.LastLogIndex || stateOffer.Source == t.g.o.Node:
+		err = fmt.Errorf("group: ticket for group %s at %d", stateOffer.Group, stateOffer.Index)
 	case req.Term < term:
 		// The term in the response makes a stale leader step down.
-	case ticket.Index <= t.g.appliedIndex():
+	case stateOffer.Index <= t.g.appliedIndex():
 		// This node already has that prefix, regardless of the sender.
 		resp.Success = true
 	default:
-		t.g.startFetch(ticket)
+		t.g.startFetch(stateOffer)
 		err = errNotYet
 	}
 	rpc.Respond(resp, err)
 }
 
-func readTicket(r io.Reader, req *raft.InstallSnapshotRequest) (snapshot.Ticket, error) {
-	b, err := io.ReadAll(io.LimitReader(r, int64(snapshot.TicketSize)+1))
+func readOffer(r io.Reader, req *raft.InstallSnapshotRequest) (snapshot.Offer, error) {
+	b, err := io.ReadAll(io.LimitReader(r, int64(snapshot.OfferSize)+1))
 	if err != nil {
-		return snapshot.Ticket{}, fmt.Errorf("group: ticket: %w", err)
+		return snapshot.Offer{}, fmt.Errorf("group: ticket: %w", err)
 	}
 	if req.Size != int64(len(b)) {
-		return snapshot.Ticket{}, fmt.Errorf("group: ticket of %d bytes", req.Size)
+		return snapshot.Offer{}, fmt.Errorf("group: ticket of %d bytes", req.Size)
 	}
-	return snapshot.DecodeTicket(b)
+	return snapshot.DecodeOffer(b)
 }
 
 // notInLog is the index of a body check before the entry has one: no node can

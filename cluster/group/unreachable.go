@@ -16,8 +16,8 @@ var errAway = errors.New("group: the member does not answer")
 // as away. A single one may fail on a stale connection.
 const awayAfter = 2
 
-// holdLook is how often a held append checks whether it is still needed.
-const holdLook = 50 * time.Millisecond
+// recheckInterval is how often a held append checks whether it is still needed.
+const recheckInterval = 50 * time.Millisecond
 
 // retryFirst and retryMost bound the pause before a failed append is sent again.
 const (
@@ -32,8 +32,8 @@ type reach struct {
 	next map[raft.ServerID]time.Time // when the next heartbeat is due, after a successful one
 }
 
-// due returns the time of a member's next heartbeat. It is zero after a failure.
-func (r *reach) due(id raft.ServerID) time.Time {
+// nextHeartbeat returns the time of a member's next heartbeat. It is zero after a failure.
+func (r *reach) nextHeartbeat(id raft.ServerID) time.Time {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.next[id]
@@ -44,8 +44,8 @@ type missed struct {
 	back chan struct{} // closed when it answers again
 }
 
-// told records the result of a heartbeat, and when the next one is due if it succeeded.
-func (r *reach) told(id raft.ServerID, next time.Time, err error) {
+// recordHeartbeat records the result of a heartbeat, and when the next one is due if it succeeded.
+func (r *reach) recordHeartbeat(id raft.ServerID, next time.Time, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	maps.DeleteFunc(r.next, func(other raft.ServerID, at time.Time) bool { return other == id || time.Since(at) > 0 })
@@ -70,9 +70,9 @@ func (r *reach) told(id raft.ServerID, next time.Time, err error) {
 	}
 }
 
-// away returns a channel that is closed when the member answers again, nil when
+// whenReachable returns a channel that is closed when the member answers again, nil when
 // it is not away.
-func (r *reach) away(id raft.ServerID) <-chan struct{} {
+func (r *reach) whenReachable(id raft.ServerID) <-chan struct{} {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if m := r.miss[id]; m != nil && m.n >= awayAfter {
@@ -81,22 +81,22 @@ func (r *reach) away(id raft.ServerID) <-chan struct{} {
 	return nil
 }
 
-// forget drops the records of a former member.
-func (r *reach) forget(id raft.ServerID) {
+// forgetMember drops the records of a former member.
+func (r *reach) forgetMember(id raft.ServerID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.miss, id)
 }
 
-// hold delays an append to an unreachable member until it answers heartbeats again.
+// delayAppend delays an append to an unreachable member until it answers heartbeats again.
 // Otherwise raft would count each failure and back off for up to ten seconds. Nothing
 // interrupts that sleep, so a returning member would wait that long for entries.
-func (t *transport) hold(id raft.ServerID, term uint64) error {
-	back := t.reach.away(id)
+func (t *transport) delayAppend(id raft.ServerID, term uint64) error {
+	back := t.reach.whenReachable(id)
 	if back == nil {
 		return nil
 	}
-	tick := time.NewTicker(holdLook)
+	tick := time.NewTicker(recheckInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -105,47 +105,47 @@ func (t *transport) hold(id raft.ServerID, term uint64) error {
 		case <-t.stop:
 			return errAway
 		case <-tick.C:
-			if t.replicates(id, term) == nil {
+			if t.replicatingRaft(id, term) == nil {
 				return errAway
 			}
 		}
 	}
 }
 
-// replicates returns the raft instance if it still leads in term and id is still a
+// replicatingRaft returns the raft instance if it still leads in term and id is still a
 // member, and otherwise nil.
-func (t *transport) replicates(id raft.ServerID, term uint64) *raft.Raft {
+func (t *transport) replicatingRaft(id raft.ServerID, term uint64) *raft.Raft {
 	r := t.g.leaderIn(term)
 	if r == nil {
 		return nil
 	}
 	servers := r.GetConfiguration().Configuration().Servers
 	if !slices.ContainsFunc(servers, func(s raft.Server) bool { return s.ID == id }) {
-		t.reach.forget(id)
+		t.reach.forgetMember(id)
 		return nil
 	}
 	return r
 }
 
-// insist repeats an append until the member answers it, or until the leadership or the
+// retryAppend repeats an append until the member answers it, or until the leadership or the
 // membership ends. Raft would repeat it only with the next entry or after the commit
 // timeout, which is long.
-func (t *transport) insist(id raft.ServerID, args *raft.AppendEntriesRequest, send func() error) error {
+func (t *transport) retryAppend(id raft.ServerID, args *raft.AppendEntriesRequest, send func() error) error {
 	for wait := retryFirst; ; wait = min(2*wait, retryMost) {
 		err := send()
-		if err == nil || !t.pause(wait, args.Term) {
+		if err == nil || !t.waitFor(wait, args.Term) {
 			return err
 		}
-		r := t.replicates(id, args.Term)
+		r := t.replicatingRaft(id, args.Term)
 		if r == nil {
 			return err
 		}
 		// The member's gate lets committed entries pass (rule R9). The index counts only
 		// if this node still leads after reading it.
 		commit := r.CommitIndex()
-		if t.g.leaderIn(args.Term) != r || t.g.silent() {
+		if t.g.leaderIn(args.Term) != r || t.g.mustStopSending() {
 			return err
 		}
-		args.LeaderCommitIndex = t.g.mayTell(commit)
+		args.LeaderCommitIndex = t.g.capAtDurable(commit)
 	}
 }

@@ -26,7 +26,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 			}
 		}
 		n.test.onAppend = func(target raft.ServerAddress, req *raft.AppendEntriesRequest) error {
-			if heartbeat(req) && string(target) == string(id) {
+			if isHeartbeat(req) && string(target) == string(id) {
 				beats.Add(1)
 			}
 			return nil
@@ -43,7 +43,7 @@ func TestAwayIsNoFailure(t *testing.T) {
 		term := leader.g.term()
 		leader.must("set b %d", attempt)
 		w.eventually("the member to count as away", func() bool {
-			return leader.g.trans.reach.away(id) != nil || leader.g.term() != term
+			return leader.g.trans.reach.whenReachable(id) != nil || leader.g.term() != term
 		})
 		heartbeats := func(n int64) {
 			n += beats.Load()
@@ -81,34 +81,34 @@ func TestHoldEnds(t *testing.T) {
 	tr := leader.g.trans
 	away := w.followers()[1]
 	id := raft.ServerID(away.g.self)
-	if err := tr.hold(id, term); err != nil {
+	if err := tr.delayAppend(id, term); err != nil {
 		t.Errorf("a member that answers: %v", err)
 	}
 	// No heartbeats go to these members, so the test controls their state.
 	const stranger = raft.ServerID("stranger")
 	failed := errors.New("refused")
-	tr.reach.told(stranger, time.Time{}, failed)
-	if tr.reach.away(stranger) != nil {
+	tr.reach.recordHeartbeat(stranger, time.Time{}, failed)
+	if tr.reach.whenReachable(stranger) != nil {
 		t.Error("away after one heartbeat")
 	}
-	tr.reach.told(stranger, time.Time{}, failed)
-	if err := tr.hold(stranger, term); !errors.Is(err, errAway) {
+	tr.reach.recordHeartbeat(stranger, time.Time{}, failed)
+	if err := tr.delayAppend(stranger, term); !errors.Is(err, errAway) {
 		t.Errorf("no member: %v", err)
 	}
-	if tr.reach.away(stranger) != nil {
+	if tr.reach.whenReachable(stranger) != nil {
 		t.Error("a stranger is kept in mind")
 	}
 	away.kill()
-	w.eventually("the member to count as away", func() bool { return tr.reach.away(id) != nil })
-	if err := tr.hold(id, term-1); !errors.Is(err, errAway) {
+	w.eventually("the member to count as away", func() bool { return tr.reach.whenReachable(id) != nil })
+	if err := tr.delayAppend(id, term-1); !errors.Is(err, errAway) {
 		t.Errorf("an earlier term: %v", err)
 	}
 	held := make(chan error, 1)
-	go func() { held <- tr.hold(id, term) }()
+	go func() { held <- tr.delayAppend(id, term) }()
 	select {
 	case err := <-held:
 		t.Fatalf("not held: %v", err)
-	case <-time.After(3 * holdLook):
+	case <-time.After(3 * recheckInterval):
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()

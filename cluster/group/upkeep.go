@@ -10,9 +10,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// upkeep runs the periodic tasks: it syncs the state, polls the members, checks
+// runUpkeep runs the periodic tasks: it syncs the state, polls the members, checks
 // digests and trims the log and markers.
-func (g *Group) upkeep() {
+func (g *Group) runUpkeep() {
 	t := g.o.Tuning
 	sync, look, log := cluster.Tick(t.SyncEvery), cluster.Tick(t.Health), cluster.Tick(t.Upkeep)
 	var yielded time.Time
@@ -28,22 +28,22 @@ func (g *Group) upkeep() {
 			return
 		case <-sync:
 			sync = cluster.Tick(t.SyncEvery)
-			if g.down() == nil && g.o.Machine.Durable() < g.appliedIndex() {
+			if g.stopReason() == nil && g.o.Machine.Durable() < g.appliedIndex() {
 				if _, _, err := g.syncMachine(); err != nil {
 					return // the group has been stopped
 				}
 			}
-			g.pins.durable(g.o.Machine.Durable())
+			g.pins.releaseDurable(g.o.Machine.Durable())
 		case <-look:
 			look = cluster.Tick(t.Health)
 			if err := g.source.Sweep(time.Now()); err != nil {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
-			if g.leading() != 0 {
+			if g.leadingTerm() != 0 {
 				g.yieldIfFull()
 				polled := time.Now()
 				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
-				g.look(ctx)
+				g.pollStatus(ctx)
 				cancel()
 				if polled.Sub(yielded) > yieldPolls*t.Health && g.yieldIfUnfit(polled) {
 					yielded = time.Now()
@@ -53,10 +53,10 @@ func (g *Group) upkeep() {
 			g.checkNow()
 		case <-log:
 			log = cluster.Tick(t.Upkeep)
-			if g.leading() == 0 {
+			if g.leadingTerm() == 0 {
 				// Followers also trim their logs by the other members' applied indexes.
 				ctx, cancel := context.WithTimeout(g.ctx, t.CallWait)
-				g.look(ctx)
+				g.pollStatus(ctx)
 				cancel()
 			}
 			if err := g.Trim(); err != nil && g.ctx.Err() == nil {
@@ -70,7 +70,7 @@ func (g *Group) upkeep() {
 // found no majority digest as leader. Without a new comparison it would keep reporting
 // that, and refuse changes when it leads again.
 func (g *Group) checkNow() {
-	leads := g.leading() != 0
+	leads := g.leadingTerm() != 0
 	if !leads && !g.checks.readOnly.Load() || !g.checking.CompareAndSwap(false, true) {
 		return
 	}
@@ -80,8 +80,8 @@ func (g *Group) checkNow() {
 		var err error
 		if leads {
 			err = g.Check(g.ctx)
-		} else if index, ok := g.checks.newest(); ok {
-			err = g.compare(g.ctx, index, false)
+		} else if index, ok := g.checks.newestIndex(); ok {
+			err = g.compareDigests(g.ctx, index, false)
 		}
 		if err != nil && g.ctx.Err() == nil {
 			g.o.Log.Warn("could not compare the replicas", "err", err)
@@ -93,11 +93,11 @@ func (g *Group) checkNow() {
 // the log file when erased entries must leave it. It runs every Tuning.Upkeep.
 func (g *Group) Trim() error {
 	r := g.raft.Load()
-	if r == nil || g.down() != nil {
+	if r == nil || g.stopReason() != nil {
 		return nil
 	}
-	trailing := g.trailing()
-	if err := g.reload(r, func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing }); err != nil {
+	trailing := g.trailingEntries()
+	if err := g.reloadConfig(r, func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing }); err != nil {
 		return err
 	}
 	due, err := g.markerDue(trailing)
@@ -109,18 +109,18 @@ func (g *Group) Trim() error {
 			return err
 		}
 	}
-	if err := g.truncate(trailing); err != nil {
+	if err := g.truncateLog(trailing); err != nil {
 		return err
 	}
-	if past(g.store.Made(), g.o.Tuning.CompactEvery) {
+	if isFurtherThan(g.store.Made(), g.o.Tuning.CompactEvery) {
 		return g.store.Compact()
 	}
 	return nil
 }
 
-// truncate deletes the entries that the newest marker makes obsolete. Raft does so
+// truncateLog deletes the entries that the newest marker makes obsolete. Raft does so
 // when it creates the marker, but a fetch may have held some back.
-func (g *Group) truncate(trailing uint64) error {
+func (g *Group) truncateLog(trailing uint64) error {
 	m, has := g.snaps.Newest()
 	first, _ := g.store.FirstIndex()
 	last, _ := g.store.LastIndex()
@@ -141,7 +141,7 @@ func (g *Group) markerDue(trailing uint64) (bool, error) {
 	if applied == 0 || has && m.Index >= applied {
 		return false, nil
 	}
-	if has && past(m.Taken, g.o.Tuning.SnapshotEvery) {
+	if has && isFurtherThan(m.Taken, g.o.Tuning.SnapshotEvery) {
 		return true, nil
 	}
 	first, _ := g.store.FirstIndex()

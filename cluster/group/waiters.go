@@ -78,9 +78,9 @@ func (c *counter) stop() {
 	}
 }
 
-// then calls fn once index is applied, or with an error if the counter stops, unless
+// onApplied calls fn once index is applied, or with an error if the counter stops, unless
 // forget was called for w. fn must neither block nor use the counter.
-func (c *counter) then(w *waiter, index uint64, fn func(error)) {
+func (c *counter) onApplied(w *waiter, index uint64, fn func(error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -95,8 +95,8 @@ func (c *counter) then(w *waiter, index uint64, fn func(error)) {
 	}
 }
 
-// forget cancels an earlier or later call of then with w.
-func (c *counter) forget(w *waiter) {
+// cancelWaiter cancels an earlier or later call of then with w.
+func (c *counter) cancelWaiter(w *waiter) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	w.gone = true

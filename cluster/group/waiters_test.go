@@ -16,7 +16,7 @@ func TestCounterThen(t *testing.T) {
 	}
 	var ends []end
 	ask := func(w *waiter, index uint64) {
-		c.then(w, index, func(err error) { ends = append(ends, end{index, err}) })
+		c.onApplied(w, index, func(err error) { ends = append(ends, end{index, err}) })
 	}
 	check := func(what string, want ...end) {
 		t.Helper()
@@ -37,8 +37,8 @@ func TestCounterThen(t *testing.T) {
 	ask(new(waiter), 13)
 	ask(&left, 12)
 	ask(new(waiter), 11)
-	c.forget(&left)
-	c.forget(&early)
+	c.cancelWaiter(&left)
+	c.cancelWaiter(&early)
 	ask(&early, 12)
 	if len(c.waiting) != 2 {
 		t.Fatalf("%d wait, of whom two are interested", len(c.waiting))
@@ -47,7 +47,7 @@ func TestCounterThen(t *testing.T) {
 	check("up to 12", end{11, nil})
 	c.advance(20, 1)
 	check("up to 20", end{13, nil})
-	c.forget(&left) // once more, and late
+	c.cancelWaiter(&left) // once more, and late
 
 	ask(new(waiter), 21)
 	c.stop()
@@ -72,9 +72,9 @@ func TestWatches(t *testing.T) {
 	g.watches[ended] = struct{}{}
 	g.watches[&watch{"c.1", func() { given["under way"]++ }}] = struct{}{}
 	delete(g.watches, ended)
-	g.announce()
+	g.signalLeaderChange()
 	stop()
-	g.announce()
+	g.signalLeaderChange()
 	if given["none"] != 0 || given["ended"] != 0 || given["under way"] != 1 || len(g.watches) != 0 {
 		t.Errorf("given up: %v, %d still watched", given, len(g.watches))
 	}

@@ -20,7 +20,7 @@ const (
 	codePending   = 1 // still under way: ask again
 	codeNotLeader = 2 // nothing happened
 	codeUnknown   = 3 // it may have happened
-	codeNoRoom    = 4
+	codeNoSpace   = 4
 	codeClock     = 5
 	codeTooLarge  = 6
 	codeRefused   = 7
@@ -34,8 +34,8 @@ func codeOf(err error) byte {
 		return codePending
 	case errors.Is(err, errNotLeader):
 		return codeNotLeader
-	case errors.Is(err, cluster.ErrNoRoom):
-		return codeNoRoom
+	case errors.Is(err, cluster.ErrNoSpace):
+		return codeNoSpace
 	case errors.Is(err, cluster.ErrClock):
 		return codeClock
 	case errors.Is(err, cluster.ErrTooLarge):
@@ -54,8 +54,8 @@ func errOf(code byte) error {
 		return errPending
 	case codeNotLeader:
 		return errNotLeader
-	case codeNoRoom:
-		return cluster.ErrNoRoom
+	case codeNoSpace:
+		return cluster.ErrNoSpace
 	case codeClock:
 		return cluster.ErrClock
 	case codeTooLarge:

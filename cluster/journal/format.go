@@ -80,8 +80,8 @@ type record struct {
 // contentSize returns the size that a record header claims.
 func contentSize(b []byte) int { return int(binary.LittleEndian.Uint32(b[4:])) }
 
-// span returns the size on disk of a record with n bytes of content.
-func span(n int) int { return (recHeader + n + align - 1) &^ (align - 1) }
+// recordSize returns the size on disk of a record with n bytes of content.
+func recordSize(n int) int { return (recHeader + n + align - 1) &^ (align - 1) }
 
 // putRecord fills the header of a record whose content follows it in b.
 func putRecord(b []byte, r record) {

@@ -46,25 +46,25 @@ type Journal struct {
 	extent     extent // under files: the newest copy in extentFile
 	slot       int64  // under files: where that copy is
 
-	mu      sync.Mutex
-	work    sync.Cond // wakes the writer
-	room    sync.Cond // wakes Append and the writer when segments or buffers come free
-	next    uint64    // LSN of the next record
-	durable uint64    // everything below is synced
-	build   *batch
-	spare   *batch
-	streams map[Stream]*Writer
-	segs    []*segment // in order of their records; the last is written to
-	free    []*segment
-	found   map[Stream][]found // records found by Open, kept until Settle
-	kept    map[Stream]uint64  // left behind by writers that were closed too early
-	dropped map[Stream]bool    // had records that were not replayed before Settle
-	redone  map[Stream]bool    // had a writer or a Replay since Open
-	serial  uint32             // of the newest file's name
-	failed  error
-	closing bool
-	shut    bool // the files are closed
-	stopped chan struct{}
+	mu         sync.Mutex
+	work       sync.Cond // wakes the writer
+	spaceFreed sync.Cond // wakes Append and the writer when segments or buffers come free
+	next       uint64    // LSN of the next record
+	durable    uint64    // everything below is synced
+	build      *batch
+	spare      *batch
+	streams    map[Stream]*Writer
+	segs       []*segment // in order of their records; the last is written to
+	free       []*segment
+	found      map[Stream][]found // records found by Open, kept until Settle
+	kept       map[Stream]uint64  // left behind by writers that were closed too early
+	dropped    map[Stream]bool    // had records that were not replayed before Settle
+	redone     map[Stream]bool    // had a writer or a Replay since Open
+	serial     uint32             // of the newest file's name
+	failed     error
+	closing    bool
+	shut       bool // the files are closed
+	stopped    chan struct{}
 
 	stats struct{ syncs, records, bytes, waits atomic.Uint64 }
 }
@@ -108,7 +108,7 @@ const (
 	keepBatch = 1 << 20
 )
 
-func (o *Options) fill() error {
+func (o *Options) setDefaults() error {
 	if o.Fatal == nil {
 		return errors.New("journal: Options.Fatal is required")
 	}
@@ -140,8 +140,8 @@ type Writer struct {
 	asked  uint64 // under j.mu: a flush was requested up to this LSN
 }
 
-// Ticket lets the caller wait until an appended record is durable.
-type Ticket struct {
+// SyncWaiter lets the caller wait until an appended record is durable.
+type SyncWaiter struct {
 	b *batch
 	j *Journal
 	// End is the LSN after the record: the argument for Home.
@@ -170,32 +170,32 @@ func (j *Journal) Stream(s Stream, flush func()) (*Writer, error) {
 // in the order in which they were appended, over all streams. The record is
 // written at once, together with all that came while the last write was under
 // way.
-func (w *Writer) Append(parts ...[]byte) (Ticket, error) { return w.append(true, parts) }
+func (w *Writer) Append(parts ...[]byte) (SyncWaiter, error) { return w.append(true, parts) }
 
 // AppendLazy is Append for a record that another will soon follow. It is written with
 // the next Append of any stream, or after Options.Linger.
-func (w *Writer) AppendLazy(parts ...[]byte) (Ticket, error) { return w.append(false, parts) }
+func (w *Writer) AppendLazy(parts ...[]byte) (SyncWaiter, error) { return w.append(false, parts) }
 
-func (w *Writer) append(urgent bool, parts [][]byte) (Ticket, error) {
+func (w *Writer) append(urgent bool, parts [][]byte) (SyncWaiter, error) {
 	size := 0
 	for _, p := range parts {
 		size += len(p)
 	}
-	n := span(size)
+	n := recordSize(size)
 	j := w.j
 	if int64(n) > j.o.SegmentSize-2*segHeader {
-		return Ticket{}, fmt.Errorf("journal: a record of %d bytes: %w", size, cluster.ErrTooLarge)
+		return SyncWaiter{}, fmt.Errorf("journal: a record of %d bytes: %w", size, cluster.ErrTooLarge)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for j.failed == nil && !j.closing && len(j.build.buf) > 0 && len(j.build.buf)+n > j.maxBatch() {
-		j.room.Wait()
+		j.spaceFreed.Wait()
 	}
 	if j.failed != nil {
-		return Ticket{}, j.failed
+		return SyncWaiter{}, j.failed
 	}
 	if j.closing || j.streams[w.stream] != w {
-		return Ticket{}, cluster.ErrStopped
+		return SyncWaiter{}, cluster.ErrStopped
 	}
 	b := j.build
 	at := len(b.buf)
@@ -216,7 +216,7 @@ func (w *Writer) append(urgent bool, parts [][]byte) (Ticket, error) {
 	}
 	b.urgent = b.urgent || urgent
 	j.stats.records.Add(1)
-	return Ticket{b: b, j: j, End: j.next}, nil
+	return SyncWaiter{b: b, j: j, End: j.next}, nil
 }
 
 // maxBatch limits a batch to half a segment. No record can be flushed until its whole
@@ -224,7 +224,7 @@ func (w *Writer) append(urgent bool, parts [][]byte) (Ticket, error) {
 func (j *Journal) maxBatch() int { return int(min(maxBatch, j.o.SegmentSize/2)) }
 
 // Wait blocks until the record is durable or its write has failed.
-func (t Ticket) Wait() error {
+func (t SyncWaiter) Wait() error {
 	select {
 	case <-t.b.done:
 		return t.b.err
@@ -242,7 +242,7 @@ func (t Ticket) Wait() error {
 
 // Done is closed once the record is durable or has failed; Wait returns the result.
 // Unlike Wait, it does not force the write of a lazy record.
-func (t Ticket) Done() <-chan struct{} { return t.b.done }
+func (t SyncWaiter) Done() <-chan struct{} { return t.b.done }
 
 // Home records that the stream's records below lsn are "home": durable in the owner's
 // own files and no longer needed in the journal.
@@ -252,7 +252,7 @@ func (w *Writer) Home(lsn uint64) {
 	defer j.mu.Unlock()
 	if lsn > w.home {
 		w.home = lsn
-		j.collect()
+		j.freeSegments()
 	}
 }
 
@@ -284,12 +284,12 @@ func (w *Writer) Close() error {
 		// They stay in the journal for the next Open.
 		j.kept[w.stream] = w.last
 	}
-	j.collect()
+	j.freeSegments()
 	return nil
 }
 
-// held reports whether a segment has a record that its owner has not flushed.
-func (j *Journal) held(s *segment) bool {
+// hasUnflushed reports whether a segment has a record that its owner has not flushed.
+func (j *Journal) hasUnflushed(s *segment) bool {
 	for stream, last := range s.last {
 		if w := j.streams[stream]; w != nil && w.home < last {
 			return true
@@ -308,16 +308,16 @@ func (j *Journal) held(s *segment) bool {
 	return false
 }
 
-// collect frees unneeded segments from the oldest on, so that the rest stays
+// freeSegments frees unneeded segments from the oldest on, so that the rest stays
 // contiguous. The lock is held.
-func (j *Journal) collect() {
-	for len(j.segs) > 1 && !j.held(j.segs[0]) {
+func (j *Journal) freeSegments() {
+	for len(j.segs) > 1 && !j.hasUnflushed(j.segs[0]) {
 		s := j.segs[0]
 		j.segs = j.segs[1:]
 		s.last = nil
 		j.free = append(j.free, s)
 	}
-	j.room.Broadcast()
+	j.spaceFreed.Broadcast()
 }
 
 // Stats returns the counters.
@@ -346,7 +346,7 @@ func (j *Journal) fail(err error) error {
 	if first {
 		j.failed = err
 		j.work.Broadcast()
-		j.room.Broadcast()
+		j.spaceFreed.Broadcast()
 	}
 	j.mu.Unlock()
 	if first {
@@ -366,7 +366,7 @@ func (j *Journal) Close() error {
 	}
 	j.closing = true
 	j.work.Broadcast()
-	j.room.Broadcast()
+	j.spaceFreed.Broadcast()
 	j.mu.Unlock()
 	<-j.stopped
 	j.files.Lock()

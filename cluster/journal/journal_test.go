@@ -252,7 +252,7 @@ func TestFull(t *testing.T) {
 	j := open(t, vfs.NewMem(), Options{SegmentSize: 4096, Segments: 3})
 	w := stream(t, j, 1, func() {})
 	must(t, j.Settle())
-	sent := make(chan Ticket, 100)
+	sent := make(chan SyncWaiter, 100)
 	go func() {
 		defer close(sent)
 		for range 40 {
@@ -410,7 +410,7 @@ func TestFailure(t *testing.T) {
 func TestGolden(t *testing.T) {
 	var h [segHeader]byte
 	putSegHeader(h[:], ID{0xa0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15}, 0x1122334455667788)
-	rec := make([]byte, span(5))
+	rec := make([]byte, recordSize(5))
 	copy(rec[recHeader:], "hello")
 	putRecord(rec, record{lsn: 7, durable: 3, stream: Stream{9, KindBody}, size: 5})
 	got := fmt.Sprintf("%x\n%x\n%x\n", h, rec, extent{oldest: 3, newest: 7, serial: 9, size: 2 << 20}.encode())
@@ -421,7 +421,7 @@ func TestGolden(t *testing.T) {
 }
 
 func FuzzRecord(f *testing.F) {
-	rec := make([]byte, span(5))
+	rec := make([]byte, recordSize(5))
 	copy(rec[recHeader:], "hello")
 	putRecord(rec, record{lsn: 7, durable: 3, stream: Stream{9, KindBody}, size: 5})
 	f.Add(rec)

@@ -62,9 +62,9 @@ func TestLostFile(t *testing.T) {
 	for how, change := range map[string]func([]byte) []byte{
 		"removed":     nil,
 		"emptied":     func([]byte) []byte { return nil },
-		"cut":         func(b []byte) []byte { return b[:segHeader+span(1000)] },
+		"cut":         func(b []byte) []byte { return b[:segHeader+recordSize(1000)] },
 		"zeroed":      func(b []byte) []byte { clear(b); return b },
-		"zeroed tail": func(b []byte) []byte { clear(b[segHeader+span(1000):]); return b },
+		"zeroed tail": func(b []byte) []byte { clear(b[segHeader+recordSize(1000):]); return b },
 	} {
 		for _, restart := range []bool{false, true} {
 			_, paths := buildJournal(t, restart)

@@ -55,7 +55,7 @@ func TestPowerLoss(t *testing.T) {
 			}
 			ws := map[int]*Writer{}
 			var mu sync.Mutex // guards have and tickets
-			tickets := map[int]map[int]Ticket{1: {}, 2: {}, 3: {}}
+			tickets := map[int]map[int]SyncWaiter{1: {}, 2: {}, 3: {}}
 			for g := range have {
 				var w *Writer
 				ready := make(chan struct{})
@@ -225,7 +225,7 @@ func TestDamage(t *testing.T) {
 		}
 		name := j.segs[len(j.segs)-1].name
 		must(t, j.Close())
-		return fs, "journal/" + name, int64(span(1000))
+		return fs, "journal/" + name, int64(recordSize(1000))
 	}
 	flip := func(fs vfs.FS, name string, off int64) {
 		f, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)

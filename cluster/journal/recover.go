@@ -27,7 +27,7 @@ type found struct {
 // Settle. Open returns ErrDamaged if a synced record is unreadable, or a file is missing
 // or truncated.
 func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
-	if err := o.fill(); err != nil {
+	if err := o.setDefaults(); err != nil {
 		return nil, err
 	}
 	j := &Journal{
@@ -40,7 +40,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 		redone:  make(map[Stream]bool),
 		stopped: make(chan struct{}),
 	}
-	j.work.L, j.room.L = &j.mu, &j.mu
+	j.work.L, j.spaceFreed.L = &j.mu, &j.mu
 	if err := j.open(); err != nil {
 		var errs []error
 		if j.extentFile != nil {
@@ -51,7 +51,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 		}
 		return nil, errors.Join(append([]error{fmt.Errorf("journal: %w", err)}, errs...)...)
 	}
-	go j.run()
+	go j.runWriter()
 	return j, nil
 }
 
@@ -59,7 +59,7 @@ func (j *Journal) open() error {
 	if err := disk.MakeDir(j.fs, j.dir); err != nil {
 		return err
 	}
-	if err := j.list(); err != nil {
+	if err := j.listSegments(); err != nil {
 		return err
 	}
 	if err := j.openExtent(); err != nil {
@@ -70,19 +70,19 @@ func (j *Journal) open() error {
 			return err
 		}
 	}
-	end, err := j.scan()
+	end, err := j.scanRecords()
 	if err != nil {
 		return err
 	}
 	// New records go to a new segment. The last one may have a torn tail and must stay
 	// unchanged until all its records are flushed.
 	j.next, j.durable = end, end
-	return j.advance(end, true)
+	return j.advanceSegment(end, true)
 }
 
-// list opens the files: those with a header into segs, by the order of their
+// listSegments opens the files: those with a header into segs, by the order of their
 // records, the rest into free.
-func (j *Journal) list() error {
+func (j *Journal) listSegments() error {
 	names, err := j.fs.List(j.dir)
 	if err != nil {
 		return err
@@ -159,8 +159,8 @@ func (s *segment) readHeaders() (id ID, ok bool, err error) {
 	return id, ok, nil
 }
 
-// scan reads all records in order and returns where they end.
-func (j *Journal) scan() (end uint64, err error) {
+// scanRecords reads all records in order and returns where they end.
+func (j *Journal) scanRecords() (end uint64, err error) {
 	total := 0
 	for i, s := range j.segs {
 		if i > 0 && s.base != end {
@@ -180,8 +180,8 @@ func (j *Journal) scan() (end uint64, err error) {
 			j.found[r.stream] = append(j.found[r.stream], found{s, int64(off), r.lsn})
 			total++
 			s.last[r.stream] = r.lsn + 1
-			off += span(r.size)
-			end += uint64(span(r.size))
+			off += recordSize(r.size)
+			end += uint64(recordSize(r.size))
 		}
 		s.used = int64(off)
 		if i == len(j.segs)-1 {
@@ -258,7 +258,7 @@ func (j *Journal) Replay(s Stream, f func(end uint64, content []byte) error) err
 		if !ok || rec.lsn != r.lsn || rec.stream != s {
 			return fmt.Errorf("%w: record at %d changed since it was found", ErrDamaged, r.lsn)
 		}
-		if err := f(rec.lsn+uint64(span(rec.size)), content); err != nil {
+		if err := f(rec.lsn+uint64(recordSize(rec.size)), content); err != nil {
 			return err
 		}
 	}
@@ -276,9 +276,9 @@ func (j *Journal) Settle() error {
 		}
 	}
 	clear(j.found)
-	j.collect()
+	j.freeSegments()
 	j.mu.Unlock()
-	return j.trim(keepFree)
+	return j.removeFreeFiles(keepFree)
 }
 
 // Dropped reports whether Settle discarded unreplayed records of a stream. If so, the
@@ -292,8 +292,8 @@ func (j *Journal) Dropped(s Stream) bool {
 // keepFree is how many files without records are kept for the next ones.
 const keepFree = 2
 
-// trim durably removes free files, oldest first, because Open treats a gap as damage.
-func (j *Journal) trim(keep int) error {
+// removeFreeFiles durably removes free files, oldest first, because Open treats a gap as damage.
+func (j *Journal) removeFreeFiles(keep int) error {
 	j.files.Lock()
 	defer j.files.Unlock()
 	for {
@@ -342,19 +342,19 @@ func (j *Journal) Renew() error {
 			}
 			return err
 		}
-		j.collect()
+		j.freeSegments()
 		if j.segs[0].base >= upTo || len(j.segs) == 1 {
 			break
 		}
-		j.ask(true)
+		j.requestFlush(true)
 		t := time.AfterFunc(askAgain, func() {
 			j.mu.Lock()
 			defer j.mu.Unlock()
-			j.room.Broadcast()
+			j.spaceFreed.Broadcast()
 		})
-		j.room.Wait()
+		j.spaceFreed.Wait()
 		t.Stop()
 	}
 	j.mu.Unlock()
-	return j.trim(0)
+	return j.removeFreeFiles(0)
 }

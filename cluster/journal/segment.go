@@ -56,17 +56,17 @@ func (j *Journal) newSegment(serial uint32) (s *segment, err error) {
 	return s, disk.SyncDir(j.fs, j.dir)
 }
 
-// run is the only writer. It writes and syncs one batch while the next accumulates.
-func (j *Journal) run() {
+// runWriter is the only writer. It writes and syncs one batch while the next accumulates.
+func (j *Journal) runWriter() {
 	defer close(j.stopped)
 	for {
-		b, durable := j.take()
+		b, durable := j.takeBatch()
 		if b == nil {
 			return
 		}
-		err := j.write(b)
+		err := j.writeBatch(b)
 		if err == nil && b.turn {
-			if err = j.advance(durable, true); errors.Is(err, errNoFile) {
+			if err = j.advanceSegment(durable, true); errors.Is(err, errNoFile) {
 				// Only Renew needed a new file. The journal continues in the current one.
 				b.turned, err = err, nil
 			}
@@ -87,7 +87,7 @@ func (j *Journal) run() {
 		}
 		close(b.done)
 		if j.spare == nil && cap(b.buf) <= keepBatch {
-			// Tickets keep the batch; its buffers may be used again.
+			// SyncWaiters keep the batch; its buffers may be used again.
 			j.spare = &batch{buf: b.buf[:0], recs: b.recs[:0]}
 		}
 		b.buf, b.recs = nil, nil
@@ -95,9 +95,9 @@ func (j *Journal) run() {
 	}
 }
 
-// take waits for records and returns the batch of them, and the LSN up to
+// takeBatch waits for records and returns the batch of them, and the LSN up to
 // which the journal is durable once it is synced; nil at the end.
-func (j *Journal) take() (*batch, uint64) {
+func (j *Journal) takeBatch() (*batch, uint64) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	for {
@@ -108,7 +108,7 @@ func (j *Journal) take() (*batch, uint64) {
 			if len(b.buf) > 0 || b.turn {
 				b.err = j.failed
 				close(b.done)
-				j.swap()
+				j.swapBatch()
 			}
 			if j.closing {
 				return nil, 0
@@ -133,14 +133,14 @@ func (j *Journal) take() (*batch, uint64) {
 			j.work.Wait()
 			t.Stop()
 		default:
-			j.swap()
+			j.swapBatch()
 			return b, j.next
 		}
 	}
 }
 
-// swap begins a new batch; called with the lock.
-func (j *Journal) swap() {
+// swapBatch begins a new batch; called with the lock.
+func (j *Journal) swapBatch() {
 	n := j.spare
 	j.spare = nil
 	if n == nil {
@@ -148,11 +148,11 @@ func (j *Journal) swap() {
 	}
 	n.done = make(chan struct{})
 	j.build = n
-	j.room.Broadcast()
+	j.spaceFreed.Broadcast()
 }
 
-// write puts a batch into the segments and syncs each that it touched.
-func (j *Journal) write(b *batch) error {
+// writeBatch puts a batch into the segments and syncs each that it touched.
+func (j *Journal) writeBatch(b *batch) error {
 	at := 0
 	for i := 0; i < len(b.recs); {
 		j.mu.Lock()
@@ -163,7 +163,7 @@ func (j *Journal) write(b *batch) error {
 			n++
 		}
 		if n == i {
-			if err := j.advance(b.recs[i].lsn, false); err != nil {
+			if err := j.advanceSegment(b.recs[i].lsn, false); err != nil {
 				return err
 			}
 			continue
@@ -188,11 +188,11 @@ func (j *Journal) write(b *batch) error {
 	return nil
 }
 
-// advance switches to a free or new segment, waiting for the owners to flush if there
+// advanceSegment switches to a free or new segment, waiting for the owners to flush if there
 // is none. fresh requires a new segment.
-func (j *Journal) advance(base uint64, fresh bool) error {
+func (j *Journal) advanceSegment(base uint64, fresh bool) error {
 	j.mu.Lock()
-	j.collect()
+	j.freeSegments()
 	for !fresh && len(j.free) == 0 && len(j.segs) >= j.o.Segments {
 		if j.failed != nil {
 			j.mu.Unlock()
@@ -203,25 +203,25 @@ func (j *Journal) advance(base uint64, fresh bool) error {
 			return errClosed
 		}
 		j.stats.waits.Add(1)
-		j.ask(true)
+		j.requestFlush(true)
 		// An owner may have been asked before it knew of its newest records.
 		t := time.AfterFunc(askAgain, func() {
 			j.mu.Lock()
 			defer j.mu.Unlock()
-			j.room.Broadcast()
+			j.spaceFreed.Broadcast()
 		})
-		j.room.Wait()
+		j.spaceFreed.Wait()
 		t.Stop()
 	}
 	j.mu.Unlock()
-	if err := j.use(base, fresh); err != nil {
+	if err := j.useFile(base, fresh); err != nil {
 		return err
 	}
-	return j.trim(keepFree)
+	return j.removeFreeFiles(keepFree)
 }
 
-// use makes a free or a new file the one written to.
-func (j *Journal) use(base uint64, fresh bool) error {
+// useFile makes a free or a new file the one written to.
+func (j *Journal) useFile(base uint64, fresh bool) error {
 	j.files.Lock()
 	defer j.files.Unlock()
 	j.mu.Lock()
@@ -243,20 +243,20 @@ func (j *Journal) use(base uint64, fresh bool) error {
 	} else if err := j.releaseFile(s); err != nil {
 		return errors.Join(err, s.file.Close())
 	}
-	if err := j.begin(s, base); err != nil {
+	if err := j.beginSegment(s, base); err != nil {
 		return err
 	}
 	j.mu.Lock()
 	j.segs = append(j.segs, s)
-	j.ask(false)
+	j.requestFlush(false)
 	j.mu.Unlock()
 	return j.saveExtent()
 }
 
-// begin starts using a segment at base. It syncs both headers before any old record is
+// beginSegment starts using a segment at base. It syncs both headers before any old record is
 // overwritten, because a mix of old and new records under the old header would look
 // like damage.
-func (j *Journal) begin(s *segment, base uint64) error {
+func (j *Journal) beginSegment(s *segment, base uint64) error {
 	var h [segHeader]byte
 	putSegHeader(h[:], j.id, base)
 	for _, off := range []int64{0, j.o.SegmentSize - segHeader} {
@@ -279,9 +279,9 @@ const askAgain = 10 * time.Millisecond
 // flush. Large flushes are cheaper than small ones.
 const lag = 2
 
-// ask requests a flush from every owner with records in an old segment. With all, it
+// requestFlush requests a flush from every owner with records in an old segment. With all, it
 // asks every owner that has records, even if it was asked before. The lock is held.
-func (j *Journal) ask(all bool) {
+func (j *Journal) requestFlush(all bool) {
 	old := uint64(0)
 	if n := len(j.segs) - 1 - lag; n >= 0 {
 		old = j.segs[n+1].base

@@ -24,7 +24,7 @@ func (c *cache) get(index uint64, out *raft.Log) bool {
 	return true
 }
 
-func cost(l *raft.Log) int { return entryCost + len(l.Data) + len(l.Extensions) }
+func cacheCost(l *raft.Log) int { return entryCost + len(l.Data) + len(l.Extensions) }
 
 // add appends an entry; one that does not follow the last restarts the cache.
 func (c *cache) add(l *raft.Log) {
@@ -43,7 +43,7 @@ func (c *cache) add(l *raft.Log) {
 	}
 	c.ring[(c.head+c.n)%len(c.ring)] = *l
 	c.n++
-	c.bytes += cost(l)
+	c.bytes += cacheCost(l)
 	for c.bytes > c.limit && c.n > 1 {
 		c.dropFirst()
 	}
@@ -51,7 +51,7 @@ func (c *cache) add(l *raft.Log) {
 
 func (c *cache) dropFirst() {
 	slot := &c.ring[c.head]
-	c.bytes -= cost(slot)
+	c.bytes -= cacheCost(slot)
 	*slot = raft.Log{}
 	c.head = (c.head + 1) % len(c.ring)
 	c.first++
@@ -71,7 +71,7 @@ func (c *cache) remove(lo, hi uint64) {
 	}
 	for c.n > 0 && c.first+uint64(c.n)-1 >= lo {
 		slot := &c.ring[(c.head+c.n-1)%len(c.ring)]
-		c.bytes -= cost(slot)
+		c.bytes -= cacheCost(slot)
 		*slot = raft.Log{}
 		c.n--
 	}

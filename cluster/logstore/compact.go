@@ -26,13 +26,13 @@ const (
 func (s *Store) Compact() (err error) {
 	s.redo.flushing.Lock()
 	defer s.redo.flushing.Unlock()
-	if err := s.flush(); err != nil {
+	if err := s.flushPending(); err != nil {
 		return err
 	}
-	if err := s.broken(); err != nil {
+	if err := s.firstFailure(); err != nil {
 		return err
 	}
-	if err := s.fault(OpCompact); err != nil {
+	if err := s.injectedFault(OpCompact); err != nil {
 		return fmt.Errorf("logstore: compact: %w", err)
 	}
 	s.handle.Lock()

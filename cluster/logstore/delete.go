@@ -6,7 +6,7 @@ import (
 )
 
 // DeleteRange removes [min, max]. A prefix is removed in ascending chunks, except for
-// entries protected by Hold. A suffix is removed in one transaction.
+// entries protected by Pin. A suffix is removed in one transaction.
 func (s *Store) DeleteRange(min, max uint64) error {
 	s.write.Lock()
 	unlock := sync.OnceFunc(s.write.Unlock)
@@ -17,7 +17,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	}
 	s.redo.flushing.Lock()
 	defer s.redo.flushing.Unlock()
-	if err := s.broken(); err != nil {
+	if err := s.firstFailure(); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -34,7 +34,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	}
 	prefix := min == first && max < last
 	if prefix {
-		for h := range s.holds {
+		for h := range s.pins {
 			if max >= h.index {
 				max = h.index - 1
 			}
@@ -47,7 +47,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 	if min != first && max != last {
 		return s.fail(fmt.Errorf("%w: delete of [%d, %d] from [%d, %d]", ErrGap, min, max, first, last))
 	}
-	if err := s.settle(max); err != nil {
+	if err := s.flushThrough(max); err != nil {
 		return err
 	}
 	if prefix {
@@ -70,7 +70,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 }
 
 func (s *Store) deletePiece(lo, hi, first, last uint64) error {
-	if err := s.fault(OpDeleteRange); err != nil {
+	if err := s.injectedFault(OpDeleteRange); err != nil {
 		return s.fail(fmt.Errorf("logstore: delete: %w", err))
 	}
 	// The range leaves the view first: a reader must not meet a missing entry
@@ -105,16 +105,16 @@ func (s *Store) Empty() error {
 	return s.DeleteRange(first, last)
 }
 
-// Hold keeps the entries from index on from being removed from the front until
+// Pin keeps the entries from index on from being removed from the front until
 // release is called.
-func (s *Store) Hold(index uint64) (release func()) {
-	h := &hold{index: max(index, 1)}
+func (s *Store) Pin(index uint64) (release func()) {
+	h := &pin{index: max(index, 1)}
 	s.mu.Lock()
-	s.holds[h] = struct{}{}
+	s.pins[h] = struct{}{}
 	s.mu.Unlock()
 	return func() {
 		s.mu.Lock()
-		delete(s.holds, h)
+		delete(s.pins, h)
 		s.mu.Unlock()
 	}
 }

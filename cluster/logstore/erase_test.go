@@ -99,7 +99,7 @@ func TestHold(t *testing.T) {
 	if err := storeSynced(s, entries(1, 100, 1, "x")); err != nil {
 		t.Fatal(err)
 	}
-	release := s.Hold(40)
+	release := s.Pin(40)
 	if err := s.DeleteRange(1, 80); err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ func (s *Store) SetLineage(b []byte) error {
 	// Held throughout: Compact copies s.lineage into the new file.
 	s.handle.RLock()
 	defer s.handle.RUnlock()
-	if err := s.broken(); err != nil || bytes.Equal(b, s.Lineage()) {
+	if err := s.firstFailure(); err != nil || bytes.Equal(b, s.Lineage()) {
 		return err
 	}
 	rec, err := s.sealer.Seal(nil, PurposeLineage, 0, 0, 0, b)

@@ -26,18 +26,18 @@ const (
 	boltMetaSize   = 64 // magic 4, version 4, page size 4, flags 4, root 8, sequence 8, free list 8, pages 8, transaction 8, sum 8
 )
 
-// sound walks the page tree of a log file and returns ErrDamaged for an inconsistent
+// checkPageTree walks the page tree of a log file and returns ErrDamaged for an inconsistent
 // page. It runs before bbolt opens the file, because bbolt would panic on such a page
 // in its own goroutine and crash the process at every start. It reads the beginning of
 // every used page once.
-func sound(path string) (err error) {
+func checkPageTree(path string) (err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return fmt.Errorf("logstore: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	w := &walk{f: f, seen: map[uint64]bool{}}
-	root, err := w.meta()
+	root, err := w.findRoot()
 	if err != nil || root == 0 {
 		return err
 	}
@@ -45,7 +45,7 @@ func sound(path string) (err error) {
 	for len(w.todo) > 0 {
 		next := w.todo[len(w.todo)-1]
 		w.todo = w.todo[:len(w.todo)-1]
-		if err := w.page(next); err != nil {
+		if err := w.checkPage(next); err != nil {
 			return err
 		}
 	}
@@ -70,9 +70,9 @@ type branch struct {
 
 var native = binary.NativeEndian
 
-// meta returns the root of the newest valid meta page. If there is none, or the file
+// findRoot returns the root of the newest valid meta page. If there is none, or the file
 // has another version, bbolt reports that.
-func (w *walk) meta() (root uint64, err error) {
+func (w *walk) findRoot() (root uint64, err error) {
 	var newest uint64
 	// The second meta page follows the first. Like bbolt, take the page size from the
 	// first if it is valid, and otherwise from the system.
@@ -98,37 +98,37 @@ func (w *walk) meta() (root uint64, err error) {
 	return root, nil
 }
 
-func (w *walk) bad(id uint64, what string) error {
+func (w *walk) pageError(id uint64, what string) error {
 	return fmt.Errorf("%w: page %d of %d %s", ErrDamaged, id, w.pages, what)
 }
 
-// page checks one page and notes those below it.
-func (w *walk) page(p branch) error {
+// checkPage checks one page and notes those below it.
+func (w *walk) checkPage(p branch) error {
 	id := p.id
 	switch {
 	case id < 2 || id >= w.pages:
-		return w.bad(id, "is none")
+		return w.pageError(id, "is none")
 	case w.seen[id]:
-		return w.bad(id, "is in two places")
+		return w.pageError(id, "is in two places")
 	}
 	w.seen[id] = true
 	if int64(len(w.buf)) < w.size {
 		w.buf = make([]byte, w.size)
 	}
 	b := w.buf[:w.size]
-	if err := w.read(id, b); err != nil {
+	if err := w.readPage(id, b); err != nil {
 		return err
 	}
 	if native.Uint64(b) != id {
-		return w.bad(id, "says it is another")
+		return w.pageError(id, "says it is another")
 	}
 	count, overflow := int64(native.Uint16(b[10:])), uint64(native.Uint32(b[12:]))
 	if overflow >= w.pages-id {
-		return w.bad(id, "goes on past the end")
+		return w.pageError(id, "goes on past the end")
 	}
 	for o := range overflow {
 		if w.seen[id+1+o] {
-			return w.bad(id+1+o, "is in two places")
+			return w.pageError(id+1+o, "is in two places")
 		}
 		w.seen[id+1+o] = true
 	}
@@ -140,22 +140,22 @@ func (w *walk) page(p branch) error {
 		}
 	}
 	if table := boltHeader + count*boltElement; table > total {
-		return w.bad(id, "has too many elements")
+		return w.pageError(id, "has too many elements")
 	} else if table > w.size {
 		b = make([]byte, table)
-		if err := w.read(id, b); err != nil {
+		if err := w.readPage(id, b); err != nil {
 			return err
 		}
 	}
-	return w.elements(p, b, int(count), native.Uint16(b[8:]), total, true)
+	return w.checkElements(p, b, int(count), native.Uint16(b[8:]), total, true)
 }
 
-// elements checks the elements of a page of total bytes that begins with b. own is
+// checkElements checks the elements of a page of total bytes that begins with b. own is
 // false for an inline page.
-func (w *walk) elements(p branch, b []byte, count int, flags uint16, total int64, own bool) error {
+func (w *walk) checkElements(p branch, b []byte, count int, flags uint16, total int64, own bool) error {
 	leaf := flags == boltLeaf
 	if !leaf && (flags != boltBranch || count == 0 || !own) {
-		return w.bad(p.id, "is neither branch nor leaf")
+		return w.pageError(p.id, "is neither branch nor leaf")
 	}
 	var last []byte
 	first := len(w.todo)
@@ -167,16 +167,16 @@ func (w *walk) elements(p branch, b []byte, count int, flags uint16, total int64
 			from, size = at+int64(native.Uint32(e[4:])), int64(native.Uint32(e[8:]))
 		}
 		if size > bbolt.MaxKeySize || from+size > total {
-			return w.bad(p.id, "has a key outside")
+			return w.pageError(p.id, "has a key outside")
 		}
-		key, err := w.part(p.id, b, from, size, own)
+		key, err := w.copyRange(p.id, b, from, size, own)
 		switch {
 		case err != nil:
 			return err
 		case i > 0 && bytes.Compare(last, key) >= 0,
 			i == 0 && p.min != nil && bytes.Compare(p.min, key) > 0,
 			p.over != nil && bytes.Compare(key, p.over) >= 0:
-			return w.bad(p.id, "has keys out of order")
+			return w.pageError(p.id, "has keys out of order")
 		}
 		last = key
 		if !leaf {
@@ -188,59 +188,59 @@ func (w *walk) elements(p branch, b []byte, count int, flags uint16, total int64
 		}
 		value, length := from+size, int64(native.Uint32(e[12:]))
 		if value+length > total {
-			return w.bad(p.id, "has a value outside")
+			return w.pageError(p.id, "has a value outside")
 		}
 		if native.Uint32(e)&boltBucketLeaf == 0 {
 			continue
 		}
 		if !own || length < boltBucket || length > w.size {
-			return w.bad(p.id, "has a bucket that is none")
+			return w.pageError(p.id, "has a bucket that is none")
 		}
-		v, err := w.part(p.id, b, value, length, own)
+		v, err := w.copyRange(p.id, b, value, length, own)
 		if err != nil {
 			return err
 		}
-		if err := w.bucket(p.id, v); err != nil {
+		if err := w.checkBucket(p.id, v); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// part returns a copy of some bytes of a page, of which b is the beginning.
-func (w *walk) part(id uint64, b []byte, from, size int64, own bool) ([]byte, error) {
+// copyRange returns a copy of some bytes of a page, of which b is the beginning.
+func (w *walk) copyRange(id uint64, b []byte, from, size int64, own bool) ([]byte, error) {
 	if from+size <= int64(len(b)) {
 		return bytes.Clone(b[from : from+size]), nil
 	}
 	if !own {
-		return nil, w.bad(id, "has a bucket that is none")
+		return nil, w.pageError(id, "has a bucket that is none")
 	}
 	p := make([]byte, size)
 	return p, w.readAt(id, p, from)
 }
 
-// bucket follows a bucket to its root, or checks its inline page.
-func (w *walk) bucket(id uint64, v []byte) error {
+// checkBucket follows a bucket to its root, or checks its inline page.
+func (w *walk) checkBucket(id uint64, v []byte) error {
 	if root := native.Uint64(v); root != 0 {
 		w.todo = append(w.todo, branch{id: root})
 		return nil
 	}
 	p := v[boltBucket:]
 	if len(p) < boltHeader {
-		return w.bad(id, "has a bucket that is none")
+		return w.pageError(id, "has a bucket that is none")
 	}
 	count := int(native.Uint16(p[10:]))
 	if boltHeader+count*boltElement > len(p) {
-		return w.bad(id, "has too many elements in a bucket")
+		return w.pageError(id, "has too many elements in a bucket")
 	}
-	return w.elements(branch{id: id}, p, count, native.Uint16(p[8:]), int64(len(p)), false)
+	return w.checkElements(branch{id: id}, p, count, native.Uint16(p[8:]), int64(len(p)), false)
 }
 
-func (w *walk) read(id uint64, b []byte) error { return w.readAt(id, b, 0) }
+func (w *walk) readPage(id uint64, b []byte) error { return w.readAt(id, b, 0) }
 
 func (w *walk) readAt(id uint64, b []byte, from int64) error {
 	if _, err := w.f.ReadAt(b, int64(id)*w.size+from); err == io.EOF {
-		return w.bad(id, "is past the end of the file")
+		return w.pageError(id, "is past the end of the file")
 	} else if err != nil {
 		return fmt.Errorf("logstore: %w", err)
 	}

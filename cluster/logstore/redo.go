@@ -44,7 +44,7 @@ type redo struct {
 	home     uint64 // under flushing: records up to here are in the file
 
 	// under Store.mu
-	room     sync.Cond
+	flushed  sync.Cond
 	pending  []raft.Log // contiguous, in the form stored in the file
 	bytes    int
 	synced   int        // length of the prefix of pending that is durable in the journal
@@ -54,7 +54,7 @@ type redo struct {
 	oldest atomic.Int64 // underway[0].since, 0 without any
 }
 
-func (s *Store) stream() journal.Stream {
+func (s *Store) journalStream() journal.Stream {
 	return journal.Stream{Group: s.o.Group, Kind: journal.KindLog}
 }
 
@@ -71,15 +71,15 @@ func (s *Store) openRedo() error {
 		return fmt.Errorf("%w: the journal that had the end of the log of group %s is gone", ErrDamaged, s.o.Group)
 	case noted && home > j.LSN():
 		return fmt.Errorf("%w: the journal ends at %d, before what the log of group %s has of it", ErrDamaged, j.LSN(), s.o.Group)
-	case noted && j.Dropped(s.stream()):
+	case noted && j.Dropped(s.journalStream()):
 		return fmt.Errorf("logstore: group %s: the journal was settled before the log was opened", s.o.Group)
 	}
 	if noted {
-		if err := s.replay(home); err != nil {
+		if err := s.replayJournal(home); err != nil {
 			return err
 		}
 	}
-	if r.w, err = j.Stream(s.stream(), r.ask); err != nil {
+	if r.w, err = j.Stream(s.journalStream(), r.requestFlush); err != nil {
 		return fmt.Errorf("logstore: %w", err)
 	}
 	if !noted {
@@ -100,8 +100,8 @@ func (s *Store) openRedo() error {
 	return nil
 }
 
-// replay stores the records above home in the file, in pieces.
-func (s *Store) replay(home uint64) error {
+// replayJournal stores the records above home in the file, in pieces.
+func (s *Store) replayJournal(home uint64) error {
 	s.redo.home = home
 	last, err := s.db.LastIndex()
 	if err != nil {
@@ -118,7 +118,7 @@ func (s *Store) replay(home uint64) error {
 		logs, size = logs[:0], 0
 		return nil
 	}
-	err = s.o.Journal.Replay(s.stream(), func(recEnd uint64, content []byte) error {
+	err = s.o.Journal.Replay(s.journalStream(), func(recEnd uint64, content []byte) error {
 		if recEnd <= home {
 			return nil
 		}
@@ -160,16 +160,16 @@ func (s *Store) replay(home uint64) error {
 	return s.writeHome(end)
 }
 
-// ask wakes the flusher. It is also the journal's flush callback.
-func (r *redo) ask() {
+// requestFlush wakes the flusher. It is also the journal's flush callback.
+func (r *redo) requestFlush() {
 	select {
 	case r.wake <- struct{}{}:
 	default:
 	}
 }
 
-// flusher takes pending records into the file when asked to.
-func (s *Store) flusher() {
+// runFlusher takes pending records into the file when asked to.
+func (s *Store) runFlusher() {
 	r := s.redo
 	defer close(r.done)
 	for {
@@ -179,7 +179,7 @@ func (s *Store) flusher() {
 		case <-r.wake:
 		}
 		r.flushing.Lock()
-		err := s.flush()
+		err := s.flushPending()
 		r.flushing.Unlock()
 		if err != nil {
 			return // already reported; StoreLogs returns the error from now on
@@ -187,14 +187,14 @@ func (s *Store) flusher() {
 	}
 }
 
-// flush moves the pending entries that are durable in the journal to the file, in one
+// flushPending moves the pending entries that are durable in the journal to the file, in one
 // transaction, and releases them in the journal. It skips unsynced entries, because
 // their bodies may be unsynced too. It does not wait for them, because the journal may
 // be waiting for this flush. flushing is held.
-func (s *Store) flush() error {
+func (s *Store) flushPending() error {
 	r := s.redo
 	s.mu.Lock()
-	_ = r.arrive() // waiters on the failed record get the error
+	_ = r.recordDurable() // waiters on the failed record get the error
 	logs, end, failed := r.pending[:r.synced], r.end, s.failed
 	s.mu.Unlock()
 	if failed != nil {
@@ -207,7 +207,7 @@ func (s *Store) flush() error {
 		return err
 	}
 	s.mu.Lock()
-	r.drop(len(logs))
+	r.dropPending(len(logs))
 	s.mu.Unlock()
 	return nil
 }
@@ -216,7 +216,7 @@ func (s *Store) flush() error {
 // takes a second transaction, because raft-boltdb does not expose its own. A crash in
 // between is harmless, since replay is idempotent. flushing is held.
 func (s *Store) storeHome(logs []raft.Log, end uint64) error {
-	if err := s.fault(OpFlush); err != nil {
+	if err := s.injectedFault(OpFlush); err != nil {
 		return s.fail(fmt.Errorf("logstore: flush: %w", err))
 	}
 	s.handle.RLock()
@@ -224,7 +224,7 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 	s.handle.RUnlock()
 	if err == nil {
 		s.stats.flushes.Add(1)
-		if err = s.fault(OpFlush); err == nil {
+		if err = s.injectedFault(OpFlush); err == nil {
 			err = s.writeHome(end)
 		}
 	}
@@ -234,18 +234,18 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 	return nil
 }
 
-// drop forgets the first n pending records; called with Store.mu.
-func (r *redo) drop(n int) {
+// dropPending forgets the first n pending records; called with Store.mu.
+func (r *redo) dropPending(n int) {
 	for i := range r.pending[:n] {
 		r.bytes -= len(r.pending[i].Data) + pendingCost
 	}
 	r.pending = slices.Clone(r.pending[n:]) // a new one: GetLog may read the old
 	r.synced -= n
-	r.room.Broadcast()
+	r.flushed.Broadcast()
 }
 
-// find returns a pending record; called with Store.mu.
-func (r *redo) find(index uint64, out *raft.Log) bool {
+// findPending returns a pending record; called with Store.mu.
+func (r *redo) findPending(index uint64, out *raft.Log) bool {
 	if len(r.pending) == 0 || index < r.pending[0].Index || index-r.pending[0].Index >= uint64(len(r.pending)) {
 		return false
 	}
@@ -260,7 +260,7 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	if size+redoHeader+len(sealed)*redoEntry > min(maxRedo, s.o.Journal.MaxRecord()) {
 		return s.storeLarge(logs, sealed)
 	}
-	if err := s.makeRoom(); err != nil {
+	if err := s.waitForFlush(); err != nil {
 		return err
 	}
 	since := int64(time.Since(s.epoch))
@@ -281,17 +281,17 @@ func (s *Store) storeRedo(logs, sealed []*raft.Log, size int) error {
 	r.underway = append(r.underway, underway{t: t, first: logs[0].Index, n: len(logs), since: since})
 	r.noteOldest()
 	if !ahead {
-		_ = r.arrive() // covers all records, since this one is the last
+		_ = r.recordDurable() // covers all records, since this one is the last
 	}
-	s.stored(logs)
+	s.publishEntries(logs)
 	if r.bytes >= flushBytes || len(r.pending) >= flushCount {
-		r.ask()
+		r.requestFlush()
 	}
 	return nil
 }
 
-// makeRoom waits for the file when too much is pending. write is held.
-func (s *Store) makeRoom() error {
+// waitForFlush waits for the file when too much is pending. write is held.
+func (s *Store) waitForFlush() error {
 	r := s.redo
 	full := func() bool { return r.bytes >= maxPending && s.failed == nil }
 	s.mu.Lock()
@@ -305,8 +305,8 @@ func (s *Store) makeRoom() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for full() {
-		r.ask()
-		r.room.Wait()
+		r.requestFlush()
+		r.flushed.Wait()
 	}
 	return s.failed
 }
@@ -321,7 +321,7 @@ func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 	}
 	r.flushing.Lock()
 	defer r.flushing.Unlock()
-	if err := s.flush(); err != nil {
+	if err := s.flushPending(); err != nil {
 		return err
 	}
 	t, err := r.w.Append()
@@ -345,21 +345,21 @@ func (s *Store) storeLarge(logs, sealed []*raft.Log) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stored(logs)
+	s.publishEntries(logs)
 	return nil
 }
 
-// settle flushes the pending entries if any is at or below hi. It runs before a
+// flushThrough flushes the pending entries if any is at or below hi. It runs before a
 // deletion, so that the home record is past the deleted entries and replay cannot
 // restore them. All entries up to hi are durable, and flushing is held.
-func (s *Store) settle(hi uint64) error {
+func (s *Store) flushThrough(hi uint64) error {
 	s.mu.Lock()
 	need := len(s.redo.pending) > 0 && hi >= s.redo.pending[0].Index
 	s.mu.Unlock()
 	if !need {
 		return nil
 	}
-	return s.flush()
+	return s.flushPending()
 }
 
 // closeRedo stops the flusher and, unless the store has failed, flushes the pending
@@ -372,12 +372,12 @@ func (s *Store) closeRedo() error {
 		r.stop = nil
 	}
 	var err error
-	if s.broken() == nil {
+	if s.firstFailure() == nil {
 		err = s.WaitDurable(all)
 	}
-	if s.broken() == nil {
+	if s.firstFailure() == nil {
 		r.flushing.Lock()
-		err = s.flush()
+		err = s.flushPending()
 		r.flushing.Unlock()
 	}
 	return errors.Join(err, r.w.Close())

@@ -52,7 +52,7 @@ func TestDeletedStaysDeleted(t *testing.T) {
 		must(t, storeSynced(s, entries(1, 10, 1, "old")))
 		if flushed {
 			s.redo.flushing.Lock()
-			must(t, s.flush())
+			must(t, s.flushPending())
 			s.redo.flushing.Unlock()
 		}
 		must(t, storeSynced(s, entries(11, 5, 1, "old")))

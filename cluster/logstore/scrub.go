@@ -17,7 +17,7 @@ import (
 // might not read the damaged part, but the member must not vote again (R25).
 const condemnedName = "damaged"
 
-func (s *Store) condemn() error {
+func (s *Store) markDamaged() error {
 	f, err := os.OpenFile(filepath.Join(s.o.Dir, condemnedName), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
 		err = errors.Join(f.Close(), disk.SyncDir(vfs.Default, s.o.Dir))
@@ -28,8 +28,8 @@ func (s *Store) condemn() error {
 	return nil
 }
 
-// condemned returns ErrDamaged if the log in dir was found damaged before.
-func condemned(dir string) error {
+// checkDamageMark returns ErrDamaged if the log in dir was found damaged before.
+func checkDamageMark(dir string) error {
 	_, err := os.Stat(filepath.Join(dir, condemnedName))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -62,7 +62,7 @@ func (s *Store) Scrub(ctx context.Context, rest func()) (int, error) {
 		}
 		var rec raft.Log
 		s.mu.Lock()
-		pending := s.redo.find(i, &rec)
+		pending := s.redo.findPending(i, &rec)
 		s.mu.Unlock()
 		if pending {
 			break // the rest is in the journal

@@ -74,14 +74,14 @@ func (s *Store) readVote() error {
 }
 
 func (s *Store) writeVote(v vote) error {
-	if err := s.broken(); err != nil {
+	if err := s.firstFailure(); err != nil {
 		return err
 	}
 	rec, err := s.sealer.Seal(nil, PurposeVote, 0, 0, 0, v.encode())
 	if err != nil {
 		return s.fail(err)
 	}
-	if err := s.fault(OpSetStable); err != nil {
+	if err := s.injectedFault(OpSetStable); err != nil {
 		return s.fail(fmt.Errorf("logstore: vote: %w", err))
 	}
 	s.handle.RLock()

@@ -94,7 +94,7 @@ type Store struct {
 	vote        vote
 	lineage     []byte
 	staged      uint64 // a vote term waiting for its candidate
-	holds       map[*hold]struct{}
+	pins        map[*pin]struct{}
 	made        time.Time
 	failed      error
 
@@ -103,7 +103,7 @@ type Store struct {
 	stats     counters
 }
 
-type hold struct{ index uint64 }
+type pin struct{ index uint64 }
 
 type counters struct {
 	batches, entries, bytes, misses, flushes atomic.Uint64
@@ -131,17 +131,17 @@ func Open(o Options) (*Store, error) {
 		o: o, path: filepath.Join(o.Dir, FileName),
 		sealer: NewSealer(o.Node, o.Group, o.Keys),
 		cache:  cache{limit: o.CacheBytes},
-		holds:  make(map[*hold]struct{}),
+		pins:   make(map[*pin]struct{}),
 		epoch:  time.Now(),
 		redo: &redo{
 			id: o.Journal.ID(), wake: make(chan struct{}, 1), stop: make(chan struct{}), done: make(chan struct{}),
 		},
 	}
-	s.redo.room.L = &s.mu
+	s.redo.flushed.L = &s.mu
 	if err := o.Space.Retry(func() error { return disk.MakeDir(vfs.Default, o.Dir) }); err != nil {
 		return nil, err
 	}
-	if err := condemned(o.Dir); err != nil {
+	if err := checkDamageMark(o.Dir); err != nil {
 		return nil, err
 	}
 	info, err := os.Stat(s.path)
@@ -156,7 +156,7 @@ func Open(o Options) (*Store, error) {
 		return nil, fmt.Errorf("logstore: %w", err)
 	}
 	if !missing {
-		if err := sound(s.path); err != nil {
+		if err := checkPageTree(s.path); err != nil {
 			return nil, err
 		}
 	}
@@ -169,7 +169,7 @@ func Open(o Options) (*Store, error) {
 		}
 		return nil, errors.Join(err, s.db.Close())
 	}
-	go s.flusher()
+	go s.runFlusher()
 	return s, nil
 }
 
@@ -252,11 +252,11 @@ func (s *Store) fail(err error) error {
 	seen := s.failed != nil
 	if !seen {
 		s.failed = err
-		s.redo.room.Broadcast()
+		s.redo.flushed.Broadcast()
 	}
 	s.mu.Unlock()
 	if !seen && errors.Is(err, ErrDamaged) {
-		err = errors.Join(err, s.condemn())
+		err = errors.Join(err, s.markDamaged())
 	}
 	if !seen && s.o.OnError != nil {
 		s.o.OnError(err)
@@ -264,13 +264,13 @@ func (s *Store) fail(err error) error {
 	return err
 }
 
-func (s *Store) broken() error {
+func (s *Store) firstFailure() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.failed
 }
 
-func (s *Store) fault(op Op) error {
+func (s *Store) injectedFault(op Op) error {
 	if s.o.Fault == nil {
 		return nil
 	}
@@ -320,7 +320,7 @@ func (s *Store) GetLog(index uint64, out *raft.Log) error {
 		return nil
 	}
 	var rec raft.Log
-	pending := s.redo.find(index, &rec)
+	pending := s.redo.findPending(index, &rec)
 	s.mu.Unlock()
 	s.stats.misses.Add(1)
 	if !pending {
@@ -377,7 +377,7 @@ func (s *Store) readAgain(index uint64, rec *raft.Log) error {
 	defer s.redo.flushing.Unlock()
 	s.mu.Lock()
 	first, last := s.first, s.last
-	expected := last != 0 && index >= first && index <= last && !s.redo.find(index, new(raft.Log))
+	expected := last != 0 && index >= first && index <= last && !s.redo.findPending(index, new(raft.Log))
 	s.mu.Unlock()
 	if !expected {
 		return raft.ErrLogNotFound
@@ -417,7 +417,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 
 	s.write.Lock()
 	defer s.write.Unlock()
-	if err := s.broken(); err != nil {
+	if err := s.firstFailure(); err != nil {
 		return err
 	}
 	s.mu.Lock()
@@ -433,7 +433,7 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	if err != nil {
 		return s.fail(err)
 	}
-	if err := s.fault(OpStoreLogs); err != nil {
+	if err := s.injectedFault(OpStoreLogs); err != nil {
 		return s.fail(fmt.Errorf("logstore: store: %w", err))
 	}
 	if err := s.storeRedo(logs, sealed, size); err != nil {
@@ -445,8 +445,8 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// stored makes entries readable. mu is held.
-func (s *Store) stored(logs []*raft.Log) {
+// publishEntries makes entries readable. mu is held.
+func (s *Store) publishEntries(logs []*raft.Log) {
 	if s.first == 0 {
 		s.first = logs[0].Index
 	}

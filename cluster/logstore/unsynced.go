@@ -13,7 +13,7 @@ import (
 // underway is a record of the journal that was appended and is not known to be
 // durable.
 type underway struct {
-	t     journal.Ticket
+	t     journal.SyncWaiter
 	first uint64 // index of its first entry
 	n     int
 	since int64 // nanoseconds since Store.epoch
@@ -26,9 +26,9 @@ func mayGoAhead(logs []*raft.Log) bool {
 	return !slices.ContainsFunc(logs, func(l *raft.Log) bool { return l.Type != raft.LogCommand })
 }
 
-// arrive accounts for the records that have become durable. If the next one has
+// recordDurable accounts for the records that have become durable. If the next one has
 // failed, every call returns its error. Store.mu is held.
-func (r *redo) arrive() (err error) {
+func (r *redo) recordDurable() (err error) {
 	n, more := 0, true
 	for _, u := range r.underway {
 		select {
@@ -65,7 +65,7 @@ func (s *Store) Durable() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// Waiters get the error. Here a failed record just does not count.
-	_ = s.redo.arrive()
+	_ = s.redo.recordDurable()
 	if u := s.redo.underway; len(u) > 0 {
 		return u[0].first - 1
 	}
@@ -80,8 +80,8 @@ func (s *Store) WaitDurable(index uint64) error {
 		return nil
 	}
 	s.mu.Lock()
-	err := r.arrive()
-	var t journal.Ticket
+	err := r.recordDurable()
+	var t journal.SyncWaiter
 	wait := false
 	for _, u := range r.underway {
 		if u.first <= index {
@@ -107,7 +107,7 @@ func (s *Store) Busy() time.Duration {
 	since := s.busySince.Load()
 	if r := s.redo; r.oldest.Load() != 0 {
 		s.mu.Lock()
-		_ = r.arrive() // a failed record stays the oldest; waiters get its error
+		_ = r.recordDurable() // a failed record stays the oldest; waiters get its error
 		s.mu.Unlock()
 		if o := r.oldest.Load(); o != 0 && (since == 0 || o < since) {
 			since = o

@@ -18,8 +18,8 @@ type authority struct {
 	ca *pki.CA
 }
 
-// authority opens the cluster's CA.
-func (m *Manager) authority() (*pki.CA, error) {
+// openCA opens the cluster's CA.
+func (m *Manager) openCA() (*pki.CA, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.ca != nil {
@@ -67,7 +67,7 @@ func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	if now.Before(pki.RenewAt(cert)) {
 		return nil, nil
 	}
-	ca, err := m.authority()
+	ca, err := m.openCA()
 	if err != nil {
 		return nil, err
 	}

@@ -19,8 +19,8 @@ const (
 	pace = 5 * time.Second
 	// boomerang: a group whose leadership returns within this time is held here.
 	boomerang = time.Minute
-	// holdTime is how long such a group, or one that an operator moved, is held.
-	holdTime = 10 * time.Minute
+	// pinTime is how long such a group, or one that an operator moved, stays.
+	pinTime = 10 * time.Minute
 )
 
 // spread records this node's leaderships and hand-overs. One goroutine uses it and
@@ -39,8 +39,8 @@ type tenure struct {
 	fit    time.Time      // since when, in this term
 }
 
-// forget ends the tenures of groups that are not led any more.
-func (s *spread) forget(led []Replica) {
+// endTenures ends the tenures of groups that are not led any more.
+func (s *spread) endTenures(led []Replica) {
 	for g := range s.led {
 		if !slices.ContainsFunc(led, func(r Replica) bool { return r.ID() == g }) {
 			delete(s.led, g)
@@ -48,14 +48,14 @@ func (s *spread) forget(led []Replica) {
 	}
 }
 
-// due records that this node leads the group in term and that target is the preferred
+// isHandoverDue records that this node leads the group in term and that target is the preferred
 // leader (zero: no change). It reports whether it is time to hand over.
-func (s *spread) due(now time.Time, g cluster.GroupID, term uint64, target cluster.NodeID) bool {
+func (s *spread) isHandoverDue(now time.Time, g cluster.GroupID, term uint64, target cluster.NodeID) bool {
 	t, ok := s.led[g]
 	if !ok || t.term != term {
 		t = tenure{term: term, fit: now}
 		if at, gave := s.given[g]; gave && now.Sub(at) < boomerang {
-			s.stay(now, g)
+			s.pinLeader(now, g)
 		}
 	}
 	if t.target != target {
@@ -70,8 +70,8 @@ func (s *spread) due(now time.Time, g cluster.GroupID, term uint64, target clust
 		(s.last.IsZero() || now.Sub(s.last) >= pace)
 }
 
-// pending reports whether a hand-over only waits for its time.
-func (s *spread) pending(now time.Time) bool {
+// isHandoverPending reports whether a hand-over only waits for its time.
+func (s *spread) isHandoverPending(now time.Time) bool {
 	for g, t := range s.led {
 		if !t.target.IsZero() && !now.Before(s.until[g]) {
 			return true
@@ -80,28 +80,28 @@ func (s *spread) pending(now time.Time) bool {
 	return false
 }
 
-// gave notes a hand-over, before its outcome is known.
-func (s *spread) gave(now time.Time, g cluster.GroupID) {
+// recordHandover notes a hand-over, before its outcome is known.
+func (s *spread) recordHandover(now time.Time, g cluster.GroupID) {
 	if s.given == nil {
 		s.given = map[cluster.GroupID]time.Time{}
 	}
 	s.given[g], s.last = now, now
 }
 
-// stay keeps a group here for holdTime.
-func (s *spread) stay(now time.Time, g cluster.GroupID) {
+// pinLeader keeps a group here for pinTime.
+func (s *spread) pinLeader(now time.Time, g cluster.GroupID) {
 	if s.until == nil {
 		s.until = map[cluster.GroupID]time.Time{}
 	}
-	s.until[g] = now.Add(holdTime)
+	s.until[g] = now.Add(pinTime)
 }
 
-// preferred returns the node that should lead a mail group: among the voters sorted by
+// preferredLeader returns the node that should lead a mail group: among the voters sorted by
 // id, the one at the group's number, or the next healthy one. All nodes compute the
 // same result independently, and a node's failure moves only its own groups. A
 // degraded node leads only if all are degraded: a leader must store each body before
 // proposing it, so its full disk would block the group.
-func preferred(g cluster.GroupID, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport, leader GroupReport) (cluster.NodeID, bool) {
+func preferredLeader(g cluster.GroupID, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport, leader GroupReport) (cluster.NodeID, bool) {
 	var voters []Server
 	for _, s := range servers {
 		if s.Voter {
@@ -120,7 +120,7 @@ func preferred(g cluster.GroupID, servers []Server, nodes []Node, reports map[cl
 	var degraded cluster.NodeID
 	for i := range voters {
 		s := voters[(int(uint64(g)%uint64(len(voters)))+i)%len(voters)]
-		n, member := find(nodes, s.Node)
+		n, member := findNode(nodes, s.Node)
 		gr, answers := reports[s.Node].group(g)
 		switch {
 		case !member || n.Leaving || !answers || gr.ServerID != s.ID || !caughtUp(gr, leader):
@@ -134,9 +134,9 @@ func preferred(g cluster.GroupID, servers []Server, nodes []Node, reports map[cl
 	return degraded, !degraded.IsZero()
 }
 
-// balance hands over at most one of the mail groups led here to the node that
+// balanceLeaders hands over at most one of the mail groups led here to the node that
 // should lead it.
-func (m *Manager) balance(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
+func (m *Manager) balanceLeaders(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
 	var give Replica
 	var to cluster.NodeID
 	for _, r := range led {
@@ -149,57 +149,57 @@ func (m *Manager) balance(ctx context.Context, led []Replica, nodes []Node, repo
 			return err
 		}
 		here := r.Report()
-		target, ok := preferred(g, servers, nodes, reports, here)
+		target, ok := preferredLeader(g, servers, nodes, reports, here)
 		if !ok || target == m.Self {
 			target = cluster.NodeID{}
 		}
 		// Call due for every group, so that its records stay current.
-		if m.spread.due(m.now(), g, here.Term, target) && give == nil && !m.isHeld(g) {
+		if m.spread.isHandoverDue(m.now(), g, here.Term, target) && give == nil && !m.isPinned(g) {
 			give, to = r, target
 		}
 	}
 	if give == nil {
 		return nil
 	}
-	m.spread.gave(m.now(), give.ID())
+	m.spread.recordHandover(m.now(), give.ID())
 	m.Log.Info("handing over leadership to spread it", "group", give.ID(), "to", to)
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	if err := give.Transfer(ctx, to); err != nil {
 		// It may not be able to take over; asking each time would only halt
 		// the group's writes.
-		m.spread.stay(m.now(), give.ID())
+		m.spread.pinLeader(m.now(), give.ID())
 		m.Log.Info("could not transfer leadership", "group", give.ID(), "to", to, "err", err)
 	}
 	return nil
 }
 
-// hold leaves the leadership of groups where an operator puts it.
-func (m *Manager) hold(groups []cluster.GroupID) {
+// pinLeaders leaves the leadership of groups where an operator puts it.
+func (m *Manager) pinLeaders(groups []cluster.GroupID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.now()
-	for g, until := range m.held {
+	for g, until := range m.pinned {
 		if !now.Before(until) {
-			delete(m.held, g)
+			delete(m.pinned, g)
 		}
 	}
 	for _, g := range groups {
 		if _, hosted := m.Host.Replica(g); hosted {
-			m.held[g] = now.Add(holdTime)
+			m.pinned[g] = now.Add(pinTime)
 		}
 	}
 }
 
-func (m *Manager) isHeld(g cluster.GroupID) bool {
+func (m *Manager) isPinned(g cluster.GroupID) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.now().Before(m.held[g])
+	return m.now().Before(m.pinned[g])
 }
 
-// holdEverywhere sends the hold to all nodes, because any of them may lead next. A
+// pinEverywhere sends the hold to all nodes, because any of them may lead next. A
 // node that misses it may rebalance early, which is harmless.
-func (m *Manager) holdEverywhere(ctx context.Context, groups []cluster.GroupID) {
+func (m *Manager) pinEverywhere(ctx context.Context, groups []cluster.GroupID) {
 	nodes, err := m.Store.Nodes()
 	if err != nil {
 		m.Log.Warn("could not read the list of nodes", "err", err)
@@ -210,7 +210,7 @@ func (m *Manager) holdEverywhere(ctx context.Context, groups []cluster.GroupID) 
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 			defer cancel()
-			if err := m.call(ctx, n.ID, "hold", groups, nil); err != nil {
+			if err := m.callNode(ctx, n.ID, "hold", groups, nil); err != nil {
 				m.Log.Debug("node not told to hold leadership", "node", n.ID, "err", err)
 			}
 		})

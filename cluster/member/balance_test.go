@@ -30,7 +30,7 @@ func TestPreferred(t *testing.T) {
 		{name: "leaving", g: 1, set: func(w *world) { w.nodes[1].Leaving = true }, want: 3},
 		{name: "not in the member store", g: 1, set: func(w *world) { w.drop(nid(2)) }, want: 3},
 		{name: "down", g: 1, set: func(w *world) { w.on[nid(2)].down = true }, want: 3},
-		{name: "lacks bodies", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Whole = false }, want: 3},
+		{name: "lacks bodies", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Complete = false }, want: 3},
 		{name: "lags", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Applied = 10 }, want: 3},
 		{name: "alarms", g: 1, set: func(w *world) { w.on[nid(2)].say[1].Alarm = "bad" }, want: 3},
 		{name: "began anew", g: 1, set: func(w *world) { w.on[nid(2)].inc[1] = 2 }, want: 3},
@@ -40,7 +40,7 @@ func TestPreferred(t *testing.T) {
 		{name: "two are ill", g: 1, set: func(w *world) { w.on[nid(2)].down, w.on[nid(3)].down = true, true }, want: 1},
 		{name: "all are ill", g: 1, set: func(w *world) {
 			w.on[nid(2)].down, w.on[nid(3)].down = true, true
-			w.on[nid(1)].say[1].Whole = false
+			w.on[nid(1)].say[1].Complete = false
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -55,17 +55,17 @@ func TestPreferred(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, ok := preferred(tc.g, servers, w.nodes, f.m.Reports(t.Context()), r.Report())
+			got, ok := preferredLeader(tc.g, servers, w.nodes, f.m.Reports(t.Context()), r.Report())
 			if ok != (tc.want != 0) || ok && got != nid(tc.want) {
 				t.Errorf("preferred %d %v, want %d", got[0], ok, tc.want)
 			}
 		})
 	}
-	if _, ok := preferred(1, nil, nil, nil, GroupReport{}); ok {
+	if _, ok := preferredLeader(1, nil, nil, nil, GroupReport{}); ok {
 		t.Error("a group without voters prefers somebody")
 	}
 	big := cluster.GroupID(1<<32 - 1)
-	if _, ok := preferred(big, []Server{{Voter: true}}, nil, nil, GroupReport{}); ok {
+	if _, ok := preferredLeader(big, []Server{{Voter: true}}, nil, nil, GroupReport{}); ok {
 		t.Error("nobody in the member store, and somebody is preferred")
 	}
 }
@@ -101,7 +101,7 @@ func TestSpread(t *testing.T) {
 			want: []string{"10: 1 transfer 2", "15: 2 transfer 3", "20: 4 transfer 2", "25: 5 transfer 3"}},
 		{name: "not before the target was fit for a while", groups: 1, secs: 60,
 			at: func(w *world) map[int]func() {
-				ill := func(b bool) func() { return func() { w.on[nid(2)].say[1].Whole = !b } }
+				ill := func(b bool) func() { return func() { w.on[nid(2)].say[1].Complete = !b } }
 				// Two brief degradations: each restarts the wait, and no group moves to the
 				// third node.
 				return map[int]func(){6: ill(true), 8: ill(false), 12: ill(true), 13: ill(false)}
@@ -135,7 +135,7 @@ func TestSpread(t *testing.T) {
 			}, want: []string{"10: 1 transfer 2", "15: 2 transfer 3", "610: 1 transfer 2"}},
 		{name: "what an operator moved stays", groups: 2, secs: 700,
 			at: func(w *world) map[int]func() {
-				return map[int]func(){3: func() { w.on[nid(1)].m.hold([]cluster.GroupID{1}) }}
+				return map[int]func(){3: func() { w.on[nid(1)].m.pinLeaders([]cluster.GroupID{1}) }}
 			}, want: []string{"10: 2 transfer 3", "603: 1 transfer 2"}},
 		{name: "a configuration that changes comes first", groups: 1, secs: 30,
 			at: func(w *world) map[int]func() {

@@ -94,7 +94,7 @@ func (m *Manager) ConfirmTime(ctx context.Context) error {
 		if !ok {
 			return fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())
 		}
-		if err := m.call(ctx, leader, "confirm-time", r.ID(), nil); err != nil {
+		if err := m.callNode(ctx, leader, "confirm-time", r.ID(), nil); err != nil {
 			return fmt.Errorf("group %s: %w", r.ID(), err)
 		}
 	}

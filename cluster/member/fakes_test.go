@@ -85,7 +85,7 @@ func (w *world) node(n byte, listed bool) *fakeNode {
 	f := &fakeNode{w: w, id: nid(n), inc: map[cluster.GroupID]uint32{}, say: map[cluster.GroupID]*GroupReport{}}
 	for g := range w.conf {
 		f.inc[g] = 1
-		f.say[g] = &GroupReport{Whole: true, Applied: 5000}
+		f.say[g] = &GroupReport{Complete: true, Applied: 5000}
 	}
 	l, _, err := LoadLocal(facts{})
 	if err != nil {
@@ -153,7 +153,7 @@ func (w *world) drop(id cluster.NodeID) {
 	w.nodes = slices.DeleteFunc(slices.Clone(w.nodes), func(n Node) bool { return n.ID == id })
 }
 
-func (f *fakeNode) step() error { return f.m.step(f.w.t.Context()) }
+func (f *fakeNode) step() error { return f.m.runRound(f.w.t.Context()) }
 
 // Peers.
 

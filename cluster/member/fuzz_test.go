@@ -21,14 +21,14 @@ func FuzzServe(f *testing.F) {
 	f.Fuzz(func(t *testing.T, req []byte) {
 		w := newWorld(t, 1)
 		m := w.cluster(3)[0].m
-		resp, err := m.serve(t.Context(), nid(2), req)
+		resp, err := m.serveCall(t.Context(), nid(2), req)
 		if err == nil && !json.Valid(resp) {
 			t.Errorf("answer %q", resp)
 		}
 		if len(w.nodes) != 3 || len(w.groups) != 1 {
 			t.Error("the member store changed")
 		}
-		if len(m.held) > 2 {
+		if len(m.pinned) > 2 {
 			t.Error("remembers groups that are not here")
 		}
 	})

@@ -108,7 +108,7 @@ func (l *Local) Update(f func(*Identity)) error {
 func (l *Local) Names(ids []cluster.NodeID) (names []string) {
 	peers := l.Identity().Peers
 	for _, id := range ids {
-		if n, ok := find(peers, id); ok {
+		if n, ok := findNode(peers, id); ok {
 			names = append(names, n.Name)
 		} else {
 			names = append(names, id.String())

@@ -78,7 +78,7 @@ func Refound(ring *keyring.Ring, former, name, address string, groups []cluster.
 // Keep stores the new identity in ring. It must be the last step, because a node with
 // an identity can be started. It is idempotent.
 func (r *Refounded) Keep(ring *keyring.Ring) error {
-	if err := keep(ring, r.ID, r.Key, r.Cert); err != nil {
+	if err := saveIdentity(ring, r.ID, r.Key, r.Cert); err != nil {
 		return err
 	}
 	return ring.Put(planFact, nil)

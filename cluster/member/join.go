@@ -118,7 +118,7 @@ func Init(ring *keyring.Ring, name, address string, mailGroups, level uint32) (I
 	for g := uint32(1); g <= mailGroups; g++ {
 		id.Groups = append(id.Groups, cluster.GroupID(g))
 	}
-	return id, keep(ring, id, key, cert)
+	return id, saveIdentity(ring, id, key, cert)
 }
 
 // checkName refuses names that would be ambiguous or unreadable on a terminal.
@@ -159,9 +159,9 @@ func newNode() (node cluster.NodeID, keyDER, csr []byte, err error) {
 	return
 }
 
-// keep stores the certificate and the identity. The identity comes last, because it
+// saveIdentity stores the certificate and the identity. The identity comes last, because it
 // marks the node as initialized.
-func keep(ring *keyring.Ring, id Identity, key, cert []byte) error {
+func saveIdentity(ring *keyring.Ring, id Identity, key, cert []byte) error {
 	if err := ring.SetIdentity(key, cert); err != nil {
 		return err
 	}
@@ -221,12 +221,12 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 			errs = append(errs, fmt.Errorf("%s: %w", addr, err))
 			continue
 		}
-		return accept(ring, grant, p, name, address)
+		return acceptGrant(ring, grant, p, name, address)
 	}
 	return Identity{}, fmt.Errorf("could not join: %w", errors.Join(errs...))
 }
 
-func accept(ring *keyring.Ring, g *joinGrant, p pending, name, address string) (Identity, error) {
+func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address string) (Identity, error) {
 	epochs := make([]uint32, 0, len(g.Roots))
 	for e := range g.Roots {
 		epochs = append(epochs, e)
@@ -253,7 +253,7 @@ func accept(ring *keyring.Ring, g *joinGrant, p pending, name, address string) (
 		Node: p.Node, Name: name, Address: address, Cluster: g.Cluster, CA: g.CA,
 		Groups: g.Groups, Peers: g.Nodes,
 	}
-	return id, keep(ring, id, p.Key, g.Cert)
+	return id, saveIdentity(ring, id, p.Key, g.Cert)
 }
 
 // dialJoin opens a join connection with the deadline of ctx.
@@ -305,7 +305,7 @@ func askToJoin(ctx context.Context, addr string, tok *pki.Token, req joinRequest
 		return nil, err
 	}
 	if reply.Error != "" {
-		return nil, refusal(reply.Error)
+		return nil, parseRefusal(reply.Error)
 	}
 	ok, err := tok.VerifyAnswer(exporter, reply.Grant, reply.Answer)
 	if err != nil {
@@ -331,8 +331,8 @@ var wireRefusals = map[error]string{
 	ErrNameTaken: "member: a node of that name or id exists",
 }
 
-// refusal converts the error text of a reply to an error that errors.Is can match.
-func refusal(text string) error {
+// parseRefusal converts the error text of a reply to an error that errors.Is can match.
+func parseRefusal(text string) error {
 	for err, wire := range wireRefusals {
 		if strings.HasPrefix(text, wire) {
 			return err
@@ -407,9 +407,9 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 	if req.Query != nil {
 		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 		defer cancel()
-		listed, err := m.listed(ctx, *req.Query)
+		listed, err := m.isListed(ctx, *req.Query)
 		reply.Removed = err == nil && !listed
-	} else if grant, answer, err := m.grant(ctx, &req, exporter); err != nil {
+	} else if grant, answer, err := m.grantJoin(ctx, &req, exporter); err != nil {
 		// Do not log fields of an unauthenticated request.
 		m.Log.Warn("refused a join request", "remote", conn.RemoteAddr(), "err", err)
 		reply.Error = err.Error()
@@ -429,7 +429,7 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 // joinsPerMinute is both the rate and the burst of join calls.
 const joinsPerMinute = 30
 
-func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
+func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
 	if !m.joins.AllowN(m.now(), 1) {
 		return nil, nil, errors.New("member: too many join calls, try again in a minute")
 	}
@@ -489,7 +489,7 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 		return nil, nil, err
 	}
 	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}
-	if have, ok := find(nodes, node); !ok || string(have.PublicKey) != string(pub) {
+	if have, ok := findNode(nodes, node); !ok || string(have.PublicKey) != string(pub) {
 		if err := m.Store.PutNode(ctx, n, true); err != nil {
 			return nil, nil, err
 		}
@@ -497,7 +497,7 @@ func (m *Manager) grant(ctx context.Context, req *joinRequest, exporter []byte) 
 		m.Log.Info("node joins", "node", node, "name", n.Name, "address", n.Address)
 	}
 	m.Kick()
-	ca, err := m.authority()
+	ca, err := m.openCA()
 	if err != nil {
 		return nil, nil, err
 	}

@@ -381,7 +381,7 @@ func TestJoinTakenID(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, _, err = f.m.grant(t.Context(), &joinRequest{
+	_, _, err = f.m.grantJoin(t.Context(), &joinRequest{
 		Level: 1, Token: tok.ID[:], CSR: csr, Proof: proof[:], Node: f.fakeNode.id.String(), Name: "thief", Address: joinerAddr,
 	}, exp)
 	if !errors.Is(err, ErrNameTaken) || len(w.nodes) != 1 {
@@ -393,7 +393,7 @@ func TestJoinLimiter(t *testing.T) {
 	w, f := found(t)
 	refused := 0
 	for range 40 {
-		_, _, err := f.m.grant(t.Context(), &joinRequest{Node: "x"}, nil)
+		_, _, err := f.m.grantJoin(t.Context(), &joinRequest{Node: "x"}, nil)
 		if err == nil {
 			t.Fatal("granted")
 		}
@@ -410,7 +410,7 @@ func TestJoinLimiter(t *testing.T) {
 	}
 }
 
-// TestAccept refuses grants that are not whole, and leaves no identity.
+// TestAccept refuses grants that are not complete, and leaves no identity.
 func TestAccept(t *testing.T) {
 	key := bytes.Repeat([]byte{7}, keyring.KeySize)
 	good := func() *joinGrant {
@@ -424,7 +424,7 @@ func TestAccept(t *testing.T) {
 	} {
 		ring, g := newRing(t), good()
 		spoil(g)
-		if _, err := accept(ring, g, pending{Key: []byte("k")}, "n", joinerAddr); err == nil {
+		if _, err := acceptGrant(ring, g, pending{Key: []byte("k")}, "n", joinerAddr); err == nil {
 			t.Errorf("%s: accepted", name)
 		}
 		if _, is, err := LoadLocal(ring); is || err != nil {
@@ -433,7 +433,7 @@ func TestAccept(t *testing.T) {
 	}
 	ring := newRing(t)
 	for range 2 {
-		if _, err := accept(ring, good(), pending{Node: nid(4), Key: []byte("k")}, "n", joinerAddr); err != nil {
+		if _, err := acceptGrant(ring, good(), pending{Node: nid(4), Key: []byte("k")}, "n", joinerAddr); err != nil {
 			t.Fatal(err)
 		}
 	}

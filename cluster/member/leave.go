@@ -18,10 +18,10 @@ const (
 	RiskOneCopy = "one-copy"    // a single node would hold all mail
 )
 
-// risk refuses to remove a node from groups (nil: all) if the remaining voters would
+// checkRemovalRisk refuses to remove a node from groups (nil: all) if the remaining voters would
 // lack a reachable quorum, or a majority that holds every body (R12). Voters that are
 // already leaving count as gone, so concurrent departures are checked together.
-func (m *Manager) risk(ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string) error {
+func (m *Manager) checkRemovalRisk(ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string) error {
 	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
@@ -35,17 +35,17 @@ func (m *Manager) risk(ctx context.Context, leaving cluster.NodeID, groups []clu
 		if err != nil {
 			return err
 		}
-		rest, up, whole := 0, 0, 0
+		rest, up, complete := 0, 0, 0
 		for _, s := range servers {
-			if n, member := find(nodes, s.Node); !s.Voter || s.Node == leaving || !member || n.Leaving {
+			if n, member := findNode(nodes, s.Node); !s.Voter || s.Node == leaving || !member || n.Leaving {
 				continue
 			}
 			rest++
 			if rep, ok := reports[s.Node]; ok {
 				if gr, ok := rep.group(r.ID()); ok && gr.ServerID == s.ID {
 					up++
-					if gr.Whole {
-						whole++
+					if gr.Complete {
+						complete++
 					}
 				}
 			}
@@ -58,9 +58,9 @@ func (m *Manager) risk(ctx context.Context, leaving cluster.NodeID, groups []clu
 			return fmt.Errorf("%w: group %s would have %d of %d voters running and needs %d (--accept-risk=%s to do it anyway)",
 				cluster.ErrQuorum, r.ID(), up, rest, need, RiskQuorum)
 		}
-		if whole < need && !slices.Contains(accepted, RiskCopies) {
+		if complete < need && !slices.Contains(accepted, RiskCopies) {
 			return fmt.Errorf("%w: group %s would have %d of %d voters with every body and needs %d (--accept-risk=%s to do it anyway)",
-				cluster.ErrQuorum, r.ID(), whole, rest, need, RiskCopies)
+				cluster.ErrQuorum, r.ID(), complete, rest, need, RiskCopies)
 		}
 		// Only for leave and evict: a replica that is removed from one group returns.
 		votes := slices.ContainsFunc(servers, func(s Server) bool { return s.Voter && s.Node == leaving })
@@ -96,7 +96,7 @@ func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeI
 			defer cancel()
 			a := answer{id: n.ID}
 			sent, wall := time.Now(), m.now()
-			a.ok = m.call(cctx, n.ID, "report", nil, &a.r) == nil
+			a.ok = m.callNode(cctx, n.ID, "report", nil, &a.r) == nil
 			a.r.ClockOffset = clockOffset(a.r.Time, wall, time.Since(sent))
 			ch <- a
 		}()
@@ -129,13 +129,13 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 		if err := m.Host.Drain(ctx); err != nil {
 			return fmt.Errorf("member: drain: %w", err)
 		}
-		return m.depart(ctx, nodes)
+		return m.finishLeave(ctx, nodes)
 	}
-	self, ok := find(nodes, m.Self)
+	self, ok := findNode(nodes, m.Self)
 	if !ok {
 		return ErrRemoved
 	}
-	if err := m.risk(ctx, m.Self, nil, accepted); err != nil {
+	if err := m.checkRemovalRisk(ctx, m.Self, nil, accepted); err != nil {
 		return err
 	}
 	if err := m.Host.Drain(ctx); err != nil {
@@ -147,19 +147,19 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 	}
 	// Another may have begun to leave since the check above. Now each of them
 	// sees the other.
-	if err := m.risk(ctx, m.Self, nil, accepted); err != nil {
+	if err := m.checkRemovalRisk(ctx, m.Self, nil, accepted); err != nil {
 		self.Leaving = false
 		return errors.Join(fmt.Errorf("%w; this node stays, restart it to serve clients again", err), m.Store.PutNode(ctx, self, false))
 	}
 	m.Kick()
-	if err := m.poll(ctx, func() bool { return m.inNoGroup(ctx) }); err != nil {
+	if err := m.pollUntil(ctx, func() bool { return m.inNoGroup(ctx) }); err != nil {
 		return fmt.Errorf("this node has not left all groups yet; run the command again: %w", err)
 	}
-	return m.depart(ctx, nodes)
+	return m.finishLeave(ctx, nodes)
 }
 
-// depart is the last step of leaving: no group counts this node any more.
-func (m *Manager) depart(ctx context.Context, nodes []Node) error {
+// finishLeave is the last step of leaving: no group counts this node any more.
+func (m *Manager) finishLeave(ctx context.Context, nodes []Node) error {
 	// Removed is recorded first: a node that dies between the two refuses to
 	// start and is evicted by the others.
 	if err := m.Local.Update(func(i *Identity) { i.Removed = true }); err != nil {
@@ -209,7 +209,7 @@ func (m *Manager) inNoGroup(ctx context.Context) bool {
 			}
 			var counted bool
 			cctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
-			err := m.call(cctx, id, "counts", countsArg{g, m.Self}, &counted)
+			err := m.callNode(cctx, id, "counts", countsArg{g, m.Self}, &counted)
 			cancel()
 			leaders++
 			if err != nil || counted {
@@ -228,8 +228,8 @@ type countsArg struct {
 	Node  cluster.NodeID  `json:"node"`
 }
 
-// poll waits until cond holds, asking it a few times a second, within ctx.
-func (m *Manager) poll(ctx context.Context, cond func() bool) error {
+// pollUntil waits until cond holds, asking it a few times a second, within ctx.
+func (m *Manager) pollUntil(ctx context.Context, cond func() bool) error {
 	t := time.NewTicker(tick / 5)
 	defer t.Stop()
 	for !cond() {
@@ -286,7 +286,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 	if n.ID == m.Self {
 		return n, fmt.Errorf("%w: a node does not evict itself; use leave, or evict it from another node", cluster.ErrRefused)
 	}
-	if err := m.risk(ctx, n.ID, nil, accepted); err != nil {
+	if err := m.checkRemovalRisk(ctx, n.ID, nil, accepted); err != nil {
 		return n, err
 	}
 	uncounted := func() bool {
@@ -298,7 +298,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 		}
 		return true
 	}
-	needed, err := m.needed(ctx, n.ID)
+	needed, err := m.isVoteNeeded(ctx, n.ID)
 	if err != nil {
 		return n, err
 	}
@@ -309,7 +309,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 			return n, err
 		}
 		m.Kick()
-		if err := m.poll(ctx, uncounted); err != nil {
+		if err := m.pollUntil(ctx, uncounted); err != nil {
 			return n, fmt.Errorf("member: not evicted yet, a group still needs its vote; give the command again: %w", err)
 		}
 	}
@@ -319,16 +319,16 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 	m.Kick()
 	m.Host.Disconnect(n.ID)
 	// Report success only after the leaders have removed it from their groups.
-	if err := m.poll(ctx, uncounted); err != nil {
+	if err := m.pollUntil(ctx, uncounted); err != nil {
 		return n, fmt.Errorf("member: evicted, but a group still counts it: %w", err)
 	}
 	return n, nil
 }
 
-// needed reports whether a group has a majority only with this node's vote, and
+// isVoteNeeded reports whether a group has a majority only with this node's vote, and
 // would have one of its own as soon as it does not count the node any more: one of
 // two voters, or of four when another is down.
-func (m *Manager) needed(ctx context.Context, id cluster.NodeID) (bool, error) {
+func (m *Manager) isVoteNeeded(ctx context.Context, id cluster.NodeID) (bool, error) {
 	reports := m.Reports(ctx)
 	needed := false
 	for _, r := range m.Host.Replicas() {
@@ -362,7 +362,7 @@ func (m *Manager) needed(ctx context.Context, id cluster.NodeID) (bool, error) {
 
 // Transfer hands leadership of a group (nil: of all) to a node, or, without one,
 // to any other (of all groups: those that this node leads). The groups moved
-// stay where they are for holdTime, then leadership is spread again.
+// stay where they are for pinTime, then leadership is spread again.
 func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to string) ([]cluster.GroupID, error) {
 	var target cluster.NodeID
 	if to != "" {
@@ -378,7 +378,7 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 			chosen = append(chosen, r.ID())
 		}
 	}
-	m.holdEverywhere(ctx, chosen)
+	m.pinEverywhere(ctx, chosen)
 	var moved []cluster.GroupID
 	for _, r := range m.Host.Replicas() {
 		leader, ok := r.Leader()
@@ -390,7 +390,7 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 		case leader == target, group == nil && target.IsZero() && leader != m.Self:
 			continue
 		}
-		if err := m.call(ctx, leader, "transfer", transferArg{r.ID(), target}, nil); err != nil {
+		if err := m.callNode(ctx, leader, "transfer", transferArg{r.ID(), target}, nil); err != nil {
 			return moved, fmt.Errorf("group %s: %w", r.ID(), err)
 		}
 		moved = append(moved, r.ID())
@@ -407,7 +407,7 @@ func (m *Manager) Digests(ctx context.Context) ([]DigestReport, error) {
 			return out, fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())
 		}
 		var d DigestReport
-		if err := m.call(ctx, leader, "digests", r.ID(), &d); err != nil {
+		if err := m.callNode(ctx, leader, "digests", r.ID(), &d); err != nil {
 			return out, fmt.Errorf("group %s: %w", r.ID(), err)
 		}
 		out = append(out, d)

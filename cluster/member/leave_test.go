@@ -24,7 +24,7 @@ func TestRisk(t *testing.T) {
 	bare := func(ns ...byte) func(*world) {
 		return func(w *world) {
 			for _, n := range ns {
-				w.on[nid(n)].say[1].Whole = false
+				w.on[nid(n)].say[1].Complete = false
 			}
 		}
 	}
@@ -88,7 +88,7 @@ func TestRisk(t *testing.T) {
 			if tc.set != nil {
 				tc.set(w)
 			}
-			err := all[0].m.risk(t.Context(), nid(tc.leaving), tc.groups, tc.accepted)
+			err := all[0].m.checkRemovalRisk(t.Context(), nid(tc.leaving), tc.groups, tc.accepted)
 			want := cluster.ErrQuorum
 			if tc.names == RiskOneCopy {
 				want = cluster.ErrRefused
@@ -113,7 +113,7 @@ func (w *world) run(ctx context.Context, wg *sync.WaitGroup) {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				// What a step cannot do yet, a later one does.
-				if err := f.m.step(ctx); err != nil {
+				if err := f.m.runRound(ctx); err != nil {
 					f.m.Log.Debug("step", "err", err)
 				}
 				select {
@@ -142,7 +142,7 @@ func TestLeave(t *testing.T) {
 		if all[0].drained != 1 || !all[0].local.Identity().Removed {
 			t.Errorf("drained %d times, removed %v", all[0].drained, all[0].local.Identity().Removed)
 		}
-		if _, on := find(w.nodes, nid(1)); on {
+		if _, on := findNode(w.nodes, nid(1)); on {
 			t.Error("still in the member store")
 		}
 		for g, c := range w.conf {
@@ -242,7 +242,7 @@ func TestLeaveAgain(t *testing.T) {
 		}
 		cancel()
 		wg.Wait()
-		if _, on := find(w.nodes, nid(4)); on || !all[3].local.Identity().Removed {
+		if _, on := findNode(w.nodes, nid(4)); on || !all[3].local.Identity().Removed {
 			t.Errorf("in the member store %v, removed %v", on, all[3].local.Identity().Removed)
 		}
 	})
@@ -251,7 +251,7 @@ func TestLeaveAgain(t *testing.T) {
 func TestLeaveRefused(t *testing.T) {
 	for name, set := range map[string]func(w *world){
 		"no quorum after it":  func(w *world) { w.on[nid(2)].down = true },
-		"bodies only here":    func(w *world) { w.on[nid(2)].say[1].Whole = false },
+		"bodies only here":    func(w *world) { w.on[nid(2)].say[1].Complete = false },
 		"cut off":             func(w *world) { w.on[nid(1)].adrift = true },
 		"the directory fails": func(w *world) { w.fail = func(string) error { return errInjected } },
 	} {
@@ -315,7 +315,7 @@ func TestLeaveUncounted(t *testing.T) {
 		if !errors.Is(err, context.DeadlineExceeded) || all[2].local.Identity().Removed {
 			t.Errorf("leave: %v", err)
 		}
-		if _, on := find(w.nodes, nid(3)); !on {
+		if _, on := findNode(w.nodes, nid(3)); !on {
 			t.Error("not in the member store")
 		}
 	})
@@ -437,12 +437,12 @@ func TestTransfer(t *testing.T) {
 	}
 	// Everyone leaves it there for a while.
 	for _, f := range all {
-		if !f.m.isHeld(1) || f.m.isHeld(2) {
-			t.Errorf("node %d holds 1: %v, 2: %v", f.id[0], f.m.isHeld(1), f.m.isHeld(2))
+		if !f.m.isPinned(1) || f.m.isPinned(2) {
+			t.Errorf("node %d holds 1: %v, 2: %v", f.id[0], f.m.isPinned(1), f.m.isPinned(2))
 		}
 	}
-	w.advance(holdTime)
-	if all[2].m.isHeld(1) {
+	w.advance(pinTime)
+	if all[2].m.isPinned(1) {
 		t.Error("held for ever")
 	}
 	moved, err := all[0].m.Transfer(t.Context(), nil, "")
@@ -473,7 +473,7 @@ func TestServe(t *testing.T) {
 	w := newWorld(t, 1)
 	all := w.cluster(3)
 	ask := func(from cluster.NodeID, req string) (string, error) {
-		b, err := all[0].m.serve(t.Context(), from, []byte(req))
+		b, err := all[0].m.serveCall(t.Context(), from, []byte(req))
 		return string(b), err
 	}
 	if _, err := ask(nid(2), `{"op":"goodbye"}`); !errors.Is(err, cluster.ErrRefused) || len(w.nodes) != 3 {

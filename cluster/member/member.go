@@ -106,7 +106,7 @@ type GroupReport struct {
 	Applied  uint64          `json:"applied"`
 	First    uint64          `json:"first"` // oldest entry in the log
 	Last     uint64          `json:"last"`
-	Whole    bool            `json:"whole"`
+	Complete bool            `json:"whole"`
 	Alarm    string          `json:"alarm,omitempty"`
 	// ClockLag is how far entry time is behind the leader's clock, in whole minutes. Other
 	// nodes report 0.
@@ -196,7 +196,7 @@ type Manager struct {
 	mu      sync.Mutex
 	ca      *authority              // cached
 	present map[cluster.NodeID]bool // in the member store at the last step
-	held    map[cluster.GroupID]time.Time
+	pinned  map[cluster.GroupID]time.Time
 	joins   *rate.Limiter // of join calls, to prevent token guessing
 	removed bool
 	moves   map[cluster.NodeID]relocation
@@ -220,7 +220,7 @@ const movedFor = time.Minute
 func New(c Config) *Manager {
 	m := &Manager{
 		Config: c, kick: make(chan struct{}, 1), stop: func() {}, now: c.Now, process: rand.Text(),
-		present: map[cluster.NodeID]bool{}, held: map[cluster.GroupID]time.Time{},
+		present: map[cluster.NodeID]bool{}, pinned: map[cluster.GroupID]time.Time{},
 		met: map[cluster.NodeID]uint64{}, moves: map[cluster.NodeID]relocation{},
 		joins: rate.NewLimiter(rate.Every(time.Minute/joinsPerMinute), joinsPerMinute),
 	}
@@ -236,7 +236,7 @@ func New(c Config) *Manager {
 			m.present[n.ID] = true
 		}
 	}
-	c.Peers.Handle(cluster.MethodMember, m.serve)
+	c.Peers.Handle(cluster.MethodMember, m.serveCall)
 	return m
 }
 
@@ -245,7 +245,7 @@ func (m *Manager) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.stop = cancel
 	m.done.Go(func() { m.run(ctx) })
-	m.done.Go(func() { m.watch(ctx) })
+	m.done.Go(func() { m.watchMembers(ctx) })
 }
 
 // Close stops the Manager and waits for it.
@@ -269,11 +269,11 @@ func (m *Manager) Admit(id cluster.NodeID, spki []byte) error {
 	if err != nil {
 		return err
 	}
-	n, ok := find(nodes, id)
+	n, ok := findNode(nodes, id)
 	if !ok {
 		// Until this node has the directory, use the members from the join reply.
-		if _, self := find(nodes, m.Self); !self {
-			n, ok = find(m.Local.Identity().Peers, id)
+		if _, self := findNode(nodes, m.Self); !self {
+			n, ok = findNode(m.Local.Identity().Peers, id)
 		}
 	}
 	if !ok {
@@ -288,7 +288,7 @@ func (m *Manager) Admit(id cluster.NodeID, spki []byte) error {
 // Addr returns a member's address for the transport.
 func (m *Manager) Addr(id cluster.NodeID) (string, error) {
 	if nodes, err := m.Store.Nodes(); err == nil {
-		if n, ok := find(nodes, id); ok {
+		if n, ok := findNode(nodes, id); ok {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			if r := m.moves[id]; r.from == n.Address && m.now().Sub(r.at) < movedFor {
@@ -297,13 +297,13 @@ func (m *Manager) Addr(id cluster.NodeID) (string, error) {
 			return n.Address, nil
 		}
 	}
-	if n, ok := find(m.Local.Identity().Peers, id); ok {
+	if n, ok := findNode(m.Local.Identity().Peers, id); ok {
 		return n.Address, nil
 	}
 	return "", cluster.ErrNotMember
 }
 
-func find(nodes []Node, id cluster.NodeID) (Node, bool) {
+func findNode(nodes []Node, id cluster.NodeID) (Node, bool) {
 	for _, n := range nodes {
 		if n.ID == id {
 			return n, true

@@ -31,7 +31,7 @@ func (m *Manager) run(ctx context.Context) {
 	var warned time.Time
 	for failed := false; ; {
 		every := tick
-		if m.resting.Load() && !failed && !m.spread.pending(m.now()) {
+		if m.resting.Load() && !failed && !m.spread.isHandoverPending(m.now()) {
 			every = restTick
 		}
 		var again <-chan time.Time
@@ -45,7 +45,7 @@ func (m *Manager) run(ctx context.Context) {
 		case <-m.kick:
 		case <-again:
 		}
-		err := m.step(ctx)
+		err := m.runRound(ctx)
 		if failed = err != nil; failed && ctx.Err() == nil {
 			level := slog.LevelDebug
 			if time.Since(warned) >= outageRepeat {
@@ -56,9 +56,9 @@ func (m *Manager) run(ctx context.Context) {
 	}
 }
 
-// step runs one round of membership work on this node.
-func (m *Manager) step(ctx context.Context) error {
-	if err := m.seed(ctx); err != nil {
+// runRound runs one round of membership work on this node.
+func (m *Manager) runRound(ctx context.Context) error {
+	if err := m.seedDirectory(ctx); err != nil {
 		return err
 	}
 	nodes, err := m.Store.Nodes()
@@ -69,21 +69,21 @@ func (m *Manager) step(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := m.remember(nodes, groups); err != nil {
+	if err := m.saveMembers(nodes, groups); err != nil {
 		return err
 	}
 	known, self := nodes, true
-	if _, self = find(nodes, m.Self); !self {
+	if _, self = findNode(nodes, m.Self); !self {
 		// The directory has not arrived here, is older than this node's
 		// joining, or does not list it any more.
 		known = m.Local.Identity().Peers
 	}
-	if m.gone(ctx, known, self) {
+	if m.isRemoved(ctx, known, self) {
 		m.leaveForGood()
 		return nil
 	}
 	// Do this even without the directory, which cannot reach a node at a wrong address.
-	errs := []error{m.move(ctx, known)}
+	errs := []error{m.updateOwnAddress(ctx, known)}
 	if !self && len(nodes) > 0 {
 		return errs[0]
 	}
@@ -93,14 +93,14 @@ func (m *Manager) step(ctx context.Context) error {
 		}
 	}
 	if len(nodes) > 0 {
-		m.cut(nodes)
+		m.disconnectRemoved(nodes)
 	}
-	return errors.Join(append(errs, m.lead(ctx, nodes))...)
+	return errors.Join(append(errs, m.manageLedGroups(ctx, nodes))...)
 }
 
-// lead keeps the groups led here in step with the member store and spread over the
+// manageLedGroups keeps the groups led here in step with the member store and spread over the
 // nodes.
-func (m *Manager) lead(ctx context.Context, nodes []Node) error {
+func (m *Manager) manageLedGroups(ctx context.Context, nodes []Node) error {
 	var led []Replica
 	for _, r := range m.Host.Replicas() {
 		if r.IsLeader() {
@@ -108,15 +108,15 @@ func (m *Manager) lead(ctx context.Context, nodes []Node) error {
 		}
 	}
 	if len(led) == 0 {
-		m.spread.forget(nil)
+		m.spread.endTenures(nil)
 		return nil
 	}
 	reports := m.Reports(ctx)
-	m.meet(nodes)
+	m.recordNewNodes(nodes)
 	errs := []error{m.raiseLevels(ctx, led, nodes, reports)}
 	var still []Replica
 	for _, r := range led {
-		changed, err := m.reconcile(ctx, r, nodes, reports)
+		changed, err := m.reconcileGroup(ctx, r, nodes, reports)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("group %s: %w", r.ID(), err))
 		} else if changed {
@@ -125,15 +125,15 @@ func (m *Manager) lead(ctx context.Context, nodes []Node) error {
 			still = append(still, r)
 		}
 	}
-	m.spread.forget(led)
-	if err := m.balance(ctx, still, nodes, reports); err != nil {
+	m.spread.endTenures(led)
+	if err := m.balanceLeaders(ctx, still, nodes, reports); err != nil {
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
-// seed writes the first node's initial data to the directory, once the node leads it.
-func (m *Manager) seed(ctx context.Context) error {
+// seedDirectory writes the first node's initial data to the directory, once the node leads it.
+func (m *Manager) seedDirectory(ctx context.Context) error {
 	id := m.Local.Identity()
 	dir, ok := m.Host.Replica(cluster.Directory)
 	if id.Seed == nil || !ok || !dir.IsLeader() {
@@ -160,10 +160,10 @@ func (m *Manager) seed(ctx context.Context) error {
 	return m.Local.Update(func(i *Identity) { i.Seed = nil })
 }
 
-// remember keeps the members' addresses and the groups in the keyring, to
+// saveMembers keeps the members' addresses and the groups in the keyring, to
 // find the others again after any change of address.
-func (m *Manager) remember(nodes []Node, groups []cluster.GroupID) error {
-	if _, self := find(nodes, m.Self); !self {
+func (m *Manager) saveMembers(nodes []Node, groups []cluster.GroupID) error {
+	if _, self := findNode(nodes, m.Self); !self {
 		return nil // the directory has not arrived here, or we are gone
 	}
 	return m.Local.Update(func(i *Identity) {
@@ -176,11 +176,11 @@ func (m *Manager) remember(nodes []Node, groups []cluster.GroupID) error {
 	})
 }
 
-// move updates this node's address in the member store if it has changed. Until then the
+// updateOwnAddress updates this node's address in the member store if it has changed. Until then the
 // leader may be unable to reach this node, so it asks another member to propose the
 // change.
-func (m *Manager) move(ctx context.Context, nodes []Node) error {
-	self, ok := find(nodes, m.Self)
+func (m *Manager) updateOwnAddress(ctx context.Context, nodes []Node) error {
+	self, ok := findNode(nodes, m.Self)
 	if !ok || m.Address == "" || self.Address == m.Address || m.stopIfClone(ctx) {
 		return nil
 	}
@@ -188,7 +188,7 @@ func (m *Manager) move(ctx context.Context, nodes []Node) error {
 	others := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return n.ID == m.Self })
 	for _, n := range append(others, self) {
 		cctx, cancel := context.WithTimeout(ctx, stepTimeout/5)
-		err := m.call(cctx, n.ID, "moved", m.Address, nil)
+		err := m.callNode(cctx, n.ID, "moved", m.Address, nil)
 		cancel()
 		if err == nil {
 			m.Log.Info("announced this node's new address", "was", self.Address, "is", m.Address)
@@ -205,14 +205,14 @@ func (m *Manager) move(ctx context.Context, nodes []Node) error {
 	return fmt.Errorf("could not announce this node's new address: %w", errors.Join(errs...))
 }
 
-// moved records a member's new address. This node uses it at once, because committing
+// recordNewAddress records a member's new address. This node uses it at once, because committing
 // the change may need that member's vote.
-func (m *Manager) moved(ctx context.Context, from cluster.NodeID, addr string) error {
+func (m *Manager) recordNewAddress(ctx context.Context, from cluster.NodeID, addr string) error {
 	if err := checkAddress(addr); err != nil {
 		return err
 	}
 	if nodes, err := m.Store.Nodes(); err == nil {
-		if n, ok := find(nodes, from); ok && n.Address != addr {
+		if n, ok := findNode(nodes, from); ok && n.Address != addr {
 			m.mu.Lock()
 			m.moves[from] = relocation{n.Address, addr, m.now()}
 			m.mu.Unlock()
@@ -225,7 +225,7 @@ func (m *Manager) moved(ctx context.Context, from cluster.NodeID, addr string) e
 	if err != nil {
 		return err
 	}
-	n, ok := find(nodes, from)
+	n, ok := findNode(nodes, from)
 	if !ok {
 		return cluster.ErrNotMember
 	}
@@ -257,13 +257,13 @@ func (m *Manager) leaveForGood() {
 // of a new node.
 const refusedTimes = 5
 
-// gone reports whether this node has been removed. Its own directory is no proof: it
+// isRemoved reports whether this node has been removed. Its own directory is no proof: it
 // may predate the join, and a node removed while offline never receives the removal.
 // So gone asks the others. One member that is in contact with a majority and does not
 // list this node is conclusive. Otherwise most members must refuse this node's
 // certificate several times in a row while none accepts it, because a single one may
 // just be lagging.
-func (m *Manager) gone(ctx context.Context, known []Node, listed bool) bool {
+func (m *Manager) isRemoved(ctx context.Context, known []Node, listed bool) bool {
 	dir, ok := m.Host.Replica(cluster.Directory)
 	if !ok {
 		return false
@@ -280,7 +280,7 @@ func (m *Manager) gone(ctx context.Context, known []Node, listed bool) bool {
 	}
 	answers := make(chan stance, len(others))
 	for _, n := range others {
-		go func() { answers <- m.ask(ctx, n.ID, listed) }()
+		go func() { answers <- m.askStance(ctx, n.ID, listed) }()
 	}
 	count := map[stance]int{}
 	for range others {
@@ -305,7 +305,7 @@ func (m *Manager) Greet(ctx context.Context) {
 	for _, n := range m.Local.Identity().Peers {
 		if n.ID != m.Self {
 			wg.Go(func() {
-				if m.ask(ctx, n.ID, true) == refuses && WasRemoved(ctx, m.Self, pki.Fingerprint(m.Local.Identity().CA), n.Address) {
+				if m.askStance(ctx, n.ID, true) == refuses && WasRemoved(ctx, m.Self, pki.Fingerprint(m.Local.Identity().CA), n.Address) {
 					m.leaveForGood()
 				}
 			})
@@ -324,11 +324,11 @@ const (
 	unlists // a majority confirms that this node is not a member
 )
 
-func (m *Manager) ask(ctx context.Context, id cluster.NodeID, listed bool) stance {
+func (m *Manager) askStance(ctx context.Context, id cluster.NodeID, listed bool) stance {
 	call := func(op string, arg, out any) error {
 		ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 		defer cancel()
-		return m.call(ctx, id, op, arg, out)
+		return m.callNode(ctx, id, op, arg, out)
 	}
 	err := call("report", nil, nil)
 	switch {
@@ -346,13 +346,13 @@ func (m *Manager) ask(ctx context.Context, id cluster.NodeID, listed bool) stanc
 	return admits
 }
 
-// cut ends the connections of nodes that left the member store since the last step, or
+// disconnectRemoved ends the connections of nodes that left the member store since the last step, or
 // while this node was down.
-func (m *Manager) cut(nodes []Node) {
+func (m *Manager) disconnectRemoved(nodes []Node) {
 	m.mu.Lock()
 	var cut []cluster.NodeID
 	for id := range m.present {
-		if _, ok := find(nodes, id); !ok {
+		if _, ok := findNode(nodes, id); !ok {
 			cut = append(cut, id)
 			delete(m.present, id)
 		}
@@ -369,11 +369,11 @@ func (m *Manager) cut(nodes []Node) {
 	}
 }
 
-// reconcile makes at most one change to align the configuration of a group led here
+// reconcileGroup makes at most one change to align the configuration of a group led here
 // with the member store, and reports whether it tried to. Removals come first. A new node
 // joins as a non-voter and is promoted once it has caught up and holds every body.
 // reports holds the nodes' recent status.
-func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) (changed bool, err error) {
+func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) (changed bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	servers, err := r.Servers()
@@ -389,7 +389,7 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 			voters++
 		}
 		byNode[s.Node] = s
-		if n, member := find(nodes, s.Node); member && !n.Leaving {
+		if n, member := findNode(nodes, s.Node); member && !n.Leaving {
 			continue
 		}
 		leaves = leaves || s.Node == m.Self
@@ -397,13 +397,13 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 	if leaves {
 		// Hand over first; the next leader does the removals. Choose a node that stays, or
 		// two leaving nodes could pass the leadership back and forth forever.
-		to, _ := preferred(r.ID(), servers, nodes, reports, r.Report())
+		to, _ := preferredLeader(r.ID(), servers, nodes, reports, r.Report())
 		log.Info("handing over leadership before leaving", "to", to)
 		return true, r.Transfer(ctx, to)
 	}
 	for _, s := range servers {
-		if n, member := find(nodes, s.Node); !member || n.Leaving {
-			if stays, err := m.stays(ctx, s.Node); err != nil || stays {
+		if n, member := findNode(nodes, s.Node); !member || n.Leaving {
+			if stays, err := m.isStaying(ctx, s.Node); err != nil || stays {
 				return true, err
 			}
 			log.Info("removing a replica", "server", s.ID)
@@ -424,7 +424,7 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 			log.Info("removing a replica that lost its log; it will be added again", "server", s.ID)
 			return true, r.Remove(ctx, s.ID)
 		case !in:
-			if stays, err := m.stays(ctx, n.ID); err != nil || !stays {
+			if stays, err := m.isStaying(ctx, n.ID); err != nil || !stays {
 				return true, err
 			}
 			log.Info("adding a replica", "server", gr.ServerID)
@@ -441,7 +441,7 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 			continue
 		}
 		if gr, ok := reports[s.Node].group(r.ID()); ok && gr.ServerID != s.ID {
-			if err := m.risk(ctx, s.Node, []cluster.GroupID{r.ID()}, nil); err != nil {
+			if err := m.checkRemovalRisk(ctx, s.Node, []cluster.GroupID{r.ID()}, nil); err != nil {
 				return false, err
 			}
 			log.Warn("removing a voter that lost its log; it will be added again", "server", s.ID)
@@ -451,10 +451,10 @@ func (m *Manager) reconcile(ctx context.Context, r Replica, nodes []Node, report
 	return false, nil
 }
 
-// stays reports whether the newest member store lists a node as a member that is not
+// isStaying reports whether the newest member store lists a node as a member that is not
 // leaving. The local member store may be stale, especially after a start. Relying on it
 // could remove a needed replica or add an evicted node.
-func (m *Manager) stays(ctx context.Context, id cluster.NodeID) (bool, error) {
+func (m *Manager) isStaying(ctx context.Context, id cluster.NodeID) (bool, error) {
 	if err := m.Store.Sync(ctx); err != nil {
 		return false, fmt.Errorf("could not confirm the list of nodes: %w", err)
 	}
@@ -462,20 +462,20 @@ func (m *Manager) stays(ctx context.Context, id cluster.NodeID) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	n, member := find(nodes, id)
+	n, member := findNode(nodes, id)
 	return member && !n.Leaving, nil
 }
 
-// meet records, for each node that is new in the member store, a directory index that
+// recordNewNodes records, for each node that is new in the member store, a directory index that
 // includes it: this node's current applied index.
-func (m *Manager) meet(nodes []Node) {
+func (m *Manager) recordNewNodes(nodes []Node) {
 	dir, ok := m.Host.Replica(cluster.Directory)
 	if !ok {
 		return
 	}
 	at := dir.Report().Applied
 	for id := range m.met {
-		if _, on := find(nodes, id); !on {
+		if _, on := findNode(nodes, id); !on {
 			delete(m.met, id)
 		}
 	}
@@ -514,5 +514,5 @@ func (m *Manager) knownTo(id cluster.NodeID, servers []Server, reports map[clust
 // leader has committed and holds every body.
 func caughtUp(gr, leader GroupReport) bool {
 	const slack = 1000
-	return gr.Whole && gr.Alarm == "" && gr.Applied+slack >= leader.Commit && gr.Applied > 0
+	return gr.Complete && gr.Alarm == "" && gr.Applied+slack >= leader.Commit && gr.Applied > 0
 }

@@ -35,7 +35,7 @@ func TestReconcile(t *testing.T) {
 		{name: "one that applied nothing is not promoted", servers: []Server{voter(1), non(2)}, nodes: 2,
 			set: func(w *world) { w.conf[g].commit = 10; w.on[nid(2)].say[g].Applied = 0 }},
 		{name: "one without every body is not promoted", servers: []Server{voter(1), non(2)}, nodes: 2,
-			set: func(w *world) { w.on[nid(2)].say[g].Whole = false }},
+			set: func(w *world) { w.on[nid(2)].say[g].Complete = false }},
 		{name: "one with an alarm is not promoted", servers: []Server{voter(1), non(2)}, nodes: 2,
 			set: func(w *world) { w.on[nid(2)].say[g].Alarm = "bad" }},
 		{name: "the next is promoted past one that is behind", servers: []Server{voter(1), non(2), non(3)}, nodes: 3,
@@ -71,7 +71,7 @@ func TestReconcile(t *testing.T) {
 		{name: "unless the rest is no quorum", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
 			set: func(w *world) { w.on[nid(2)].inc[g] = 2; w.on[nid(3)].down = true }, err: cluster.ErrQuorum},
 		{name: "or would not be whole", servers: []Server{voter(1), voter(2), voter(3)}, nodes: 3,
-			set: func(w *world) { w.on[nid(2)].inc[g] = 2; w.on[nid(3)].say[g].Whole = false }, err: cluster.ErrQuorum},
+			set: func(w *world) { w.on[nid(2)].inc[g] = 2; w.on[nid(3)].say[g].Complete = false }, err: cluster.ErrQuorum},
 		{name: "a change that fails is reported", servers: []Server{voter(1)}, nodes: 2,
 			set: func(w *world) { w.conf[g].failing = errInjected }, want: []string{"1 add 2.1"}, err: errInjected},
 	} {
@@ -307,7 +307,7 @@ func TestMoved(t *testing.T) {
 	writes := 0
 	w.fail = func(string) error { writes++; return nil }
 	f[1].down = true
-	at := func() string { n, _ := find(w.nodes, f[2].id); return n.Address }
+	at := func() string { n, _ := findNode(w.nodes, f[2].id); return n.Address }
 	f[2].m.Address = at()
 	if err := f[2].step(); err != nil || writes != 0 {
 		t.Fatalf("%d writes at the same address, %v", writes, err)

@@ -33,12 +33,12 @@ func WasRemoved(ctx context.Context, node cluster.NodeID, ca [32]byte, addrs ...
 	return false
 }
 
-// listed reports whether the newest member store contains a node.
-func (m *Manager) listed(ctx context.Context, id cluster.NodeID) (bool, error) {
+// isListed reports whether the newest member store contains a node.
+func (m *Manager) isListed(ctx context.Context, id cluster.NodeID) (bool, error) {
 	if err := m.Store.Sync(ctx); err != nil {
 		return false, err
 	}
 	nodes, err := m.Store.Nodes()
-	_, ok := find(nodes, id)
+	_, ok := findNode(nodes, id)
 	return ok, err
 }

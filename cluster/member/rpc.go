@@ -84,8 +84,8 @@ func (m *Manager) groupReports() (reports []GroupReport) {
 	return reports
 }
 
-// call runs an operation on a node, this one included.
-func (m *Manager) call(ctx context.Context, to cluster.NodeID, op string, arg, out any) error {
+// callNode runs an operation on a node, this one included.
+func (m *Manager) callNode(ctx context.Context, to cluster.NodeID, op string, arg, out any) error {
 	req := request{Op: op}
 	if arg != nil {
 		b, err := json.Marshal(arg)
@@ -100,7 +100,7 @@ func (m *Manager) call(ctx context.Context, to cluster.NodeID, op string, arg, o
 	}
 	var resp []byte
 	if to == m.Self {
-		resp, err = m.serve(ctx, m.Self, b)
+		resp, err = m.serveCall(ctx, m.Self, b)
 	} else {
 		resp, err = m.Peers.Call(ctx, to, cluster.MethodMember, b)
 	}
@@ -113,8 +113,8 @@ func (m *Manager) call(ctx context.Context, to cluster.NodeID, op string, arg, o
 	return json.Unmarshal(resp, out)
 }
 
-// serve answers membership calls of other members.
-func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+// serveCall answers membership calls of other members.
+func (m *Manager) serveCall(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(req, &r); err != nil {
 		return nil, fmt.Errorf("member: bad request: %w", err)
@@ -128,7 +128,7 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 		if err := json.Unmarshal(r.Arg, &id); err != nil {
 			return nil, err
 		}
-		ok, err := m.listed(ctx, id)
+		ok, err := m.isListed(ctx, id)
 		if err != nil {
 			return nil, err
 		}
@@ -156,7 +156,7 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 		if err := json.Unmarshal(r.Arg, &groups); err != nil {
 			return nil, err
 		}
-		m.hold(groups)
+		m.pinLeaders(groups)
 	case "digests":
 		var id cluster.GroupID
 		if err := json.Unmarshal(r.Arg, &id); err != nil {
@@ -202,7 +202,7 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 		if err := json.Unmarshal(r.Arg, &addr); err != nil {
 			return nil, err
 		}
-		if err := m.moved(ctx, from, addr); err != nil {
+		if err := m.recordNewAddress(ctx, from, addr); err != nil {
 			return nil, err
 		}
 	case "goodbye":
@@ -211,7 +211,7 @@ func (m *Manager) serve(ctx context.Context, from cluster.NodeID, req []byte) ([
 		if err != nil {
 			return nil, err
 		}
-		if n, ok := find(nodes, from); !ok || !n.Leaving {
+		if n, ok := findNode(nodes, from); !ok || !n.Leaving {
 			return nil, cluster.ErrRefused
 		}
 		if err := m.Store.RemoveNode(ctx, from, false); err != nil {

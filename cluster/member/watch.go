@@ -35,9 +35,9 @@ type observations struct {
 	clocksLogged time.Time // zero while the clocks are right
 }
 
-// watch logs outages and stops a clone. It runs beside step, which can block for
+// watchMembers logs outages and stops a clone. It runs beside step, which can block for
 // a long time without a majority.
-func (m *Manager) watch(ctx context.Context) {
+func (m *Manager) watchMembers(ctx context.Context) {
 	var o observations
 	var rest []GroupReport // this node's groups when the cluster was found at rest
 	var due <-chan time.Time
@@ -51,7 +51,7 @@ func (m *Manager) watch(ctx context.Context) {
 				continue
 			}
 		}
-		rest, due = m.observe(ctx, &o), nil
+		rest, due = m.logOutages(ctx, &o), nil
 		if rest != nil {
 			due = cluster.Tick(restTick)
 		}
@@ -66,13 +66,13 @@ func (m *Manager) watch(ctx context.Context) {
 func atRest(own []GroupReport, r NodeReport) bool {
 	return len(r.Groups) == len(own) && !slices.ContainsFunc(own, func(g GroupReport) bool {
 		theirs, ok := r.group(g.Group)
-		return !ok || theirs.Leader != g.Leader || theirs.Applied != g.Applied || !theirs.Whole || theirs.Alarm != ""
+		return !ok || theirs.Leader != g.Leader || theirs.Applied != g.Applied || !theirs.Complete || theirs.Alarm != ""
 	})
 }
 
-// observe polls the members and logs outages. If the cluster is at rest, it returns the
+// logOutages polls the members and logs outages. If the cluster is at rest, it returns the
 // reports of this node's groups.
-func (m *Manager) observe(ctx context.Context, o *observations) (rest []GroupReport) {
+func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []GroupReport) {
 	rest = m.groupReports()
 	leaderless := false
 	for _, r := range m.Host.Replicas() {
@@ -161,7 +161,7 @@ func (m *Manager) stopIfClone(ctx context.Context) bool {
 	for _, n := range peers {
 		go func() {
 			var clone bool
-			answers <- n.ID != m.Self && m.call(ctx, n.ID, "clone", m.process, &clone) == nil && clone
+			answers <- n.ID != m.Self && m.callNode(ctx, n.ID, "clone", m.process, &clone) == nil && clone
 		}()
 	}
 	clone := false
@@ -180,7 +180,7 @@ func (m *Manager) isClone(ctx context.Context, from cluster.NodeID, process stri
 	ctx, cancel := context.WithTimeout(ctx, cluster.CallTimeout)
 	defer cancel()
 	var r NodeReport
-	if m.call(ctx, from, "report", nil, &r) != nil || r.Process == process {
+	if m.callNode(ctx, from, "report", nil, &r) != nil || r.Process == process {
 		return false
 	}
 	m.Log.Error("refused a clone of a running node: find the copy of its data directory and empty it", "node", r.Name)

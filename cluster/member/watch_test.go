@@ -29,7 +29,7 @@ func TestOutageLog(t *testing.T) {
 		log.Reset()
 		f[0].down, f[1].down = step.leaderDown, step.otherDown
 		for range step.seconds {
-			f[2].m.observe(t.Context(), &o)
+			f[2].m.logOutages(t.Context(), &o)
 			w.advance(time.Second)
 		}
 		if s := log.String(); strings.Count(s, "\n") != step.lines || strings.Count(s, step.text) != step.lines {
@@ -80,7 +80,7 @@ func TestClockSkew(t *testing.T) {
 	} {
 		log.Reset()
 		f[0].m.now = func() time.Time { return right().Add(step.offset) }
-		f[2].m.observe(t.Context(), &o)
+		f[2].m.logOutages(t.Context(), &o)
 		status, _, _ := strings.Cut(strings.Join(ClockProblems(f[1].m.Reports(t.Context())), ""), ":")
 		if status != step.status || f[2].m.ClockSkew() != -step.offset ||
 			!strings.Contains(log.String(), step.logs) || step.logs == "" && log.Len() > 0 {
@@ -107,7 +107,7 @@ func TestClone(t *testing.T) {
 	}
 	// With an unchanged configuration, the only sign is that no leader calls.
 	clone.m.Address, f[0].down = home, true
-	clone.m.observe(t.Context(), new(observations))
+	clone.m.logOutages(t.Context(), new(observations))
 	if stopped != 2 || f[2].m.stopIfClone(t.Context()) {
 		t.Error("the wrong process was stopped")
 	}
@@ -135,19 +135,19 @@ func TestMovedBeforeDirectory(t *testing.T) {
 func TestRest(t *testing.T) {
 	w := newWorld(t, 1, 2)
 	f := w.cluster(3)
-	rests := func() bool { return f[2].m.observe(t.Context(), new(observations)) != nil }
+	rests := func() bool { return f[2].m.logOutages(t.Context(), new(observations)) != nil }
 	if !rests() {
 		t.Error("a healthy cluster does not rest")
 	}
 	if f[1].down = true; rests() {
 		t.Error("the cluster rests while a member is missing")
 	}
-	own := []GroupReport{{Group: 1, Leader: "a", Applied: 7, Whole: true}}
+	own := []GroupReport{{Group: 1, Leader: "a", Applied: 7, Complete: true}}
 	for name, change := range map[string]func(*GroupReport){
 		"another group":  func(g *GroupReport) { g.Group++ },
 		"another leader": func(g *GroupReport) { g.Leader = "" },
 		"behind":         func(g *GroupReport) { g.Applied-- },
-		"lacks bodies":   func(g *GroupReport) { g.Whole = false },
+		"lacks bodies":   func(g *GroupReport) { g.Complete = false },
 		"in alarm":       func(g *GroupReport) { g.Alarm = "damaged" },
 	} {
 		g := own[0]

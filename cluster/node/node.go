@@ -100,7 +100,7 @@ func (n *Node) EnsureGroup(g cluster.GroupID) error {
 	if closed {
 		return cluster.ErrStopped
 	}
-	r, err := n.open(g)
+	r, err := n.openReplica(g)
 	if err != nil {
 		return fmt.Errorf("node: %w", err)
 	}
@@ -111,14 +111,14 @@ func (n *Node) EnsureGroup(g cluster.GroupID) error {
 	return nil
 }
 
-// open opens a group's replica. If the log is missing or damaged, the replica must not
+// openReplica opens a group's replica. If the log is missing or damaged, the replica must not
 // keep its id, because it may have voted (R25). It starts with an empty state under
 // the next incarnation and waits to be added.
-func (n *Node) open(g cluster.GroupID) (*replica, error) {
+func (n *Node) openReplica(g cluster.GroupID) (*replica, error) {
 	id := n.c.Local.Identity()
 	inc := id.Incarnations[g]
 	if inc > 0 {
-		r, err := n.try(g, inc, false, false)
+		r, err := n.tryOpenReplica(g, inc, false, false)
 		if err == nil && (id.Seed == nil || len(r.Configuration()) > 0) {
 			return r, nil
 		}
@@ -140,7 +140,7 @@ func (n *Node) open(g cluster.GroupID) (*replica, error) {
 				n.c.Alarm(group.Alarm{Kind: group.AlarmLogLost, Group: g})
 			}
 		}
-		if err := os.RemoveAll(n.dir(g)); err != nil {
+		if err := os.RemoveAll(n.groupDir(g)); err != nil {
 			return nil, err
 		}
 	}
@@ -159,23 +159,23 @@ func (n *Node) open(g cluster.GroupID) (*replica, error) {
 	if err := n.c.Space.Retry(func() error { return n.c.Local.Update(record) }); err != nil {
 		return nil, err
 	}
-	return n.try(g, inc, true, id.Seed != nil)
+	return n.tryOpenReplica(g, inc, true, id.Seed != nil)
 }
 
-func (n *Node) dir(g cluster.GroupID) string { return GroupDir(n.c.Dir, g) }
+func (n *Node) groupDir(g cluster.GroupID) string { return GroupDir(n.c.Dir, g) }
 
 // GroupDir is where a node keeps the log of a group.
 func GroupDir(dataDir string, g cluster.GroupID) string {
 	return filepath.Join(dataDir, "groups", g.String())
 }
 
-func (n *Node) try(g cluster.GroupID, inc uint32, create, bootstrap bool) (*replica, error) {
+func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create, bootstrap bool) (*replica, error) {
 	m, err := n.c.Machine(g, create)
 	if err != nil {
 		return nil, err
 	}
 	gr, err := group.Open(group.Options{
-		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.dir(g),
+		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.groupDir(g),
 		Create: create, Bootstrap: bootstrap, Copied: n.isCopied(g), CaughtUp: func() { n.renewOrigin(g) },
 		Machine: m, Gate: n.c.Gate, Stream: n.c.Layer(g), Router: n.router, Keys: n.c.Keys, Journal: n.c.Journal,
 		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall, Space: n.c.Space, Full: n.c.Full,

@@ -159,7 +159,7 @@ func TestIncarnations(t *testing.T) {
 	if len(h.resets) != 0 || h.local().Identity().Incarnations[1] != 1 {
 		t.Errorf("begun anew: %v", h.resets)
 	}
-	dir := h.n.dir(1)
+	dir := h.n.groupDir(1)
 	h.stop()
 
 	// One group's log is lost: that group begins anew, without a vote.
@@ -266,7 +266,7 @@ func TestLastCopyIsKept(t *testing.T) {
 	}
 	h.leads(0)
 	h.leads(1)
-	dir := h.n.dir(1)
+	dir := h.n.groupDir(1)
 	h.stop()
 	self := member.Node{ID: h.id}
 	h.update(func(i *member.Identity) { i.Seed, i.Peers = nil, []member.Node{self} })

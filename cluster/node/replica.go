@@ -86,7 +86,7 @@ func (r *replica) Report() member.GroupReport {
 	s := r.Status()
 	rep := member.GroupReport{
 		Group: s.Group, ServerID: r.ServerID(), Leads: s.Serving,
-		Term: s.Term, Commit: s.Commit, Applied: s.Applied, Whole: s.Whole,
+		Term: s.Term, Commit: s.Commit, Applied: s.Applied, Complete: s.Complete,
 		First: s.First, Last: s.Last,
 	}
 	if s.Serving {

@@ -38,9 +38,9 @@ type pool struct {
 }
 
 // Free returns n loopback addresses, as host:port, that nobody listens at.
-func Free(n int) ([]string, error) { return own.free(n) }
+func Free(n int) ([]string, error) { return own.freeAddresses(n) }
 
-func (p *pool) free(n int) ([]string, error) {
+func (p *pool) freeAddresses(n int) ([]string, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var out []string
@@ -49,11 +49,11 @@ func (p *pool) free(n int) ([]string, error) {
 			return out, nil
 		}
 		if p.next == len(p.bases)*(block-1) {
-			if err := p.grow(); err != nil {
+			if err := p.takeBlock(); err != nil {
 				return nil, err
 			}
 		}
-		addr := at(p.bases[p.next/(block-1)] + 1 + p.next%(block-1))
+		addr := loopbackAddress(p.bases[p.next/(block-1)] + 1 + p.next%(block-1))
 		p.next++
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
@@ -67,12 +67,12 @@ func (p *pool) free(n int) ([]string, error) {
 	return nil, errNone
 }
 
-// grow takes a further block, or begins anew with the first.
-func (p *pool) grow() error {
+// takeBlock takes a further block, or begins anew with the first.
+func (p *pool) takeBlock() error {
 	if len(p.bases) < most {
 		for range 1000 {
 			base := first + block*rand.IntN((last-first)/block)
-			if l, err := net.Listen("tcp", at(base)); err == nil {
+			if l, err := net.Listen("tcp", loopbackAddress(base)); err == nil {
 				p.claims, p.bases = append(p.claims, l), append(p.bases, base)
 				return nil
 			}
@@ -85,4 +85,4 @@ func (p *pool) grow() error {
 	return nil
 }
 
-func at(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }
+func loopbackAddress(port int) string { return fmt.Sprintf("127.0.0.1:%d", port) }

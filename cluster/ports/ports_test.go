@@ -13,7 +13,7 @@ func TestApart(t *testing.T) {
 	given := map[string]bool{}
 	for range 60 {
 		for _, p := range []*pool{&a, &b} {
-			addrs, err := p.free(8)
+			addrs, err := p.freeAddresses(8)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -31,7 +31,7 @@ func TestApart(t *testing.T) {
 func TestAgain(t *testing.T) {
 	var p pool
 	defer p.close()
-	one, err := p.free(1)
+	one, err := p.freeAddresses(1)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestAgain(t *testing.T) {
 	}
 	defer l.Close()
 	for range 2 * most {
-		addrs, err := p.free(block)
+		addrs, err := p.freeAddresses(block)
 		if err != nil {
 			t.Fatal(err)
 		}

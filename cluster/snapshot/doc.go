@@ -3,7 +3,7 @@
 //
 // The state of a group is on the disk already, so a Raft snapshot is a marker:
 // group, index, term and configuration. What hashicorp/raft sends for an
-// install is a ticket; the state itself is fetched block by block from a View
+// install is an offer; the state itself is fetched block by block from a View
 // pinned on the source into a Stage, while raft runs on, and swapped in by the
 // group with raft stopped.
 //

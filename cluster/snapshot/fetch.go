@@ -65,7 +65,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 	if o.ReadTimeout == 0 {
 		o.ReadTimeout = 15 * time.Second
 	}
-	resp, err := call(ctx, o, []byte{opOpen})
+	resp, err := callWithRetry(ctx, o, []byte{opOpen})
 	if err != nil {
 		return f, err
 	}
@@ -97,7 +97,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 		req := binary.BigEndian.AppendUint64([]byte{opRead}, id)
 		req = binary.BigEndian.AppendUint32(req, MaxBlock)
 		req = binary.BigEndian.AppendUint16(req, uint16(len(after)))
-		if resp, err = call(ctx, o, append(req, after...)); err != nil {
+		if resp, err = callWithRetry(ctx, o, append(req, after...)); err != nil {
 			return f, err
 		}
 		var block []byte
@@ -120,9 +120,9 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 	return f, nil
 }
 
-// call sends a request, and again after a failure of the connection: reads are
+// callWithRetry sends a request, and again after a failure of the connection: reads are
 // repeatable on a session.
-func call(ctx context.Context, o FetchOptions, req []byte) ([]byte, error) {
+func callWithRetry(ctx context.Context, o FetchOptions, req []byte) ([]byte, error) {
 	pause := 20 * time.Millisecond
 	for try := 0; ; try++ {
 		cctx, cancel := context.WithTimeout(ctx, o.ReadTimeout)

@@ -77,7 +77,7 @@ func TestMarkers(t *testing.T) {
 	if err != nil || int64(len(b)) != meta.Size {
 		t.Fatalf("%d bytes of %d, %v", len(b), meta.Size, err)
 	}
-	if k, err := DecodeTicket(b); err != nil || k != (Ticket{Group: 7, Index: 30, Term: 2, Source: testNode}) {
+	if k, err := DecodeOffer(b); err != nil || k != (Offer{Group: 7, Index: 30, Term: 2, Source: testNode}) {
 		t.Fatalf("ticket %+v, %v", k, err)
 	}
 	// A marker above the durable state is not shown (rule R1).
@@ -328,7 +328,7 @@ func TestSyncOrder(t *testing.T) {
 
 func TestGolden(t *testing.T) {
 	const path = "testdata/formats.txt"
-	ticket := Ticket{Group: 7, Index: 30, Term: 2, Source: testNode}
+	ticket := Offer{Group: 7, Index: 30, Term: 2, Source: testNode}
 	conf, err := AppendConfiguration(nil, testConf(3))
 	if err != nil {
 		t.Fatal(err)
@@ -394,7 +394,7 @@ func newFetchWorld(t *testing.T, records int) *fetchWorld {
 	w.src = NewSource(SourceOptions{
 		View: w.m.View, Term: func() uint64 { return 5 },
 		Configuration: func(uint64) (raft.Configuration, uint64, bool) { return testConf(3), 1, true },
-		Hold:          func() func() { w.held++; return func() { w.held-- } },
+		PinLog:        func() func() { w.held++; return func() { w.held-- } },
 		MaxSessions:   2,
 	})
 	return w
@@ -539,10 +539,10 @@ func TestFetchFails(t *testing.T) {
 	}
 }
 
-func FuzzTicket(f *testing.F) {
-	f.Add(Ticket{Group: 1, Index: 2, Term: 3, Source: testNode}.Encode())
+func FuzzOffer(f *testing.F) {
+	f.Add(Offer{Group: 1, Index: 2, Term: 3, Source: testNode}.Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
-		k, err := DecodeTicket(b)
+		k, err := DecodeOffer(b)
 		if err == nil && !bytes.Equal(k.Encode(), b) {
 			t.Fatalf("%x became %+v", b, k)
 		}
@@ -575,7 +575,7 @@ func FuzzFetchCalls(f *testing.F) {
 	src := NewSource(SourceOptions{
 		View: grouptest.NewMachine().View, Term: func() uint64 { return 1 },
 		Configuration: func(uint64) (raft.Configuration, uint64, bool) { return testConf(1), 1, true },
-		Hold:          func() func() { return func() {} },
+		PinLog:        func() func() { return func() {} },
 	})
 	f.Fuzz(func(t *testing.T, req, resp []byte) {
 		if b, err := src.Handle(context.Background(), testNode, req); err == nil && len(b) == 0 {

@@ -40,9 +40,9 @@ type SourceOptions struct {
 	Term func() uint64
 	// Configuration is the newest applied configuration at or below index.
 	Configuration func(index uint64) (raft.Configuration, uint64, bool)
-	// Hold keeps the log and ticket, so that a receiver of this state can continue from
+	// PinLog keeps the log and offer, so that a receiver of this state can continue from
 	// it.
-	Hold func() (release func())
+	PinLog func() (release func())
 
 	MaxSessions int           // 0 means 4
 	Idle        time.Duration // 0 means 1 minute without a read
@@ -168,7 +168,7 @@ func (s *Source) Handle(_ context.Context, from cluster.NodeID, req []byte) ([]b
 	}
 	switch op, b := req[0], req[1:]; {
 	case op == opOpen && len(b) == 0:
-		return s.open(from)
+		return s.openSession(from)
 	case op == opRead && len(b) >= 14:
 		id, limit := binary.BigEndian.Uint64(b), binary.BigEndian.Uint32(b[8:])
 		n := int(binary.BigEndian.Uint16(b[12:]))
@@ -179,14 +179,14 @@ func (s *Source) Handle(_ context.Context, from cluster.NodeID, req []byte) ([]b
 		if n > 0 {
 			after = b[14:]
 		}
-		return s.read(from, id, int(limit), after)
+		return s.readBlocks(from, id, int(limit), after)
 	case op == opClose && len(b) == 8:
-		return s.end(from, binary.BigEndian.Uint64(b))
+		return s.endSession(from, binary.BigEndian.Uint64(b))
 	}
 	return nil, fmt.Errorf("%w: fetch request", errMalformed)
 }
 
-func (s *Source) open(from cluster.NodeID) ([]byte, error) {
+func (s *Source) openSession(from cluster.NodeID) ([]byte, error) {
 	var raw [8]byte
 	if _, err := rand.Read(raw[:]); err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)
@@ -214,8 +214,8 @@ func (s *Source) open(from cluster.NodeID) ([]byte, error) {
 		return []byte{statusRefused}, nil
 	}
 
-	// Take the hold before the view, so that the ticket cannot move past the view.
-	release := s.o.Hold()
+	// Pin the log before the view, so that the offer cannot move past the view.
+	release := s.o.PinLog()
 	view, err := s.o.View()
 	if err != nil {
 		release()
@@ -252,7 +252,7 @@ func (s *Source) open(from cluster.NodeID) ([]byte, error) {
 	return b, nil
 }
 
-func (s *Source) find(from cluster.NodeID, id uint64) *session {
+func (s *Source) findSession(from cluster.NodeID, id uint64) *session {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if x := s.sessions[id]; x != nil && x.from == from {
@@ -261,8 +261,8 @@ func (s *Source) find(from cluster.NodeID, id uint64) *session {
 	return nil
 }
 
-func (s *Source) read(from cluster.NodeID, id uint64, limit int, after []byte) ([]byte, error) {
-	x := s.find(from, id)
+func (s *Source) readBlocks(from cluster.NodeID, id uint64, limit int, after []byte) ([]byte, error) {
+	x := s.findSession(from, id)
 	if x == nil {
 		return []byte{statusNoSess}, nil
 	}
@@ -289,7 +289,7 @@ func (s *Source) read(from cluster.NodeID, id uint64, limit int, after []byte) (
 	return append(b, block...), nil
 }
 
-func (s *Source) end(from cluster.NodeID, id uint64) ([]byte, error) {
+func (s *Source) endSession(from cluster.NodeID, id uint64) ([]byte, error) {
 	s.mu.Lock()
 	x := s.sessions[id]
 	if x == nil || x.from != from {

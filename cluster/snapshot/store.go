@@ -72,7 +72,7 @@ func Open(o Options) (*Store, error) {
 				return nil, fmt.Errorf("snapshot: %w", err)
 			}
 		case name == stagedName:
-			m, err := s.read(name)
+			m, err := s.readMarker(name)
 			if err != nil {
 				return nil, err
 			}
@@ -83,11 +83,11 @@ func Open(o Options) (*Store, error) {
 	}
 	slices.Sort(markers) // their names have indexes of one length
 	slices.Reverse(markers)
-	if err := s.drop(markers[min(keepMarkers, len(markers)):]); err != nil {
+	if err := s.removeMarkers(markers[min(keepMarkers, len(markers)):]); err != nil {
 		return nil, err
 	}
 	for _, name := range markers[:min(keepMarkers, len(markers))] {
-		m, err := s.read(name)
+		m, err := s.readMarker(name)
 		if err != nil {
 			return nil, err
 		}
@@ -107,7 +107,7 @@ func Open(o Options) (*Store, error) {
 
 func markerName(index uint64) string { return fmt.Sprintf("%s%016x", markerPrefix, index) }
 
-func (s *Store) load(name string) ([]byte, error) {
+func (s *Store) loadFile(name string) ([]byte, error) {
 	f, err := s.o.FS.Open(s.o.FS.PathJoin(s.o.Dir, name))
 	if err != nil {
 		return nil, fmt.Errorf("snapshot: %w", err)
@@ -122,8 +122,8 @@ func (s *Store) load(name string) ([]byte, error) {
 	return b, nil
 }
 
-func (s *Store) read(name string) (m Marker, err error) {
-	b, err := s.load(name)
+func (s *Store) readMarker(name string) (m Marker, err error) {
+	b, err := s.loadFile(name)
 	if err != nil {
 		return m, err
 	}
@@ -133,8 +133,8 @@ func (s *Store) read(name string) (m Marker, err error) {
 	return m, nil
 }
 
-// write makes a marker durable under a name.
-func (s *Store) write(name string, m Marker) error {
+// writeMarker makes a marker durable under a name.
+func (s *Store) writeMarker(name string, m Marker) error {
 	b, err := m.encode(s.o.Sealer)
 	if err != nil {
 		return err
@@ -154,7 +154,7 @@ func (s *Store) putLocked(m Marker) error {
 	if len(s.markers) > 0 && m.Index < s.markers[0].Index {
 		return fmt.Errorf("%w: %d below %d", ErrOlder, m.Index, s.markers[0].Index)
 	}
-	if err := s.write(markerName(m.Index), m); err != nil {
+	if err := s.writeMarker(markerName(m.Index), m); err != nil {
 		return err
 	}
 	return s.addLocked(m)
@@ -176,17 +176,17 @@ func (s *Store) addLocked(m Marker) error {
 	for ; n > keepMarkers && s.markers[n-1].Index < low; n-- {
 		old = append(old, markerName(s.markers[n-1].Index))
 	}
-	if err := s.drop(old); err != nil {
+	if err := s.removeMarkers(old); err != nil {
 		return err
 	}
 	s.markers = s.markers[:n]
 	return nil
 }
 
-// drop durably removes markers. Their log keys may be destroyed next, so they must not
+// removeMarkers durably removes markers. Their log keys may be destroyed next, so they must not
 // reappear after a power loss. Files older than the kept markers are leftovers of a
 // crash and are removed unread.
-func (s *Store) drop(names []string) error {
+func (s *Store) removeMarkers(names []string) error {
 	for _, name := range names {
 		if err := s.o.FS.Remove(s.o.FS.PathJoin(s.o.Dir, name)); err != nil {
 			return fmt.Errorf("snapshot: %w", err)
@@ -224,7 +224,7 @@ func (s *Store) OldestEpoch() (oldest uint32, ok bool, err error) {
 		names = append(names, stagedName)
 	}
 	for _, name := range names {
-		b, err := s.load(name)
+		b, err := s.loadFile(name)
 		if err != nil {
 			return 0, false, err
 		}
@@ -250,7 +250,7 @@ func (s *Store) Any() bool {
 }
 
 // Pin makes senders offer the currently newest marker until release is called. The
-// ticket must not move past a state that is being fetched.
+// offer must not move past a state that is being fetched.
 func (s *Store) Pin() (index uint64, release func()) {
 	m, ok := s.Newest()
 	if !ok {
@@ -276,7 +276,7 @@ func (s *Store) StageInstall(m Marker) error {
 	if len(s.markers) > 0 && m.Index < s.markers[0].Index {
 		return fmt.Errorf("%w: %d below %d", ErrOlder, m.Index, s.markers[0].Index)
 	}
-	if err := s.write(stagedName, m); err != nil {
+	if err := s.writeMarker(stagedName, m); err != nil {
 		return err
 	}
 	s.staged = &m
@@ -347,25 +347,25 @@ func (s *Store) List() ([]*raft.SnapshotMeta, error) {
 			m = o
 		}
 	}
-	return []*raft.SnapshotMeta{meta(m)}, nil
+	return []*raft.SnapshotMeta{snapshotMeta(m)}, nil
 }
 
-func meta(m Marker) *raft.SnapshotMeta {
+func snapshotMeta(m Marker) *raft.SnapshotMeta {
 	return &raft.SnapshotMeta{
 		Version: 1, ID: markerName(m.Index), Index: m.Index, Term: m.Term,
 		Configuration: m.Configuration, ConfigurationIndex: m.ConfigurationIndex,
-		Size: int64(TicketSize),
+		Size: int64(OfferSize),
 	}
 }
 
-// Open returns the ticket for a marker.
+// Open returns the offer for a marker.
 func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range s.markers {
 		if markerName(m.Index) == id {
-			t := Ticket{Group: s.o.Group, Index: m.Index, Term: m.Term, Source: s.o.Node}
-			return meta(m), io.NopCloser(bytes.NewReader(t.Encode())), nil
+			t := Offer{Group: s.o.Group, Index: m.Index, Term: m.Term, Source: s.o.Node}
+			return snapshotMeta(m), io.NopCloser(bytes.NewReader(t.Encode())), nil
 		}
 	}
 	return nil, nil, fmt.Errorf("snapshot: no marker %s", id)

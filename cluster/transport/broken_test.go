@@ -234,7 +234,7 @@ func TestBadClient(t *testing.T) {
 		if errors.As(err, &ne) && ne.Timeout() {
 			t.Errorf("%s: the connection lives on", name)
 		}
-		a.drop(c.(*secureConn))
+		a.closeRegistered(c.(*secureConn))
 	}
 	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
 	until(t, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol violated") })
@@ -315,5 +315,5 @@ func TestBacklog(t *testing.T) {
 	}
 	must[int64](t)(io.CopyN(io.Discard, c, int64(calls)*size))
 	until(t, "all are served in the end", func() bool { return served.Load() == int64(calls) })
-	a.drop(c)
+	a.closeRegistered(c)
 }

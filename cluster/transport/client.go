@@ -45,7 +45,7 @@ func (t *Transport) Call(ctx context.Context, to cluster.NodeID, m cluster.Metho
 	}
 	p := t.peer(to)
 	p.sent.Add(1)
-	c, err := t.conn(ctx, p, laneOf(m))
+	c, err := t.laneConn(ctx, p, laneOf(m))
 	if err != nil {
 		p.failed.Add(1)
 		return nil, fmt.Errorf("%w to node %s: %w", ErrNotSent, to, err)
@@ -81,14 +81,14 @@ func (t *Transport) callSelf(ctx context.Context, m cluster.Method, req [][]byte
 
 // clientConn carries our calls to a peer.
 type clientConn struct {
-	t     *Transport
-	p     *peer
-	c     *secureConn
-	r     *bufio.Reader
-	w     *frameWriter
-	limit laneLimit
-	room  *semaphore.Weighted
-	ended chan struct{} // closed when no call can be made any more
+	t       *Transport
+	p       *peer
+	c       *secureConn
+	r       *bufio.Reader
+	w       *frameWriter
+	limit   laneLimit
+	credits *semaphore.Weighted
+	ended   chan struct{} // closed when no call can be made any more
 
 	bytes atomic.Int64 // size of the requests whose callers are waiting
 
@@ -143,22 +143,22 @@ func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clien
 			return fmt.Errorf("%w: hello allows nothing", ErrProtocol)
 		}
 		c.limit = laneLimit{calls: int(h.calls), bytes: int(h.bytes)}
-		c.room = semaphore.NewWeighted(int64(h.bytes))
+		c.credits = semaphore.NewWeighted(int64(h.bytes))
 		return sc.SetReadDeadline(time.Time{})
 	}()
 	if err != nil {
-		t.drop(sc)
-		return nil, fmt.Errorf("transport: greeting of node %s: %w", p.id, refusal(err))
+		t.closeRegistered(sc)
+		return nil, fmt.Errorf("transport: greeting of node %s: %w", p.id, classifyRefusal(err))
 	}
-	p.seen(t.cfg.Now())
-	if !t.spawn(func() { c.end(c.w.run()) }) || !t.spawn(c.read) || !t.spawn(c.keepAlive) {
-		c.end(cluster.ErrStopped)
+	p.recordContact(t.cfg.Now())
+	if !t.spawn(func() { c.failCalls(c.w.run()) }) || !t.spawn(c.readReplies) || !t.spawn(c.keepAlive) {
+		c.failCalls(cluster.ErrStopped)
 		return nil, cluster.ErrStopped
 	}
 	return c, nil
 }
 
-func (c *clientConn) dead() bool {
+func (c *clientConn) isClosed() bool {
 	select {
 	case <-c.ended:
 		return true
@@ -167,8 +167,8 @@ func (c *clientConn) dead() bool {
 	}
 }
 
-// end fails all calls. Only the first call of it counts.
-func (c *clientConn) end(err error) {
+// failCalls fails all calls. Only the first call of it counts.
+func (c *clientConn) failCalls(err error) {
 	c.mu.Lock()
 	if c.err != nil {
 		c.mu.Unlock()
@@ -188,22 +188,22 @@ func (c *clientConn) end(err error) {
 			pc.call.lost = true
 			pc.call.done <- struct{}{}
 		}
-		c.room.Release(pc.weight)
+		c.credits.Release(pc.weight)
 	}
 	c.mu.Unlock()
-	c.t.drop(c.c)
+	c.t.closeRegistered(c.c)
 }
 
 func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [][]byte) ([]byte, error) {
 	h := header{kind: kindRequest, method: m, size: uint32(size)}
-	weight := c.limit.weight(size)
-	if err := c.room.Acquire(ctx, weight); err != nil {
+	weight := c.limit.requestCredit(size)
+	if err := c.credits.Acquire(ctx, weight); err != nil {
 		return nil, c.notSent(fmt.Errorf("too much in flight: %w", err))
 	}
 	if end, ok := ctx.Deadline(); ok {
 		left := time.Until(end).Milliseconds() + 1
 		if left <= 0 {
-			c.room.Release(weight)
+			c.credits.Release(weight)
 			return nil, c.notSent(context.DeadlineExceeded)
 		}
 		h.timeout = uint32(min(left, math.MaxUint32))
@@ -220,7 +220,7 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 	if c.err != nil {
 		err := c.err
 		c.mu.Unlock()
-		c.room.Release(weight)
+		c.credits.Release(weight)
 		return nil, c.notSent(err)
 	}
 	c.lastID++
@@ -231,7 +231,7 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 
 	tk, err := c.w.send(&h, req, inFlight <= inlineMax && alone, true)
 	if err != nil { // the connection is ending
-		if !c.forget(h.id, true) {
+		if !c.forgetCall(h.id, true) {
 			<-k.done
 		}
 		return nil, c.notSent(err)
@@ -239,14 +239,14 @@ func (c *clientConn) call(ctx context.Context, m cluster.Method, size int, req [
 	select {
 	case <-k.done:
 	case <-ctx.Done():
-		if c.forget(h.id, false) {
-			return nil, c.abandon(h.id, tk, ctx.Err())
+		if c.forgetCall(h.id, false) {
+			return nil, c.abandonCall(h.id, tk, ctx.Err())
 		}
 		<-k.done // the answer was faster
 	}
-	c.release(tk)
+	c.waitWritten(tk)
 	if k.lost {
-		if c.w.sent(tk) {
+		if c.w.mayHaveSent(tk) {
 			return nil, fmt.Errorf("%w: node %s: connection lost: %w", ErrUnknown, c.p.id, c.err)
 		}
 		return nil, c.notSent(c.err)
@@ -258,9 +258,9 @@ func (c *clientConn) notSent(cause error) error {
 	return fmt.Errorf("%w to node %s: %w", ErrNotSent, c.p.id, cause)
 }
 
-// forget makes a pending call ownerless, or with unsent removes it; false if
+// forgetCall makes a pending call ownerless, or with unsent removes it; false if
 // it has been answered or the connection has ended.
-func (c *clientConn) forget(id uint64, unsent bool) bool {
+func (c *clientConn) forgetCall(id uint64, unsent bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	pc, ok := c.pending[id]
@@ -269,30 +269,30 @@ func (c *clientConn) forget(id uint64, unsent bool) bool {
 	}
 	if unsent {
 		delete(c.pending, id)
-		c.room.Release(pc.weight)
+		c.credits.Release(pc.weight)
 	} else {
 		c.pending[id] = pendingCall{weight: pc.weight}
 	}
 	return true
 }
 
-// abandon ends a call whose caller waits no more.
-func (c *clientConn) abandon(id uint64, tk ticket, cause error) error {
+// abandonCall ends a call whose caller waits no more.
+func (c *clientConn) abandonCall(id uint64, tk batchNumber, cause error) error {
 	if c.w.takeBack(tk) {
-		c.forget(id, true)
+		c.forgetCall(id, true)
 		return c.notSent(cause)
 	}
 	if _, err := c.w.send(&header{kind: kindCancel, id: id}, nil, false, false); err != nil {
 		cause = errors.Join(cause, err)
 	}
-	c.release(tk)
+	c.waitWritten(tk)
 	return fmt.Errorf("%w: node %s: %w", ErrUnknown, c.p.id, cause)
 }
 
-// release waits until the writer no longer uses the parts of a big frame. After a
+// waitWritten waits until the writer no longer uses the parts of a big frame. After a
 // response that is immediate, unless the peer answered early or the connection has
 // ended.
-func (c *clientConn) release(tk ticket) {
+func (c *clientConn) waitWritten(tk batchNumber) {
 	if tk.big == nil || c.w.takeBack(tk) {
 		return
 	}
@@ -309,15 +309,15 @@ func (c *clientConn) release(tk ticket) {
 	case <-timer.C:
 	case <-c.ended:
 	}
-	c.end(errors.New("transport: write stuck"))
+	c.failCalls(errors.New("transport: write stuck"))
 	<-tk.big.written // closing the connection ends the write
 }
 
-// read hands out the answers until the connection ends.
-func (c *clientConn) read() {
+// readReplies hands out the answers until the connection ends.
+func (c *clientConn) readReplies() {
 	for {
 		if err := c.readFrame(); err != nil {
-			c.end(err)
+			c.failCalls(err)
 			if errors.Is(err, ErrProtocol) {
 				c.t.log.warn("rpc connection closed", "node", c.p.id.String(), "err", err)
 			}
@@ -331,7 +331,7 @@ func (c *clientConn) readFrame() error {
 	if err != nil {
 		return err
 	}
-	c.p.seen(c.t.cfg.Now())
+	c.p.recordContact(c.t.cfg.Now())
 	switch h.kind {
 	case kindPong:
 		c.mu.Lock()
@@ -358,7 +358,7 @@ func (c *clientConn) readFrame() error {
 	if ok {
 		// The server has released the credit. The call stays pending until the whole
 		// response is read, so that its caller can still abandon it.
-		c.room.Release(pc.weight)
+		c.credits.Release(pc.weight)
 		pc.weight = 0
 		c.pending[h.id] = pc
 	}
@@ -401,7 +401,7 @@ func (c *clientConn) keepAlive() {
 	step := c.t.cfg.ping / 10
 	least := c.t.cfg.ping - step/2
 	raw := c.c.raw
-	var ping ticket
+	var ping batchNumber
 	silent := 0 // intervals since the ping went out
 	for fresh := true; ; {
 		if fresh {
@@ -410,7 +410,7 @@ func (c *clientConn) keepAlive() {
 			c.mu.Unlock()
 			var err error
 			if ping, err = c.w.send(&header{kind: kindPing}, nil, false, false); err != nil {
-				c.end(err)
+				c.failCalls(err)
 				return
 			}
 			silent = 0
@@ -421,20 +421,20 @@ func (c *clientConn) keepAlive() {
 		case <-c.ended:
 			return
 		case <-c.t.ctx.Done():
-			c.end(cluster.ErrStopped)
+			c.failCalls(cluster.ErrStopped)
 			return
 		}
 		switch {
 		case raw.in.Load() != in:
 			fresh = true
 			continue
-		case c.w.sent(ping):
+		case c.w.mayHaveSent(ping):
 			silent++
 		case raw.out.Load() == out:
 			silent = 2
 		}
 		if silent >= 2 {
-			c.end(fmt.Errorf("transport: node %s is silent", c.p.id))
+			c.failCalls(fmt.Errorf("transport: node %s is silent", c.p.id))
 			return
 		}
 		fresh = false

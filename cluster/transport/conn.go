@@ -10,18 +10,18 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// holdMax is how much ciphertext is gathered for one write to the network.
-const holdMax = 128 << 10
+// corkMax is how much ciphertext is gathered for one write to the network.
+const corkMax = 128 << 10
 
 // rawConn is the TCP connection below TLS. TLS writes record by record of at
 // most 16 KiB; while held, they are gathered so that a large write costs few
 // system calls and wakes the other side seldom.
 type rawConn struct {
 	net.Conn
-	r    *bufio.Reader
-	mu   sync.Mutex
-	held bool
-	buf  []byte
+	r      *bufio.Reader
+	mu     sync.Mutex
+	corked bool
+	buf    []byte
 
 	in, out atomic.Uint64 // bytes read, and bytes accepted by the kernel
 }
@@ -45,10 +45,10 @@ func (c *rawConn) put(p []byte) (int, error) {
 func (c *rawConn) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.held {
+	if !c.corked {
 		return c.put(p)
 	}
-	if len(c.buf) > 0 && len(c.buf)+len(p) > holdMax {
+	if len(c.buf) > 0 && len(c.buf)+len(p) > corkMax {
 		if err := c.flush(); err != nil {
 			return 0, err
 		}
@@ -67,18 +67,18 @@ func (c *rawConn) flush() error {
 	return err
 }
 
-func (c *rawConn) hold() {
+func (c *rawConn) cork() {
 	c.mu.Lock()
-	c.held = true
+	c.corked = true
 	c.mu.Unlock()
 }
 
-func (c *rawConn) release() error {
+func (c *rawConn) uncork() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.held = false
+	c.corked = false
 	err := c.flush()
-	if cap(c.buf) > 2*holdMax {
+	if cap(c.buf) > 2*corkMax {
 		c.buf = nil
 	}
 	return err
@@ -99,9 +99,9 @@ func (c *secureConn) Write(p []byte) (int, error) {
 	if len(p) <= 16<<10 {
 		return c.Conn.Write(p)
 	}
-	c.raw.hold()
+	c.raw.cork()
 	n, err := c.Conn.Write(p)
-	if rerr := c.raw.release(); err == nil {
+	if rerr := c.raw.uncork(); err == nil {
 		err = rerr
 	}
 	return n, err
@@ -111,7 +111,7 @@ func (c *secureConn) Write(p []byte) (int, error) {
 func (c *secureConn) writeParts(first []byte, parts [][]byte) error {
 	c.wmu.Lock()
 	defer c.wmu.Unlock()
-	c.raw.hold()
+	c.raw.cork()
 	_, err := c.Conn.Write(first)
 	for _, p := range parts {
 		if err != nil {
@@ -121,7 +121,7 @@ func (c *secureConn) writeParts(first []byte, parts [][]byte) error {
 			_, err = c.Conn.Write(p)
 		}
 	}
-	if rerr := c.raw.release(); err == nil {
+	if rerr := c.raw.uncork(); err == nil {
 		err = rerr
 	}
 	return err

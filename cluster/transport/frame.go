@@ -133,9 +133,9 @@ var laneLimits = [lanes]laneLimit{
 	laneFetch:   {calls: 32, bytes: 16 << 20},
 }
 
-// weight returns the credit that a request uses. It is at least bytes/calls, so that
+// requestCredit returns the credit that a request uses. It is at least bytes/calls, so that
 // one counter bounds both.
-func (l laneLimit) weight(size int) int64 {
+func (l laneLimit) requestCredit(size int) int64 {
 	return int64(min(max(size, l.bytes/l.calls), l.bytes))
 }
 
@@ -181,7 +181,7 @@ var codes = []struct {
 	{2, cluster.ErrUnavailable},
 	{3, cluster.ErrRefused},
 	{4, cluster.ErrTooLarge},
-	{5, cluster.ErrNoRoom},
+	{5, cluster.ErrNoSpace},
 	{6, cluster.ErrStopped},
 	{7, cluster.ErrNotMember},
 	{8, cluster.ErrQuorum},

@@ -27,8 +27,8 @@ type Guest struct {
 // maxGuests bounds the connections of guests at a time.
 const maxGuests = 32
 
-// guest returns the Guest that serves one of protos, or nil.
-func (t *Transport) guest(protos ...string) *Guest {
+// findGuest returns the Guest that serves one of protos, or nil.
+func (t *Transport) findGuest(protos ...string) *Guest {
 	for _, g := range t.cfg.Guests {
 		if slices.Contains(protos, g.Proto) {
 			return g
@@ -53,8 +53,8 @@ func (t *Transport) guestConfig(g *Guest) *tls.Config {
 
 // serveGuest hands the connection of a guest to its protocol.
 func (t *Transport) serveGuest(g *Guest, tc *tls.Conn, raw *rawConn, ip string) {
-	defer t.discard(raw.Conn)
-	leave, ok := t.enter(&t.guests, maxGuests, "guest", ip)
+	defer t.discardConn(raw.Conn)
+	leave, ok := t.acquireSlot(&t.guests, maxGuests, "guest", ip)
 	if !ok {
 		return
 	}
@@ -74,7 +74,7 @@ type GuestConn struct {
 // Read returns cluster.ErrNotMember if the node refused the guest's key.
 func (c *GuestConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	return n, refusal(err)
+	return n, classifyRefusal(err)
 }
 
 // Moved returns how many bytes went over the network in both directions.
@@ -112,7 +112,7 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 		err = errors.New("the node does not support this protocol")
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("transport: handshake: %w", refusal(err)), c.Close())
+		return nil, errors.Join(fmt.Errorf("transport: handshake: %w", classifyRefusal(err)), c.Close())
 	}
 	gc.Conn = &secureConn{Conn: tc, raw: gc.raw}
 	return gc, nil

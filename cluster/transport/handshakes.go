@@ -31,8 +31,8 @@ type handshake struct {
 	reserved bool // from a member's address: not counted in maxShaking
 }
 
-// reserve records the address of a member.
-func (h *handshakes) reserve(r route, addr net.Addr) {
+// reserveAddress records the address of a member.
+func (h *handshakes) reserveAddress(r route, addr net.Addr) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.members == nil {
@@ -41,8 +41,8 @@ func (h *handshakes) reserve(r route, addr net.Addr) {
 	h.members[r] = hostOf(addr)
 }
 
-// forget ends the reservation for a node.
-func (h *handshakes) forget(id cluster.NodeID) {
+// releaseAddress ends the reservation for a node.
+func (h *handshakes) releaseAddress(id cluster.NodeID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.members, route{id, false})
@@ -73,16 +73,16 @@ func (h *handshakes) begin(c *rawConn, ip string) (displaced *rawConn) {
 	}
 	switch {
 	case count[next.source] >= maxShakingPerIP:
-		displaced = h.displace(next.source)
+		displaced = h.displaceOldest(next.source)
 	case !next.reserved && strangers >= maxShaking:
-		displaced = h.displace(busiest)
+		displaced = h.displaceOldest(busiest)
 	}
 	h.pending = append(h.pending, next)
 	return displaced
 }
 
-// displace removes the oldest connection of a source. mu is held.
-func (h *handshakes) displace(source string) *rawConn {
+// displaceOldest removes the oldest connection of a source. mu is held.
+func (h *handshakes) displaceOldest(source string) *rawConn {
 	i := slices.IndexFunc(h.pending, func(p handshake) bool { return p.source == source })
 	c := h.pending[i].conn
 	h.pending = slices.Delete(h.pending, i, i+1)

@@ -27,7 +27,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	a, b := newWorld(t).pair()
 	for i := range 6 * maxShakingPerIP {
 		c, _ := net.Pipe()
-		a.accept(connFrom{c, net.IPv4(192, 0, 2, byte(i%6)), t.Context().Done()})
+		a.acceptConn(connFrom{c, net.IPv4(192, 0, 2, byte(i%6)), t.Context().Done()})
 	}
 	until(t, "a member connects during the flood", func() bool {
 		_, err := b.Call(t.Context(), a.id, cluster.MethodPing)

@@ -22,7 +22,7 @@ type peer struct {
 	failed      atomic.Uint64
 }
 
-func (p *peer) seen(now time.Time) { p.lastContact.Store(now.UnixNano()) }
+func (p *peer) recordContact(now time.Time) { p.lastContact.Store(now.UnixNano()) }
 
 func (t *Transport) peer(id cluster.NodeID) *peer {
 	t.mu.Lock()
@@ -55,16 +55,16 @@ type laneConn struct {
 	backoff time.Duration
 }
 
-// conn returns the connection of a lane, opening it if necessary. Concurrent callers
+// laneConn returns the connection of a lane, opening it if necessary. Concurrent callers
 // share one attempt. After a failure, calls fail at once until the next attempt is
 // due.
-func (t *Transport) conn(ctx context.Context, p *peer, ln lane) (*clientConn, error) {
+func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn, error) {
 	l := &p.lanes[ln]
 	resolved := false
 	for {
 		l.mu.Lock()
 		if c := l.conn; c != nil {
-			if !c.dead() {
+			if !c.isClosed() {
 				l.mu.Unlock()
 				return c, nil
 			}
@@ -88,7 +88,7 @@ func (t *Transport) conn(ctx context.Context, p *peer, ln lane) (*clientConn, er
 			}
 			done := make(chan struct{})
 			l.dialing = done
-			if !t.spawn(func() { t.open(p, ln, done) }) {
+			if !t.spawn(func() { t.connectOnce(p, ln, done) }) {
 				l.dialing = nil
 				l.mu.Unlock()
 				return nil, cluster.ErrStopped
@@ -104,8 +104,8 @@ func (t *Transport) conn(ctx context.Context, p *peer, ln lane) (*clientConn, er
 	}
 }
 
-// open makes one attempt to connect.
-func (t *Transport) open(p *peer, ln lane, done chan struct{}) {
+// connectOnce makes one attempt to connect.
+func (t *Transport) connectOnce(p *peer, ln lane, done chan struct{}) {
 	ctx, cancel := context.WithTimeout(t.ctx, dialTimeout)
 	c, err := t.newClientConn(ctx, p, ln)
 	cancel()
@@ -177,7 +177,7 @@ func (p *peer) stats() PeerStats {
 	}
 	l := &p.lanes[laneControl]
 	l.mu.Lock()
-	s.Connected = l.conn != nil && !l.conn.dead()
+	s.Connected = l.conn != nil && !l.conn.isClosed()
 	l.mu.Unlock()
 	return s
 }

@@ -109,7 +109,7 @@ func (l *raftLayer) end() {
 	for {
 		select {
 		case c := <-l.conns:
-			l.t.discard(c)
+			l.t.discardConn(c)
 		default:
 			return
 		}
@@ -127,7 +127,7 @@ func (t *Transport) serveRaft(sc *secureConn) {
 		err = sc.SetReadDeadline(time.Time{})
 	}
 	if err != nil {
-		t.drop(sc)
+		t.closeRegistered(sc)
 		return
 	}
 	group := cluster.GroupID(binary.BigEndian.Uint32(head[:]))
@@ -136,14 +136,14 @@ func (t *Transport) serveRaft(sc *secureConn) {
 	t.mu.Unlock()
 	if l == nil {
 		t.log.warn("raft connection for a group not on this node", "node", sc.peer.String(), "group", group.String())
-		t.drop(sc)
+		t.closeRegistered(sc)
 		return
 	}
 	c := &raftConn{secureConn: sc, t: t}
 	select {
 	case l.conns <- c:
 	default: // the group does not accept: raft on the other side will retry
-		t.drop(sc)
+		t.closeRegistered(sc)
 		return
 	}
 	select {
@@ -177,6 +177,6 @@ func (c *raftConn) Write(p []byte) (int, error) {
 func (c *raftConn) RemoteAddr() net.Addr { return raftAddr(c.peer.String()) }
 
 func (c *raftConn) Close() error {
-	c.t.forget(c.secureConn)
+	c.t.unregisterConn(c.secureConn)
 	return c.secureConn.Close()
 }

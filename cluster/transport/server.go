@@ -44,10 +44,10 @@ func (t *Transport) serveRPC(sc *secureConn) {
 	writer.Go(func() {
 		// A failed write ends the reader too.
 		if err := s.w.run(); err != nil {
-			t.discard(sc)
+			t.discardConn(sc)
 		}
 	})
-	err := s.hello()
+	err := s.exchangeHello()
 	for err == nil {
 		err = s.readFrame()
 	}
@@ -56,28 +56,28 @@ func (t *Transport) serveRPC(sc *secureConn) {
 	delete(t.servers, s)
 	t.mu.Unlock()
 	s.cancel()
-	t.drop(sc)
+	t.closeRegistered(sc)
 	writer.Wait()
 	if errors.Is(err, ErrProtocol) {
 		t.log.warn("rpc connection closed", "node", sc.peer.String(), "err", err)
 	}
 }
 
-// finish ends our direction once all answers are written.
-func (s *serverConn) finish() {
+// closeWrite ends our direction once all answers are written.
+func (s *serverConn) closeWrite() {
 	s.w.flush()
 	if c, ok := s.c.raw.Conn.(interface{ CloseWrite() error }); ok && c.CloseWrite() == nil {
 		return
 	}
-	s.t.discard(s.c)
+	s.t.discardConn(s.c)
 }
 
-// alive gives the client time until its next sign of life.
-func (s *serverConn) alive() error {
+// extendDeadline gives the client time until its next sign of life.
+func (s *serverConn) extendDeadline() error {
 	return s.c.SetReadDeadline(time.Now().Add(idlePings * s.t.cfg.ping))
 }
 
-func (s *serverConn) hello() error {
+func (s *serverConn) exchangeHello() error {
 	if err := s.c.SetReadDeadline(time.Now().Add(handshakeTimeout)); err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (s *serverConn) hello() error {
 		return err
 	}
 	s.limit = laneLimits[h.lane]
-	if err := s.alive(); err != nil {
+	if err := s.extendDeadline(); err != nil {
 		return err
 	}
 	out := hello{version: helloVersion, lane: h.lane, calls: uint32(s.limit.calls), bytes: uint32(s.limit.bytes)}
@@ -134,7 +134,7 @@ func (s *serverConn) readFrame() error {
 	}
 	switch h.kind {
 	case kindRequest:
-		return s.request(h)
+		return s.readRequest(h)
 	case kindCancel:
 		s.mu.Lock()
 		cancel := s.calls[h.id]
@@ -144,9 +144,9 @@ func (s *serverConn) readFrame() error {
 		}
 		return nil
 	case kindPing:
-		s.peer.seen(s.t.cfg.Now())
+		s.peer.recordContact(s.t.cfg.Now())
 		// The client pings regularly, so silence means that it is gone.
-		if err := s.alive(); err != nil {
+		if err := s.extendDeadline(); err != nil {
 			return err
 		}
 		_, err := s.w.send(&header{kind: kindPong}, nil, false, false)
@@ -156,9 +156,9 @@ func (s *serverConn) readFrame() error {
 	}
 }
 
-// request reads a request and starts its handler.
-func (s *serverConn) request(h header) error {
-	weight := s.limit.weight(int(h.size))
+// readRequest reads a request and starts its handler.
+func (s *serverConn) readRequest(h header) error {
+	weight := s.limit.requestCredit(int(h.size))
 	var ctx context.Context
 	var cancel context.CancelFunc
 	if h.timeout > 0 {
@@ -185,7 +185,7 @@ func (s *serverConn) request(h header) error {
 	}
 	s.t.running.enter()
 	s.t.wg.Add(1) // from a goroutine that is itself counted, so never after Wait
-	go s.handle(ctx, cancel, h, buf, weight)
+	go s.handleRequest(ctx, cancel, h, buf, weight)
 	return nil
 }
 
@@ -207,7 +207,7 @@ func (s *serverConn) readPayload(b []byte) error {
 			continue
 		}
 		last = time.Now()
-		if err := s.alive(); err != nil {
+		if err := s.extendDeadline(); err != nil {
 			return err
 		}
 		if _, err := s.w.send(&header{kind: kindAlive}, nil, false, false); err != nil {
@@ -217,7 +217,7 @@ func (s *serverConn) readPayload(b []byte) error {
 	return nil
 }
 
-func (s *serverConn) handle(ctx context.Context, cancel context.CancelFunc, h header, buf *[]byte, weight int64) {
+func (s *serverConn) handleRequest(ctx context.Context, cancel context.CancelFunc, h header, buf *[]byte, weight int64) {
 	defer s.t.wg.Done()
 	defer s.t.running.leave()
 	var resp []byte
@@ -227,7 +227,7 @@ func (s *serverConn) handle(ctx context.Context, cancel context.CancelFunc, h he
 	} else if s.t.draining.Load() {
 		err = cluster.ErrStopped
 	} else {
-		s.w.yield()
+		s.w.waitForBacklog()
 		resp, err = handler(ctx, s.c.peer, (*buf)[:h.size])
 	}
 	cancel()

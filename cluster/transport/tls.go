@@ -37,14 +37,14 @@ func (t *Transport) serverConfig() *tls.Config {
 	member.NextProtos = []string{alpnRaft, alpnRPC}
 	member.ClientAuth = tls.RequireAnyClientCert // checked by VerifyConnection
 	member.VerifyConnection = func(cs tls.ConnectionState) error {
-		_, err := t.admit(cs)
+		_, err := t.admitPeer(cs)
 		return err
 	}
 	join := baseConfig()
 	join.GetCertificate = member.GetCertificate
 	join.NextProtos = []string{alpnJoin}
 	member.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if g := t.guest(hello.SupportedProtos...); g != nil {
+		if g := t.findGuest(hello.SupportedProtos...); g != nil {
 			return t.guestConfig(g), nil
 		}
 		if !slices.Contains(hello.SupportedProtos, alpnJoin) {
@@ -66,7 +66,7 @@ func (t *Transport) clientConfig(to cluster.NodeID, proto string) *tls.Config {
 	// membership.
 	c.InsecureSkipVerify = true
 	c.VerifyConnection = func(cs tls.ConnectionState) error {
-		id, err := t.admit(cs)
+		id, err := t.admitPeer(cs)
 		if err != nil {
 			return err
 		}
@@ -82,9 +82,9 @@ func (t *Transport) clientConfig(to cluster.NodeID, proto string) *tls.Config {
 // ErrAddress: another node listens at the address the resolver gave.
 var ErrAddress = errors.New("transport: wrong node at this address")
 
-// admit decides whether to accept the peer that presented these certificates.
-func (t *Transport) admit(cs tls.ConnectionState) (cluster.NodeID, error) {
-	p, err := t.verify(cs)
+// admitPeer decides whether to accept the peer that presented these certificates.
+func (t *Transport) admitPeer(cs tls.ConnectionState) (cluster.NodeID, error) {
+	p, err := t.verifyPeer(cs)
 	if err != nil {
 		return cluster.NodeID{}, err
 	}
@@ -106,11 +106,11 @@ func (t *Transport) admit(cs tls.ConnectionState) (cluster.NodeID, error) {
 	return id, nil
 }
 
-// refusal distinguishes a peer's rejection of our certificate from other errors. In
+// classifyRefusal distinguishes a peer's rejection of our certificate from other errors. In
 // TLS 1.3 the client finishes its handshake before the server checks the certificate
 // (RFC 8446 section 4.4.2.4), so the alert arrives with the first read. This is how an
 // evicted node learns of its removal.
-func refusal(err error) error {
+func classifyRefusal(err error) error {
 	var oe *net.OpError
 	if errors.As(err, &oe) && oe.Op == "remote error" && oe.Err.Error() == "tls: bad certificate" {
 		return fmt.Errorf("%w: %w", cluster.ErrNotMember, err)
@@ -137,13 +137,13 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 		return nil, fmt.Errorf("transport: connect to node %s: %w", to, err)
 	}
 	// Before the handshake, which fails if the other node is flooded too.
-	t.shaking.reserve(route{to, false}, c.RemoteAddr())
-	stop := context.AfterFunc(t.ctx, func() { t.discard(c) })
+	t.shaking.reserveAddress(route{to, false}, c.RemoteAddr())
+	stop := context.AfterFunc(t.ctx, func() { t.discardConn(c) })
 	defer stop()
 	raw := newRawConn(c)
 	tc := tls.Client(raw, t.clientConfig(to, proto))
 	if err := tc.HandshakeContext(ctx); err != nil {
-		t.discard(c)
+		t.discardConn(c)
 		for _, foreign := range []error{pki.ErrCluster, pki.ErrCertificate, cluster.ErrNotMember, ErrAddress} {
 			if errors.Is(err, foreign) {
 				t.log.warn("node refused", "node", to.String(), "err", err)
@@ -154,20 +154,20 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 	}
 	state := tc.ConnectionState()
 	if state.NegotiatedProtocol != proto {
-		t.discard(c)
+		t.discardConn(c)
 		return nil, fmt.Errorf("transport: node %s does not speak %s", to, proto)
 	}
-	sc, err := t.register(tc, raw, state, false)
+	sc, err := t.registerConn(tc, raw, state, false)
 	if err != nil {
-		t.discard(c)
+		t.discardConn(c)
 		return nil, err
 	}
 	return sc, nil
 }
 
-// enter takes one slot of a connection limit until leave is called. If the limit is
+// acquireSlot takes one slot of a connection limit until leave is called. If the limit is
 // reached, it logs that and returns ok false.
-func (t *Transport) enter(count *int, most int, kind, ip string) (leave func(), ok bool) {
+func (t *Transport) acquireSlot(count *int, most int, kind, ip string) (leave func(), ok bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if *count >= most {
@@ -186,8 +186,8 @@ func (t *Transport) enter(count *int, most int, kind, ip string) (leave func(), 
 // serveJoin hands a connection without client certificate to the join
 // handler.
 func (t *Transport) serveJoin(tc *tls.Conn, raw *rawConn, ip string) {
-	defer t.discard(raw.Conn)
-	leave, ok := t.enter(&t.joins, maxJoins, "join", ip)
+	defer t.discardConn(raw.Conn)
+	leave, ok := t.acquireSlot(&t.joins, maxJoins, "join", ip)
 	if !ok {
 		return
 	}

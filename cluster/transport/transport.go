@@ -149,11 +149,11 @@ func New(cfg Config) (*Transport, error) {
 		peers:     make(map[cluster.NodeID]*peer),
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
-	t.handlers.Store(&map[cluster.Method]cluster.Handler{cluster.MethodPing: pong})
+	t.handlers.Store(&map[cluster.Method]cluster.Handler{cluster.MethodPing: handlePing})
 	return t, nil
 }
 
-func pong(context.Context, cluster.NodeID, []byte) ([]byte, error) { return nil, nil }
+func handlePing(context.Context, cluster.NodeID, []byte) ([]byte, error) { return nil, nil }
 
 // keepAlive lets the kernel end connections whose other side is gone without
 // a word. RPC connections notice sooner, by their own pings.
@@ -220,12 +220,12 @@ func (t *Transport) Serve(ln net.Listener) error {
 			continue
 		}
 		delay = 0
-		t.accept(c)
+		t.acceptConn(c)
 	}
 }
 
-// accept takes a new connection unless there are too many.
-func (t *Transport) accept(c net.Conn) {
+// acceptConn takes a new connection unless there are too many.
+func (t *Transport) acceptConn(c net.Conn) {
 	ip := hostOf(c.RemoteAddr())
 	t.mu.Lock()
 	full := t.closed || len(t.conns) >= maxConns
@@ -236,13 +236,13 @@ func (t *Transport) accept(c net.Conn) {
 	if full {
 		t.refused.Add(1)
 		t.log.warn("refused a connection: too many are open on the cluster port", "from", ip)
-		t.discard(c)
+		t.discardConn(c)
 		return
 	}
 	raw := newRawConn(c)
 	if old := t.shaking.begin(raw, ip); old != nil {
 		t.log.warn("too many unfinished handshakes on the cluster port: restrict it to nodes and backup hosts", "from", hostOf(old.RemoteAddr()))
-		t.discard(old)
+		t.discardConn(old)
 	}
 	go func() {
 		defer t.wg.Done()
@@ -255,7 +255,7 @@ func (t *Transport) accept(c net.Conn) {
 func (t *Transport) serveConn(raw *rawConn, ip string) {
 	c := raw.Conn
 	tc := tls.Server(raw, t.serverConfig())
-	stop := context.AfterFunc(t.ctx, func() { t.discard(c) })
+	stop := context.AfterFunc(t.ctx, func() { t.discardConn(c) })
 	defer stop()
 	ctx, cancel := context.WithTimeout(t.ctx, handshakeTimeout)
 	err := tc.HandshakeContext(ctx)
@@ -266,7 +266,7 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 		if t.ctx.Err() == nil {
 			t.log.warn("connection refused", "from", ip, "err", err)
 		}
-		t.discard(c)
+		t.discardConn(c)
 		return
 	}
 	state := tc.ConnectionState()
@@ -274,19 +274,19 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 		t.serveJoin(tc, raw, ip)
 		return
 	}
-	if g := t.guest(state.NegotiatedProtocol); g != nil {
+	if g := t.findGuest(state.NegotiatedProtocol); g != nil {
 		t.serveGuest(g, tc, raw, ip)
 		return
 	}
-	sc, err := t.register(tc, raw, state, true)
+	sc, err := t.registerConn(tc, raw, state, true)
 	if err != nil {
 		t.refused.Add(1)
 		t.log.warn("connection refused", "from", ip, "err", err)
-		t.discard(c)
+		t.discardConn(c)
 		return
 	}
 	t.accepted.Add(1)
-	t.shaking.reserve(route{sc.peer, true}, c.RemoteAddr())
+	t.shaking.reserveAddress(route{sc.peer, true}, c.RemoteAddr())
 	t.peer(sc.peer).retryNow()
 	stop() // register took over
 	switch state.NegotiatedProtocol {
@@ -295,12 +295,12 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 	case alpnRPC:
 		t.serveRPC(sc)
 	default: // a TLS server accepts clients that offer no ALPN at all
-		t.drop(sc)
+		t.closeRegistered(sc)
 	}
 }
 
-// register enters an authenticated connection among the live ones.
-func (t *Transport) register(tc *tls.Conn, raw *rawConn, state tls.ConnectionState, accepted bool) (*secureConn, error) {
+// registerConn enters an authenticated connection among the live ones.
+func (t *Transport) registerConn(tc *tls.Conn, raw *rawConn, state tls.ConnectionState, accepted bool) (*secureConn, error) {
 	id, err := peerID(state)
 	if err != nil {
 		return nil, err
@@ -327,26 +327,26 @@ func (t *Transport) register(tc *tls.Conn, raw *rawConn, state tls.ConnectionSta
 	t.mu.Unlock()
 	// Check again: an eviction since the handshake found no connection to close.
 	if err := t.cfg.Admit(id, state.PeerCertificates[0].RawSubjectPublicKeyInfo); err != nil {
-		t.forget(sc)
+		t.unregisterConn(sc)
 		return nil, fmt.Errorf("transport: node %s not admitted: %w", id, err)
 	}
 	return sc, nil
 }
 
-func (t *Transport) forget(sc *secureConn) {
+func (t *Transport) unregisterConn(sc *secureConn) {
 	t.mu.Lock()
 	delete(t.conns, sc)
 	t.mu.Unlock()
 }
 
-// drop closes a registered connection.
-func (t *Transport) drop(sc *secureConn) {
-	t.forget(sc)
-	t.discard(sc)
+// closeRegistered closes a registered connection.
+func (t *Transport) closeRegistered(sc *secureConn) {
+	t.unregisterConn(sc)
+	t.discardConn(sc)
 }
 
-// discard closes a connection nothing more is expected of.
-func (t *Transport) discard(c net.Conn) {
+// discardConn closes a connection nothing more is expected of.
+func (t *Transport) discardConn(c net.Conn) {
 	if err := c.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 		t.cfg.Log.Debug("close of a connection", "err", err)
 	}
@@ -355,7 +355,7 @@ func (t *Transport) discard(c net.Conn) {
 // Disconnect cuts all live connections with a node, in both directions, as an
 // eviction needs. Admit decides whether it may come back.
 func (t *Transport) Disconnect(id cluster.NodeID) {
-	t.shaking.forget(id)
+	t.shaking.releaseAddress(id)
 	t.mu.Lock()
 	var cut []*secureConn
 	for sc := range t.conns {
@@ -365,7 +365,7 @@ func (t *Transport) Disconnect(id cluster.NodeID) {
 	}
 	t.mu.Unlock()
 	for _, sc := range cut {
-		t.discard(sc)
+		t.discardConn(sc)
 	}
 }
 
@@ -385,7 +385,7 @@ func (t *Transport) Shutdown(ctx context.Context) error {
 	lingering, cancel := context.WithTimeout(ctx, lingerTimeout)
 	defer cancel()
 	for _, s := range servers {
-		s.finish()
+		s.closeWrite()
 	}
 	for _, s := range servers {
 		select {
@@ -425,7 +425,7 @@ func (t *Transport) Close() error {
 		errs = append(errs, l.Close())
 	}
 	for _, sc := range cut {
-		t.discard(sc)
+		t.discardConn(sc)
 	}
 	t.wg.Wait()
 	return errors.Join(errs...)
@@ -446,7 +446,7 @@ func (t *Transport) spawn(f func()) bool {
 	return true
 }
 
-func (t *Transport) verify(cs tls.ConnectionState) (*pki.Peer, error) {
+func (t *Transport) verifyPeer(cs tls.ConnectionState) (*pki.Peer, error) {
 	shown := make([][]byte, len(cs.PeerCertificates))
 	for i, c := range cs.PeerCertificates {
 		shown[i] = c.Raw

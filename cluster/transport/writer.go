@@ -43,8 +43,8 @@ type bigFrame struct {
 	written chan struct{} // closed when the parts are free again; nil if nobody waits
 }
 
-// ticket lets the sender check later whether a frame was written to the connection.
-type ticket struct {
+// batchNumber lets the sender check later whether a frame was written to the connection.
+type batchNumber struct {
 	batch uint64
 	big   *bigFrame
 }
@@ -56,16 +56,16 @@ func newFrameWriter(c *secureConn) *frameWriter {
 }
 
 // send queues a frame, and writes it if inline is set and nobody else is
-// writing. The parts of a large payload stay in use until the ticket's frame
+// writing. The parts of a large payload stay in use until its frame
 // is written or taken back.
-func (w *frameWriter) send(h *header, parts [][]byte, inline, watch bool) (ticket, error) {
+func (w *frameWriter) send(h *header, parts [][]byte, inline, watch bool) (batchNumber, error) {
 	w.mu.Lock()
 	if w.err != nil {
 		err := w.err
 		w.mu.Unlock()
-		return ticket{}, err
+		return batchNumber{}, err
 	}
-	var t ticket
+	var t batchNumber
 	if h.size <= copyMax {
 		w.small = h.append(w.small)
 		for _, p := range parts {
@@ -159,8 +159,8 @@ func (w *frameWriter) setActive(on bool) {
 	}
 }
 
-// yield waits while more than a few large frames wait to be written.
-func (w *frameWriter) yield() {
+// waitForBacklog waits while more than a few large frames wait to be written.
+func (w *frameWriter) waitForBacklog() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for w.backlog > backlogMax && w.err == nil {
@@ -212,9 +212,9 @@ func (w *frameWriter) stop() {
 	}
 }
 
-// sent reports whether any byte of the frame may have left. It is final once
+// mayHaveSent reports whether any byte of the frame may have left. It is final once
 // the writer has stopped.
-func (w *frameWriter) sent(t ticket) bool {
+func (w *frameWriter) mayHaveSent(t batchNumber) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if t.big != nil {
@@ -225,7 +225,7 @@ func (w *frameWriter) sent(t ticket) bool {
 
 // takeBack removes a queued big frame and reports whether it is certain that
 // it was not sent.
-func (w *frameWriter) takeBack(t ticket) bool {
+func (w *frameWriter) takeBack(t batchNumber) bool {
 	if t.big == nil {
 		return false
 	}

@@ -21,8 +21,8 @@ func adminAt(socket string) adminpbconnect.AdminClient {
 	}}, "http://altmail")
 }
 
-// unary calls one method of the admin API.
-func unary[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
+// callAdmin calls one method of the admin API.
+func callAdmin[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
 	resp, err := f(ctx, connect.NewRequest(req))
 	if err != nil {
 		return nil, err

@@ -36,7 +36,7 @@ func (c *benchBackfillCmd) Run(e *env) error {
 	if !c.Demo && (len(c.NodeConfig) == 0 || c.Stop == "" || c.Start == "") {
 		return exit.Errorf(exit.Usage, "--node-config, --stop and --start say whom to ask and how to stop and start it; or use --demo")
 	}
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		nodes, err := c.absences(t)
 		if err != nil {
 			return nil, err
@@ -49,7 +49,7 @@ func (c *benchBackfillCmd) Run(e *env) error {
 			Nodes: nodes, Node: node, Messages: c.Messages, Source: m, Connections: c.Connections,
 			Rate: c.Rate, SteadySource: corpus.New(corpus.Text, c.Seed+1), Quiet: c.Quiet, Timeout: c.Timeout, Progress: progressLine(e),
 		})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -71,9 +71,9 @@ func (c *benchBackfillCmd) absences(t *load.Target) (load.Absences, error) {
 	return n, nil
 }
 
-// Holding asks a node of the demo.
-func (d *demoNodes) Holding(ctx context.Context, node int) (load.Holding, error) {
-	return holding(ctx, d.cluster.Nodes[node].Socket)
+// Replica asks a node of the demo.
+func (d *demoNodes) Replica(ctx context.Context, node int) (load.Replica, error) {
+	return readReplica(ctx, d.cluster.Nodes[node].Socket)
 }
 
 // Verify checks a node of the demo.
@@ -99,28 +99,28 @@ func (n *shellAbsences) run(ctx context.Context, command string, node int) error
 
 func (n *shellAbsences) Stop(ctx context.Context, node int) error  { return n.run(ctx, n.stop, node) }
 func (n *shellAbsences) Start(ctx context.Context, node int) error { return n.run(ctx, n.start, node) }
-func (n *shellAbsences) Holding(ctx context.Context, node int) (load.Holding, error) {
-	return holding(ctx, n.sockets[node])
+func (n *shellAbsences) Replica(ctx context.Context, node int) (load.Replica, error) {
+	return readReplica(ctx, n.sockets[node])
 }
 
 func (n *shellAbsences) Verify(ctx context.Context, node int) error {
 	return verifyNode(ctx, n.sockets[node])
 }
 
-// holding reads a load.Holding from a node's statistics.
-func holding(ctx context.Context, socket string) (load.Holding, error) {
+// readReplica reads a load.Replica from a node's statistics.
+func readReplica(ctx context.Context, socket string) (load.Replica, error) {
 	a := adminAt(socket)
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
-	r, err := unary(ctx, a.Stats, &adminpb.StatsRequest{})
+	r, err := callAdmin(ctx, a.Stats, &adminpb.StatsRequest{})
 	if err != nil {
-		return load.Holding{}, err
+		return load.Replica{}, err
 	}
-	return holdingOf(r.Stats)
+	return replicaOf(r.Stats)
 }
 
-func holdingOf(stats []*adminpb.StatsResponse_Stat) (load.Holding, error) {
-	h := load.Holding{Applied: map[uint32]uint64{}, Commit: map[uint32]uint64{}}
+func replicaOf(stats []*adminpb.StatsResponse_Stat) (load.Replica, error) {
+	h := load.Replica{Applied: map[uint32]uint64{}, Commit: map[uint32]uint64{}}
 	groups, whole, counted := 0, 0, false
 	for _, s := range stats {
 		name, label, _ := strings.Cut(s.Name, ".")
@@ -143,14 +143,14 @@ func holdingOf(stats []*adminpb.StatsResponse_Stat) (load.Holding, error) {
 	if !counted || len(h.Applied) == 0 {
 		return h, errors.New("the node's statistics lack the body count or the applied index")
 	}
-	h.Whole = groups > 0 && whole == groups
+	h.Complete = groups > 0 && whole == groups
 	return h, nil
 }
 
 // verifyNode makes a node check that it has every body that its state references.
 func verifyNode(ctx context.Context, socket string) error {
 	a := adminAt(socket)
-	r, err := unary(ctx, a.Check, &adminpb.CheckRequest{})
+	r, err := callAdmin(ctx, a.Check, &adminpb.CheckRequest{})
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ func TestHoldingOf(t *testing.T) {
 		"altmail_raft_applied_index.0": 4, "altmail_raft_applied_index.1": 5, "altmail_raft_commit_index.0": 4, "altmail_raft_commit_index.1": 6,
 		"go_threads": 3,
 	}
-	of := func(change map[string]float64, without string) (load.Holding, error) {
+	of := func(change map[string]float64, without string) (load.Replica, error) {
 		stats := maps.Clone(all)
 		maps.Copy(stats, change)
 		delete(stats, without)
@@ -28,13 +28,13 @@ func TestHoldingOf(t *testing.T) {
 		for k, v := range stats {
 			s = append(s, &adminpb.StatsResponse_Stat{Name: k, Value: v})
 		}
-		return holdingOf(s)
+		return replicaOf(s)
 	}
 	h, err := of(nil, "")
-	if err != nil || h.Bodies != 7 || h.Bytes != 900 || !h.Whole || h.Applied[1] != 5 || h.Commit[1] != 6 || len(h.Applied) != 2 {
+	if err != nil || h.Bodies != 7 || h.Bytes != 900 || !h.Complete || h.Applied[1] != 5 || h.Commit[1] != 6 || len(h.Applied) != 2 {
 		t.Errorf("%+v, %v", h, err)
 	}
-	if h, err := of(map[string]float64{"altmail_body_whole.1": 0}, ""); err != nil || h.Whole {
+	if h, err := of(map[string]float64{"altmail_body_whole.1": 0}, ""); err != nil || h.Complete {
 		t.Errorf("a group that is not whole: %+v, %v", h, err)
 	}
 	if _, err := of(nil, "altmail_body_bodies"); err == nil {

@@ -116,7 +116,7 @@ func (c *benchCompareCmd) open(e *env) (*peers.Comparison, string, error) {
 		return cmp, c.Resume, err
 	}
 	if c.Quick {
-		c.quick(&o)
+		c.applyQuickDefaults(&o)
 	}
 	if len(o.Peers) == 0 {
 		o.Peers = peers.Names
@@ -155,8 +155,8 @@ func commandLine(args []string) string {
 	return strings.Join(out, " ")
 }
 
-// quick lowers whatever was left at its default.
-func (c *benchCompareCmd) quick(o *peers.Options) {
+// applyQuickDefaults lowers whatever was left at its default.
+func (c *benchCompareCmd) applyQuickDefaults(o *peers.Options) {
 	o.Rounds, o.Repeat = 1, 3
 	o.Duration = min(o.Duration, 2*time.Second)
 	o.Messages = min(o.Messages, 500)

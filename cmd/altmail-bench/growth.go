@@ -72,17 +72,17 @@ func (c *benchGrowthCmd) Run(e *env) error {
 		},
 	}
 	if d, ok := t.Nodes.(*demoNodes); ok {
-		o.Grow = func(ctx context.Context, n int) ([]load.Account, error) { return d.grow(ctx, t.Accounts, n) }
+		o.Grow = func(ctx context.Context, n int) ([]load.Account, error) { return d.ensureAccounts(ctx, t.Accounts, n) }
 	}
 	rs, err := load.Growth(e.ctx, t, o)
 	clearLine(e)
 	if c.JSON || len(rs) == 0 {
-		return finish(e, c.JSON, rs, err)
+		return printResults(e, c.JSON, rs, err)
 	}
 	if werr := load.WriteGrowthTable(e.stdout, rs...); werr != nil {
 		return errors.Join(err, werr)
 	}
-	return finish(e, false, nil, err)
+	return printResults(e, false, nil, err)
 }
 
 // readPoints reads what an earlier run has measured.
@@ -119,13 +119,13 @@ func writePoints(path string, ps []load.GrowthPoint) error {
 // sequential commands.
 const growWorkers = 16
 
-// grow ensures that the demo has the first n bench accounts. Only the first account's
+// ensureAccounts ensures that the demo has the first n bench accounts. Only the first account's
 // password is known, from had; the others only receive mail.
-func (d *demoNodes) grow(ctx context.Context, had []load.Account, n int) ([]load.Account, error) {
+func (d *demoNodes) ensureAccounts(ctx context.Context, had []load.Account, n int) ([]load.Account, error) {
 	a := adminAt(d.cluster.Nodes[0].Socket)
 	there := map[string]bool{}
 	for after := ""; ; {
-		r, err := unary(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
+		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
 		if err != nil {
 			return nil, err
 		}
@@ -152,7 +152,7 @@ func (d *demoNodes) grow(ctx context.Context, had []load.Account, n int) ([]load
 	for range growWorkers {
 		wg.Go(func() {
 			for i := range todo {
-				if _, err := unary(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode()}); err != nil {
+				if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode()}); err != nil {
 					cancel(fmt.Errorf("%s: %w", out[i].Address, err))
 					return
 				}

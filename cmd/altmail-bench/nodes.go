@@ -24,20 +24,20 @@ import (
 
 type mail = corpus.Source
 
-// mail runs a workload that needs mail on a target.
-func (b *benchTarget) mail(e *env, asJSON bool, tls load.TLSMode, m benchMail, work func(context.Context, *load.Target, mail) ([]*load.Result, error)) error {
+// runWithMail runs a workload that needs mail on a target.
+func (b *benchTarget) runWithMail(e *env, asJSON bool, tls load.TLSMode, m benchMail, work func(context.Context, *load.Target, mail) ([]*load.Result, error)) error {
 	src, end, err := m.source()
 	if err != nil {
 		return err
 	}
 	defer end()
-	return b.with(e, asJSON, tls, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
+	return b.runWorkload(e, asJSON, tls, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
 		return work(ctx, t, src)
 	})
 }
 
-// fill puts messages into an account's INBOX.
-func fill(ctx context.Context, e *env, t *load.Target, m mail, account, n int) error {
+// fillInbox puts messages into an account's INBOX.
+func fillInbox(ctx context.Context, e *env, t *load.Target, m mail, account, n int) error {
 	if n == 0 {
 		return nil
 	}
@@ -51,8 +51,8 @@ func fill(ctx context.Context, e *env, t *load.Target, m mail, account, n int) e
 	return nil
 }
 
-// demo starts a demo to be measured.
-func (b *benchTarget) demo(e *env, tls load.TLSMode) (*load.Target, func(), error) {
+// startDemo starts a demo to be measured.
+func (b *benchTarget) startDemo(e *env, tls load.TLSMode) (*load.Target, func(), error) {
 	if b.Nodes < 1 || b.Nodes > 9 || b.DemoAccounts < 1 || b.DemoAccounts > 100_000 {
 		return nil, nil, exit.Errorf(exit.Usage, "between 1 and 9 nodes, and at least one account")
 	}
@@ -113,14 +113,14 @@ func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, e
 	out := make([]load.Account, n)
 	for i := range out {
 		out[i] = load.Account{Address: benchAddress(i), Password: password}
-		if _, err := unary(ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: out[i].Address}); err == nil {
-			_, err = unary(ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: out[i].Address, Password: []byte(password)})
+		if _, err := callAdmin(ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: out[i].Address}); err == nil {
+			_, err = callAdmin(ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: out[i].Address, Password: []byte(password)})
 			if err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if _, err := unary(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password)}); err != nil {
+		if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password)}); err != nil {
 			return nil, err
 		}
 	}

@@ -39,7 +39,7 @@ func (c *benchRelayCmd) Run(e *env) (err error) {
 		if err != nil {
 			return err
 		}
-		return c.with(e, "altmail-3", closed[0], func(t *load.Target, dir string) error { return c.dead(e, t, dir, mail) })
+		return c.runWithServer(e, "altmail-3", closed[0], func(t *load.Target, dir string) error { return c.measureDeadQueue(e, t, dir, mail) })
 	}
 	sink, err := load.NewSink()
 	if err != nil {
@@ -48,7 +48,7 @@ func (c *benchRelayCmd) Run(e *env) (err error) {
 	defer func() { err = errors.Join(err, sink.Close()) }()
 	var results []*load.Result
 	for _, name := range c.Peers {
-		if err := c.with(e, name, sink.Addr, func(t *load.Target, _ string) error {
+		if err := c.runWithServer(e, name, sink.Addr, func(t *load.Target, _ string) error {
 			// The first run starts the server's processes and opens its connections.
 			o := load.Options{Connections: c.Connections, Count: c.Count/20 + 1}
 			if _, err := load.Relay(e.ctx, t, o, corpus.New(corpus.Text, 2), sink); err != nil {
@@ -68,8 +68,8 @@ func (c *benchRelayCmd) Run(e *env) (err error) {
 	return load.WriteTable(e.stdout, results...)
 }
 
-// with runs work against a new server that sends all mail to smarthost.
-func (c *benchRelayCmd) with(e *env, name, smarthost string, work func(t *load.Target, dir string) error) error {
+// runWithServer runs work against a new server that sends all mail to smarthost.
+func (c *benchRelayCmd) runWithServer(e *env, name, smarthost string, work func(t *load.Target, dir string) error) error {
 	cfg := peers.Config{Accounts: c.Connections, Smarthost: smarthost}
 	return c.withPeer(e, name, cfg, func(_ peers.Peer, t *load.Target, dir string) error { return work(t, dir) })
 }
@@ -98,8 +98,8 @@ func (f binFlag) withPeer(e *env, name string, cfg peers.Config, work func(p pee
 	return errors.Join(work(p, t, dir), p.Stop(context.WithoutCancel(e.ctx)))
 }
 
-// dead prints the cost of an idle cluster with an empty queue, then with a full one.
-func (c *benchRelayCmd) dead(e *env, t *load.Target, dir string, mail corpus.Source) error {
+// measureDeadQueue prints the cost of an idle cluster with an empty queue, then with a full one.
+func (c *benchRelayCmd) measureDeadQueue(e *env, t *load.Target, dir string, mail corpus.Source) error {
 	cfg, err := config.Load(filepath.Join(dir, "node1", "altmail.toml"))
 	if err != nil {
 		return err
@@ -119,7 +119,7 @@ func (c *benchRelayCmd) dead(e *env, t *load.Target, dir string, mail corpus.Sou
 				return e.ctx.Err()
 			case <-time.After(c.Watch * time.Duration(i+1) / 2):
 			}
-			h, err := holding(e.ctx, cfg.AdminSocket())
+			h, err := readReplica(e.ctx, cfg.AdminSocket())
 			if err != nil {
 				return err
 			}

@@ -85,7 +85,7 @@ func (b *benchTarget) target(e *env, tls load.TLSMode) (t *load.Target, stop fun
 		if len(b.SMTP)+len(b.LMTP)+len(b.IMAP)+len(b.PID)+len(b.DataDir) > 0 || b.Accounts != "" {
 			return nil, nil, exit.Errorf(exit.Usage, "--demo knows its own addresses, accounts, processes and directories")
 		}
-		return b.demo(e, tls)
+		return b.startDemo(e, tls)
 	}
 	t = &load.Target{
 		Name:     b.Name,
@@ -155,8 +155,8 @@ func readAccounts(path string) ([]load.Account, error) {
 	return out, nil
 }
 
-// finish prints the results and returns an error for a partial or complete failure.
-func finish(e *env, asJSON bool, rs []*load.Result, err error) error {
+// printResults prints the results and returns an error for a partial or complete failure.
+func printResults(e *env, asJSON bool, rs []*load.Result, err error) error {
 	if len(rs) > 0 && rs[0] != nil {
 		write := load.WriteTable
 		if asJSON {
@@ -184,7 +184,7 @@ func finish(e *env, asJSON bool, rs []*load.Result, err error) error {
 	return nil
 }
 
-func one(r *load.Result) []*load.Result {
+func singleResult(r *load.Result) []*load.Result {
 	if r == nil {
 		return nil
 	}
@@ -218,8 +218,8 @@ func clearLine(e *env) {
 	}
 }
 
-// with runs a workload on a target.
-func (b *benchTarget) with(e *env, asJSON bool, tls load.TLSMode, work func(context.Context, *load.Target) ([]*load.Result, error)) error {
+// runWorkload runs a workload on a target.
+func (b *benchTarget) runWorkload(e *env, asJSON bool, tls load.TLSMode, work func(context.Context, *load.Target) ([]*load.Result, error)) error {
 	t, stop, err := b.target(e, tls)
 	if err != nil {
 		return err
@@ -227,5 +227,5 @@ func (b *benchTarget) with(e *env, asJSON bool, tls load.TLSMode, work func(cont
 	defer stop()
 	rs, err := work(e.ctx, t)
 	clearLine(e)
-	return finish(e, asJSON, rs, err)
+	return printResults(e, asJSON, rs, err)
 }

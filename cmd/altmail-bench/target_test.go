@@ -100,13 +100,13 @@ func TestBenchFinish(t *testing.T) {
 		err  error
 		code int
 	}{
-		{one(good), nil, exit.Done},
-		{one(bad), nil, exit.Partly},
+		{singleResult(good), nil, exit.Done},
+		{singleResult(bad), nil, exit.Partly},
 		{nil, fmt.Errorf("%w: x", load.ErrTarget), exit.Usage},
 		{nil, fmt.Errorf("%w: x", client.ErrUnreachable), exit.Unavailable},
-		{one(good), errors.New("broke off"), exit.Failed},
+		{singleResult(good), errors.New("broke off"), exit.Failed},
 	} {
-		if got := exit.Code(finish(e, false, c.rs, c.err)); got != c.code {
+		if got := exit.Code(printResults(e, false, c.rs, c.err)); got != c.code {
 			t.Errorf("%v: exit code %d, want %d", c.err, got, c.code)
 		}
 	}

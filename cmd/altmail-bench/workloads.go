@@ -18,9 +18,9 @@ type benchDeliverCmd struct {
 }
 
 func (c *benchDeliverCmd) Run(e *env) error {
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		r, err := load.Deliver(ctx, t, load.DeliverOptions{Options: c.options(e), Source: m, From: c.From, BDAT: c.BDAT})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -33,9 +33,9 @@ type benchAppendCmd struct {
 }
 
 func (c *benchAppendCmd) Run(e *env) error {
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		r, err := load.Append(ctx, t, load.AppendOptions{Options: c.options(e), Source: m, Mailbox: c.Mailbox})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -51,18 +51,18 @@ type benchStoreCmd struct {
 }
 
 func (c *benchStoreCmd) Run(e *env) error {
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		accounts := min(c.Connections, len(t.Accounts))
 		if c.SameAccount {
 			accounts = 1
 		}
 		for a := range accounts {
-			if err := fill(ctx, e, t, m, a, c.Fill); err != nil {
+			if err := fillInbox(ctx, e, t, m, a, c.Fill); err != nil {
 				return nil, err
 			}
 		}
 		r, err := load.Store(ctx, t, load.StoreOptions{Options: c.options(e), Mailbox: c.Mailbox, SameAccount: c.SameAccount, Silent: c.Silent})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -82,8 +82,8 @@ type benchIMAPCmd struct {
 }
 
 func (c *benchIMAPCmd) Run(e *env) error {
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
-		if err := fill(ctx, e, t, m, 0, c.Fill); err != nil {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+		if err := fillInbox(ctx, e, t, m, 0, c.Fill); err != nil {
 			return nil, err
 		}
 		return load.Read(ctx, t, load.ReadOptions{
@@ -109,26 +109,26 @@ type benchIdleCmd struct {
 
 func (c *benchIdleCmd) Run(e *env) error {
 	if c.Memory > 0 {
-		return c.with(e, c.JSON, load.TLSImplicit, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
+		return c.runWorkload(e, c.JSON, load.TLSImplicit, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
 			r, err := load.IdleMemory(ctx, t, load.IdleMemoryOptions{Connections: c.Memory, Settle: c.Settle, Progress: progressLine(e)})
-			return one(r), err
+			return singleResult(r), err
 		})
 	}
 	if c.All > 0 {
-		return c.mail(e, c.JSON, load.TLSImplicit, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+		return c.runWithMail(e, c.JSON, load.TLSImplicit, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 			o := load.IdleCrowdOptions{Source: m, Rounds: c.Rounds, Timeout: c.Timeout}
 			o.Connections, o.Settle, o.Progress = c.All, c.Settle, progressLine(e)
 			r, err := load.IdleCrowd(ctx, t, o)
-			return one(r), err
+			return singleResult(r), err
 		})
 	}
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		node := c.IMAPNode
 		if node == -1 {
 			node = len(t.IMAP.Addrs) - 1
 		}
 		r, err := load.Idle(ctx, t, load.IdleOptions{Options: c.options(e), Source: m, DeliverNode: c.DeliverNode, IMAPNode: node, Timeout: c.Timeout})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -140,9 +140,9 @@ type benchLoginCmd struct {
 }
 
 func (c *benchLoginCmd) Run(e *env) error {
-	return c.with(e, c.JSON, load.TLSImplicit, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
+	return c.runWorkload(e, c.JSON, load.TLSImplicit, func(ctx context.Context, t *load.Target) ([]*load.Result, error) {
 		r, err := load.Login(ctx, t, load.LoginOptions{Options: c.options(e), Plain: c.Plain})
-		return one(r), err
+		return singleResult(r), err
 	})
 }
 
@@ -162,7 +162,7 @@ func (c *benchFailoverCmd) Run(e *env) error {
 	if !c.Demo && (len(c.NodePID) == 0 || c.Restart == "") {
 		return exit.Errorf(exit.Usage, "--node-pid and --restart say what to kill and how to start it again; or use --demo")
 	}
-	return c.mail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
+	return c.runWithMail(e, c.JSON, load.TLSNone, c.benchMail, func(ctx context.Context, t *load.Target, m mail) ([]*load.Result, error) {
 		if !c.Demo {
 			if len(c.NodePID) != len(t.Delivery.Addrs) {
 				return nil, exit.Errorf(exit.Usage, "%d --node-pid for %d delivery addresses", len(c.NodePID), len(t.Delivery.Addrs))
@@ -172,6 +172,6 @@ func (c *benchFailoverCmd) Run(e *env) error {
 		r, err := load.Failover(ctx, t, load.FailoverOptions{
 			Kills: c.Kills, Source: m, Probes: c.Probes, Timeout: c.Timeout, Pause: c.Pause, Progress: progressLine(e),
 		})
-		return one(r), err
+		return singleResult(r), err
 	})
 }

@@ -69,7 +69,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
+	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
 		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: quota, QuotaMessages: c.QuotaMessages,
 	})
 	if err != nil {
@@ -104,7 +104,7 @@ func (c *accountListCmd) Run(e *env) error {
 		})
 	}
 	slices.SortFunc(rows, slices.Compare)
-	return table(e.stdout, []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}, rows)
+	return printTable(e.stdout, []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}, rows)
 }
 
 type accountShowCmd struct {
@@ -118,7 +118,7 @@ func (c *accountShowCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -143,12 +143,12 @@ func (c *accountPasswdCmd) Run(e *env) error {
 	}
 	var former []byte
 	// The next call reports any problem with the address.
-	if shown, err := unary(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil && shown.Locked {
+	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil && shown.Locked {
 		if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
 			return lockedOut(c.Address)
 		}
 	}
-	_, err = unary(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
+	_, err = callAdmin(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
 	return err
 }
 
@@ -168,19 +168,19 @@ func (c *accountQuotaCmd) Run(e *env) error {
 	if c.Messages != nil {
 		q.QuotaMessages = *c.Messages
 	} else {
-		was, err := unary(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
+		was, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
 		if err != nil {
 			return err
 		}
 		q.QuotaMessages = was.QuotaMessages
 	}
-	if _, err = unary(e.ctx, a.SetQuota, q); err != nil {
+	if _, err = callAdmin(e.ctx, a.SetQuota, q); err != nil {
 		return err
 	}
 	if q.QuotaBytes > 0 && q.QuotaBytes < 1e6 {
 		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
 	}
-	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, sizeLimit(q.QuotaBytes), limit(q.QuotaMessages))
+	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, sizeLimit(q.QuotaBytes), formatLimit(q.QuotaMessages))
 	return err
 }
 
@@ -196,7 +196,7 @@ func (c *accountMaskCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.SetMask, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
+	r, err := callAdmin(e.ctx, a.SetMask, &adminpb.SetMaskRequest{Address: c.Address, Capabilities: c.Capabilities})
 	if err != nil {
 		return err
 	}
@@ -213,7 +213,7 @@ func (c *accountSuspendCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = unary(e.ctx, a.SuspendAccount, &adminpb.SuspendAccountRequest{Address: c.Address})
+	_, err = callAdmin(e.ctx, a.SuspendAccount, &adminpb.SuspendAccountRequest{Address: c.Address})
 	return err
 }
 
@@ -227,7 +227,7 @@ func (c *accountResumeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = unary(e.ctx, a.ResumeAccount, &adminpb.ResumeAccountRequest{Address: c.Address})
+	_, err = callAdmin(e.ctx, a.ResumeAccount, &adminpb.ResumeAccountRequest{Address: c.Address})
 	return err
 }
 
@@ -249,7 +249,7 @@ func (c *accountCloseCmd) Run(e *env) error {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
 		}
 	}
-	r, err := unary(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address})
 	printNotes(e, r.GetNotes())
 	return err
 }
@@ -263,9 +263,9 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"status", a.Status},
 		{"group", fmt.Sprint(a.Group)},
 		{"mailboxes", fmt.Sprint(a.Mailboxes)},
-		{"messages", fmt.Sprintf("%d of %s", a.UsedMessages, limit(a.QuotaMessages))},
+		{"messages", fmt.Sprintf("%d of %s", a.UsedMessages, formatLimit(a.QuotaMessages))},
 		{"size", humanize.IBytes(a.UsedBytes) + " of " + sizeLimit(a.QuotaBytes)},
-		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, limit(a.QuotaBytes))},
+		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, formatLimit(a.QuotaBytes))},
 	}
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})
@@ -277,7 +277,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 	if len(on) > 0 {
 		rows = append(rows, []string{"turned on for IMAP", strings.Join(on, " ")})
 	}
-	return table(e.stdout, []string{"id", accountID(a.Id)}, rows)
+	return printTable(e.stdout, []string{"id", accountID(a.Id)}, rows)
 }
 
 func sizeLimit(n uint64) string {
@@ -290,7 +290,7 @@ func sizeLimit(n uint64) string {
 	return humanize.IBytes(n)
 }
 
-func limit(n uint64) string {
+func formatLimit(n uint64) string {
 	if n == 0 {
 		return "unlimited"
 	}
@@ -300,7 +300,7 @@ func limit(n uint64) string {
 func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	for after := ""; ; {
-		r, err := unary(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
+		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
 		if err != nil {
 			return nil, err
 		}

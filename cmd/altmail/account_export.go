@@ -54,7 +54,7 @@ func (c *accountExportCmd) Run(e *env) error {
 		return err
 	}
 	x := &export{e: e, bar: newProgress(e, "exported")}
-	err = x.write(c, a.ExportAccount, tmp)
+	err = x.writeAccount(c, a.ExportAccount, tmp)
 	x.bar.bar.end()
 	if err == nil {
 		err = syncTree(tmp) // the user may close the account next
@@ -94,7 +94,7 @@ type export struct {
 	bytes                            int64
 }
 
-func (x *export) write(c *accountExportCmd, call exportCall, dir string) (err error) {
+func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) (err error) {
 	switch c.Format {
 	case "mbox":
 		x.out, err = mbox.Create(filepath.Join(dir, "mbox"))
@@ -113,7 +113,7 @@ func (x *export) write(c *accountExportCmd, call exportCall, dir string) (err er
 	}
 	whole := false
 	for st.Receive() {
-		if whole, err = x.part(st.Msg()); err != nil {
+		if whole, err = x.takePart(st.Msg()); err != nil {
 			break
 		}
 	}
@@ -128,8 +128,8 @@ func (x *export) write(c *accountExportCmd, call exportCall, dir string) (err er
 	return errors.Join(err, st.Close(), x.manifest.close())
 }
 
-// part takes one part of the stream; whole is true for the last.
-func (x *export) part(r *adminpb.ExportAccountResponse) (whole bool, err error) {
+// takePart takes one part of the stream; whole is true for the last.
+func (x *export) takePart(r *adminpb.ExportAccountResponse) (whole bool, err error) {
 	switch p := r.Part.(type) {
 	case *adminpb.ExportAccountResponse_Mailbox_:
 		m := p.Mailbox
@@ -144,9 +144,9 @@ func (x *export) part(r *adminpb.ExportAccountResponse) (whole bool, err error) 
 		line := manifestLine{Type: "mailbox", Mailbox: m.Name, UIDValidity: m.UidValidity, UIDNext: m.UidNext}
 		if short := x.out.Fit(m.Name); short != m.Name {
 			line.WrittenAs = short
-			x.bar.note("%s: the name is too long for a file and is shortened to %s", m.Name, short)
+			x.bar.printNote("%s: the name is too long for a file and is shortened to %s", m.Name, short)
 		}
-		return false, x.manifest.line(line)
+		return false, x.manifest.writeLine(line)
 	case *adminpb.ExportAccountResponse_Message_:
 		m := p.Message
 		x.msg = &migrate.Message{
@@ -155,7 +155,7 @@ func (x *export) part(r *adminpb.ExportAccountResponse) (whole bool, err error) 
 		}
 		x.missing = int(m.Size)
 		if x.missing == 0 {
-			return false, x.finish()
+			return false, x.writeMessage()
 		}
 	case *adminpb.ExportAccountResponse_Octets:
 		if x.msg == nil || len(p.Octets) > x.missing {
@@ -163,16 +163,16 @@ func (x *export) part(r *adminpb.ExportAccountResponse) (whole bool, err error) 
 		}
 		x.msg.Raw = append(x.msg.Raw, p.Octets...)
 		if x.missing -= len(p.Octets); x.missing == 0 {
-			return false, x.finish()
+			return false, x.writeMessage()
 		}
 	case *adminpb.ExportAccountResponse_Script:
 		x.scripts = append(x.scripts, mailstore.Script{Name: p.Script.Name, Active: p.Script.Active, Text: p.Script.Text})
 	case *adminpb.ExportAccountResponse_Lost:
 		x.lost++
-		x.bar.note("%s: no node has the body of message %d", x.box.Name, p.Lost)
+		x.bar.printNote("%s: no node has the body of message %d", x.box.Name, p.Lost)
 	case *adminpb.ExportAccountResponse_Subscriptions_:
 		for _, name := range p.Subscriptions.Names {
-			if err := x.manifest.line(manifestLine{Type: "subscription", Mailbox: name}); err != nil {
+			if err := x.manifest.writeLine(manifestLine{Type: "subscription", Mailbox: name}); err != nil {
 				return false, err
 			}
 		}
@@ -181,8 +181,8 @@ func (x *export) part(r *adminpb.ExportAccountResponse) (whole bool, err error) 
 	return false, nil
 }
 
-// finish writes a message that is whole.
-func (x *export) finish() error {
+// writeMessage writes a message that is whole.
+func (x *export) writeMessage() error {
 	m := x.msg
 	x.msg = nil
 	_, lost, err := x.out.Message(m)
@@ -191,13 +191,13 @@ func (x *export) finish() error {
 	}
 	if len(lost) > 0 {
 		x.lost++
-		x.bar.note("%s: a Maildir folder holds at most 26 keywords, so message %d lacks %q; the manifest lists them", x.box.Name, m.UID, lost)
+		x.bar.printNote("%s: a Maildir folder holds at most 26 keywords, so message %d lacks %q; the manifest lists them", x.box.Name, m.UID, lost)
 	}
 	x.messages++
 	x.bytes += int64(len(m.Raw))
 	x.bar.show(migrate.Progress{Mailbox: x.box.Name, Done: x.messages, Total: x.total, Stored: x.messages, Bytes: x.bytes})
 	sum := sha256.Sum256(m.Raw)
-	return x.manifest.line(manifestLine{
+	return x.manifest.writeLine(manifestLine{
 		Type: "message", Mailbox: x.box.Name, UID: m.UID, Flags: flagNames(m), Date: m.Date.UTC().Format(time.RFC3339),
 		Size: len(m.Raw), SHA256: hex.EncodeToString(sum[:]),
 	})
@@ -251,6 +251,6 @@ func (m *manifest) create(path string) (err error) {
 	return nil
 }
 
-func (m *manifest) line(l any) error { return m.j.Encode(l) }
+func (m *manifest) writeLine(l any) error { return m.j.Encode(l) }
 
 func (m *manifest) close() error { return errors.Join(m.w.Flush(), m.f.Sync(), m.f.Close()) }

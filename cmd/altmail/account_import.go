@@ -60,19 +60,19 @@ func (c *accountImportCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if _, err := unary(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
+	if _, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
 		return err
 	}
 	if c.Sieve != "" && cmp.Or(c.IMAP, c.Maildir, c.Mbox, c.MH, c.Cyrus) == "" {
 		return c.onlyScripts(e, a)
 	}
-	src, err := c.source(e)
+	src, err := c.openSource(e)
 	if err != nil {
 		return err
 	}
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
-		Progress: bar.show, Found: func(f migrate.Finding) { bar.note("%s", f) }, Patience: 2 * time.Minute,
+		Progress: bar.show, Found: func(f migrate.Finding) { bar.printNote("%s", f) }, Patience: 2 * time.Minute,
 		Follow: c.Follow, Check: c.Check, Include: c.Include, Exclude: c.Exclude, AcceptRisk: c.AcceptRisk,
 	}
 	if c.Check {
@@ -81,7 +81,7 @@ func (c *accountImportCmd) Run(e *env) error {
 	report, err := migrate.Run(e.ctx, src, &account.Sink{Admin: a, Address: c.Address, Source: src.ID(), AcceptRisk: c.AcceptRisk}, o)
 	bar.bar.end()
 	if err == nil {
-		err = c.scripts(e, a, report)
+		err = c.importScripts(e, a, report)
 	}
 	if cerr := src.Close(); cerr != nil && err == nil {
 		fmt.Fprintln(e.stderr, "altmail: closing the source:", cerr)
@@ -89,7 +89,7 @@ func (c *accountImportCmd) Run(e *env) error {
 	if err != nil {
 		report.Findings = append(report.Findings, migrate.Finding{Kind: migrate.Missing, Reason: "the run did not finish: " + err.Error()})
 	}
-	switch err = errors.Join(err, c.print(e.stdout, report), c.writeManifest(report)); {
+	switch err = errors.Join(err, c.printReport(e.stdout, report), c.writeManifest(report)); {
 	case errors.Is(err, context.Canceled):
 		return exit.Errorf(exit.TryAgain, "interrupted; run the same command again to continue")
 	case errors.Is(err, migrate.ErrUnreachable):
@@ -105,7 +105,7 @@ func (c *accountImportCmd) Run(e *env) error {
 // maxCheckLines keeps the report of --check short.
 const maxCheckLines = 50
 
-func (c *accountImportCmd) print(out io.Writer, r *migrate.Report) error {
+func (c *accountImportCmd) printReport(out io.Writer, r *migrate.Report) error {
 	if c.JSON {
 		return json.NewEncoder(out).Encode(r)
 	}
@@ -155,7 +155,7 @@ func (c *accountImportCmd) writeManifest(r *migrate.Report) error {
 		return err
 	}
 	for _, f := range r.Findings {
-		err = cmp.Or(err, m.line(f))
+		err = cmp.Or(err, m.writeLine(f))
 	}
 	if err = cmp.Or(err, m.close()); err != nil {
 		return errors.Join(err, os.Remove(tmp))
@@ -163,7 +163,7 @@ func (c *accountImportCmd) writeManifest(r *migrate.Report) error {
 	return os.Rename(tmp, c.Manifest)
 }
 
-func (c *accountImportCmd) source(e *env) (src migrate.Source, err error) {
+func (c *accountImportCmd) openSource(e *env) (src migrate.Source, err error) {
 	switch {
 	case c.IMAP != "":
 		return c.dialIMAP(e)
@@ -198,7 +198,7 @@ func (c *accountImportCmd) openMaildir(ctx context.Context) (migrate.Source, err
 }
 
 func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
-	if c.TLS == string(remote.None) && !loopback(c.IMAP) && !slices.Contains(c.AcceptRisk, riskClear) {
+	if c.TLS == string(remote.None) && !isLoopback(c.IMAP) && !slices.Contains(c.AcceptRisk, riskClear) {
 		return nil, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
 	}
 	cfg := remote.Config{Address: c.IMAP, User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
@@ -232,7 +232,7 @@ func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
 	return s, nil
 }
 
-func loopback(address string) bool {
+func isLoopback(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {
 		return false
@@ -271,12 +271,12 @@ func newProgress(e *env, verb string) *progress {
 }
 
 func (p *progress) show(r migrate.Progress) {
-	p.bar.count(p.verb, r.Done, r.Total, fmt.Sprintf("messages, %s, %.0f a second, %s", humanize.IBytes(uint64(r.Bytes)),
+	p.bar.showCount(p.verb, r.Done, r.Total, fmt.Sprintf("messages, %s, %.0f a second, %s", humanize.IBytes(uint64(r.Bytes)),
 		float64(r.Stored)/max(0.001, time.Since(p.start).Seconds()), r.Mailbox))
 }
 
-// note prints a line of its own.
-func (p *progress) note(format string, args ...any) {
+// printNote prints a line of its own.
+func (p *progress) printNote(format string, args ...any) {
 	p.bar.end()
 	fmt.Fprintf(p.e.stderr, format+"\n", args...)
 }

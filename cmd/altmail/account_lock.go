@@ -24,7 +24,7 @@ func (c *accountLockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.LockAccount, &adminpb.LockAccountRequest{Address: c.Address, Password: pw})
+	r, err := callAdmin(e.ctx, a.LockAccount, &adminpb.LockAccountRequest{Address: c.Address, Password: pw})
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (c *accountUnlockCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.UnlockAccount, &adminpb.UnlockAccountRequest{Address: c.Address, Secret: secret})
+	r, err := callAdmin(e.ctx, a.UnlockAccount, &adminpb.UnlockAccountRequest{Address: c.Address, Secret: secret})
 	if err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ type passwdLine struct {
 
 // Run reads the whole file before it changes anything.
 func (c *accountImportPasswdCmd) Run(e *env) error {
-	users, bad, err := c.read(e)
+	users, bad, err := c.readFile(e)
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 	made, replaced, kept := 0, 0, 0
 	for i := range users {
 		u := &users[i]
-		did, err := c.user(e, a, u)
+		did, err := c.importUser(e, a, u)
 		if err != nil {
 			return fmt.Errorf("%s: %w", u.address, err)
 		}
@@ -78,8 +78,8 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 	return nil
 }
 
-// read parses the file. It reports and counts invalid lines.
-func (c *accountImportPasswdCmd) read(e *env) (users []passwdLine, bad int, err error) {
+// readFile parses the file. It reports and counts invalid lines.
+func (c *accountImportPasswdCmd) readFile(e *env) (users []passwdLine, bad int, err error) {
 	f, err := openSecret(c.File)
 	if err != nil {
 		return nil, 0, err
@@ -87,7 +87,7 @@ func (c *accountImportPasswdCmd) read(e *env) (users []passwdLine, bad int, err 
 	defer f.Close()
 	sc := bufio.NewScanner(f)
 	for n := 1; sc.Scan(); n++ {
-		u, err := c.line(n, sc.Text())
+		u, err := c.parseLine(n, sc.Text())
 		if errors.Is(err, passwd.ErrCleartext) {
 			return nil, 0, exit.Errorf(exit.NotAllowed, "%s:%d: %w (--accept-risk=%s to hash and import it)", c.File, n, err, riskPlain)
 		}
@@ -106,8 +106,8 @@ func (c *accountImportPasswdCmd) read(e *env) (users []passwdLine, bad int, err 
 	return users, bad, nil
 }
 
-// line reads one line, nil for one without a user.
-func (c *accountImportPasswdCmd) line(n int, text string) (*passwdLine, error) {
+// parseLine reads one line, nil for one without a user.
+func (c *accountImportPasswdCmd) parseLine(n int, text string) (*passwdLine, error) {
 	text = strings.TrimRight(text, "\r")
 	if text == "" || strings.HasPrefix(text, "#") {
 		return nil, nil
@@ -146,8 +146,8 @@ func (c *accountImportPasswdCmd) line(n int, text string) (*passwdLine, error) {
 	return u, err
 }
 
-// user makes one account, or replaces its password.
-func (c *accountImportPasswdCmd) user(e *env, a adminpbconnect.AdminClient, u *passwdLine) (did string, err error) {
+// importUser makes one account, or replaces its password.
+func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient, u *passwdLine) (did string, err error) {
 	verifier := ""
 	if u.check != nil {
 		verifier = u.check.Encode()
@@ -156,7 +156,7 @@ func (c *accountImportPasswdCmd) user(e *env, a adminpbconnect.AdminClient, u *p
 	if err != nil {
 		return "", err
 	}
-	r, err := unary(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: quota})
+	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: quota})
 	if err == nil {
 		printNotes(e, r.Notes)
 		return "made", nil
@@ -167,7 +167,7 @@ func (c *accountImportPasswdCmd) user(e *env, a adminpbconnect.AdminClient, u *p
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
 		return "kept", nil
 	}
-	_, err = unary(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: u.address, Password: u.clear, Verifier: verifier})
+	_, err = callAdmin(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: u.address, Password: u.clear, Verifier: verifier})
 	return "replaced", err
 }
 

@@ -32,9 +32,9 @@ func (c *accountSendingCmd) Run(e *env) error {
 	}
 	var r *adminpb.Sending
 	if c.Delay != nil || c.Freeze || c.Resume {
-		r, err = unary(e.ctx, a.SetSending, set)
+		r, err = callAdmin(e.ctx, a.SetSending, set)
 	} else {
-		r, err = unary(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
+		r, err = callAdmin(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
 	}
 	if err != nil {
 		return err
@@ -51,11 +51,11 @@ func (c *accountSendingCmd) Run(e *env) error {
 	}
 	rows := [][]string{
 		{"delay", (time.Duration(r.DelaySeconds) * time.Second).String()},
-		{"queued", quantity(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
+		{"queued", formatCount(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
 		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
 	}
 	if r.ForwardingStopped {
 		rows = append(rows, []string{"forwarding", forwardingStopped})
 	}
-	return table(e.stdout, []string{"sending", state}, rows)
+	return printTable(e.stdout, []string{"sending", state}, rows)
 }

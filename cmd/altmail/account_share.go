@@ -41,7 +41,7 @@ func (c *accountShareCmd) Run(e *env) error {
 		}
 		rights = c.Rights
 	}
-	r, err := unary(e.ctx, a.ShareMailbox, &adminpb.ShareMailboxRequest{Address: c.Address, Mailbox: c.Mailbox, User: c.User, Rights: rights})
+	r, err := callAdmin(e.ctx, a.ShareMailbox, &adminpb.ShareMailboxRequest{Address: c.Address, Mailbox: c.Mailbox, User: c.User, Rights: rights})
 	switch {
 	case err != nil:
 		return err
@@ -60,7 +60,7 @@ func (c *accountShareCmd) list(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListShares, &adminpb.ListSharesRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.ListShares, &adminpb.ListSharesRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -71,5 +71,5 @@ func (c *accountShareCmd) list(e *env) error {
 	for _, s := range r.Shares {
 		rows = append(rows, []string{s.Mailbox, s.User, s.Rights})
 	}
-	return table(e.stdout, []string{"MAILBOX", "SHARED WITH", "RIGHTS"}, rows)
+	return printTable(e.stdout, []string{"MAILBOX", "SHARED WITH", "RIGHTS"}, rows)
 }

@@ -30,7 +30,7 @@ func (c *addressAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
+	r, err := callAdmin(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
 	printNotes(e, r.GetNotes())
 	return err
 }
@@ -46,7 +46,7 @@ func (c *addressListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListAddresses, &adminpb.ListAddressesRequest{Account: c.Account})
+	r, err := callAdmin(e.ctx, a.ListAddresses, &adminpb.ListAddressesRequest{Account: c.Account})
 	if err != nil {
 		return err
 	}
@@ -71,7 +71,7 @@ func (c *addressRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = unary(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
+	_, err = callAdmin(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
 	return err
 }
 
@@ -93,9 +93,9 @@ func (c *addressForwardCmd) Run(e *env) error {
 	}
 	var r *adminpb.Forward
 	if c.Off || len(c.Targets) > 0 {
-		r, err = unary(e.ctx, a.SetForward, &adminpb.SetForwardRequest{Address: c.Address, Targets: c.Targets})
+		r, err = callAdmin(e.ctx, a.SetForward, &adminpb.SetForwardRequest{Address: c.Address, Targets: c.Targets})
 	} else {
-		r, err = unary(e.ctx, a.ShowForward, &adminpb.ShowForwardRequest{Address: c.Address})
+		r, err = callAdmin(e.ctx, a.ShowForward, &adminpb.ShowForwardRequest{Address: c.Address})
 	}
 	if err != nil {
 		return err
@@ -134,7 +134,7 @@ func (c *addressSendersCmd) Run(e *env) error {
 	if c.Off || len(c.Accounts) > 0 {
 		call = a.SetSenders
 	}
-	r, err := unary(e.ctx, call, &adminpb.Senders{Address: c.Address, Accounts: c.Accounts})
+	r, err := callAdmin(e.ctx, call, &adminpb.Senders{Address: c.Address, Accounts: c.Accounts})
 	switch {
 	case err != nil:
 	case c.JSON:
@@ -158,7 +158,7 @@ func (c *addressPseudonymCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.Pseudonym, &adminpb.PseudonymRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.Pseudonym, &adminpb.PseudonymRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}

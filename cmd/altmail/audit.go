@@ -77,7 +77,7 @@ func (c *auditListCmd) Run(e *env) error {
 	q := &adminpb.ListAuditRequest{Since: c.Since.unix(), Until: c.Until.unix(), Account: c.Account, Node: c.Node, Verb: c.Verb}
 	all := &adminpb.ListAuditResponse{}
 	for {
-		r, err := unary(e.ctx, a.ListAudit, q)
+		r, err := callAdmin(e.ctx, a.ListAudit, q)
 		if err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (c *auditListCmd) Run(e *env) error {
 			cmp.Or(r.Who, "-"), cmp.Or(r.Verb, "-"), cmp.Or(r.Object, "-"), cmp.Or(r.Outcome, "-"), r.Detail,
 		})
 	}
-	return table(e.stdout, []string{"NUMBER", "TIME", "NODE", "WHO", "VERB", "OBJECT", "OUTCOME", "DETAIL"}, rows)
+	return printTable(e.stdout, []string{"NUMBER", "TIME", "NODE", "WHO", "VERB", "OBJECT", "OUTCOME", "DETAIL"}, rows)
 }
 
 type auditVerifyCmd struct {
@@ -130,7 +130,7 @@ func (c *auditVerifyCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.VerifyAudit, &adminpb.VerifyAuditRequest{Head: c.Head})
+	r, err := callAdmin(e.ctx, a.VerifyAudit, &adminpb.VerifyAuditRequest{Head: c.Head})
 	if err != nil {
 		return err
 	}
@@ -192,6 +192,6 @@ func (c *auditKeepCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = unary(e.ctx, a.KeepAudit, &adminpb.KeepAuditRequest{Days: c.Days})
+	_, err = callAdmin(e.ctx, a.KeepAudit, &adminpb.KeepAuditRequest{Days: c.Days})
 	return err
 }

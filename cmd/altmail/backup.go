@@ -76,7 +76,7 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.GrantBackup, &adminpb.GrantBackupRequest{Name: c.Name, Key: spki, Recipients: to})
+	r, err := callAdmin(e.ctx, a.GrantBackup, &adminpb.GrantBackupRequest{Name: c.Name, Key: spki, Recipients: to})
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (c *backupRevokeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if _, err := unary(e.ctx, a.RevokeBackup, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
+	if _, err := callAdmin(e.ctx, a.RevokeBackup, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
 		return err
 	}
 	fmt.Fprintf(e.stdout, "revoked the grant %s\n", c.Name)
@@ -146,7 +146,7 @@ func (c *backupGrantsCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListBackupGrants, &adminpb.ListBackupGrantsRequest{})
+	r, err := callAdmin(e.ctx, a.ListBackupGrants, &adminpb.ListBackupGrantsRequest{})
 	if err != nil {
 		return err
 	}
@@ -157,7 +157,7 @@ func (c *backupGrantsCmd) Run(e *env) error {
 	for _, g := range r.Grants {
 		rows = append(rows, []string{g.Name, time.Unix(g.Created, 0).UTC().Format(time.RFC3339), strings.Join(g.Recipients, ",")})
 	}
-	return table(e.stdout, []string{"NAME", "GRANTED", "RECIPIENTS"}, rows)
+	return printTable(e.stdout, []string{"NAME", "GRANTED", "RECIPIENTS"}, rows)
 }
 
 // repoFlag says where a repository is.
@@ -166,7 +166,7 @@ type repoFlag struct {
 	S3Keys string `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
 }
 
-func (f repoFlag) storage(context.Context) (repo.Storage, error) {
+func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 	if bucket.Is(f.Repo) {
 		if f.S3Keys == "" {
 			return nil, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
@@ -194,7 +194,7 @@ func (f repoFlag) storage(context.Context) (repo.Storage, error) {
 
 // open opens a repository for reading.
 func (f repoFlag) open(ctx context.Context) (*repo.Repo, error) {
-	st, err := f.storage(ctx)
+	st, err := f.openStorage(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -250,7 +250,7 @@ func (c *backupPullCmd) Run(e *env) error {
 	if err != nil {
 		return exit.With(exit.Data, err)
 	}
-	st, err := c.storage(e.ctx)
+	st, err := c.openStorage(e.ctx)
 	if err != nil {
 		return err
 	}
@@ -268,7 +268,7 @@ func (c *backupPullCmd) Run(e *env) error {
 			}
 			return conn, nil
 		},
-		Tell: func(p pull.Progress) { bar.tell(p.Stage, p.Done, p.All) },
+		OnProgress: func(p pull.Progress) { bar.showBytes(p.Stage, p.Done, p.All) },
 	}
 	if len(c.From) > 0 {
 		o.Nodes, o.Chosen = c.From, true
@@ -294,7 +294,7 @@ func (c *backupPullCmd) Run(e *env) error {
 		messages += g.Bodies
 	}
 	fmt.Fprintf(e.stdout, "snapshot %s of %s: %s, %d of them new; %s moved (%s metadata)\n",
-		s.Short(), s.Time().Format(time.RFC3339), quantity(messages, "body", "bodies"), res.Bodies, humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
+		s.Short(), s.Time().Format(time.RFC3339), formatCount(messages, "body", "bodies"), res.Bodies, humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
 	return nil
 }
 
@@ -343,7 +343,7 @@ func (c *backupListCmd) Run(e *env) error {
 	if c.JSON {
 		err = writeJSON(e.stdout, map[string]any{"snapshots": lines, "unreadable": len(bad)})
 	} else {
-		err = table(e.stdout, []string{"SNAPSHOT", "TIME", "FROM", "BODIES", "BYTES", "NEW", "ANY SECOND SINCE"}, rows)
+		err = printTable(e.stdout, []string{"SNAPSHOT", "TIME", "FROM", "BODIES", "BYTES", "NEW", "ANY SECOND SINCE"}, rows)
 	}
 	for name, err := range bad {
 		fmt.Fprintf(e.stderr, "! %s: %v\n", name, err)
@@ -366,7 +366,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 	if c.Repair && !c.ReadData {
 		return exit.Errorf(exit.Usage, "--repair needs --read-data")
 	}
-	st, err := c.storage(e.ctx)
+	st, err := c.openStorage(e.ctx)
 	if err != nil {
 		return err
 	}
@@ -382,7 +382,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		return repoError(err)
 	}
 	bar := newBar(e.stderr, c.Quiet)
-	v, err := r.Verify(e.ctx, c.ReadData, func(done, all int64) { bar.tell("verify", done, all) })
+	v, err := r.Verify(e.ctx, c.ReadData, func(done, all int64) { bar.showBytes("verify", done, all) })
 	bar.end()
 	if err != nil {
 		return repoError(err)
@@ -397,7 +397,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 			fmt.Fprintf(e.stdout, "! %s cannot be fully restored: %d objects are lost\n", name, n)
 		}
 		fmt.Fprintf(e.stdout, "%s, %s, %s read: %d files damaged or missing\n",
-			quantity(v.Snapshots, "snapshot", "snapshots"), quantity(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
+			formatCount(v.Snapshots, "snapshot", "snapshots"), formatCount(v.Packs, "pack", "packs"), humanize.IBytes(uint64(v.Bytes)), len(v.Problems))
 	}
 	if err != nil {
 		return err
@@ -448,7 +448,7 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 	if c.KeepDaily <= 0 && c.KeepWeekly <= 0 && c.KeepWithin <= 0 {
 		return exit.Errorf(exit.Usage, "give at least one of --keep-daily, --keep-weekly and --keep-within")
 	}
-	st, err := c.storage(e.ctx)
+	st, err := c.openStorage(e.ctx)
 	if err != nil {
 		return err
 	}
@@ -489,7 +489,7 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 		return nil
 	}
 	bar := newBar(e.stderr, c.Quiet)
-	p, err := w.Prune(e.ctx, leave, func(done, of int) { bar.count("prune", done, of, "packs") })
+	p, err := w.Prune(e.ctx, leave, func(done, of int) { bar.showCount("prune", done, of, "packs") })
 	bar.end()
 	if err != nil {
 		return repoError(err)
@@ -498,7 +498,7 @@ func (c *backupPruneCmd) Run(e *env) (err error) {
 		return writeJSON(e.stdout, p)
 	}
 	fmt.Fprintf(e.stdout, "%s kept, %d removed; %s removed, %s freed\n",
-		quantity(len(stay), "snapshot", "snapshots"), p.Snapshots, quantity(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
+		formatCount(len(stay), "snapshot", "snapshots"), p.Snapshots, formatCount(p.Packs, "pack", "packs"), humanize.IBytes(uint64(p.Bytes)))
 	if p.Rewritten > 0 {
 		fmt.Fprintf(e.stdout, "%d packs were replaced; the next prune removes them\n", p.Rewritten)
 	}

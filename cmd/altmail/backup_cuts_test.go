@@ -193,7 +193,7 @@ func TestPullCut(t *testing.T) {
 		} else {
 			ended[way]++
 		}
-		if _, up := datadir.Holder(node.DataDir); !up {
+		if _, up := datadir.LockOwner(node.DataDir); !up {
 			o.must(d.Serve(node))
 			o.must(d.WaitHealthy(1, patience))
 		}

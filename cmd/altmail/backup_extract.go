@@ -22,23 +22,23 @@ type restoreTarget struct {
 	Quiet      bool     `help:"Print only the result." short:"q"`
 }
 
-// store puts mail from a backup into the running cluster.
-func (c *restoreTarget) store(e *env, x *restore.Extract) error {
+// storeMail puts mail from a backup into the running cluster.
+func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
 	if !c.Back {
-		err := c.messages(e, x)
+		err := c.restoreMessages(e, x)
 		if err != nil && exit.Code(err) != exit.Partly {
 			return err
 		}
-		return errors.Join(err, c.scripts(e, x))
+		return errors.Join(err, c.restoreScripts(e, x))
 	}
 	if x.Mailbox == nil || c.To != "" || c.Into != "" {
 		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --to or --into")
 	}
-	return c.back(e, x)
+	return c.restoreDeletedMailbox(e, x)
 }
 
-// account restores mail of one account, into the cluster or into a file.
-func (c *backupRestoreCmd) account(e *env, src *restore.Source) (err error) {
+// restoreAccount restores mail of one account, into the cluster or into a file.
+func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err error) {
 	if c.Out == "" { // fail before the snapshot is read, which takes long
 		if _, err := c.dial(); err != nil {
 			return fmt.Errorf("%w; on a host that is not a node, use --out FILE", err)
@@ -85,7 +85,7 @@ func (c *backupRestoreCmd) account(e *env, src *restore.Source) (err error) {
 	if c.Out != "" {
 		return writeExtract(e, x, c.Out)
 	}
-	return c.store(e, x)
+	return c.storeMail(e, x)
 }
 
 // writeExtract seals x into a new file and prints the file's key.
@@ -126,10 +126,10 @@ func (c *backupLoadCmd) Run(e *env) error {
 	} else if err != nil {
 		return exit.With(exit.Data, err)
 	}
-	return c.store(e, x)
+	return c.storeMail(e, x)
 }
 
-func messageCount(n int) string { return quantity(n, "message", "messages") }
+func messageCount(n int) string { return formatCount(n, "message", "messages") }
 
 func lostMessages(n int) error {
 	if n == 0 {

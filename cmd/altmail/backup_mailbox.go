@@ -70,8 +70,8 @@ func (l *lostBox) Read(_ context.Context, want []int, fn func(int, migrate.Conte
 	}, func(mailstore.UID) {})
 }
 
-// back restores a deleted mailbox as it was. An interrupted run can be resumed.
-func (c *restoreTarget) back(e *env, x *restore.Extract) error {
+// restoreDeletedMailbox restores a deleted mailbox as it was. An interrupted run can be resumed.
+func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (c *restoreTarget) back(e *env, x *restore.Extract) error {
 	to := &account.Sink{Admin: a, Address: x.Account, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
 	report, err := migrate.Run(e.ctx, from, to, migrate.Options{
 		Patience: 2 * time.Minute,
-		Progress: func(p migrate.Progress) { bar.count("restoring", p.Done, p.Total, "messages") },
+		Progress: func(p migrate.Progress) { bar.showCount("restoring", p.Done, p.Total, "messages") },
 	})
 	bar.end()
 	if err != nil {

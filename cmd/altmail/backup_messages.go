@@ -19,7 +19,7 @@ const octetsStep = 512 << 10
 
 // snapshotAccount opens the account in a snapshot; dir is an empty directory.
 func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir string, bar *bar) (*restore.Reader, *lookup.Account, error) {
-	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) { bar.count("reading", done, all, "pieces of metadata") })
+	r, err := restore.NewReader(e.ctx, src, dir, func(done, all int) { bar.showCount("reading", done, all, "pieces of metadata") })
 	if err != nil {
 		return nil, nil, repoError(err)
 	}
@@ -30,7 +30,7 @@ func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir stri
 	case err != nil:
 		err = repoError(err)
 	case acc.Locked():
-		if acc, err = c.unlocked(e, r, acc); err == nil {
+		if acc, err = c.unlockAccount(e, r, acc); err == nil {
 			return r, acc, nil
 		}
 	default:
@@ -39,8 +39,8 @@ func (c *backupRestoreCmd) snapshotAccount(e *env, src *restore.Source, dir stri
 	return nil, nil, errors.Join(err, r.Close())
 }
 
-// unlocked opens the mail of an account that was locked with its password.
-func (c *backupRestoreCmd) unlocked(e *env, r *restore.Reader, acc *lookup.Account) (*lookup.Account, error) {
+// unlockAccount opens the mail of an account that was locked with its password.
+func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.Account) (*lookup.Account, error) {
 	secret, err := readSecret(e, c.PasswordFile, "The mail of "+c.Account+" was locked. Password at the time of the backup, or recovery code: ")
 	if err != nil {
 		return nil, exit.Errorf(exit.NotAllowed, "the mail of %s was locked; give its password with --password-file: %w", c.Account, err)
@@ -52,9 +52,9 @@ func (c *backupRestoreCmd) unlocked(e *env, r *restore.Reader, acc *lookup.Accou
 	return acc, err
 }
 
-// messages restores messages of one account into the running cluster. They get new
+// restoreMessages restores messages of one account into the running cluster. They get new
 // UIDs in a separate folder.
-func (c *restoreTarget) messages(e *env, x *restore.Extract) error {
+func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -90,7 +90,7 @@ func (c *restoreTarget) messages(e *env, x *restore.Extract) error {
 					return err
 				}
 			}
-			bar.count("restoring", n, 0, "messages")
+			bar.showCount("restoring", n, 0, "messages")
 			return nil
 		}, func(mailstore.UID) { lost++ })
 	}

@@ -48,7 +48,7 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
 	}
-	src, err := c.source(e)
+	src, err := c.openSnapshot(e)
 	if err != nil {
 		return err
 	}
@@ -63,14 +63,14 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 		}()
 	}
 	if c.Account != "" {
-		return c.account(e, src)
+		return c.restoreAccount(e, src)
 	}
-	return c.whole(e, src)
+	return c.restoreCluster(e, src)
 }
 
-// source opens the snapshot that is asked for.
-func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
-	ids, err := c.identities(e)
+// openSnapshot opens the snapshot that is asked for.
+func (c *backupRestoreCmd) openSnapshot(e *env) (*restore.Source, error) {
+	ids, err := c.readIdentities(e)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
 	for name, err := range r.Bad {
 		fmt.Fprintf(e.stderr, "! %s: %v\n", name, err)
 	}
-	snap, next, at, err := c.find(e.ctx, r)
+	snap, next, at, err := c.findSnapshot(e.ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -115,9 +115,9 @@ func (c *backupRestoreCmd) source(e *env) (*restore.Source, error) {
 	return src, nil
 }
 
-// find returns the snapshot that is asked for; with --at the newest before that time,
+// findSnapshot returns the snapshot that is asked for; with --at the newest before that time,
 // and the next one, whose logs lead to it.
-func (c *backupRestoreCmd) find(ctx context.Context, r *repo.Repo) (snap, next *repo.Snapshot, at time.Time, err error) {
+func (c *backupRestoreCmd) findSnapshot(ctx context.Context, r *repo.Repo) (snap, next *repo.Snapshot, at time.Time, err error) {
 	if c.At == "" {
 		snap, err = r.Find(ctx, c.Snapshot)
 		return snap, nil, at, repoError(err)
@@ -143,8 +143,8 @@ type restorePlan struct {
 
 const planFile = "restore"
 
-// whole makes an empty node the first of a restored cluster.
-func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
+// restoreCluster makes an empty node the first of a restored cluster.
+func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err error) {
 	cfg, err := loadConfig(c.Config)
 	if err != nil {
 		return err
@@ -187,11 +187,11 @@ func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
 	}
 	bar := newBar(e.stderr, c.Quiet)
 	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
-		Hold: hold(c.Open, "restore"), LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
+		LoginsClosed: loginsClosedReason(c.Open, "restore"), LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
 		Metadata: func(g cluster.GroupID, done, all int) {
-			bar.count(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
+			bar.showCount(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
 		},
-		Bodies: func(done, all int64) { bar.tell("bodies", done, all) },
+		Bodies: func(done, all int64) { bar.showBytes("bodies", done, all) },
 	})
 	bar.end()
 	if err != nil {
@@ -204,7 +204,7 @@ func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
 		return err
 	}
 	fmt.Fprintf(e.stdout, "restored cluster %s as of %s: %s, %s\n",
-		next.Cluster, src.Time().Format(time.RFC3339), quantity(done.Accounts, "account", "accounts"), quantity(done.Messages-done.Expunged, "message", "messages"))
+		next.Cluster, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
 	if done.Expunged > 0 {
 		fmt.Fprintf(e.stdout, "%d messages were expunged while that backup was pulled, and are not restored\n", done.Expunged)
 	}
@@ -215,7 +215,7 @@ func (c *backupRestoreCmd) whole(e *env, src *restore.Source) (err error) {
 		"Keep a copy of %s. Now start it: %s\n"+
 		"Then add the other nodes, with empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
-	tellHold(e, c.Open)
+	reportLoginsClosed(e, c.Open)
 	if done.Lost > 0 {
 		return exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
@@ -247,15 +247,15 @@ func beginRestore(cfg *config.Config, p restorePlan) error {
 	return nil
 }
 
-// hold returns the reason why logins stay closed afterwards.
-func hold(open bool, why string) string {
+// loginsClosedReason returns the reason why logins stay closed afterwards.
+func loginsClosedReason(open bool, why string) string {
 	if open {
 		return ""
 	}
 	return why
 }
 
-func tellHold(e *env, open bool) {
+func reportLoginsClosed(e *env, open bool) {
 	fmt.Fprintln(e.stderr, "Queued mail to the outside is held, because it may have been delivered already. Review it with altmail queue list,\n"+
 		"then run altmail queue release --reason restored. New mail is sent as usual.")
 	if !open {

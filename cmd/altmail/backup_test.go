@@ -197,7 +197,7 @@ func (o *outside) mail(n *demo.Node, a demo.Account) (messages, boxes map[string
 func (o *outside) destroy(d *demo.Cluster) {
 	o.t.Helper()
 	for _, n := range d.Info.Nodes {
-		if pid, ok := datadir.Holder(n.DataDir); ok {
+		if pid, ok := datadir.LockOwner(n.DataDir); ok {
 			o.must(syscall.Kill(pid, syscall.SIGKILL))
 		}
 	}

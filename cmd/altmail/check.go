@@ -28,12 +28,12 @@ func (c *checkCmd) Run(e *env) error {
 		return err
 	}
 	var r *adminpb.CheckResponse
-	if listens(cfg.AdminSocket()) {
+	if isListening(cfg.AdminSocket()) {
 		a, err := adminclient.Dial(cfg.AdminSocket())
 		if err != nil {
 			return err
 		}
-		r, err = unary(e.ctx, a.Check, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
+		r, err = callAdmin(e.ctx, a.Check, &adminpb.CheckRequest{Bodies: c.Bodies, Erased: c.Erased, Repair: c.Repair})
 		if err != nil {
 			return err
 		}
@@ -55,13 +55,13 @@ func (c *checkCmd) Run(e *env) error {
 			fmt.Fprintln(e.stdout, p)
 		}
 		_, err = fmt.Fprintf(e.stdout, "%s, %s, %s, %s: %d problems\n",
-			quantity(r.Accounts, "account", "accounts"), quantity(r.Mailboxes, "mailbox", "mailboxes"),
-			quantity(r.Messages, "message", "messages"), quantity(r.Bodies, "body", "bodies"), len(r.Problems))
+			formatCount(r.Accounts, "account", "accounts"), formatCount(r.Mailboxes, "mailbox", "mailboxes"),
+			formatCount(r.Messages, "message", "messages"), formatCount(r.Bodies, "body", "bodies"), len(r.Problems))
 	}
 	if err != nil {
 		return err
 	}
-	if l := late(r.Dead); len(l) > 0 {
+	if l := overdueParts(r.Dead); len(l) > 0 {
 		return exit.Errorf(exit.Failed, "deleted data has been on this disk for too long: %s", strings.Join(l, ", "))
 	}
 	if len(r.Problems) > 0 {
@@ -70,8 +70,8 @@ func (c *checkCmd) Run(e *env) error {
 	return nil
 }
 
-// late returns the parts in which deleted data is overdue for erasure.
-func late(parts []*adminpb.DeadPart) (out []string) {
+// overdueParts returns the parts in which deleted data is overdue for erasure.
+func overdueParts(parts []*adminpb.DeadPart) (out []string) {
 	for _, p := range parts {
 		if p.OldestSeconds > p.LimitSeconds {
 			out = append(out, p.Part)
@@ -91,7 +91,7 @@ func printErased(e *env, parts []*adminpb.DeadPart) error {
 		}
 		rows = append(rows, []string{p.Part, oldest, (time.Duration(p.LimitSeconds) * time.Second).String()})
 	}
-	return table(e.stdout, []string{"PART", "DEAD SINCE AT MOST", "LIMIT"}, rows)
+	return printTable(e.stdout, []string{"PART", "DEAD SINCE AT MOST", "LIMIT"}, rows)
 }
 
 // checkOffline checks the stores of a stopped node.

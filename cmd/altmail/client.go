@@ -63,16 +63,16 @@ func printJSON(w io.Writer, m proto.Message) error {
 	return err
 }
 
-// quantity formats a number with the fitting form of its noun.
-func quantity[N int | int64 | uint32 | uint64](n N, one, many string) string {
+// formatCount formats a number with the fitting form of its noun.
+func formatCount[N int | int64 | uint32 | uint64](n N, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
 	return fmt.Sprintf("%d %s", n, many)
 }
 
-// table writes rows in columns.
-func table(w io.Writer, head []string, rows [][]string) error {
+// printTable writes rows in columns.
+func printTable(w io.Writer, head []string, rows [][]string) error {
 	tw := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
 	for _, r := range append([][]string{head}, rows...) {
 		if _, err := fmt.Fprintln(tw, strings.Join(r, "\t")); err != nil {
@@ -82,8 +82,8 @@ func table(w io.Writer, head []string, rows [][]string) error {
 	return tw.Flush()
 }
 
-// unary calls one method of the admin API.
-func unary[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
+// callAdmin calls one method of the admin API.
+func callAdmin[Req, Resp any](ctx context.Context, f func(context.Context, *connect.Request[Req]) (*connect.Response[Resp], error), req *Req) (*Resp, error) {
 	resp, err := f(ctx, connect.NewRequest(req))
 	if err != nil {
 		return nil, err
@@ -91,9 +91,9 @@ func unary[Req, Resp any](ctx context.Context, f func(context.Context, *connect.
 	return resp.Msg, nil
 }
 
-// listens reports whether a node answers on its socket. A crashed node leaves the
+// isListening reports whether a node answers on its socket. A crashed node leaves the
 // socket file behind. Only the lock decides whether the stores are in use.
-func listens(socket string) bool {
+func isListening(socket string) bool {
 	c, err := net.DialTimeout("unix", socket, time.Second)
 	if err != nil {
 		return !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED)

@@ -192,7 +192,7 @@ func (c *clusterTokenCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.CreateToken, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
+	r, err := callAdmin(e.ctx, a.CreateToken, &adminpb.CreateTokenRequest{TtlSeconds: uint32(c.TTL / time.Second)})
 	if err != nil {
 		return err
 	}
@@ -210,13 +210,13 @@ type clusterStatusCmd struct {
 	HTTP string `help:"Ask the node's read-only port (admin.http). Needs neither root nor the configuration." placeholder:"HOST:PORT"`
 }
 
-func (c *clusterStatusCmd) fetch(e *env) (*adminpb.ClusterStatusResponse, error) {
+func (c *clusterStatusCmd) fetchStatus(e *env) (*adminpb.ClusterStatusResponse, error) {
 	if c.HTTP == "" {
 		a, err := c.dial()
 		if err != nil {
 			return nil, err
 		}
-		return unary(e.ctx, a.ClusterStatus, &adminpb.ClusterStatusRequest{})
+		return callAdmin(e.ctx, a.ClusterStatus, &adminpb.ClusterStatusRequest{})
 	}
 	req, err := http.NewRequestWithContext(e.ctx, http.MethodGet, "http://"+c.HTTP+"/status", nil)
 	if err != nil {
@@ -239,7 +239,7 @@ func (c *clusterStatusCmd) fetch(e *env) (*adminpb.ClusterStatusResponse, error)
 }
 
 func (c *clusterStatusCmd) Run(e *env) error {
-	r, err := c.fetch(e)
+	r, err := c.fetchStatus(e)
 	if err != nil {
 		return err
 	}
@@ -275,7 +275,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 		}
 		rows = append(rows, []string{n.Name + self, fmt.Sprintf("%.12s", n.Id), n.Address, state, fmt.Sprint(n.VoterIn), fmt.Sprint(n.Leads), version, level})
 	}
-	if err := table(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows); err != nil {
+	if err := printTable(e.stdout, []string{"NODE", "ID", "ADDRESS", "STATE", "VOTES IN", "LEADS", "VERSION", "LEVEL"}, rows); err != nil {
 		return err
 	}
 	if len(r.Groups) > 0 {
@@ -307,7 +307,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 			rows = append(rows, []string{fmt.Sprint(g.Group), what, leader, fmt.Sprint(g.Term), names[p.Node], role, applied, lag})
 		}
 	}
-	if err := table(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows); err != nil {
+	if err := printTable(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows); err != nil {
 		return err
 	}
 	for _, p := range append(r.Problems, r.Warnings...) {
@@ -326,7 +326,7 @@ func (c *clusterLeaveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.Leave, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
+	r, err := callAdmin(e.ctx, a.Leave, &adminpb.LeaveRequest{AcceptRisk: c.AcceptRisk})
 	if err != nil {
 		return err
 	}
@@ -357,7 +357,7 @@ func (c *clusterEvictCmd) Run(e *env) error {
 	}
 	var newest uint32
 	if c.Stolen {
-		k, err := unary(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+		k, err := callAdmin(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
 		if err != nil {
 			return err
 		}
@@ -365,7 +365,7 @@ func (c *clusterEvictCmd) Run(e *env) error {
 			newest = max(newest, r.Epoch)
 		}
 	}
-	r, err := unary(e.ctx, a.Evict, &adminpb.EvictRequest{Node: c.Node, Stolen: c.Stolen, AcceptRisk: c.AcceptRisk})
+	r, err := callAdmin(e.ctx, a.Evict, &adminpb.EvictRequest{Node: c.Node, Stolen: c.Stolen, AcceptRisk: c.AcceptRisk})
 	if err != nil {
 		return err
 	}
@@ -412,7 +412,7 @@ func (c *clusterTransferCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.Transfer, &adminpb.TransferRequest{Node: c.Node, Group: c.Group})
+	r, err := callAdmin(e.ctx, a.Transfer, &adminpb.TransferRequest{Node: c.Node, Group: c.Group})
 	if err != nil {
 		return err
 	}
@@ -438,7 +438,7 @@ func (c *clusterConfirmTimeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ConfirmTime, &adminpb.ConfirmTimeRequest{})
+	r, err := callAdmin(e.ctx, a.ConfirmTime, &adminpb.ConfirmTimeRequest{})
 	if err != nil {
 		return err
 	}
@@ -471,7 +471,7 @@ func (c *clusterOpenCmd) Run(e *env) error {
 		}
 		return nil
 	}
-	r, err := unary(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
+	r, err := callAdmin(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
 	if err != nil {
 		return err
 	}
@@ -493,7 +493,7 @@ func (c *clusterCompareCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.CompareReplicas, &adminpb.CompareReplicasRequest{})
+	r, err := callAdmin(e.ctx, a.CompareReplicas, &adminpb.CompareReplicasRequest{})
 	if err != nil {
 		return err
 	}
@@ -508,7 +508,7 @@ func (c *clusterCompareCmd) Run(e *env) error {
 			}
 			rows = append(rows, []string{fmt.Sprint(g.Group), fmt.Sprint(g.Index), fmt.Sprint(g.Agree), fmt.Sprint(g.Differ), fmt.Sprint(g.Unknown), verdict})
 		}
-		err = table(e.stdout, []string{"GROUP", "INDEX", "AGREE", "DIFFER", "SILENT", "VOTERS ARE"}, rows)
+		err = printTable(e.stdout, []string{"GROUP", "INDEX", "AGREE", "DIFFER", "SILENT", "VOTERS ARE"}, rows)
 	}
 	if err == nil && !r.Equal {
 		return exit.Errorf(exit.Partly, "the replicas differ, or a node did not answer; see altmail cluster status and altmail check --repair")

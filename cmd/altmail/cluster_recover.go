@@ -38,13 +38,13 @@ func (c *clusterRecoverCmd) Help() string {
 		"Run it on the data directory of a node that does not run. Every other node is shut out for good; they join again with empty disks."
 }
 
-// nodeHeld describes the replicas of a surviving node.
-type nodeHeld struct {
-	Cluster string              `json:"cluster"`
-	Node    cluster.NodeID      `json:"node"`
-	Name    string              `json:"name"`
-	Groups  []offline.GroupHeld `json:"groups"`
-	Others  []otherNode         `json:"others"`
+// survivorReport describes the replicas of a surviving node.
+type survivorReport struct {
+	Cluster string                `json:"cluster"`
+	Node    cluster.NodeID        `json:"node"`
+	Name    string                `json:"name"`
+	Groups  []offline.GroupReport `json:"groups"`
+	Others  []otherNode           `json:"others"`
 }
 
 type otherNode struct {
@@ -68,7 +68,7 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	}
 	defer d.Close()
 	ring := d.Ring
-	r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), Hold: hold(c.Open, "recover")}
+	r := &offline.Recovery{Config: cfg, Ring: ring, Was: d.Local.Identity(), LoginsClosed: loginsClosedReason(c.Open, "recover")}
 	if r.Was.Removed {
 		return exit.Errorf(exit.NotAllowed, "this node left its cluster, or was evicted: its data is out of date; recover from another node")
 	}
@@ -86,14 +86,14 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	mine := nodeHeld{Cluster: r.Was.Cluster, Node: r.Was.Node, Name: r.Was.Name, Groups: held, Others: []otherNode{}}
+	mine := survivorReport{Cluster: r.Was.Cluster, Node: r.Was.Node, Name: r.Was.Name, Groups: held, Others: []otherNode{}}
 	for _, n := range r.Was.Peers {
 		if n.ID != r.Was.Node {
 			mine.Others = append(mine.Others, otherNode{n.Name, n.Address})
 		}
 	}
 	slices.SortFunc(mine.Others, func(a, b otherNode) int { return cmp.Compare(a.Name, b.Name) })
-	all, err := c.survivors(mine)
+	all, err := c.readSurvivors(mine)
 	if err != nil {
 		return err
 	}
@@ -101,13 +101,13 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		if err := writeJSON(e.stdout, mine); err != nil {
 			return err
 		}
-	} else if err := printHeld(e.stdout, all); err != nil {
+	} else if err := printSurvivors(e.stdout, all); err != nil {
 		return err
 	}
 	if c.Look {
 		return nil
 	}
-	if err := c.allowed(e, r.Was, mine, all); err != nil {
+	if err := c.confirmRecovery(e, r.Was, mine, all); err != nil {
 		return err
 	}
 	former := r.Was.Cluster
@@ -123,23 +123,23 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	return c.carryOut(e, r)
 }
 
-// survivors reads the reports of the other survivors. This node's comes first in the
+// readSurvivors reads the reports of the other survivors. This node's comes first in the
 // result.
-func (c *clusterRecoverCmd) survivors(mine nodeHeld) ([]nodeHeld, error) {
-	all := []nodeHeld{mine}
+func (c *clusterRecoverCmd) readSurvivors(mine survivorReport) ([]survivorReport, error) {
+	all := []survivorReport{mine}
 	for _, path := range c.Compare {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			return nil, exit.With(exit.Usage, err)
 		}
-		var h nodeHeld
+		var h survivorReport
 		if err := json.Unmarshal(b, &h); err != nil || h.Node.IsZero() {
 			return nil, exit.Errorf(exit.Data, "%s is not what altmail cluster recover --look --json prints", path)
 		}
 		switch {
 		case h.Cluster != mine.Cluster:
 			return nil, exit.Errorf(exit.Data, "%s is from cluster %s, but this node belongs to %s", path, h.Cluster, mine.Cluster)
-		case slices.ContainsFunc(all, func(o nodeHeld) bool { return o.Node == h.Node }):
+		case slices.ContainsFunc(all, func(o survivorReport) bool { return o.Node == h.Node }):
 			return nil, exit.Errorf(exit.Data, "%s describes %s, which is already in the comparison", path, h.Name)
 		}
 		all = append(all, h)
@@ -147,31 +147,31 @@ func (c *clusterRecoverCmd) survivors(mine nodeHeld) ([]nodeHeld, error) {
 	return all, nil
 }
 
-// newer compares two replicas as an election does, by term and then index of the
+// compareReplicas compares two replicas as an election does, by term and then index of the
 // newest entry. Missing bodies break a tie.
-func newer(a, b offline.GroupHeld) int {
+func compareReplicas(a, b offline.GroupReport) int {
 	return cmp.Or(cmp.Compare(a.Term, b.Term), cmp.Compare(a.Index, b.Index), cmp.Compare(b.Missing, a.Missing))
 }
 
-// best returns the survivor to recover from: the one with the newest replica of the
+// bestSurvivor returns the survivor to recover from: the one with the newest replica of the
 // most groups. The first wins a tie.
-func best(all []nodeHeld) (at int, first []int) {
+func bestSurvivor(all []survivorReport) (at int, first []int) {
 	first = make([]int, len(all))
 	for _, g := range all[0].Groups {
-		var most *offline.GroupHeld
-		have := make([]*offline.GroupHeld, len(all))
+		var most *offline.GroupReport
+		have := make([]*offline.GroupReport, len(all))
 		for i := range all {
-			j := slices.IndexFunc(all[i].Groups, func(h offline.GroupHeld) bool { return h.Group == g.Group })
+			j := slices.IndexFunc(all[i].Groups, func(h offline.GroupReport) bool { return h.Group == g.Group })
 			if j < 0 {
 				continue
 			}
 			have[i] = &all[i].Groups[j]
-			if most == nil || newer(*have[i], *most) > 0 {
+			if most == nil || compareReplicas(*have[i], *most) > 0 {
 				most = have[i]
 			}
 		}
 		for i, h := range have {
-			if h != nil && newer(*h, *most) == 0 {
+			if h != nil && compareReplicas(*h, *most) == 0 {
 				first[i]++
 			}
 		}
@@ -184,7 +184,7 @@ func best(all []nodeHeld) (at int, first []int) {
 	return at, first
 }
 
-func printHeld(w io.Writer, all []nodeHeld) error {
+func printSurvivors(w io.Writer, all []survivorReport) error {
 	when := func(t time.Time) string {
 		if t.Year() < 1971 {
 			return "-"
@@ -210,27 +210,27 @@ func printHeld(w io.Writer, all []nodeHeld) error {
 			})
 		}
 	}
-	if err := table(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "WHOLE"}, rows); err != nil {
+	if err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "WHOLE"}, rows); err != nil {
 		return err
 	}
 	if len(all) > 1 {
-		at, first := best(all)
+		at, first := bestSurvivor(all)
 		fmt.Fprintf(w, "\nRecover from %s: it holds the most of %d of %d groups.\n", all[at].Name, first[at], len(all[0].Groups))
 	}
 	return nil
 }
 
-// allowed runs the checks and confirmations required before any data is changed.
-func (c *clusterRecoverCmd) allowed(e *env, was member.Identity, mine nodeHeld, all []nodeHeld) error {
+// confirmRecovery runs the checks and confirmations required before any data is changed.
+func (c *clusterRecoverCmd) confirmRecovery(e *env, was member.Identity, mine survivorReport, all []survivorReport) error {
 	for _, g := range mine.Groups {
 		if g.Index == 0 {
 			return exit.Errorf(exit.NotAllowed, "this node holds nothing of group %d: recover from another survivor, or from a backup", g.Group)
 		}
 	}
-	if err := alone(e.ctx, was); err != nil {
+	if err := checkNoOtherMember(e.ctx, was); err != nil {
 		return err
 	}
-	if at, first := best(all); first[at] > first[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
+	if at, first := bestSurvivor(all); first[at] > first[0] && !slices.Contains(c.AcceptRisk, riskOlderCopy) {
 		return exit.Errorf(exit.NotAllowed, "%s holds more: recover from it (or here, with --accept-risk=%s)", all[at].Name, riskOlderCopy)
 	}
 	oldest := mine.Groups[0].Heard
@@ -256,7 +256,7 @@ func (c *clusterRecoverCmd) allowed(e *env, was member.Identity, mine nodeHeld, 
 		for _, o := range mine.Others {
 			names = append(names, o.Name)
 			compared := ""
-			if !slices.ContainsFunc(all[1:], func(h nodeHeld) bool { return h.Name == o.Name }) {
+			if !slices.ContainsFunc(all[1:], func(h survivorReport) bool { return h.Name == o.Name }) {
 				compared = "   not compared: if its disk survives, run `altmail cluster recover --look --json` there first"
 			}
 			fmt.Fprintf(e.stderr, "  %s (%s)%s\n", o.Name, o.Address, compared)
@@ -282,9 +282,9 @@ func (c *clusterRecoverCmd) allowed(e *env, was member.Identity, mine nodeHeld, 
 	return nil
 }
 
-// alone makes sure that no other member runs, and that nobody has recovered this
+// checkNoOtherMember makes sure that no other member runs, and that nobody has recovered this
 // cluster already.
-func alone(ctx context.Context, was member.Identity) error {
+func checkNoOtherMember(ctx context.Context, was member.Identity) error {
 	ca, err := pki.ParseCACert(was.CA)
 	if err != nil {
 		return err
@@ -324,13 +324,13 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	}
 	fmt.Fprintf(e.stdout, "cluster %s continues from node %s", r.Plan.Cluster, r.Plan.Self.Name)
 	if sum.Accounts > 0 { // a resumed run does not repeat this
-		fmt.Fprintf(e.stdout, ": %s, %s", quantity(sum.Accounts, "account", "accounts"), quantity(sum.Messages, "message", "messages"))
+		fmt.Fprintf(e.stdout, ": %s, %s", formatCount(sum.Accounts, "account", "accounts"), formatCount(sum.Messages, "message", "messages"))
 	}
 	fmt.Fprintln(e.stdout)
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
 		"Then bring in other nodes, on empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", c.startCommand())
-	tellHold(e, c.Open)
+	reportLoginsClosed(e, c.Open)
 	if sum.Lost > 0 {
 		return exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost)
 	}

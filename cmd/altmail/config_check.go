@@ -38,7 +38,7 @@ func (c *configCheckCmd) Run(e *env) error {
 	}
 	scope := "syntax only"
 	if !c.SyntaxOnly {
-		p := &preflight{e: e, cfg: cfg, running: listens(cfg.AdminSocket())}
+		p := &preflight{e: e, cfg: cfg, running: isListening(cfg.AdminSocket())}
 		// Ports come first: the service may bind low ones, but its user alone may not.
 		p.checkPorts()
 		p.checkName()
@@ -165,9 +165,9 @@ func (p *preflight) checkName() {
 
 func (p *preflight) checkFiles(configFile string) {
 	cfg := p.cfg
-	p.readable("--config", configFile)
+	p.checkReadable("--config", configFile)
 	if t := cfg.TLS; t.CertFile != "" {
-		if cert, key := p.readable("tls.cert_file", t.CertFile), p.readable("tls.key_file", t.KeyFile); cert && key {
+		if cert, key := p.checkReadable("tls.cert_file", t.CertFile), p.checkReadable("tls.key_file", t.KeyFile); cert && key {
 			if c, err := t.Load(); err != nil {
 				p.fail("%v", err)
 			} else if time.Now().After(c.Leaf.NotAfter) {
@@ -230,7 +230,7 @@ func (p *preflight) checkJunk() {
 	}
 }
 
-func (p *preflight) readable(key, path string) bool {
+func (p *preflight) checkReadable(key, path string) bool {
 	err := unix.Access(path, unix.R_OK)
 	if err != nil {
 		p.fail("%s: %s: the user %s cannot read it: %v", key, path, p.user, err)
@@ -238,7 +238,7 @@ func (p *preflight) readable(key, path string) bool {
 	return err == nil
 }
 
-func (p *preflight) writable(key, dir string) bool {
+func (p *preflight) checkWritable(key, dir string) bool {
 	err := unix.Access(dir+"/.", unix.W_OK)
 	if err != nil {
 		p.fail("%s: the user %s cannot create files in %s: %v", key, p.user, dir, err)
@@ -252,7 +252,7 @@ func (p *preflight) checkSocket(key, path string) {
 	}
 	// The unit creates /run/altmail at each start.
 	if dir := filepath.Dir(path); dir != filepath.Clean(p.cfg.DataDir) && dir != "/run/altmail" {
-		p.writable(key, dir)
+		p.checkWritable(key, dir)
 	}
 }
 
@@ -262,7 +262,7 @@ func (p *preflight) checkData() bool {
 	for errors.Is(unix.Access(dir, unix.F_OK), os.ErrNotExist) {
 		dir = filepath.Dir(dir)
 	}
-	if !p.writable("data_dir", dir) {
+	if !p.checkWritable("data_dir", dir) {
 		return false
 	}
 	err := filepath.WalkDir(p.cfg.DataDir+"/", func(path string, _ fs.DirEntry, err error) error {
@@ -299,8 +299,8 @@ func (p *preflight) checkKey() {
 	case cfg.Key.Source != config.SourceFile:
 		p.note("the unlock key was not checked: it comes from %s at the start", cfg.KeyPlace())
 	case !isNode && errors.Is(unix.Access(key.Path, unix.F_OK), os.ErrNotExist):
-		p.writable("key.file", filepath.Dir(key.Path)) // init and join create it
-	case !p.readable("key.file", key.Path):
+		p.checkWritable("key.file", filepath.Dir(key.Path)) // init and join create it
+	case !p.checkReadable("key.file", key.Path):
 	case !isNode:
 		_, err = key.UnlockKey(keyring.Params{})
 	default:

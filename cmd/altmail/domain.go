@@ -28,7 +28,7 @@ func (c *domainAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.AddDomain, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := callAdmin(e.ctx, a.AddDomain, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return err
 }
@@ -43,7 +43,7 @@ func (c *domainRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.RemoveDomain, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := callAdmin(e.ctx, a.RemoveDomain, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
 	return err
 }
@@ -58,7 +58,7 @@ func (c *domainPostmasterCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.SetPostmaster, &adminpb.SetPostmasterRequest{Account: c.Account})
+	r, err := callAdmin(e.ctx, a.SetPostmaster, &adminpb.SetPostmasterRequest{Account: c.Account})
 	printNotes(e, r.GetNotes())
 	return err
 }
@@ -73,7 +73,7 @@ func (c *domainListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListDomains, &adminpb.ListDomainsRequest{})
+	r, err := callAdmin(e.ctx, a.ListDomains, &adminpb.ListDomainsRequest{})
 	if err != nil {
 		return err
 	}
@@ -85,7 +85,7 @@ func (c *domainListCmd) Run(e *env) error {
 	for _, d := range r.Domains {
 		rows = append(rows, []string{d.Name, fmt.Sprint(d.Addresses), cmp.Or(d.Postmaster, "-"), cmp.Or(d.Abuse, "-"), cmp.Or(d.CatchAll, "-")})
 	}
-	return table(e.stdout, []string{"DOMAIN", "ADDRESSES", "POSTMASTER", "ABUSE", "CATCH-ALL"}, rows)
+	return printTable(e.stdout, []string{"DOMAIN", "ADDRESSES", "POSTMASTER", "ABUSE", "CATCH-ALL"}, rows)
 }
 
 // warnPostmaster names the domains whose postmaster mail is refused.

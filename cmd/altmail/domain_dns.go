@@ -21,7 +21,7 @@ func (c *domainDNSCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.DomainRecords, &adminpb.DomainRequest{Domain: c.Domain})
+	r, err := callAdmin(e.ctx, a.DomainRecords, &adminpb.DomainRequest{Domain: c.Domain})
 	if err != nil {
 		return err
 	}
@@ -52,7 +52,7 @@ func (c *domainDKIMRotateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.RotateDKIM, &adminpb.RotateDKIMRequest{Domain: c.Domain, Restart: c.Restart})
+	r, err := callAdmin(e.ctx, a.RotateDKIM, &adminpb.RotateDKIMRequest{Domain: c.Domain, Restart: c.Restart})
 	if err != nil {
 		return err
 	}

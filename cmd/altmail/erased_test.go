@@ -39,7 +39,7 @@ var insecure = &tls.Config{InsecureSkipVerify: true}
 // stopNode ends a node in good order and waits for it.
 func stopNode(t *testing.T, d *demo.Cluster, n *demo.Node) {
 	t.Helper()
-	pid, ok := datadir.Holder(n.DataDir)
+	pid, ok := datadir.LockOwner(n.DataDir)
 	if !ok {
 		return
 	}

@@ -84,7 +84,7 @@ func TestMessage(t *testing.T) {
 		{exit.With(exit.Unavailable, connect.NewError(connect.CodeUnavailable, errors.New("no leader"))), "no leader"},
 		{fmt.Errorf("anna@example.org: %w", connect.NewError(connect.CodeUnavailable, errors.New("no leader"))), "anna@example.org: no leader"},
 	} {
-		if got := message(c.err); got != c.want {
+		if got := formatError(c.err); got != c.want {
 			t.Errorf("%q, want %q", got, c.want)
 		}
 	}

@@ -32,7 +32,7 @@ func TestGuideCommandsParse(t *testing.T) {
 			for i := range args {
 				args[i] = strings.Trim(args[i], `"'`)
 			}
-			if _, err := parse(kong.Must(&cli{}), args); err != nil && !strings.Contains(err.Error(), "no such file") {
+			if _, err := parseArgs(kong.Must(&cli{}), args); err != nil && !strings.Contains(err.Error(), "no such file") {
 				t.Errorf("%s: altmail %s: %v", file, m[1], err)
 			}
 		}

@@ -48,7 +48,7 @@ func TestMessageWithoutPackageNames(t *testing.T) {
 		"/etc/passwd: permission denied":                  "/etc/passwd: permission denied",
 		"it left the cluster: wipe it":                    "it left the cluster: wipe it",
 	} {
-		if got := message(errors.New(in)); got != want {
+		if got := formatError(errors.New(in)); got != want {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}

@@ -30,7 +30,7 @@ func (c *keyStatusCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+	r, err := callAdmin(e.ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
 	if err != nil {
 		return err
 	}
@@ -43,12 +43,12 @@ func (c *keyStatusCmd) Run(e *env) error {
 func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 	var rows, problems [][]string
 	for _, k := range r.Roots {
-		rows = append(rows, []string{fmt.Sprint(k.Epoch), k.State, day(k.Created), day(k.Since), fmt.Sprint(k.Accounts), fmt.Sprint(k.Others)})
+		rows = append(rows, []string{fmt.Sprint(k.Epoch), k.State, formatTime(k.Created), formatTime(k.Since), fmt.Sprint(k.Accounts), fmt.Sprint(k.Others)})
 		if len(k.Waits) > 0 {
 			problems = append(problems, []string{fmt.Sprintf("root key %d is waiting for %s; start or evict nodes that are down", k.Epoch, strings.Join(k.Waits, ", "))})
 		}
 	}
-	if err := table(e.stdout, []string{"ROOT KEY", "STATE", "MADE", "CURRENT SINCE", "ACCOUNTS", "OTHERS"}, rows); err != nil {
+	if err := printTable(e.stdout, []string{"ROOT KEY", "STATE", "MADE", "CURRENT SINCE", "ACCOUNTS", "OTHERS"}, rows); err != nil {
 		return err
 	}
 	fmt.Fprintln(e.stdout)
@@ -59,7 +59,7 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 			rows = append(rows, []string{n.Name, "?", "?", "?", "?", "?", "?"})
 			continue
 		}
-		rows = append(rows, []string{n.Name, n.Source, n.Place, fmt.Sprint(n.Root), epochs(n.LogKeys), epochs(n.FileKeys), day(n.Changed)})
+		rows = append(rows, []string{n.Name, n.Source, n.Place, fmt.Sprint(n.Root), formatEpochs(n.LogKeys), formatEpochs(n.FileKeys), formatTime(n.Changed)})
 		if n.OnDataDisk {
 			exposed = append(exposed, n.Name)
 		}
@@ -68,7 +68,7 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 		slices.Sort(exposed)
 		problems = append(problems, []string{strings.Join(exposed, ", ") + ": the unlock key is on the same device as the data, so a stolen disk can be read. Move key.file, or use altmail key source peers"})
 	}
-	if err := table(e.stdout, []string{"NODE", "SOURCE", "UNLOCK KEY", "ROOT", "LOG KEYS", "FILE KEYS", "CHANGED"}, rows); err != nil {
+	if err := printTable(e.stdout, []string{"NODE", "SOURCE", "UNLOCK KEY", "ROOT", "LOG KEYS", "FILE KEYS", "CHANGED"}, rows); err != nil {
 		return err
 	}
 	for _, p := range problems {
@@ -77,16 +77,16 @@ func printKeys(e *env, r *adminpb.KeyStatusResponse) error {
 	return nil
 }
 
-// day formats a time for a table.
-func day(sec int64) string {
+// formatTime formats a time for a table.
+func formatTime(sec int64) string {
 	if sec == 0 {
 		return "-"
 	}
 	return time.Unix(sec, 0).Format("2006-01-02 15:04")
 }
 
-// epochs writes ascending key epochs briefly.
-func epochs(l []uint32) string {
+// formatEpochs writes ascending key epochs briefly.
+func formatEpochs(l []uint32) string {
 	if len(l) == 0 {
 		return "-"
 	}
@@ -107,7 +107,7 @@ func (c *keyRotateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.RotateKeys, &adminpb.RotateKeysRequest{})
+	r, err := callAdmin(e.ctx, a.RotateKeys, &adminpb.RotateKeysRequest{})
 	if err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Dur
 	t := time.NewTicker(500 * time.Millisecond)
 	defer t.Stop()
 	for said := ""; ; {
-		r, err := unary(ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
+		r, err := callAdmin(ctx, a.KeyStatus, &adminpb.KeyStatusRequest{})
 		if err != nil && ctx.Err() == nil {
 			return err
 		}

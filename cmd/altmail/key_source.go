@@ -44,7 +44,7 @@ func (c *keySourceCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.SetKeySource, &adminpb.SetKeySourceRequest{Source: c.Source, Recipients: to})
+	r, err := callAdmin(e.ctx, a.SetKeySource, &adminpb.SetKeySourceRequest{Source: c.Source, Recipients: to})
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (c *keyUnlockCmd) Run(e *env) error {
 			return err
 		}
 	}
-	ids, err := c.identities(e)
+	ids, err := c.readIdentities(e)
 	if err != nil {
 		return err
 	}
@@ -115,8 +115,8 @@ func (c *keyUnlockCmd) Run(e *env) error {
 // sharesRemoved is the answer to an operator who has share files of an earlier version.
 const sharesRemoved = "key shares were removed; CHANGELOG.md explains how to turn existing shares into a file for --identity"
 
-// identities reads the age identities.
-func (c *identityFlag) identities(e *env) ([]age.Identity, error) {
+// readIdentities reads the age identities.
+func (c *identityFlag) readIdentities(e *env) ([]age.Identity, error) {
 	if c.Identity == "" {
 		return nil, exit.Errorf(exit.Usage, "--identity is needed")
 	}

@@ -79,7 +79,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	if args[0] == "help" {
 		args = append(slices.Clone(args[1:]), "--help")
 	}
-	cmd, err := parse(p, args)
+	cmd, err := parseArgs(p, args)
 	if err != nil {
 		fmt.Fprintln(stderr, "altmail:", usageError(args, err))
 		return exit.Usage
@@ -90,7 +90,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		err = out.failed()
 	}
 	if err != nil {
-		fmt.Fprintln(stderr, "altmail:", message(err))
+		fmt.Fprintln(stderr, "altmail:", formatError(err))
 		return exit.Code(err)
 	}
 	return exit.Done
@@ -99,11 +99,11 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 // verb is a command with its flags and arguments filled in.
 type verb interface{ Run(*env) error }
 
-// parse returns the verb that args select. It does the steps of kong's Parse without
+// parseArgs returns the verb that args select. It does the steps of kong's Parse without
 // the hooks. Parse and Context.Run look up methods by name, which makes the linker
 // keep every exported method in the program: 7 MiB. Since kong 1.16 Validate does so
 // too, so go.mod stays at 1.15. .ci/analyze finds such lookups.
-func parse(p *kong.Kong, args []string) (verb, error) {
+func parseArgs(p *kong.Kong, args []string) (verb, error) {
 	ctx, err := kong.Trace(p, args)
 	if err != nil {
 		return nil, err
@@ -159,8 +159,8 @@ func (r *result) failed() error {
 	return fmt.Errorf("the result could not be written: %w", r.err)
 }
 
-// message formats an error for the operator.
-func message(err error) string {
+// formatError formats an error for the operator.
+func formatError(err error) string {
 	var ce *connect.Error
 	if errors.As(err, &ce) && ce.Message() != "" { // without the name of its code
 		return withoutPackages(strings.Replace(err.Error(), ce.Error(), ce.Message(), 1))

@@ -65,8 +65,8 @@ func TestDeadSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = unary(t.Context(), a.Stats, &adminpb.StatsRequest{})
-	if exit.Code(err) != exit.Unavailable || !strings.Contains(message(err), "the node is not running") {
+	_, err = callAdmin(t.Context(), a.Stats, &adminpb.StatsRequest{})
+	if exit.Code(err) != exit.Unavailable || !strings.Contains(formatError(err), "the node is not running") {
 		t.Errorf("exit code %d, %v", exit.Code(err), err)
 	}
 }
@@ -81,7 +81,7 @@ func TestPasswdFileBadUser(t *testing.T) {
 	}
 	var said bytes.Buffer
 	c := accountImportPasswdCmd{File: file, Domain: "example.org", AcceptRisk: []string{riskPlain}}
-	users, bad, err := c.read(&env{ctx: t.Context(), stderr: &said})
+	users, bad, err := c.readFile(&env{ctx: t.Context(), stderr: &said})
 	if err != nil || bad != 3 || len(users) != 2 || users[1].address != "bo@example.org" {
 		t.Errorf("%d users, %d bad, %v", len(users), bad, err)
 	}

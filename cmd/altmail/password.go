@@ -30,11 +30,11 @@ func readPassword(e *env, file string) ([]byte, error) {
 		}
 		return checkPassword(line)
 	}
-	one, err := ask(e, "Password: ")
+	one, err := askSecret(e, "Password: ")
 	if err != nil {
 		return nil, err
 	}
-	two, err := ask(e, "Again: ")
+	two, err := askSecret(e, "Again: ")
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 	var err error
 	switch file {
 	case "":
-		return ask(e, prompt)
+		return askSecret(e, prompt)
 	case "-":
 		line, err = firstLine(e.stdin)
 	default:
@@ -68,8 +68,8 @@ func readSecret(e *env, file, prompt string) ([]byte, error) {
 	return line, err
 }
 
-// ask reads a line from the terminal without showing it.
-func ask(e *env, prompt string) ([]byte, error) {
+// askSecret reads a line from the terminal without showing it.
+func askSecret(e *env, prompt string) ([]byte, error) {
 	f, ok := e.stdin.(*os.File)
 	if !ok || !term.IsTerminal(int(f.Fd())) {
 		return nil, exit.Errorf(exit.Usage, "no terminal to ask for the password on: use --password-file (- is standard input)")

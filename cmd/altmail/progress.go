@@ -35,8 +35,8 @@ func newBar(w io.Writer, quiet bool) *bar {
 	return &bar{w: w, tty: ok && term.IsTerminal(int(f.Fd())), quiet: quiet, last: time.Now()}
 }
 
-// tell shows progress in bytes. all is 0 if the total is unknown.
-func (b *bar) tell(what string, done, all int64) {
+// showBytes shows progress in bytes. all is 0 if the total is unknown.
+func (b *bar) showBytes(what string, done, all int64) {
 	text := what + " " + humanize.IBytes(uint64(done))
 	if all > 0 {
 		text = fmt.Sprintf("%s of %s, %d %%", text, humanize.IBytes(uint64(all)), done*100/all)
@@ -44,8 +44,8 @@ func (b *bar) tell(what string, done, all int64) {
 	b.show(text, done, all)
 }
 
-// count shows how many things are done.
-func (b *bar) count(what string, done, all int, things string) {
+// showCount shows how many things are done.
+func (b *bar) showCount(what string, done, all int, things string) {
 	b.show(fmt.Sprintf("%s %d of %d %s", what, done, all, things), int64(done), int64(all))
 }
 

@@ -55,13 +55,13 @@ func (c *queueFlags) needSelection() error {
 	return nil
 }
 
-// list fetches the selected entries and prints them as JSON or with show.
-func (c *queueFlags) list(e *env, done bool, show func(*env, []*adminpb.QueueEntry) error) (int, error) {
+// listEntries fetches the selected entries and prints them as JSON or with show.
+func (c *queueFlags) listEntries(e *env, done bool, show func(*env, []*adminpb.QueueEntry) error) (int, error) {
 	a, err := c.dial()
 	if err != nil {
 		return 0, err
 	}
-	r, err := unary(e.ctx, a.ListQueue, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
+	r, err := callAdmin(e.ctx, a.ListQueue, &adminpb.ListQueueRequest{Filter: c.filter(), Done: done})
 	if err != nil {
 		return 0, err
 	}
@@ -82,7 +82,7 @@ type queueListCmd struct {
 }
 
 func (c *queueListCmd) Run(e *env) error {
-	_, err := c.list(e, c.Done, printQueue)
+	_, err := c.listEntries(e, c.Done, printQueue)
 	return err
 }
 
@@ -94,16 +94,16 @@ func printQueue(e *env, entries []*adminpb.QueueEntry) error {
 			return slices.Index([]string{"pending", "failed", "delivered"}, r.Status)
 		}
 		first := slices.MinFunc(q.Recipients, func(a, b *adminpb.QueueEntry_Recipient) int { return rank(a) - rank(b) })
-		to, next := printable(first.Address), "-"
+		to, next := escapeControls(first.Address), "-"
 		if more := len(q.Recipients) - 1; more > 0 {
 			to += fmt.Sprintf(" +%d", more)
 		}
 		if q.State == "waiting" {
 			next = q.Due
 		}
-		rows = append(rows, []string{q.Id, q.Created, printable(q.Account), to, queueState(q), fmt.Sprint(q.Tries), next, cmp.Or(printable(first.Reply), "-")})
+		rows = append(rows, []string{q.Id, q.Created, escapeControls(q.Account), to, queueState(q), fmt.Sprint(q.Tries), next, cmp.Or(escapeControls(first.Reply), "-")})
 	}
-	return table(e.stdout, []string{"ID", "ACCEPTED", "ACCOUNT", "TO", "STATE", "TRIES", "NEXT", "LAST REPLY"}, rows)
+	return printTable(e.stdout, []string{"ID", "ACCEPTED", "ACCOUNT", "TO", "STATE", "TRIES", "NEXT", "LAST REPLY"}, rows)
 }
 
 func queueState(q *adminpb.QueueEntry) string {
@@ -113,8 +113,8 @@ func queueState(q *adminpb.QueueEntry) string {
 	return q.State
 }
 
-// printable escapes the characters with which remote text could control a terminal.
-func printable(s string) string {
+// escapeControls escapes the characters with which remote text could control a terminal.
+func escapeControls(s string) string {
 	var b strings.Builder
 	for _, r := range s {
 		if strconv.IsPrint(r) {
@@ -132,7 +132,7 @@ func (c *queueShowCmd) Run(e *env) error {
 	if err := c.needSelection(); err != nil {
 		return err
 	}
-	n, err := c.list(e, true, printEntries)
+	n, err := c.listEntries(e, true, printEntries)
 	if err == nil && n == 0 {
 		err = exit.Errorf(exit.NoAccount, "no entry matches in the queue or in its history of 14 days")
 	}
@@ -156,7 +156,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 		var rows [][]string
 		add := func(name, value string) {
 			if value != "" {
-				rows = append(rows, []string{name, printable(value)})
+				rows = append(rows, []string{name, escapeControls(value)})
 			}
 		}
 		add("account", q.Account)
@@ -178,7 +178,7 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 			add("  server", to.Remote)
 			add("  reply", to.Reply)
 		}
-		if err := table(e.stdout, []string{"id", q.Id}, rows); err != nil {
+		if err := printTable(e.stdout, []string{"id", q.Id}, rows); err != nil {
 			return err
 		}
 	}
@@ -187,9 +187,9 @@ func printEntries(e *env, entries []*adminpb.QueueEntry) error {
 
 type queueCall func(adminpbconnect.AdminClient, context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 
-// change runs a changing verb. done and skipped describe the entries that it changed and
+// changeEntries runs a changing verb. done and skipped describe the entries that it changed and
 // those that it did not. With strict, a skipped entry makes the command fail partly.
-func (c *queueFlags) change(e *env, call queueCall, done, skipped string, strict bool) error {
+func (c *queueFlags) changeEntries(e *env, call queueCall, done, skipped string, strict bool) error {
 	if err := c.needSelection(); err != nil {
 		return err
 	}
@@ -205,12 +205,12 @@ func (c *queueFlags) change(e *env, call queueCall, done, skipped string, strict
 	if c.JSON {
 		err = printJSON(e.stdout, r)
 	} else {
-		_, err = fmt.Fprintln(e.stdout, quantity(r.Changed, "entry", "entries"), done)
+		_, err = fmt.Fprintln(e.stdout, formatCount(r.Changed, "entry", "entries"), done)
 	}
 	if err != nil || r.Changed == r.Matched {
 		return err
 	}
-	note := quantity(r.Matched-r.Changed, "entry", "entries") + " skipped: " + skipped
+	note := formatCount(r.Matched-r.Changed, "entry", "entries") + " skipped: " + skipped
 	if strict {
 		return exit.Errorf(exit.Partly, "%s", note)
 	}
@@ -229,21 +229,21 @@ type (
 const beingDelivered = "being delivered or just finished; see altmail queue show"
 
 func (c *queueTryCmd) Run(e *env) error {
-	return c.change(e, adminpbconnect.AdminClient.TryQueue, "due now", "held or being sent", false)
+	return c.changeEntries(e, adminpbconnect.AdminClient.TryQueue, "due now", "held or being sent", false)
 }
 
 func (c *queueHoldCmd) Run(e *env) error {
-	return c.change(e, adminpbconnect.AdminClient.HoldQueue, "held", "already held or just finished", false)
+	return c.changeEntries(e, adminpbconnect.AdminClient.HoldQueue, "held", "already held or just finished", false)
 }
 
 func (c *queueReleaseCmd) Run(e *env) error {
-	return c.change(e, adminpbconnect.AdminClient.ReleaseQueue, "released", "not held", false)
+	return c.changeEntries(e, adminpbconnect.AdminClient.ReleaseQueue, "released", "not held", false)
 }
 
 func (c *queueBounceCmd) Run(e *env) error {
-	return c.change(e, adminpbconnect.AdminClient.BounceQueue, "bounced", beingDelivered, true)
+	return c.changeEntries(e, adminpbconnect.AdminClient.BounceQueue, "bounced", beingDelivered, true)
 }
 
 func (c *queueDeleteCmd) Run(e *env) error {
-	return c.change(e, adminpbconnect.AdminClient.DeleteQueue, "deleted", beingDelivered, true)
+	return c.changeEntries(e, adminpbconnect.AdminClient.DeleteQueue, "deleted", beingDelivered, true)
 }

@@ -244,27 +244,27 @@ func (o *outside) recoverCrashes(n *demo.Node) {
 
 func TestBestSurvivor(t *testing.T) {
 	at := time.Now()
-	node := func(name string, groups ...offline.GroupHeld) nodeHeld {
+	node := func(name string, groups ...offline.GroupReport) survivorReport {
 		for i := range groups {
 			groups[i].Group, groups[i].Heard = uint32(i), at
 		}
-		return nodeHeld{Name: name, Groups: groups}
+		return survivorReport{Name: name, Groups: groups}
 	}
 	for _, c := range []struct {
-		all   []nodeHeld
+		all   []survivorReport
 		want  string
 		first []int
 	}{
-		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 1})}, "a", []int{1}},
-		{[]nodeHeld{node("a", offline.GroupHeld{Index: 9, Term: 1}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
-		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 2}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "a", []int{1, 1}},
-		{[]nodeHeld{node("a", offline.GroupHeld{Index: 5, Term: 2, Missing: 1}), node("b", offline.GroupHeld{Index: 5, Term: 2})}, "b", []int{0, 1}},
-		{[]nodeHeld{
-			node("a", offline.GroupHeld{Index: 5, Term: 2}, offline.GroupHeld{Index: 9, Term: 2}, offline.GroupHeld{Index: 1, Term: 1}),
-			node("b", offline.GroupHeld{Index: 7, Term: 2}, offline.GroupHeld{Index: 8, Term: 2}, offline.GroupHeld{Index: 2, Term: 1}),
+		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 1})}, "a", []int{1}},
+		{[]survivorReport{node("a", offline.GroupReport{Index: 9, Term: 1}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "b", []int{0, 1}},
+		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 2}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "a", []int{1, 1}},
+		{[]survivorReport{node("a", offline.GroupReport{Index: 5, Term: 2, Missing: 1}), node("b", offline.GroupReport{Index: 5, Term: 2})}, "b", []int{0, 1}},
+		{[]survivorReport{
+			node("a", offline.GroupReport{Index: 5, Term: 2}, offline.GroupReport{Index: 9, Term: 2}, offline.GroupReport{Index: 1, Term: 1}),
+			node("b", offline.GroupReport{Index: 7, Term: 2}, offline.GroupReport{Index: 8, Term: 2}, offline.GroupReport{Index: 2, Term: 1}),
 		}, "b", []int{1, 2}},
 	} {
-		if i, first := best(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {
+		if i, first := bestSurvivor(c.all); c.all[i].Name != c.want || !slices.Equal(first, c.first) {
 			t.Errorf("%+v: %s, %v", c.all, c.all[i].Name, first)
 		}
 	}

@@ -48,7 +48,7 @@ func cmdMailTree(ts *testscript.TestScript, neg bool, args []string) {
 		}
 		box := migrate.Mailbox{Name: name, UIDValidity: 1_300_000_000 + uint32(i)*7, UIDNext: uint32(3*count + 50)}
 		ts.Check(w.Mailbox(box))
-		ts.Check(m.line(manifestLine{Type: "mailbox", Mailbox: name, UIDValidity: box.UIDValidity, UIDNext: box.UIDNext}))
+		ts.Check(m.writeLine(manifestLine{Type: "mailbox", Mailbox: name, UIDValidity: box.UIDValidity, UIDNext: box.UIDNext}))
 		for k := range count {
 			msg := &migrate.Message{
 				UID: uint32(3*k + 2), Flags: mailstore.Flags(k % 32), Date: time.Date(2011, 3, 13, 7, 6, 40, 0, time.UTC).Add(time.Duration(k) * time.Hour),
@@ -61,14 +61,14 @@ func cmdMailTree(ts *testscript.TestScript, neg bool, args []string) {
 			_, _, err := w.Message(msg)
 			ts.Check(err)
 			sum := sha256.Sum256(msg.Raw)
-			ts.Check(m.line(manifestLine{Type: "message", Mailbox: name, UID: msg.UID, Flags: flagNames(msg), Date: msg.Date.Format(time.RFC3339),
+			ts.Check(m.writeLine(manifestLine{Type: "message", Mailbox: name, UID: msg.UID, Flags: flagNames(msg), Date: msg.Date.Format(time.RFC3339),
 				Size: len(msg.Raw), SHA256: hex.EncodeToString(sum[:])}))
 		}
 	}
 	subs := []string{"INBOX", "Archive/2024", "Räksmörgås", "Sent"}
 	ts.Check(w.Close(subs))
 	for _, s := range subs {
-		ts.Check(m.line(manifestLine{Type: "subscription", Mailbox: s}))
+		ts.Check(m.writeLine(manifestLine{Type: "subscription", Mailbox: s}))
 	}
 	ts.Check(m.close())
 }

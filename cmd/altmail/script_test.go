@@ -205,7 +205,7 @@ func holder(ts *testscript.TestScript, neg bool, args []string) int {
 	if neg || len(args) != 1 {
 		ts.Fatalf("usage: term|crash NAME")
 	}
-	pid, ok := datadir.Holder(ts.MkAbs(args[0]))
+	pid, ok := datadir.LockOwner(ts.MkAbs(args[0]))
 	if !ok {
 		ts.Fatalf("no process runs in %s", args[0])
 	}
@@ -220,7 +220,7 @@ func cmdCrash(ts *testscript.TestScript, neg bool, args []string) {
 	pid := holder(ts, neg, args)
 	ts.Check(syscall.Kill(pid, syscall.SIGKILL))
 	poll(ts, func() bool {
-		_, ok := datadir.Holder(ts.MkAbs(args[0]))
+		_, ok := datadir.LockOwner(ts.MkAbs(args[0]))
 		return !ok
 	}, func() { ts.Fatalf("%d outlives SIGKILL", pid) })
 }

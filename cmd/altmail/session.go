@@ -27,7 +27,7 @@ func (c *sessionListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListSessions, &adminpb.ListSessionsRequest{Account: c.Address})
+	r, err := callAdmin(e.ctx, a.ListSessions, &adminpb.ListSessionsRequest{Account: c.Address})
 	if err != nil {
 		return err
 	}
@@ -37,7 +37,7 @@ func (c *sessionListCmd) Run(e *env) error {
 		err = printSessions(e, r)
 	}
 	if err == nil {
-		err = unanswered(r.Silent)
+		err = reportSilentNodes(r.Silent)
 	}
 	return err
 }
@@ -56,7 +56,7 @@ func printSessions(e *env, r *adminpb.ListSessionsResponse) error {
 		}
 		rows = append(rows, []string{s.Node, fmt.Sprint(s.Id), who, s.Remote, time.Unix(s.Since, 0).Format(time.DateTime), state})
 	}
-	if err := table(e.stdout, []string{"NODE", "ID", "ACCOUNT", "FROM", "SINCE", "STATE"}, rows); err != nil {
+	if err := printTable(e.stdout, []string{"NODE", "ID", "ACCOUNT", "FROM", "SINCE", "STATE"}, rows); err != nil {
 		return err
 	}
 	if more := r.Count - uint64(len(r.Sessions)); more > 0 {
@@ -65,8 +65,8 @@ func printSessions(e *env, r *adminpb.ListSessionsResponse) error {
 	return nil
 }
 
-// unanswered reports the nodes that are missing from a result.
-func unanswered(silent []string) error {
+// reportSilentNodes reports the nodes that are missing from a result.
+func reportSilentNodes(silent []string) error {
 	if len(silent) == 0 {
 		return nil
 	}
@@ -88,10 +88,10 @@ func (c *sessionKickCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.KickSessions, &adminpb.KickSessionsRequest{Account: c.Address, Node: c.Node, Id: c.ID})
+	r, err := callAdmin(e.ctx, a.KickSessions, &adminpb.KickSessionsRequest{Account: c.Address, Node: c.Node, Id: c.ID})
 	if err != nil {
 		return err
 	}
 	fmt.Fprintf(e.stdout, "%d connections ended\n", r.Count)
-	return unanswered(r.Silent)
+	return reportSilentNodes(r.Silent)
 }

@@ -46,7 +46,7 @@ func (c *sieveListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.ListScripts, &adminpb.ScriptRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.ListScripts, &adminpb.ScriptRequest{Address: c.Address})
 	if err != nil {
 		return err
 	}
@@ -67,7 +67,7 @@ func (c *sieveListCmd) Run(e *env) error {
 			}
 		}
 	}
-	return table(e.stdout, []string{"NAME", "STATE", "VERSION", "STORED", "SIZE"}, rows)
+	return printTable(e.stdout, []string{"NAME", "STATE", "VERSION", "STORED", "SIZE"}, rows)
 }
 
 type sieveGetCmd struct {
@@ -82,7 +82,7 @@ func (c *sieveGetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.GetScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name, Version: c.Version})
+	r, err := callAdmin(e.ctx, a.GetScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name, Version: c.Version})
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (c *sievePutCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	r, err := unary(e.ctx, a.PutScript, &adminpb.PutScriptRequest{Address: c.Address, Name: c.Name, Text: text})
+	r, err := callAdmin(e.ctx, a.PutScript, &adminpb.PutScriptRequest{Address: c.Address, Name: c.Name, Text: text})
 	if err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (c *sievePutCmd) Run(e *env) error {
 		fmt.Fprintln(e.stderr, "warning:", w)
 	}
 	if c.Activate {
-		_, err = unary(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
+		_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	}
 	return err
 }
@@ -143,7 +143,7 @@ func (c *sieveActivateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = unary(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
+	_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	return err
 }
 

@@ -34,14 +34,14 @@ type scriptCopy struct {
 	findings []migrate.Finding
 }
 
-func (c *scriptCopy) found(kind migrate.Kind, name, format string, args ...any) {
+func (c *scriptCopy) recordFinding(kind migrate.Kind, name, format string, args ...any) {
 	c.findings = append(c.findings, migrate.Finding{Kind: kind, Reason: fmt.Sprintf("Sieve script %q: ", name) + fmt.Sprintf(format, args...)})
 }
 
-// refused turns the node's refusal of one script into a finding.
-func (c *scriptCopy) refused(kind migrate.Kind, name, what string, err error) error {
+// recordRefusal turns the node's refusal of one script into a finding.
+func (c *scriptCopy) recordRefusal(kind migrate.Kind, name, what string, err error) error {
 	if e, ok := errors.AsType[*connect.Error](err); ok && (e.Code() == connect.CodeInvalidArgument || e.Code() == connect.CodeFailedPrecondition) {
-		c.found(kind, name, "%s: %s", what, e.Message())
+		c.recordFinding(kind, name, "%s: %s", what, e.Message())
 		return nil
 	}
 	return err
@@ -51,7 +51,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	if len(all) == 0 {
 		return nil
 	}
-	list, err := unary(ctx, c.admin.ListScripts, &adminpb.ScriptRequest{Address: c.address})
+	list, err := callAdmin(ctx, c.admin.ListScripts, &adminpb.ScriptRequest{Address: c.address})
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	}
 	usable := false
 	for _, s := range all {
-		same, err := c.store(ctx, s)
+		same, err := c.storeScript(ctx, s)
 		if err != nil {
 			return err
 		}
@@ -76,57 +76,57 @@ func (c *scriptCopy) run(ctx context.Context, all []mailstore.Script) error {
 	switch {
 	case activeThere == "" || activeThere == activeHere:
 	case c.check:
-		c.found(migrate.Different, activeThere, "it is active only at the source")
+		c.recordFinding(migrate.Different, activeThere, "it is active only at the source")
 	case !usable || c.inactive || !c.follow && (activeHere != "" || c.here[activeThere]):
-		c.found(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
+		c.recordFinding(migrate.Note, activeThere, "it was active, but it is not activated here; see altmail sieve activate")
 	default:
-		if _, err := unary(ctx, c.admin.ActivateScript, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
-			return c.refused(migrate.Different, activeThere, "it cannot be activated", err)
+		if _, err := callAdmin(ctx, c.admin.ActivateScript, &adminpb.ScriptRequest{Address: c.address, Name: activeThere}); err != nil {
+			return c.recordRefusal(migrate.Different, activeThere, "it cannot be activated", err)
 		}
-		c.found(migrate.Note, activeThere, "it is now active")
+		c.recordFinding(migrate.Note, activeThere, "it is now active")
 	}
 	return nil
 }
 
-// has reports whether the account has a script with this name and text.
-func (c *scriptCopy) has(ctx context.Context, name string, text []byte) (bool, error) {
+// hasScript reports whether the account has a script with this name and text.
+func (c *scriptCopy) hasScript(ctx context.Context, name string, text []byte) (bool, error) {
 	if !c.here[name] {
 		return false, nil
 	}
-	r, err := unary(ctx, c.admin.GetScript, &adminpb.ScriptRequest{Address: c.address, Name: name})
+	r, err := callAdmin(ctx, c.admin.GetScript, &adminpb.ScriptRequest{Address: c.address, Name: name})
 	return err == nil && bytes.Equal(r.Text, text), err
 }
 
-// store reports whether the account afterwards has the script under its own name.
-func (c *scriptCopy) store(ctx context.Context, s mailstore.Script) (same bool, err error) {
-	if same, err = c.has(ctx, s.Name, s.Text); same || err != nil {
+// storeScript reports whether the account afterwards has the script under its own name.
+func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same bool, err error) {
+	if same, err = c.hasScript(ctx, s.Name, s.Text); same || err != nil {
 		return same, err
 	}
 	name := s.Name
 	switch {
 	case c.check && c.here[name]:
-		c.found(migrate.Different, name, "the text differs")
+		c.recordFinding(migrate.Different, name, "the text differs")
 		return false, nil
 	case c.check:
-		c.found(migrate.Missing, name, "it is not in the account")
+		c.recordFinding(migrate.Missing, name, "it is not in the account")
 		return false, nil
 	case c.here[name] && !c.follow:
 		name += c.suffix
-		if done, err := c.has(ctx, name, s.Text); done || err != nil {
+		if done, err := c.hasScript(ctx, name, s.Text); done || err != nil {
 			return false, err
 		}
 	}
-	r, err := unary(ctx, c.admin.PutScript, &adminpb.PutScriptRequest{Address: c.address, Name: name, Text: s.Text, KeepInvalid: true})
+	r, err := callAdmin(ctx, c.admin.PutScript, &adminpb.PutScriptRequest{Address: c.address, Name: name, Text: s.Text, KeepInvalid: true})
 	if err != nil {
-		return false, c.refused(migrate.Missing, s.Name, "it cannot be stored", err)
+		return false, c.recordRefusal(migrate.Missing, s.Name, "it cannot be stored", err)
 	}
 	if name != s.Name {
-		c.found(migrate.Note, s.Name, "the account has another text, so it is stored as %q", name)
+		c.recordFinding(migrate.Note, s.Name, "the account has another text, so it is stored as %q", name)
 	} else {
-		c.found(migrate.Note, name, "it is stored")
+		c.recordFinding(migrate.Note, name, "it is stored")
 	}
 	for _, note := range r.Notes {
-		c.found(migrate.Note, name, "%s", note)
+		c.recordFinding(migrate.Note, name, "%s", note)
 	}
 	return name == s.Name, nil
 }
@@ -151,8 +151,8 @@ func (c *accountImportCmd) scriptDirs() (dirs []string) {
 	return dirs
 }
 
-// scripts imports the source's scripts and adds the findings to the report.
-func (c *accountImportCmd) scripts(e *env, a adminpbconnect.AdminClient, report *migrate.Report) (err error) {
+// importScripts imports the source's scripts and adds the findings to the report.
+func (c *accountImportCmd) importScripts(e *env, a adminpbconnect.AdminClient, report *migrate.Report) (err error) {
 	to := &scriptCopy{admin: a, address: c.Address, suffix: " (imported)", follow: c.Follow, check: c.Check}
 	var all []mailstore.Script
 	for _, dir := range c.scriptDirs() {
@@ -182,7 +182,7 @@ func (c *accountImportCmd) scripts(e *env, a adminpbconnect.AdminClient, report 
 // onlyScripts is an import without mail.
 func (c *accountImportCmd) onlyScripts(e *env, a adminpbconnect.AdminClient) error {
 	report := &migrate.Report{}
-	err := errors.Join(c.scripts(e, a, report), c.writeManifest(report))
+	err := errors.Join(c.importScripts(e, a, report), c.writeManifest(report))
 	if c.JSON {
 		err = errors.Join(err, json.NewEncoder(e.stdout).Encode(report))
 	} else if c.Check {
@@ -196,9 +196,9 @@ func (c *accountImportCmd) onlyScripts(e *env, a adminpbconnect.AdminClient) err
 	return err
 }
 
-// scripts restores the scripts of a whole account. In another account they stay inactive,
+// restoreScripts restores the scripts of a whole account. In another account they stay inactive,
 // because they would act on that user's mail.
-func (c *restoreTarget) scripts(e *env, x *restore.Extract) error {
+func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract) error {
 	a, err := c.dial()
 	if err != nil {
 		return err

@@ -362,7 +362,7 @@ func TestGolden(t *testing.T) {
 	plain := []byte("altmail keeps this from whoever takes the disk; 64 bytes + 1 ...")
 	out := append([]byte{}, h[:]...)
 	enc := make([]byte, len(plain))
-	c.stream(0).XORKeyStream(enc, plain)
+	c.keystreamAt(0).XORKeyStream(enc, plain)
 	out = append(out, enc...)
 	path := filepath.Join("testdata", "v1.bin")
 	if *update {

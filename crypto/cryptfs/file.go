@@ -30,9 +30,9 @@ type file struct {
 
 var _ vfs.File = (*file)(nil)
 
-// begin writes and syncs the header before any data. A bad header in a file with data
+// writeHeader writes and syncs the header before any data. A bad header in a file with data
 // therefore always means damage and never a crash.
-func (f *file) begin() error {
+func (f *file) writeHeader() error {
 	h, c, err := newHeader(f.keys)
 	if err != nil {
 		return err
@@ -45,7 +45,7 @@ func (f *file) begin() error {
 	if err := f.File.SyncData(); err != nil {
 		return fmt.Errorf("cryptfs: sync header: %w", err)
 	}
-	f.stream = c.stream(0)
+	f.stream = c.keystreamAt(0)
 	f.cipher.Store(c)
 	return nil
 }
@@ -63,7 +63,7 @@ func (f *file) Write(p []byte) (int, error) {
 		return 0, nil
 	}
 	if f.stream == nil {
-		if err := f.begin(); err != nil {
+		if err := f.writeHeader(); err != nil {
 			f.failed = err
 			return 0, err
 		}
@@ -106,7 +106,7 @@ func (f *file) ReadAt(p []byte, off int64) (int, error) {
 	}
 	n, err := f.File.ReadAt(p, off+HeaderSize)
 	if n > 0 {
-		c.stream(off).XORKeyStream(p[:n], p[:n])
+		c.keystreamAt(off).XORKeyStream(p[:n], p[:n])
 	}
 	return n, err
 }
@@ -127,7 +127,7 @@ func (f *file) Stat() (vfs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	return shrink(info), nil
+	return withoutHeaderSize(info), nil
 }
 
 // Preallocate does nothing, which vfs.File allows. Pebble would reserve 110 % of a

@@ -107,7 +107,7 @@ func (fs *fileSystem) Stat(name string) (vfs.FileInfo, error) {
 	if err != nil {
 		return nil, err
 	}
-	return shrink(info), nil
+	return withoutHeaderSize(info), nil
 }
 
 // Unwrap returns the file system below.
@@ -187,7 +187,7 @@ type fileInfo struct {
 
 func (i fileInfo) Size() int64 { return i.size }
 
-func shrink(info vfs.FileInfo) vfs.FileInfo {
+func withoutHeaderSize(info vfs.FileInfo) vfs.FileInfo {
 	if info.IsDir() {
 		return info
 	}

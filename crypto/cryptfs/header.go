@@ -71,9 +71,9 @@ type fileCipher struct {
 	id     [idSize]byte
 }
 
-// derive gives the cipher of the file with this id and the key of its header
+// deriveCipher gives the cipher of the file with this id and the key of its header
 // MAC. The id is random, so no two files share a keystream.
-func derive(epoch uint32, key *[32]byte, id [idSize]byte) (*fileCipher, error) {
+func deriveCipher(epoch uint32, key *[32]byte, id [idSize]byte) (*fileCipher, error) {
 	okm, err := hkdf.Key(sha256.New, key[:], id[:], hkdfInfo, 64)
 	if err != nil {
 		return nil, fmt.Errorf("cryptfs: derive file key: %w", err)
@@ -85,9 +85,9 @@ func derive(epoch uint32, key *[32]byte, id [idSize]byte) (*fileCipher, error) {
 	return &fileCipher{block: block, macKey: okm[32:], epoch: epoch, id: id}, nil
 }
 
-// stream returns the keystream from the given offset of the plaintext. The
+// keystreamAt returns the keystream from the given offset of the plaintext. The
 // counter block is the offset divided by 16, big endian, from zero.
-func (c *fileCipher) stream(off int64) cipher.Stream {
+func (c *fileCipher) keystreamAt(off int64) cipher.Stream {
 	var iv [aes.BlockSize]byte
 	binary.BigEndian.PutUint64(iv[8:], uint64(off)/aes.BlockSize)
 	s := cipher.NewCTR(c.block, iv[:])
@@ -118,7 +118,7 @@ func makeHeader(epoch uint32, key *[32]byte, id [idSize]byte) ([HeaderSize]byte,
 	h[offVersion] = version
 	binary.BigEndian.PutUint32(h[offEpoch:], epoch)
 	copy(h[offID:], id[:])
-	c, err := derive(epoch, key, id)
+	c, err := deriveCipher(epoch, key, id)
 	if err != nil {
 		return h, nil, err
 	}
@@ -156,7 +156,7 @@ func parseHeader(h *[HeaderSize]byte, keys Keys) (*fileCipher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cryptfs: file key epoch %d: %w", epoch, err)
 	}
-	c, err := derive(epoch, key, [idSize]byte(h[offID:offMAC]))
+	c, err := deriveCipher(epoch, key, [idSize]byte(h[offID:offMAC]))
 	if err != nil {
 		return nil, err
 	}

@@ -157,7 +157,7 @@ func parseLength(b []byte, name string, keys Keys) int64 {
 		return 0 // a torn record can name any epoch
 	}
 	length := int64(binary.BigEndian.Uint64(b[offLength:]))
-	c, err := derive(epoch, key, [idSize]byte(b[offID:offMAC]))
+	c, err := deriveCipher(epoch, key, [idSize]byte(b[offID:offMAC]))
 	if err != nil || !hmac.Equal(c.lengthRecord(name, length), b) {
 		return 0
 	}
@@ -181,13 +181,13 @@ func (f *lengthFile) Write(p []byte) (int, error) {
 }
 
 // Sync implements vfs.File.
-func (f *lengthFile) Sync() error { return f.synced(f.file.Sync()) }
+func (f *lengthFile) Sync() error { return f.recordSync(f.file.Sync()) }
 
 // SyncData implements vfs.File.
-func (f *lengthFile) SyncData() error { return f.synced(f.file.SyncData()) }
+func (f *lengthFile) SyncData() error { return f.recordSync(f.file.SyncData()) }
 
-// synced takes the result of a sync, and records the length if it succeeded.
-func (f *lengthFile) synced(err error) error {
+// recordSync takes the result of a sync, and records the length if it succeeded.
+func (f *lengthFile) recordSync(err error) error {
 	if err != nil {
 		f.failed = err // a later sync would succeed without the lost bytes
 	}

@@ -136,14 +136,14 @@ func (k *contentKey) kind() byte {
 // keeps any lock, and it keeps the index key so that stored hashes still match.
 func (a *Account) Rotate() (*Account, error) {
 	if k := a.keys[len(a.keys)-1]; k.lock != nil {
-		return a.extend(&k.key, a.lock)
+		return a.withNewKey(&k.key, a.lock)
 	}
-	return a.extend(nil, a.lock)
+	return a.withNewKey(nil, a.lock)
 }
 
-// extend returns the account with an additional symmetric key, followed by a lock's
+// withNewKey returns the account with an additional symmetric key, followed by a lock's
 // public key if public is not nil.
-func (a *Account) extend(public *[KeySize]byte, lock *LockKey) (*Account, error) {
+func (a *Account) withNewKey(public *[KeySize]byte, lock *LockKey) (*Account, error) {
 	more := 1
 	if public != nil {
 		more = 3 // one is for Unlock, which must always be possible
@@ -165,7 +165,7 @@ func (a *Account) extend(public *[KeySize]byte, lock *LockKey) (*Account, error)
 // Drop returns the account without one of its older content keys. Values still sealed
 // under that key become unreadable.
 func (a *Account) Drop(e Epoch) (*Account, error) {
-	if e == a.Epoch() || e == a.current(KindMailboxName).epoch {
+	if e == a.Epoch() || e == a.currentKey(KindMailboxName).epoch {
 		return nil, ErrEpochInUse
 	}
 	slots := a.slots()
@@ -177,26 +177,26 @@ func (a *Account) Drop(e Epoch) (*Account, error) {
 	return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
 }
 
-// current returns the key for new values of a kind: the newest key, except that a
+// currentKey returns the key for new values of a kind: the newest key, except that a
 // lock's key is used only for mail.
-func (a *Account) current(kind Kind) *contentKey {
+func (a *Account) currentKey(kind Kind) *contentKey {
 	keys := a.keys
 	if l := a.later.Load(); l != nil {
 		keys = l.keys
 	}
 	i := len(keys) - 1
-	for keys[i].lock != nil && !kind.locked() {
+	for keys[i].lock != nil && !kind.isProtectedByLock() {
 		i--
 	}
 	return keys[i]
 }
 
-func (a *Account) at(e Epoch) (*contentKey, error) {
-	if k := a.held(e); k != nil {
+func (a *Account) keyAt(e Epoch) (*contentKey, error) {
+	if k := a.heldKey(e); k != nil {
 		return k, nil
 	}
 	l := a.later.Load()
-	if l == nil || l.held(e) == nil {
+	if l == nil || l.heldKey(e) == nil {
 		if a.fetch == nil || e < a.Epoch() {
 			return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
 		}
@@ -206,15 +206,15 @@ func (a *Account) at(e Epoch) (*contentKey, error) {
 		}
 		a.later.Store(l)
 	}
-	if k := l.held(e); k != nil {
+	if k := l.heldKey(e); k != nil {
 		return k, nil
 	}
 	return nil, fmt.Errorf("%w: account key epoch %d", ErrNoEpoch, e)
 }
 
-// held returns the key of an epoch, or nil if the account did not have it when it was
+// heldKey returns the key of an epoch, or nil if the account did not have it when it was
 // opened.
-func (a *Account) held(e Epoch) *contentKey {
+func (a *Account) heldKey(e Epoch) *contentKey {
 	for i := len(a.keys) - 1; i >= 0; i-- {
 		if a.keys[i].epoch == e {
 			return a.keys[i]
@@ -228,14 +228,14 @@ func (a *Account) held(e Epoch) *contentKey {
 // not change. Sealing adds Overhead bytes, or LockedOverhead for locked mail when the
 // LockKey is not held. Plaintext must not overlap dst's spare capacity.
 func (a *Account) Seal(dst []byte, kind Kind, object, plaintext []byte) []byte {
-	return a.current(kind).seal(dst, a.id, kind, object, plaintext, nil)
+	return a.currentKey(kind).seal(dst, a.id, kind, object, plaintext, nil)
 }
 
 // SealSeed is like Seal but derives the nonce from seed, the binding and plaintext, so
 // sealing the same value for the same command always gives the same bytes. The seed
 // must be fresh for each command, and kind must not be KindSummary or KindMessageKey.
 func (a *Account) SealSeed(dst []byte, kind Kind, object, plaintext []byte, seed *[32]byte) []byte {
-	return a.current(kind).seal(dst, a.id, kind, object, plaintext, seed)
+	return a.currentKey(kind).seal(dst, a.id, kind, object, plaintext, seed)
 }
 
 // Open appends the plaintext of sealed to dst. Its error is ErrDamaged when
@@ -247,7 +247,7 @@ func (a *Account) Open(dst []byte, kind Kind, object, sealed []byte) ([]byte, er
 	if err != nil {
 		return dst, err
 	}
-	k, err := a.at(e)
+	k, err := a.keyAt(e)
 	if err != nil {
 		return dst, err
 	}
@@ -258,7 +258,7 @@ func (a *Account) Open(dst []byte, kind Kind, object, sealed []byte) ([]byte, er
 // epoch and has WrappedKeySize bytes, or MaxWrappedKey if the account is locked and
 // its LockKey is not held.
 func (a *Account) WrapKey(dst []byte, object []byte, key *[KeySize]byte) []byte {
-	return a.current(KindMessageKey).seal(dst, a.id, KindMessageKey, object, key[:], nil)
+	return a.currentKey(KindMessageKey).seal(dst, a.id, KindMessageKey, object, key[:], nil)
 }
 
 // UnwrapKey returns the message key that WrapKey wrapped for the same object.
@@ -271,7 +271,7 @@ func (a *Account) UnwrapKey(object, wrapped []byte) (key [KeySize]byte, err erro
 	if len(wrapped) != boxOverhead(wrapped[0])+KeySize {
 		return key, fmt.Errorf("%w: wrapped key of %d bytes", ErrDamaged, len(wrapped))
 	}
-	k, err := a.at(e)
+	k, err := a.keyAt(e)
 	if err != nil {
 		return key, err
 	}

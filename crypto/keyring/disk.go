@@ -19,9 +19,9 @@ type fileSystem interface {
 	Exists(path string) (bool, error)
 	// Create makes or empties a file of mode 0600.
 	Create(path string) (file, error)
-	// Hold opens the file at path so that it can be overwritten after it is unlinked. It
+	// Pin opens the file at path so that it can be overwritten after it is unlinked. It
 	// returns nil if there is no such file.
-	Hold(path string) (held, error)
+	Pin(path string) (pinnedFile, error)
 	Rename(from, to string) error
 	Remove(path string) error
 	// SyncDir makes the names in a directory durable.
@@ -33,8 +33,8 @@ type file interface {
 	Sync() error
 }
 
-// held is a file that stays open after it is unlinked.
-type held interface {
+// pinnedFile is a file that stays open after it is unlinked.
+type pinnedFile interface {
 	Overwrite() error
 	io.Closer
 }
@@ -54,7 +54,7 @@ func replaceFile(fs fileSystem, path string, data []byte) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	return unname(fs, path, func() error { return fs.Rename(tmp, path) })
+	return unlinkAndWipe(fs, path, func() error { return fs.Rename(tmp, path) })
 }
 
 // dropLeftover removes the temporary file of an interrupted replacement, because it
@@ -64,13 +64,13 @@ func dropLeftover(fs fileSystem, path string) error {
 	if exists, err := fs.Exists(tmp); err != nil || !exists {
 		return err
 	}
-	return unname(fs, tmp, func() error { return fs.Remove(tmp) })
+	return unlinkAndWipe(fs, tmp, func() error { return fs.Remove(tmp) })
 }
 
-// unname runs f, which removes or replaces the file at path. It then syncs the
+// unlinkAndWipe runs f, which removes or replaces the file at path. It then syncs the
 // directory and overwrites the old file.
-func unname(fs fileSystem, path string, f func() error) error {
-	old, err := fs.Hold(path)
+func unlinkAndWipe(fs fileSystem, path string, f func() error) error {
+	old, err := fs.Pin(path)
 	if err != nil {
 		return err
 	}
@@ -112,7 +112,7 @@ func (diskFS) Create(path string) (file, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 }
 
-func (diskFS) Hold(path string) (held, error) {
+func (diskFS) Pin(path string) (pinnedFile, error) {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -120,7 +120,7 @@ func (diskFS) Hold(path string) (held, error) {
 	if err != nil {
 		return nil, err
 	}
-	return heldFile{f}, nil
+	return pinnedDiskFile{f}, nil
 }
 
 func (diskFS) Rename(from, to string) error { return os.Rename(from, to) }
@@ -135,12 +135,12 @@ func (diskFS) SyncDir(path string) error {
 	return errors.Join(d.Sync(), d.Close())
 }
 
-type heldFile struct{ *os.File }
+type pinnedDiskFile struct{ *os.File }
 
 // Overwrite fills the file with random bytes so that dropped keys do not remain in
 // freed blocks. Flash and copy-on-write file systems may still retain them; then only
 // the unlock key protects them.
-func (f heldFile) Overwrite() error {
+func (f pinnedDiskFile) Overwrite() error {
 	info, err := f.Stat()
 	if err != nil {
 		return err

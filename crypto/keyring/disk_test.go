@@ -94,7 +94,7 @@ func (h vfsHeld) Overwrite() error {
 }
 func (vfsHeld) Close() error { return nil }
 
-func (d *vfsDisk) Hold(path string) (held, error) {
+func (d *vfsDisk) Pin(path string) (pinnedFile, error) {
 	if ok, err := d.Exists(path); !ok {
 		return nil, err
 	}
@@ -122,12 +122,12 @@ func (d *vfsDisk) SyncDir(path string) error {
 func TestSyncOrder(t *testing.T) {
 	d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
 	src := keySource(fixed(1))
-	r := must(create(d, "keyring", src))(t)
+	r := must(createRing(d, "keyring", src))(t)
 	if err := r.Put("a", []byte("b")); err != nil {
 		t.Fatal(err)
 	}
 	must(d.Create("keyring.new"))(t)
-	must(open(d, "keyring", src))(t)
+	must(openRing(d, "keyring", src))(t)
 	want := strings.TrimSpace(`
 create keyring.new
 write keyring.new
@@ -163,7 +163,7 @@ func TestCrash(t *testing.T) {
 			clones++
 			clone := mem.CrashClone(vfs.CrashCloneCfg{
 				UnsyncedDataPercent: percent, RNG: rand.New(rand.NewPCG(1, uint64(clones)))})
-			q, err := open(&vfsDisk{fs: clone, left: -1}, "keyring", src)
+			q, err := openRing(&vfsDisk{fs: clone, left: -1}, "keyring", src)
 			if answered < 0 && errors.Is(err, ErrNoKeyring) {
 				continue
 			}
@@ -177,7 +177,7 @@ func TestCrash(t *testing.T) {
 			}
 		}
 	}
-	r := must(create(d, "keyring", src))(t)
+	r := must(createRing(d, "keyring", src))(t)
 	for n := range 5 {
 		answered = n
 		if n == 0 {
@@ -201,7 +201,7 @@ func TestErrorAtEveryOperation(t *testing.T) {
 	src := keySource(fixed(1))
 	for k := 0; ; k++ {
 		d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
-		r := must(create(d, "keyring", src))(t)
+		r := must(createRing(d, "keyring", src))(t)
 		if err := r.Put("a", []byte("old")); err != nil {
 			t.Fatal(err)
 		}
@@ -219,14 +219,14 @@ func TestErrorAtEveryOperation(t *testing.T) {
 		}
 		wantErr(t, r.Put("b", []byte("x")), errDisk)
 		d.left = -1
-		q := must(open(d, "keyring", src))(t)
+		q := must(openRing(d, "keyring", src))(t)
 		if v, _ := q.Get("a"); string(v) != "old" && string(v) != "new" {
 			t.Fatalf("operation %d: %q on the disk", k, v)
 		}
 		if err := r.Put("b", []byte("x")); err != nil {
 			t.Fatal(err)
 		}
-		q = must(open(d, "keyring", src))(t)
+		q = must(openRing(d, "keyring", src))(t)
 		if v, _ := q.Get("a"); string(v) != "old" {
 			t.Fatalf("operation %d: memory and disk differ", k)
 		}
@@ -237,13 +237,13 @@ func TestCreateFailsCleanly(t *testing.T) {
 	src := keySource(fixed(1))
 	for k := range 5 {
 		d := &vfsDisk{fs: vfs.NewCrashableMem(), left: k}
-		_, err := create(d, "keyring", src)
+		_, err := createRing(d, "keyring", src)
 		wantErr(t, err, errDisk)
 	}
 	d := &vfsDisk{fs: vfs.NewCrashableMem(), left: -1}
-	must(create(d, "keyring", src))(t)
+	must(createRing(d, "keyring", src))(t)
 	d.left = 0
-	_, err := open(d, "keyring", src)
+	_, err := openRing(d, "keyring", src)
 	wantErr(t, err, errDisk)
 }
 

@@ -38,7 +38,7 @@ const (
 	KindQueue       Kind = 48 // a part of an outbound queue entry; never locked
 )
 
-// locked reports whether an account's lock protects values of this kind.
-func (k Kind) locked() bool { return k == KindSummary || k == KindMessageKey }
+// isProtectedByLock reports whether an account's lock protects values of this kind.
+func (k Kind) isProtectedByLock() bool { return k == KindSummary || k == KindMessageKey }
 
 func (k Kind) String() string { return "kind " + strconv.Itoa(int(k)) }

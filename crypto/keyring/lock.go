@@ -156,7 +156,7 @@ func (k *contentKey) openTo(dst []byte, owner uint64, kind Kind, object, sealed 
 // with k. Names, addresses, passwords and other data that the cluster needs while the
 // user is logged out are not locked. Existing sealed values do not change; see Fresh.
 func (a *Account) Lock(k *LockKey) (*Account, error) {
-	return a.extend((*[KeySize]byte)(k.private.PublicKey().Bytes()), k)
+	return a.withNewKey((*[KeySize]byte)(k.private.PublicKey().Bytes()), k)
 }
 
 // Unlock returns the account without a lock for new mail. The account keeps k, the key
@@ -172,7 +172,7 @@ func (a *Account) Unlock(k *LockKey) (*Account, error) {
 	if err != nil {
 		return nil, err
 	}
-	return open.extend(nil, nil)
+	return open.withNewKey(nil, nil)
 }
 
 // Opened reports whether k is the key of a lock that Unlock has removed.
@@ -186,7 +186,7 @@ func (a *Account) Opened(k *LockKey) bool {
 }
 
 // Locked reports whether new mail is sealed to a lock.
-func (a *Account) Locked() bool { return a.current(KindMessageKey).lock != nil }
+func (a *Account) Locked() bool { return a.currentKey(KindMessageKey).lock != nil }
 
 // With returns the account with k as the private key of its lock, if it has a lock and
 // k matches.
@@ -216,7 +216,7 @@ func (a *Account) Fresh(sealed []byte) bool {
 	if err != nil || sealed[0] != boxSymmetric {
 		return false
 	}
-	now := a.current(KindMessageKey)
-	k := a.held(e)
+	now := a.currentKey(KindMessageKey)
+	k := a.heldKey(e)
 	return k == now || k != nil && k.lock != nil && k.key == now.key
 }

@@ -67,7 +67,7 @@ type view struct {
 
 func newView(c *contents) (*view, error) {
 	v := &view{contents: c, rootSeals: make(map[Epoch]*contentKey, len(c.roots)),
-		logEpoch: newest(c.logKeys), fileEpoch: newest(c.fileKeys)}
+		logEpoch: newestEpoch(c.logKeys), fileEpoch: newestEpoch(c.fileKeys)}
 	for e, key := range c.roots {
 		k, err := newContentKey(e, key, "root")
 		if err != nil {
@@ -85,7 +85,7 @@ func newView(c *contents) (*view, error) {
 	return v, nil
 }
 
-func newest(keys map[Epoch]*[KeySize]byte) (e Epoch) {
+func newestEpoch(keys map[Epoch]*[KeySize]byte) (e Epoch) {
 	for k := range keys {
 		e = max(e, k)
 	}
@@ -108,9 +108,9 @@ type Ring struct {
 // Create makes a new keyring file, durable when it returns, with a first log
 // key and a first file key and no root key. It fails with ErrExists rather
 // than replace one.
-func Create(path string, src Source) (*Ring, error) { return create(diskFS{}, path, src) }
+func Create(path string, src Source) (*Ring, error) { return createRing(diskFS{}, path, src) }
 
-func create(fs fileSystem, path string, src Source) (*Ring, error) {
+func createRing(fs fileSystem, path string, src Source) (*Ring, error) {
 	exists, err := fs.Exists(path)
 	if err != nil {
 		return nil, fmt.Errorf("keyring: create: %w", err)
@@ -130,7 +130,7 @@ func create(fs fileSystem, path string, src Source) (*Ring, error) {
 		}
 		keys[1] = &key
 	}
-	if err := r.publish(c); err != nil {
+	if err := r.saveAndPublish(c); err != nil {
 		return nil, err
 	}
 	return r, nil
@@ -155,9 +155,9 @@ func newUnlock(src Source) (u unlock, err error) {
 // Open opens the keyring file. Its error is ErrNoKeyring where there is none,
 // ErrWrongKey when the source's key does not fit, ErrDamaged, ErrVersion, or
 // the source's own error (ErrKeySource).
-func Open(path string, src Source) (*Ring, error) { return open(diskFS{}, path, src) }
+func Open(path string, src Source) (*Ring, error) { return openRing(diskFS{}, path, src) }
 
-func open(fs fileSystem, path string, src Source) (*Ring, error) {
+func openRing(fs fileSystem, path string, src Source) (*Ring, error) {
 	exists, err := fs.Exists(path)
 	if err == nil && !exists {
 		return nil, fmt.Errorf("%w: %s", ErrNoKeyring, path)
@@ -205,10 +205,10 @@ func (r *Ring) Close() {
 	r.view.Store(&view{contents: empty, rootSeals: map[Epoch]*contentKey{}})
 }
 
-// change applies edit to a copy of the contents, makes the copy durable and
+// applyEdit applies edit to a copy of the contents, makes the copy durable and
 // publishes it. When it fails nothing has changed in memory; the file is then
 // the old or the new one, and the next change writes it whole again.
-func (r *Ring) change(edit func(*contents) error) error {
+func (r *Ring) applyEdit(edit func(*contents) error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	old := r.view.Load()
@@ -219,12 +219,12 @@ func (r *Ring) change(edit func(*contents) error) error {
 	if err := edit(c); err != nil {
 		return err
 	}
-	return r.publish(c)
+	return r.saveAndPublish(c)
 }
 
-// publish writes c to disk and then makes it visible. Callers hold mu or have
+// saveAndPublish writes c to disk and then makes it visible. Callers hold mu or have
 // exclusive access to the ring.
-func (r *Ring) publish(c *contents) error {
+func (r *Ring) saveAndPublish(c *contents) error {
 	v, err := newView(c)
 	if err != nil {
 		return err
@@ -275,12 +275,12 @@ func (r *Ring) Reseal(src Source) error {
 // one becomes current by UseRoot, when every member has it.
 func (r *Ring) NewRoot() (Epoch, error) {
 	var e Epoch
-	err := r.change(func(c *contents) error {
+	err := r.applyEdit(func(c *contents) error {
 		key, err := newKey()
 		if err != nil {
 			return err
 		}
-		last := newest(c.roots)
+		last := newestEpoch(c.roots)
 		if last == math.MaxUint32 {
 			return fmt.Errorf("%w: root epochs", ErrTooLarge)
 		}
@@ -329,12 +329,12 @@ func (r *Ring) AddRoot(e Epoch, key [KeySize]byte) error {
 	if have := r.view.Load().roots[e]; have != nil && *have == key {
 		return nil
 	}
-	return r.change(func(c *contents) error { return c.addRoot(e, &key) })
+	return r.applyEdit(func(c *contents) error { return c.addRoot(e, &key) })
 }
 
 // UseRoot makes a stored root key current.
 func (r *Ring) UseRoot(e Epoch) error {
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		if c.roots[e] == nil {
 			return fmt.Errorf("%w: root epoch %d", ErrNoEpoch, e)
 		}
@@ -346,15 +346,15 @@ func (r *Ring) UseRoot(e Epoch) error {
 // DropRoot deletes a root key that is not current. Values still sealed under it become
 // unreadable.
 func (r *Ring) DropRoot(e Epoch) error {
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		if e == c.currentRoot {
 			return fmt.Errorf("%w: root %d", ErrEpochInUse, e)
 		}
-		return drop(c.roots, e)
+		return dropKey(c.roots, e)
 	})
 }
 
-func drop(keys map[Epoch]*[KeySize]byte, e Epoch) error {
+func dropKey(keys map[Epoch]*[KeySize]byte, e Epoch) error {
 	if keys[e] == nil {
 		return fmt.Errorf("%w: epoch %d", ErrNoEpoch, e)
 	}
@@ -387,7 +387,7 @@ func (r *Ring) IndexKey() ([KeySize]byte, bool) {
 // SetIndexKey stores the cluster's index key, received at join. It never
 // replaces another one.
 func (r *Ring) SetIndexKey(key [KeySize]byte) error {
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		if c.index != nil && *c.index != key {
 			return fmt.Errorf("%w: index key", ErrConflict)
 		}
@@ -404,7 +404,7 @@ func (r *Ring) SetIdentity(keyPKCS8, certDER []byte) error {
 	if len(keyPKCS8)+len(certDER) > maxIdentity {
 		return fmt.Errorf("%w: identity", ErrTooLarge)
 	}
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		c.identityKey, c.identityCert = slices.Clone(keyPKCS8), append([]byte{}, certDER...)
 		return nil
 	})
@@ -426,7 +426,7 @@ func (r *Ring) Put(name string, value []byte) error {
 	if have, ok := r.view.Load().facts[name]; ok == (value != nil) && string(have) == string(value) {
 		return nil
 	}
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		if value == nil {
 			delete(c.facts, name)
 			return nil
@@ -452,7 +452,9 @@ func (r *Ring) LogKey() (Epoch, *[KeySize]byte) {
 }
 
 // LogKeyAt returns the log key of an epoch, or ErrNoEpoch.
-func (r *Ring) LogKeyAt(e Epoch) (*[KeySize]byte, error) { return at(r.view.Load().logKeys, "log", e) }
+func (r *Ring) LogKeyAt(e Epoch) (*[KeySize]byte, error) {
+	return keyAt(r.view.Load().logKeys, "log", e)
+}
 
 // LogKeyEpochs returns the epochs of the log keys held, ascending.
 func (r *Ring) LogKeyEpochs() []Epoch { return slices.Sorted(maps.Keys(r.view.Load().logKeys)) }
@@ -476,7 +478,7 @@ func (r *Ring) FileKey() (Epoch, *[KeySize]byte) {
 
 // FileKeyAt returns the file key of an epoch, or ErrNoEpoch.
 func (r *Ring) FileKeyAt(e Epoch) (*[KeySize]byte, error) {
-	return at(r.view.Load().fileKeys, "file", e)
+	return keyAt(r.view.Load().fileKeys, "file", e)
 }
 
 // FileKeyEpochs returns the epochs of the file keys held, ascending.
@@ -493,7 +495,7 @@ func (r *Ring) DropFileKey(e Epoch) error {
 	return r.dropEpoch(e, func(c *contents) map[Epoch]*[KeySize]byte { return c.fileKeys })
 }
 
-func at(keys map[Epoch]*[KeySize]byte, what string, e Epoch) (*[KeySize]byte, error) {
+func keyAt(keys map[Epoch]*[KeySize]byte, what string, e Epoch) (*[KeySize]byte, error) {
 	if k := keys[e]; k != nil {
 		return k, nil
 	}
@@ -501,7 +503,7 @@ func at(keys map[Epoch]*[KeySize]byte, what string, e Epoch) (*[KeySize]byte, er
 }
 
 func (r *Ring) newEpoch(of func(*contents) map[Epoch]*[KeySize]byte) (e Epoch, err error) {
-	err = r.change(func(c *contents) error {
+	err = r.applyEdit(func(c *contents) error {
 		keys := of(c)
 		if len(keys) >= maxEpochs {
 			return fmt.Errorf("%w: %d key epochs", ErrTooLarge, len(keys))
@@ -510,7 +512,7 @@ func (r *Ring) newEpoch(of func(*contents) map[Epoch]*[KeySize]byte) (e Epoch, e
 		if err != nil {
 			return err
 		}
-		e = newest(keys) + 1
+		e = newestEpoch(keys) + 1
 		keys[e] = &key
 		return nil
 	})
@@ -521,12 +523,12 @@ func (r *Ring) newEpoch(of func(*contents) map[Epoch]*[KeySize]byte) (e Epoch, e
 }
 
 func (r *Ring) dropEpoch(e Epoch, of func(*contents) map[Epoch]*[KeySize]byte) error {
-	return r.change(func(c *contents) error {
+	return r.applyEdit(func(c *contents) error {
 		keys := of(c)
-		if e == newest(keys) {
+		if e == newestEpoch(keys) {
 			return fmt.Errorf("%w: epoch %d", ErrEpochInUse, e)
 		}
-		return drop(keys, e)
+		return dropKey(keys, e)
 	})
 }
 

@@ -27,7 +27,7 @@ type Argon2id struct {
 // Check reports whether pw is the password, as it was typed or as RFC 8265 prepares
 // it: other systems hash it as typed.
 func (a *Argon2id) Check(pw []byte) bool {
-	prepared, err := prepare(pw)
+	prepared, err := preparePassword(pw)
 	if err != nil {
 		return false
 	}

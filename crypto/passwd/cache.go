@@ -49,13 +49,13 @@ func NewCache(size int, ttl time.Duration) (*Cache, error) {
 	return c, nil
 }
 
-// entry returns the cache key for a password. version counts changes to the account's
+// cacheKey returns the cache key for a password. version counts changes to the account's
 // credentials, so every change invalidates its entries.
-func (c *Cache) entry(account, version uint64, pw []byte) [32]byte {
-	return named(&c.key, account, version, pw)
+func (c *Cache) cacheKey(account, version uint64, pw []byte) [32]byte {
+	return hashLogin(&c.key, account, version, pw)
 }
 
-func named(under *[32]byte, account, version uint64, pw []byte) (key [32]byte) {
+func hashLogin(under *[32]byte, account, version uint64, pw []byte) (key [32]byte) {
 	var fixed [16]byte
 	binary.BigEndian.PutUint64(fixed[:], account)
 	binary.BigEndian.PutUint64(fixed[8:], version)
@@ -76,7 +76,7 @@ func (c *Cache) Has(account, version uint64, pw []byte) bool {
 func (c *Cache) ClientKey(account, version uint64, pw []byte) (client [32]byte, ok bool) {
 	sealed, ok := c.find(account, version, pw)
 	if ok {
-		client = named(&c.pad, account, version, pw)
+		client = hashLogin(&c.pad, account, version, pw)
 		subtle.XORBytes(client[:], client[:], sealed[:])
 	}
 	return client, ok
@@ -86,7 +86,7 @@ func (c *Cache) find(account, version uint64, pw []byte) (client [32]byte, ok bo
 	if len(pw) > MaxPassword {
 		return client, false
 	}
-	key := c.entry(account, version, pw)
+	key := c.cacheKey(account, version, pw)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if e, ok := c.byKey.Get(key); ok && time.Now().Before(e.until) {
@@ -103,10 +103,10 @@ func (c *Cache) Add(account, version uint64, pw []byte, client *[32]byte) {
 	if len(pw) > MaxPassword {
 		return
 	}
-	key := c.entry(account, version, pw)
+	key := c.cacheKey(account, version, pw)
 	var sealed [32]byte
 	if client != nil {
-		sealed = named(&c.pad, account, version, pw)
+		sealed = hashLogin(&c.pad, account, version, pw)
 		subtle.XORBytes(sealed[:], sealed[:], client[:])
 	}
 	until := time.Now().Add(c.ttl)

@@ -45,7 +45,7 @@ type Foreign struct {
 // Check reports whether pw is the password, as it was typed or as RFC 8265 prepares
 // it.
 func (f *Foreign) Check(pw []byte) bool {
-	prepared, err := prepare(pw)
+	prepared, err := preparePassword(pw)
 	if err != nil {
 		return false
 	}
@@ -63,7 +63,7 @@ func ParseDovecot(field, scheme string) (Checker, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cleartext(scheme) {
+	if isCleartext(scheme) {
 		return nil, ErrCleartext
 	}
 	bad := func(what string) (Checker, error) { return nil, fmt.Errorf("%w: %s: %s", ErrFormat, scheme, what) }
@@ -85,17 +85,17 @@ func ParseDovecot(field, scheme string) (Checker, error) {
 	case "SCRAM-SHA-256":
 		return parseDovecotScram(text)
 	case "ARGON2I":
-		f.check, err = argon2i(text)
+		f.check, err = parseArgon2i(text)
 	case "SHA512-CRYPT":
 		f.check, err = shaCrypt(text, "$6$", sha512.New, 86)
 	case "SHA256-CRYPT":
 		f.check, err = shaCrypt(text, "$5$", sha256.New, 43)
 	case "BLF-CRYPT":
-		f.check, err = blowfish(text)
+		f.check, err = parseBcrypt(text)
 	case "PBKDF2":
 		f.check, err = dovecotPBKDF2(text)
 	case "SSHA512", "SSHA256":
-		f.check, err = f.salted(encoding)
+		f.check, err = f.parseSalted(encoding)
 	default:
 		return nil, fmt.Errorf("%w: unsupported scheme %q; use SHA512-CRYPT, SHA256-CRYPT, BLF-CRYPT, ARGON2ID, ARGON2I, PBKDF2, SSHA512, SSHA256 or SCRAM-SHA-256", ErrFormat, scheme)
 	}
@@ -108,13 +108,13 @@ func ParseDovecot(field, scheme string) (Checker, error) {
 // Cleartext returns the password of an unhashed field.
 func Cleartext(field, scheme string) ([]byte, bool) {
 	scheme, _, text, err := splitField(field, scheme)
-	if err != nil || !cleartext(scheme) || text == "" {
+	if err != nil || !isCleartext(scheme) || text == "" {
 		return nil, false
 	}
 	return []byte(text), true
 }
 
-func cleartext(scheme string) bool {
+func isCleartext(scheme string) bool {
 	return scheme == "PLAIN" || scheme == "CLEAR" || scheme == "CLEARTEXT" || scheme == "PLAIN-TRUNC"
 }
 
@@ -134,7 +134,7 @@ func splitField(field, fallback string) (scheme, encoding, text string, err erro
 		return "", "", "", fmt.Errorf("%w: no password is set", ErrFormat)
 	}
 	for i := range len(text) {
-		if c := text[i]; (c <= ' ' || c > '~') && !cleartext(scheme) {
+		if c := text[i]; (c <= ' ' || c > '~') && !isCleartext(scheme) {
 			return "", "", "", fmt.Errorf("%w: %s: not a hash", ErrFormat, scheme)
 		}
 	}
@@ -167,7 +167,7 @@ func shaCrypt(text, prefix string, h func() hash.Hash, length int) (func([]byte)
 	}, nil
 }
 
-func blowfish(text string) (func([]byte) bool, error) {
+func parseBcrypt(text string) (func([]byte) bool, error) {
 	cost, err := bcrypt.Cost([]byte(text))
 	if err != nil || cost > maxBcryptCost || len(text) != 60 {
 		return nil, foreignFormat("bcrypt hash, or its cost")
@@ -175,8 +175,8 @@ func blowfish(text string) (func([]byte) bool, error) {
 	return func(pw []byte) bool { return bcrypt.CompareHashAndPassword([]byte(text), pw) == nil }, nil
 }
 
-// argon2i reads the PHC string of the variant that Argon2id does not compute.
-func argon2i(text string) (func([]byte) bool, error) {
+// parseArgon2i reads the PHC string of the variant that Argon2id does not compute.
+func parseArgon2i(text string) (func([]byte) bool, error) {
 	rest, ok := strings.CutPrefix(text, "$argon2i$")
 	if !ok {
 		return nil, foreignFormat("argon2i prefix")
@@ -212,8 +212,8 @@ func dovecotPBKDF2(text string) (func([]byte) bool, error) {
 	}, nil
 }
 
-// salted parses a digest of password and salt, followed by the salt.
-func (f *Foreign) salted(encoding string) (func([]byte) bool, error) {
+// parseSalted parses a digest of password and salt, followed by the salt.
+func (f *Foreign) parseSalted(encoding string) (func([]byte) bool, error) {
 	h, size := sha512.New, sha512.Size
 	if f.scheme == "SSHA256" {
 		h, size = sha256.New, sha256.Size

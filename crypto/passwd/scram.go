@@ -110,13 +110,13 @@ func (s *ScramServer) Next(ctx context.Context, in []byte) (out []byte, done boo
 	}
 	switch step {
 	case 0:
-		if err := s.first(ctx, string(in)); err != nil {
+		if err := s.handleClientFirst(ctx, string(in)); err != nil {
 			return nil, false, err
 		}
 		s.step = 1
 		return []byte(s.serverFirst), false, nil
 	case 1:
-		if out, err = s.final(string(in)); err != nil {
+		if out, err = s.handleClientFinal(string(in)); err != nil {
 			return nil, false, err
 		}
 		return out, true, nil
@@ -124,7 +124,7 @@ func (s *ScramServer) Next(ctx context.Context, in []byte) (out []byte, done boo
 	return nil, false, fmt.Errorf("%w: message after the end", ErrProtocol)
 }
 
-func (s *ScramServer) first(ctx context.Context, in string) error {
+func (s *ScramServer) handleClientFirst(ctx context.Context, in string) error {
 	if err := s.parseFirst(in); err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func (s *ScramServer) parseFirst(in string) error {
 		return bad("user name")
 	}
 	nonce, _, _ := strings.Cut(rest, ",")
-	if !strings.HasPrefix(nonce, "r=") || !printable(nonce[2:]) || len(nonce)-2 > maxScramNonce {
+	if !strings.HasPrefix(nonce, "r=") || !isValidNonce(nonce[2:]) || len(nonce)-2 > maxScramNonce {
 		return bad("nonce")
 	}
 	s.fullNonce = nonce[2:]
@@ -218,8 +218,8 @@ func saslName(v string) (string, bool) {
 	return out, true
 }
 
-// printable reports whether s is a nonce: at least one visible character, no comma.
-func printable(s string) bool {
+// isValidNonce reports whether s is a nonce: at least one visible character, no comma.
+func isValidNonce(s string) bool {
 	for i := range len(s) {
 		if c := s[i]; c <= ' ' || c > '~' || c == ',' {
 			return false
@@ -228,8 +228,8 @@ func printable(s string) bool {
 	return s != ""
 }
 
-// final checks client-final-message and returns server-final-message.
-func (s *ScramServer) final(in string) ([]byte, error) {
+// handleClientFinal checks client-final-message and returns server-final-message.
+func (s *ScramServer) handleClientFinal(in string) ([]byte, error) {
 	bad := func(what string) ([]byte, error) { return nil, fmt.Errorf("%w: %s", ErrProtocol, what) }
 	// The proof comes last and covers everything before it.
 	i := strings.LastIndex(in, ",p=")

@@ -66,13 +66,13 @@ type Verifier struct {
 }
 
 // NewVerifier makes a record with a fresh salt. It takes about 10 ms of one core.
-func NewVerifier(pw []byte) (*Verifier, error) { return fresh(pw, Iterations) }
+func NewVerifier(pw []byte) (*Verifier, error) { return generateVerifier(pw, Iterations) }
 
 // NewLockVerifier is NewVerifier for a password that mail is locked with, and
 // takes ten times as long.
-func NewLockVerifier(pw []byte) (*Verifier, error) { return fresh(pw, LockIterations) }
+func NewLockVerifier(pw []byte) (*Verifier, error) { return generateVerifier(pw, LockIterations) }
 
-func fresh(pw []byte, iterations int) (*Verifier, error) {
+func generateVerifier(pw []byte, iterations int) (*Verifier, error) {
 	salt := make([]byte, saltSize)
 	if _, err := rand.Read(salt); err != nil {
 		return nil, fmt.Errorf("passwd: random salt: %w", err)
@@ -81,7 +81,7 @@ func fresh(pw []byte, iterations int) (*Verifier, error) {
 }
 
 func newVerifier(pw, salt []byte, iterations int) (*Verifier, error) {
-	prepared, err := prepare(pw)
+	prepared, err := preparePassword(pw)
 	if err != nil {
 		return nil, err
 	}
@@ -94,12 +94,12 @@ func newVerifier(pw, salt []byte, iterations int) (*Verifier, error) {
 
 // Usable returns ErrPassword if pw is not a valid password.
 func Usable(pw []byte) error {
-	_, err := prepare(pw)
+	_, err := preparePassword(pw)
 	return err
 }
 
-// prepare applies the OpaqueString profile.
-func prepare(pw []byte) (string, error) {
+// preparePassword applies the OpaqueString profile.
+func preparePassword(pw []byte) (string, error) {
 	if len(pw) == 0 || len(pw) > MaxPassword {
 		return "", fmt.Errorf("%w: %d bytes", ErrPassword, len(pw))
 	}
@@ -143,7 +143,7 @@ func (v *Verifier) Check(pw []byte) bool {
 // ClientKey is Check that also returns SCRAM's ClientKey: a secret that the
 // server sees at each login, by PLAIN as by SCRAM, but does not store.
 func (v *Verifier) ClientKey(pw []byte) ([32]byte, bool) {
-	prepared, err := prepare(pw)
+	prepared, err := preparePassword(pw)
 	if err != nil {
 		return [32]byte{}, false
 	}

@@ -58,12 +58,12 @@ func Successor(shown [][]byte, cas []*x509.Certificate) (clusterID string, ok bo
 
 // Later reports whether a is a later incarnation of the same cluster than b.
 func Later(a, b string) bool {
-	baseA, na, okA := incarnation(a)
-	baseB, nb, okB := incarnation(b)
+	baseA, na, okA := parseIncarnation(a)
+	baseB, nb, okB := parseIncarnation(b)
 	return okA && okB && baseA == baseB && na > nb
 }
 
-func incarnation(id string) (base string, n uint64, ok bool) {
+func parseIncarnation(id string) (base string, n uint64, ok bool) {
 	base, inc, ok := strings.Cut(id, ".")
 	n, err := strconv.ParseUint(inc, 10, 32)
 	return base, n, ok && err == nil && base != ""

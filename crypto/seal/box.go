@@ -42,8 +42,8 @@ func (b *box) open(dst, sealed []byte, role byte, n int) ([]byte, bool) {
 	return out, err == nil
 }
 
-// fill writes keystream for a role, which looks like ciphertext.
-func (b *box) fill(p []byte, role byte) error {
+// writeKeystream writes keystream for a role, which looks like ciphertext.
+func (b *box) writeKeystream(p []byte, role byte) error {
 	n := nonce(role, 0)
 	c, err := chacha20.NewUnauthenticatedCipher(b.key[:], n[:])
 	if err != nil {

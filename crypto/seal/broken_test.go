@@ -37,7 +37,7 @@ func forge(t testing.TB, key *[32]byte, h head, table []uint32, chunks [][]byte,
 	}
 	out := append([]byte(magic), version)
 	out = append(out, make([]byte, checkSize)...)
-	if err := b.fill(out[offCheck:offHead], roleCheck); err != nil {
+	if err := b.writeKeystream(out[offCheck:offHead], roleCheck); err != nil {
 		t.Fatal(err)
 	}
 	out = b.seal(h.append(out), offHead, roleHead, 0)
@@ -60,7 +60,7 @@ func forge(t testing.TB, key *[32]byte, h head, table []uint32, chunks [][]byte,
 func TestSealedHides(t *testing.T) {
 	rnd := rand.New(rand.NewSource(9))
 	canary, plain := noise(rnd, 4096), text(rnd, 4096)
-	packed, _ := compress(nil, plain)
+	packed, _ := compressChunk(nil, plain)
 	for _, secret := range [][]byte{canary, packed} {
 		raw := canary
 		if &secret[0] == &packed[0] {
@@ -222,7 +222,7 @@ func TestBomb(t *testing.T) {
 	bomb := w.EncodeAll(make([]byte, 64<<20), nil)
 	for _, n := range []uint32{100000, 200000, ChunkSize} {
 		h := head{raw: n}
-		h.inline[0] = entry(methodZstd, len(bomb))
+		h.inline[0] = tableEntry(methodZstd, len(bomb))
 		b := forge(t, key, h, nil, [][]byte{bomb}, 0)
 		if _, err := openAll(key, b); !errors.Is(err, ErrDamaged) {
 			t.Fatalf("%d: %v", n, err)
@@ -230,7 +230,7 @@ func TestBomb(t *testing.T) {
 	}
 	short := w.EncodeAll(make([]byte, 500), nil)
 	h := head{raw: 1000}
-	h.inline[0] = entry(methodZstd, len(short))
+	h.inline[0] = tableEntry(methodZstd, len(short))
 	if _, err := openAll(key, forge(t, key, h, nil, [][]byte{short}, 0)); !errors.Is(err, ErrDamaged) {
 		t.Fatal(err)
 	}
@@ -247,7 +247,7 @@ func vectors(t testing.TB) []struct {
 	other := mustSeal(t, testKey(2), raw, 42)
 	edit := func(f func(b []byte) []byte) []byte { return f(slices.Clone(good)) }
 	h := head{raw: 10}
-	h.inline[0] = entry(methodRaw, 10)
+	h.inline[0] = tableEntry(methodRaw, 10)
 	odd := func(f func(h *head)) []byte {
 		k := h
 		f(&k)
@@ -278,14 +278,14 @@ func vectors(t testing.TB) []struct {
 		{"spliced", edit(func(b []byte) []byte { copy(b[offRest:], other[offRest:]); return b }), ErrDamaged},
 		{"dictionary", odd(func(h *head) { h.dict = dictNumber + 1 }), ErrVersion},
 		{"flags", odd(func(h *head) { h.flags = 1 }), ErrVersion},
-		{"method", odd(func(h *head) { h.inline[0] = entry(methodAll+1, 10) }), ErrVersion},
-		{"not-folded", odd(func(h *head) { h.raw = 20; h.inline[0] = entry(methodFold, 10) }), ErrDamaged},
-		{"fold-raw-length", odd(func(h *head) { h.inline[0] = entry(methodFold, 10) }), ErrDamaged},
+		{"method", odd(func(h *head) { h.inline[0] = tableEntry(methodAll+1, 10) }), ErrVersion},
+		{"not-folded", odd(func(h *head) { h.raw = 20; h.inline[0] = tableEntry(methodFold, 10) }), ErrDamaged},
+		{"fold-raw-length", odd(func(h *head) { h.inline[0] = tableEntry(methodFold, 10) }), ErrDamaged},
 		{"too-long", odd(func(h *head) { h.raw = MaxRaw + 1 }), ErrDamaged},
 		{"header-beyond", odd(func(h *head) { h.header = 11 }), ErrDamaged},
-		{"length", odd(func(h *head) { h.inline[0] = entry(methodRaw, 9) }), ErrDamaged},
-		{"extra-entry", odd(func(h *head) { h.inline[1] = entry(methodRaw, 1) }), ErrDamaged},
-		{"not-zstd", odd(func(h *head) { h.raw = 20; h.inline[0] = entry(methodZstd, 10) }), ErrDamaged},
+		{"length", odd(func(h *head) { h.inline[0] = tableEntry(methodRaw, 9) }), ErrDamaged},
+		{"extra-entry", odd(func(h *head) { h.inline[1] = tableEntry(methodRaw, 1) }), ErrDamaged},
+		{"not-zstd", odd(func(h *head) { h.raw = 20; h.inline[0] = tableEntry(methodZstd, 10) }), ErrDamaged},
 		{"pad-beyond", odd(func(h *head) { h.pad = 1 }), ErrTruncated},
 	}
 }
@@ -335,18 +335,18 @@ func undump(t testing.TB, path string) []byte {
 // lies behind the seal.
 func FuzzOpen(f *testing.F) {
 	h := head{raw: 10, header: 4}
-	h.inline[0], h.inline[1] = entry(methodRaw, 4), entry(methodRaw, 6)
+	h.inline[0], h.inline[1] = tableEntry(methodRaw, 4), tableEntry(methodRaw, 6)
 	f.Add(h.append(nil), []byte(nil), []byte("0123"), []byte("456789"), 0)
-	packed, _ := compress(nil, bytes.Repeat([]byte("x"), 900))
+	packed, _ := compressChunk(nil, bytes.Repeat([]byte("x"), 900))
 	h = head{raw: 900}
-	h.inline[0] = entry(methodZstd, len(packed))
+	h.inline[0] = tableEntry(methodZstd, len(packed))
 	f.Add(h.append(nil), []byte(nil), packed, []byte(nil), 3)
-	folded, _ := fold(nil, lines(make([]byte, 1000), 19))
+	folded, _ := foldBase64(nil, lines(make([]byte, 1000), 19))
 	h = head{raw: uint32(textLen(1000, 19)), dict: dictNumber}
-	h.inline[0] = entry(methodFold, len(folded))
+	h.inline[0] = tableEntry(methodFold, len(folded))
 	f.Add(h.append(nil), []byte(nil), folded, []byte(nil), 0)
-	packed, _ = compress(nil, lines(make([]byte, 1000), 19))
-	h.inline[0] = entry(methodAll, len(packed))
+	packed, _ = compressChunk(nil, lines(make([]byte, 1000), 19))
+	h.inline[0] = tableEntry(methodAll, len(packed))
 	f.Add(h.append(nil), []byte(nil), packed, []byte(nil), 0)
 	h = head{raw: 7 * ChunkSize}
 	f.Add(h.append(nil), make([]byte, 28), []byte("a"), []byte("b"), 0)
@@ -361,7 +361,7 @@ func FuzzOpen(f *testing.F) {
 		}
 		out := append([]byte(magic), version)
 		out = append(out, make([]byte, checkSize)...)
-		if err := b.fill(out[offCheck:offHead], roleCheck); err != nil {
+		if err := b.writeKeystream(out[offCheck:offHead], roleCheck); err != nil {
 			t.Fatal(err)
 		}
 		out = b.seal(append(out, front[:headPlain]...), offHead, roleHead, 0)

@@ -66,15 +66,15 @@ func newEncoder(l zstd.EncoderLevel, n int, more ...zstd.EOption) *zstd.Encoder 
 	return e
 }
 
-// compress appends the stored form of a chunk to dst: base64 folded, and then
+// compressChunk appends the stored form of a chunk to dst: base64 folded, and then
 // compressed where that saves a sixty-fourth.
-func compress(dst, plain []byte) (out []byte, method int) {
-	room := foldRoom.Get().(*[]byte)
-	defer foldRoom.Put(room)
-	if folded, ok := fold((*room)[:0], plain); ok {
-		*room, plain, method = folded, folded, methodFold
+func compressChunk(dst, plain []byte) (out []byte, method int) {
+	buf := foldBuffers.Get().(*[]byte)
+	defer foldBuffers.Put(buf)
+	if folded, ok := foldBase64((*buf)[:0], plain); ok {
+		*buf, plain, method = folded, folded, methodFold
 	}
-	if !random(plain) {
+	if !looksIncompressible(plain) {
 		e := encoder()
 		if len(plain) <= dictMax {
 			e = smallEncoder()
@@ -87,9 +87,9 @@ func compress(dst, plain []byte) (out []byte, method int) {
 	return append(dst, plain...), method
 }
 
-// random reports whether a sample of b looks incompressible. Trying to compress takes
+// looksIncompressible reports whether a sample of b looks incompressible. Trying to compress takes
 // ten times as long.
-func random(b []byte) bool {
+func looksIncompressible(b []byte) bool {
 	const (
 		samples = 32
 		each    = 128
@@ -118,8 +118,8 @@ func random(b []byte) bool {
 // without reallocating.
 const decodeSlack = 64
 
-// expand appends the n bytes of a chunk, from its stored form, to dst.
-func expand(dst, packed []byte, method, n int) ([]byte, error) {
+// expandChunk appends the n bytes of a chunk, from its stored form, to dst.
+func expandChunk(dst, packed []byte, method, n int) ([]byte, error) {
 	if method == methodRaw {
 		return append(dst, packed...), nil
 	}
@@ -127,17 +127,17 @@ func expand(dst, packed []byte, method, n int) ([]byte, error) {
 		return decompress(dst, packed, n, n)
 	}
 	if method&methodZstd != 0 {
-		room := foldRoom.Get().(*[]byte)
-		defer foldRoom.Put(room)
-		folded, err := decompress((*room)[:0], packed, 0, n-1)
-		*room = folded
+		buf := foldBuffers.Get().(*[]byte)
+		defer foldBuffers.Put(buf)
+		folded, err := decompress((*buf)[:0], packed, 0, n-1)
+		*buf = folded
 		if err != nil {
 			return dst, err
 		}
 		packed = folded
 	}
 	start := len(dst)
-	dst, ok := unfold(dst, packed, n)
+	dst, ok := unfoldBase64(dst, packed, n)
 	if !ok {
 		return dst[:start], fmt.Errorf("%w: folded chunk", ErrDamaged)
 	}

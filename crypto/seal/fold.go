@@ -36,9 +36,9 @@ func textLen(size, quads int) int {
 	return n
 }
 
-// fold appends the folded form of plain, of at most ChunkSize bytes, to dst. It
+// foldBase64 appends the folded form of plain, of at most ChunkSize bytes, to dst. It
 // reports false, and appends nothing, where there is no base64 to fold.
-func fold(dst, plain []byte) ([]byte, bool) {
+func foldBase64(dst, plain []byte) ([]byte, bool) {
 	start := len(dst)
 	done, pos := 0, 0 // bytes written, bytes scanned
 	for pos < len(plain) {
@@ -81,9 +81,9 @@ func fold(dst, plain []byte) ([]byte, bool) {
 	return append(dst, plain[done:]...), true
 }
 
-// unfold appends the original n bytes to dst. It returns false if folded does not
+// unfoldBase64 appends the original n bytes to dst. It returns false if folded does not
 // yield exactly n bytes.
-func unfold(dst, folded []byte, n int) ([]byte, bool) {
+func unfoldBase64(dst, folded []byte, n int) ([]byte, bool) {
 	end := len(dst) + n
 	dst = grow(dst, n+decodeSlack)
 	for {
@@ -164,8 +164,8 @@ func decodeRun(dst, src []byte, n int) (out []byte, used int) {
 		return dst, used
 	}
 	at := len(dst)
-	room := dst[at : at+end/4*3] // dst has no more capacity if the message ends here
-	k, err := strict.Decode(room, rest[:end-1])
+	buf := dst[at : at+end/4*3] // dst has no more capacity if the message ends here
+	k, err := strict.Decode(buf, rest[:end-1])
 	// The decoder skips line ends, and the case of a full line was already tried.
 	if err != nil || k == 0 || k >= n/4*3 || (k+2)/3*4 != end-1 {
 		return dst, used
@@ -224,5 +224,5 @@ func encodeLine(dst, src []byte, more bool) {
 	base64.StdEncoding.Encode(dst, src)
 }
 
-// foldRoom holds buffers for folded chunks.
-var foldRoom = sync.Pool{New: func() any { return new([]byte) }}
+// foldBuffers holds buffers for folded chunks.
+var foldBuffers = sync.Pool{New: func() any { return new([]byte) }}

@@ -23,14 +23,14 @@ func lines(b []byte, quads int) (out []byte) {
 // checkFold folds and unfolds; it returns the folded form, nil for none.
 func checkFold(t *testing.T, plain []byte) []byte {
 	t.Helper()
-	folded, ok := fold([]byte("x"), plain)
+	folded, ok := foldBase64([]byte("x"), plain)
 	if string(folded[:1]) != "x" || !ok && len(folded) != 1 {
 		t.Fatal("fold changed what was there")
 	}
 	if !ok {
 		return nil
 	}
-	got, ok := unfold([]byte("y"), folded[1:], len(plain))
+	got, ok := unfoldBase64([]byte("y"), folded[1:], len(plain))
 	if !ok || string(got[:1]) != "y" || !bytes.Equal(got[1:], plain) {
 		t.Fatalf("unfolded to something else: %v, %d bytes of %d", ok, len(got)-1, len(plain))
 	}
@@ -110,16 +110,16 @@ func TestUnfoldRefuses(t *testing.T) {
 	plain := append([]byte("A: b\r\n\r\n"), lines(noise(rnd, 2000), 19)...)
 	folded := checkFold(t, plain)
 	for i := range folded {
-		if _, ok := unfold(nil, folded[:i], len(plain)); ok {
+		if _, ok := unfoldBase64(nil, folded[:i], len(plain)); ok {
 			t.Fatalf("cut at %d taken", i)
 		}
 	}
 	for _, n := range []int{0, 1, len(plain) - 1, len(plain) + 1} {
-		if _, ok := unfold(nil, folded, n); ok {
+		if _, ok := unfoldBase64(nil, folded, n); ok {
 			t.Fatalf("%d bytes taken for %d", len(plain), n)
 		}
 	}
-	if _, ok := unfold(nil, append(folded, 0), len(plain)); ok {
+	if _, ok := unfoldBase64(nil, append(folded, 0), len(plain)); ok {
 		t.Fatal("more bytes taken")
 	}
 }
@@ -129,7 +129,7 @@ func FuzzFold(f *testing.F) {
 	for _, q := range []int{10, 19} {
 		f.Add(append([]byte("x: y\r\n\r\n"), lines(noise(rnd, 1000), q)...), []byte(nil), 100, byte('='))
 	}
-	folded, _ := fold(nil, lines(noise(rnd, 1000), 19))
+	folded, _ := foldBase64(nil, lines(noise(rnd, 1000), 19))
 	f.Add([]byte{}, folded, 1370, byte(0))
 	f.Fuzz(func(t *testing.T, plain, folded []byte, n int, c byte) {
 		if len(plain) > ChunkSize || n < 0 || n > ChunkSize {
@@ -141,7 +141,7 @@ func FuzzFold(f *testing.F) {
 			plain[n] = c
 			checkFold(t, plain)
 		}
-		if out, ok := unfold(nil, folded, n); ok && len(out) != n {
+		if out, ok := unfoldBase64(nil, folded, n); ok && len(out) != n {
 			t.Fatalf("%d bytes, not %d", len(out), n)
 		} else if ok {
 			// A run that was cut in two, say, folds otherwise, but to the same.
@@ -153,15 +153,15 @@ func FuzzFold(f *testing.F) {
 func BenchmarkFold(b *testing.B) {
 	plain := base64Lines(rand.New(rand.NewSource(1)), ChunkSize)
 	words := text(rand.New(rand.NewSource(1)), ChunkSize)
-	folded, ok := fold(nil, plain)
+	folded, ok := foldBase64(nil, plain)
 	if !ok {
 		b.Fatal("not folded")
 	}
-	room := make([]byte, 0, 2*ChunkSize)
+	buf := make([]byte, 0, 2*ChunkSize)
 	for name, f := range map[string]func(){
-		"base64": func() { fold(room, plain) },
-		"text":   func() { fold(room, words) },
-		"unfold": func() { unfold(room, folded, len(plain)) },
+		"base64": func() { foldBase64(buf, plain) },
+		"text":   func() { foldBase64(buf, words) },
+		"unfold": func() { unfoldBase64(buf, folded, len(plain)) },
 	} {
 		b.Run(fmt.Sprint(name), func(b *testing.B) {
 			b.SetBytes(ChunkSize)

@@ -116,33 +116,33 @@ func parseHead(b []byte) (h head, err error) {
 	return h, nil
 }
 
-// first returns the length of the leading part that is chunked separately: the header
+// leadingLength returns the length of the leading part that is chunked separately: the header
 // block, unless the message is small.
-func (h *head) first() int {
+func (h *head) leadingLength() int {
 	if h.raw <= SmallSize {
 		return 0
 	}
 	return int(h.header)
 }
 
-func (h *head) firstChunks() int { return ceilDiv(h.first(), ChunkSize) }
-func (h *head) chunks() int {
-	return h.firstChunks() + ceilDiv(int(h.raw)-h.first(), ChunkSize)
+func (h *head) firstChunks() int { return ceilDiv(h.leadingLength(), ChunkSize) }
+func (h *head) chunkCount() int {
+	return h.firstChunks() + ceilDiv(int(h.raw)-h.leadingLength(), ChunkSize)
 }
 
-// span returns where chunk i lies in the message.
-func (h *head) span(i int) (off, n int) {
+// chunkSpan returns where chunk i lies in the message.
+func (h *head) chunkSpan(i int) (off, n int) {
 	if k := h.firstChunks(); i >= k {
-		off = h.first() + (i-k)*ChunkSize
+		off = h.leadingLength() + (i-k)*ChunkSize
 		return off, min(ChunkSize, int(h.raw)-off)
 	}
 	off = i * ChunkSize
-	return off, min(ChunkSize, h.first()-off)
+	return off, min(ChunkSize, h.leadingLength()-off)
 }
 
 // chunkAt returns the chunk that holds a message offset below raw.
 func (h *head) chunkAt(off int) int {
-	first := h.first()
+	first := h.leadingLength()
 	if off < first {
 		return off / ChunkSize
 	}
@@ -160,7 +160,7 @@ func tableSize(n int) int {
 
 // A table entry: compression method in the high byte, then the chunk's length
 // before sealing.
-func entry(method, n int) uint32               { return uint32(method)<<24 | uint32(n) }
+func tableEntry(method, n int) uint32          { return uint32(method)<<24 | uint32(n) }
 func splitEntry(e uint32) (method, stored int) { return int(e >> 24), int(e & 0xffffff) }
 
 // paddedSize rounds a length up so that few distinct lengths occur. It uses the Padmé

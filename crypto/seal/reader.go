@@ -68,11 +68,11 @@ func newReader(key *[32]byte, src io.ReaderAt, s *scratch, size int) (*Reader, e
 	if err := readFull(src, s.front, 0); err != nil {
 		return nil, err
 	}
-	return parse(key, src, s.front, size)
+	return parseFront(key, src, s.front, size)
 }
 
-// parse checks the front of a body.
-func parse(key *[32]byte, src io.ReaderAt, front []byte, size int) (*Reader, error) {
+// parseFront checks the front of a body.
+func parseFront(key *[32]byte, src io.ReaderAt, front []byte, size int) (*Reader, error) {
 	if n := min(len(front), len(magic)); string(front[:n]) != magic[:n] {
 		return nil, ErrNotSealed
 	}
@@ -97,12 +97,12 @@ func parse(key *[32]byte, src io.ReaderAt, front []byte, size int) (*Reader, err
 // readFront opens head and table and checks every length in them.
 func (r *Reader) readFront() error {
 	var check [checkSize]byte
-	if err := r.box.fill(check[:], roleCheck); err != nil {
+	if err := r.box.writeKeystream(check[:], roleCheck); err != nil {
 		return err
 	}
 	fits := subtle.ConstantTimeCompare(check[:], r.front[offCheck:offHead]) == 1
-	var room [headPlain]byte
-	plain, ok := r.box.open(room[:0], r.front[offHead:offRest], roleHead, 0)
+	var buf [headPlain]byte
+	plain, ok := r.box.open(buf[:0], r.front[offHead:offRest], roleHead, 0)
 	switch {
 	case !ok && !fits:
 		return ErrWrongKey
@@ -115,7 +115,7 @@ func (r *Reader) readFront() error {
 	if r.head, err = parseHead(plain); err != nil {
 		return err
 	}
-	n := r.head.chunks()
+	n := r.head.chunkCount()
 	rest := offRest + tableSize(n)
 	if rest > len(r.front) {
 		return fmt.Errorf("%w: the data ends inside the chunk table", ErrTruncated)
@@ -133,7 +133,7 @@ func (r *Reader) readFront() error {
 	off := rest
 	for i := range r.chunks {
 		method, stored := splitEntry(entryAt(i))
-		_, plain := r.head.span(i)
+		_, plain := r.head.chunkSpan(i)
 		switch {
 		case method == methodRaw && stored == plain:
 		case method != methodRaw && method <= methodAll && stored > 0 && stored < plain:
@@ -184,7 +184,7 @@ func (r *Reader) All() ([]byte, error) { return r.AppendRange(nil, 0, r.Size()) 
 // AppendRange appends n bytes of the message from off to dst, or fewer if the message
 // ends first.
 func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
-	start, end, err := r.clip(off, n)
+	start, end, err := r.clipRange(off, n)
 	if err != nil {
 		return dst, err
 	}
@@ -194,7 +194,7 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 	dst = grow(dst, end-start+decodeSlack)
 	for start < end {
 		i := r.head.chunkAt(start)
-		at, size := r.head.span(i)
+		at, size := r.head.chunkSpan(i)
 		if at == start && at+size <= end && r.cached != i {
 			if dst, err = r.openChunk(dst, i); err != nil {
 				return dst[:base], err
@@ -202,7 +202,7 @@ func (r *Reader) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 			start += size
 			continue
 		}
-		plain, _, err := r.load(i)
+		plain, _, err := r.loadChunk(i)
 		if err != nil {
 			return dst[:base], err
 		}
@@ -221,7 +221,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 		}
 		return 0, io.EOF
 	}
-	start, end, err := r.clip(off, int64(len(p)))
+	start, end, err := r.clipRange(off, int64(len(p)))
 	if err != nil {
 		return 0, err
 	}
@@ -229,7 +229,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 	defer r.mu.Unlock()
 	n := 0
 	for start < end {
-		plain, at, err := r.load(r.head.chunkAt(start))
+		plain, at, err := r.loadChunk(r.head.chunkAt(start))
 		if err != nil {
 			return n, err
 		}
@@ -245,7 +245,7 @@ func (r *Reader) ReadAt(p []byte, off int64) (int, error) {
 // WriteRange writes n bytes of the message from off to w, or fewer if the message ends
 // first. It holds one chunk in memory at a time.
 func (r *Reader) WriteRange(w io.Writer, off, n int64) (int64, error) {
-	start, end, err := r.clip(off, n)
+	start, end, err := r.clipRange(off, n)
 	if err != nil {
 		return 0, err
 	}
@@ -253,7 +253,7 @@ func (r *Reader) WriteRange(w io.Writer, off, n int64) (int64, error) {
 	defer r.mu.Unlock()
 	var written int64
 	for start < end {
-		plain, at, err := r.load(r.head.chunkAt(start))
+		plain, at, err := r.loadChunk(r.head.chunkAt(start))
 		if err != nil {
 			return written, err
 		}
@@ -268,8 +268,8 @@ func (r *Reader) WriteRange(w io.Writer, off, n int64) (int64, error) {
 	return written, nil
 }
 
-// clip cuts a range to the message.
-func (r *Reader) clip(off, n int64) (start, end int, err error) {
+// clipRange cuts a range to the message.
+func (r *Reader) clipRange(off, n int64) (start, end int, err error) {
 	if off < 0 || n < 0 {
 		return 0, 0, fmt.Errorf("seal: range %d+%d", off, n)
 	}
@@ -277,11 +277,11 @@ func (r *Reader) clip(off, n int64) (start, end int, err error) {
 	return int(off), int(off + min(n, r.Size()-off)), nil
 }
 
-// load returns chunk i, opened into the cache, and where it lies in the
+// loadChunk returns chunk i, opened into the cache, and where it lies in the
 // message. Callers hold mu.
-func (r *Reader) load(i int) (plain []byte, at int, err error) {
-	s := r.room()
-	at, _ = r.head.span(i)
+func (r *Reader) loadChunk(i int) (plain []byte, at int, err error) {
+	s := r.scratchBuffer()
+	at, _ = r.head.chunkSpan(i)
 	if r.cached == i {
 		return s.plain, at, nil
 	}
@@ -293,7 +293,7 @@ func (r *Reader) load(i int) (plain []byte, at int, err error) {
 	return s.plain, at, nil
 }
 
-func (r *Reader) room() *scratch {
+func (r *Reader) scratchBuffer() *scratch {
 	if r.scratch == nil {
 		r.scratch = scratchPool.Get().(*scratch)
 	}
@@ -305,30 +305,30 @@ func (r *Reader) openChunk(dst []byte, i int) ([]byte, error) {
 	if i >= len(r.chunks) {
 		return dst, ErrClosed
 	}
-	c, s := &r.chunks[i], r.room()
-	sealed, err := r.read(s, c.off, c.stored+tagSize)
+	c, s := &r.chunks[i], r.scratchBuffer()
+	sealed, err := r.readSealed(s, c.off, c.stored+tagSize)
 	if err != nil {
 		return dst, err
 	}
 	if c.method == methodRaw {
 		out, ok := r.box.open(dst, sealed, roleChunk, i)
 		if !ok {
-			return dst, r.diagnose(i, sealed)
+			return dst, r.diagnoseChunk(i, sealed)
 		}
 		return out, nil
 	}
 	packed, ok := r.box.open(s.packed[:0], sealed, roleChunk, i)
 	if !ok {
-		return dst, r.diagnose(i, sealed)
+		return dst, r.diagnoseChunk(i, sealed)
 	}
 	s.packed = packed
-	_, n := r.head.span(i)
-	return expand(dst, packed, c.method, n)
+	_, n := r.head.chunkSpan(i)
+	return expandChunk(dst, packed, c.method, n)
 }
 
-// read returns n sealed bytes from off, without a copy where they are in
+// readSealed returns n sealed bytes from off, without a copy where they are in
 // memory.
-func (r *Reader) read(s *scratch, off, n int) ([]byte, error) {
+func (r *Reader) readSealed(s *scratch, off, n int) ([]byte, error) {
 	if off+n <= len(r.front) {
 		return r.front[off : off+n], nil
 	}
@@ -339,9 +339,9 @@ func (r *Reader) read(s *scratch, off, n int) ([]byte, error) {
 	return s.sealed, nil
 }
 
-// diagnose returns the reason that chunk i does not open. Checking for a misplaced
+// diagnoseChunk returns the reason that chunk i does not open. Checking for a misplaced
 // chunk is worth its cost only on this error path.
-func (r *Reader) diagnose(i int, sealed []byte) error {
+func (r *Reader) diagnoseChunk(i int, sealed []byte) error {
 	for j := range r.chunks {
 		if j == i || r.chunks[j].stored != r.chunks[i].stored {
 			continue

@@ -25,24 +25,24 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 		return dst, err
 	}
 	h := head{raw: uint32(len(raw)), header: uint32(headerLen), dict: dictNumber}
-	n := h.chunks()
+	n := h.chunkCount()
 	rest := offRest + tableSize(n)
 	base := len(dst)
 	dst = grow(dst, maxSealed(len(raw), n))
 
 	// The front is written last, because it holds the stored chunk lengths.
 	dst = dst[:base+rest]
-	var room [inlineMax]uint32
-	entries := room[:0]
+	var buf [inlineMax]uint32
+	entries := buf[:0]
 	if n > inlineMax {
 		entries = make([]uint32, 0, n)
 	}
 	for i := range n {
-		off, size := h.span(i)
+		off, size := h.chunkSpan(i)
 		start := len(dst)
 		var method int
-		dst, method = compress(dst, raw[off:off+size])
-		entries = append(entries, entry(method, len(dst)-start))
+		dst, method = compressChunk(dst, raw[off:off+size])
+		entries = append(entries, tableEntry(method, len(dst)-start))
 		dst = b.seal(dst, start, roleChunk, i)
 	}
 
@@ -50,14 +50,14 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 	total := paddedSize(end - base)
 	h.pad = uint32(total - (end - base))
 	dst = grow(dst, int(h.pad))[:base+total]
-	if err := b.fill(dst[end:], rolePad); err != nil {
+	if err := b.writeKeystream(dst[end:], rolePad); err != nil {
 		return dst[:base], err
 	}
 
 	front := dst[base : base+rest]
 	copy(front, magic)
 	front[prefixSize-1] = version
-	if err := b.fill(front[offCheck:offHead], roleCheck); err != nil {
+	if err := b.writeKeystream(front[offCheck:offHead], roleCheck); err != nil {
 		return dst[:base], err
 	}
 	if n <= inlineMax {

@@ -171,7 +171,7 @@ func TestClosedReader(t *testing.T) {
 func TestDecodeInPlace(t *testing.T) {
 	rnd := rand.New(rand.NewSource(6))
 	for _, plain := range [][]byte{text(rnd, ChunkSize), make([]byte, ChunkSize), text(rnd, 5000), text(rnd, 100)} {
-		packed, method := compress(nil, plain)
+		packed, method := compressChunk(nil, plain)
 		if method != methodZstd {
 			t.Fatal("not compressed")
 		}
@@ -274,7 +274,7 @@ func TestHeadLimits(t *testing.T) {
 	for _, raw := range []int{MaxRaw, MaxRaw - 1} {
 		for _, header := range []int{0, 1, ChunkSize, raw} {
 			h := head{raw: uint32(raw), header: uint32(header)}
-			if n := h.chunks(); n > maxChunks || offRest+tableSize(n) > frontSize {
+			if n := h.chunkCount(); n > maxChunks || offRest+tableSize(n) > frontSize {
 				t.Fatalf("%d chunks for %d+%d", n, header, raw)
 			}
 		}
@@ -302,14 +302,14 @@ func TestStored(t *testing.T) {
 		{"cut base64 of text", letters[5000:90000], methodFold | methodZstd, 0.3},
 		{"few different bytes", bytes.Repeat([]byte{1, 2, 3, 200}, 3000), methodZstd, 0.1},
 	} {
-		packed, method := compress([]byte("x"), c.plain)
+		packed, method := compressChunk([]byte("x"), c.plain)
 		if method&methodFold != c.want&methodFold || c.want&methodFold == 0 && method != c.want {
 			t.Errorf("%s: method %d, want %d", c.name, method, c.want)
 		}
 		if ratio := float64(len(packed)-1) / float64(len(c.plain)); ratio > c.most {
 			t.Errorf("%s: %.3f of its size, want %.3f", c.name, ratio, c.most)
 		}
-		got, err := expand([]byte("y"), packed[1:], method, len(c.plain))
+		got, err := expandChunk([]byte("y"), packed[1:], method, len(c.plain))
 		if err != nil || string(got[:1]) != "y" || !bytes.Equal(got[1:], c.plain) {
 			t.Errorf("%s: %v, opens to something else", c.name, err)
 		}
@@ -323,7 +323,7 @@ func TestDictionary(t *testing.T) {
 		t.Fatalf("the dictionary has changed to %s: bodies would not open", got)
 	}
 	mail := []byte("MIME-Version: 1.0\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Transfer-Encoding: 8bit\r\n\r\nThank you for your order.\r\n")
-	packed, method := compress(nil, mail)
+	packed, method := compressChunk(nil, mail)
 	if method != methodZstd || len(packed) > len(mail)/2 {
 		t.Fatalf("%d bytes from %d, method %d", len(packed), len(mail), method)
 	}

@@ -16,8 +16,8 @@ import (
 // callTimeout bounds a call that changes accounts.
 const callTimeout = 10 * time.Second
 
-// show adds what the account's mail group knows.
-func (s *Server) show(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
+// describeAccount adds what the account's mail group knows.
+func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*adminpb.Account, error) {
 	a := &adminpb.Account{
 		Id: i.ID.String(), Addresses: i.Addresses, Status: i.Status.String(), Group: uint32(i.Group),
 		QuotaBytes: i.QuotaBytes, QuotaMessages: i.QuotaMessages, Locked: i.Locked,
@@ -50,23 +50,23 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 		QuotaBytes: r.Msg.QuotaBytes, QuotaMessages: r.Msg.QuotaMessages,
 	})
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	resp, err := s.answer(ctx, r.Msg.Address)
+	resp, err := s.accountResponse(ctx, r.Msg.Address)
 	if err == nil {
 		resp.Msg.Notes = notes
 	}
 	return resp, err
 }
 
-func (s *Server) answer(ctx context.Context, address string) (*connect.Response[adminpb.Account], error) {
+func (s *Server) accountResponse(ctx context.Context, address string) (*connect.Response[adminpb.Account], error) {
 	i, err := s.c.Provision.Find(ctx, address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return reply(s.show(ctx, i))
+	return reply(s.describeAccount(ctx, i))
 }
 
 // ListAccounts lists accounts in the order of their ids, a page at a time.
@@ -86,17 +86,17 @@ func (s *Server) ListAccounts(ctx context.Context, r *connect.Request[adminpb.Li
 		limit = 1000
 	}
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	infos, err := s.c.Lookup.Accounts(after, limit)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ListAccountsResponse{}
 	for _, i := range infos {
-		a, err := s.show(ctx, i)
+		a, err := s.describeAccount(ctx, i)
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		out.Accounts = append(out.Accounts, a)
 	}
@@ -110,7 +110,7 @@ func (s *Server) ListAccounts(ctx context.Context, r *connect.Request[adminpb.Li
 func (s *Server) ShowAccount(ctx context.Context, r *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	return s.answer(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Msg.Address)
 }
 
 // SetPassword replaces the account's password. Connected clients must log in again.
@@ -124,9 +124,9 @@ func (s *Server) SetQuota(ctx context.Context, r *connect.Request[adminpb.SetQuo
 		return s.c.Commit.SetQuota(ctx, a, r.Msg.QuotaBytes, r.Msg.QuotaMessages)
 	})
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return s.answer(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Msg.Address)
 }
 
 // SetMask sets the IMAP capabilities that are hidden from the account's clients.
@@ -135,25 +135,25 @@ func (s *Server) SetMask(ctx context.Context, r *connect.Request[adminpb.SetMask
 		return s.c.Commit.SetMask(ctx, a, r.Msg.Capabilities)
 	})
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return s.answer(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Msg.Address)
 }
 
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives.
 func (s *Server) SuspendAccount(ctx context.Context, r *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	if err := s.c.Provision.SuspendAccount(ctx, r.Msg.Address); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return s.answer(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Msg.Address)
 }
 
 // ResumeAccount undoes SuspendAccount.
 func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	if err := s.c.Provision.WithAccount(ctx, r.Msg.Address, s.c.Commit.ResumeAccount); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return s.answer(ctx, r.Msg.Address)
+	return s.accountResponse(ctx, r.Msg.Address)
 }
 
 // CloseAccount destroys the account's keys, unless the account has queued mail.

@@ -49,7 +49,7 @@ func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.Sho
 		out.Stopped = st.ForwardingOff && len(out.Targets) > 0
 		return err
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(out), nil
 }
@@ -57,7 +57,7 @@ func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.Sho
 // SetForward replaces the targets of an address.
 func (s *Server) SetForward(ctx context.Context, r *connect.Request[adminpb.SetForwardRequest]) (*connect.Response[adminpb.Forward], error) {
 	if err := s.c.Provision.SetForward(ctx, r.Msg.Address, r.Msg.Targets); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return s.ShowForward(ctx, connect.NewRequest(&adminpb.ShowForwardRequest{Address: r.Msg.Address}))
 }
@@ -87,7 +87,7 @@ func (s *Server) ShowSenders(ctx context.Context, r *connect.Request[adminpb.Sen
 		}
 		return err
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(out), nil
 }
@@ -95,7 +95,7 @@ func (s *Server) ShowSenders(ctx context.Context, r *connect.Request[adminpb.Sen
 // SetSenders replaces the other accounts that may send as an address.
 func (s *Server) SetSenders(ctx context.Context, r *connect.Request[adminpb.Senders]) (*connect.Response[adminpb.Senders], error) {
 	if err := s.c.Provision.SetSenders(ctx, r.Msg.Address, r.Msg.Accounts); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return s.ShowSenders(ctx, r)
 }

@@ -36,7 +36,7 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 	defer cancel()
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	q := r.Msg
 	var account mailstore.AccountID
@@ -80,7 +80,7 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 		return true
 	})
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(out), nil
 }
@@ -99,11 +99,11 @@ func (s *Server) VerifyAudit(ctx context.Context, r *connect.Request[adminpb.Ver
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	copies, err := s.c.Audit.Verify(ctx, kept)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	own := &copies[0]
 	out := &adminpb.VerifyAuditResponse{

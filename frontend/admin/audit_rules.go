@@ -21,26 +21,26 @@ type rule struct {
 	// object is the request field that names the call's target. Account calls have none,
 	// because find and the write API record the account.
 	object string
-	now    bool   // recorded before the handler runs, not by find
+	now    bool   // recorded before the handler runs, not by findAudited
 	why    string // why it is not audited
 }
 
-// reads is for calls that change nothing and show nothing of a mailbox.
-func reads(why string) rule { return rule{why: why} }
+// auditNever is for calls that change nothing and show nothing of a mailbox.
+func auditNever(why string) rule { return rule{why: why} }
 
-// changes is for calls that first change the directory. The record goes into the same
+// auditWithChange is for calls that first change the directory. The record goes into the same
 // log entry.
-func changes(verb, object string) rule { return rule{verb: verb, object: object} }
+func auditWithChange(verb, object string) rule { return rule{verb: verb, object: object} }
 
-// touches is for calls that read or write an account's mail: they are recorded
+// auditMailAccess is for calls that read or write an account's mail: they are recorded
 // before, once find knows the account.
-func touches(verb string) rule { return rule{verb: verb, when: audit.Before} }
+func auditMailAccess(verb string) rule { return rule{verb: verb, when: audit.Before} }
 
-// part is touches for the many calls of one action.
-func part(verb string) rule { return rule{verb: verb, when: audit.Once} }
+// auditMailAccessOnce is auditMailAccess for the many calls of one action.
+func auditMailAccessOnce(verb string) rule { return rule{verb: verb, when: audit.Once} }
 
-// acts is for everything else: it is recorded before it begins.
-func acts(verb, object string) rule {
+// auditBefore is for everything else: it is recorded before it begins.
+func auditBefore(verb, object string) rule {
 	return rule{verb: verb, when: audit.Before, object: object, now: true}
 }
 
@@ -49,113 +49,113 @@ const status = "shows how the cluster is, and nobody's mail"
 // rules has every call. One without a rule fails a test, and is recorded before
 // it begins.
 var rules = map[string]rule{
-	adminpbconnect.AdminClusterStatusProcedure:   reads(status),
-	adminpbconnect.AdminCompareReplicasProcedure: reads(status),
-	adminpbconnect.AdminCheckProcedure:           reads(status),
-	adminpbconnect.AdminStatsProcedure:           reads(status),
-	adminpbconnect.AdminKeyStatusProcedure:       reads(status),
-	adminpbconnect.AdminRotateKeysProcedure:      acts("key rotate", ""),
-	adminpbconnect.AdminSetKeySourceProcedure:    acts("key source", "source"),
-	adminpbconnect.AdminCreateTokenProcedure:     changes("cluster token", ""),
-	adminpbconnect.AdminLeaveProcedure:           changes("cluster leave", ""),
-	adminpbconnect.AdminEvictProcedure:           changes("cluster evict", "node"),
-	adminpbconnect.AdminTransferProcedure:        acts("cluster transfer", "node"),
-	adminpbconnect.AdminConfirmTimeProcedure:     acts("cluster confirm-time", ""),
-	adminpbconnect.AdminOpenLoginsProcedure:      changes("cluster open", ""),
+	adminpbconnect.AdminClusterStatusProcedure:   auditNever(status),
+	adminpbconnect.AdminCompareReplicasProcedure: auditNever(status),
+	adminpbconnect.AdminCheckProcedure:           auditNever(status),
+	adminpbconnect.AdminStatsProcedure:           auditNever(status),
+	adminpbconnect.AdminKeyStatusProcedure:       auditNever(status),
+	adminpbconnect.AdminRotateKeysProcedure:      auditBefore("key rotate", ""),
+	adminpbconnect.AdminSetKeySourceProcedure:    auditBefore("key source", "source"),
+	adminpbconnect.AdminCreateTokenProcedure:     auditWithChange("cluster token", ""),
+	adminpbconnect.AdminLeaveProcedure:           auditWithChange("cluster leave", ""),
+	adminpbconnect.AdminEvictProcedure:           auditWithChange("cluster evict", "node"),
+	adminpbconnect.AdminTransferProcedure:        auditBefore("cluster transfer", "node"),
+	adminpbconnect.AdminConfirmTimeProcedure:     auditBefore("cluster confirm-time", ""),
+	adminpbconnect.AdminOpenLoginsProcedure:      auditWithChange("cluster open", ""),
 
-	adminpbconnect.AdminListSessionsProcedure:   reads("shows addresses and where clients are, and nobody's mail"),
-	adminpbconnect.AdminKickSessionsProcedure:   acts("session kick", "account"),
-	adminpbconnect.AdminListAccountsProcedure:   reads("shows addresses and sizes, and nobody's mail"),
-	adminpbconnect.AdminShowAccountProcedure:    reads("shows addresses and sizes, and nobody's mail"),
-	adminpbconnect.AdminPseudonymProcedure:      reads("shows a hash of its argument"),
-	adminpbconnect.AdminListAddressesProcedure:  reads("shows addresses"),
-	adminpbconnect.AdminAddAccountProcedure:     changes("account add", ""),
-	adminpbconnect.AdminSetPasswordProcedure:    changes("account passwd", ""),
-	adminpbconnect.AdminSetQuotaProcedure:       changes("account quota", ""),
-	adminpbconnect.AdminSetMaskProcedure:        changes("account mask", ""),
-	adminpbconnect.AdminSuspendAccountProcedure: changes("account suspend", ""),
-	adminpbconnect.AdminResumeAccountProcedure:  changes("account resume", ""),
-	adminpbconnect.AdminCloseAccountProcedure:   changes("account close", ""),
-	adminpbconnect.AdminLockAccountProcedure:    changes("account lock", ""),
-	adminpbconnect.AdminUnlockAccountProcedure:  changes("account unlock", ""),
-	adminpbconnect.AdminAddAddressProcedure:     changes("address add", ""),
-	adminpbconnect.AdminRemoveAddressProcedure:  changes("address remove", ""),
+	adminpbconnect.AdminListSessionsProcedure:   auditNever("shows addresses and where clients are, and nobody's mail"),
+	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account"),
+	adminpbconnect.AdminListAccountsProcedure:   auditNever("shows addresses and sizes, and nobody's mail"),
+	adminpbconnect.AdminShowAccountProcedure:    auditNever("shows addresses and sizes, and nobody's mail"),
+	adminpbconnect.AdminPseudonymProcedure:      auditNever("shows a hash of its argument"),
+	adminpbconnect.AdminListAddressesProcedure:  auditNever("shows addresses"),
+	adminpbconnect.AdminAddAccountProcedure:     auditWithChange("account add", ""),
+	adminpbconnect.AdminSetPasswordProcedure:    auditWithChange("account passwd", ""),
+	adminpbconnect.AdminSetQuotaProcedure:       auditWithChange("account quota", ""),
+	adminpbconnect.AdminSetMaskProcedure:        auditWithChange("account mask", ""),
+	adminpbconnect.AdminSuspendAccountProcedure: auditWithChange("account suspend", ""),
+	adminpbconnect.AdminResumeAccountProcedure:  auditWithChange("account resume", ""),
+	adminpbconnect.AdminCloseAccountProcedure:   auditWithChange("account close", ""),
+	adminpbconnect.AdminLockAccountProcedure:    auditWithChange("account lock", ""),
+	adminpbconnect.AdminUnlockAccountProcedure:  auditWithChange("account unlock", ""),
+	adminpbconnect.AdminAddAddressProcedure:     auditWithChange("address add", ""),
+	adminpbconnect.AdminRemoveAddressProcedure:  auditWithChange("address remove", ""),
 
-	adminpbconnect.AdminShareMailboxProcedure: touches("account share"),
-	adminpbconnect.AdminListSharesProcedure:   touches("account share list"),
+	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
+	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
 
-	adminpbconnect.AdminListScriptsProcedure:    touches("sieve list"),
-	adminpbconnect.AdminGetScriptProcedure:      touches("sieve get"),
-	adminpbconnect.AdminPutScriptProcedure:      touches("sieve put"),
-	adminpbconnect.AdminActivateScriptProcedure: touches("sieve activate"),
-	adminpbconnect.AdminTestScriptProcedure:     touches("sieve test"),
+	adminpbconnect.AdminListScriptsProcedure:    auditMailAccess("sieve list"),
+	adminpbconnect.AdminGetScriptProcedure:      auditMailAccess("sieve get"),
+	adminpbconnect.AdminPutScriptProcedure:      auditMailAccess("sieve put"),
+	adminpbconnect.AdminActivateScriptProcedure: auditMailAccess("sieve activate"),
+	adminpbconnect.AdminTestScriptProcedure:     auditMailAccess("sieve test"),
 
-	adminpbconnect.AdminListDomainsProcedure:   reads("shows domains and addresses"),
-	adminpbconnect.AdminAddDomainProcedure:     changes("domain add", "domain"),
-	adminpbconnect.AdminRemoveDomainProcedure:  changes("domain remove", "domain"),
-	adminpbconnect.AdminDomainRecordsProcedure: reads("shows records that are meant to be public"),
-	adminpbconnect.AdminRotateDKIMProcedure:    changes("domain dkim rotate", "domain"),
-	adminpbconnect.AdminSetPostmasterProcedure: changes("domain postmaster", ""),
+	adminpbconnect.AdminListDomainsProcedure:   auditNever("shows domains and addresses"),
+	adminpbconnect.AdminAddDomainProcedure:     auditWithChange("domain add", "domain"),
+	adminpbconnect.AdminRemoveDomainProcedure:  auditWithChange("domain remove", "domain"),
+	adminpbconnect.AdminDomainRecordsProcedure: auditNever("shows records that are meant to be public"),
+	adminpbconnect.AdminRotateDKIMProcedure:    auditWithChange("domain dkim rotate", "domain"),
+	adminpbconnect.AdminSetPostmasterProcedure: auditWithChange("domain postmaster", ""),
 
-	adminpbconnect.AdminBeginImportProcedure:         touches("account import"),
-	adminpbconnect.AdminOpenImportProcedure:          part("account import"),
-	adminpbconnect.AdminImportMessagesProcedure:      part("account import"),
-	adminpbconnect.AdminListImportMailboxesProcedure: part("account import"),
-	adminpbconnect.AdminListImportMessagesProcedure:  part("account import"),
-	adminpbconnect.AdminHashImportMessagesProcedure:  part("account import"),
-	adminpbconnect.AdminUpdateImportProcedure:        part("account import"),
-	adminpbconnect.AdminFinishImportProcedure:        part("account import"),
-	adminpbconnect.AdminImportSubscriptionsProcedure: part("account import"),
-	adminpbconnect.AdminExportAccountProcedure:       touches("account export"),
-	adminpbconnect.AdminRestoreMessagesProcedure:     touches("backup restore"),
+	adminpbconnect.AdminBeginImportProcedure:         auditMailAccess("account import"),
+	adminpbconnect.AdminOpenImportProcedure:          auditMailAccessOnce("account import"),
+	adminpbconnect.AdminImportMessagesProcedure:      auditMailAccessOnce("account import"),
+	adminpbconnect.AdminListImportMailboxesProcedure: auditMailAccessOnce("account import"),
+	adminpbconnect.AdminListImportMessagesProcedure:  auditMailAccessOnce("account import"),
+	adminpbconnect.AdminHashImportMessagesProcedure:  auditMailAccessOnce("account import"),
+	adminpbconnect.AdminUpdateImportProcedure:        auditMailAccessOnce("account import"),
+	adminpbconnect.AdminFinishImportProcedure:        auditMailAccessOnce("account import"),
+	adminpbconnect.AdminImportSubscriptionsProcedure: auditMailAccessOnce("account import"),
+	adminpbconnect.AdminExportAccountProcedure:       auditMailAccess("account export"),
+	adminpbconnect.AdminRestoreMessagesProcedure:     auditMailAccess("backup restore"),
 
-	adminpbconnect.AdminListQueueProcedure:    reads("shows envelopes, and no content"),
-	adminpbconnect.AdminTryQueueProcedure:     touches("queue try"),
-	adminpbconnect.AdminHoldQueueProcedure:    touches("queue hold"),
-	adminpbconnect.AdminReleaseQueueProcedure: touches("queue release"),
-	adminpbconnect.AdminBounceQueueProcedure:  touches("queue bounce"),
-	adminpbconnect.AdminDeleteQueueProcedure:  touches("queue delete"),
-	adminpbconnect.AdminShowSendingProcedure:  reads("shows counters"),
-	adminpbconnect.AdminSetSendingProcedure:   touches("account sending"),
-	adminpbconnect.AdminShowForwardProcedure:  reads("shows addresses"),
-	adminpbconnect.AdminSetForwardProcedure:   touches("address forward"),
-	adminpbconnect.AdminShowSendersProcedure:  reads("shows addresses"),
-	adminpbconnect.AdminSetSendersProcedure:   touches("address senders"),
+	adminpbconnect.AdminListQueueProcedure:    auditNever("shows envelopes, and no content"),
+	adminpbconnect.AdminTryQueueProcedure:     auditMailAccess("queue try"),
+	adminpbconnect.AdminHoldQueueProcedure:    auditMailAccess("queue hold"),
+	adminpbconnect.AdminReleaseQueueProcedure: auditMailAccess("queue release"),
+	adminpbconnect.AdminBounceQueueProcedure:  auditMailAccess("queue bounce"),
+	adminpbconnect.AdminDeleteQueueProcedure:  auditMailAccess("queue delete"),
+	adminpbconnect.AdminShowSendingProcedure:  auditNever("shows counters"),
+	adminpbconnect.AdminSetSendingProcedure:   auditMailAccess("account sending"),
+	adminpbconnect.AdminShowForwardProcedure:  auditNever("shows addresses"),
+	adminpbconnect.AdminSetForwardProcedure:   auditMailAccess("address forward"),
+	adminpbconnect.AdminShowSendersProcedure:  auditNever("shows addresses"),
+	adminpbconnect.AdminSetSendersProcedure:   auditMailAccess("address senders"),
 
-	adminpbconnect.AdminGrantBackupProcedure:      changes("backup grant", "name"),
-	adminpbconnect.AdminRevokeBackupProcedure:     changes("backup revoke", "name"),
-	adminpbconnect.AdminListBackupGrantsProcedure: reads("shows who may pull, and no key"),
+	adminpbconnect.AdminGrantBackupProcedure:      auditWithChange("backup grant", "name"),
+	adminpbconnect.AdminRevokeBackupProcedure:     auditWithChange("backup revoke", "name"),
+	adminpbconnect.AdminListBackupGrantsProcedure: auditNever("shows who may pull, and no key"),
 
-	adminpbconnect.AdminListAuditProcedure:   reads("shows what was done, and nobody's mail"),
-	adminpbconnect.AdminVerifyAuditProcedure: reads("shows what was done, and nobody's mail"),
-	adminpbconnect.AdminKeepAuditProcedure:   changes("audit keep", "days"),
+	adminpbconnect.AdminListAuditProcedure:   auditNever("shows what was done, and nobody's mail"),
+	adminpbconnect.AdminVerifyAuditProcedure: auditNever("shows what was done, and nobody's mail"),
+	adminpbconnect.AdminKeepAuditProcedure:   auditWithChange("audit keep", "days"),
 }
 
 // auditor records each call in the audit log according to its rule.
 type auditor struct{ log *audit.Log }
 
-func (a auditor) begin(ctx context.Context, procedure string, msg proto.Message) (context.Context, *audit.Action, error) {
+func (a auditor) beginAction(ctx context.Context, procedure string, msg proto.Message) (context.Context, *audit.Action, error) {
 	r, ok := rules[procedure]
 	if !ok {
-		r = acts(path.Base(procedure), "")
+		r = auditBefore(path.Base(procedure), "")
 	}
 	if r.verb == "" {
 		return ctx, nil, nil
 	}
-	e := audit.Event{Who: peer(ctx), Verb: r.verb}
+	e := audit.Event{Who: callerIdentity(ctx), Verb: r.verb}
 	if msg != nil {
-		e.Object, e.Detail = named(msg, r.object), risks(msg)
+		e.Object, e.Detail = requestField(msg, r.object), acceptedRisks(msg)
 	}
 	ctx, act := a.log.Begin(ctx, r.when, e)
 	if r.now {
 		if err := act.Record(ctx); err != nil {
-			return ctx, nil, fail(err)
+			return ctx, nil, apiError(err)
 		}
 	}
 	return ctx, act, nil
 }
 
-func end(ctx context.Context, act *audit.Action, err error) {
+func endAction(ctx context.Context, act *audit.Action, err error) {
 	switch {
 	case act == nil:
 	case err != nil:
@@ -165,8 +165,8 @@ func end(ctx context.Context, act *audit.Action, err error) {
 	}
 }
 
-// named is the value of a field of a request.
-func named(msg proto.Message, field string) string {
+// requestField is the value of a field of a request.
+func requestField(msg proto.Message, field string) string {
 	m := msg.ProtoReflect()
 	if f := m.Descriptor().Fields().ByName(protoreflect.Name(field)); f != nil {
 		return m.Get(f).String()
@@ -174,8 +174,8 @@ func named(msg proto.Message, field string) string {
 	return ""
 }
 
-// risks lists a request's accepted risks and enabled options.
-func risks(msg proto.Message) string {
+// acceptedRisks lists a request's accepted risks and enabled options.
+func acceptedRisks(msg proto.Message) string {
 	var out []string
 	msg.ProtoReflect().Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
@@ -196,12 +196,12 @@ func risks(msg proto.Message) string {
 func (a auditor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 		msg, _ := req.Any().(proto.Message)
-		ctx, act, err := a.begin(ctx, req.Spec().Procedure, msg)
+		ctx, act, err := a.beginAction(ctx, req.Spec().Procedure, msg)
 		if err != nil {
 			return nil, err
 		}
 		resp, err := next(ctx, req)
-		end(ctx, act, err)
+		endAction(ctx, act, err)
 		return resp, err
 	}
 }
@@ -214,12 +214,12 @@ func (a auditor) WrapStreamingClient(next connect.StreamingClientFunc) connect.S
 // WrapStreamingHandler implements connect.Interceptor.
 func (a auditor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, conn connect.StreamingHandlerConn) error {
-		ctx, act, err := a.begin(ctx, conn.Spec().Procedure, nil)
+		ctx, act, err := a.beginAction(ctx, conn.Spec().Procedure, nil)
 		if err != nil {
 			return err
 		}
 		err = next(ctx, conn)
-		end(ctx, act, err)
+		endAction(ctx, act, err)
 		return err
 	}
 }

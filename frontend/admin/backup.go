@@ -23,7 +23,7 @@ func (s *Server) GrantBackup(ctx context.Context, r *connect.Request[adminpb.Gra
 	}
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	id := s.c.Members.Local.Identity()
 	ca := pki.Fingerprint(id.CA)
@@ -72,7 +72,7 @@ func grantError(err error) error {
 	case errors.Is(err, grant.ErrUnknown):
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	}
-	return fail(err)
+	return apiError(err)
 }
 
 // ListBackupGrants lists the grants, oldest first.
@@ -80,15 +80,15 @@ func (s *Server) ListBackupGrants(ctx context.Context, _ *connect.Request[adminp
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	if err := s.c.Lookup.SyncDirectory(ctx); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	value, err := s.c.Lookup.Setting(grant.Setting)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	list, err := grant.Open(s.c.Members.Ring, value)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ListBackupGrantsResponse{}
 	for _, g := range list {

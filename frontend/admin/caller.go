@@ -37,8 +37,8 @@ func userName(uid uint32) string {
 	return "uid " + id
 }
 
-// peer returns the caller's identity.
-func peer(ctx context.Context) audit.Who {
+// callerIdentity returns the caller's identity.
+func callerIdentity(ctx context.Context) audit.Who {
 	who, ok := ctx.Value(peerKey{}).(audit.Who)
 	if !ok {
 		who.User = "unknown"

@@ -26,7 +26,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	out := &adminpb.ClusterStatusResponse{Cluster: id.Cluster, Self: m.Self.String()}
 	nodes, err := m.Store.Nodes()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if len(nodes) == 0 {
 		nodes = id.Peers
@@ -34,7 +34,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	want, err := m.Store.Groups()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	reports := m.Reports(ctx)
 	if _, ok := reports[m.Self]; !ok {
@@ -48,10 +48,10 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, n := range nodes {
 		rep, up := reports[n.ID]
 		ns := &adminpb.NodeStatus{Id: n.ID.String(), Name: n.Name, Address: n.Address, Reachable: up, Leaving: n.Leaving, Whole: up, Version: rep.Version, Level: rep.Level}
-		// A replica that no leader has reached yet (term 0) is empty but reports Whole.
+		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
 		ns.Whole = ns.Whole && len(rep.Groups) > len(want)
 		for _, g := range rep.Groups {
-			ns.Whole = ns.Whole && g.Whole && g.Term > 0
+			ns.Whole = ns.Whole && g.Complete && g.Term > 0
 			if g.Leads {
 				ns.Leads++
 			}
@@ -76,7 +76,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, r := range m.Host.Replicas() {
 		g, err := groupStatus(r, reports)
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		if g.Leader == "" {
 			out.Problems = append(out.Problems, fmt.Sprintf("group %d has no leader", g.Group))
@@ -90,12 +90,12 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			in[p.Node], hasReplica[p.Node] = true, true
 			node, err := cluster.ParseNodeID(p.Node)
 			if err != nil {
-				return nil, fail(err)
+				return nil, apiError(err)
 			}
 			if ns := byNode[node]; ns != nil && p.Voter {
 				ns.VoterIn++
 			}
-			if what := lacks(p); what != "" {
+			if what := replicaProblem(p); what != "" {
 				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s %s", g.Group, names[node], what))
 			}
 		}
@@ -119,7 +119,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	if s.c.Problems != nil {
 		out.Problems = append(out.Problems, s.c.Problems()...)
 	}
-	out.Warnings, out.Listeners = warnings(out.Nodes, s.c.MinNodes), s.c.Listeners
+	out.Warnings, out.Listeners = redundancyWarnings(out.Nodes, s.c.MinNodes), s.c.Listeners
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil
 }
@@ -127,9 +127,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 // farBehind is a lag, in entries, that load alone does not cause.
 const farBehind = 5000
 
-// lacks returns the reason why a group cannot rely on a replica. Stopping another node
+// replicaProblem returns the reason why a group cannot rely on a replica. Stopping another node
 // could then lose the majority.
-func lacks(p *adminpb.ReplicaStatus) string {
+func replicaProblem(p *adminpb.ReplicaStatus) string {
 	switch {
 	case !p.Voter:
 		return "is not a voter yet"
@@ -162,7 +162,7 @@ func groupStatus(r member.Replica, reports map[cluster.NodeID]member.NodeReport)
 		if rep, ok := reports[sv.Node]; ok {
 			for _, gr := range rep.Groups {
 				if gr.Group == r.ID() && gr.ServerID == sv.ID {
-					p.Reachable, p.Whole, p.Applied = true, gr.Whole, gr.Applied
+					p.Reachable, p.Whole, p.Applied = true, gr.Complete, gr.Applied
 					p.Lag = g.Commit - min(g.Commit, gr.Applied)
 				}
 			}
@@ -179,7 +179,7 @@ func (s *Server) CreateToken(ctx context.Context, r *connect.Request[adminpb.Cre
 	defer cancel()
 	tok, expires, err := s.c.Members.NewToken(ctx, time.Duration(r.Msg.TtlSeconds)*time.Second)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.CreateTokenResponse{Token: tok.Text(), Expires: expires.Unix()}), nil
 }
@@ -190,10 +190,10 @@ func (s *Server) Leave(ctx context.Context, r *connect.Request[adminpb.LeaveRequ
 	defer cancel()
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if err := s.c.Members.Leave(ctx, r.Msg.AcceptRisk); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	s.c.Left()
 	return connect.NewResponse(&adminpb.LeaveResponse{Outlook: outlookWithout(nodes, s.c.Members.Self)}), nil
@@ -205,11 +205,11 @@ func (s *Server) Evict(ctx context.Context, r *connect.Request[adminpb.EvictRequ
 	defer cancel()
 	nodes, err := s.c.Members.Store.Nodes()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	n, err := s.c.Members.Evict(ctx, r.Msg.Node, r.Msg.Stolen, r.Msg.AcceptRisk)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.EvictResponse{Node: n.Name, Outlook: outlookWithout(nodes, n.ID)}), nil
 }
@@ -225,7 +225,7 @@ func (s *Server) Transfer(ctx context.Context, r *connect.Request[adminpb.Transf
 	}
 	moved, err := s.c.Members.Transfer(ctx, g, r.Msg.Node)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.TransferResponse{}
 	for _, id := range moved {
@@ -240,10 +240,10 @@ func (s *Server) ConfirmTime(ctx context.Context, _ *connect.Request[adminpb.Con
 	defer cancel()
 	m := s.c.Members
 	if err := m.ConfirmTime(ctx); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if err := m.Store.Sync(ctx); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.ConfirmTimeResponse{Time: m.Store.Time().UnixMilli()}), nil
 }
@@ -254,7 +254,7 @@ func (s *Server) CompareReplicas(ctx context.Context, _ *connect.Request[adminpb
 	defer cancel()
 	all, err := s.c.Members.Digests(ctx)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.CompareReplicasResponse{Equal: true}
 	for _, d := range all {
@@ -272,11 +272,11 @@ func (s *Server) OpenLogins(ctx context.Context, _ *connect.Request[adminpb.Open
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	out := &adminpb.OpenLoginsResponse{}
-	if err := s.c.Commit.ChangeSetting(ctx, lookup.SettingHold, func(old []byte) ([]byte, error) {
+	if err := s.c.Commit.ChangeSetting(ctx, lookup.SettingLoginsClosed, func(old []byte) ([]byte, error) {
 		out.Held = string(old)
 		return nil, nil
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	s.c.Log.Info("logins are open", "were_closed_by", out.Held)
 	return connect.NewResponse(out), nil

@@ -14,11 +14,11 @@ func TestLacks(t *testing.T) {
 		"is not a voter yet":       {Reachable: true},
 		"is 100000 entries behind": {Voter: true, Reachable: true, Lag: 100_000},
 	} {
-		if got := lacks(p); got != what {
+		if got := replicaProblem(p); got != what {
 			t.Errorf("%q, want %q", got, what)
 		}
 	}
-	if got := lacks(&adminpb.ReplicaStatus{Voter: true, Lag: 100_000}); got != "" {
+	if got := replicaProblem(&adminpb.ReplicaStatus{Voter: true, Lag: 100_000}); got != "" {
 		t.Errorf("one that does not answer: %q", got) // reported for the node instead
 	}
 }

@@ -66,7 +66,7 @@ func (s *Server) DomainRecords(ctx context.Context, r *connect.Request[adminpb.D
 
 func replyZone(z *provision.Zone, silent []string, err error) (*connect.Response[adminpb.DomainRecordsResponse], error) {
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.DomainRecordsResponse{Notes: z.Notes, SilentNodes: silent}
 	for _, r := range z.Records {

@@ -40,7 +40,7 @@ func (s *Server) BeginImport(ctx context.Context, r *connect.Request[adminpb.Beg
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if r.Msg.Source == "" || len(r.Msg.Source) > 4096 {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("an import has a source with a name of at most 4096 bytes"))
@@ -60,9 +60,9 @@ func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.Open
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	if err := free(a, r.Msg.Back); err != nil {
+	if err := checkNameFree(a, r.Msg.Back); err != nil {
 		return nil, err
 	}
 	box, err := a.Mailbox(r.Msg.Mailbox)
@@ -75,7 +75,7 @@ func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.Open
 		}
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	what := commit.Adoption{UIDValidity: r.Msg.UidValidity, ModSeq: mailstore.ModSeq(r.Msg.ModSeq), Again: r.Msg.Back != ""}
 	_, err = s.c.Commit.Adopt(ctx, a, box.ID, what)
@@ -89,9 +89,9 @@ func (s *Server) OpenImport(ctx context.Context, r *connect.Request[adminpb.Open
 		err = a.Sync(ctx)
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return place(a, box.ID)
+	return importPosition(a, box.ID)
 }
 
 // createForImport creates a mailbox. If a mailbox that was never used has the same
@@ -118,8 +118,8 @@ func (s *Server) createForImport(ctx context.Context, a *lookup.Account, name st
 	return err
 }
 
-// free returns an error if a mailbox has the name. It ignores an empty name.
-func free(a *lookup.Account, name string) error {
+// checkNameFree returns an error if a mailbox has the name. It ignores an empty name.
+func checkNameFree(a *lookup.Account, name string) error {
 	if name == "" {
 		return nil
 	}
@@ -130,17 +130,17 @@ func free(a *lookup.Account, name string) error {
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return nil
 	}
-	return fail(err)
+	return apiError(err)
 }
 
-func place(a *lookup.Account, box mailstore.MailboxID) (*connect.Response[adminpb.ImportPlace], error) {
+func importPosition(a *lookup.Account, box mailstore.MailboxID) (*connect.Response[adminpb.ImportPlace], error) {
 	m, err := a.MailboxByID(box)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	last, kept, err := a.Imported(box)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.ImportPlace{UidValidity: m.UIDValidity, Last: uint32(last), Kept: kept, UidNext: uint32(m.UIDNext)}), nil
 }
@@ -151,9 +151,9 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	case s.imports <- struct{}{}:
 		defer func() { <-s.imports }()
 	case <-ctx.Done():
-		return nil, fail(ctx.Err())
+		return nil, apiError(ctx.Err())
 	}
-	target, msgs, dropped, err := receive(st)
+	target, msgs, dropped, err := receiveBatch(st)
 	if err != nil {
 		return nil, err
 	}
@@ -161,18 +161,18 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, target.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	box, err := a.Mailbox(target.Mailbox)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	n, err := s.c.Commit.Import(ctx, a, box.ID, msgs, target.KeepUids)
 	if errors.Is(err, mailstore.ErrLimit) {
 		// The account has too many keywords. Store the messages without new ones.
 		known, kerr := knownKeywords(a)
 		if kerr != nil {
-			return nil, fail(kerr)
+			return nil, apiError(kerr)
 		}
 		for i := n; i < len(msgs); i++ {
 			dropped += known.filter(&msgs[i].Keywords)
@@ -188,32 +188,32 @@ func (s *Server) ImportMessages(ctx context.Context, st *connect.ClientStream[ad
 		return nil, connect.NewError(connect.CodeOutOfRange, err)
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.ImportMessagesResponse{Stored: uint32(len(msgs)), DroppedKeywords: dropped}), nil
 }
 
-func malformed(what string) error {
+func malformedError(what string) error {
 	return connect.NewError(connect.CodeInvalidArgument, errors.New("import: "+what))
 }
 
-// receive reads a batch and indexes its messages.
-func receive(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *adminpb.ImportMessagesRequest_Target, msgs []commit.ImportMessage, dropped uint32, err error) {
+// receiveBatch reads a batch and indexes its messages.
+func receiveBatch(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *adminpb.ImportMessagesRequest_Target, msgs []commit.ImportMessage, dropped uint32, err error) {
 	total, missing := 0, 0
 	for st.Receive() {
 		switch p := st.Msg().Part.(type) {
 		case *adminpb.ImportMessagesRequest_Target_:
 			if target != nil {
-				return nil, nil, 0, malformed("two targets")
+				return nil, nil, 0, malformedError("two targets")
 			}
 			target = p.Target
 		case *adminpb.ImportMessagesRequest_Message_:
 			m := p.Message
 			if target == nil || missing > 0 || m.Size == 0 {
-				return nil, nil, 0, malformed("a message in the wrong place, or without octets")
+				return nil, nil, 0, malformedError("a message in the wrong place, or without octets")
 			}
 			if total += int(m.Size); total > maxBatch || len(msgs) >= maxBatchMessages {
-				return nil, nil, 0, malformed("too much at once")
+				return nil, nil, 0, malformedError("too much at once")
 			}
 			missing = int(m.Size)
 			x := commit.ImportMessage{Source: mailstore.UID(m.Uid), From: target.Source, Origin: mailstore.Origin(m.Origin)}
@@ -225,11 +225,11 @@ func receive(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *a
 				}
 				x.Keywords = append(x.Keywords, k)
 			}
-			x.InternalDate = date(m.Date, m.Zone)
+			x.InternalDate = messageDate(m.Date, m.Zone)
 			msgs = append(msgs, x)
 		case *adminpb.ImportMessagesRequest_Octets:
 			if missing == 0 || len(p.Octets) > missing {
-				return nil, nil, 0, malformed("more octets than the message has")
+				return nil, nil, 0, malformedError("more octets than the message has")
 			}
 			x := &msgs[len(msgs)-1]
 			x.Raw = append(x.Raw, p.Octets...)
@@ -241,24 +241,24 @@ func receive(st *connect.ClientStream[adminpb.ImportMessagesRequest]) (target *a
 					return nil, nil, 0, connect.NewError(connect.CodeOutOfRange, err)
 				}
 				if x.Message, err = ingest.Message(x.Raw); err != nil {
-					return nil, nil, 0, fail(err)
+					return nil, nil, 0, apiError(err)
 				}
 			}
 		default:
-			return nil, nil, 0, malformed("an unknown part")
+			return nil, nil, 0, malformedError("an unknown part")
 		}
 	}
 	if err := st.Err(); err != nil {
 		return nil, nil, 0, err
 	}
 	if target == nil || missing > 0 || len(msgs) == 0 {
-		return nil, nil, 0, malformed("the batch is not whole")
+		return nil, nil, 0, malformedError("the batch is not whole")
 	}
 	return target, msgs, dropped, nil
 }
 
-// date is the time of a message in its zone.
-func date(seconds int64, zone int32) time.Time {
+// messageDate is the time of a message in its zone.
+func messageDate(seconds int64, zone int32) time.Time {
 	if zone < -1439 || zone > 1439 {
 		zone = 0
 	}
@@ -271,37 +271,37 @@ func (s *Server) FinishImport(ctx context.Context, r *connect.Request[adminpb.Fi
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	box, err := a.Mailbox(r.Msg.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) && r.Msg.Back != "" {
 		// The answer to this call was lost.
 		if box, err = a.Mailbox(r.Msg.Back); err == nil {
-			return place(a, box.ID)
+			return importPosition(a, box.ID)
 		}
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if _, kept, err := a.Imported(box.ID); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	} else if kept {
 		if _, err := s.c.Commit.Adopt(ctx, a, box.ID, commit.Adoption{UIDNext: mailstore.UID(r.Msg.UidNext)}); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		if err := a.Sync(ctx); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 	}
 	if r.Msg.Back != "" {
 		if err := s.c.Commit.Rename(ctx, a, r.Msg.Mailbox, r.Msg.Back); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		if err := a.Sync(ctx); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 	}
-	return place(a, box.ID)
+	return importPosition(a, box.ID)
 }
 
 // ImportSubscriptions replaces an account's subscriptions, because the defaults may
@@ -311,7 +311,7 @@ func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adm
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ImportSubscriptionsResponse{}
 	want := map[string]bool{}
@@ -325,11 +325,11 @@ func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adm
 	}
 	have, err := a.Subscriptions()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	used, err := hasOther(a)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	for _, n := range have {
 		if want[n] || used {
@@ -337,12 +337,12 @@ func (s *Server) ImportSubscriptions(ctx context.Context, r *connect.Request[adm
 			continue
 		}
 		if err := s.c.Commit.Subscribe(ctx, a, n, false); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 	}
 	for n := range want {
 		if err := s.c.Commit.Subscribe(ctx, a, n, true); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 	}
 	return connect.NewResponse(out), nil
@@ -374,7 +374,7 @@ const octetsAtATime = 256 << 10
 func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.ExportAccountRequest], st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return fail(err)
+		return apiError(err)
 	}
 	if a.Locked() {
 		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf(
@@ -382,19 +382,19 @@ func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.E
 	}
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
-		return fail(err)
+		return apiError(err)
 	}
 	for i := range boxes {
 		if err := s.exportMailbox(ctx, a, &boxes[i], st); err != nil {
-			return fail(err)
+			return apiError(err)
 		}
 	}
 	if err := exportScripts(a, st); err != nil {
-		return fail(err)
+		return apiError(err)
 	}
 	names, err := a.Subscriptions()
 	if err != nil {
-		return fail(err)
+		return apiError(err)
 	}
 	return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Subscriptions_{Subscriptions: &adminpb.ExportAccountResponse_Subscriptions{Names: names}}})
 }
@@ -409,7 +409,7 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 	}
 	const page = 500
 	for next := mailstore.UID(1); next != 0; {
-		msgs, err := s.page(a, m.ID, next, page)
+		msgs, err := s.exportPage(a, m.ID, next, page)
 		if errors.Is(err, mailstore.ErrNoMailbox) {
 			return nil
 		}
@@ -432,7 +432,7 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 // errPage ends a scan that has enough.
 var errPage = errors.New("admin: a page is full")
 
-func (s *Server) page(a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int) (out []mailstore.Message, err error) {
+func (s *Server) exportPage(a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int) (out []mailstore.Message, err error) {
 	v := a.Read()
 	defer v.Close()
 	err = v.Messages(box, []mailstore.Range{{First: from, Last: 1<<32 - 1}}, func(m *mailstore.Message) error {

@@ -29,11 +29,11 @@ func (s *Server) ListImportMailboxes(ctx context.Context, r *connect.Request[adm
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	boxes, _, err := a.Mailboxes()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ListImportMailboxesResponse{}
 	for i := range boxes {
@@ -62,11 +62,11 @@ func (s *Server) ListImportMessages(ctx context.Context, r *connect.Request[admi
 		return connect.NewResponse(&adminpb.ListImportMessagesResponse{}), nil
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	msgs, err := s.page(a, box.ID, mailstore.UID(max(r.Msg.First, 1)), importPage)
+	msgs, err := s.exportPage(a, box.ID, mailstore.UID(max(r.Msg.First, 1)), importPage)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ListImportMessagesResponse{UidValidity: box.UIDValidity}
 	for _, m := range msgs {
@@ -87,13 +87,13 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 	defer cancel()
 	a, box, err := s.openMailbox(ctx, r.Msg.Address, r.Msg.Mailbox)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out, total := &adminpb.HashImportMessagesResponse{}, int64(0)
 	for _, uid := range r.Msg.Uids {
 		sum, size, err := hashMessage(ctx, a, box.ID, uid)
 		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		out.Sha256 = append(out.Sha256, sum)
 		if total += size; total >= maxHashBytes || len(out.Sha256) == importPage {
@@ -140,11 +140,11 @@ func (s *Server) UpdateImport(ctx context.Context, r *connect.Request[adminpb.Up
 	defer cancel()
 	q := r.Msg
 	if len(q.SetFlags)+len(q.Renumber)+len(q.Remove) > importPage {
-		return nil, malformed("too many messages in one update")
+		return nil, malformedError("too many messages in one update")
 	}
 	a, box, err := s.openMailbox(ctx, q.Address, q.Mailbox)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if box.UIDValidity != q.UidValidity {
 		return nil, connect.NewError(connect.CodeFailedPrecondition, errors.New("the mailbox was replaced during the import; run the command again"))
@@ -161,7 +161,7 @@ func (s *Server) UpdateImport(ctx context.Context, r *connect.Request[adminpb.Up
 		err = s.removeImported(ctx, a, box.ID, q.Source, q.Remove)
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.UpdateImportResponse{DroppedKeywords: dropped}), nil
 }

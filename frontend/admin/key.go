@@ -16,12 +16,12 @@ func (s *Server) KeyStatus(ctx context.Context, _ *connect.Request[adminpb.KeySt
 	defer cancel()
 	st, err := s.c.Keys.Status(ctx)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.KeyStatusResponse{}
 	for _, r := range st.Roots {
 		out.Roots = append(out.Roots, &adminpb.KeyStatusResponse_Root{
-			Epoch: r.Epoch, State: r.State, Created: seconds(r.Created), Since: seconds(r.Since),
+			Epoch: r.Epoch, State: r.State, Created: unixSeconds(r.Created), Since: unixSeconds(r.Since),
 			Accounts: uint32(r.Accounts), Others: uint32(r.Others), Waits: r.Waits,
 		})
 	}
@@ -34,8 +34,8 @@ func (s *Server) KeyStatus(ctx context.Context, _ *connect.Request[adminpb.KeySt
 	return connect.NewResponse(out), nil
 }
 
-// seconds is a time in seconds, 0 for none.
-func seconds(t time.Time) int64 {
+// unixSeconds is a time in seconds, 0 for none.
+func unixSeconds(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
@@ -48,7 +48,7 @@ func (s *Server) RotateKeys(ctx context.Context, _ *connect.Request[adminpb.Rota
 	defer cancel()
 	e, err := s.c.Keys.Rotate(ctx)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.RotateKeysResponse{Epoch: e}), nil
 }

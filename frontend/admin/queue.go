@@ -37,7 +37,7 @@ var holdReasons = [...]string{
 	mailstore.HoldRestored: "restored", mailstore.HoldCrashed: "crashed",
 }
 
-func invalid(format string, args ...any) error {
+func invalidError(format string, args ...any) error {
 	return connect.NewError(connect.CodeInvalidArgument, fmt.Errorf(format, args...))
 }
 
@@ -48,19 +48,19 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	if q.GetAccount() != "" {
 		i, err := s.c.Provision.Resolve(ctx, q.Account)
 		if err != nil {
-			return f, "", fail(err)
+			return f, "", apiError(err)
 		}
 		f.Account, words = i.ID, append(words, q.Account)
 	}
 	if q.GetId() != "" {
 		if f.ID = strings.ToLower(q.Id); !queueID.MatchString(f.ID) {
-			return f, "", invalid("%q is not a queue id such as 5f3c9a01b2c4 or 5f3c9a01b2c4-1", q.Id)
+			return f, "", invalidError("%q is not a queue id such as 5f3c9a01b2c4 or 5f3c9a01b2c4-1", q.Id)
 		}
 		words = append(words, f.ID)
 	}
 	if q.GetDomain() != "" {
 		if f.Domain, err = provision.CleanDomain(q.Domain); err != nil {
-			return f, "", fail(err)
+			return f, "", apiError(err)
 		}
 		words = append(words, "domain="+f.Domain)
 	}
@@ -71,7 +71,7 @@ func (s *Server) queueFilter(ctx context.Context, q *adminpb.QueueFilter) (f loo
 	if q.GetReason() != "" {
 		i := slices.Index(holdReasons[:], q.Reason)
 		if i < 0 {
-			return f, "", invalid("%q is not a reason for a hold; use one of: %s", q.Reason, strings.Join(holdReasons[1:], ", "))
+			return f, "", invalidError("%q is not a reason for a hold; use one of: %s", q.Reason, strings.Join(holdReasons[1:], ", "))
 		}
 		f.Hold, words = mailstore.Hold(i), append(words, "reason="+q.Reason)
 	}
@@ -105,7 +105,7 @@ func (s *Server) ListQueue(ctx context.Context, r *connect.Request[adminpb.ListQ
 		size += proto.Size(listed[e.ID])
 		return nil
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	// An id begins with the time of its creation.
 	for _, id := range slices.SortedFunc(maps.Keys(listed), func(a, b mailstore.EntryID) int { return bytes.Compare(a[:], b[:]) }) {
@@ -153,14 +153,14 @@ func (s *Server) changeQueue(ctx context.Context, r *queueRequest, change queueC
 		return nil, err
 	}
 	if text == "" && !r.Msg.All {
-		return nil, invalid("select entries by an id or a filter, or ask for all")
+		return nil, invalidError("select entries by an id or a filter, or ask for all")
 	}
 	if err := audit.About(ctx, f.Account, text); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	matched, changed, err := change(ctx, f)
 	if err != nil {
-		return nil, fail(fmt.Errorf("%w; entries changed before that: %d", err, changed))
+		return nil, apiError(fmt.Errorf("%w; entries changed before that: %d", err, changed))
 	}
 	if matched == 0 && f.ID != "" {
 		return nil, connect.NewError(connect.CodeNotFound, fmt.Errorf("no queued entry matches %s; for finished mail, see altmail queue show %s", text, f.ID))

@@ -23,8 +23,8 @@ const (
 	restoreBeside   = 192 << 10 // bytes of metadata, well below a group's limit
 )
 
-// errHolds means that the target mailbox of a restore is not empty.
-var errHolds = fmt.Errorf("%w: the mailbox holds messages already; name another folder, or accept duplicates (--into, --accept-risk=duplicate-messages)", mailstore.ErrNotPermitted)
+// errHasMessages means that the target mailbox of a restore is not empty.
+var errHasMessages = fmt.Errorf("%w: the mailbox holds messages already; name another folder, or accept duplicates (--into, --accept-risk=duplicate-messages)", mailstore.ErrNotPermitted)
 
 // restoring is one stream of messages into an account.
 type restoring struct {
@@ -46,7 +46,7 @@ type restoring struct {
 func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error) {
 	r := &restoring{s: s, boxes: map[string]mailstore.MailboxID{}}
 	for stream.Receive() {
-		if err := r.step(ctx, stream.Msg()); err != nil {
+		if err := r.handleRequest(ctx, stream.Msg()); err != nil {
 			return nil, err
 		}
 	}
@@ -56,33 +56,33 @@ func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStre
 	if r.next != nil {
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("admin: the stream ends within a message"))
 	}
-	if err := r.flush(ctx); err != nil {
-		return nil, fail(err)
+	if err := r.storeBatch(ctx); err != nil {
+		return nil, apiError(err)
 	}
 	s.c.Log.Info("messages restored", "messages", r.stored)
 	return connect.NewResponse(&adminpb.RestoreMessagesResponse{Messages: r.stored}), nil
 }
 
-func (r *restoring) step(ctx context.Context, m *adminpb.RestoreMessagesRequest) error {
+func (r *restoring) handleRequest(ctx context.Context, m *adminpb.RestoreMessagesRequest) error {
 	switch x := m.Step.(type) {
 	case *adminpb.RestoreMessagesRequest_Account_:
 		if r.a == nil {
-			return r.open(ctx, x.Account)
+			return r.openAccount(ctx, x.Account)
 		}
 	case *adminpb.RestoreMessagesRequest_Begin_:
 		if r.a != nil && r.next == nil {
-			return r.begin(ctx, x.Begin)
+			return r.beginMessage(ctx, x.Begin)
 		}
 	case *adminpb.RestoreMessagesRequest_Octets:
 		if r.next != nil && len(r.next.Raw)+len(x.Octets) <= r.size {
 			r.next.Raw = append(r.next.Raw, x.Octets...)
-			return r.whole(ctx)
+			return r.finishMessage(ctx)
 		}
 	}
 	return connect.NewError(connect.CodeInvalidArgument, errors.New("admin: a step out of order"))
 }
 
-func (r *restoring) open(ctx context.Context, a *adminpb.RestoreMessagesRequest_Account) error {
+func (r *restoring) openAccount(ctx context.Context, a *adminpb.RestoreMessagesRequest_Account) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	i, err := r.s.c.Provision.Find(ctx, a.Address)
@@ -90,20 +90,20 @@ func (r *restoring) open(ctx context.Context, a *adminpb.RestoreMessagesRequest_
 		r.a, err = r.s.c.Lookup.Open(ctx, i.ID)
 	}
 	r.dupes = a.AcceptDuplicates
-	return fail(err)
+	return apiError(err)
 }
 
-func (r *restoring) begin(ctx context.Context, b *adminpb.RestoreMessagesRequest_Begin) error {
+func (r *restoring) beginMessage(ctx context.Context, b *adminpb.RestoreMessagesRequest_Begin) error {
 	if b.Size == 0 || b.Size > restoreMessage || b.Flags > uint32(mailstore.AllFlags) {
 		return connect.NewError(connect.CodeInvalidArgument, errors.New("admin: a message of a size or with flags that can not be"))
 	}
 	if b.Mailbox != r.name || len(r.msgs) >= restoreCount || r.octets+int(b.Size) > restoreTogether {
-		if err := r.flush(ctx); err != nil {
-			return fail(err)
+		if err := r.storeBatch(ctx); err != nil {
+			return apiError(err)
 		}
 		r.name = b.Mailbox
-		if err := r.mailbox(ctx); err != nil {
-			return fail(err)
+		if err := r.selectMailbox(ctx); err != nil {
+			return apiError(err)
 		}
 	}
 	r.size = int(b.Size)
@@ -118,8 +118,8 @@ func (r *restoring) begin(ctx context.Context, b *adminpb.RestoreMessagesRequest
 	return nil
 }
 
-// mailbox finds or makes the mailbox of the next messages.
-func (r *restoring) mailbox(ctx context.Context) error {
+// selectMailbox finds or makes the mailbox of the next messages.
+func (r *restoring) selectMailbox(ctx context.Context) error {
 	if _, seen := r.boxes[r.name]; seen {
 		return nil
 	}
@@ -132,7 +132,7 @@ func (r *restoring) mailbox(ctx context.Context) error {
 			b, err = r.a.Mailbox(r.name)
 		}
 		if err == nil && b.Exists > 0 && !r.dupes {
-			err = errHolds
+			err = errHasMessages
 		}
 		id = b.ID
 	}
@@ -142,8 +142,8 @@ func (r *restoring) mailbox(ctx context.Context) error {
 	return err
 }
 
-// whole handles a completely received message.
-func (r *restoring) whole(ctx context.Context) error {
+// finishMessage handles a completely received message.
+func (r *restoring) finishMessage(ctx context.Context) error {
 	if len(r.next.Raw) < r.size {
 		return nil
 	}
@@ -151,25 +151,25 @@ func (r *restoring) whole(ctx context.Context) error {
 	r.next = nil
 	var err error
 	if m.Message, err = ingest.Message(m.Raw); err != nil {
-		return fail(err)
+		return apiError(err)
 	}
 	beside := len(m.Summary) + 16*len(m.References) + 128*len(m.Keywords) + 256
 	if r.beside+beside > restoreBeside {
-		if err := r.flush(ctx); err != nil {
-			return fail(err)
+		if err := r.storeBatch(ctx); err != nil {
+			return apiError(err)
 		}
 	}
 	r.msgs = append(r.msgs, *m)
 	r.octets += len(m.Raw)
 	r.beside += beside
 	if r.octets >= restoreTogether {
-		return fail(r.flush(ctx))
+		return apiError(r.storeBatch(ctx))
 	}
 	return nil
 }
 
-// flush stores the received messages atomically.
-func (r *restoring) flush(ctx context.Context) error {
+// storeBatch stores the received messages atomically.
+func (r *restoring) storeBatch(ctx context.Context) error {
 	if len(r.msgs) == 0 {
 		return nil
 	}

@@ -19,7 +19,7 @@ func (s *Server) ShowSending(ctx context.Context, r *connect.Request[adminpb.Sho
 		_, st, err = s.c.Provision.OpenSending(ctx, id)
 		return err
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(&adminpb.Sending{
 		DelaySeconds: uint32(st.Delay / time.Second), Frozen: holdReasons[st.Frozen], QueuedEntries: uint32(st.Entries), QueuedBytes: st.Bytes,
@@ -32,19 +32,19 @@ func (s *Server) SetSending(ctx context.Context, r *connect.Request[adminpb.SetS
 	var delay *time.Duration
 	if r.Msg.DelaySeconds != nil {
 		if delay = new(time.Duration(*r.Msg.DelaySeconds) * time.Second); *delay > commit.MaxSendDelay {
-			return nil, invalid("the delay must not exceed %v", commit.MaxSendDelay)
+			return nil, invalidError("the delay must not exceed %v", commit.MaxSendDelay)
 		}
 	}
 	var frozen *bool
 	if r.Msg.Freeze && r.Msg.Resume {
-		return nil, invalid("freeze and resume exclude each other")
+		return nil, invalidError("freeze and resume exclude each other")
 	} else if r.Msg.Freeze || r.Msg.Resume {
 		frozen = &r.Msg.Freeze
 	}
 	if err := s.c.Provision.WithAccount(ctx, r.Msg.Account, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.c.Commit.SetSending(ctx, id, delay, frozen)
 	}); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return s.ShowSending(ctx, connect.NewRequest(&adminpb.ShowSendingRequest{Account: r.Msg.Account}))
 }

@@ -89,22 +89,22 @@ const maxRequest = 1 << 20
 // API returns the handler for the admin socket, with all endpoints.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), connect.WithInterceptors(s.logged(), auditor{s.c.Audit})))
-	s.observe(mux)
+	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit})))
+	s.addMonitorRoutes(mux)
 	return mux
 }
 
 // Observe returns the read-only handler for the loopback port.
 func (s *Server) Observe() http.Handler {
 	mux := http.NewServeMux()
-	s.observe(mux)
+	s.addMonitorRoutes(mux)
 	return mux
 }
 
-func (s *Server) observe(mux *http.ServeMux) {
-	mux.Handle("GET /livez", probes(s.c.Live))
-	mux.Handle("GET /readyz", limitReports(probes(s.c.Ready)))
-	mux.Handle("GET /metrics", limitReports(promhttp.HandlerFor(s.metrics(), promhttp.HandlerOpts{})))
+func (s *Server) addMonitorRoutes(mux *http.ServeMux) {
+	mux.Handle("GET /livez", probeHandler(s.c.Live))
+	mux.Handle("GET /readyz", limitReports(probeHandler(s.c.Ready)))
+	mux.Handle("GET /metrics", limitReports(promhttp.HandlerFor(s.serveMetrics(), promhttp.HandlerOpts{})))
 	mux.Handle("GET /status", limitReports(http.HandlerFunc(s.serveStatus)))
 	profiles := http.NewServeMux()
 	profiles.HandleFunc("/debug/pprof/", pprof.Index)
@@ -135,7 +135,7 @@ func Listen(path string) (net.Listener, error) {
 	return l, nil
 }
 
-func probes(ps []Probe) http.HandlerFunc {
+func probeHandler(ps []Probe) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 5*time.Second)
 		defer cancel()
@@ -160,9 +160,9 @@ func probes(ps []Probe) http.HandlerFunc {
 	}
 }
 
-// logged logs the method, but never the content, of each call that changes something.
+// logCalls logs the method, but never the content, of each call that changes something.
 // The caller is any user with access to the socket.
-func (s *Server) logged() connect.UnaryInterceptorFunc {
+func (s *Server) logCalls() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			start := time.Now()
@@ -180,13 +180,13 @@ func (s *Server) logged() connect.UnaryInterceptorFunc {
 // reply returns msg, or the API error for err.
 func reply[T any](msg *T, err error) (*connect.Response[T], error) {
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	return connect.NewResponse(msg), nil
 }
 
-// fail maps an error of a lower package to an API error.
-func fail(err error) error {
+// apiError maps an error of a lower package to an API error.
+func apiError(err error) error {
 	code := connect.CodeUnknown
 	switch {
 	case err == nil:
@@ -215,7 +215,7 @@ func fail(err error) error {
 func (s *Server) Stats(ctx context.Context, _ *connect.Request[adminpb.StatsRequest]) (*connect.Response[adminpb.StatsResponse], error) {
 	fams, err := s.c.Metrics.Gather()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.StatsResponse{}
 	add := func(name string, v float64) {

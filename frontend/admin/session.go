@@ -22,26 +22,26 @@ func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.Li
 	if r.Msg.Account != "" {
 		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		f.Account = i.ID
 	}
 	list, count, silent, err := s.c.Clients.List(ctx, f)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	out := &adminpb.ListSessionsResponse{Count: uint64(count), Silent: names(silent, name)}
+	out := &adminpb.ListSessionsResponse{Count: uint64(count), Silent: nodeNames(silent, name)}
 	address := map[mailstore.AccountID]string{0: ""}
 	for _, c := range list {
 		a, ok := address[c.Account]
 		if !ok {
 			i, err := s.c.Lookup.AccountByID(c.Account)
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
-				return nil, fail(err)
+				return nil, apiError(err)
 			}
 			if a = c.Account.String(); len(i.Addresses) > 0 {
 				a = i.Addresses[0]
@@ -55,7 +55,7 @@ func (s *Server) ListSessions(ctx context.Context, r *connect.Request[adminpb.Li
 	return connect.NewResponse(out), nil
 }
 
-func names(ids []cluster.NodeID, name func(cluster.NodeID) string) (out []string) {
+func nodeNames(ids []cluster.NodeID, name func(cluster.NodeID) string) (out []string) {
 	for _, id := range ids {
 		out = append(out, name(id))
 	}
@@ -72,7 +72,7 @@ func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.Ki
 	case r.Msg.Account != "":
 		i, err := s.c.Provision.Find(ctx, r.Msg.Account)
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		f.Account = i.ID
 	case r.Msg.Id == 0 || r.Msg.Node == "":
@@ -81,18 +81,18 @@ func (s *Server) KickSessions(ctx context.Context, r *connect.Request[adminpb.Ki
 	if r.Msg.Node != "" {
 		var err error
 		if node, err = s.nodeByName(r.Msg.Node); err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 	}
 	n, silent, err := s.c.Clients.Kick(ctx, node, f)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	name, err := s.nodeNames()
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
-	return connect.NewResponse(&adminpb.KickSessionsResponse{Count: uint64(n), Silent: names(silent, name)}), nil
+	return connect.NewResponse(&adminpb.KickSessionsResponse{Count: uint64(n), Silent: nodeNames(silent, name)}), nil
 }
 
 // nodeByName finds a member by its name, or by the beginning of its id.

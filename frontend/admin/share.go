@@ -25,14 +25,14 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 	}
 	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	box, err := owner.Mailbox(r.Msg.Mailbox)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("%s has no mailbox %q: create it in a mail client first", r.Msg.Address, r.Msg.Mailbox))
 	}
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	// The change of the directory gets a second audit record, which names the recipient.
 	verb := "account share with"
@@ -42,13 +42,13 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 	step := audit.Step(ctx, verb, r.Msg.User)
 	user, err := s.c.Provision.Open(step, r.Msg.User)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if err := s.c.Commit.SetACL(step, owner, box.ID, user.ID(), commit.Set, rights); err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	if err := s.c.Commit.Subscribe(ctx, user, owner.SharedName(box.Name), rights != 0); err != nil {
-		return nil, fail(fmt.Errorf("the rights are set, but the subscription of %s could not be changed: %w", r.Msg.User, err))
+		return nil, apiError(fmt.Errorf("the rights are set, but the subscription of %s could not be changed: %w", r.Msg.User, err))
 	}
 	return connect.NewResponse(shareOf(owner, box.Name, user, rights)), nil
 }
@@ -59,11 +59,11 @@ func (s *Server) ListShares(ctx context.Context, r *connect.Request[adminpb.List
 	defer cancel()
 	owner, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	ids, err := s.c.Lookup.SharesOf(owner.ID())
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out := &adminpb.ListSharesResponse{}
 	for _, id := range ids {
@@ -72,11 +72,11 @@ func (s *Server) ListShares(ctx context.Context, r *connect.Request[adminpb.List
 			continue // closed meanwhile
 		}
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		boxes, err := owner.As(id).Granted()
 		if err != nil {
-			return nil, fail(err)
+			return nil, apiError(err)
 		}
 		for i := range boxes {
 			out.Shares = append(out.Shares, shareOf(owner, boxes[i].Name, user, boxes[i].Rights))

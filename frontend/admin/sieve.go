@@ -22,7 +22,7 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	defer cancel()
 	a, err := s.c.Provision.Open(ctx, address)
 	if err != nil {
-		return nil, fail(err)
+		return nil, apiError(err)
 	}
 	out, err := call(ctx, a)
 	switch {
@@ -36,7 +36,7 @@ func onScripts[T any](ctx context.Context, s *Server, address string, call func(
 	case errors.Is(err, mailstore.ErrLimit), errors.Is(err, mailstore.ErrOverQuota):
 		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the account has too many scripts, or they are too large together"))
 	}
-	return nil, fail(err)
+	return nil, apiError(err)
 }
 
 // ListScripts lists an account's Sieve scripts and their versions.
@@ -115,7 +115,7 @@ func (s *Server) TestScript(ctx context.Context, stream *connect.ClientStream[ad
 	for stream.Receive() {
 		first = cmp.Or(first, stream.Msg())
 		if raw = append(raw, stream.Msg().Octets...); len(raw) > restoreMessage {
-			return nil, fail(mailstore.ErrTooBig)
+			return nil, apiError(mailstore.ErrTooBig)
 		}
 	}
 	if err := stream.Err(); err != nil {

@@ -17,8 +17,8 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
-// outlook says what the next failure means for a cluster of n nodes.
-func outlook(n int) string {
+// describeNextFailure says what the next failure means for a cluster of n nodes.
+func describeNextFailure(n int) string {
 	switch n {
 	case 1:
 		return "one node: there is one copy of all mail. Add two more: altmail cluster token"
@@ -36,14 +36,14 @@ func outlookWithout(nodes []member.Node, gone cluster.NodeID) string {
 			rest++
 		}
 	}
-	return outlook(rest)
+	return describeNextFailure(rest)
 }
 
-// warnings lists the ways in which a cluster has too little redundancy.
-func warnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
+// redundancyWarnings lists the ways in which a cluster has too little redundancy.
+func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 	var out, copies []string
 	if len(nodes) > 0 && len(nodes) < minNodes {
-		w := outlook(len(nodes))
+		w := describeNextFailure(len(nodes))
 		if len(nodes) >= 3 {
 			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster token", minNodes)
 		}
@@ -80,9 +80,9 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// metrics adds the cluster's status to the node's own metrics. Gathering it asks
+// serveMetrics adds the cluster's status to the node's own metrics. Gathering it asks
 // the other nodes, which takes at most two seconds.
-func (s *Server) metrics() prometheus.Gatherer {
+func (s *Server) serveMetrics() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
 	r.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "altmail_cluster_problems", Help: "Problems and warnings that altmail cluster status reports.",

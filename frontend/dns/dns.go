@@ -42,7 +42,7 @@ func (r *Resolver) MX(ctx context.Context, name string) (hosts []MX, secure bool
 	a, err := r.lookup(ctx, name, wire.TypeMX)
 	for _, rr := range a.records {
 		if mx, ok := rr.(*wire.MX); ok {
-			hosts = append(hosts, MX{plain(mx.Mx), mx.Preference})
+			hosts = append(hosts, MX{plainName(mx.Mx), mx.Preference})
 		}
 	}
 	slices.SortFunc(hosts, func(a, b MX) int {
@@ -100,7 +100,7 @@ func (r *Resolver) TXT(ctx context.Context, name string) (txt []string, secure b
 	a, err := r.lookup(ctx, name, wire.TypeTXT)
 	for _, rr := range a.records {
 		if t, ok := rr.(*wire.TXT); ok {
-			txt = append(txt, unescape(strings.Join(t.Txt, "")))
+			txt = append(txt, unescapeZoneText(strings.Join(t.Txt, "")))
 		}
 	}
 	return txt, a.secure, err
@@ -130,7 +130,7 @@ func (r *Resolver) PTR(ctx context.Context, address string) (names []string, sec
 	a, err := r.lookup(ctx, name, wire.TypePTR)
 	for _, rr := range a.records {
 		if p, ok := rr.(*wire.PTR); ok {
-			names = append(names, plain(p.Ptr))
+			names = append(names, plainName(p.Ptr))
 		}
 	}
 	return names, a.secure, err
@@ -145,10 +145,10 @@ func (r *Resolver) Validates(ctx context.Context) (bool, error) {
 	return a.secure, err
 }
 
-func plain(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
+func plainName(name string) string { return strings.ToLower(strings.TrimSuffix(name, ".")) }
 
-// unescape reverses the zone file escapes (\X and \DDD) that miekg/dns puts into TXT strings.
-func unescape(s string) string {
+// unescapeZoneText reverses the zone file escapes (\X and \DDD) that miekg/dns puts into TXT strings.
+func unescapeZoneText(s string) string {
 	if !strings.Contains(s, `\`) {
 		return s
 	}

@@ -84,7 +84,7 @@ func TestCache(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	for i := range 100 {
-		r.store(question{name: fmt.Sprint(i)}, answer{size: cacheBytes / 10})
+		r.cacheAnswer(question{name: fmt.Sprint(i)}, answer{size: cacheBytes / 10})
 	}
 	if r.size > cacheBytes || len(r.cache) > 13 {
 		t.Errorf("the cache holds %d bytes in %d entries", r.size, len(r.cache))
@@ -101,13 +101,13 @@ func FuzzRead(f *testing.F) {
 	}
 	f.Add(packed)
 	f.Fuzz(func(t *testing.T, packet []byte) {
-		unescape(string(packet))
+		unescapeZoneText(string(packet))
 		var reply wire.Msg
 		if reply.Unpack(packet) != nil {
 			return
 		}
 		now := time.Now()
-		a, err := read(question{"a", wire.TypeTXT}, &reply, now)
+		a, err := extractAnswer(question{"a", wire.TypeTXT}, &reply, now)
 		if err == nil && (a.expires.Sub(now) > maxTTL || a.missing && len(a.records) > 0) {
 			t.Errorf("bad answer %+v", a)
 		}

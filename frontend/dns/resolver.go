@@ -90,13 +90,13 @@ func New(server string) (*Resolver, error) {
 func (r *Resolver) System() *net.Resolver { return cmp.Or(r.system, net.DefaultResolver) }
 
 func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer, error) {
-	q := question{plain(name), kind}
+	q := question{plainName(name), kind}
 	r.mu.RLock()
 	a, ok := r.cache[q]
 	r.mu.RUnlock()
 	if !ok || !time.Now().Before(a.expires) {
 		// Callers share one query. It has its own timeout, so none of them can cancel it.
-		flight := r.flights.DoChan(wire.TypeToString[kind]+" "+q.name, func() (any, error) { return r.ask(q) })
+		flight := r.flights.DoChan(wire.TypeToString[kind]+" "+q.name, func() (any, error) { return r.askServers(q) })
 		select {
 		case <-ctx.Done():
 			return answer{}, ctx.Err()
@@ -113,7 +113,7 @@ func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer
 	return a, nil
 }
 
-func (r *Resolver) ask(q question) (answer, error) {
+func (r *Resolver) askServers(q question) (answer, error) {
 	if _, ok := wire.IsDomainName(q.name + "."); !ok || len(q.name) > 253 {
 		return answer{missing: true}, nil
 	}
@@ -125,11 +125,11 @@ func (r *Resolver) ask(q question) (answer, error) {
 				continue
 			}
 			var a answer
-			if a, err = read(q, reply, time.Now()); err != nil {
+			if a, err = extractAnswer(q, reply, time.Now()); err != nil {
 				continue
 			}
 			a.secure = reply.AuthenticatedData && server.Addr().IsLoopback()
-			r.store(q, a)
+			r.cacheAnswer(q, a)
 			return a, nil
 		}
 	}
@@ -148,8 +148,8 @@ func exchange(server netip.AddrPort, q question) (*wire.Msg, error) {
 	return reply, err
 }
 
-// read extracts the records that answer q and ignores all others.
-func read(q question, reply *wire.Msg, now time.Time) (answer, error) {
+// extractAnswer extracts the records that answer q and ignores all others.
+func extractAnswer(q question, reply *wire.Msg, now time.Time) (answer, error) {
 	if reply.Rcode != wire.RcodeSuccess && reply.Rcode != wire.RcodeNameError {
 		return answer{}, fmt.Errorf("the resolver answered %s", wire.RcodeToString[reply.Rcode])
 	}
@@ -187,7 +187,7 @@ func read(q question, reply *wire.Msg, now time.Time) (answer, error) {
 		if aliases == maxAliases {
 			return answer{}, errors.New("the CNAME chain is too long")
 		}
-		name, a.target = next, plain(next)
+		name, a.target = next, plainName(next)
 	}
 	if len(a.records) == 0 { // cached only with a SOA record (RFC 2308 section 5)
 		var seconds uint32
@@ -204,8 +204,8 @@ func read(q question, reply *wire.Msg, now time.Time) (answer, error) {
 	return a, nil
 }
 
-// store caches an answer and evicts random entries while the cache is too large.
-func (r *Resolver) store(q question, a answer) {
+// cacheAnswer caches an answer and evicts random entries while the cache is too large.
+func (r *Resolver) cacheAnswer(q question, a answer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.size += a.size - r.cache[q].size

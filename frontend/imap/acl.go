@@ -14,9 +14,9 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// grantee resolves an ACL identifier, which may be any address of an account. No other
+// resolveGrantee resolves an ACL identifier, which may be any address of an account. No other
 // identifiers are supported.
-func (c *call) grantee(identifier string) (mailstore.AccountID, error) {
+func (c *call) resolveGrantee(identifier string) (mailstore.AccountID, error) {
 	switch {
 	case identifier == "anyone":
 		return 0, no(goimap.ResponseCodeNoPerm, "Sharing with all users is not supported")
@@ -28,7 +28,7 @@ func (c *call) grantee(identifier string) (mailstore.AccountID, error) {
 	if !ok {
 		return 0, no(goimap.ResponseCodeCannot, "The identifier must be a user's address")
 	}
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	to, err := c.s.srv.cfg.Lookup.Route(ctx, local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
@@ -65,11 +65,11 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 	if err := c.syncOwner(c.s.account); err != nil {
 		return err
 	}
-	f, err := c.find(name, mailstore.RightAdminister)
+	f, err := c.findMailbox(name, mailstore.RightAdminister)
 	if err != nil {
 		return err
 	}
-	who, err := c.grantee(identifier)
+	who, err := c.resolveGrantee(identifier)
 	if err != nil {
 		return err
 	}
@@ -89,14 +89,14 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 
 // cmdGetACL implements RFC 4314 section 3.3.
 func cmdGetACL(c *call) error {
-	name, err := c.name()
+	name, err := c.readMailboxName()
 	if err != nil {
 		return err
 	}
 	if _, err := c.sync(); err != nil {
 		return err
 	}
-	f, err := c.find(name, mailstore.RightAdminister)
+	f, err := c.findMailbox(name, mailstore.RightAdminister)
 	if err != nil {
 		return err
 	}
@@ -130,13 +130,13 @@ func cmdListRights(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	f, err := c.find(name, mailstore.RightAdminister)
+	f, err := c.findMailbox(name, mailstore.RightAdminister)
 	if err != nil {
 		return err
 	}
 	required, optional := `""`, ""
 	if identifier != "anyone" && !strings.HasPrefix(identifier, "-") {
-		who, err := c.grantee(identifier)
+		who, err := c.resolveGrantee(identifier)
 		if err != nil {
 			return err
 		}
@@ -157,25 +157,25 @@ func cmdListRights(c *call) error {
 
 // cmdMyRights implements RFC 4314 section 3.5.
 func cmdMyRights(c *call) error {
-	name, err := c.name()
+	name, err := c.readMailboxName()
 	if err != nil {
 		return err
 	}
 	if _, err := c.sync(); err != nil {
 		return err
 	}
-	f, err := c.find(name, 0)
+	f, err := c.findMailbox(name, 0)
 	if err != nil {
 		return err
 	}
 	if f.rights&anyRight == 0 {
 		return mailstore.ErrNoMailbox
 	}
-	c.s.tellRights(name, f.rights)
+	c.s.reportRights(name, f.rights)
 	return nil
 }
 
-// tellRights writes a MYRIGHTS response.
-func (s *clientSession) tellRights(name string, r mailstore.Rights) {
+// reportRights writes a MYRIGHTS response.
+func (s *clientSession) reportRights(name string, r mailstore.Rights) {
 	s.w.Untagged("MYRIGHTS ").Mailbox(name).SP().Raw(lookup.FormatRights(r)).CRLF()
 }

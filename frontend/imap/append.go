@@ -73,7 +73,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		l.Grow = func(data []byte) ([]byte, error) {
 			data, err := s.growLiteral(data, size)
 			if err != nil {
-				s.giveBack(s.held) // the reader drops all literals of the command
+				s.giveBack(s.reserved) // the reader drops all literals of the command
 			}
 			return data, err
 		}
@@ -87,7 +87,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 func (s *clientSession) growLiteral(data []byte, size int64) ([]byte, error) {
 	have := int64(len(data))
 	n := membudget.BufferSize(have+1, size)
-	if err := s.grab(n - have); err != nil {
+	if err := s.chargeMemory(n - have); err != nil {
 		return nil, err
 	}
 	next := make([]byte, n)
@@ -112,7 +112,7 @@ func (s *clientSession) appendTo(name string) (found, lookup.Quota, error) {
 	box, err := v.MailboxByName(name)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		v.Close()
-		f, err := c.target(name)
+		f, err := c.findDestination(name)
 		if err != nil {
 			return f, lookup.Quota{}, err
 		}
@@ -133,7 +133,7 @@ func (c *call) appendBox(name string) (found, error) {
 	if t := c.s.target; t.owner != nil && t.name == name {
 		return t.found, nil
 	}
-	return c.target(name)
+	return c.findDestination(name)
 }
 
 // cmdAppend implements RFC 9051 section 6.3.12 and RFC 3502.
@@ -146,7 +146,7 @@ func cmdAppend(c *call) error {
 	if err := s.mayAppendMany(len(a.Messages)); err != nil {
 		return err
 	}
-	if err := c.catenate(a.Messages); err != nil {
+	if err := c.catenateMessages(a.Messages); err != nil {
 		return err
 	}
 	msgs := make([]commit.AppendMessage, len(a.Messages))
@@ -177,9 +177,9 @@ func cmdAppend(c *call) error {
 	if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
 		c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
 	}
-	if s.selects(to.owner, to.box.ID) {
+	if s.isSelected(to.owner, to.box.ID) {
 		s.stale = true
-		s.notify.added(done.UIDs)
+		s.notify.recordOwnMessages(done.UIDs)
 	}
 	return nil
 }
@@ -187,13 +187,13 @@ func cmdAppend(c *call) error {
 // prepareNew checks and indexes a message that the client sent.
 func prepareNew(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 	if err := ingest.CheckHeader(a.Literal.Data); err != nil {
-		return no(goimap.ResponseCodeTooBig, capital(err.Error()))
+		return no(goimap.ResponseCodeTooBig, capitalize(err.Error()))
 	}
-	return prepare(m, a)
+	return prepareMessage(m, a)
 }
 
-// prepare indexes one message.
-func prepare(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
+// prepareMessage indexes one message.
+func prepareMessage(m *commit.AppendMessage, a *imapwire.AppendMessage) error {
 	var err error
 	if m.Flags, m.Keywords, err = parseFlags(dropRecent(a.Flags)); err != nil {
 		return err

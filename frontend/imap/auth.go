@@ -22,7 +22,7 @@ import (
 // mayLogin reports whether passwords may be sent on this connection.
 func (s *clientSession) mayLogin() bool { return s.tls || s.srv.cfg.AllowPlaintext }
 
-func (s *clientSession) sasl() *sasl.Options {
+func (s *clientSession) saslOptions() *sasl.Options {
 	c, _ := s.tlsConn()
 	return s.srv.Logins.SASL(c)
 }
@@ -56,7 +56,7 @@ func cmdStartTLS(c *call) error {
 	if s.tls {
 		return bad("TLS is already active")
 	}
-	if s.srv.cfg.TLS == nil || s.compressed() {
+	if s.srv.cfg.TLS == nil || s.isCompressed() {
 		return bad("TLS is not available")
 	}
 	s.w.Status(s.frame.Tag, goimap.StatusResponseTypeOK, "", "Begin TLS now")
@@ -83,13 +83,13 @@ func cmdLogin(c *call) error {
 	if !c.s.mayLogin() {
 		return no(goimap.ResponseCodePrivacyRequired, "Use STARTTLS first")
 	}
-	x, err := c.s.sasl().Start(sasl.Plain)
+	x, err := c.s.saslOptions().Start(sasl.Plain)
 	if err != nil {
 		return err
 	}
 	msg := bytes.Join([][]byte{nil, user, password}, []byte{0})
 	defer clear(msg)
-	return c.login(x, msg)
+	return c.runLogin(x, msg)
 }
 
 // cmdAuthenticate implements RFC 9051 section 6.2.2.
@@ -115,14 +115,14 @@ func cmdAuthenticate(c *call) error {
 	if !c.s.mayLogin() {
 		return no(goimap.ResponseCodePrivacyRequired, "Use STARTTLS first")
 	}
-	x, err := c.s.sasl().Start(mech)
+	x, err := c.s.saslOptions().Start(mech)
 	if errors.Is(err, sasl.ErrMechanism) {
 		return no(goimap.ResponseCodeCannot, "No such mechanism")
 	}
 	if err != nil {
 		return err
 	}
-	return c.login(x, initial)
+	return c.runLogin(x, initial)
 }
 
 func decodeBase64(enc []byte) ([]byte, error) {
@@ -143,7 +143,7 @@ func cmdUnauthenticate(c *call) error {
 	s := c.s
 	s.sub.Close()
 	s.link.Logout()
-	s.srv.leave(s)
+	s.srv.detachBudgets(s)
 	s.deselect()
 	s.account, s.sub, s.notify = nil, nil, nil
 	s.masked, s.optional, s.most = nil, nil, 0
@@ -159,31 +159,31 @@ func cmdUnauthenticate(c *call) error {
 // several KiB are in use.
 const maxResponse = 64 << 10
 
-// login runs an exchange to its end.
-func (c *call) login(x *sasl.Exchange, msg []byte) error {
+// runLogin runs an exchange to its end.
+func (c *call) runLogin(x *sasl.Exchange, msg []byte) error {
 	s := c.s
 	var mask []string
-	account, err := s.srv.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: msg, Ask: s.challenge, Open: func(a *lookup.Account) (err error) {
+	account, err := s.srv.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: msg, Ask: s.sendChallenge, Open: func(a *lookup.Account) (err error) {
 		mask, err = s.srv.cfg.Lookup.Mask(a)
 		return err
 	}})
 	if err != nil {
-		return c.failed(err)
+		return c.countFailedLogin(err)
 	}
 	if id, _ := x.Identity(); id.Key != nil {
 		s.srv.cfg.Commit.Tidy(account)
 	}
-	s.srv.enter(s, account.ID())
+	s.srv.attachBudgets(s, account.ID())
 	s.srv.stats.logins.Add(1)
 	s.account = account
-	s.mask(mask)
+	s.applyMask(mask)
 	s.sub = s.srv.cfg.Feed.Subscribe(account.ID())
 	c.code, c.text = withArgs(codeCapability, "%s", s.capabilities()), "Logged in"
 	return nil
 }
 
-// challenge sends a challenge and returns the client's response.
-func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
+// sendChallenge sends a challenge and returns the client's response.
+func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
 	out := append(s.w.Buf(), "+ "...)
 	out = base64.StdEncoding.AppendEncode(out, challenge)
 	s.w.SetBuf(append(out, "\r\n"...))
@@ -197,11 +197,11 @@ func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
 	return decodeBase64(line)
 }
 
-// failed counts a refused login, and returns the error to answer with.
-func (c *call) failed(err error) error {
+// countFailedLogin counts a refused login, and returns the error to answer with.
+func (c *call) countFailedLogin(err error) error {
 	s := c.s
 	switch {
-	case fatal(err):
+	case isFatal(err):
 		return err
 	case errors.Is(err, context.Canceled):
 		return cmp.Or(s.link.Ending(), err)
@@ -217,7 +217,7 @@ func (c *call) failed(err error) error {
 	}
 	s.srv.stats.badLogins.Add(1)
 	if s.badAuth++; s.badAuth >= s.srv.cfg.Limits.BadLogins {
-		if err := s.answer(s.frame.Tag, s.frame.Name, err); err != nil {
+		if err := s.replyError(s.frame.Tag, s.frame.Name, err); err != nil {
 			return err
 		}
 		return errTooManyLogins

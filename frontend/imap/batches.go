@@ -11,21 +11,21 @@ import (
 // ahead lets sessions use idle cores. A long command is split into batches, and later
 // batches are prepared while earlier ones are sent.
 type ahead struct {
-	running *semaphore.Weighted // goroutines: as many as there are cores
-	held    *semaphore.Weighted // bytes of batches that are not sent yet
+	running  *semaphore.Weighted // goroutines: as many as there are cores
+	reserved *semaphore.Weighted // bytes of batches that are not sent yet
 }
 
 const (
-	// maxHeld roughly bounds the prepared, unsent bytes of all sessions.
-	maxHeld = 48 << 20
+	// maxReserved roughly bounds the prepared, unsent bytes of all sessions.
+	maxReserved = 48 << 20
 	// maxAhead is how many batches one session may be ahead of its client.
 	maxAhead = 4
 )
 
 func newAhead() ahead {
 	return ahead{
-		running: semaphore.NewWeighted(int64(runtime.GOMAXPROCS(0))),
-		held:    semaphore.NewWeighted(maxHeld),
+		running:  semaphore.NewWeighted(int64(runtime.GOMAXPROCS(0))),
+		reserved: semaphore.NewWeighted(maxReserved),
 	}
 }
 
@@ -43,10 +43,10 @@ func (p *workerPanic) Error() string { return fmt.Sprintf("%T on %s", p.value, p
 // for running work and returns.
 func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err error), do func(B), put func(B) error) error {
 	type job struct {
-		b     B
-		held  int64
-		done  chan struct{} // nil: done already
-		panic *workerPanic
+		b        B
+		reserved int64
+		done     chan struct{} // nil: done already
+		panic    *workerPanic
 	}
 	var queue []*job
 	defer func() {
@@ -54,7 +54,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 			if j.done != nil {
 				<-j.done
 			}
-			a.held.Release(j.held)
+			a.reserved.Release(j.reserved)
 		}
 	}()
 	// front passes the oldest batch to put.
@@ -64,7 +64,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 			<-j.done
 		}
 		queue = queue[1:]
-		defer a.held.Release(j.held)
+		defer a.reserved.Release(j.reserved)
 		if j.panic != nil {
 			panic(j.panic)
 		}
@@ -101,7 +101,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 				return err
 			}
 		}
-		if last && len(queue) == 0 || !a.held.TryAcquire(octets) {
+		if last && len(queue) == 0 || !a.reserved.TryAcquire(octets) {
 			// This is the only batch, or too much output is already waiting.
 			for len(queue) > 0 {
 				if err := front(); err != nil {
@@ -114,7 +114,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 			}
 			continue
 		}
-		j := &job{b: b, held: octets}
+		j := &job{b: b, reserved: octets}
 		queue = append(queue, j)
 		// Process the last batch inline, since this goroutine has no other work.
 		if last || !a.running.TryAcquire(1) {

@@ -15,14 +15,14 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-func testAhead(running, held int64) *ahead {
-	return &ahead{running: semaphore.NewWeighted(running), held: semaphore.NewWeighted(held)}
+func testAhead(running, reserved int64) *ahead {
+	return &ahead{running: semaphore.NewWeighted(running), reserved: semaphore.NewWeighted(reserved)}
 }
 
 // idle reports that nothing is running or held any more.
-func (a *ahead) idle(t *testing.T, running, held int64) {
+func (a *ahead) idle(t *testing.T, running, reserved int64) {
 	t.Helper()
-	if !a.running.TryAcquire(running) || !a.held.TryAcquire(held) {
+	if !a.running.TryAcquire(running) || !a.reserved.TryAcquire(reserved) {
 		t.Error("goroutines or memory were not given back")
 	}
 }
@@ -30,8 +30,8 @@ func (a *ahead) idle(t *testing.T, running, held int64) {
 func TestInOrder(t *testing.T) {
 	rnd := rand.New(rand.NewSource(3))
 	for round := range 300 {
-		running, held := int64(rnd.Intn(4)), int64(rnd.Intn(40))
-		a := testAhead(running, held)
+		running, reserved := int64(rnd.Intn(4)), int64(rnd.Intn(40))
+		a := testAhead(running, reserved)
 		n := 1 + rnd.Intn(30)
 		failNext, failPut := -1, -1
 		switch round % 4 {
@@ -84,7 +84,7 @@ func TestInOrder(t *testing.T) {
 		if len(got) != want || !slices.IsSorted(got) {
 			t.Fatalf("round %d: put %v, want %d", round, got, want)
 		}
-		a.idle(t, running, held)
+		a.idle(t, running, reserved)
 	}
 }
 
@@ -132,7 +132,7 @@ func TestCutRanges(t *testing.T) {
 		var got []mailstore.UID
 		for left := rs; len(left) > 0; {
 			var head mailstore.UIDSet
-			head, left = l.cut(left, uint32(n))
+			head, left = l.cutRanges(left, uint32(n))
 			k := 0
 			for _, u := range all {
 				if head.Contains(u) {

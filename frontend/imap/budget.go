@@ -39,7 +39,7 @@ func (s *clientSession) Piece(ctx context.Context, want int) (int, func(), error
 func (s *clientSession) payOutput(n int) {
 	switch {
 	case n < 4<<10:
-	case s.compressed():
+	case s.isCompressed():
 		s.budget.Work(s.ctx, time.Duration(n)*cpuPerCompressedByte)
 	default:
 		s.budget.Work(s.ctx, time.Duration(n)*cpuPerSentByte)
@@ -61,8 +61,8 @@ const (
 	maxOversize = 128 << 20
 )
 
-// reserve waits until the session may hold a message of the given size in memory.
-func (s *clientSession) reserve(ctx context.Context, size int64) (release func(), err error) {
+// reserveMemory waits until the session may hold a message of the given size in memory.
+func (s *clientSession) reserveMemory(ctx context.Context, size int64) (release func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.srv.cfg.Limits.Progress)
 	defer cancel()
 	own := s.usage.oversize
@@ -82,7 +82,7 @@ func (s *clientSession) reserve(ctx context.Context, size int64) (release func()
 }
 
 // meteredBody reads the open body of a message and pays between reads.
-type meteredBody struct{ o *octets }
+type meteredBody struct{ o *messageReader }
 
 func (r meteredBody) ReadAt(p []byte, off int64) (int, error) {
 	r.o.meter.Tick()

@@ -37,10 +37,10 @@ func TestOversizeIsPerAccount(t *testing.T) {
 	var sessions [3]clientSession
 	for i := range sessions {
 		sessions[i].srv = srv
-		srv.enter(&sessions[i], mailstore.AccountID(1+i/2))
+		srv.attachBudgets(&sessions[i], mailstore.AccountID(1+i/2))
 	}
 	for _, s := range []*clientSession{&sessions[0], &sessions[2]} {
-		release, err := s.reserve(t.Context(), maxOversize)
+		release, err := s.reserveMemory(t.Context(), maxOversize)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -25,14 +25,14 @@ var loginCaps = []goimap.Cap{
 
 // capabilities returns the list for the state the session is in.
 func (s *clientSession) capabilities() string {
-	caps := []goimap.Cap{goimap.CapIMAP4rev1, goimap.CapIMAP4rev2, s.literals(), goimap.CapID}
+	caps := []goimap.Cap{goimap.CapIMAP4rev1, goimap.CapIMAP4rev2, s.literalCapability(), goimap.CapID}
 	if s.account == nil {
 		caps = append(caps, goimap.CapSASLIR)
-		if s.srv.cfg.TLS != nil && !s.tls && !s.compressed() {
+		if s.srv.cfg.TLS != nil && !s.tls && !s.isCompressed() {
 			caps = append(caps, goimap.CapStartTLS)
 		}
 		if s.mayLogin() {
-			for _, m := range s.sasl().Mechanisms() {
+			for _, m := range s.saslOptions().Mechanisms() {
 				caps = append(caps, goimap.AuthCap(m))
 			}
 		} else {
@@ -41,7 +41,7 @@ func (s *clientSession) capabilities() string {
 		return joinCaps(caps)
 	}
 	caps = append(caps, loginCaps...)
-	if !s.compressed() {
+	if !s.isCompressed() {
 		caps = append(caps, "COMPRESS=DEFLATE")
 	}
 	for _, c := range s.optional {
@@ -60,9 +60,9 @@ func joinCaps(caps []goimap.Cap) string {
 	return b.String()[1:]
 }
 
-// literals returns the capability for non-synchronizing literals. LITERAL+ includes
+// literalCapability returns the capability for non-synchronizing literals. LITERAL+ includes
 // LITERAL-, and only one is announced (RFC 7888 section 5).
-func (s *clientSession) literals() goimap.Cap {
+func (s *clientSession) literalCapability() goimap.Cap {
 	if s.isMasked(goimap.CapLiteralPlus) {
 		return goimap.CapLiteralMinus
 	}
@@ -143,6 +143,6 @@ func (s *clientSession) enableCondstore() {
 	}
 	s.condst = true
 	if s.box != nil {
-		s.highestModSeq(s.box.complete())
+		s.highestModSeq(s.box.announcedModSeq())
 	}
 }

@@ -12,13 +12,13 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// catenate puts together the messages that are given in parts (RFC 4469).
-func (c *call) catenate(msgs []imapwire.AppendMessage) error {
+// catenateMessages puts together the messages that are given in parts (RFC 4469).
+func (c *call) catenateMessages(msgs []imapwire.AppendMessage) error {
 	for i := range msgs {
 		if msgs[i].Parts == nil {
 			continue
 		}
-		raw, err := c.catenated(msgs[i].Parts)
+		raw, err := c.joinParts(msgs[i].Parts)
 		if err != nil {
 			return err
 		}
@@ -31,18 +31,18 @@ func (c *call) catenate(msgs []imapwire.AppendMessage) error {
 // maxCatenate is how many messages of the greatest size one command may hold.
 const maxCatenate = 3
 
-func (c *call) catenated(parts []imapwire.CatPart) ([]byte, error) {
+func (c *call) joinParts(parts []imapwire.CatPart) ([]byte, error) {
 	var raw []byte
 	limit := c.s.srv.cfg.Limits.MessageSize
-	// room reserves memory for n more bytes.
-	room := func(n int64) error {
+	// reserve reserves memory for n more bytes.
+	reserve := func(n int64) error {
 		if int64(len(raw))+n > limit {
 			return no(goimap.ResponseCodeTooBig, fmt.Sprintf("A message may have at most %d octets", limit))
 		}
-		if c.s.held+n > maxCatenate*limit {
+		if c.s.reserved+n > maxCatenate*limit {
 			return no(goimap.ResponseCodeLimit, "Too much for one command")
 		}
-		return c.s.grab(n)
+		return c.s.chargeMemory(n)
 	}
 	for i := range parts {
 		p := &parts[i]
@@ -50,14 +50,14 @@ func (c *call) catenated(parts []imapwire.CatPart) ([]byte, error) {
 			if !p.Literal.Binary && bytes.IndexByte(p.Literal.Data, 0) >= 0 {
 				return nil, &imapwire.SyntaxError{Text: "NUL needs a binary literal"}
 			}
-			if err := room(int64(len(p.Literal.Data))); err != nil {
+			if err := reserve(int64(len(p.Literal.Data))); err != nil {
 				return nil, err
 			}
 			raw = append(raw, p.Literal.Data...)
 			continue
 		}
 		var err error
-		if raw, err = c.appendURL(raw, p.URL, room); err != nil {
+		if raw, err = c.appendURL(raw, p.URL, reserve); err != nil {
 			return nil, err
 		}
 	}
@@ -69,9 +69,9 @@ func badURL(url, text string) error {
 	return no(withArgs(codeBadURL, "%s", imapwire.AppendURL(nil, url)), text)
 }
 
-// appendURL appends what a URL names, as FETCH BODY[...] would give it. room is asked
+// appendURL appends what a URL names, as FETCH BODY[...] would give it. reserve is asked
 // before the bytes are read. \Seen is not set.
-func (c *call) appendURL(raw []byte, url string, room func(int64) error) ([]byte, error) {
+func (c *call) appendURL(raw []byte, url string, reserve func(int64) error) ([]byte, error) {
 	u, ok := imapwire.ParseMessageURL(url)
 	if !ok {
 		return raw, badURL(url, "The URL does not name a message on this server")
@@ -85,11 +85,11 @@ func (c *call) appendURL(raw []byte, url string, room func(int64) error) ([]byte
 	}
 	meter := c.s.budget.Meter(c.ctx)
 	defer meter.Pay()
-	o, err := c.s.newOctets(c.ctx, &meter, owner, content)
+	o, err := c.s.newMessageReader(c.ctx, &meter, owner, content)
 	if err != nil {
 		return raw, err
 	}
-	raw, ok, err = o.appendSection(raw, u.Section, room)
+	raw, ok, err = o.appendSection(raw, u.Section, reserve)
 	if err = errors.Join(err, o.close()); errors.Is(err, mailstore.ErrExpunged) {
 		return raw, badURL(url, "No such message")
 	} else if err == nil && !ok {
@@ -106,7 +106,7 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	case u.Mailbox != "":
 		var f found
 		if err = c.refreshNames(); err == nil {
-			f, err = c.find(u.Mailbox, mailstore.RightRead)
+			f, err = c.findMailbox(u.Mailbox, mailstore.RightRead)
 		}
 		owner, box = f.owner, f.box
 	case s.box != nil:
@@ -137,29 +137,29 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 }
 
 // appendSection appends a section of the message. ok is false if it does not exist.
-func (o *octets) appendSection(raw []byte, sec *imapwire.Section, room func(int64) error) (_ []byte, ok bool, err error) {
+func (o *messageReader) appendSection(raw []byte, sec *imapwire.Section, reserve func(int64) error) (_ []byte, ok bool, err error) {
 	if isHeader(sec) || isFields(sec) {
-		fields, ok, err := o.fields(nil, sec)
+		fields, ok, err := o.appendFields(nil, sec)
 		if !ok || err != nil {
 			return raw, ok, err
 		}
-		p := cut(sec, piece{0, int64(len(fields))})
-		if err := room(p.n); err != nil {
+		p := applyPartial(sec, piece{0, int64(len(fields))})
+		if err := reserve(p.n); err != nil {
 			return raw, false, err
 		}
 		return append(raw, fields[p.off:p.off+p.n]...), true, nil
 	}
-	p, _, ok, err := o.section(sec)
+	p, _, ok, err := o.findSection(sec)
 	if !ok || err != nil {
 		return raw, ok, err
 	}
-	if p = cut(sec, p); p.n == 0 {
+	if p = applyPartial(sec, p); p.n == 0 {
 		return raw, true, nil
 	}
-	if err := room(p.n); err != nil {
+	if err := reserve(p.n); err != nil {
 		return raw, false, err
 	}
-	if err := o.open(); err != nil {
+	if err := o.openBody(); err != nil {
 		return raw, false, err
 	}
 	before := len(raw)

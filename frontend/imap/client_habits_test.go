@@ -33,22 +33,22 @@ func TestManyConnections(t *testing.T) {
 // is done.
 type goodbyes struct {
 	net.Listener
-	told func()
+	reported func()
 }
 
 func (l *goodbyes) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	return goodbye{c, l.told}, err
+	return goodbye{c, l.reported}, err
 }
 
 type goodbye struct {
 	net.Conn
-	told func()
+	reported func()
 }
 
 func (c goodbye) Write(p []byte) (int, error) {
 	if bytes.Contains(p, []byte("LOGOUT completed")) {
-		c.told()
+		c.reported()
 	}
 	return c.Conn.Write(p)
 }

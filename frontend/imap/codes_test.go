@@ -37,7 +37,7 @@ func TestAnswers(t *testing.T) {
 	}{errors.New("something else"), "SERVERBUG", "Internal error"}) {
 		var out bytes.Buffer
 		s := &clientSession{srv: k.srv, w: imapwire.NewWriter(&out)}
-		if err := s.answer("a", "X", fmt.Errorf("inside: %w", a.err)); err != nil {
+		if err := s.replyError("a", "X", fmt.Errorf("inside: %w", a.err)); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.w.Flush(); err != nil {
@@ -91,13 +91,13 @@ func TestResponseCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var told strings.Builder
+	var reported strings.Builder
 	for _, f := range stories {
 		b, err := os.ReadFile(f)
 		if err != nil {
 			t.Fatal(err)
 		}
-		told.Write(b)
+		reported.Write(b)
 	}
 	codes := codesOf(t)
 	if len(codes) < 30 {
@@ -105,7 +105,7 @@ func TestResponseCodes(t *testing.T) {
 	}
 	t.Log(codes)
 	for _, c := range codes {
-		in := regexp.MustCompile(`(OK|NO|BAD|BYE|PREAUTH) \[` + c + `[] ]`).MatchString(told.String())
+		in := regexp.MustCompile(`(OK|NO|BAD|BYE|PREAUTH) \[` + c + `[] ]`).MatchString(reported.String())
 		test := untold[c]
 		switch {
 		case in && test != "":

@@ -20,7 +20,7 @@ func cmdCompress(c *call) error {
 	if mechanism != "DEFLATE" {
 		return bad("No such compression")
 	}
-	if s.compressed() {
+	if s.isCompressed() {
 		return no(codeCompressionActive, "Compression is already active")
 	}
 	if s.rd.Buffered() {
@@ -38,8 +38,8 @@ func cmdCompress(c *call) error {
 	return nil
 }
 
-// compressed reports whether the connection is compressed.
-func (s *clientSession) compressed() bool {
+// isCompressed reports whether the connection is compressed.
+func (s *clientSession) isCompressed() bool {
 	_, ok := s.conn.(*deflate.Conn)
 	return ok
 }

@@ -76,29 +76,29 @@ type Limits struct {
 }
 
 func (l *Limits) setDefaults() {
-	def(&l.Connections, 20000)
-	def(&l.ConnectionsPerAccount, 256)
-	def(&l.ConnectionsPerIP, 100)
-	def(&l.Watched, 5000)
-	def(&l.Names, 100_000)
-	def(&l.MessageSize, 64<<20)
-	def(&l.AppendMemory, 256<<20)
-	def(&l.Handshake, 5*time.Second)
-	def(&l.PreAuth, time.Minute)
-	def(&l.Login, 5*time.Minute)
-	def(&l.Idle, 30*time.Minute)
-	def(&l.Progress, time.Minute)
-	def(&l.StillHere, 12*time.Minute)
-	def(&l.InProgress, 10*time.Second)
-	def(&l.Quorum, 5*time.Second)
-	def(&l.BadLogins, 3)
-	def(&l.BadPreAuth, 5)
-	def(&l.Bad, 50)
+	setDefault(&l.Connections, 20000)
+	setDefault(&l.ConnectionsPerAccount, 256)
+	setDefault(&l.ConnectionsPerIP, 100)
+	setDefault(&l.Watched, 5000)
+	setDefault(&l.Names, 100_000)
+	setDefault(&l.MessageSize, 64<<20)
+	setDefault(&l.AppendMemory, 256<<20)
+	setDefault(&l.Handshake, 5*time.Second)
+	setDefault(&l.PreAuth, time.Minute)
+	setDefault(&l.Login, 5*time.Minute)
+	setDefault(&l.Idle, 30*time.Minute)
+	setDefault(&l.Progress, time.Minute)
+	setDefault(&l.StillHere, 12*time.Minute)
+	setDefault(&l.InProgress, 10*time.Second)
+	setDefault(&l.Quorum, 5*time.Second)
+	setDefault(&l.BadLogins, 3)
+	setDefault(&l.BadPreAuth, 5)
+	setDefault(&l.Bad, 50)
 	// One message of the greatest size must always fit.
 	l.AppendMemory = max(l.AppendMemory, l.MessageSize)
 }
 
-func def[T int | int64 | time.Duration](v *T, d T) {
+func setDefault[T int | int64 | time.Duration](v *T, d T) {
 	if *v == 0 {
 		*v = d
 	}

@@ -31,7 +31,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 	most := acrossMessages
 	for len(uids) > 0 {
 		v := s.box.owner.Read()
-		rest, err := collect(v, s.box.id, &rows, uids, most)
+		rest, err := collectRows(v, s.box.id, &rows, uids, most)
 		v.Close()
 		n, size := 0, int64(0)
 		for n < len(rows) && (n == 0 || size+int64(rows[n].Size) <= acrossOctets) {
@@ -51,7 +51,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 		if err != nil {
 			s.stale = true
 			if move {
-				c.tellMoved(&done, to)
+				c.reportMoved(&done, to)
 				return err
 			}
 			return s.srv.cfg.Commit.UndoCopy(c.ctx, to.owner, to.box.ID, done.Dest, err)
@@ -65,17 +65,17 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 		c.code = copyUID(&done, to)
 		return nil
 	}
-	c.tellMoved(&done, to)
-	if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
+	c.reportMoved(&done, to)
+	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 		return err
 	}
 	c.highest = true
 	return nil
 }
 
-// tellMoved sends the UID mapping of moved messages before they are expunged (RFC 6851
+// reportMoved sends the UID mapping of moved messages before they are expunged (RFC 6851
 // section 4.3).
-func (c *call) tellMoved(done *commit.Copied, to *found) {
+func (c *call) reportMoved(done *commit.Copied, to *found) {
 	if code := copyUID(done, to); len(done.Source) > 0 && code != "" {
 		c.s.w.Status("*", goimap.StatusResponseTypeOK, code, "Moved")
 	}
@@ -85,7 +85,7 @@ func (c *call) tellMoved(done *commit.Copied, to *found) {
 func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move bool, done *commit.Copied) error {
 	s := c.s
 	s.budget.Work(c.ctx, time.Duration(len(rows))*cpuPerCommand+time.Duration(size)*cpuPerLiteralByte)
-	if err := s.grab(size); err != nil {
+	if err := s.chargeMemory(size); err != nil {
 		return err
 	}
 	defer s.giveBack(size)
@@ -101,7 +101,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 			return err
 		}
 		var msg commit.AppendMessage
-		if err := prepare(&msg, &imapwire.AppendMessage{Date: m.InternalDate, Literal: &imapwire.Literal{Data: raw, Binary: true}}); err != nil {
+		if err := prepareMessage(&msg, &imapwire.AppendMessage{Date: m.InternalDate, Literal: &imapwire.Literal{Data: raw, Binary: true}}); err != nil {
 			return err
 		}
 		msg.Flags, msg.Keywords = m.Flags, m.Keywords

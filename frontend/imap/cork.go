@@ -12,8 +12,8 @@ import (
 type cork struct {
 	net.Conn
 
-	mu   sync.Mutex
-	held *[]byte // nil: nothing is held
+	mu     sync.Mutex
+	corked *[]byte // nil: nothing is held
 }
 
 // corkBuffer has room for a piece of output and what TLS adds to it.
@@ -24,32 +24,32 @@ var corkBuffers = sync.Pool{New: func() any { b := make([]byte, 0, corkBuffer); 
 func (c *cork) Write(p []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.held == nil {
+	if c.corked == nil {
 		return c.Conn.Write(p)
 	}
-	*c.held = append(*c.held, p...)
+	*c.corked = append(*c.corked, p...)
 	return len(p), nil
 }
 
-// hold starts collecting. The caller must bound how much it writes before release.
-func (c *cork) hold() {
+// cork starts collecting. The caller must bound how much it writes before uncork.
+func (c *cork) cork() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.held == nil {
-		c.held = corkBuffers.Get().(*[]byte)
+	if c.corked == nil {
+		c.corked = corkBuffers.Get().(*[]byte)
 	}
 }
 
-// release sends the collected records.
-func (c *cork) release() error {
+// uncork sends the collected records.
+func (c *cork) uncork() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.held == nil {
+	if c.corked == nil {
 		return nil
 	}
-	_, err := c.Conn.Write(*c.held)
-	*c.held = (*c.held)[:0]
-	corkBuffers.Put(c.held)
-	c.held = nil
+	_, err := c.Conn.Write(*c.corked)
+	*c.corked = (*c.corked)[:0]
+	corkBuffers.Put(c.corked)
+	c.corked = nil
 	return err
 }

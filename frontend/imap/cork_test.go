@@ -38,11 +38,11 @@ func TestCork(t *testing.T) {
 			return
 		}
 		for range pieces {
-			if _, err := s.put(want); err != nil {
+			if _, err := s.writeOutput(want); err != nil {
 				failed <- err
 				return
 			}
-			if _, err := s.put([]byte("small")); err != nil {
+			if _, err := s.writeOutput([]byte("small")); err != nil {
 				failed <- err
 				return
 			}
@@ -63,7 +63,7 @@ func TestCork(t *testing.T) {
 	if n := count.writes.Load(); n > 2*pieces+8 {
 		t.Errorf("%d writes for %d pieces", n, 2*pieces)
 	}
-	if under.held != nil {
+	if under.corked != nil {
 		t.Error("still holding")
 	}
 }
@@ -76,10 +76,10 @@ func TestCorkBroken(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := &clientSession{conn: under, cork: under}
-	if _, err := s.put(make([]byte, outputPiece)); err == nil {
+	if _, err := s.writeOutput(make([]byte, outputPiece)); err == nil {
 		t.Error("written to nobody")
 	}
-	if _, err := s.put(make([]byte, 10)); err == nil {
+	if _, err := s.writeOutput(make([]byte, 10)); err == nil {
 		t.Error("written to nobody")
 	}
 }

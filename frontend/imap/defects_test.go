@@ -193,7 +193,7 @@ func TestRealLogin(t *testing.T) {
 func TestStateBeforeArguments(t *testing.T) {
 	for name, cmd := range commands {
 		s := &clientSession{srv: New(Config{})}
-		_, err := s.command(name)
+		_, err := s.findCommand(name)
 		if allowed := cmd.states&notAuthenticated != 0; allowed != (err == nil) {
 			t.Errorf("%s before login: %v", name, err)
 		}

@@ -46,8 +46,8 @@ type connError struct{ err error }
 func (e *connError) Error() string { return e.err.Error() }
 func (e *connError) Unwrap() error { return e.err }
 
-// fatal reports whether an error ends the connection.
-func fatal(err error) bool {
+// isFatal reports whether an error ends the connection.
+func isFatal(err error) bool {
 	if err == nil {
 		return false
 	}
@@ -82,13 +82,13 @@ var answers = []struct {
 	{cluster.ErrTooLarge, goimap.ResponseCodeLimit, "Too much for one command"},
 	{mailstore.ErrExpunged, codeExpungeIssued, "Message was expunged"},
 	{mailstore.ErrNotPermitted, goimap.ResponseCodeNoPerm, "Not permitted"},
-	{mailstore.ErrHeld, goimap.ResponseCodeUnavailable, "Logins are closed until the operator opens them"},
+	{mailstore.ErrLoginsClosed, goimap.ResponseCodeUnavailable, "Logins are closed until the operator opens them"},
 	{mailstore.ErrSuspended, goimap.ResponseCodeContactAdmin, "Account is suspended"},
 	{mailstore.ErrLocked, goimap.ResponseCodeNoPerm, "Mail is locked with its owner's password: log in again"},
 	{mailstore.ErrConflict, goimap.ResponseCodeInUse, "Changed by another client meanwhile, try again"},
 	{mailstore.ErrExpired, goimap.ResponseCodeUnavailable, "Took too long, try again"},
 	{mailstore.ErrNoAccount, goimap.ResponseCodeContactAdmin, "Account does not exist any more"},
-	{cluster.ErrNoRoom, goimap.ResponseCodeUnavailable, "No room for new messages at this time"},
+	{cluster.ErrNoSpace, goimap.ResponseCodeUnavailable, "No room for new messages at this time"},
 	{cluster.ErrDiskFull, goimap.ResponseCodeUnavailable, "The server's disk is full, try again later"},
 	{cluster.ErrClock, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrUnavailable, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
@@ -103,14 +103,14 @@ var answers = []struct {
 	{sasl.ErrMalformed, "", "Malformed response"},
 }
 
-// answer sends the response for a failed command.
-func (s *clientSession) answer(tag, name string, err error) error {
+// replyError sends the response for a failed command.
+func (s *clientSession) replyError(tag, name string, err error) error {
 	var syn *imapwire.SyntaxError
 	var ref *goimap.Error
 	status, code, text := goimap.StatusResponseTypeNo, goimap.ResponseCodeServerBug, "Internal error"
 	switch {
 	case errors.As(err, &syn):
-		status, code, text = goimap.StatusResponseTypeBad, "", capital(syn.Text)
+		status, code, text = goimap.StatusResponseTypeBad, "", capitalize(syn.Text)
 		if syn.BadName {
 			status, code = goimap.StatusResponseTypeNo, goimap.ResponseCodeCannot
 		}
@@ -149,7 +149,7 @@ func (s *clientSession) answer(tag, name string, err error) error {
 	return nil
 }
 
-func capital(s string) string {
+func capitalize(s string) string {
 	if s == "" {
 		return "Syntax error"
 	}

@@ -72,15 +72,15 @@ func cmdFetch(c *call) error {
 	}
 	s := c.s
 	if q.Vanished {
-		if err := c.earlier(&q); err != nil {
+		if err := c.reportVanishedEarlier(&q); err != nil {
 			return err
 		}
 	}
 	f := fetcher{c: c, s: s}
-	f.plan(&q)
-	uids, missing, err := c.pick(q.Set)
+	f.planItems(&q)
+	uids, missing, err := c.resolveSet(q.Set)
 	if err == nil && q.Partial != nil {
-		if uids, err = c.partial(uids, *q.Partial); err == nil && q.ChangedSince == nil && s.over(uids) {
+		if uids, err = c.selectPartial(uids, *q.Partial); err == nil && q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
 			err = s.tooMany() // RFC 9738 section 3.1: that many were asked for
 		}
 	}
@@ -92,9 +92,9 @@ func cmdFetch(c *call) error {
 		since = mailstore.ModSeq(*q.ChangedSince)
 	}
 	if since == 0 {
-		uids = c.limit(uids)
+		uids = c.applyMessageLimit(uids)
 	}
-	if err := f.run(uids, since); err != nil {
+	if err := f.sendBatches(uids, since); err != nil {
 		return err
 	}
 	if len(f.seen) > 0 {
@@ -105,15 +105,15 @@ func cmdFetch(c *call) error {
 		return f.damaged
 	case f.unknownEncoding:
 		return message.ErrUnknownEncoding
-	case missing || f.expunged && !c.uid():
+	case missing || f.expunged && !c.isUIDCommand():
 		// H23, RFC 2180 section 4.1.2: the other messages were sent.
-		return c.issued()
+		return c.expungeIssued()
 	}
 	return nil
 }
 
-// plan analyzes the requested items.
-func (f *fetcher) plan(q *imapwire.Fetch) {
+// planItems analyzes the requested items.
+func (f *fetcher) planItems(q *imapwire.Fetch) {
 	// Items without a section are answered once, however often they are named.
 	f.atts = q.Atts[:0]
 	for _, a := range q.Atts {
@@ -136,7 +136,7 @@ func (f *fetcher) plan(q *imapwire.Fetch) {
 		// RFC 7162 section 3.1.4.1.
 		f.atts = append(f.atts, imapwire.FetchAtt{Item: imapwire.FetchModSeq})
 	}
-	if f.c.uid() && !f.s.uidonly && !has(imapwire.FetchUID) {
+	if f.c.isUIDCommand() && !f.s.uidonly && !has(imapwire.FetchUID) {
 		// RFC 9051 section 6.4.9; a UIDFETCH response begins with it.
 		f.atts = append([]imapwire.FetchAtt{{Item: imapwire.FetchUID}}, f.atts...)
 	}
@@ -153,8 +153,8 @@ func (f *fetcher) plan(q *imapwire.Fetch) {
 	}
 }
 
-// run sends the requested data in batches.
-func (f *fetcher) run(uids mailstore.UIDSet, since mailstore.ModSeq) error {
+// sendBatches sends the requested data in batches.
+func (f *fetcher) sendBatches(uids mailstore.UIDSet, since mailstore.ModSeq) error {
 	if since > 0 {
 		// Use the MODSEQ index to read only changed messages.
 		v := f.s.box.owner.Read()
@@ -169,27 +169,27 @@ func (f *fetcher) run(uids mailstore.UIDSet, since mailstore.ModSeq) error {
 		if since > ch.HighestModSeq {
 			return nil
 		}
-		uids = f.c.limit(uids.Intersect(ch.Changed))
+		uids = f.c.applyMessageLimit(uids.Intersect(ch.Changed))
 	}
-	next := func() (*fetchBatch, int64, bool, error) { return f.next(&uids) }
-	return inOrder(&f.s.srv.ahead, next, (*fetchBatch).work, f.put)
+	next := func() (*fetchBatch, int64, bool, error) { return f.nextBatch(&uids) }
+	return inOrder(&f.s.srv.ahead, next, (*fetchBatch).buildResponses, f.sendBatch)
 }
 
-// next creates the next batch. It leaves lookups to the workers where possible.
-func (f *fetcher) next(uids *mailstore.UIDSet) (b *fetchBatch, octets int64, last bool, err error) {
-	b = f.batch()
+// nextBatch creates the next batch. It leaves lookups to the workers where possible.
+func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64, last bool, err error) {
+	b = f.newBatch()
 	size := rowBatch
 	if f.need == needSummary {
 		size = summaryBatch
 	}
 	if f.need < needBody && len(f.rows) == 0 {
-		b.uids, *uids = f.s.box.list.cut(*uids, uint32(size))
+		b.uids, *uids = f.s.box.list.cutRanges(*uids, uint32(size))
 		return b, int64(size) << 10, len(*uids) == 0, nil
 	}
 	if len(f.rows) == 0 && len(*uids) > 0 {
 		v := f.s.box.owner.Read()
 		f.rows = nil // batches have the old ones
-		*uids, err = collect(v, f.s.box.id, &f.rows, *uids, rowBatch)
+		*uids, err = collectRows(v, f.s.box.id, &f.rows, *uids, rowBatch)
 		v.Close()
 		if err != nil {
 			return b, 0, true, err
@@ -197,7 +197,7 @@ func (f *fetcher) next(uids *mailstore.UIDSet) (b *fetchBatch, octets int64, las
 	}
 	n := 0
 	for n < len(f.rows) && n < size && (octets < bodyBatch || f.need < needBody) {
-		if o := f.octets(&f.rows[n]); n == 0 || octets+o <= maxBody {
+		if o := f.estimateBytes(&f.rows[n]); n == 0 || octets+o <= maxBody {
 			octets += o
 			n++
 			continue
@@ -212,8 +212,8 @@ func (f *fetcher) next(uids *mailstore.UIDSet) (b *fetchBatch, octets int64, las
 	return b, octets, len(f.rows) == 0 && len(*uids) == 0, nil
 }
 
-// octets estimates the number of bytes requested from a message.
-func (f *fetcher) octets(m *mailstore.Message) int64 {
+// estimateBytes estimates the number of bytes requested from a message.
+func (f *fetcher) estimateBytes(m *mailstore.Message) int64 {
 	if f.need < needBody {
 		return 1 << 10
 	}
@@ -230,8 +230,8 @@ func (f *fetcher) octets(m *mailstore.Message) int64 {
 	return n
 }
 
-// put sends a batch.
-func (f *fetcher) put(b *fetchBatch) error {
+// sendBatch sends a batch.
+func (f *fetcher) sendBatch(b *fetchBatch) error {
 	s := f.s
 	for {
 		if len(b.out.b) > 0 {
@@ -243,14 +243,14 @@ func (f *fetcher) put(b *fetchBatch) error {
 			return b.err
 		}
 		if b.streamed {
-			if b.err = b.stream(); b.err != nil {
+			if b.err = b.streamFirstRow(); b.err != nil {
 				return b.err
 			}
 		}
 		if len(b.rows) == 0 && len(b.uids) == 0 {
 			break
 		}
-		b.work() // the rest of the batch
+		b.buildResponses() // the rest of the batch
 	}
 	if err := s.w.Err(); err != nil {
 		return &connError{err}
@@ -269,9 +269,9 @@ func (f *fetcher) put(b *fetchBatch) error {
 	return f.c.ctx.Err()
 }
 
-// collect reads up to max messages of the ranges of a mailbox, and returns the
+// collectRows reads up to max messages of the ranges of a mailbox, and returns the
 // ranges that are left.
-func collect(v *lookup.View, box mailstore.MailboxID, rows *[]mailstore.Message, uids mailstore.UIDSet, max int) (mailstore.UIDSet, error) {
+func collectRows(v *lookup.View, box mailstore.MailboxID, rows *[]mailstore.Message, uids mailstore.UIDSet, max int) (mailstore.UIDSet, error) {
 	out := (*rows)[:0]
 	err := v.Messages(box, uids, func(m *mailstore.Message) error {
 		out = append(out, *m)
@@ -290,12 +290,12 @@ func collect(v *lookup.View, box mailstore.MailboxID, rows *[]mailstore.Message,
 	return uids.After(out[len(out)-1].UID), nil
 }
 
-// rows calls fn for the messages in the ranges, without a view open.
-func (c *call) rows(uids mailstore.UIDSet, fn func(*mailstore.Message) error) error {
+// forEachRow calls fn for the messages in the ranges, without a view open.
+func (c *call) forEachRow(uids mailstore.UIDSet, fn func(*mailstore.Message) error) error {
 	var rows []mailstore.Message
 	for len(uids) > 0 {
 		v := c.s.box.owner.Read()
-		rest, err := collect(v, c.s.box.id, &rows, uids, rowBatch)
+		rest, err := collectRows(v, c.s.box.id, &rows, uids, rowBatch)
 		v.Close()
 		if err != nil {
 			return err

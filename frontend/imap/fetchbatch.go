@@ -34,20 +34,20 @@ type fetchBatch struct {
 	damaged                   error // why a message was left out
 
 	cur      cursor
-	room     []mailstore.Message
+	buf      []mailstore.Message
 	ids      []mailstore.ContentID
 	gathered lookup.Gathered
 	content  lookup.Content
-	o        octets
+	o        messageReader
 	env      message.Envelope
 	index    message.Index
-	fields   []byte // room for header fields
+	fields   []byte // buffer for header fields
 }
 
 var batches = sync.Pool{New: func() any { return new(fetchBatch) }}
 
-// batch returns an empty batch.
-func (f *fetcher) batch() *fetchBatch {
+// newBatch returns an empty batch.
+func (f *fetcher) newBatch() *fetchBatch {
 	b := batches.Get().(*fetchBatch)
 	b.f, b.cur = f, cursor{list: &f.s.box.list}
 	return b
@@ -59,13 +59,13 @@ const maxKept = 4 << 20
 // reset prepares a batch for reuse and keeps its buffers.
 func (b *fetchBatch) reset() {
 	keep := fetchBatch{
-		out: memory{b.out.b[:0]}, seen: b.seen[:0], room: b.room[:0], ids: b.ids[:0], gathered: b.gathered,
+		out: memory{b.out.b[:0]}, seen: b.seen[:0], buf: b.buf[:0], ids: b.ids[:0], gathered: b.gathered,
 		content: b.content, env: b.env, index: b.index, fields: b.fields[:0],
 	}
 	if cap(keep.out.b) > maxKept {
 		keep.out = memory{}
 	}
-	clear(keep.room[:cap(keep.room)]) // keywords and zones
+	clear(keep.buf[:cap(keep.buf)]) // keywords and zones
 	*b = keep
 }
 
@@ -86,16 +86,16 @@ func (m *memory) SetBuf(b []byte)             { m.b = b }
 func (m *memory) Write(p []byte) (int, error) { m.b = append(m.b, p...); return len(p), nil }
 func (m *memory) Err() error                  { return nil }
 
-// work puts the batch together, or as much of it as may be kept in memory.
-func (b *fetchBatch) work() {
+// buildResponses puts the batch together, or as much of it as may be kept in memory.
+func (b *fetchBatch) buildResponses() {
 	b.meter = b.f.s.budget.Meter(b.f.c.ctx)
 	defer b.meter.Pay()
 	b.out.b = b.out.b[:0]
 	if b.f.need == needRow {
-		b.err = b.direct()
+		b.err = b.writeRows()
 		return
 	}
-	if b.err = b.find(); b.err != nil || b.streamed {
+	if b.err = b.lookUpRows(); b.err != nil || b.streamed {
 		return
 	}
 	limit := maxOut
@@ -104,9 +104,9 @@ func (b *fetchBatch) work() {
 	}
 	for len(b.rows) > 0 && len(b.out.b) < limit && b.err == nil {
 		if b.f.need == needBody {
-			b.err = b.whole(&b.out, &b.rows[0])
+			b.err = b.writeFromBody(&b.out, &b.rows[0])
 		} else {
-			b.err = b.summary(&b.rows[0])
+			b.err = b.writeFromSummary(&b.rows[0])
 		}
 		if errors.Is(b.err, errStream) {
 			// The copy drops the memory that the attempt has grown.
@@ -120,31 +120,31 @@ func (b *fetchBatch) work() {
 // errStream means that a response has outgrown memory and has to be streamed.
 var errStream = errors.New("imap: response too large for memory")
 
-// stream sends the response for the first row item by item.
-func (b *fetchBatch) stream() error {
+// streamFirstRow sends the response for the first row item by item.
+func (b *fetchBatch) streamFirstRow() error {
 	b.meter.Skip()
-	err := b.whole(unmetered{b.f.s.w, &b.meter}, &b.rows[0])
+	err := b.writeFromBody(unmetered{b.f.s.w, &b.meter}, &b.rows[0])
 	b.rows, b.streamed = b.rows[1:], false
 	return err
 }
 
-// finish closes a message and drops the buffers that an oversize one has grown.
-func (b *fetchBatch) finish(o *octets) error {
+// closeMessage closes a message and drops the buffers that an oversize one has grown.
+func (b *fetchBatch) closeMessage(o *messageReader) error {
 	if o.release != nil {
 		b.fields, b.env = nil, message.Envelope{}
 	}
 	return o.close()
 }
 
-// direct answers rows as they are read.
-func (b *fetchBatch) direct() error {
+// writeRows answers rows as they are read.
+func (b *fetchBatch) writeRows() error {
 	s := b.f.s
 	v := s.box.owner.Read()
 	defer v.Close()
 	uids := b.uids
 	b.uids = nil
 	err := v.Messages(s.box.id, uids, func(m *mailstore.Message) error {
-		if b.row(m); len(b.out.b) < maxOut {
+		if b.writeFromRow(m); len(b.out.b) < maxOut {
 			return nil
 		}
 		b.uids = uids.After(m.UID)
@@ -159,8 +159,8 @@ func (b *fetchBatch) direct() error {
 	return err
 }
 
-// find performs the remaining lookups.
-func (b *fetchBatch) find() error {
+// lookUpRows performs the remaining lookups.
+func (b *fetchBatch) lookUpRows() error {
 	if b.ready {
 		return nil
 	}
@@ -170,10 +170,10 @@ func (b *fetchBatch) find() error {
 		v := s.box.owner.Read()
 		defer v.Close()
 		if !b.found {
-			if _, err := collect(v, s.box.id, &b.room, b.uids, rowBatch); err != nil {
+			if _, err := collectRows(v, s.box.id, &b.buf, b.uids, rowBatch); err != nil {
 				return err
 			}
-			b.rows, b.uids = b.room, nil
+			b.rows, b.uids = b.buf, nil
 		}
 		if b.f.need > needRow {
 			for i := range b.rows {
@@ -194,9 +194,9 @@ func (b *fetchBatch) find() error {
 	return nil
 }
 
-// begin starts a response and returns the output to append to; ok is false if
+// beginResponse starts a response and returns the output to append to; ok is false if
 // the client does not know the message.
-func (b *fetchBatch) begin(w sink, m *mailstore.Message) (out []byte, ok bool) {
+func (b *fetchBatch) beginResponse(w sink, m *mailstore.Message) (out []byte, ok bool) {
 	seq := b.cur.seq(m.UID)
 	if seq == 0 {
 		return nil, false
@@ -204,9 +204,9 @@ func (b *fetchBatch) begin(w sink, m *mailstore.Message) (out []byte, ok bool) {
 	return b.f.s.beginFetch(w.Buf(), seq, m.UID), true
 }
 
-// row answers the items that need no content.
-func (b *fetchBatch) row(m *mailstore.Message) {
-	out, ok := b.begin(&b.out, m)
+// writeFromRow answers the items that need no content.
+func (b *fetchBatch) writeFromRow(m *mailstore.Message) {
+	out, ok := b.beginResponse(&b.out, m)
 	if !ok {
 		return
 	}
@@ -214,13 +214,13 @@ func (b *fetchBatch) row(m *mailstore.Message) {
 		if i > 0 {
 			out = append(out, ' ')
 		}
-		out = b.item(out, &b.f.atts[i], m)
+		out = b.appendRowItem(out, &b.f.atts[i], m)
 	}
 	b.out.SetBuf(append(out, ")\r\n"...))
 }
 
-// item appends an item of the row.
-func (b *fetchBatch) item(out []byte, a *imapwire.FetchAtt, m *mailstore.Message) []byte {
+// appendRowItem appends an item of the row.
+func (b *fetchBatch) appendRowItem(out []byte, a *imapwire.FetchAtt, m *mailstore.Message) []byte {
 	switch a.Item {
 	case imapwire.FetchFlags:
 		out = append(out, "FLAGS ("...)
@@ -258,18 +258,18 @@ func (b *fetchBatch) item(out []byte, a *imapwire.FetchAtt, m *mailstore.Message
 // maxOut is how much of a batch is put together before it is sent.
 const maxOut = 1 << 20
 
-// summary answers m, the first of the rows, from its summary.
-func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
+// writeFromSummary answers m, the first of the rows, from its summary.
+func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 	if ok, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content); !ok || err != nil {
 		return err
 	}
 	o := &b.o
-	if *o, err = b.f.s.newOctets(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
+	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
 		return err
 	}
-	o.room = &b.index
-	defer func() { err = errors.Join(err, b.finish(o)) }()
-	out, ok := b.begin(&b.out, m)
+	o.buf = &b.index
+	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
+	out, ok := b.beginResponse(&b.out, m)
 	if !ok {
 		return nil
 	}
@@ -278,9 +278,9 @@ func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 		}
 		b.meter.Step()
-		if out, err = b.small(out, &b.f.atts[i], m, o); err != nil {
+		if out, err = b.appendSummaryItem(out, &b.f.atts[i], m, o); err != nil {
 			// Nothing of this message is in the buffer yet.
-			return b.skip(m, err)
+			return b.skipUnreadable(m, err)
 		}
 		if len(out)-len(b.out.b) > maxOut {
 			return errStream
@@ -290,9 +290,9 @@ func (b *fetchBatch) summary(m *mailstore.Message) (err error) {
 	return nil
 }
 
-// skip omits a message that cannot be read; the others are still sent. Retrying does
+// skipUnreadable omits a message that cannot be read; the others are still sent. Retrying does
 // not help if the message is damaged or lost on all nodes.
-func (b *fetchBatch) skip(m *mailstore.Message, err error) error {
+func (b *fetchBatch) skipUnreadable(m *mailstore.Message, err error) error {
 	switch {
 	case errors.Is(err, mailstore.ErrExpunged):
 		b.expunged = true
@@ -307,13 +307,13 @@ func (b *fetchBatch) skip(m *mailstore.Message, err error) error {
 	return nil
 }
 
-// small appends an item that is in memory.
-func (b *fetchBatch) small(out []byte, a *imapwire.FetchAtt, m *mailstore.Message, o *octets) ([]byte, error) {
+// appendSummaryItem appends an item that is in memory.
+func (b *fetchBatch) appendSummaryItem(out []byte, a *imapwire.FetchAtt, m *mailstore.Message, o *messageReader) ([]byte, error) {
 	utf8 := b.f.s.utf8
 	switch a.Item {
 	case imapwire.FetchEnvelope:
 		if !o.sum.Envelope(&b.env) {
-			header, err := o.header()
+			header, err := o.sharedHeader()
 			if err != nil && !isLost(err) {
 				return out, err
 			}
@@ -328,7 +328,7 @@ func (b *fetchBatch) small(out []byte, a *imapwire.FetchAtt, m *mailstore.Messag
 		} else {
 			out = append(out, "BODY "...)
 		}
-		x, err := o.tree()
+		x, err := o.partTree()
 		if err != nil {
 			return out, err
 		}
@@ -340,7 +340,7 @@ func (b *fetchBatch) small(out []byte, a *imapwire.FetchAtt, m *mailstore.Messag
 	case imapwire.FetchPreview, imapwire.FetchPreviewLazy:
 		return o.appendPreview(out, a.Item == imapwire.FetchPreviewLazy, utf8)
 	case imapwire.FetchSection:
-		fields, ok, err := o.fields(b.fields[:0], a.Section)
+		fields, ok, err := o.appendFields(b.fields[:0], a.Section)
 		if err != nil {
 			return out, err
 		}
@@ -349,18 +349,18 @@ func (b *fetchBatch) small(out []byte, a *imapwire.FetchAtt, m *mailstore.Messag
 		if !ok {
 			return append(out, " NIL"...), nil
 		}
-		p := cut(a.Section, piece{0, int64(len(fields))})
+		p := applyPartial(a.Section, piece{0, int64(len(fields))})
 		out = append(out, ' ', '{')
 		out = strconv.AppendInt(out, p.n, 10)
 		out = append(out, '}', '\r', '\n')
 		return append(out, fields[p.off:p.off+p.n]...), nil
 	}
-	return b.item(out, a, m), nil
+	return b.appendRowItem(out, a, m), nil
 }
 
-// whole answers m, the first of the rows, from its body. Everything that can
+// writeFromBody answers m, the first of the rows, from its body. Everything that can
 // fail without harm does so before the response begins.
-func (b *fetchBatch) whole(w sink, m *mailstore.Message) (err error) {
+func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	atts := b.f.atts
 	if ok, err := b.gathered.Open(len(b.ids)-len(b.rows), &b.content); err != nil {
 		return err
@@ -369,27 +369,27 @@ func (b *fetchBatch) whole(w sink, m *mailstore.Message) (err error) {
 		return nil
 	}
 	o := &b.o
-	if *o, err = b.f.s.newOctets(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
+	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
 		return err
 	}
-	o.room = &b.index
-	defer func() { err = errors.Join(err, b.finish(o)) }()
-	if err := o.open(); err != nil {
-		return b.skip(m, err)
+	o.buf = &b.index
+	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
+	if err := o.openBody(); err != nil {
+		return b.skipUnreadable(m, err)
 	}
 	bins := make([]binary, len(atts))
 	for i := range atts {
 		if a := &atts[i]; a.Item == imapwire.FetchBinary || a.Item == imapwire.FetchBinarySize {
-			if bins[i], err = o.binary(a.Section); err != nil {
-				return b.skip(m, err)
+			if bins[i], err = o.findBinaryPart(a.Section); err != nil {
+				return b.skipUnreadable(m, err)
 			}
 		} else if a.Section != nil && len(a.Section.Path) > 0 {
-			if _, err := o.tree(); err != nil {
-				return b.skip(m, err)
+			if _, err := o.partTree(); err != nil {
+				return b.skipUnreadable(m, err)
 			}
 		}
 	}
-	out, ok := b.begin(w, m)
+	out, ok := b.beginResponse(w, m)
 	if !ok {
 		return nil
 	}
@@ -405,16 +405,16 @@ func (b *fetchBatch) whole(w sink, m *mailstore.Message) (err error) {
 			out = append(out, ' ')
 			out = strconv.AppendInt(out, bins[i].size, 10)
 		case a.Item == imapwire.FetchBinary:
-			out, err = b.literal(w, append(out, a.Section.Name...), bins[i].nul, bins[i].ok, cut(a.Section, piece{0, bins[i].size}),
-				func(to io.Writer, p piece) error { return o.decode(&window{to, p.off, p.n}, &bins[i]) })
+			out, err = b.writeLiteral(w, append(out, a.Section.Name...), bins[i].nul, bins[i].ok, applyPartial(a.Section, piece{0, bins[i].size}),
+				func(to io.Writer, p piece) error { return o.decodePart(&window{to, p.off, p.n}, &bins[i]) })
 		case a.Item == imapwire.FetchSection && !isHeader(a.Section) && !isFields(a.Section):
-			p, _, ok, serr := o.section(a.Section)
+			p, _, ok, serr := o.findSection(a.Section)
 			if serr != nil {
-				return b.broken(w, m, begun, serr)
+				return b.abortResponse(w, m, begun, serr)
 			}
-			out, err = b.literal(w, append(out, a.Section.Name...), false, ok, cut(a.Section, p), o.copy)
+			out, err = b.writeLiteral(w, append(out, a.Section.Name...), false, ok, applyPartial(a.Section, p), o.copyRange)
 		default:
-			out, err = b.small(out, a, m, o)
+			out, err = b.appendSummaryItem(out, a, m, o)
 		}
 		if err == nil {
 			b.meter.Step()
@@ -424,7 +424,7 @@ func (b *fetchBatch) whole(w sink, m *mailstore.Message) (err error) {
 			}
 		}
 		if err != nil {
-			return b.broken(w, m, begun, err)
+			return b.abortResponse(w, m, begun, err)
 		}
 	}
 	w.SetBuf(append(out, ")\r\n"...))
@@ -436,25 +436,25 @@ func isFields(sec *imapwire.Section) bool {
 	return sec.Text == imapwire.PartSpecifierHeaderFields || sec.Text == imapwire.PartSpecifierHeaderFieldsNot
 }
 
-// broken handles an error in the middle of a response. A response in memory is
+// abortResponse handles an error in the middle of a response. A response in memory is
 // discarded. Once sending has begun, only closing the connection shows the client that
 // it is incomplete.
-func (b *fetchBatch) broken(w sink, m *mailstore.Message, begun int, err error) error {
+func (b *fetchBatch) abortResponse(w sink, m *mailstore.Message, begun int, err error) error {
 	if werr := w.Err(); werr != nil {
 		return &connError{werr}
 	}
 	if w == sink(&b.out) {
 		b.out.b = b.out.b[:begun]
-		return b.skip(m, err)
+		return b.skipUnreadable(m, err)
 	}
 	b.f.s.srv.stats.errors.Add(1)
 	b.f.s.srv.log.Error("imap: message could not be read to its end", "err", err)
 	return fmt.Errorf("%w: %w", errCutShort, err)
 }
 
-// literal writes a literal, or NIL if ok is false. write must produce exactly the
+// writeLiteral writes a literal, or NIL if ok is false. write must produce exactly the
 // announced bytes.
-func (b *fetchBatch) literal(w sink, out []byte, binary, ok bool, p piece, write func(io.Writer, piece) error) ([]byte, error) {
+func (b *fetchBatch) writeLiteral(w sink, out []byte, binary, ok bool, p piece, write func(io.Writer, piece) error) ([]byte, error) {
 	if !ok {
 		return append(out, " NIL"...), nil
 	}

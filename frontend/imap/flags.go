@@ -53,9 +53,9 @@ var usualKeywords = []goimap.Flag{goimap.FlagForwarded, goimap.FlagMDNSent, goim
 // for a line.
 const maxListed = 8000
 
-// tellKeywords writes FLAGS and PERMANENTFLAGS (RFC 9051 sections 7.3.5 and 7.1).
+// reportKeywords writes FLAGS and PERMANENTFLAGS (RFC 9051 sections 7.3.5 and 7.1).
 // Keywords belong to the account, so one used in one mailbox is offered in the others.
-func (s *clientSession) tellKeywords(used []string) {
+func (s *clientSession) reportKeywords(used []string) {
 	b := s.box
 	words := make([]string, 0, len(usualKeywords)+len(used))
 	for _, usual := range usualKeywords {
@@ -80,7 +80,7 @@ func (s *clientSession) tellKeywords(used []string) {
 	}
 	text := string(list)
 	s.w.Untagged("FLAGS (").Raw(text).Raw(")").CRLF()
-	may, comment := permanent(b.rights), "Permitted"
+	may, comment := permanentFlags(b.rights), "Permitted"
 	switch {
 	case b.readOnly:
 		text, comment = "", "Read-only"

@@ -75,7 +75,7 @@ func (c *call) fuzzyKey(k *imapwire.SearchKey, b *view, decode func(string) (str
 		words = inWords(out, list)
 	}
 	if scored && !n.Empty() {
-		if err := c.score(&out, b, now); err != nil {
+		if err := c.addScorer(&out, b, now); err != nil {
 			return out, err
 		}
 	}
@@ -101,8 +101,8 @@ func fuzzyWords(text string) []string {
 	return words[:min(len(words), maxFuzzyWords)]
 }
 
-// score adds the scorer for a text.
-func (c *call) score(k *imapwire.SearchKey, b *view, now time.Time) error {
+// addScorer adds the scorer for a text.
+func (c *call) addScorer(k *imapwire.SearchKey, b *view, now time.Time) error {
 	var s scorer
 	add := func(n int, key imapwire.SearchKey) error {
 		m, err := c.compileKey(&key, b, asItIs, now)
@@ -130,8 +130,8 @@ func (c *call) score(k *imapwire.SearchKey, b *view, now time.Time) error {
 	return nil
 }
 
-// relevancy computes the score of a matching message, from 1 to 100.
-func (c *call) relevancy(cand *candidate) uint8 {
+// computeRelevancy computes the score of a matching message, from 1 to 100.
+func (c *call) computeRelevancy(cand *candidate) uint8 {
 	if len(c.scorers) == 0 {
 		return 100
 	}

@@ -2,10 +2,10 @@ package imap
 
 import "runtime/debug"
 
-// apart runs f on a new goroutine, waits for it and propagates a panic. A grown stack
+// runOnNewGoroutine runs f on a new goroutine, waits for it and propagates a panic. A grown stack
 // shrinks only after several garbage collections. Many sessions need a deep stack
 // once, for a handshake or login, and then idle; apart frees that stack at once.
-func apart(f func() error) (err error) {
+func runOnNewGoroutine(f func() error) (err error) {
 	done := make(chan *workerPanic, 1)
 	go func() {
 		defer func() {

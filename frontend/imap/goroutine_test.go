@@ -8,7 +8,7 @@ import (
 
 func TestApart(t *testing.T) {
 	want := errors.New("as it was")
-	if err := apart(func() error { return want }); err != want {
+	if err := runOnNewGoroutine(func() error { return want }); err != want {
 		t.Error(err)
 	}
 	defer func() {
@@ -17,7 +17,7 @@ func TestApart(t *testing.T) {
 			t.Errorf("%+v", c)
 		}
 	}()
-	_ = apart(failsHere)
+	_ = runOnNewGoroutine(failsHere)
 	t.Error("a panic is lost")
 }
 

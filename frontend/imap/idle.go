@@ -64,14 +64,14 @@ const maxIdleLine = 100
 
 func (s *clientSession) announceIdle() error {
 	if s.notify != nil {
-		return s.tellAll(true)
+		return s.reportAll(true)
 	}
 	if s.box == nil {
 		s.signal = false
-		s.take()
+		s.takeEvents()
 		return nil
 	}
-	return s.announce(announce{expunge: true})
+	return s.announceChanges(announce{expunge: true})
 }
 
 // idleOnce waits for the next thing to happen.

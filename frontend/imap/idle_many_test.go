@@ -25,7 +25,7 @@ func TestIdleClientsGetAllChanges(t *testing.T) {
 	for range 8 {
 		join()
 	}
-	for _, step := range []struct{ cmd, told string }{
+	for _, step := range []struct{ cmd, reported string }{
 		{"APPEND INBOX {6+}\r\nA: b\r\n", "* 2 EXISTS"},
 		{"STORE 1 +FLAGS.SILENT (\\Flagged)", "* 1 FETCH (UID 1 FLAGS (\\Flagged"},
 		{"STORE 1 +FLAGS.SILENT (new1)", "* 1 FETCH (UID 1 FLAGS (\\Flagged new1"},
@@ -37,12 +37,12 @@ func TestIdleClientsGetAllChanges(t *testing.T) {
 		c.ok(step.cmd)
 		for i, o := range crowd {
 			flags := ""
-			for line := ""; !strings.HasPrefix(line, step.told); {
+			for line := ""; !strings.HasPrefix(line, step.reported); {
 				if line = o.line(); strings.HasPrefix(line, "* FLAGS ") {
 					flags = line
 				}
 			}
-			if _, word, ok := strings.Cut(step.told, "new"); ok && !strings.Contains(flags, "new"+word) {
+			if _, word, ok := strings.Cut(step.reported, "new"); ok && !strings.Contains(flags, "new"+word) {
 				t.Errorf("client %d was not told of the keyword new%s: %q", i, word, flags)
 			}
 		}

@@ -32,12 +32,12 @@ type node struct {
 	subscribedBelow bool
 }
 
-// found returns the mailbox of a node that has one.
-func (n *node) found() *found { return &found{owner: n.owner, box: *n.box, rights: n.rights} }
+// asFound returns the mailbox of a node that has one.
+func (n *node) asFound() *found { return &found{owner: n.owner, box: *n.box, rights: n.rights} }
 
-// hierarchy returns the account's own names, those in others, and all their superiors,
+// buildHierarchy returns the account's own names, those in others, and all their superiors,
 // sorted.
-func (c *call) hierarchy(others []found) ([]*node, error) {
+func (c *call) buildHierarchy(others []found) ([]*node, error) {
 	meter := c.s.budget.Meter(c.ctx)
 	defer meter.Tick()
 	a := c.s.account
@@ -96,32 +96,32 @@ func (c *call) hierarchy(others []found) ([]*node, error) {
 	return nodes, nil
 }
 
-// everything syncs and returns the hierarchy. It includes other users' mailboxes if a
+// syncHierarchy syncs and returns the hierarchy. It includes other users' mailboxes if a
 // pattern may match them.
-func (c *call) everything(pats []string) ([]*node, error) {
+func (c *call) syncHierarchy(pats []string) ([]*node, error) {
 	if !slices.ContainsFunc(pats, mayBeOther) {
 		if _, err := c.sync(); err != nil {
 			return nil, err
 		}
-		return c.hierarchy(nil)
+		return c.buildHierarchy(nil)
 	}
 	stale, err := c.syncAll()
 	if err != nil {
 		return nil, err
 	}
 	if stale {
-		return c.hierarchy(nil) // shares may have been revoked
+		return c.buildHierarchy(nil) // shares may have been revoked
 	}
 	others, err := c.othersMailboxes()
 	if err != nil {
 		return nil, err
 	}
-	return c.hierarchy(others)
+	return c.buildHierarchy(others)
 }
 
-// matching returns the names that match any of the patterns.
-func (c *call) matching(pats []string) ([]*node, error) {
-	nodes, err := c.everything(pats)
+// matchingNames returns the names that match any of the patterns.
+func (c *call) matchingNames(pats []string) ([]*node, error) {
+	nodes, err := c.syncHierarchy(pats)
 	if err != nil {
 		return nil, err
 	}
@@ -153,9 +153,9 @@ func sortKey(name string) string {
 	return key
 }
 
-// patterns joins reference and patterns (RFC 9051 section 6.3.9): the
+// compilePatterns joins reference and patterns (RFC 9051 section 6.3.9): the
 // reference is what the pattern begins with.
-func patterns(ref string, pats []string) ([]string, error) {
+func compilePatterns(ref string, pats []string) ([]string, error) {
 	out := make([]string, 0, len(pats))
 	octets := 0
 	for _, p := range pats {
@@ -201,8 +201,8 @@ func matchPattern(pat, name string) bool {
 	}
 	pat, name = pat[i:], name[i:]
 	// reach[j]: the pattern so far matches name[:j].
-	var room [256]bool
-	reach := room[:]
+	var buf [256]bool
+	reach := buf[:]
 	if len(name)+1 > len(reach) {
 		reach = make([]bool, len(name)+1)
 	}
@@ -244,11 +244,11 @@ func cmdList(c *call) error {
 		s.w.Untagged(`LIST (\Noselect) "/" ""`).CRLF()
 		return nil
 	}
-	pats, err := patterns(l.Reference, l.Patterns)
+	pats, err := compilePatterns(l.Reference, l.Patterns)
 	if err != nil {
 		return err
 	}
-	nodes, err := c.matching(pats)
+	nodes, err := c.matchingNames(pats)
 	if err != nil {
 		return err
 	}
@@ -273,18 +273,18 @@ func cmdList(c *call) error {
 			continue
 		}
 		if l.Rights && n.rights&anyRight != 0 {
-			s.tellRights(n.name, n.rights) // RFC 8440
+			s.reportRights(n.name, n.rights) // RFC 8440
 		}
 		if !n.rights.Has(mailstore.RightRead) {
 			continue
 		}
 		if l.Status != nil {
-			if err := s.status(n.found(), l.Status); err != nil {
+			if err := s.writeStatus(n.asFound(), l.Status); err != nil {
 				return err
 			}
 		}
 		if l.Metadata != nil {
-			if err := s.listMetadata(n.found(), l.Metadata); err != nil {
+			if err := s.listMetadata(n.asFound(), l.Metadata); err != nil {
 				return err
 			}
 		}
@@ -342,11 +342,11 @@ func cmdLsub(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	pats, err := patterns(ref, []string{pat})
+	pats, err := compilePatterns(ref, []string{pat})
 	if err != nil {
 		return err
 	}
-	nodes, err := c.matching(pats)
+	nodes, err := c.matchingNames(pats)
 	if err != nil {
 		return err
 	}

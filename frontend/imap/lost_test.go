@@ -27,7 +27,7 @@ func TestLostBody(t *testing.T) {
 	c.ok("SELECT INBOX")
 	for _, x := range []struct {
 		cmd, status string
-		told        []string
+		reported    []string
 	}{
 		{"FETCH 1:3 BODY.PEEK[TEXT]", "NO", []string{"* 2 FETCH (BODY[TEXT] {6}\r\nword\r\n)", "* 3 FETCH (BODY[TEXT] {7}\r\nother\r\n)"}},
 		{"FETCH 1:3 PREVIEW", "OK", []string{`* 1 FETCH (PREVIEW "")`, `* 2 FETCH (PREVIEW "word")`, `* 3 FETCH (PREVIEW "other")`}},
@@ -38,12 +38,12 @@ func TestLostBody(t *testing.T) {
 		// What could not be read was not seen.
 		{"FETCH 1:2 BODY[TEXT]", "NO", []string{"* 2 FETCH (BODY[TEXT] {6}\r\nword\r\n)", `* 2 FETCH (UID 2 FLAGS (\Seen))`}},
 	} {
-		told, tagged := c.do(x.cmd)
-		for i := range told {
-			told[i] = strings.ReplaceAll(told[i], ` \Recent`, "")
+		reported, tagged := c.do(x.cmd)
+		for i := range reported {
+			reported[i] = strings.ReplaceAll(reported[i], ` \Recent`, "")
 		}
-		if !slices.Equal(told, x.told) || !strings.HasPrefix(tagged, x.status+" ") {
-			t.Errorf("%s: %q, %q", x.cmd, told, tagged)
+		if !slices.Equal(reported, x.reported) || !strings.HasPrefix(tagged, x.status+" ") {
+			t.Errorf("%s: %q, %q", x.cmd, reported, tagged)
 		}
 	}
 }

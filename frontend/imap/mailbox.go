@@ -42,25 +42,25 @@ next:
 	// A hierarchy separator at the end declares that inferiors will follow,
 	// which needs nothing here.
 	name = strings.TrimSuffix(name, "/")
-	owner, inner, err := c.place(name)
+	owner, inner, err := c.locateNew(name)
 	if err != nil {
 		return err
 	}
-	if use != 0 && c.s.shared(owner) {
+	if use != 0 && c.s.isShared(owner) {
 		return no(codeUseAttr, "Only the owner can set a special use")
 	}
 	id, err := c.s.srv.cfg.Commit.Create(c.ctx, owner, inner, use)
 	if err != nil {
 		return err
 	}
-	c.s.notify.named(name)
-	c.normalized("", name)
+	c.s.notify.recordOwnNames(name)
+	c.reportNormalizedName("", name)
 	c.code = withArgs(codeMailboxID, "(%s)", c.s.objectID(owner, id)) // RFC 8474 section 4.2
 	return nil
 }
 
-// normalized reports the NFC name of a mailbox if the client used another form.
-func (c *call) normalized(attr goimap.MailboxAttr, name string) {
+// reportNormalizedName reports the NFC name of a mailbox if the client used another form.
+func (c *call) reportNormalizedName(attr goimap.MailboxAttr, name string) {
 	given := strings.TrimSuffix(c.args.Given(), "/")
 	if given == "" || !c.s.rev2 { // IMAP4rev1 clients may not parse OLDNAME
 		return
@@ -70,8 +70,8 @@ func (c *call) normalized(attr goimap.MailboxAttr, name string) {
 	c.s.w.CRLF()
 }
 
-// name reads the one mailbox name a command has.
-func (c *call) name() (string, error) {
+// readMailboxName reads the one mailbox name a command has.
+func (c *call) readMailboxName() (string, error) {
 	c.args.SP()
 	name := c.args.Mailbox()
 	return name, c.args.End()
@@ -79,7 +79,7 @@ func (c *call) name() (string, error) {
 
 // cmdDelete implements RFC 9051 section 6.3.5.
 func cmdDelete(c *call) error {
-	name, err := c.name()
+	name, err := c.readMailboxName()
 	if err != nil {
 		return err
 	}
@@ -93,8 +93,8 @@ func cmdDelete(c *call) error {
 	if err := c.s.srv.cfg.Commit.Delete(c.ctx, owner, inner); err != nil {
 		return err
 	}
-	c.s.notify.named(name)
-	c.normalized(goimap.MailboxAttrNonExistent, name)
+	c.s.notify.recordOwnNames(name)
+	c.reportNormalizedName(goimap.MailboxAttrNonExistent, name)
 	return c.s.leaveIfGone()
 }
 
@@ -126,7 +126,7 @@ func cmdRename(c *call) error {
 	if err != nil {
 		return err
 	}
-	target, innerTo, err := c.place(to)
+	target, innerTo, err := c.locateNew(to)
 	if errors.Is(err, mailstore.ErrNotPermitted) || err == nil && owner.ID() != target.ID() {
 		// Do not reveal whether the user exists.
 		return no(goimap.ResponseCodeCannot, "Cannot move a mailbox to another account")
@@ -137,20 +137,20 @@ func cmdRename(c *call) error {
 	if err := c.s.srv.cfg.Commit.Rename(c.ctx, owner, innerFrom, innerTo); err != nil {
 		return err
 	}
-	c.s.notify.named(from, to)
-	c.normalized("", to)
+	c.s.notify.recordOwnNames(from, to)
+	c.reportNormalizedName("", to)
 	return nil
 }
 
-// place is locate for a new mailbox. It reveals nothing about another account to a
+// locateNew is locateName for a new mailbox. It reveals nothing about another account to a
 // user who may not create mailboxes there.
-func (c *call) place(name string) (*lookup.Account, string, error) {
-	owner, inner, err := c.locate(name)
+func (c *call) locateNew(name string) (*lookup.Account, string, error) {
+	owner, inner, err := c.locateName(name)
 	switch {
 	case errors.Is(err, mailstore.ErrNoMailbox):
 		err = mailstore.ErrNotPermitted
 	case err != nil:
-	case c.s.shared(owner):
+	case c.s.isShared(owner):
 		err = c.syncOwner(owner)
 	case isOther(name):
 		err = no(goimap.ResponseCodeCannot, "This name is reserved for shared mailboxes")
@@ -158,20 +158,20 @@ func (c *call) place(name string) (*lookup.Account, string, error) {
 	return owner, inner, err
 }
 
-// mayMove is locate for a mailbox that is to be deleted or renamed.
+// mayMove is locateName for a mailbox that is to be deleted or renamed.
 func (c *call) mayMove(name string) (*lookup.Account, string, error) {
-	owner, inner, err := c.locate(name)
-	if err == nil && c.s.shared(owner) {
-		_, err = c.find(name, mailstore.RightDelete)
+	owner, inner, err := c.locateName(name)
+	if err == nil && c.s.isShared(owner) {
+		_, err = c.findMailbox(name, mailstore.RightDelete)
 	}
 	return owner, inner, err
 }
 
-func cmdSubscribe(c *call) error   { return c.subscribe(true) }
-func cmdUnsubscribe(c *call) error { return c.subscribe(false) }
+func cmdSubscribe(c *call) error   { return c.setSubscription(true) }
+func cmdUnsubscribe(c *call) error { return c.setSubscription(false) }
 
-func (c *call) subscribe(on bool) error {
-	name, err := c.name()
+func (c *call) setSubscription(on bool) error {
+	name, err := c.readMailboxName()
 	if err != nil {
 		return err
 	}
@@ -179,7 +179,7 @@ func (c *call) subscribe(on bool) error {
 	if err := c.s.srv.cfg.Commit.Subscribe(c.ctx, c.s.account, name, on); err != nil {
 		return err
 	}
-	c.s.notify.named(name)
+	c.s.notify.recordOwnNames(name)
 	return nil
 }
 
@@ -192,15 +192,15 @@ func cmdStatus(c *call) error {
 	if _, err := c.sync(); err != nil {
 		return err
 	}
-	f, err := c.find(name, mailstore.RightRead)
+	f, err := c.findMailbox(name, mailstore.RightRead)
 	if err != nil {
 		return err
 	}
-	return c.s.status(&f, items)
+	return c.s.writeStatus(&f, items)
 }
 
-// status writes a STATUS response.
-func (s *clientSession) status(f *found, items []imapwire.StatusItem) error {
+// writeStatus writes a STATUS response.
+func (s *clientSession) writeStatus(f *found, items []imapwire.StatusItem) error {
 	recent := uint64(0)
 	for _, it := range items {
 		switch it {

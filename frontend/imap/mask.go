@@ -29,19 +29,19 @@ var needs = map[goimap.Cap][]goimap.Cap{
 	goimap.CapSpecialUse:   {goimap.CapCreateSpecialUse},
 }
 
-// mask hides capabilities and their dependents from the client. The commands still
+// applyMask hides capabilities and their dependents from the client. The commands still
 // work if a client uses them anyway. A leading "+" turns a capability on.
-func (s *clientSession) mask(caps []string) {
+func (s *clientSession) applyMask(caps []string) {
 	s.masked = nil
 	caps, s.optional = lookup.SplitMask(caps)
 	for _, c := range caps {
-		s.hide(goimap.Cap(c))
+		s.hideCapability(goimap.Cap(c))
 	}
 	s.limitMessages()
 }
 
-// hide masks an upper-case capability and those that depend on it.
-func (s *clientSession) hide(c goimap.Cap) {
+// hideCapability masks an upper-case capability and those that depend on it.
+func (s *clientSession) hideCapability(c goimap.Cap) {
 	if s.masked[string(c)] || c == "IMAP4REV1" {
 		return
 	}
@@ -50,10 +50,10 @@ func (s *clientSession) hide(c goimap.Cap) {
 	}
 	s.masked[string(c)] = true
 	for _, dependent := range needs[c] {
-		s.hide(dependent)
+		s.hideCapability(dependent)
 	}
 	if slices.Contains(inRev2, c) {
-		s.hide("IMAP4REV2")
+		s.hideCapability("IMAP4REV2")
 	}
 }
 

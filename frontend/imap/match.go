@@ -54,7 +54,7 @@ type candidate struct {
 	ctx        context.Context
 	row        *mailstore.Message
 	recentFrom mailstore.UID
-	o          *octets
+	o          *messageReader
 	meter      *fairshare.Meter // nil while a view is open
 	deep       bool
 	err        error
@@ -85,9 +85,9 @@ const (
 	maxKeys = 20_000
 )
 
-// compile prepares a search of a mailbox. It converts numbers to UIDs and decodes
+// compileSearch prepares a search of a mailbox. It converts numbers to UIDs and decodes
 // texts.
-func (c *call) compile(q *imapwire.Search, b *view) (*matcher, error) {
+func (c *call) compileSearch(q *imapwire.Search, b *view) (*matcher, error) {
 	meter := c.s.budget.Meter(c.ctx)
 	defer meter.Tick()
 	c.scorers, c.keys = nil, 0
@@ -211,15 +211,15 @@ func (b *view) searchUIDs(set imapwire.NumSet) mailstore.UIDSet {
 	return rs
 }
 
-// narrow returns ranges outside of which nothing matches, if the search names
+// candidateRanges returns ranges outside of which nothing matches, if the search names
 // any.
-func (m *matcher) narrow() (mailstore.UIDSet, bool) {
+func (m *matcher) candidateRanges() (mailstore.UIDSet, bool) {
 	switch m.op {
 	case imapwire.SearchSeq, imapwire.SearchUID:
 		return m.ranges, true
 	case imapwire.SearchAnd:
 		for _, k := range m.kids {
-			if rs, ok := k.narrow(); ok {
+			if rs, ok := k.candidateRanges(); ok {
 				return rs, true
 			}
 		}
@@ -325,9 +325,9 @@ func (m *matcher) evalContent(c *candidate) verdict {
 	}
 	switch m.op {
 	case imapwire.SearchSentBefore, imapwire.SearchSentOn, imapwire.SearchSentSince:
-		return m.sent(c)
+		return m.matchSentDate(c)
 	case imapwire.SearchHeader:
-		return m.header(c)
+		return m.matchHeader(c)
 	}
 	if !c.deep {
 		return maybe
@@ -347,13 +347,13 @@ func (m *matcher) evalContent(c *candidate) verdict {
 	return verdictOf(found)
 }
 
-func (m *matcher) sent(c *candidate) verdict {
+func (m *matcher) matchSentDate(c *candidate) verdict {
 	date, ok := c.o.sum.Value("Date")
 	if !ok {
 		if !c.deep {
 			return maybe
 		}
-		h, err := c.o.header()
+		h, err := c.o.sharedHeader()
 		if err != nil {
 			c.err = err
 			return never
@@ -374,19 +374,19 @@ func (m *matcher) sent(c *candidate) verdict {
 	return verdictOf(day >= m.day)
 }
 
-func (m *matcher) header(c *candidate) verdict {
+func (m *matcher) matchHeader(c *candidate) verdict {
 	if m.needle.InField(c.o.content.Prefix, m.field[0]) {
 		return yes
 	}
-	room := summaryRooms.Get().(*[]byte)
-	defer summaryRooms.Put(room)
-	if block, ok := c.o.sum.AppendFields((*room)[:0], m.field); ok {
+	buf := summaryBuffers.Get().(*[]byte)
+	defer summaryBuffers.Put(buf)
+	if block, ok := c.o.sum.AppendFields((*buf)[:0], m.field); ok {
 		return verdictOf(m.needle.InField(block, m.field[0]))
 	}
 	if !c.deep {
 		return maybe
 	}
-	h, err := c.o.header()
+	h, err := c.o.sharedHeader()
 	if err != nil {
 		c.err = err
 		return never
@@ -394,8 +394,8 @@ func (m *matcher) header(c *candidate) verdict {
 	return verdictOf(m.needle.InField(h, m.field[0]))
 }
 
-// summaryRooms pools the buffers for reading summary fields.
-var summaryRooms = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
+// summaryBuffers pools the buffers for reading summary fields.
+var summaryBuffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
 
 func newNeedle(s string, decode func(string) (string, error)) (fulltext.Needle, error) {
 	s, err := decode(s)

@@ -17,9 +17,9 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// octets reads the summary, header and body of one message on demand. Offsets refer to
+// messageReader reads the summary, header and body of one message on demand. Offsets refer to
 // the message as clients see it, including the recipient's prefix.
-type octets struct {
+type messageReader struct {
 	ctx     context.Context
 	s       *clientSession
 	meter   *fairshare.Meter
@@ -31,19 +31,19 @@ type octets struct {
 	body  *lookup.Body
 	block []byte // the shared header block
 	index *message.Index
-	room  *message.Index // for index; nil: a new one
+	buf   *message.Index // for index; nil: a new one
 }
 
-// newOctets opens the summary of a message.
-func (s *clientSession) newOctets(ctx context.Context, meter *fairshare.Meter, a *lookup.Account, c *lookup.Content) (octets, error) {
+// newMessageReader opens the summary of a message.
+func (s *clientSession) newMessageReader(ctx context.Context, meter *fairshare.Meter, a *lookup.Account, c *lookup.Content) (messageReader, error) {
 	sum, err := message.OpenSummary(c.Summary)
 	if err != nil {
-		return octets{}, errors.Join(mailstore.ErrDamaged, err)
+		return messageReader{}, errors.Join(mailstore.ErrDamaged, err)
 	}
-	return octets{ctx: ctx, s: s, meter: meter, account: a, content: c, sum: sum}, nil
+	return messageReader{ctx: ctx, s: s, meter: meter, account: a, content: c, sum: sum}, nil
 }
 
-func (o *octets) close() error {
+func (o *messageReader) close() error {
 	if o.release != nil {
 		o.release()
 		o.release, o.block, o.index = nil, nil, nil
@@ -60,18 +60,18 @@ func isLost(err error) bool {
 	return errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, cluster.ErrNotHere)
 }
 
-func (o *octets) prefix() int64 { return int64(len(o.content.Prefix)) }
+func (o *messageReader) prefixLength() int64 { return int64(len(o.content.Prefix)) }
 
-// open opens the body.
-func (o *octets) open() (err error) {
+// openBody opens the body.
+func (o *messageReader) openBody() (err error) {
 	if o.body == nil {
 		o.body, err = o.account.OpenBody(o.ctx, o.content)
 	}
 	return err
 }
 
-// copy writes a range of the message.
-func (o *octets) copy(w io.Writer, p piece) (err error) {
+// copyRange writes a range of the message.
+func (o *messageReader) copyRange(w io.Writer, p piece) (err error) {
 	if m, ok := w.(*memory); ok {
 		m.b, err = o.body.AppendRange(m.b, p.off, p.n)
 		return err
@@ -79,15 +79,15 @@ func (o *octets) copy(w io.Writer, p piece) (err error) {
 	return o.body.WriteRange(w, p.off, p.n)
 }
 
-// read returns a range of the message.
-func (o *octets) read(off, n int64) ([]byte, error) {
-	if err := o.open(); err != nil {
+// readRange returns a range of the message.
+func (o *messageReader) readRange(off, n int64) ([]byte, error) {
+	if err := o.openBody(); err != nil {
 		return nil, err
 	}
 	if n > maxPlainRead && o.release == nil {
 		var err error
 		o.meter.Pay()
-		if o.release, err = o.s.reserve(o.ctx, int64(o.sum.Size)); err != nil {
+		if o.release, err = o.s.reserveMemory(o.ctx, int64(o.sum.Size)); err != nil {
 			return nil, err
 		}
 		o.meter.Skip()
@@ -100,14 +100,14 @@ func (o *octets) read(off, n int64) ([]byte, error) {
 	return b, nil
 }
 
-// header returns the shared header block.
-func (o *octets) header() ([]byte, error) {
+// sharedHeader returns the shared header block.
+func (o *messageReader) sharedHeader() ([]byte, error) {
 	o.meter.Tick()
 	if err := o.ctx.Err(); err != nil {
 		return nil, err
 	}
 	if o.block == nil {
-		b, err := o.read(o.prefix(), int64(o.sum.HeaderLen))
+		b, err := o.readRange(o.prefixLength(), int64(o.sum.HeaderLen))
 		if err != nil {
 			return nil, err
 		}
@@ -117,24 +117,24 @@ func (o *octets) header() ([]byte, error) {
 }
 
 // Prefix, Header, Tree and Octets make it a fulltext.Source.
-func (o *octets) Prefix() []byte { return o.content.Prefix }
+func (o *messageReader) Prefix() []byte { return o.content.Prefix }
 
-func (o *octets) Header() ([]byte, error) { return o.header() }
+func (o *messageReader) Header() ([]byte, error) { return o.sharedHeader() }
 
-func (o *octets) Tree() (*message.Index, error) { return o.tree() }
+func (o *messageReader) Tree() (*message.Index, error) { return o.partTree() }
 
-func (o *octets) Octets() (io.ReaderAt, error) {
-	err := o.open()
+func (o *messageReader) Octets() (io.ReaderAt, error) {
+	err := o.openBody()
 	return meteredBody{o}, err
 }
 
-// tree returns the index with its parts. A message whose tree is too large for
+// partTree returns the index with its parts. A message whose tree is too large for
 // a summary is parsed anew.
-func (o *octets) tree() (*message.Index, error) {
+func (o *messageReader) partTree() (*message.Index, error) {
 	if o.index != nil {
 		return o.index, nil
 	}
-	x := o.room
+	x := o.buf
 	if x == nil {
 		x = new(message.Index)
 	}
@@ -142,7 +142,7 @@ func (o *octets) tree() (*message.Index, error) {
 		return nil, errors.Join(mailstore.ErrDamaged, err)
 	}
 	if len(x.Parts) == 0 {
-		raw, err := o.read(o.prefix(), int64(o.sum.Size))
+		raw, err := o.readRange(o.prefixLength(), int64(o.sum.Size))
 		if err != nil {
 			return nil, err
 		}
@@ -155,8 +155,8 @@ func (o *octets) tree() (*message.Index, error) {
 // piece is a range of a message or of data derived from it.
 type piece struct{ off, n int64 }
 
-// cut applies the partial range of a section to its bytes.
-func cut(sec *imapwire.Section, p piece) piece {
+// applyPartial applies the partial range of a section to its bytes.
+func applyPartial(sec *imapwire.Section, p piece) piece {
 	if !sec.Partial {
 		return p
 	}
@@ -173,11 +173,11 @@ var sectionWhat = map[goimap.PartSpecifier]message.What{
 	goimap.PartSpecifierMIME:              message.MIME,
 }
 
-// section finds a section of the message. ok is false if it does not exist.
-func (o *octets) section(sec *imapwire.Section) (p piece, prefixed, ok bool, err error) {
+// findSection finds a section of the message. ok is false if it does not exist.
+func (o *messageReader) findSection(sec *imapwire.Section) (p piece, prefixed, ok bool, err error) {
 	x := &message.Index{Size: o.sum.Size, HeaderLen: o.sum.HeaderLen}
 	if len(sec.Path) > 0 {
-		if x, err = o.tree(); err != nil {
+		if x, err = o.partTree(); err != nil {
 			return p, false, false, err
 		}
 	}
@@ -187,24 +187,24 @@ func (o *octets) section(sec *imapwire.Section) (p piece, prefixed, ok bool, err
 	}
 	p = piece{int64(found.Off), int64(found.Len)}
 	if found.Prefixed {
-		p.n += o.prefix()
+		p.n += o.prefixLength()
 	} else {
-		p.off += o.prefix()
+		p.off += o.prefixLength()
 	}
 	return p, found.Prefixed, true, nil
 }
 
-// fields appends the answer to HEADER, HEADER.FIELDS or HEADER.FIELDS.NOT; ok
+// appendFields appends the answer to HEADER, HEADER.FIELDS or HEADER.FIELDS.NOT; ok
 // is false if there is no such part.
-func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, err error) {
+func (o *messageReader) appendFields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, err error) {
 	not := sec.Text == imapwire.PartSpecifierHeaderFieldsNot
 	if len(sec.Path) > 0 {
-		p, prefixed, ok, err := o.section(sec)
+		p, prefixed, ok, err := o.findSection(sec)
 		if !ok || err != nil {
 			return dst, false, err
 		}
 		o.meter.Tick()
-		b, err := o.read(p.off, p.n)
+		b, err := o.readRange(p.off, p.n)
 		if err != nil {
 			return dst, false, err
 		}
@@ -212,13 +212,13 @@ func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, e
 			return append(dst, b...), true, nil
 		}
 		if prefixed {
-			return message.AppendFields(dst, sec.Fields, not, b[:o.prefix()], b[o.prefix():]), true, nil
+			return message.AppendFields(dst, sec.Fields, not, b[:o.prefixLength()], b[o.prefixLength():]), true, nil
 		}
 		return message.AppendFields(dst, sec.Fields, not, b), true, nil
 	}
 	if sec.Text == imapwire.PartSpecifierHeaderFields {
 		start := len(dst)
-		if o.prefix() > 0 {
+		if o.prefixLength() > 0 {
 			// The empty line comes with the rest.
 			dst = message.AppendFields(dst, sec.Fields, false, o.content.Prefix)
 		}
@@ -228,7 +228,7 @@ func (o *octets) fields(dst []byte, sec *imapwire.Section) (_ []byte, ok bool, e
 		}
 		dst = dst[:start]
 	}
-	h, err := o.header()
+	h, err := o.sharedHeader()
 	if err != nil {
 		return dst, false, err
 	}
@@ -261,12 +261,12 @@ type binary struct {
 	nul  bool
 }
 
-// binary finds and measures a part.
-func (o *octets) binary(sec *imapwire.Section) (b binary, err error) {
-	if err := o.open(); err != nil {
+// findBinaryPart finds and measures a part.
+func (o *messageReader) findBinaryPart(sec *imapwire.Section) (b binary, err error) {
+	if err := o.openBody(); err != nil {
 		return b, err
 	}
-	if b.at, _, b.ok, err = o.section(sec); err != nil || !b.ok {
+	if b.at, _, b.ok, err = o.findSection(sec); err != nil || !b.ok {
 		return b, err
 	}
 	if len(sec.Path) > 0 {
@@ -277,15 +277,15 @@ func (o *octets) binary(sec *imapwire.Section) (b binary, err error) {
 		b.part = &o.index.Parts[i]
 	}
 	m := measure{}
-	if err := o.decode(&m, &b); err != nil {
+	if err := o.decodePart(&m, &b); err != nil {
 		return b, err
 	}
 	b.size, b.nul = m.n, m.nul
 	return b, nil
 }
 
-// decode writes the decoded bytes of a part.
-func (o *octets) decode(w io.Writer, b *binary) error {
+// decodePart writes the decoded bytes of a part.
+func (o *messageReader) decodePart(w io.Writer, b *binary) error {
 	var r io.Reader = bufio.NewReaderSize(io.NewSectionReader(meteredBody{o}, b.at.off, b.at.n), 64<<10)
 	if b.part != nil {
 		var err error

@@ -41,35 +41,35 @@ func (s *clientSession) tooMany() error {
 	return no(withArgs(codeMessageLimit, "%d", s.most), "Too many messages for one command")
 }
 
-// over reports whether uids exceeds the message limit.
-func (s *clientSession) over(uids mailstore.UIDSet) bool {
-	return s.most > 0 && s.box.count(uids) > int(s.most)
+// exceedsMessageLimit reports whether uids exceeds the message limit.
+func (s *clientSession) exceedsMessageLimit(uids mailstore.UIDSet) bool {
+	return s.most > 0 && s.box.countKnown(uids) > int(s.most)
 }
 
-// limit reduces uids to the newest messages within the limit. The response then names
+// applyMessageLimit reduces uids to the newest messages within the limit. The response then names
 // the UID from which to continue (RFC 9738 section 3.1).
-func (c *call) limit(uids mailstore.UIDSet) mailstore.UIDSet {
+func (c *call) applyMessageLimit(uids mailstore.UIDSet) mailstore.UIDSet {
 	s := c.s
-	if !s.over(uids) {
+	if !s.exceedsMessageLimit(uids) {
 		return uids
 	}
 	list := &s.box.list
-	_, uids = list.cut(uids, uint32(s.box.count(uids))-s.most)
-	c.limited(list.at(list.before(uids[0].First) + 1))
+	_, uids = list.cutRanges(uids, uint32(s.box.countKnown(uids))-s.most)
+	c.markLimited(list.at(list.countBefore(uids[0].First) + 1))
 	return uids
 }
 
-// limited marks the tagged response of a partly executed command.
-func (c *call) limited(lowest mailstore.UID) {
+// markLimited marks the tagged response of a partly executed command.
+func (c *call) markLimited(lowest mailstore.UID) {
 	c.cut = true
 	c.code = withArgs(codeMessageLimit, "%d %d", c.s.most, lowest)
 	c.text = "Done for the newest messages only"
 }
 
-// issued returns the response for concurrently expunged messages. A response has only
+// expungeIssued returns the response for concurrently expunged messages. A response has only
 // one code, so if the limit applied too, that code is sent first and the command
 // succeeds (RFC 9738 section 3.1).
-func (c *call) issued() error {
+func (c *call) expungeIssued() error {
 	const text = "Some of the messages were expunged meanwhile"
 	if c.cut {
 		c.s.w.Status("*", goimap.StatusResponseTypeNo, c.code, c.text)
@@ -82,10 +82,10 @@ func (c *call) issued() error {
 // limitSearch applies the limit to the candidates. It refuses commands that need the
 // whole result, such as SORT and THREAD.
 func (r *searchRun) limitSearch(uids mailstore.UIDSet) (mailstore.UIDSet, error) {
-	if r.whole && r.c.s.over(uids) {
+	if r.whole && r.c.s.exceedsMessageLimit(uids) {
 		return nil, r.c.s.tooMany()
 	}
-	return r.c.limit(uids), nil
+	return r.c.applyMessageLimit(uids), nil
 }
 
 // mayAppendMany refuses more messages than one APPEND may have.

@@ -43,12 +43,12 @@ func cleanEntries(names []string) ([]string, error) {
 	return out, nil
 }
 
-// annotated returns the target of annotations: the named mailbox, or the account.
-func (c *call) annotated(name string, need mailstore.Rights) (*lookup.Account, mailstore.MailboxID, error) {
+// annotationTarget returns the target of annotations: the named mailbox, or the account.
+func (c *call) annotationTarget(name string, need mailstore.Rights) (*lookup.Account, mailstore.MailboxID, error) {
 	if _, err := c.sync(); err != nil || name == "" {
 		return c.s.account, 0, err
 	}
-	f, err := c.find(name, need)
+	f, err := c.findMailbox(name, need)
 	return f.owner, f.box.ID, err
 }
 
@@ -73,7 +73,7 @@ func cmdGetMetadata(c *call) error {
 			entries[i] = strings.TrimSuffix(e, "/x/x/x")
 		}
 	}
-	owner, box, err := c.annotated(g.Mailbox, mailstore.RightRead)
+	owner, box, err := c.annotationTarget(g.Mailbox, mailstore.RightRead)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func cmdGetMetadata(c *call) error {
 		return err
 	}
 	shown, longest := pickMetadata(all, entries, g.Depth, g.MaxSize)
-	c.s.tellMetadata(g.Mailbox, shown)
+	c.s.reportMetadata(g.Mailbox, shown)
 	if longest > 0 {
 		c.code = withArgs(codeMetadata, "LONGENTRIES %d", longest)
 	}
@@ -97,12 +97,12 @@ func pickMetadata(all []lookup.Metadata, entries []string, depth int, limit *uin
 	for i := range all {
 		byName[all[i].Name] = &all[i]
 	}
-	told := make(map[string]bool, len(entries))
+	reported := make(map[string]bool, len(entries))
 	add := func(m *lookup.Metadata) {
-		if told[m.Name] {
+		if reported[m.Name] {
 			return
 		}
-		told[m.Name] = true
+		reported[m.Name] = true
 		if limit != nil && uint64(len(m.Value)) > uint64(*limit) {
 			longest = max(longest, len(m.Value))
 			return
@@ -126,8 +126,8 @@ func pickMetadata(all []lookup.Metadata, entries []string, depth int, limit *uin
 	return shown, longest
 }
 
-// tellMetadata writes a METADATA response with values (section 4.4.1).
-func (s *clientSession) tellMetadata(mailbox string, shown []lookup.Metadata) {
+// reportMetadata writes a METADATA response with values (section 4.4.1).
+func (s *clientSession) reportMetadata(mailbox string, shown []lookup.Metadata) {
 	if len(shown) == 0 {
 		return // the grammar requires at least one entry
 	}
@@ -168,12 +168,12 @@ func cmdSetMetadata(c *call) error {
 		}
 		changes[i] = commit.MetadataChange{Name: entry[0], Value: v.Value}
 	}
-	owner, box, err := c.annotated(name, mailstore.RightRead)
+	owner, box, err := c.annotationTarget(name, mailstore.RightRead)
 	if err != nil {
 		return err
 	}
 	s := c.s
-	if s.shared(owner) && slices.ContainsFunc(changes, func(m commit.MetadataChange) bool { return lookup.PrivateEntry(m.Name) }) {
+	if s.isShared(owner) && slices.ContainsFunc(changes, func(m commit.MetadataChange) bool { return lookup.PrivateEntry(m.Name) }) {
 		// RFC 5464 section 4.3: private annotations belong to the owner.
 		return no(codeMetadata+" "+goimap.ResponseCodeNoPrivate, "Private annotations are for the owner of a mailbox")
 	}
@@ -188,8 +188,8 @@ func cmdSetMetadata(c *call) error {
 	case err != nil:
 		return err
 	}
-	if !s.shared(owner) {
-		s.notify.annotated(box, changes, seq)
+	if !s.isShared(owner) {
+		s.notify.recordOwnMetadata(box, changes, seq)
 	}
 	return nil
 }
@@ -204,14 +204,14 @@ func (s *clientSession) listMetadata(f *found, entries []string) error {
 		return err
 	}
 	shown, _ := pickMetadata(all, entries, 0, nil)
-	s.tellMetadata(f.box.Name, shown)
+	s.reportMetadata(f.box.Name, shown)
 	return nil
 }
 
 // noted maps the annotations of a mailbox to the MODSEQ last reported to the client.
 type noted map[string]mailstore.ModSeq
 
-func note(all []lookup.Metadata) noted {
+func indexMetadata(all []lookup.Metadata) noted {
 	n := make(noted, len(all))
 	for i := range all {
 		n[all[i].Name] = all[i].ModSeq
@@ -219,8 +219,8 @@ func note(all []lookup.Metadata) noted {
 	return n
 }
 
-// annotated records this session's own changes, so they cause no notification.
-func (n *notify) annotated(box mailstore.MailboxID, changes []commit.MetadataChange, seq mailstore.ModSeq) {
+// recordOwnMetadata records this session's own changes, so they cause no notification.
+func (n *notify) recordOwnMetadata(box mailstore.MailboxID, changes []commit.MetadataChange, seq mailstore.ModSeq) {
 	if n == nil {
 		return
 	}
@@ -258,10 +258,10 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 		if err != nil {
 			return err
 		}
-		n.metadata[0] = note(all)
+		n.metadata[0] = indexMetadata(all)
 	}
 	for _, node := range nodes {
-		if node.box == nil || n.of(node.name, node.subscribed)&imapwire.NotifyMetadata == 0 {
+		if node.box == nil || n.eventsFor(node.name, node.subscribed)&imapwire.NotifyMetadata == 0 {
 			continue
 		}
 		all, err := v.Metadata(node.box.ID)
@@ -271,7 +271,7 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 		if err != nil {
 			return err
 		}
-		n.metadata[node.box.ID] = note(all)
+		n.metadata[node.box.ID] = indexMetadata(all)
 	}
 	return nil
 }
@@ -280,7 +280,7 @@ func (n *notify) noteMetadata(a *lookup.Account, nodes []*node) error {
 // mailbox that was not known had none.
 func (s *clientSession) compareMetadata(box mailstore.MailboxID, name string, subscribed bool) error {
 	n := s.notify
-	if box != 0 && n.of(name, subscribed)&imapwire.NotifyMetadata == 0 || n.events&metadataEvent(box) == 0 {
+	if box != 0 && n.eventsFor(name, subscribed)&imapwire.NotifyMetadata == 0 || n.events&metadataEvent(box) == 0 {
 		return nil
 	}
 	all, err := s.account.Metadata(box)
@@ -290,7 +290,7 @@ func (s *clientSession) compareMetadata(box mailstore.MailboxID, name string, su
 	if err != nil {
 		return err
 	}
-	now, old := note(all), n.metadata[box]
+	now, old := indexMetadata(all), n.metadata[box]
 	n.metadata[box] = now
 	var changed []string
 	for i := range all {

@@ -118,11 +118,11 @@ func (m *mirror) fetched(l string, seq int) uint64 {
 	if old := m.order[seq-1]; old != 0 && old != uid {
 		m.t.Fatalf("%s, but that number is of UID %d", l, old)
 	}
-	told := strings.Contains(l, "FLAGS (")
-	if _, known := m.flags[uid]; known || told {
+	reported := strings.Contains(l, "FLAGS (")
+	if _, known := m.flags[uid]; known || reported {
 		m.order[seq-1] = uid // else news asks for it
 	}
-	if told {
+	if reported {
 		words := strings.Fields(field(l, "FLAGS (", ")"))
 		words = slices.DeleteFunc(words, func(w string) bool { return w == `\Recent` })
 		slices.Sort(words)

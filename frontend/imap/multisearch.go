@@ -37,7 +37,7 @@ func cmdMultiSearch(c *call) error {
 		}
 		return c.searchMany(&q)
 	}
-	r, err := c.search(&q.Search, false)
+	r, err := c.runSearch(&q.Search, false)
 	if err != nil {
 		c.notSaved(&q.Search, err)
 		return err
@@ -51,21 +51,21 @@ func cmdMultiSearch(c *call) error {
 		return err
 	}
 	s.asSeen(&box, s.box.owner)
-	where := s.where(&box)
+	where := s.writeMailboxCorrelator(&box)
 	if q.Return&imapwire.ReturnSave != 0 {
 		s.box.saved = r.toSave(&q.Search)
 	}
 	if q.Return&imapwire.ReturnUpdate != 0 {
-		r.follow(&q.Search, nil, where)
+		r.startUpdates(&q.Search, nil, where)
 	}
 	if len(r.order) > 0 {
-		r.extended(&q.Search, where)
+		r.writeESearch(&q.Search, where)
 	}
 	return nil
 }
 
-// where names a mailbox in an ESEARCH response (RFC 7377 section 2.1).
-func (s *clientSession) where(box *mailstore.Mailbox) string {
+// writeMailboxCorrelator names a mailbox in an ESEARCH response (RFC 7377 section 2.1).
+func (s *clientSession) writeMailboxCorrelator(box *mailstore.Mailbox) string {
 	out := append([]byte(nil), " MAILBOX "...)
 	out = imapwire.AppendMailbox(out, box.Name, s.utf8)
 	out = append(out, " UIDVALIDITY "...)
@@ -85,24 +85,24 @@ func (c *call) searchMany(q *imapwire.MultiSearch) error {
 			return err
 		}
 	}
-	boxes, err := c.sources(q.Sources)
+	boxes, err := c.searchSources(q.Sources)
 	if err != nil {
 		return err
 	}
-	if update && !slices.ContainsFunc(boxes, func(f *found) bool { return s.selects(f.owner, f.box.ID) }) {
+	if update && !slices.ContainsFunc(boxes, func(f *found) bool { return s.isSelected(f.owner, f.box.ID) }) {
 		s.noUpdate("Only for the selected mailbox")
 	}
 	total := 0
 	for _, box := range boxes {
 		total += int(box.box.Exists)
 	}
-	told, seen := s.progress(total), 0
-	ctx, stop, err := s.watched(c.ctx)
+	reported, seen := s.startProgress(total), 0
+	ctx, stop, err := s.contextUntilHangup(c.ctx)
 	if err != nil {
 		return err
 	}
 	for _, box := range boxes {
-		if err = c.searchOne(ctx, q, box, told, &seen); err != nil {
+		if err = c.searchOne(ctx, q, box, reported, &seen); err != nil {
 			break
 		}
 	}
@@ -114,13 +114,13 @@ func (c *call) searchMany(q *imapwire.MultiSearch) error {
 
 // searchOne searches one mailbox and sends its result. seen counts the messages
 // examined.
-func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found, told *progress, seen *int) error {
+func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found, reported *progress, seen *int) error {
 	s := c.s
 	if err := ctx.Err(); err != nil {
 		return err
 	}
 	b, box := s.box, &f.box
-	if !s.selects(f.owner, box.ID) {
+	if !s.isSelected(f.owner, box.ID) {
 		if box.Exists == 0 {
 			return nil
 		}
@@ -136,17 +136,17 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 		// Unannounced messages stay \Recent; only SELECT clears that (RFC 7377 section 2).
 		b = &view{owner: f.owner, rights: f.rights, id: box.ID, list: newUIDList(uids), recentFrom: box.RecentFrom}
 	}
-	r := &searchRun{c: c, box: b, modseq: q.ModSeq, progress: told, scored: q.Relevancy}
+	r := &searchRun{c: c, box: b, modseq: q.ModSeq, progress: reported, scored: q.Relevancy}
 	var err error
-	if r.root, err = c.compile(&q.Search, b); err != nil {
+	if r.root, err = c.compileSearch(&q.Search, b); err != nil {
 		return err
 	}
-	uids := r.candidates()
-	if *seen += b.count(uids); s.most > 0 && *seen > int(s.most) {
+	uids := r.findCandidates()
+	if *seen += b.countKnown(uids); s.most > 0 && *seen > int(s.most) {
 		// A continuation UID would not identify the mailbox.
 		return s.tooMany()
 	}
-	err = r.look(ctx, uids)
+	err = r.findMatches(ctx, uids)
 	if errors.Is(err, errBoxGone) && b != s.box {
 		return nil
 	}
@@ -155,10 +155,10 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 	}
 	r.order = r.found
 	if b == s.box && q.Return&imapwire.ReturnUpdate != 0 {
-		r.follow(&q.Search, nil, s.where(box)) // section 2.2: of this mailbox alone
+		r.startUpdates(&q.Search, nil, s.writeMailboxCorrelator(box)) // section 2.2: of this mailbox alone
 	}
 	if len(r.order) > 0 {
-		r.extended(&q.Search, s.where(box))
+		r.writeESearch(&q.Search, s.writeMailboxCorrelator(box))
 	}
 	if s.w.Err() != nil {
 		return &connError{s.w.Err()}
@@ -166,31 +166,31 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 	return nil
 }
 
-// sources returns the mailboxes that are to be searched, each once, in the order of
+// searchSources returns the mailboxes that are to be searched, each once, in the order of
 // LIST. Names without a mailbox are skipped (RFC 7377 section 2.2).
-func (c *call) sources(srcs []imapwire.SearchSource) ([]*found, error) {
-	nodes, err := c.everything([]string{"*"})
+func (c *call) searchSources(srcs []imapwire.SearchSource) ([]*found, error) {
+	nodes, err := c.syncHierarchy([]string{"*"})
 	if err != nil {
 		return nil, err
 	}
 	var out []*found
 	for _, n := range nodes {
 		if n.box != nil && n.rights.Has(mailstore.RightRead) && slices.ContainsFunc(srcs, func(src imapwire.SearchSource) bool { return c.sourceHas(&src, n) }) {
-			out = append(out, n.found())
+			out = append(out, n.asFound())
 		}
 	}
-	return c.named(srcs, out)
+	return c.addNamedShared(srcs, out)
 }
 
-// named adds other users' mailboxes that are given by name and may be read, though not
+// addNamedShared adds other users' mailboxes that are given by name and may be read, though not
 // listed (RFC 7377 section 2.2).
-func (c *call) named(srcs []imapwire.SearchSource, out []*found) ([]*found, error) {
+func (c *call) addNamedShared(srcs []imapwire.SearchSource, out []*found) ([]*found, error) {
 	for _, src := range srcs {
 		for _, name := range src.Mailboxes {
 			if !isOther(name) || slices.ContainsFunc(out, func(f *found) bool { return f.box.Name == name }) {
 				continue
 			}
-			f, err := c.find(name, mailstore.RightRead)
+			f, err := c.findMailbox(name, mailstore.RightRead)
 			if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNotPermitted) {
 				continue
 			}
@@ -207,14 +207,14 @@ func (c *call) named(srcs []imapwire.SearchSource, out []*found) ([]*found, erro
 func (c *call) sourceHas(src *imapwire.SearchSource, n *node) bool {
 	switch src.Filter {
 	case imapwire.NotifySelected:
-		return c.s.selects(n.owner, n.box.ID)
+		return c.s.isSelected(n.owner, n.box.ID)
 	case imapwire.NotifySubtreeOne:
 		return slices.ContainsFunc(src.Mailboxes, func(top string) bool {
 			rest, below := strings.CutPrefix(n.name, top+"/")
 			return n.name == top || below && !strings.Contains(rest, "/")
 		})
 	}
-	if own := src.Filter == imapwire.NotifyPersonal || src.Filter == imapwire.NotifyInboxes; own && c.s.shared(n.owner) {
+	if own := src.Filter == imapwire.NotifyPersonal || src.Filter == imapwire.NotifyInboxes; own && c.s.isShared(n.owner) {
 		return false
 	}
 	return groupMatches(&imapwire.NotifyGroup{Filter: src.Filter, Mailboxes: src.Mailboxes}, n.name, n.subscribed)

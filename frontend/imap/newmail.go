@@ -8,8 +8,8 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// peeking returns fetch items that do not set \Seen (section 5.2).
-func peeking(atts []imapwire.FetchAtt) []imapwire.FetchAtt {
+// withoutSeen returns fetch items that do not set \Seen (section 5.2).
+func withoutSeen(atts []imapwire.FetchAtt) []imapwire.FetchAtt {
 	for i := range atts {
 		if sec := atts[i].Section; sec != nil {
 			sec.Peek = true
@@ -18,8 +18,8 @@ func peeking(atts []imapwire.FetchAtt) []imapwire.FetchAtt {
 	return atts
 }
 
-// added notes that this session added messages to the selected mailbox.
-func (n *notify) added(uids []mailstore.UID) {
+// recordOwnMessages notes that this session added messages to the selected mailbox.
+func (n *notify) recordOwnMessages(uids []mailstore.UID) {
 	if n == nil || n.atts == nil {
 		return
 	}
@@ -31,10 +31,10 @@ func (n *notify) added(uids []mailstore.UID) {
 	}
 }
 
-// tellNew sends one FETCH for each newly announced message, starting at from. It
+// reportNew sends one FETCH for each newly announced message, starting at from. It
 // contains the items requested by NOTIFY (section 5.2) and by matching searches
 // (section 7).
-func (s *clientSession) tellNew(from mailstore.UID, news []contextNews) error {
+func (s *clientSession) reportNew(from mailstore.UID, news []contextNews) error {
 	n, b := s.notify, s.box
 	if from >= b.next {
 		return nil
@@ -87,10 +87,10 @@ func (s *clientSession) tellNew(from mailstore.UID, news []contextNews) error {
 			}
 		}
 		f := fetcher{c: &call{s: s, ctx: s.ctx, cmd: commands["UID FETCH"]}, s: s}
-		f.plan(&imapwire.Fetch{Atts: atts})
+		f.planItems(&imapwire.Fetch{Atts: atts})
 		f.markSeen = false
-		err := f.run(alike[which], 0)
-		if fatal(err) {
+		err := f.sendBatches(alike[which], 0)
+		if isFatal(err) {
 			return err
 		}
 		if err != nil {

@@ -56,7 +56,7 @@ type watched struct {
 	anew bool
 }
 
-func watch(m *mailstore.Mailbox) watched {
+func newWatched(m *mailstore.Mailbox) watched {
 	return watched{name: m.Name, next: m.UIDNext, modseq: m.HighestModSeq, exists: m.Exists, unseen: m.Unseen}
 }
 
@@ -83,7 +83,7 @@ func cmdNotify(c *call) error {
 		}
 		if g.Filter == imapwire.NotifySelected || g.Filter == imapwire.NotifySelectedDelayed {
 			n.selected, n.delayed = g.Events, g.Filter == imapwire.NotifySelectedDelayed
-			n.atts = peeking(g.Atts)
+			n.atts = withoutSeen(g.Atts)
 			continue
 		}
 		n.groups = append(n.groups, g)
@@ -97,7 +97,7 @@ func cmdNotify(c *call) error {
 	s.notify = nil
 	if s.box != nil && len(q.Groups) > 0 {
 		// NOTIFY implies a NOOP.
-		if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
+		if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 			s.notify = old
 			return err
 		}
@@ -120,11 +120,11 @@ func (c *call) beginNotify(status bool) error {
 	if n.events == 0 {
 		return nil
 	}
-	nodes, err := c.hierarchy(nil)
+	nodes, err := c.buildHierarchy(nil)
 	if err != nil {
 		return err
 	}
-	n.boxes, n.subs = n.snapshot(nodes)
+	n.boxes, n.subs = n.takeBaseline(nodes)
 	if len(n.boxes) > s.srv.cfg.Limits.Watched {
 		return no(codeNotificationOverflow, "Too many mailboxes to watch")
 	}
@@ -132,11 +132,11 @@ func (c *call) beginNotify(status bool) error {
 		return err
 	}
 	for _, node := range nodes {
-		if node.box == nil || s.selects(s.account, node.box.ID) {
+		if node.box == nil || s.isSelected(s.account, node.box.ID) {
 			continue
 		}
 		var items []imapwire.StatusItem
-		ev := n.of(node.name, node.subscribed)
+		ev := n.eventsFor(node.name, node.subscribed)
 		if ev&imapwire.NotifyMessages != 0 {
 			items = append(items, imapwire.StatusMessages, imapwire.StatusUIDNext, imapwire.StatusUIDValidity)
 		}
@@ -150,8 +150,8 @@ func (c *call) beginNotify(status bool) error {
 	return nil
 }
 
-// of returns the events to report for an unselected mailbox.
-func (n *notify) of(name string, subscribed bool) (ev imapwire.NotifyEvents) {
+// eventsFor returns the events to report for an unselected mailbox.
+func (n *notify) eventsFor(name string, subscribed bool) (ev imapwire.NotifyEvents) {
 	for i := range n.groups {
 		if g := &n.groups[i]; groupMatches(g, name, subscribed) {
 			ev |= g.Events
@@ -160,16 +160,16 @@ func (n *notify) of(name string, subscribed bool) (ev imapwire.NotifyEvents) {
 	return ev
 }
 
-// snapshot returns the baseline for later comparisons.
-func (n *notify) snapshot(nodes []*node) (map[mailstore.MailboxID]watched, map[string]struct{}) {
+// takeBaseline returns the baseline for later comparisons.
+func (n *notify) takeBaseline(nodes []*node) (map[mailstore.MailboxID]watched, map[string]struct{}) {
 	boxes, subs := make(map[mailstore.MailboxID]watched), map[string]struct{}(nil)
 	if n.events&imapwire.NotifySubscription != 0 {
 		subs = make(map[string]struct{})
 	}
 	for _, node := range nodes {
 		// MailboxName tracks all mailboxes, because any may be renamed to a watched name.
-		if node.box != nil && (n.events&imapwire.NotifyName != 0 || n.of(node.name, node.subscribed) != 0) {
-			boxes[node.box.ID] = watch(node.box)
+		if node.box != nil && (n.events&imapwire.NotifyName != 0 || n.eventsFor(node.name, node.subscribed) != 0) {
+			boxes[node.box.ID] = newWatched(node.box)
 		}
 		if node.subscribed && subs != nil {
 			subs[node.name] = struct{}{}
@@ -178,8 +178,8 @@ func (n *notify) snapshot(nodes []*node) (map[mailstore.MailboxID]watched, map[s
 	return boxes, subs
 }
 
-// note remembers where to look.
-func (n *notify) note(evs []mailstore.Event) {
+// recordHints remembers where to look.
+func (n *notify) recordHints(evs []mailstore.Event) {
 	for i := range evs {
 		switch ev := &evs[i]; {
 		case ev.Reset:
@@ -194,17 +194,17 @@ func (n *notify) note(evs []mailstore.Event) {
 	}
 }
 
-// take returns what the feed hinted at.
-func (s *clientSession) take() []mailstore.Event {
+// takeEvents returns what the feed hinted at.
+func (s *clientSession) takeEvents() []mailstore.Event {
 	evs := s.sub.Take()
 	if s.notify != nil {
-		s.notify.note(evs)
+		s.notify.recordHints(evs)
 	}
 	return evs
 }
 
-// named notes that this session changed names.
-func (n *notify) named(names ...string) {
+// recordOwnNames notes that this session changed names.
+func (n *notify) recordOwnNames(names ...string) {
 	if n == nil {
 		return
 	}
@@ -213,31 +213,31 @@ func (n *notify) named(names ...string) {
 	}
 }
 
-// mutes reports whether all changes by others to the selected mailbox are suppressed.
-func (n *notify) mutes() bool { return n != nil && n.selected == 0 }
+// mutesSelected reports whether all changes by others to the selected mailbox are suppressed.
+func (n *notify) mutesSelected() bool { return n != nil && n.selected == 0 }
 
 // mutesFlags reports whether FlagChange is suppressed.
 func (n *notify) mutesFlags() bool { return n != nil && n.selected&imapwire.NotifyFlags == 0 }
 
-// tellAll sends all pending updates. It sends EXPUNGE only if expunge is set.
-func (s *clientSession) tellAll(expunge bool) error {
+// reportAll sends all pending updates. It sends EXPUNGE only if expunge is set.
+func (s *clientSession) reportAll(expunge bool) error {
 	n := s.notify
 	switch {
 	case s.box == nil:
 		s.signal = false
-		s.take()
-	case n.mutes():
-		s.hinted()
+		s.takeEvents()
+	case n.mutesSelected():
+		s.mayHaveChanged()
 	default:
-		if err := s.announce(announce{expunge: expunge, uid: true}); err != nil {
+		if err := s.announceChanges(announce{expunge: expunge, uid: true}); err != nil {
 			return err
 		}
 	}
-	return s.tellElsewhere()
+	return s.reportElsewhere()
 }
 
-// tellElsewhere sends the updates for unselected mailboxes.
-func (s *clientSession) tellElsewhere() error {
+// reportElsewhere sends the updates for unselected mailboxes.
+func (s *clientSession) reportElsewhere() error {
 	n := s.notify
 	if !n.list && !n.all && len(n.pending) == 0 {
 		return nil
@@ -249,8 +249,8 @@ func (s *clientSession) tellElsewhere() error {
 	if n.events == 0 {
 		return nil
 	}
-	err := s.compare(pending, list, all)
-	if err == nil || fatal(err) {
+	err := s.reportMailboxChanges(pending, list, all)
+	if err == nil || isFatal(err) {
 		return err
 	}
 	// The next event repeats the comparison.
@@ -259,15 +259,15 @@ func (s *clientSession) tellElsewhere() error {
 	return nil
 }
 
-func (s *clientSession) compare(pending map[mailstore.MailboxID]struct{}, list, all bool) error {
+func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]struct{}, list, all bool) error {
 	n := s.notify
 	if list {
-		nodes, err := (&call{s: s, ctx: s.ctx}).hierarchy(nil)
+		nodes, err := (&call{s: s, ctx: s.ctx}).buildHierarchy(nil)
 		if err != nil {
 			return err
 		}
 		s.compareNames(nodes)
-		fresh, subs := n.snapshot(nodes)
+		fresh, subs := n.takeBaseline(nodes)
 		for id, w := range n.boxes {
 			if now, there := fresh[id]; (!there || now.name != w.name) && len(n.left) < s.srv.cfg.Limits.Watched {
 				n.left[w.name] = struct{}{}
@@ -331,18 +331,18 @@ func (s *clientSession) compare(pending map[mailstore.MailboxID]struct{}, list, 
 		if err := s.compareMetadata(id, box.Name, box.Subscribed); err != nil {
 			return err
 		}
-		n.boxes[id] = watch(&box)
-		if !s.selects(s.account, id) {
-			s.tellStatus(&box, &old)
+		n.boxes[id] = newWatched(&box)
+		if !s.isSelected(s.account, id) {
+			s.reportStatus(&box, &old)
 		}
 	}
 	return s.w.Err()
 }
 
-// tellStatus reports how a mailbox differs from what the client knows of it (sections
+// reportStatus reports how a mailbox differs from what the client knows of it (sections
 // 5.1 to 5.3).
-func (s *clientSession) tellStatus(box *mailstore.Mailbox, old *watched) {
-	ev := s.notify.of(box.Name, box.Subscribed)
+func (s *clientSession) reportStatus(box *mailstore.Mailbox, old *watched) {
+	ev := s.notify.eventsFor(box.Name, box.Subscribed)
 	var items []imapwire.StatusItem
 	if ev&imapwire.NotifyMessageEvents != 0 && old.anew {
 		items = append(items, imapwire.StatusMessages, imapwire.StatusUIDNext, imapwire.StatusUIDValidity) // section 5.1
@@ -367,14 +367,14 @@ func (s *clientSession) tellStatus(box *mailstore.Mailbox, old *watched) {
 	}
 }
 
-// await sends notifications until a command arrives.
-func (s *clientSession) await() error {
+// notifyUntilCommand sends notifications until a command arrives.
+func (s *clientSession) notifyUntilCommand() error {
 	lim := &s.srv.cfg.Limits
 	over := time.NewTimer(lim.Idle)
 	defer over.Stop()
 	// Send no keepalives: a client outside IDLE does not expect them.
 	for !s.rd.Buffered() {
-		if err := s.tellAll(!s.notify.delayed); err != nil {
+		if err := s.reportAll(!s.notify.delayed); err != nil {
 			return err
 		}
 		if err := s.w.Flush(); err != nil {
@@ -409,7 +409,7 @@ func (s *clientSession) awaitOnce(over <-chan time.Time) (err error) {
 		case <-input:
 			return nil
 		case <-s.boxNews():
-			if err := s.tellAll(!s.notify.delayed); err != nil {
+			if err := s.reportAll(!s.notify.delayed); err != nil {
 				return err
 			}
 			if err := s.w.Flush(); err != nil {
@@ -417,7 +417,7 @@ func (s *clientSession) awaitOnce(over <-chan time.Time) (err error) {
 			}
 		case <-s.sub.C():
 			s.signal = true
-			if err := s.tellAll(!s.notify.delayed); err != nil {
+			if err := s.reportAll(!s.notify.delayed); err != nil {
 				return err
 			}
 			if err := s.w.Flush(); err != nil {

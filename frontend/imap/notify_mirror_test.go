@@ -176,7 +176,7 @@ func TestNotifyNameTakenAgain(t *testing.T) {
 	d.ok("CREATE b")
 	c.ok("NOTIFY SET (PERSONAL (MailboxName))")
 	// No notifications are sent during a command.
-	told := func(do ...string) []string {
+	reported := func(do ...string) []string {
 		t.Helper()
 		c.send("x SELECT {5}\r\n")
 		if s := c.line(); s != "+ Ready" {
@@ -201,7 +201,7 @@ func TestNotifyNameTakenAgain(t *testing.T) {
 		for i := range x.want {
 			x.want[i] = `* LIST (\HasNoChildren) "/" ` + x.want[i]
 		}
-		if got := told(strings.Split(x.do, ",")...); !slices.Equal(got, x.want) {
+		if got := reported(strings.Split(x.do, ",")...); !slices.Equal(got, x.want) {
 			t.Errorf("%s: %q", x.do, got)
 		}
 	}

@@ -70,7 +70,7 @@ func TestNotifyMany(t *testing.T) {
 		if n.all {
 			t.Fatal("too early")
 		}
-		n.note([]mailstore.Event{{Mailbox: mailstore.MailboxID(i + 1)}})
+		n.recordHints([]mailstore.Event{{Mailbox: mailstore.MailboxID(i + 1)}})
 	}
 	if !n.all || len(n.pending) != maxPending {
 		t.Error(n.all, len(n.pending))

@@ -9,8 +9,8 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// parent returns the name above another; "" if there is none.
-func parent(name string) string {
+// parentName returns the name above another; "" if there is none.
+func parentName(name string) string {
 	if at := strings.LastIndexByte(name, '/'); at > 0 {
 		return name[:at]
 	}
@@ -55,33 +55,33 @@ func (s *clientSession) compareNames(nodes []*node) {
 	}
 	if n.events&imapwire.NotifyName != 0 {
 		// Renames come first, because another mailbox may now use an old name.
-		c.tellRenamed()
+		c.reportRenamed()
 		c.madeAndDeleted()
 	}
 	if n.events&imapwire.NotifySubscription != 0 {
-		c.subscriptions(nodes)
+		c.reportSubscriptions(nodes)
 	}
 	for _, name := range slices.SortedFunc(maps.Keys(c.affected), compareByName) {
-		c.tell(name, "")
+		c.reportName(name, "")
 	}
 }
 
 func compareByName(a, b string) int { return strings.Compare(sortKey(a), sortKey(b)) }
 
-// matters reports whether the client asked for this event on this name.
-func (c *nameNews) matters(name string, what imapwire.NotifyEvents) bool {
+// isRequested reports whether the client asked for this event on this name.
+func (c *nameNews) isRequested(name string, what imapwire.NotifyEvents) bool {
 	node := c.byName[name]
-	return c.n.of(name, node != nil && node.subscribed)&what != 0
+	return c.n.eventsFor(name, node != nil && node.subscribed)&what != 0
 }
 
-func (c *nameNews) affect(name string, what imapwire.NotifyEvents) {
-	if _, mine := c.own[name]; !mine && name != "" && c.matters(name, what) {
+func (c *nameNews) markAffected(name string, what imapwire.NotifyEvents) {
+	if _, mine := c.own[name]; !mine && name != "" && c.isRequested(name, what) {
 		c.affected[name] = struct{}{}
 	}
 }
 
-// tell writes a LIST response, with the old name of a mailbox that was renamed.
-func (c *nameNews) tell(name, oldName string) {
+// reportName writes a LIST response, with the old name of a mailbox that was renamed.
+func (c *nameNews) reportName(name, oldName string) {
 	at := c.byName[name]
 	if at == nil {
 		at = &node{name: name}
@@ -99,8 +99,8 @@ func (s *clientSession) oldName(name string) {
 	}
 }
 
-// renamed returns the mailboxes that the client knows by an old name, superiors first.
-func (c *nameNews) renamed() (ids []mailstore.MailboxID) {
+// renamedMailboxes returns the mailboxes that the client knows by an old name, superiors first.
+func (c *nameNews) renamedMailboxes() (ids []mailstore.MailboxID) {
 	for id := range c.names {
 		if c.isRenamed(id) {
 			ids = append(ids, id)
@@ -115,82 +115,82 @@ func (c *nameNews) isRenamed(id mailstore.MailboxID) bool {
 	return name != "" && node != nil && node.name != name
 }
 
-// tellRenamed sends renames in an order that a client can replay. A client moves
+// reportRenamed sends renames in an order that a client can replay. A client moves
 // inferiors along with a name, so no mailbox may move to or below a name that another
 // has yet to leave.
-func (c *nameNews) tellRenamed() {
-	for ids := c.renamed(); len(ids) > 0; ids = c.renamed() {
+func (c *nameNews) reportRenamed() {
+	for ids := c.renamedMailboxes(); len(ids) > 0; ids = c.renamedMailboxes() {
 		moved := false
 		for _, id := range ids {
-			if c.isRenamed(id) && c.free(id) {
-				c.move(id)
+			if c.isRenamed(id) && c.isTargetFree(id) {
+				c.reportRename(id)
 				moved = true
 			}
 		}
 		if !moved {
 			// The names form a cycle, which no order of renames can express.
-			c.affect(c.names[ids[0]], imapwire.NotifyName)
-			c.anew(ids[0])
+			c.markAffected(c.names[ids[0]], imapwire.NotifyName)
+			c.reportAsCreated(ids[0])
 		}
 	}
 }
 
-// free reports whether no mailbox has yet to leave this one's new name or a superior
+// isTargetFree reports whether no mailbox has yet to leave this one's new name or a superior
 // of it.
-func (c *nameNews) free(id mailstore.MailboxID) bool {
-	for up := c.there[id].name; up != ""; up = parent(up) {
-		if other, held := c.holders[up]; held && other != id && c.isRenamed(other) {
+func (c *nameNews) isTargetFree(id mailstore.MailboxID) bool {
+	for up := c.there[id].name; up != ""; up = parentName(up) {
+		if other, reserved := c.holders[up]; reserved && other != id && c.isRenamed(other) {
 			return false
 		}
 	}
 	return true
 }
 
-// anew causes a mailbox to be reported as newly created.
-func (c *nameNews) anew(id mailstore.MailboxID) {
+// reportAsCreated causes a mailbox to be reported as newly created.
+func (c *nameNews) reportAsCreated(id mailstore.MailboxID) {
 	c.n.left[c.names[id]] = struct{}{} // the client still has its counts under this name
-	c.leave(id)
+	c.releaseName(id)
 	delete(c.names, id)
 	delete(c.n.boxes, id)
 	c.n.left[c.there[id].name] = struct{}{}
 }
 
-// move reports one rename, unless the client did it itself or does not want to know.
-func (c *nameNews) move(id mailstore.MailboxID) {
+// reportRename reports one rename, unless the client did it itself or does not want to know.
+func (c *nameNews) reportRename(id mailstore.MailboxID) {
 	name, old := c.there[id].name, c.names[id]
 	_, mine := c.own[name]
 	if !mine {
-		if !c.matters(name, imapwire.NotifyName) && c.n.of(old, false)&imapwire.NotifyName == 0 {
-			c.leave(id)
-			c.put(id, name)
+		if !c.isRequested(name, imapwire.NotifyName) && c.n.eventsFor(old, false)&imapwire.NotifyName == 0 {
+			c.releaseName(id)
+			c.recordName(id, name)
 			return
 		}
-		c.tell(name, old)
+		c.reportName(name, old)
 	}
 	along := map[mailstore.MailboxID]string{}
 	for other, at := range c.names {
 		if below, ok := strings.CutPrefix(at, old); ok && (below == "" || below[0] == '/') {
 			along[other] = name + below
-			c.leave(other)
+			c.releaseName(other)
 		}
 	}
 	for other, to := range along {
-		c.put(other, to)
+		c.recordName(other, to)
 	}
 }
 
-// leave records that a mailbox has lost its name.
-func (c *nameNews) leave(id mailstore.MailboxID) {
+// releaseName records that a mailbox has lost its name.
+func (c *nameNews) releaseName(id mailstore.MailboxID) {
 	if name := c.names[id]; c.holders[name] == id {
 		delete(c.holders, name)
 	}
 }
 
-// put records the client's new name for a mailbox. The client loses any other mailbox
+// recordName records the client's new name for a mailbox. The client loses any other mailbox
 // of that name.
-func (c *nameNews) put(id mailstore.MailboxID, name string) {
-	if other, held := c.holders[name]; held && c.there[other] != nil {
-		c.anew(other)
+func (c *nameNews) recordName(id mailstore.MailboxID, name string) {
+	if other, reserved := c.holders[name]; reserved && c.there[other] != nil {
+		c.reportAsCreated(other)
 	}
 	c.names[id], c.holders[name] = name, id
 }
@@ -200,27 +200,27 @@ func (c *nameNews) put(id mailstore.MailboxID, name string) {
 func (c *nameNews) madeAndDeleted() {
 	for id, node := range c.there {
 		if _, known := c.names[id]; !known {
-			c.affect(node.name, imapwire.NotifyName)
-			c.affect(parent(node.name), imapwire.NotifyName)
+			c.markAffected(node.name, imapwire.NotifyName)
+			c.markAffected(parentName(node.name), imapwire.NotifyName)
 		}
 	}
 	for id, name := range c.names {
 		if c.there[id] == nil {
-			c.affect(name, imapwire.NotifyName)
-			c.affect(parent(name), imapwire.NotifyName)
+			c.markAffected(name, imapwire.NotifyName)
+			c.markAffected(parentName(name), imapwire.NotifyName)
 		}
 	}
 }
 
-func (c *nameNews) subscriptions(nodes []*node) {
+func (c *nameNews) reportSubscriptions(nodes []*node) {
 	for _, node := range nodes {
 		if _, was := c.n.subs[node.name]; was != node.subscribed {
-			c.affect(node.name, imapwire.NotifySubscription)
+			c.markAffected(node.name, imapwire.NotifySubscription)
 		}
 	}
 	for name := range c.n.subs {
 		if c.byName[name] == nil {
-			c.affect(name, imapwire.NotifySubscription)
+			c.markAffected(name, imapwire.NotifySubscription)
 		}
 	}
 }

@@ -69,14 +69,14 @@ func (p *follower) took(lines []string) {
 			p.flags = slices.Delete(p.flags, n-1, n)
 		case "FETCH":
 			if strings.Contains(l, "FLAGS (") {
-				p.flags[n-1] = told(l)
+				p.flags[n-1] = reported(l)
 			}
 		}
 	}
 }
 
-// told returns the flags in a FETCH response.
-func told(l string) string {
+// reported returns the flags in a FETCH response.
+func reported(l string) string {
 	words := slices.DeleteFunc(strings.Fields(field(l, "FLAGS (", ")")), func(w string) bool { return w == `\Recent` })
 	slices.Sort(words)
 	return strings.Join(words, " ")
@@ -228,7 +228,7 @@ func (p *follower) check(k *kit, name string) {
 	lines, _ := fresh.do("FETCH 1:* FLAGS")
 	var want []string
 	for _, l := range lines {
-		want = append(want, told(l))
+		want = append(want, reported(l))
 	}
 	if !slices.Equal(want, p.flags) {
 		p.fail("known %q\nthere %q", p.flags, want)

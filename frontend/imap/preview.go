@@ -29,12 +29,12 @@ const (
 
 // appendPreview appends the answer to PREVIEW (RFC 8970). A lazy one is NIL
 // where it would have to wait for another node, or for a message to be parsed.
-func (o *octets) appendPreview(out []byte, lazy, utf8ok bool) ([]byte, error) {
+func (o *messageReader) appendPreview(out []byte, lazy, utf8ok bool) ([]byte, error) {
 	out = append(out, "PREVIEW "...)
-	if lazy && !o.ready() {
+	if lazy && !o.openForPreview() {
 		return append(out, "NIL"...), nil
 	}
-	text, err := o.preview()
+	text, err := o.buildPreview()
 	switch {
 	case err != nil && lazy && !errors.Is(err, mailstore.ErrExpunged):
 		return append(out, "NIL"...), nil
@@ -46,10 +46,10 @@ func (o *octets) appendPreview(out []byte, lazy, utf8ok bool) ([]byte, error) {
 	return message.AppendString(out, text, utf8ok), nil
 }
 
-// ready opens what a preview needs, if it is all on this node.
-func (o *octets) ready() bool {
+// openForPreview opens what a preview needs, if it is all on this node.
+func (o *messageReader) openForPreview() bool {
 	if o.index == nil {
-		x := o.room
+		x := o.buf
 		if x == nil {
 			x = new(message.Index)
 		}
@@ -68,14 +68,14 @@ func (o *octets) ready() bool {
 	return true
 }
 
-// preview returns the start of the message's main text. It is empty if there is none,
+// buildPreview returns the start of the message's main text. It is empty if there is none,
 // as in encrypted messages.
-func (o *octets) preview() ([]byte, error) {
-	x, err := o.tree()
+func (o *messageReader) buildPreview() ([]byte, error) {
+	x, err := o.partTree()
 	if err != nil {
 		return nil, err
 	}
-	if err := o.open(); err != nil {
+	if err := o.openBody(); err != nil {
 		return nil, err
 	}
 	// Prefer plain text to HTML, each in message order.
@@ -104,12 +104,12 @@ func (o *octets) preview() ([]byte, error) {
 	return []byte{}, nil
 }
 
-func (o *octets) previewPart(p *message.Part, isHTML bool) ([]byte, error) {
+func (o *messageReader) previewPart(p *message.Part, isHTML bool) ([]byte, error) {
 	limit := int64(previewText)
 	if isHTML {
 		limit = previewHTML
 	}
-	in := bufio.NewReaderSize(io.NewSectionReader(o.body, o.prefix()+int64(p.Body.Off), min(int64(p.Body.Len), limit)), 8<<10)
+	in := bufio.NewReaderSize(io.NewSectionReader(o.body, o.prefixLength()+int64(p.Body.Off), min(int64(p.Body.Len), limit)), 8<<10)
 	r, err := p.NewTextReader(in)
 	if err != nil {
 		return nil, nil // unknown encoding

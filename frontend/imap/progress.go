@@ -14,8 +14,8 @@ type progress struct {
 	done, total int
 }
 
-// progress starts reporting for a command that covers total messages.
-func (s *clientSession) progress(total int) *progress {
+// startProgress starts reporting for a command that covers total messages.
+func (s *clientSession) startProgress(total int) *progress {
 	return &progress{s: s, last: time.Now(), total: total}
 }
 

@@ -15,8 +15,8 @@ import (
 // of RFC 7162 section 4.
 const maxVanished = 350
 
-// tellVanished writes VANISHED responses (RFC 7162 section 3.2.10).
-func (s *clientSession) tellVanished(earlier bool, rs mailstore.UIDSet) {
+// reportVanished writes VANISHED responses (RFC 7162 section 3.2.10).
+func (s *clientSession) reportVanished(earlier bool, rs mailstore.UIDSet) {
 	for part := range slices.Chunk(rs, maxVanished) {
 		out := append(s.w.Buf(), "* VANISHED "...)
 		if earlier {
@@ -36,9 +36,9 @@ func (s *clientSession) tellVanished(earlier bool, rs mailstore.UIDSet) {
 	}
 }
 
-// complete returns the modification sequence up to which all changes were announced.
+// announcedModSeq returns the modification sequence up to which all changes were announced.
 // The expunges in gone are not yet announced.
-func (b *view) complete() mailstore.ModSeq {
+func (b *view) announcedModSeq() mailstore.ModSeq {
 	known := b.modseq
 	if len(b.gone) > 0 {
 		known = b.goneFrom
@@ -49,23 +49,23 @@ func (b *view) complete() mailstore.ModSeq {
 	return known
 }
 
-// untold records that a change after since will never be announced.
-func (b *view) untold(since mailstore.ModSeq) {
+// recordUnannounced records that a change after since will never be announced.
+func (b *view) recordUnannounced(since mailstore.ModSeq) {
 	if b.mutedFrom == 0 {
 		b.mutedFrom = since
 	}
 }
 
-// settle runs before a tagged response. At that point a client assumes that it is up
+// finishCommand runs before a tagged response. At that point a client assumes that it is up
 // to date with the highest MODSEQ it has seen, unless it gets HIGHESTMODSEQ (RFC 7162
 // sections 3.2 and 6). That is wrong if expunges are held back or a FETCH saw
 // unannounced changes, so settle then sends the safe value.
-func (s *clientSession) settle() {
+func (s *clientSession) finishCommand() {
 	b := s.box
 	if !s.condst {
 		return
 	}
-	safe := b.complete()
+	safe := b.announcedModSeq()
 	switch {
 	case b.shown > safe:
 		s.highestModSeq(safe)
@@ -81,9 +81,9 @@ func (s *clientSession) highestModSeq(n mailstore.ModSeq) {
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeHighestModSeq, "%d", n), "Highest")
 }
 
-// resync sends the changes since the client last saw the newly opened mailbox (RFC
+// reportResync sends the changes since the client last saw the newly opened mailbox (RFC
 // 7162 section 3.2.5). d comes from the same view as the rest of the response.
-func (c *call) resync(q *imapwire.QResync, d *lookup.Since) error {
+func (c *call) reportResync(q *imapwire.QResync, d *lookup.Since) error {
 	s := c.s
 	b := s.box
 	changed, vanished := d.Changed, d.Vanished
@@ -91,22 +91,22 @@ func (c *call) resync(q *imapwire.QResync, d *lookup.Since) error {
 		known := uidRanges(q.Known)
 		changed, vanished = changed.Intersect(known), vanished.Intersect(known)
 	}
-	s.tellVanished(true, vanished.After(b.matched(q)))
+	s.reportVanished(true, vanished.After(b.matchedUID(q)))
 	cur := cursor{list: &b.list}
-	return c.rows(changed, func(m *mailstore.Message) error {
+	return c.forEachRow(changed, func(m *mailstore.Message) error {
 		// Messages changed since the view was closed are sent in their current state.
 		// Later expunges are announced after this command.
 		if seq := cur.seq(m.UID); seq != 0 {
-			s.tellFlags(seq, m, true, false)
+			s.reportFlags(seq, m, true, false)
 		}
 		return s.w.Err()
 	})
 }
 
-// matched returns the UID up to which the client knows every expunge, by its
+// matchedUID returns the UID up to which the client knows every expunge, by its
 // samples of sequence numbers (RFC 7162 section 3.2.5.2). Samples after one
 // that is wrong are not looked at.
-func (b *view) matched(q *imapwire.QResync) (up mailstore.UID) {
+func (b *view) matchedUID(q *imapwire.QResync) (up mailstore.UID) {
 	uids := q.MatchUIDs
 	k := uint32(0) // numbers of uids[0] that were used
 	for _, r := range q.MatchSeqs {
@@ -130,11 +130,11 @@ func (b *view) matched(q *imapwire.QResync) (up mailstore.UID) {
 	return up
 }
 
-// earlier answers the VANISHED modifier of UID FETCH (RFC 7162 section 3.2.6).
-func (c *call) earlier(q *imapwire.Fetch) error {
+// reportVanishedEarlier answers the VANISHED modifier of UID FETCH (RFC 7162 section 3.2.6).
+func (c *call) reportVanishedEarlier(q *imapwire.Fetch) error {
 	s := c.s
 	switch {
-	case !c.uid():
+	case !c.isUIDCommand():
 		return bad("VANISHED requires UID FETCH")
 	case !s.qresync:
 		return bad("VANISHED needs ENABLE QRESYNC")
@@ -143,7 +143,7 @@ func (c *call) earlier(q *imapwire.Fetch) error {
 	}
 	// Announce pending expunges first, so VANISHED (EARLIER) names no message that is
 	// still in the client's view.
-	if err := s.announce(announce{expunge: true, uid: true, force: true}); err != nil {
+	if err := s.announceChanges(announce{expunge: true, uid: true, force: true}); err != nil {
 		return err
 	}
 	b := s.box
@@ -174,7 +174,7 @@ func (c *call) earlier(q *imapwire.Fetch) error {
 			out = append(out, r)
 		}
 	}
-	s.tellVanished(true, out)
+	s.reportVanished(true, out)
 	return nil
 }
 
@@ -187,11 +187,11 @@ func uidRanges(rs []imapwire.NumRange) mailstore.UIDSet {
 	return out
 }
 
-// replaced compares the client's view with the current messages after an install,
+// compareAfterInstall compares the client's view with the current messages after an install,
 // which feed events cannot bridge (R20). It returns the missing UIDs. It returns false
 // if the client must start over, because a UID exists that was announced as expunged
 // or was skipped.
-func (b *view) replaced(uids []mailstore.UID, next mailstore.UID) (missing mailstore.UIDSet, ok bool) {
+func (b *view) compareAfterInstall(uids []mailstore.UID, next mailstore.UID) (missing mailstore.UIDSet, ok bool) {
 	if next < b.next {
 		return nil, false // UIDs might mean other messages
 	}

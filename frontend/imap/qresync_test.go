@@ -183,7 +183,7 @@ func TestExchangedState(t *testing.T) {
 		{view{list: list(1, 2), gone: []mailstore.UID{2}, next: 6}, []mailstore.UID{1, 2}, 6, "[]", false},
 		{view{list: list(1, 2), gone: []mailstore.UID{2}, next: 6}, []mailstore.UID{1}, 6, "[{2 2}]", true},
 	} {
-		miss, ok := c.b.replaced(c.uids, c.next)
+		miss, ok := c.b.compareAfterInstall(c.uids, c.next)
 		if ok != c.ok || ok && fmt.Sprint(miss) != c.miss {
 			t.Errorf("%v, %v up to %d: %v %v", c.b.list, c.uids, c.next, miss, ok)
 		}
@@ -349,7 +349,7 @@ func TestMatched(t *testing.T) {
 		{r(7, 7), r(20, 20), 0},
 		{r(4294967295, 4294967295), r(4294967295, 4294967295), 0},
 	} {
-		if got := b.matched(&imapwire.QResync{MatchSeqs: c.seqs, MatchUIDs: c.uids}); got != c.want {
+		if got := b.matchedUID(&imapwire.QResync{MatchSeqs: c.seqs, MatchUIDs: c.uids}); got != c.want {
 			t.Errorf("%v %v: %d, want %d", c.seqs, c.uids, got, c.want)
 		}
 	}
@@ -374,15 +374,15 @@ func TestResyncAfterLoss(t *testing.T) {
 	k.stack.Jump(1<<20, 1<<32)
 	c = k.login("alice")
 	c.ok("ENABLE QRESYNC")
-	told := func(lines []string) {
+	reported := func(lines []string) {
 		t.Helper()
 		text := strings.Join(lines, "\n")
 		if !strings.Contains(text, "* VANISHED (EARLIER) 3:") || strings.Count(text, " FETCH (") != 2 {
 			t.Errorf("got %q", lines)
 		}
 	}
-	told(c.ok(fmt.Sprintf("SELECT INBOX (QRESYNC (%s %d))", validity, modseq+3)))
-	told(c.ok(fmt.Sprintf("UID FETCH 1:* (FLAGS) (CHANGEDSINCE %d VANISHED)", modseq+3)))
+	reported(c.ok(fmt.Sprintf("SELECT INBOX (QRESYNC (%s %d))", validity, modseq+3)))
+	reported(c.ok(fmt.Sprintf("UID FETCH 1:* (FLAGS) (CHANGEDSINCE %d VANISHED)", modseq+3)))
 }
 
 // A log of many gaps goes into several lines, and nothing of it is lost.

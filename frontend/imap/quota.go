@@ -18,8 +18,8 @@ const quotaRoot = ""
 // storageUnit is the unit of STORAGE in bytes (RFC 9208 section 5.1).
 const storageUnit = 1024
 
-// quota returns what an account uses and whether anything of it is limited.
-func quota(a *lookup.Account) (lookup.Quota, bool, error) {
+// readQuota returns what an account uses and whether anything of it is limited.
+func readQuota(a *lookup.Account) (lookup.Quota, bool, error) {
 	q, err := a.Quota()
 	return q, q.LimitBytes != 0 || q.LimitMessages != 0, err
 }
@@ -27,7 +27,7 @@ func quota(a *lookup.Account) (lookup.Quota, bool, error) {
 // rootOf returns the quota root of an account. Another user's root is named after that
 // owner, whose quota applies.
 func (s *clientSession) rootOf(a *lookup.Account) string {
-	if !s.shared(a) {
+	if !s.isShared(a) {
 		return quotaRoot
 	}
 	return otherUsers + "/" + a.Address()
@@ -43,7 +43,7 @@ func cmdGetQuota(c *call) error {
 	if _, err := c.syncAll(); err != nil {
 		return err
 	}
-	owners, err := c.s.owners(c.ctx)
+	owners, err := c.s.sharingOwners(c.ctx)
 	if err != nil {
 		return err
 	}
@@ -57,12 +57,12 @@ func cmdGetQuota(c *call) error {
 			}
 			break
 		}
-		q, limited, err := quota(a)
+		q, limited, err := readQuota(a)
 		if err != nil {
 			return err
 		}
 		if limited {
-			c.s.tellQuota(root, &q)
+			c.s.reportQuota(root, &q)
 			return nil
 		}
 	}
@@ -71,7 +71,7 @@ func cmdGetQuota(c *call) error {
 
 // cmdGetQuotaRoot implements RFC 9208 section 4.1.2. The mailbox need not exist.
 func cmdGetQuotaRoot(c *call) error {
-	name, err := c.name()
+	name, err := c.readMailboxName()
 	if err != nil {
 		return err
 	}
@@ -80,13 +80,13 @@ func cmdGetQuotaRoot(c *call) error {
 	}
 	a := c.s.account
 	if isOther(name) {
-		f, err := c.find(name, mailstore.RightRead)
+		f, err := c.findMailbox(name, mailstore.RightRead)
 		if err != nil {
 			return err
 		}
 		a = f.owner
 	}
-	q, limited, err := quota(a)
+	q, limited, err := readQuota(a)
 	if err != nil {
 		return err
 	}
@@ -98,7 +98,7 @@ func cmdGetQuotaRoot(c *call) error {
 	}
 	w.CRLF()
 	if limited {
-		c.s.tellQuota(root, &q)
+		c.s.reportQuota(root, &q)
 	}
 	return nil
 }
@@ -136,9 +136,9 @@ func cmdSetQuota(c *call) error {
 	return no(goimap.ResponseCodeNoPerm, "Quotas are set by the operator")
 }
 
-// tellQuota writes a QUOTA response (RFC 9208 section 4.2.1) for the limited
+// reportQuota writes a QUOTA response (RFC 9208 section 4.2.1) for the limited
 // resources.
-func (s *clientSession) tellQuota(root string, q *lookup.Quota) {
+func (s *clientSession) reportQuota(root string, q *lookup.Quota) {
 	out := append(s.w.Buf(), "* QUOTA "...)
 	out = imapwire.AppendString(out, root, s.utf8)
 	sep := " ("

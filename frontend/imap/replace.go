@@ -18,28 +18,28 @@ func replaceLiteral(s *clientSession, f *imapwire.Frame, l *imapwire.Literal) er
 		return err
 	}
 	c := call{s: s, ctx: s.ctx, cmd: commands[f.Name]}
-	old, err := c.replaced(what)
+	old, err := c.findReplaced(what)
 	if err != nil {
 		return err
 	}
 	return s.mayAppend(f, l, name, 0, uint64(old.Size))
 }
 
-// replaced returns the message that is to be replaced.
-func (c *call) replaced(what imapwire.NumSet) (old mailstore.Message, err error) {
-	uids, missing, err := c.pick(what)
+// findReplaced returns the message that is to be replaced.
+func (c *call) findReplaced(what imapwire.NumSet) (old mailstore.Message, err error) {
+	uids, missing, err := c.resolveSet(what)
 	if err != nil {
 		return old, err
 	}
 	if missing {
 		return old, mailstore.ErrExpunged
 	}
-	err = c.rows(uids, func(m *mailstore.Message) error {
+	err = c.forEachRow(uids, func(m *mailstore.Message) error {
 		old = *m
 		return nil
 	})
 	if err == nil && old.UID == 0 {
-		if len(uids) > 0 && c.s.box.count(uids) > 0 {
+		if len(uids) > 0 && c.s.box.countKnown(uids) > 0 {
 			return old, mailstore.ErrExpunged
 		}
 		return old, no(goimap.ResponseCodeNonExistent, "No such message")
@@ -55,18 +55,18 @@ func cmdReplace(c *call) error {
 		return err
 	}
 	s := c.s
-	old, err := c.replaced(what)
+	old, err := c.findReplaced(what)
 	if err != nil {
 		return err
 	}
-	if err := c.catenate(a.Messages); err != nil {
+	if err := c.catenateMessages(a.Messages); err != nil {
 		return err
 	}
 	var msg commit.AppendMessage
 	if err := prepareNew(&msg, &a.Messages[0]); err != nil {
 		return err
 	}
-	to, err := c.target(a.Mailbox)
+	to, err := c.findDestination(a.Mailbox)
 	if err != nil {
 		return err
 	}
@@ -87,12 +87,12 @@ func cmdReplace(c *call) error {
 		return err
 	}
 	s.srv.stats.appended.Add(uint64(len(msg.Raw)))
-	if s.selects(to.owner, to.box.ID) {
-		s.notify.added(done.UIDs)
+	if s.isSelected(to.owner, to.box.ID) {
+		s.notify.recordOwnMessages(done.UIDs)
 	}
 	// Section 4.3: send this before the EXPUNGE that it explains.
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs))), "Replacement is stored")
-	if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
+	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 		return err
 	}
 	c.highest = true

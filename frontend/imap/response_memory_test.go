@@ -84,8 +84,8 @@ func (c *client) holdsLittle(cmd string) {
 	if b, err := c.r.Peek(9); string(b) != "* 1 FETCH" {
 		c.t.Fatalf("%q: %v", b, err)
 	}
-	if held := liveBytes() - before; held > 40<<20 {
-		c.t.Errorf("the response holds %d MiB", held>>20)
+	if reserved := liveBytes() - before; reserved > 40<<20 {
+		c.t.Errorf("the response holds %d MiB", reserved>>20)
 	}
 }
 

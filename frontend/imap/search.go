@@ -20,7 +20,7 @@ func cmdSearch(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	r, err := c.search(&q, false)
+	r, err := c.runSearch(&q, false)
 	if err != nil {
 		c.notSaved(&q, err)
 		return err
@@ -29,12 +29,12 @@ func cmdSearch(c *call) error {
 		q.Extended, q.Return = true, imapwire.ReturnAll
 	}
 	r.order = r.found
-	r.finish(&q, "SEARCH", nil)
+	r.sendResult(&q, "SEARCH", nil)
 	return nil
 }
 
-// search runs a search. whole is set if the command needs the complete result.
-func (c *call) search(q *imapwire.Search, whole bool) (*searchRun, error) {
+// runSearch runs a search. whole is set if the command needs the complete result.
+func (c *call) runSearch(q *imapwire.Search, whole bool) (*searchRun, error) {
 	if q.ModSeq {
 		c.s.enableCondstore()
 	}
@@ -47,7 +47,7 @@ func (c *call) search(q *imapwire.Search, whole bool) (*searchRun, error) {
 	c.numbered = q.Numbered
 	r := &searchRun{c: c, box: c.s.box, modseq: q.ModSeq, scored: q.Relevancy, whole: whole}
 	var err error
-	if r.root, err = c.compile(q, r.box); err != nil {
+	if r.root, err = c.compileSearch(q, r.box); err != nil {
 		return nil, err
 	}
 	return r, r.run()
@@ -61,25 +61,25 @@ func (c *call) notSaved(q *imapwire.Search, err error) {
 	}
 }
 
-// finish saves and sends the ordered result. name is the response name without RETURN,
+// sendResult saves and sends the ordered result. name is the response name without RETURN,
 // and keys are the sort keys of a SORT.
-func (r *searchRun) finish(q *imapwire.Search, name string, keys []imapwire.SortKey) {
+func (r *searchRun) sendResult(q *imapwire.Search, name string, keys []imapwire.SortKey) {
 	s := r.c.s
 	if q.Return&imapwire.ReturnSave != 0 {
 		s.box.saved = r.toSave(q)
 	}
 	if q.Return&imapwire.ReturnUpdate != 0 {
-		r.follow(q, keys, "")
+		r.startUpdates(q, keys, "")
 	}
 	if q.Extended {
-		r.extended(q, "")
+		r.writeESearch(q, "")
 		return
 	}
 	out := append(s.w.Buf(), "* "...)
 	out = append(out, name...)
 	for _, n := range r.order {
 		out = append(out, ' ')
-		out = strconv.AppendUint(out, uint64(r.number(n)), 10)
+		out = strconv.AppendUint(out, uint64(r.wireNumber(n)), 10)
 	}
 	if q.ModSeq && len(r.order) > 0 {
 		// RFC 7162 section 3.1.5, 3.1.6.
@@ -128,9 +128,9 @@ type textKey struct {
 	body    bool
 }
 
-// ask asks the full-text index for the texts of a search, once. It may be
+// queryIndex asks the full-text index for the texts of a search, once. It may be
 // called on other goroutines than the session's.
-func (r *searchRun) ask(ctx context.Context) error {
+func (r *searchRun) queryIndex(ctx context.Context) error {
 	r.asked.Do(func() {
 		r.askErr = r.askFor(ctx, r.root)
 		if !r.scored {
@@ -189,20 +189,20 @@ type searchBatch struct {
 	ids      []mailstore.ContentID
 	gathered lookup.Gathered
 	content  lookup.Content
-	o        octets
+	o        messageReader
 	meter    fairshare.Meter
 }
 
 var searchBatches = sync.Pool{New: func() any { return new(searchBatch) }}
 
-func (r *searchRun) number(u mailstore.UID) uint32 {
-	if r.c.uid() {
+func (r *searchRun) wireNumber(u mailstore.UID) uint32 {
+	if r.c.isUIDCommand() {
 		return uint32(u)
 	}
 	return r.box.list.seq(u)
 }
 
-func (r *searchRun) add(m *mailstore.Message, score uint8) {
+func (r *searchRun) addMatch(m *mailstore.Message, score uint8) {
 	if r.cur.seq(m.UID) == 0 || r.box.isGone(m.UID) {
 		return // not announced, or expunged
 	}
@@ -219,35 +219,35 @@ func (r *searchRun) add(m *mailstore.Message, score uint8) {
 // run searches. This may take long: a client that goes away ends it.
 func (r *searchRun) run() error {
 	s := r.c.s
-	uids, err := r.limitSearch(r.candidates())
+	uids, err := r.limitSearch(r.findCandidates())
 	if err != nil {
 		return err
 	}
 	if r.root.cost < costSummary {
-		return r.look(r.c.ctx, uids)
+		return r.findMatches(r.c.ctx, uids)
 	}
-	r.progress = s.progress(r.box.count(uids))
-	ctx, stop, err := s.watched(r.c.ctx)
+	r.progress = s.startProgress(r.box.countKnown(uids))
+	ctx, stop, err := s.contextUntilHangup(r.c.ctx)
 	if err != nil {
 		return err
 	}
-	err = r.look(ctx, uids)
+	err = r.findMatches(ctx, uids)
 	if serr := stop(); serr != nil {
 		return serr
 	}
 	return err
 }
 
-// candidates returns the messages that can match.
-func (r *searchRun) candidates() mailstore.UIDSet {
-	if narrow, ok := r.root.narrow(); ok {
-		return r.box.known(narrow)
+// findCandidates returns the messages that can match.
+func (r *searchRun) findCandidates() mailstore.UIDSet {
+	if narrow, ok := r.root.candidateRanges(); ok {
+		return r.box.clipToKnown(narrow)
 	}
-	return r.box.known(mailstore.UIDSet{{First: 1, Last: r.box.list.last()}})
+	return r.box.clipToKnown(mailstore.UIDSet{{First: 1, Last: r.box.list.last()}})
 }
 
-// look finds what matches among the candidates.
-func (r *searchRun) look(ctx context.Context, uids mailstore.UIDSet) error {
+// findMatches finds what matches among the candidates.
+func (r *searchRun) findMatches(ctx context.Context, uids mailstore.UIDSet) error {
 	r.cur.list = &r.box.list
 	if r.root.cost == costNone && !r.modseq {
 		// The UIDs alone decide.
@@ -258,18 +258,18 @@ func (r *searchRun) look(ctx context.Context, uids mailstore.UIDSet) error {
 			r.box.list.each(rg, func(u mailstore.UID) {
 				cand.row.UID = u
 				if r.root.eval(&cand) == yes {
-					r.add(cand.row, 100)
+					r.addMatch(cand.row, 100)
 				}
 			})
 		}
 		return nil
 	}
-	return r.scan(ctx, uids)
+	return r.scanBatches(ctx, uids)
 }
 
-// watched returns a context that ends when the client goes away. stop has to
+// contextUntilHangup returns a context that ends when the client goes away. stop has to
 // be called before anything else is read.
-func (s *clientSession) watched(parent context.Context) (ctx context.Context, stop func() error, err error) {
+func (s *clientSession) contextUntilHangup(parent context.Context) (ctx context.Context, stop func() error, err error) {
 	if err := s.conn.SetReadDeadline(time.Time{}); err != nil {
 		return nil, nil, &connError{err}
 	}
@@ -299,18 +299,18 @@ func (s *clientSession) watched(parent context.Context) (ctx context.Context, st
 	}, nil
 }
 
-// scan examines the messages in batches. Each batch holds a view only while it reads
+// scanBatches examines the messages in batches. Each batch holds a view only while it reads
 // the sealed data.
-func (r *searchRun) scan(ctx context.Context, uids mailstore.UIDSet) error {
-	size, held := uint32(rowBatch), int64(rowBatch)<<8
+func (r *searchRun) scanBatches(ctx context.Context, uids mailstore.UIDSet) error {
+	size, reserved := uint32(rowBatch), int64(rowBatch)<<8
 	if r.root.cost >= costSummary {
-		size, held = summaryBatch, summaryBatch<<10
+		size, reserved = summaryBatch, summaryBatch<<10
 	}
 	next := func() (*searchBatch, int64, bool, error) {
 		b := searchBatches.Get().(*searchBatch)
 		b.r, b.ctx = r, ctx
-		b.uids, uids = r.box.list.cut(uids, size)
-		return b, held, len(uids) == 0, ctx.Err()
+		b.uids, uids = r.box.list.cutRanges(uids, size)
+		return b, reserved, len(uids) == 0, ctx.Err()
 	}
 	put := func(b *searchBatch) error {
 		if b.err != nil {
@@ -318,11 +318,11 @@ func (r *searchRun) scan(ctx context.Context, uids mailstore.UIDSet) error {
 		}
 		for i := range b.rows {
 			if b.verdicts[i] == yes {
-				r.add(&b.rows[i], b.scores[i])
+				r.addMatch(&b.rows[i], b.scores[i])
 			}
 		}
 		n := len(b.rows)
-		b.r, b.ctx, b.o, b.meter = nil, nil, octets{}, fairshare.Meter{}
+		b.r, b.ctx, b.o, b.meter = nil, nil, messageReader{}, fairshare.Meter{}
 		clear(b.rows)
 		searchBatches.Put(b)
 		return r.progress.step(n)
@@ -330,21 +330,21 @@ func (r *searchRun) scan(ctx context.Context, uids mailstore.UIDSet) error {
 	if len(uids) == 0 {
 		return nil
 	}
-	return inOrder(&r.c.s.srv.ahead, next, (*searchBatch).work, put)
+	return inOrder(&r.c.s.srv.ahead, next, (*searchBatch).evaluateBatch, put)
 }
 
-func (b *searchBatch) work() {
+func (b *searchBatch) evaluateBatch() {
 	b.meter = b.r.c.s.budget.Meter(b.ctx)
-	b.err = b.decide()
+	b.err = b.evaluateRows()
 	b.meter.Pay()
 }
 
-// decide finds the verdict on each row.
-func (b *searchBatch) decide() error {
+// evaluateRows finds the verdict on each row.
+func (b *searchBatch) evaluateRows() error {
 	s := b.r.c.s
 	v := b.r.box.owner.Read()
 	defer v.Close()
-	if _, err := collect(v, b.r.box.id, &b.rows, b.uids, rowBatch); err != nil {
+	if _, err := collectRows(v, b.r.box.id, &b.rows, b.uids, rowBatch); err != nil {
 		return err
 	}
 	cand := candidate{ctx: b.ctx, recentFrom: b.r.box.recentFrom}
@@ -362,7 +362,7 @@ func (b *searchBatch) decide() error {
 	}
 	if len(b.ids) > readAnyway && b.r.root.cost >= costBody {
 		b.meter.Pay()
-		if err := b.r.ask(b.ctx); err != nil {
+		if err := b.r.queryIndex(b.ctx); err != nil {
 			return err
 		}
 		b.meter.Skip()
@@ -384,7 +384,7 @@ func (b *searchBatch) decide() error {
 	cand.meter = &b.meter
 	k := 0
 	for i := range b.rows {
-		if !b.opens(b.verdicts[i]) {
+		if !b.needsContent(b.verdicts[i]) {
 			continue
 		}
 		if err := b.ctx.Err(); err != nil {
@@ -392,7 +392,7 @@ func (b *searchBatch) decide() error {
 		}
 		cand.row = &b.rows[i]
 		var err error
-		if b.verdicts[i], b.scores[i], err = b.open(k, &cand); err != nil {
+		if b.verdicts[i], b.scores[i], err = b.evaluateContent(k, &cand); err != nil {
 			return err
 		}
 		k++
@@ -400,8 +400,8 @@ func (b *searchBatch) decide() error {
 	return nil
 }
 
-// opens reports whether a message must be opened, to match or to score it.
-func (b *searchBatch) opens(v verdict) bool {
+// needsContent reports whether a message must be opened, to match or to score it.
+func (b *searchBatch) needsContent(v verdict) bool {
 	return v == maybe || v == yes && b.r.scored && len(b.r.c.scorers) > 0
 }
 
@@ -415,20 +415,20 @@ func (b *searchBatch) evalRows(cand *candidate) error {
 		}
 		answer := b.r.root.eval(cand)
 		b.verdicts, b.scores = append(b.verdicts, answer), append(b.scores, 100)
-		if b.opens(answer) {
+		if b.needsContent(answer) {
 			b.ids = append(b.ids, cand.row.Content)
 		}
 	}
 	return nil
 }
 
-// open evaluates a message by its summary or, if needed, its content.
-func (b *searchBatch) open(i int, cand *candidate) (answer verdict, score uint8, err error) {
+// evaluateContent evaluates a message by its summary or, if needed, its content.
+func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, score uint8, err error) {
 	ok, err := b.gathered.Open(i, &b.content)
 	if !ok || err != nil {
 		return never, 0, err
 	}
-	if b.o, err = b.r.c.s.newOctets(b.ctx, &b.meter, b.r.box.owner, &b.content); err != nil {
+	if b.o, err = b.r.c.s.newMessageReader(b.ctx, &b.meter, b.r.box.owner, &b.content); err != nil {
 		return never, 0, err
 	}
 	cand.o, cand.deep, cand.err = &b.o, false, nil
@@ -438,7 +438,7 @@ func (b *searchBatch) open(i int, cand *candidate) (answer verdict, score uint8,
 	}
 	if answer == yes && b.r.scored {
 		cand.deep = true
-		score = b.r.c.relevancy(cand)
+		score = b.r.c.computeRelevancy(cand)
 	}
 	if err := errors.Join(cand.err, b.o.close()); err != nil {
 		// A lost message has no text to match, and must not make every search fail.
@@ -454,15 +454,15 @@ func (b *searchBatch) open(i int, cand *candidate) (answer verdict, score uint8,
 // the returned messages (RFC 5182 section 2.4, RFC 9394 section 3.2).
 func (r *searchRun) toSave(q *imapwire.Search) mailstore.UIDSet {
 	var rs mailstore.UIDSet
-	for _, u := range r.few(q, r.found) {
+	for _, u := range r.singleResults(q, r.found) {
 		rs = rs.Add(u)
 	}
 	return rs
 }
 
-// few returns the individually reported messages, ascending, unless an option covers
+// singleResults returns the individually reported messages, ascending, unless an option covers
 // the whole result.
-func (r *searchRun) few(q *imapwire.Search, all []mailstore.UID) []mailstore.UID {
+func (r *searchRun) singleResults(q *imapwire.Search, all []mailstore.UID) []mailstore.UID {
 	const some = imapwire.ReturnMin | imapwire.ReturnMax | imapwire.ReturnPartial
 	n := len(r.order)
 	if q.Return&some == 0 || q.Return&(imapwire.ReturnAll|imapwire.ReturnCount) != 0 || n == 0 {
@@ -483,10 +483,10 @@ func (r *searchRun) few(q *imapwire.Search, all []mailstore.UID) []mailstore.UID
 	return slices.Compact(few)
 }
 
-// extended writes an ESEARCH response with only the requested items (RFC 4731 section
+// writeESearch writes an ESEARCH response with only the requested items (RFC 4731 section
 // 3.1; for SORT, RFC 5267 section 3.2). where names the mailbox, unless the selected
 // one is implied.
-func (r *searchRun) extended(q *imapwire.Search, where string) {
+func (r *searchRun) writeESearch(q *imapwire.Search, where string) {
 	s, ret := r.c.s, q.Return
 	if ret&^(imapwire.ReturnUpdate|imapwire.ReturnContext) == imapwire.ReturnSave {
 		return // RFC 5182 section 2.1: nothing is returned
@@ -495,7 +495,7 @@ func (r *searchRun) extended(q *imapwire.Search, where string) {
 	// The tag is a string: some clients want its quotes.
 	out = imapwire.AppendString(out, s.frame.Tag, false)
 	out = append(append(out, where...), ')')
-	if r.c.uid() {
+	if r.c.isUIDCommand() {
 		out = append(out, " UID"...)
 	}
 	num := func(name string, n uint64) {
@@ -506,10 +506,10 @@ func (r *searchRun) extended(q *imapwire.Search, where string) {
 	}
 	if n := len(r.order); n > 0 {
 		if ret&imapwire.ReturnMin != 0 {
-			num("MIN", uint64(r.number(r.order[0])))
+			num("MIN", uint64(r.wireNumber(r.order[0])))
 		}
 		if ret&imapwire.ReturnMax != 0 {
-			num("MAX", uint64(r.number(r.order[n-1])))
+			num("MAX", uint64(r.wireNumber(r.order[n-1])))
 		}
 		if ret&imapwire.ReturnAll != 0 {
 			out = append(out, " ALL "...)
@@ -543,7 +543,7 @@ func (r *searchRun) extended(q *imapwire.Search, where string) {
 		// RFC 4731 section 3.2: the highest among the individually reported messages, or
 		// among all.
 		highest := mailstore.ModSeq(0)
-		for _, u := range r.few(q, nil) {
+		for _, u := range r.singleResults(q, nil) {
 			if i, ok := slices.BinarySearch(r.found, u); ok {
 				highest = max(highest, r.modseqs[i])
 			}

@@ -43,8 +43,8 @@ func (c *call) tagInUse(q *imapwire.Search) error {
 	return nil
 }
 
-// follow starts sending updates for a result, or sends NOUPDATE.
-func (r *searchRun) follow(q *imapwire.Search, keys []imapwire.SortKey, where string) {
+// startUpdates starts sending updates for a result, or sends NOUPDATE.
+func (r *searchRun) startUpdates(q *imapwire.Search, keys []imapwire.SortKey, where string) {
 	s := r.c.s
 	refuse := ""
 	switch {
@@ -62,7 +62,7 @@ func (r *searchRun) follow(q *imapwire.Search, keys []imapwire.SortKey, where st
 		return
 	}
 	s.box.contexts = append(s.box.contexts, &searchContext{
-		tag: s.frame.Tag, where: where, uid: r.c.uid(), root: r.root, keys: keys, atts: peeking(q.UpdateAtts), result: slices.Clone(r.order), modseq: s.box.modseq,
+		tag: s.frame.Tag, where: where, uid: r.c.isUIDCommand(), root: r.root, keys: keys, atts: withoutSeen(q.UpdateAtts), result: slices.Clone(r.order), modseq: s.box.modseq,
 	})
 }
 
@@ -101,11 +101,11 @@ func cmdCancelUpdate(c *call) error {
 	return nil
 }
 
-// tellRemoved reports expunged messages as removed from the results. It runs before
+// reportRemoved reports expunged messages as removed from the results. It runs before
 // the EXPUNGE responses, while the sequence numbers are still valid (section 4.3.4).
-func (s *clientSession) tellRemoved() {
+func (s *clientSession) reportRemoved() {
 	for _, x := range s.box.contexts {
-		x.remove(s, s.box.gone)
+		x.removeUIDs(s, s.box.gone)
 	}
 }
 
@@ -115,32 +115,32 @@ type contextNews struct {
 	left, come []mailstore.UID
 }
 
-// tellUpdates reports the new messages, from UID first on, and the changes to all
+// reportUpdates reports the new messages, from UID first on, and the changes to all
 // results. It examines only changed messages. A result that can no longer be updated
 // ends with NOUPDATE.
-func (s *clientSession) tellUpdates(first mailstore.UID) error {
+func (s *clientSession) reportUpdates(first mailstore.UID) error {
 	b := s.box
 	var news []contextNews
 	for _, x := range slices.Clone(b.contexts) {
 		if x.modseq >= b.modseq {
 			continue
 		}
-		n, err := x.news(s)
+		n, err := x.findChanges(s)
 		x.modseq = b.modseq
 		if err == nil {
 			news = append(news, n)
-		} else if err = s.unfollow(x, err); err != nil {
+		} else if err = s.stopUpdates(x, err); err != nil {
 			return err
 		}
 	}
 	// RFC 5465 section 7: FETCH comes before ESEARCH.
-	if err := s.tellNew(first, news); err != nil {
+	if err := s.reportNew(first, news); err != nil {
 		return err
 	}
 	for _, n := range news {
-		n.x.remove(s, n.left)
-		if err := n.x.add(s, n.come); err != nil {
-			if err = s.unfollow(n.x, err); err != nil {
+		n.x.removeUIDs(s, n.left)
+		if err := n.x.addUIDs(s, n.come); err != nil {
+			if err = s.stopUpdates(n.x, err); err != nil {
 				return err
 			}
 		}
@@ -148,10 +148,10 @@ func (s *clientSession) tellUpdates(first mailstore.UID) error {
 	return s.w.Err()
 }
 
-// unfollow stops updating a result because of err. It returns err if the session must
+// stopUpdates stops updating a result because of err. It returns err if the session must
 // end.
-func (s *clientSession) unfollow(x *searchContext, err error) error {
-	if fatal(err) {
+func (s *clientSession) stopUpdates(x *searchContext, err error) error {
+	if isFatal(err) {
 		return err
 	}
 	s.srv.log.Warn("imap: could not update a search result", "err", err)
@@ -160,22 +160,22 @@ func (s *clientSession) unfollow(x *searchContext, err error) error {
 	return nil
 }
 
-// call returns a call in which to rerun the search.
-func (x *searchContext) call(s *clientSession) *call {
+// newCall returns a call in which to rerun the search.
+func (x *searchContext) newCall(s *clientSession) *call {
 	return &call{s: s, cmd: &command{uid: x.uid}, ctx: s.ctx}
 }
 
-// news finds the messages that left or entered the result.
-func (x *searchContext) news(s *clientSession) (n contextNews, err error) {
+// findChanges finds the messages that left or entered the result.
+func (x *searchContext) findChanges(s *clientSession) (n contextNews, err error) {
 	n.x = x
 	uids, err := s.changedSince(x.modseq)
 	if err != nil || len(uids) == 0 {
 		return n, err
 	}
-	r := searchRun{c: x.call(s), box: s.box, root: x.root}
+	r := searchRun{c: x.newCall(s), box: s.box, root: x.root}
 	r.cur.list = &s.box.list
 	rs := mailstore.UIDSetOf(uids)
-	if err := r.scan(s.ctx, rs); err != nil {
+	if err := r.scanBatches(s.ctx, rs); err != nil {
 		return n, err
 	}
 	in := make(map[mailstore.UID]bool, len(x.result))
@@ -214,8 +214,8 @@ func (s *clientSession) changedSince(m mailstore.ModSeq) ([]mailstore.UID, error
 	return uids, nil
 }
 
-// remove deletes ascending UIDs from the result and notifies the client.
-func (x *searchContext) remove(s *clientSession, uids []mailstore.UID) {
+// removeUIDs deletes ascending UIDs from the result and notifies the client.
+func (x *searchContext) removeUIDs(s *clientSession, uids []mailstore.UID) {
 	var pairs []contextPair
 	kept := x.result[:0]
 	for i, u := range x.result {
@@ -228,11 +228,11 @@ func (x *searchContext) remove(s *clientSession, uids []mailstore.UID) {
 	x.result = kept
 	// Go backwards, so the client's positions stay valid.
 	slices.Reverse(pairs)
-	x.tell(s, "REMOVEFROM", pairs)
+	x.reportUpdate(s, "REMOVEFROM", pairs)
 }
 
-// add inserts ascending UIDs into the result and notifies the client.
-func (x *searchContext) add(s *clientSession, uids []mailstore.UID) error {
+// addUIDs inserts ascending UIDs into the result and notifies the client.
+func (x *searchContext) addUIDs(s *clientSession, uids []mailstore.UID) error {
 	if len(uids) == 0 {
 		return nil
 	}
@@ -240,7 +240,7 @@ func (x *searchContext) add(s *clientSession, uids []mailstore.UID) error {
 	slices.Sort(all)
 	if len(x.keys) > 0 {
 		var err error
-		if all, err = x.call(s).sortedIn(s.ctx, all, x.keys, nil); err != nil {
+		if all, err = x.newCall(s).sortedIn(s.ctx, all, x.keys, nil); err != nil {
 			return err
 		}
 		all = withGone(all, x.result, uids)
@@ -252,7 +252,7 @@ func (x *searchContext) add(s *clientSession, uids []mailstore.UID) error {
 		}
 	}
 	x.result = all
-	x.tell(s, "ADDTO", pairs)
+	x.reportUpdate(s, "ADDTO", pairs)
 	return nil
 }
 
@@ -282,8 +282,8 @@ type contextPair struct {
 	uid mailstore.UID
 }
 
-// tell writes an ESEARCH response with changes that the client applies in order.
-func (x *searchContext) tell(s *clientSession, what string, pairs []contextPair) {
+// reportUpdate writes an ESEARCH response with changes that the client applies in order.
+func (x *searchContext) reportUpdate(s *clientSession, what string, pairs []contextPair) {
 	if len(pairs) == 0 {
 		return
 	}
@@ -295,7 +295,7 @@ func (x *searchContext) tell(s *clientSession, what string, pairs []contextPair)
 	}
 	out = append(out, ' ')
 	out = append(append(out, what...), " ("...)
-	r := searchRun{c: x.call(s), box: s.box}
+	r := searchRun{c: x.newCall(s), box: s.box}
 	if len(x.keys) == 0 {
 		// Sections 4.3.3 and 4.3.4: in mailbox order, the client can work out the
 		// position.
@@ -311,7 +311,7 @@ func (x *searchContext) tell(s *clientSession, what string, pairs []contextPair)
 				out = append(out, ' ')
 			}
 			out = append(strconv.AppendUint(out, uint64(p.at), 10), ' ')
-			out = strconv.AppendUint(out, uint64(r.number(p.uid)), 10)
+			out = strconv.AppendUint(out, uint64(r.wireNumber(p.uid)), 10)
 		}
 	}
 	s.w.SetBuf(append(out, ")\r\n"...))

@@ -46,12 +46,12 @@ var followed = map[string]string{
 // picture is client a's copy of its search results, built only from updates while
 // clients a and b change the mailbox.
 type picture struct {
-	t       *testing.T
-	a, b    *client
-	box     string
-	results map[string][]int
-	total   int // messages that were appended
-	told    int // changes
+	t        *testing.T
+	a, b     *client
+	box      string
+	results  map[string][]int
+	total    int // messages that were appended
+	reported int // changes
 }
 
 func newPicture(t *testing.T, a, b *client, box string) *picture {
@@ -76,7 +76,7 @@ func (m *picture) take(lines []string) {
 		if f == nil {
 			continue
 		}
-		m.told++
+		m.reported++
 		list := m.results[f[1]]
 		pairs := strings.Fields(f[3])
 		for i := 0; i+1 < len(pairs); i += 2 {
@@ -165,8 +165,8 @@ func TestContextMirror(t *testing.T) {
 		m.change(rnd.IntN)
 		m.check()
 	}
-	if m.told < 100 {
-		t.Fatalf("told %d changes", m.told)
+	if m.reported < 100 {
+		t.Fatalf("told %d changes", m.reported)
 	}
 }
 

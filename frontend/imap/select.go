@@ -13,8 +13,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-func cmdSelect(c *call) error  { return c.open(false) }
-func cmdExamine(c *call) error { return c.open(true) }
+func cmdSelect(c *call) error  { return c.selectMailbox(false) }
+func cmdExamine(c *call) error { return c.selectMailbox(true) }
 
 // maxUnseenScan bounds the search for the first unseen message.
 const maxUnseenScan = 2000
@@ -32,7 +32,7 @@ type opened struct {
 func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name string) (o opened, err error) {
 	v := owner.Read()
 	defer v.Close()
-	if c.s.shared(owner) {
+	if c.s.isShared(owner) {
 		f, err := c.s.findIn(v, owner, name, mailstore.RightRead)
 		if err != nil {
 			return o, err
@@ -69,8 +69,8 @@ func (c *call) readOpened(sel *imapwire.Select, owner *lookup.Account, name stri
 	return o, nil
 }
 
-// open is SELECT and EXAMINE (RFC 9051 section 6.3.2).
-func (c *call) open(readOnly bool) error {
+// selectMailbox is SELECT and EXAMINE (RFC 9051 section 6.3.2).
+func (c *call) selectMailbox(readOnly bool) error {
 	s := c.s
 	sel := c.args.Select()
 	invalid := c.args.End()
@@ -91,13 +91,13 @@ func (c *call) open(readOnly bool) error {
 	if invalid != nil {
 		return invalid
 	}
-	owner, name, err := c.locate(sel.Mailbox)
+	owner, name, err := c.locateName(sel.Mailbox)
 	if err != nil {
 		return err
 	}
 	var sub *change.Subscription
 	stale := false
-	if s.shared(owner) {
+	if s.isShared(owner) {
 		sub = s.srv.cfg.Feed.Subscribe(owner.ID())
 		defer func() {
 			if s.box == nil {
@@ -114,7 +114,7 @@ func (c *call) open(readOnly bool) error {
 	if sel.CondStore {
 		s.condst = true
 	}
-	s.take() // the read below covers all hints so far
+	s.takeEvents() // the read below covers all hints so far
 	s.stale, s.reset = false, false
 	meter := s.budget.Meter(c.ctx)
 	o, err := c.readOpened(&sel, owner, name)
@@ -136,19 +136,19 @@ func (c *call) open(readOnly bool) error {
 		s.oldName(c.args.Given())
 		w.CRLF()
 	} else {
-		w.UntaggedNum(b.recent(), "RECENT").CRLF()
+		w.UntaggedNum(b.countRecent(), "RECENT").CRLF()
 		if o.unseen != 0 {
 			w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUnseen, "%d", b.list.seq(o.unseen)), "First unseen")
 		}
 	}
 	s.box = b
-	s.tellKeywords(o.keywords)
+	s.reportKeywords(o.keywords)
 	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDValidity, "%d", box.UIDValidity), "UIDs valid")
 	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeUIDNext, "%d", box.UIDNext), "Predicted next UID")
 	s.highestModSeq(box.HighestModSeq)                                                                                  // RFC 7162 section 3.1.2.1
 	w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeMailboxID, "(%s)", s.objectID(owner, box.ID)), "Object id") // RFC 8474 section 4.1
 	if o.since != nil {
-		if err := c.resync(sel.QResync, o.since); err != nil {
+		if err := c.reportResync(sel.QResync, o.since); err != nil {
 			s.deselect()
 			return err
 		}
@@ -199,7 +199,7 @@ func firstUnseen(v unseenReader, id mailstore.MailboxID) (first mailstore.UID, e
 // sync waits until this node has applied every acknowledged change (H7). It returns
 // true if that fails and the operator allows stale reads.
 func (c *call) sync() (stale bool, err error) {
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	err = c.s.account.Sync(ctx)
 	if err != nil && c.s.srv.cfg.StaleReads && (errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil) {
@@ -208,14 +208,14 @@ func (c *call) sync() (stale bool, err error) {
 	return false, err
 }
 
-// own returns the named mailbox of the session's account. It syncs before it reports a
+// ownMailbox returns the named mailbox of the session's account. It syncs before it reports a
 // missing mailbox (H8).
-func (c *call) own(name string) (mailstore.Mailbox, error) {
+func (c *call) ownMailbox(name string) (mailstore.Mailbox, error) {
 	box, err := c.s.account.Mailbox(name)
 	if !errors.Is(err, mailstore.ErrNoMailbox) {
 		return box, err
 	}
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	if err := c.s.account.Sync(ctx); err != nil {
 		return box, err
@@ -264,7 +264,7 @@ func cmdExpunge(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	return c.expungeAndTell(mailstore.Range{First: 1, Last: c.s.box.list.last()})
+	return c.expungeAndReport(mailstore.Range{First: 1, Last: c.s.box.list.last()})
 }
 
 // cmdUIDExpunge implements RFC 4315 section 2.1.
@@ -274,21 +274,21 @@ func cmdUIDExpunge(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	uids, _, err := c.pick(set)
+	uids, _, err := c.resolveSet(set)
 	if err != nil {
 		return err
 	}
-	return c.expungeAndTell(c.limit(uids)...)
+	return c.expungeAndReport(c.applyMessageLimit(uids)...)
 }
 
-func (c *call) expungeAndTell(uids ...mailstore.Range) error {
+func (c *call) expungeAndReport(uids ...mailstore.Range) error {
 	if !c.s.box.rights.Has(mailstore.RightExpunge) {
 		return mailstore.ErrNotPermitted
 	}
 	if err := c.expunge(uids...); err != nil {
 		return err
 	}
-	if err := c.s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
+	if err := c.s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 		return err
 	}
 	c.highest = true

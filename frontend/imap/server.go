@@ -31,7 +31,7 @@ type Server struct {
 	memory *membudget.Budget
 	// sorting is how many bytes SORT and THREAD may hold.
 	sorting *semaphore.Weighted
-	// oversize is the budget of session.reserve.
+	// oversize is the budget of clientSession.reserveMemory.
 	oversize *semaphore.Weighted
 	ahead    ahead
 
@@ -122,7 +122,7 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 		s.stats.connections.Add(1)
 		s.stats.open.Add(1)
 		sess := newSession(s, c)
-		defer s.finish(sess)
+		defer s.endSession(sess)
 		sess.serve(implicitTLS)
 	}
 	refusal := func(why error) string {
@@ -142,8 +142,8 @@ var refusals = map[error]string{
 	session.ErrCrowded:  "[LIMIT] Too many connections from your address without a login",
 }
 
-// finish releases a session's resources. A panic ends only that session.
-func (s *Server) finish(sess *clientSession) {
+// endSession releases a session's resources. A panic ends only that session.
+func (s *Server) endSession(sess *clientSession) {
 	if p := recover(); p != nil {
 		s.stats.panics.Add(1)
 		stack := debug.Stack()
@@ -153,13 +153,13 @@ func (s *Server) finish(sess *clientSession) {
 		// The panic value may contain mail; the stack does not.
 		s.log.Error("imap: panic", "type", fmt.Sprintf("%T", p), "command", sess.frame.Name, "stack", string(stack))
 	}
-	sess.end()
-	s.leave(sess)
+	sess.releaseResources()
+	s.detachBudgets(sess)
 	s.stats.open.Add(-1)
 }
 
-// enter gives a session its account's budgets.
-func (s *Server) enter(sess *clientSession, a mailstore.AccountID) {
+// attachBudgets gives a session its account's budgets.
+func (s *Server) attachBudgets(sess *clientSession, a mailstore.AccountID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.accounts[a]
@@ -171,8 +171,8 @@ func (s *Server) enter(sess *clientSession, a mailstore.AccountID) {
 	sess.with, sess.usage, sess.budget = a, u, s.Fair.Join(a)
 }
 
-// leave undoes enter.
-func (s *Server) leave(sess *clientSession) {
+// detachBudgets undoes enter.
+func (s *Server) detachBudgets(sess *clientSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := sess.with; a != 0 {

@@ -68,11 +68,11 @@ type clientSession struct {
 	uidonly bool // ENABLE UIDONLY
 	bad     int  // BAD commands in a row
 	badAuth int
-	// held is the share of Server.memory used by this command's literals. target is
+	// reserved is the share of Server.memory used by this command's literals. target is
 	// their mailbox.
-	held   int64
-	target target
-	upload membudget.Pace
+	reserved int64
+	target   target
+	upload   membudget.Pace
 
 	budget  *fairshare.Client // nil before login, as is usage
 	usage   *usage
@@ -112,7 +112,7 @@ func (o *output) Write(p []byte) (int, error) {
 		if err := o.s.conn.SetWriteDeadline(time.Now().Add(o.s.srv.cfg.Limits.Progress)); err != nil {
 			return n, err
 		}
-		m, err := o.s.put(p[n:min(len(p), n+outputPiece)])
+		m, err := o.s.writeOutput(p[n:min(len(p), n+outputPiece)])
 		n += m
 		if err != nil {
 			return n, err
@@ -124,14 +124,14 @@ func (o *output) Write(p []byte) (int, error) {
 // outputPiece is the number of bytes written under one deadline.
 const outputPiece = 64 << 10
 
-// put writes one piece of output, with one write to the system.
-func (s *clientSession) put(p []byte) (int, error) {
+// writeOutput writes one piece of output, with one write to the system.
+func (s *clientSession) writeOutput(p []byte) (int, error) {
 	if s.cork == nil || len(p) < 16<<10 {
 		return s.conn.Write(p)
 	}
-	s.cork.hold()
+	s.cork.cork()
 	n, err := s.conn.Write(p)
-	if rerr := s.cork.release(); err == nil {
+	if rerr := s.cork.uncork(); err == nil {
 		err = rerr
 	}
 	return n, err
@@ -154,7 +154,7 @@ func (s *clientSession) beforeRead() error {
 		if due.Before(deadline) {
 			deadline = due
 		}
-	case s.held > 0:
+	case s.reserved > 0:
 		deadline = s.upload.Deadline(now, s.rd.Received(), membudget.MinRate, lim.Progress)
 	case s.rd.Begun():
 		deadline = now.Add(lim.Progress)
@@ -165,8 +165,8 @@ func (s *clientSession) beforeRead() error {
 	return s.link.Ending()
 }
 
-// end releases the session's resources.
-func (s *clientSession) end() {
+// releaseResources releases the session's resources.
+func (s *clientSession) releaseResources() {
 	s.endOnce.Do(func() {
 		s.cancel()
 		s.deselect()
@@ -198,7 +198,7 @@ func (s *clientSession) startTLS() error {
 	if err := s.link.Ending(); err != nil {
 		return err
 	}
-	if err := apart(func() error { return c.HandshakeContext(s.ctx) }); err != nil {
+	if err := runOnNewGoroutine(func() error { return c.HandshakeContext(s.ctx) }); err != nil {
 		s.srv.stats.handshakeFailed.Add(1)
 		return fmt.Errorf("imap: handshake: %w", err)
 	}
@@ -217,7 +217,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 		}
 	}
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeCapability, "%s", s.capabilities()), "altmail ready")
-	err := s.loop()
+	err := s.executeCommands()
 	switch {
 	case errors.Is(err, errLogout):
 	case s.w.Err() != nil:
@@ -258,7 +258,7 @@ func (s *clientSession) serve(implicitTLS bool) {
 		s.srv.log.Debug("imap: connection ended", "err", err)
 	}
 	s.link.Part()
-	s.srv.leave(s)
+	s.srv.detachBudgets(s)
 	if err := s.w.Flush(); err == nil && s.tls {
 		// Send close_notify, so the peer knows that nothing was truncated.
 		if c, ok := s.tlsConn(); ok {
@@ -274,11 +274,11 @@ func (s *clientSession) bye(code goimap.ResponseCode, text string) {
 	s.w.Status("*", goimap.StatusResponseTypeBye, code, text)
 }
 
-// loop executes commands until the connection ends.
-func (s *clientSession) loop() error {
+// executeCommands executes commands until the connection ends.
+func (s *clientSession) executeCommands() error {
 	for {
 		if s.notify != nil {
-			if err := s.await(); err != nil {
+			if err := s.notifyUntilCommand(); err != nil {
 				return err
 			}
 		}
@@ -286,10 +286,10 @@ func (s *clientSession) loop() error {
 		var refused *imapwire.Refused
 		switch {
 		case err == nil:
-			err = s.execute()
+			err = s.executeCommand()
 		case errors.As(err, &refused):
-			if err = refused.Err; !fatal(err) {
-				err = s.answer(s.frame.Tag, s.frame.Name, err)
+			if err = refused.Err; !isFatal(err) {
+				err = s.replyError(s.frame.Tag, s.frame.Name, err)
 			}
 		}
 		s.releaseMemory()
@@ -305,7 +305,7 @@ func (s *clientSession) loop() error {
 	}
 }
 
-func (s *clientSession) execute() error {
+func (s *clientSession) executeCommand() error {
 	f := &s.frame
 	s.srv.stats.commands.Add(1)
 	if b := s.budget; b != nil {
@@ -317,20 +317,20 @@ func (s *clientSession) execute() error {
 		}
 	}
 	if f.Tag == "" {
-		return s.answer("", "", &imapwire.SyntaxError{Text: "Expected a tag"})
+		return s.replyError("", "", &imapwire.SyntaxError{Text: "Expected a tag"})
 	}
-	cmd, err := s.command(f.Name)
+	cmd, err := s.findCommand(f.Name)
 	if err != nil {
-		return s.answer(f.Tag, f.Name, err)
+		return s.replyError(f.Tag, f.Name, err)
 	}
 	c := call{s: s, cmd: cmd, ctx: s.ctx, args: imapwire.NewScanner(f, s.utf8)}
 	if s.box != nil && !cmd.quiet {
 		// Announce known changes first, so that "*" means the newest message (RFC 9051
 		// section 5.2).
-		if err := s.announce(announce{}); fatal(err) {
+		if err := s.announceChanges(announce{}); isFatal(err) {
 			return err
 		} else if err != nil {
-			return s.answer(f.Tag, f.Name, err)
+			return s.replyError(f.Tag, f.Name, err)
 		}
 	}
 	defer func() {
@@ -339,17 +339,17 @@ func (s *clientSession) execute() error {
 		}
 	}()
 	if cmd.apart {
-		err = apart(func() error { return cmd.run(&c) })
+		err = runOnNewGoroutine(func() error { return cmd.run(&c) })
 	} else {
 		err = cmd.run(&c)
 	}
-	if fatal(err) {
+	if isFatal(err) {
 		return err
 	}
 	if s.box != nil && !cmd.quiet && !c.done {
 		var syn *imapwire.SyntaxError
 		if !errors.As(err, &syn) {
-			if perr := s.announceAfter(&c); fatal(perr) {
+			if perr := s.announceAfter(&c); isFatal(perr) {
 				return perr
 			} else if perr != nil {
 				// Keep the command's result: if a committed change looked refused, the client
@@ -357,10 +357,10 @@ func (s *clientSession) execute() error {
 				s.srv.log.Warn("imap: could not read changes of the selected mailbox", "err", perr)
 			}
 		}
-		s.settle()
+		s.finishCommand()
 	}
 	if err != nil {
-		return s.answer(f.Tag, f.Name, err)
+		return s.replyError(f.Tag, f.Name, err)
 	}
 	s.bad = 0
 	if c.done {
@@ -373,9 +373,9 @@ func (s *clientSession) execute() error {
 	if c.highest && s.condst {
 		// RFC 7162 section 3.2.7.
 		if c.code == "" {
-			c.code = withArgs(codeHighestModSeq, "%d", s.box.complete())
+			c.code = withArgs(codeHighestModSeq, "%d", s.box.announcedModSeq())
 		} else {
-			s.highestModSeq(s.box.complete())
+			s.highestModSeq(s.box.announcedModSeq())
 		}
 	}
 	s.w.Status(f.Tag, goimap.StatusResponseTypeOK, c.code, text)
@@ -385,9 +385,9 @@ func (s *clientSession) execute() error {
 // announceAfter sends updates after a command. It holds back expunges while sequence
 // numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
 func (s *clientSession) announceAfter(c *call) error {
-	return s.announce(announce{
-		expunge: !c.cmd.sequence || c.uid() && !c.numbered,
-		uid:     c.uid(),
+	return s.announceChanges(announce{
+		expunge: !c.cmd.sequence || c.isUIDCommand() && !c.numbered,
+		uid:     c.isUIDCommand(),
 		// A FETCH may have seen what the feed has not hinted at yet.
 		force: s.condst && s.box.shown > s.box.modseq,
 	})
@@ -422,15 +422,15 @@ type call struct {
 	relevancyOf func(mailstore.UID) uint8
 }
 
-// uid reports whether the command is one of the UID commands.
-func (c *call) uid() bool { return c.cmd.uid }
+// isUIDCommand reports whether the command is one of the UID commands.
+func (c *call) isUIDCommand() bool { return c.cmd.uid }
 
-// quorum returns the context for an operation that needs a quorum.
-func (c *call) quorum() (context.Context, context.CancelFunc) {
+// quorumContext returns the context for an operation that needs a quorum.
+func (c *call) quorumContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(c.ctx, c.s.srv.cfg.Limits.Quorum)
 }
 
-// Limits implements imapwire.Gate.
+// Limits implements imapwire.LiteralPolicy.
 func (s *clientSession) Limits() imapwire.Limits {
 	if s.account == nil {
 		return imapwire.Limits{Command: 64 << 10, Literal: 8 << 10, Drain: 64 << 10}
@@ -438,16 +438,16 @@ func (s *clientSession) Limits() imapwire.Limits {
 	return imapwire.Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 2*s.srv.cfg.Limits.MessageSize + 1<<20}
 }
 
-// Continue implements imapwire.Gate.
+// Continue implements imapwire.LiteralPolicy.
 func (s *clientSession) Continue() error {
 	s.w.Raw("+ Ready\r\n")
 	return s.w.Err()
 }
 
-// Literal implements imapwire.Gate. It refuses a command that is certain to fail
+// Literal implements imapwire.LiteralPolicy. It refuses a command that is certain to fail
 // before the client sends the literal.
 func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
-	cmd, err := s.command(f.Name)
+	cmd, err := s.findCommand(f.Name)
 	if err != nil {
 		return err
 	}
@@ -460,19 +460,19 @@ func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 	return nil
 }
 
-// grab charges n bytes to the memory budget of incoming messages.
-func (s *clientSession) grab(n int64) error {
-	if !s.srv.memory.Take(s.ctx, s.sender(), s.held, n, s.srv.cfg.Limits.Quorum) {
+// chargeMemory charges n bytes to the memory budget of incoming messages.
+func (s *clientSession) chargeMemory(n int64) error {
+	if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.cfg.Limits.Quorum) {
 		return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
 	}
-	s.held += n
+	s.reserved += n
 	return nil
 }
 
 // giveBack releases n bytes that grab charged.
 func (s *clientSession) giveBack(n int64) {
 	s.srv.memory.Release(s.sender(), n)
-	s.held -= n
+	s.reserved -= n
 }
 
 func (s *clientSession) sender() membudget.Sender {
@@ -481,8 +481,8 @@ func (s *clientSession) sender() membudget.Sender {
 
 func (s *clientSession) releaseMemory() {
 	s.target, s.upload = target{}, membudget.Pace{}
-	if s.held > 0 {
-		s.giveBack(s.held)
+	if s.reserved > 0 {
+		s.giveBack(s.reserved)
 		s.frame.Reset()
 	}
 }

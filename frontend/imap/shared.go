@@ -25,12 +25,12 @@ type found struct {
 	rights mailstore.Rights
 }
 
-// shared reports whether an account is another's.
-func (s *clientSession) shared(owner *lookup.Account) bool { return owner.ID() != s.account.ID() }
+// isShared reports whether an account is another's.
+func (s *clientSession) isShared(owner *lookup.Account) bool { return owner.ID() != s.account.ID() }
 
 // fullName is the name that a mailbox of an account has for this client.
 func (s *clientSession) fullName(owner *lookup.Account, name string) string {
-	if !s.shared(owner) {
+	if !s.isShared(owner) {
 		return name
 	}
 	return owner.SharedName(name)
@@ -39,10 +39,10 @@ func (s *clientSession) fullName(owner *lookup.Account, name string) string {
 // isOther reports whether a name is in the namespace of other users.
 func isOther(name string) bool { return name == otherUsers || strings.HasPrefix(name, otherUsers+"/") }
 
-// locate resolves a mailbox name to an account and the name within it, without
+// locateName resolves a mailbox name to an account and the name within it, without
 // checking rights. It returns mailstore.ErrNoMailbox both for an unknown account and
 // for one that shares nothing.
-func (c *call) locate(name string) (*lookup.Account, string, error) {
+func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	s := c.s
 	rest, ok := strings.CutPrefix(name, otherUsers+"/")
 	if !ok {
@@ -57,7 +57,7 @@ func (c *call) locate(name string) (*lookup.Account, string, error) {
 		return nil, "", mailstore.ErrNoMailbox
 	}
 	domain, inner, _ := strings.Cut(rest[at+1:], "/")
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	to, err := s.srv.cfg.Lookup.Route(ctx, rest[:at], domain)
 	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && to.Account == s.account.ID() {
@@ -80,17 +80,17 @@ func (c *call) locate(name string) (*lookup.Account, string, error) {
 // 4).
 const anyRight = mailstore.RightLookup | mailstore.RightRead | mailstore.RightInsert | mailstore.RightCreate | mailstore.RightDelete | mailstore.RightAdminister
 
-// find returns the named mailbox if the user has the needed rights, which it checks
+// findMailbox returns the named mailbox if the user has the needed rights, which it checks
 // after a sync. It hides the existence of a mailbox that the user may not list (RFC
 // 4314 section 6).
-func (c *call) find(name string, need mailstore.Rights) (f found, err error) {
-	owner, inner, err := c.locate(name)
+func (c *call) findMailbox(name string, need mailstore.Rights) (f found, err error) {
+	owner, inner, err := c.locateName(name)
 	if err != nil {
 		return f, err
 	}
-	if !c.s.shared(owner) {
+	if !c.s.isShared(owner) {
 		f.owner, f.rights = owner, mailstore.AllRights
-		f.box, err = c.own(name)
+		f.box, err = c.ownMailbox(name)
 		return f, err
 	}
 	if err := c.syncOwner(owner); err != nil {
@@ -125,19 +125,19 @@ func (s *clientSession) findIn(v *lookup.View, owner *lookup.Account, inner stri
 // asSeen converts another user's mailbox to this client's view of it. Its special use
 // applies only to the owner.
 func (s *clientSession) asSeen(box *mailstore.Mailbox, owner *lookup.Account) {
-	if s.shared(owner) {
+	if s.isShared(owner) {
 		box.Name = s.fullName(owner, box.Name)
 		box.SpecialUse, box.Subscribed = 0, false
 	}
 }
 
-// target is find for a destination mailbox. A missing one yields TRYCREATE (RFC 9051
+// findDestination is findMailbox for a destination mailbox. A missing one yields TRYCREATE (RFC 9051
 // section 6.3.12).
-func (c *call) target(name string) (found, error) {
+func (c *call) findDestination(name string) (found, error) {
 	if err := c.refreshNames(); err != nil {
 		return found{}, err
 	}
-	f, err := c.find(name, mailstore.RightInsert)
+	f, err := c.findMailbox(name, mailstore.RightInsert)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		err = no(goimap.ResponseCodeTryCreate, "No such mailbox")
 	}
@@ -147,7 +147,7 @@ func (c *call) target(name string) (found, error) {
 // refreshNames bounds the age of the account's mailbox names. Apply checks only a mailbox's
 // id, and a replica that is behind may know a name that another mailbox has taken since.
 func (c *call) refreshNames() error {
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	return c.s.srv.cfg.Lookup.Refresh(ctx, c.s.account.Group())
 }
@@ -158,7 +158,7 @@ func (c *call) madeAgain(name string, was *found) (found, error) {
 	if err := c.syncOwner(was.owner); err != nil {
 		return found{}, err
 	}
-	now, err := c.target(name)
+	now, err := c.findDestination(name)
 	if err == nil && now.box.ID == was.box.ID {
 		err = mailstore.ErrNoMailbox
 	}
@@ -168,7 +168,7 @@ func (c *call) madeAgain(name string, was *found) (found, error) {
 // syncOwner is sync for any account. It never allows stale reads, because rights or the
 // quota may have changed.
 func (c *call) syncOwner(owner *lookup.Account) error {
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	return owner.Sync(ctx)
 }
@@ -196,12 +196,12 @@ func (c *call) syncAll() (stale bool, err error) {
 
 // syncOthers waits until this node knows all shares granted to the account.
 func (c *call) syncOthers() error {
-	ctx, cancel := c.quorum()
+	ctx, cancel := c.quorumContext()
 	defer cancel()
 	if err := c.s.srv.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	owners, err := c.s.owners(ctx)
+	owners, err := c.s.sharingOwners(ctx)
 	if err != nil {
 		return err
 	}
@@ -227,9 +227,9 @@ next:
 	return out
 }
 
-// owners returns the accounts that may share mailboxes with the session's user,
+// sharingOwners returns the accounts that may share mailboxes with the session's user,
 // as this node knows them.
-func (s *clientSession) owners(ctx context.Context) ([]*lookup.Account, error) {
+func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, error) {
 	ids, err := s.srv.cfg.Lookup.SharedWith(s.account.ID())
 	if err != nil {
 		return nil, err
@@ -250,7 +250,7 @@ func (s *clientSession) owners(ctx context.Context) ([]*lookup.Account, error) {
 
 // othersMailboxes returns the shared mailboxes that the user may list.
 func (c *call) othersMailboxes() (out []found, err error) {
-	owners, err := c.s.owners(c.ctx)
+	owners, err := c.s.sharingOwners(c.ctx)
 	if err != nil || len(owners) == 0 {
 		return nil, err
 	}
@@ -259,7 +259,7 @@ func (c *call) othersMailboxes() (out []found, err error) {
 		return nil, err
 	}
 	for _, a := range owners {
-		if !c.s.accepts(a, subscribed) {
+		if !c.s.acceptsSharesOf(a, subscribed) {
 			continue
 		}
 		all, err := a.Granted()
@@ -281,9 +281,9 @@ func (c *call) othersMailboxes() (out []found, err error) {
 	return out, nil
 }
 
-// accepts reports whether the user wants to see the mailboxes that owner shares:
+// acceptsSharesOf reports whether the user wants to see the mailboxes that owner shares:
 // the user has subscribed to one, or both are in one of the sharing domains.
-func (s *clientSession) accepts(owner *lookup.Account, subscribed []string) bool {
+func (s *clientSession) acceptsSharesOf(owner *lookup.Account, subscribed []string) bool {
 	_, theirs, _ := lookup.SplitAddress(owner.Address())
 	_, ours, _ := lookup.SplitAddress(s.account.Address())
 	if theirs == ours && slices.ContainsFunc(s.srv.cfg.SharingDomains, func(d string) bool { return strings.EqualFold(d, ours) }) {
@@ -295,8 +295,8 @@ func (s *clientSession) accepts(owner *lookup.Account, subscribed []string) bool
 	})
 }
 
-// selects reports whether a mailbox is the selected one.
-func (s *clientSession) selects(owner *lookup.Account, id mailstore.MailboxID) bool {
+// isSelected reports whether a mailbox is the selected one.
+func (s *clientSession) isSelected(owner *lookup.Account, id mailstore.MailboxID) bool {
 	return s.box != nil && s.box.id == id && s.box.owner.ID() == owner.ID()
 }
 
@@ -320,7 +320,7 @@ func (s *clientSession) boxNews() <-chan struct{} {
 // objectID is the MAILBOXID of a mailbox (RFC 8474 section 4): unique among all
 // that the client sees.
 func (s *clientSession) objectID(owner *lookup.Account, id mailstore.MailboxID) string {
-	if !s.shared(owner) {
+	if !s.isShared(owner) {
 		return id.ObjectID()
 	}
 	return id.ObjectID() + "-" + owner.ID().String()
@@ -347,8 +347,8 @@ func keywordsIn(v *lookup.View, box mailstore.MailboxID) ([]string, error) {
 // READ-ONLY (RFC 4314 section 5.2). All users of a mailbox share its flags.
 const writable = mailstore.RightInsert | mailstore.RightExpunge | mailstore.RightSeen | mailstore.RightWrite | mailstore.RightDeleted
 
-// permanent returns the flags that the rights allow the user to change.
-func permanent(r mailstore.Rights) mailstore.Flags {
+// permanentFlags returns the flags that the rights allow the user to change.
+func permanentFlags(r mailstore.Rights) mailstore.Flags {
 	var f mailstore.Flags
 	if r.Has(mailstore.RightSeen) {
 		f |= mailstore.FlagSeen

@@ -20,16 +20,16 @@ func cmdSort(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	r, err := c.search(&q.Search, true)
+	r, err := c.runSearch(&q.Search, true)
 	if err == nil {
 		c.relevancyOf = r.relevancyOf
-		r.order, err = c.sorted(r.found, q.Keys)
+		r.order, err = c.sortMessages(r.found, q.Keys)
 	}
 	if err != nil {
 		c.notSaved(&q.Search, err)
 		return err
 	}
-	r.finish(&q.Search, "SORT", q.Keys)
+	r.sendResult(&q.Search, "SORT", q.Keys)
 	return nil
 }
 
@@ -43,14 +43,14 @@ type sortEntry struct {
 
 const sortEntrySize = 8 + 8 + 24
 
-// sorted puts messages in order. Of those that compare equal the one with the
+// sortMessages puts messages in order. Of those that compare equal the one with the
 // lower sequence number comes first (RFC 5256 section 3), also in a REVERSE.
-func (c *call) sorted(uids []mailstore.UID, keys []imapwire.SortKey) (order []mailstore.UID, err error) {
-	ctx, stop, err := c.s.watched(c.ctx)
+func (c *call) sortMessages(uids []mailstore.UID, keys []imapwire.SortKey) (order []mailstore.UID, err error) {
+	ctx, stop, err := c.s.contextUntilHangup(c.ctx)
 	if err != nil {
 		return nil, err
 	}
-	order, err = c.sortedIn(ctx, uids, keys, c.s.progress(len(uids)))
+	order, err = c.sortedIn(ctx, uids, keys, c.s.startProgress(len(uids)))
 	if serr := stop(); serr != nil {
 		return nil, serr
 	}
@@ -58,9 +58,9 @@ func (c *call) sorted(uids []mailstore.UID, keys []imapwire.SortKey) (order []ma
 }
 
 // sortedIn is like sorted but does not watch the connection.
-func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwire.SortKey, told *progress) ([]mailstore.UID, error) {
-	p := keyPass{c: c, progress: told}
-	defer p.release()
+func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwire.SortKey, reported *progress) ([]mailstore.UID, error) {
+	p := keyPass{c: c, progress: reported}
+	defer p.releaseMemory()
 	for _, k := range keys {
 		switch k.Kind {
 		case imapwire.SortArrival, imapwire.SortSize, imapwire.SortRelevancy:
@@ -68,11 +68,11 @@ func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwi
 			p.summaries = true
 		}
 	}
-	if err := p.grab(len(uids) * sortEntrySize); err != nil {
+	if err := p.reserveMemory(len(uids) * sortEntrySize); err != nil {
 		return nil, err
 	}
 	entries := make([]sortEntry, 0, len(uids))
-	p.make = func(dst []byte, row *mailstore.Message, o *octets) ([]byte, error) {
+	p.make = func(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error) {
 		var err error
 		for _, k := range keys {
 			if k.Kind == imapwire.SortRelevancy {
@@ -95,7 +95,7 @@ func (c *call) sortedIn(ctx context.Context, uids []mailstore.UID, keys []imapwi
 		n := copy(head[:], key)
 		entries = append(entries, sortEntry{be.BigEndian.Uint64(head[:]), u, key[n:]})
 	}
-	if err := p.run(ctx, uids); err != nil {
+	if err := p.readKeys(ctx, uids); err != nil {
 		return nil, err
 	}
 	meter := c.s.budget.Meter(ctx)
@@ -122,7 +122,7 @@ const maxSortText = 512
 // appendSortKey encodes a key so that concatenated keys compare bytewise. Numbers have
 // a fixed length, texts end with a byte that sorts first, and REVERSE inverts all
 // bits.
-func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *octets) ([]byte, error) {
+func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *messageReader) ([]byte, error) {
 	at := len(dst)
 	var err error
 	switch k.Kind {
@@ -136,7 +136,7 @@ func appendSortKey(dst []byte, k imapwire.SortKey, row *mailstore.Message, o *oc
 		dst = be.BigEndian.AppendUint64(dst, date)
 	case imapwire.SortSubject:
 		var v []byte
-		if v, err = o.value("Subject"); err == nil {
+		if v, err = o.headerValue("Subject"); err == nil {
 			base, _ := message.BaseSubject(v)
 			dst = appendSortText(dst, base)
 		}
@@ -180,8 +180,8 @@ func appendSortText(dst, text []byte) []byte {
 }
 
 // firstAddress returns the first address of a field as ENVELOPE would have it.
-func (o *octets) firstAddress(field string) (message.Address, bool, error) {
-	v, err := o.value(field)
+func (o *messageReader) firstAddress(field string) (message.Address, bool, error) {
+	v, err := o.headerValue(field)
 	if err != nil {
 		return message.Address{}, false, err
 	}
@@ -215,9 +215,9 @@ func (r *searchRun) appendOrder(dst []byte, uids []mailstore.UID) []byte {
 		if i > 0 {
 			dst = append(dst, ',')
 		}
-		first := r.number(uids[i])
+		first := r.wireNumber(uids[i])
 		last := first
-		for i++; i < len(uids) && r.number(uids[i]) == last+1; i++ {
+		for i++; i < len(uids) && r.wireNumber(uids[i]) == last+1; i++ {
 			last++
 		}
 		dst = strconv.AppendUint(dst, uint64(first), 10)

@@ -20,62 +20,62 @@ type keyPass struct {
 	// summaries is set if rows do not suffice.
 	summaries bool
 	// make appends the key of a message. It runs on several goroutines.
-	make func(dst []byte, row *mailstore.Message, o *octets) ([]byte, error)
+	make func(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error)
 	// take receives the keys in UID order and may retain them.
 	take func(u mailstore.UID, key []byte)
 
-	held     int64     // of Server.sorting
+	reserved int64     // of Server.sorting
 	progress *progress // optional
 }
 
 // maxSorting bounds the bytes that all SORTs and THREADs of a server may hold.
 const maxSorting = 512 << 20
 
-// grab reserves n bytes of the sorting budget.
-func (p *keyPass) grab(n int) error {
+// reserveMemory reserves n bytes of the sorting budget.
+func (p *keyPass) reserveMemory(n int) error {
 	s := p.c.s
 	// One account leaves a quarter to the others.
 	if s.usage.sorting.Add(int64(n)) > maxSorting/4*3 || !s.srv.sorting.TryAcquire(int64(n)) {
 		s.usage.sorting.Add(-int64(n))
 		return no(goimap.ResponseCodeLimit, "Too many messages to sort at this time")
 	}
-	p.held += int64(n)
+	p.reserved += int64(n)
 	return nil
 }
 
-// release returns the reserved bytes.
-func (p *keyPass) release() {
-	p.c.s.srv.sorting.Release(p.held)
-	p.c.s.usage.sorting.Add(-p.held)
+// releaseMemory returns the reserved bytes.
+func (p *keyPass) releaseMemory() {
+	p.c.s.srv.sorting.Release(p.reserved)
+	p.c.s.usage.sorting.Add(-p.reserved)
 }
 
-// run reads the messages with these UIDs. Those that were expunged meanwhile are
+// readKeys reads the messages with these UIDs. Those that were expunged meanwhile are
 // skipped.
-func (p *keyPass) run(ctx context.Context, uids []mailstore.UID) error {
+func (p *keyPass) readKeys(ctx context.Context, uids []mailstore.UID) error {
 	if len(uids) == 0 {
 		return nil
 	}
 	rs := mailstore.UIDSetOf(uids)
-	return p.scan(ctx, rs)
+	return p.scanBatches(ctx, rs)
 }
 
-func (p *keyPass) scan(ctx context.Context, uids mailstore.UIDSet) error {
+func (p *keyPass) scanBatches(ctx context.Context, uids mailstore.UIDSet) error {
 	s := p.c.s
-	size, held := uint32(rowBatch), int64(rowBatch)<<8
+	size, reserved := uint32(rowBatch), int64(rowBatch)<<8
 	if p.summaries {
-		size, held = summaryBatch, summaryBatch<<10
+		size, reserved = summaryBatch, summaryBatch<<10
 	}
 	next := func() (*keyBatch, int64, bool, error) {
 		b := keyBatches.Get().(*keyBatch)
 		b.p, b.ctx = p, ctx
-		b.uids, uids = s.box.list.cut(uids, size)
-		return b, held, len(uids) == 0, ctx.Err()
+		b.uids, uids = s.box.list.cutRanges(uids, size)
+		return b, reserved, len(uids) == 0, ctx.Err()
 	}
 	put := func(b *keyBatch) error {
 		if b.err != nil {
 			return b.err
 		}
-		if err := p.grab(len(b.keys)); err != nil {
+		if err := p.reserveMemory(len(b.keys)); err != nil {
 			return err
 		}
 		// Copy to the exact size, because the keys live until the command ends.
@@ -85,12 +85,12 @@ func (p *keyPass) scan(ctx context.Context, uids mailstore.UIDSet) error {
 			p.take(m.uid, keys[m.off:m.end:m.end])
 		}
 		n := len(b.rows)
-		b.p, b.ctx, b.o, b.meter = nil, nil, octets{}, fairshare.Meter{}
+		b.p, b.ctx, b.o, b.meter = nil, nil, messageReader{}, fairshare.Meter{}
 		clear(b.rows)
 		keyBatches.Put(b)
 		return p.progress.step(n)
 	}
-	return inOrder(&s.srv.ahead, next, (*keyBatch).work, put)
+	return inOrder(&s.srv.ahead, next, (*keyBatch).buildKeys, put)
 }
 
 // keyBatch covers a few messages of a keyPass.
@@ -107,7 +107,7 @@ type keyBatch struct {
 	ids      []mailstore.ContentID
 	gathered lookup.Gathered
 	content  lookup.Content
-	o        octets
+	o        messageReader
 	meter    fairshare.Meter
 }
 
@@ -118,18 +118,18 @@ type keyMark struct {
 
 var keyBatches = sync.Pool{New: func() any { return new(keyBatch) }}
 
-func (b *keyBatch) work() {
+func (b *keyBatch) buildKeys() {
 	b.meter = b.p.c.s.budget.Meter(b.ctx)
-	b.err = b.read()
+	b.err = b.readMessages()
 	b.meter.Pay()
 }
 
-func (b *keyBatch) read() error {
+func (b *keyBatch) readMessages() error {
 	s := b.p.c.s
 	b.keys, b.marks = b.keys[:0], b.marks[:0]
 	v := s.box.owner.Read()
 	defer v.Close()
-	if _, err := collect(v, s.box.id, &b.rows, b.uids, rowBatch); err != nil {
+	if _, err := collectRows(v, s.box.id, &b.rows, b.uids, rowBatch); err != nil {
 		return err
 	}
 	if b.p.summaries {
@@ -148,7 +148,7 @@ func (b *keyBatch) read() error {
 		}
 		b.meter.Step()
 		at := len(b.keys)
-		if err := b.one(i); errors.Is(err, mailstore.ErrExpunged) {
+		if err := b.readMessage(i); errors.Is(err, mailstore.ErrExpunged) {
 			b.keys = b.keys[:at]
 			continue
 		} else if err != nil {
@@ -159,7 +159,7 @@ func (b *keyBatch) read() error {
 	return nil
 }
 
-func (b *keyBatch) one(i int) (err error) {
+func (b *keyBatch) readMessage(i int) (err error) {
 	if !b.p.summaries {
 		b.keys, err = b.p.make(b.keys, &b.rows[i], nil)
 		return err
@@ -171,20 +171,20 @@ func (b *keyBatch) one(i int) (err error) {
 	if !ok {
 		return mailstore.ErrExpunged
 	}
-	if b.o, err = b.p.c.s.newOctets(b.ctx, &b.meter, b.p.c.s.box.owner, &b.content); err != nil {
+	if b.o, err = b.p.c.s.newMessageReader(b.ctx, &b.meter, b.p.c.s.box.owner, &b.content); err != nil {
 		return err
 	}
 	b.keys, err = b.p.make(b.keys, &b.rows[i], &b.o)
 	return errors.Join(err, b.o.close())
 }
 
-// value returns the first field of the header with a name, unfolded; nil if
+// headerValue returns the first field of the header with a name, unfolded; nil if
 // there is none.
-func (o *octets) value(name string) ([]byte, error) {
+func (o *messageReader) headerValue(name string) ([]byte, error) {
 	if v, ok := o.sum.Value(name); ok {
 		return v, nil
 	}
-	h, err := o.header()
+	h, err := o.sharedHeader()
 	if isLost(err) {
 		return nil, nil // sorted as if it had none
 	}
@@ -196,8 +196,8 @@ func (o *octets) value(name string) ([]byte, error) {
 
 // sentDate returns the sent date (RFC 5256 section 2.2) in seconds, as a sortable
 // unsigned number.
-func sentDate(row *mailstore.Message, o *octets) (uint64, error) {
-	v, err := o.value("Date")
+func sentDate(row *mailstore.Message, o *messageReader) (uint64, error) {
+	v, err := o.headerValue("Date")
 	if err != nil {
 		return 0, err
 	}

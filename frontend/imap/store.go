@@ -33,25 +33,25 @@ func cmdStore(c *call) error {
 		since := mailstore.ModSeq(*st.UnchangedSince)
 		change.UnchangedSince = &since
 	}
-	uids, missing, err := c.pick(st.Set)
+	uids, missing, err := c.resolveSet(st.Set)
 	if err != nil {
 		return err
 	}
-	if s.box.count(uids) == 0 {
+	if s.box.countKnown(uids) == 0 {
 		return nil
 	}
-	if change.UnchangedSince != nil && s.over(uids) {
+	if change.UnchangedSince != nil && s.exceedsMessageLimit(uids) {
 		// There is one code in an answer, and MODIFIED has to be in it.
 		return s.tooMany()
 	}
-	uids = c.limit(uids)
-	if may := permanent(s.box.rights); may != mailstore.AllFlags && (change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0) {
+	uids = c.applyMessageLimit(uids)
+	if may := permanentFlags(s.box.rights); may != mailstore.AllFlags && (change.Mode == commit.Set || change.Flags&^may != 0 || len(change.Keywords) > 0) {
 		// The client must see which flags it lacked the right to change.
 		st.Silent = false
 	}
 	if st.Silent {
 		// Catch up first, so the code below can detect concurrent changes.
-		if err := s.announce(announce{uid: c.uid(), force: true}); err != nil {
+		if err := s.announceChanges(announce{uid: c.isUIDCommand(), force: true}); err != nil {
 			return err
 		}
 	}
@@ -62,34 +62,34 @@ func cmdStore(c *call) error {
 		s.stale = true
 		return err
 	}
-	told := announce{uid: c.uid(), force: true, own: res.Changed, ownSeq: res.ModSeq}
+	reported := announce{uid: c.isUIDCommand(), force: true, own: res.Changed, ownSeq: res.ModSeq}
 	var done []mailstore.UID
 	if st.Silent {
-		told.silent, told.silentTo = res.Changed, res.ModSeq
+		reported.silent, reported.silentTo = res.Changed, res.ModSeq
 		if s.box.saidFlags || res.ModSeq != before+mailstore.ModSeq(res.Steps) {
 			// Send the flags despite .SILENT. They may include another session's change that
 			// would never be announced, or the client has just received the old flags and
 			// would keep them (RFC 9051 section 6.4.6).
-			told.silent = nil
+			reported.silent = nil
 		}
 	} else {
-		told.told = func(u mailstore.UID) {
+		reported.onSent = func(u mailstore.UID) {
 			if uids.Contains(u) {
 				done = append(done, u)
 			}
 		}
 	}
-	if err := s.announce(told); err != nil {
+	if err := s.announceChanges(reported); err != nil {
 		return err
 	}
-	if !st.Silent && len(done) < s.box.count(uids) {
+	if !st.Silent && len(done) < s.box.countKnown(uids) {
 		// Also send the flags of unchanged messages.
-		if err := c.tellOthers(uids, done); err != nil {
+		if err := c.reportOthers(uids, done); err != nil {
 			return err
 		}
 	}
 	if len(res.Modified) > 0 {
-		c.code = withArgs(codeModified, "%s", imapwire.AppendSet(nil, c.numbers(res.Modified)))
+		c.code = withArgs(codeModified, "%s", imapwire.AppendSet(nil, c.wireRanges(res.Modified)))
 		c.text = "Conditional STORE failed for some messages"
 		if missing {
 			// There is one code in an answer, and MODIFIED has to be in it (RFC 7162
@@ -99,15 +99,15 @@ func cmdStore(c *call) error {
 	}
 	if missing {
 		// RFC 5530, RFC 2180 section 4.2.1.
-		return c.issued()
+		return c.expungeIssued()
 	}
 	return nil
 }
 
-// numbers makes wire ranges of ascending UIDs: of UIDs for a UID command, of
+// wireRanges makes wire ranges of ascending UIDs: of UIDs for a UID command, of
 // sequence numbers for any other.
-func (c *call) numbers(uids []mailstore.UID) []imapwire.NumRange {
-	if c.uid() {
+func (c *call) wireRanges(uids []mailstore.UID) []imapwire.NumRange {
+	if c.isUIDCommand() {
 		return numRanges(uids)
 	}
 	var b imapwire.SetBuilder
@@ -120,20 +120,20 @@ func (c *call) numbers(uids []mailstore.UID) []imapwire.NumRange {
 	return b.Ranges
 }
 
-// tellOthers sends the flags of the messages that are in uids but not in told. Both
+// reportOthers sends the flags of the messages that are in uids but not in reported. Both
 // ascend.
-func (c *call) tellOthers(uids mailstore.UIDSet, told []mailstore.UID) error {
+func (c *call) reportOthers(uids mailstore.UIDSet, reported []mailstore.UID) error {
 	s := c.s
 	cur := cursor{list: &s.box.list}
-	return c.rows(uids, func(m *mailstore.Message) error {
-		for len(told) > 0 && told[0] < m.UID {
-			told = told[1:]
+	return c.forEachRow(uids, func(m *mailstore.Message) error {
+		for len(reported) > 0 && reported[0] < m.UID {
+			reported = reported[1:]
 		}
-		if len(told) > 0 && told[0] == m.UID {
+		if len(reported) > 0 && reported[0] == m.UID {
 			return nil
 		}
 		if seq := cur.seq(m.UID); seq != 0 {
-			s.tellFlags(seq, m, c.uid() || s.condst, false)
+			s.reportFlags(seq, m, c.isUIDCommand() || s.condst, false)
 		}
 		return nil
 	})
@@ -149,11 +149,11 @@ func copyUID(done *commit.Copied, to *found) goimap.ResponseCode {
 		imapwire.AppendSet(nil, numRanges(done.Source)), imapwire.AppendSet(nil, numRanges(done.Dest)))
 }
 
-func cmdCopy(c *call) error { return c.copy(false) }
-func cmdMove(c *call) error { return c.copy(true) }
+func cmdCopy(c *call) error { return c.copyMessages(false) }
+func cmdMove(c *call) error { return c.copyMessages(true) }
 
-// copy is COPY (RFC 9051 section 6.4.7) and MOVE (6.4.8).
-func (c *call) copy(move bool) error {
+// copyMessages is COPY (RFC 9051 section 6.4.7) and MOVE (6.4.8).
+func (c *call) copyMessages(move bool) error {
 	c.args.SP()
 	set := c.args.NumSet()
 	c.args.SP()
@@ -162,7 +162,7 @@ func (c *call) copy(move bool) error {
 		return err
 	}
 	s := c.s
-	uids, missing, err := c.pick(set)
+	uids, missing, err := c.resolveSet(set)
 	if err != nil {
 		return err
 	}
@@ -173,17 +173,17 @@ func (c *call) copy(move bool) error {
 	if need := mailstore.RightDeleted | mailstore.RightExpunge; move && !s.box.rights.Has(need) {
 		return mailstore.ErrNotPermitted
 	}
-	target, err := c.target(name)
+	target, err := c.findDestination(name)
 	if err != nil {
 		return err
 	}
 	if len(uids) == 0 {
 		return nil
 	}
-	if !move && s.over(uids) {
+	if !move && s.exceedsMessageLimit(uids) {
 		return s.tooMany() // all or nothing
 	}
-	uids = c.limit(uids)
+	uids = c.applyMessageLimit(uids)
 	if target.owner.ID() != s.box.owner.ID() {
 		return c.copyAcross(uids, &target, move)
 	}
@@ -196,13 +196,13 @@ func (c *call) copy(move bool) error {
 	if err != nil {
 		s.stale = true
 		if move {
-			c.tellMoved(&done, &target)
+			c.reportMoved(&done, &target)
 		}
 		return err
 	}
 	if target.box.ID == s.box.id {
 		s.stale = true
-		s.notify.added(done.Dest)
+		s.notify.recordOwnMessages(done.Dest)
 	}
 	if len(done.Source) == 0 {
 		return nil
@@ -215,7 +215,7 @@ func (c *call) copy(move bool) error {
 	if code := copyUID(&done, &target); code != "" {
 		s.w.Status("*", goimap.StatusResponseTypeOK, code, "Moved")
 	}
-	if err := s.announce(announce{expunge: true, uid: c.uid(), force: true}); err != nil {
+	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 		return err
 	}
 	c.highest = true

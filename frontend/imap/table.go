@@ -106,9 +106,9 @@ func init() {
 	}
 }
 
-// command looks up a command and checks that it is allowed now, before any argument is
+// findCommand looks up a command and checks that it is allowed now, before any argument is
 // parsed.
-func (s *clientSession) command(name string) (*command, error) {
+func (s *clientSession) findCommand(name string) (*command, error) {
 	c, ok := commands[name]
 	switch {
 	case !ok:

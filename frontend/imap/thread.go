@@ -21,17 +21,17 @@ func cmdThread(c *call) error {
 	if !ok {
 		return bad("No such algorithm")
 	}
-	r, err := c.search(&q.Search, true)
+	r, err := c.runSearch(&q.Search, true)
 	if err != nil {
 		return err
 	}
-	p := keyPass{c: c, summaries: true, progress: c.s.progress(len(r.found))}
-	defer p.release()
-	if err := p.grab(len(r.found) * threading.NodeSize); err != nil {
+	p := keyPass{c: c, summaries: true, progress: c.s.startProgress(len(r.found))}
+	defer p.releaseMemory()
+	if err := p.reserveMemory(len(r.found) * threading.NodeSize); err != nil {
 		return err
 	}
 	f := threading.New(how, len(r.found))
-	ctx, stop, err := c.s.watched(c.ctx)
+	ctx, stop, err := c.s.contextUntilHangup(c.ctx)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func cmdThread(c *call) error {
 	out := append(s.w.Buf(), "* THREAD"...)
 	if f.Len() > 0 {
 		out = append(out, ' ')
-		out = f.Append(out, r.number)
+		out = f.Append(out, r.wireNumber)
 	}
 	s.w.SetBuf(append(out, "\r\n"...))
 	return nil
@@ -59,12 +59,12 @@ func cmdThread(c *call) error {
 func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []mailstore.UID, links bool) error {
 	seed := maphash.MakeSeed()
 	hash := func(id []byte) uint64 { return max(maphash.Bytes(seed, id), 1) }
-	p.make = func(dst []byte, row *mailstore.Message, o *octets) ([]byte, error) {
+	p.make = func(dst []byte, row *mailstore.Message, o *messageReader) ([]byte, error) {
 		date, err := sentDate(row, o)
 		if err != nil {
 			return dst, err
 		}
-		v, err := o.value("Subject")
+		v, err := o.headerValue("Subject")
 		if err != nil {
 			return dst, err
 		}
@@ -78,7 +78,7 @@ func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []ma
 		if links {
 			var ok bool
 			if t, ok = o.sum.Thread(); !ok {
-				h, err := o.header()
+				h, err := o.sharedHeader()
 				if err != nil {
 					return dst, err
 				}
@@ -109,10 +109,10 @@ func readThreads(ctx context.Context, f *threading.Forest, p *keyPass, uids []ma
 		before := f.Len()
 		f.Add(m, refs[:n])
 		if more := f.Len() - before - 1; more > 0 && grown == nil {
-			grown = p.grab(more * threading.NodeSize)
+			grown = p.reserveMemory(more * threading.NodeSize)
 		}
 	}
-	if err := p.run(ctx, uids); err != nil {
+	if err := p.readKeys(ctx, uids); err != nil {
 		return err
 	}
 	return grown

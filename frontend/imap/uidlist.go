@@ -78,8 +78,8 @@ func (l *uidList) seq(u mailstore.UID) uint32 {
 	return c.seq(u)
 }
 
-// before returns how many UIDs are less than u.
-func (l *uidList) before(u mailstore.UID) uint32 {
+// countBefore returns how many UIDs are less than u.
+func (l *uidList) countBefore(u mailstore.UID) uint32 {
 	i := sort.Search(len(l.runs), func(i int) bool { return l.runs[i].uid >= u })
 	if i == 0 {
 		return 0
@@ -90,15 +90,15 @@ func (l *uidList) before(u mailstore.UID) uint32 {
 
 // count returns how many UIDs lie in a range.
 func (l *uidList) count(r mailstore.Range) uint32 {
-	n := l.before(r.Last)
+	n := l.countBefore(r.Last)
 	if l.seq(r.Last) != 0 {
 		n++
 	}
-	return n - l.before(r.First)
+	return n - l.countBefore(r.First)
 }
 
-// cut takes ranges with at most n messages off the beginning of sorted ranges.
-func (l *uidList) cut(rs mailstore.UIDSet, n uint32) (head, rest mailstore.UIDSet) {
+// cutRanges takes ranges with at most n messages off the beginning of sorted ranges.
+func (l *uidList) cutRanges(rs mailstore.UIDSet, n uint32) (head, rest mailstore.UIDSet) {
 	for i, r := range rs {
 		k := l.count(r)
 		if k <= n {
@@ -108,7 +108,7 @@ func (l *uidList) cut(rs mailstore.UIDSet, n uint32) (head, rest mailstore.UIDSe
 		if n == 0 {
 			return rs[:i:i], rs[i:]
 		}
-		u := l.at(l.before(r.First) + n)
+		u := l.at(l.countBefore(r.First) + n)
 		head = append(rs[:i:i], mailstore.Range{First: r.First, Last: u})
 		rest = append(mailstore.UIDSet{{First: u + 1, Last: r.Last}}, rs[i+1:]...)
 		return head, rest

@@ -41,7 +41,7 @@ type view struct {
 	// never did.
 	mutedFrom mailstore.ModSeq
 	// shown is the highest MODSEQ in a FETCH response since the last tagged response.
-	// lowered is set if the client received a lower HIGHESTMODSEQ. settle uses both.
+	// lowered is set if the client received a lower HIGHESTMODSEQ. finishCommand uses both.
 	shown   mailstore.ModSeq
 	lowered bool
 	// saidFlags is set if unsolicited flags were sent since the last tagged response.
@@ -57,16 +57,16 @@ type view struct {
 	contexts []*searchContext
 }
 
-func (b *view) recent() uint32 { return b.list.n - b.list.before(b.recentFrom) }
+func (b *view) countRecent() uint32 { return b.list.n - b.list.countBefore(b.recentFrom) }
 
 func (b *view) isGone(u mailstore.UID) bool {
 	_, ok := slices.BinarySearch(b.gone, u)
 	return ok
 }
 
-// expunged records vanished messages. A message that was never announced gets no
+// recordExpunged records vanished messages. A message that was never announced gets no
 // EXPUNGE.
-func (b *view) expunged(rs mailstore.UIDSet) {
+func (b *view) recordExpunged(rs mailstore.UIDSet) {
 	n := len(b.gone)
 	for _, r := range rs {
 		b.list.each(r, func(u mailstore.UID) { b.gone = append(b.gone, u) })
@@ -90,14 +90,14 @@ type announce struct {
 	// ascending, and ownSeq is the modification sequence of that.
 	own    []mailstore.UID
 	ownSeq mailstore.ModSeq
-	// told is called for each message whose flags were sent.
-	told func(mailstore.UID)
+	// onSent is called for each message whose flags were sent.
+	onSent func(mailstore.UID)
 }
 
-// hinted reports whether the selected mailbox may have changed.
-func (s *clientSession) hinted() bool {
+// mayHaveChanged reports whether the selected mailbox may have changed.
+func (s *clientSession) mayHaveChanged() bool {
 	if s.box.sub != nil {
-		s.look(s.box.sub.Take())
+		s.recordEvents(s.box.sub.Take())
 	}
 	select {
 	case <-s.sub.C():
@@ -107,14 +107,14 @@ func (s *clientSession) hinted() bool {
 		}
 	}
 	s.signal = false
-	if evs := s.take(); s.box.sub == nil {
-		s.look(evs)
+	if evs := s.takeEvents(); s.box.sub == nil {
+		s.recordEvents(evs)
 	}
 	return s.stale
 }
 
-// look notes which of the events of an account are about its selected mailbox.
-func (s *clientSession) look(evs []mailstore.Event) {
+// recordEvents notes which of the events of an account are about its selected mailbox.
+func (s *clientSession) recordEvents(evs []mailstore.Event) {
 	a := s.box.owner
 	for _, ev := range evs {
 		// An event without a mailbox is about the list of mailboxes: this one
@@ -131,14 +131,14 @@ func (s *clientSession) look(evs []mailstore.Event) {
 // to the account's share of the CPU.
 const unchargedRows = 16
 
-// announce sends the changes of the selected mailbox to the client.
-func (s *clientSession) announce(o announce) error {
+// announceChanges sends the changes of the selected mailbox to the client.
+func (s *clientSession) announceChanges(o announce) error {
 	b := s.box
-	if !o.force && s.notify.mutes() {
+	if !o.force && s.notify.mutesSelected() {
 		return nil
 	}
 	var n news
-	if s.hinted() || o.force {
+	if s.mayHaveChanged() || o.force {
 		s.stale = false
 		var err error
 		n, err = s.readNews(&o)
@@ -153,20 +153,20 @@ func (s *clientSession) announce(o announce) error {
 		if len(b.gone) == 0 {
 			b.goneFrom = b.modseq
 		}
-		b.expunged(n.Vanished)
+		b.recordExpunged(n.Vanished)
 		if len(n.Messages) > unchargedRows {
 			s.budget.Work(s.ctx, time.Duration(len(n.Messages))*cpuPerRow)
 		}
 	}
 	if o.expunge {
-		s.tellGone()
+		s.reportGone()
 	}
 	ch := &n.Changes
 	if ch.HighestModSeq == 0 {
 		return nil
 	}
 	if n.keywords != nil {
-		s.tellKeywords(n.keywords)
+		s.reportKeywords(n.keywords)
 	}
 	exists := b.list.n
 	changed := ch.Messages[:0]
@@ -192,13 +192,13 @@ func (s *clientSession) announce(o announce) error {
 	if b.list.n != exists {
 		s.w.UntaggedNum(b.list.n, "EXISTS").CRLF()
 		if !s.rev2 {
-			s.w.UntaggedNum(b.recent(), "RECENT").CRLF()
+			s.w.UntaggedNum(b.countRecent(), "RECENT").CRLF()
 			s.touchRecent()
 		}
 	}
 	if !o.force && len(changed) > 0 && s.notify.mutesFlags() {
 		// These changes are suppressed, so the client's state is incomplete.
-		b.untold(modseq)
+		b.recordUnannounced(modseq)
 		changed = nil
 	}
 	cur := cursor{list: &b.list}
@@ -217,12 +217,12 @@ func (s *clientSession) announce(o announce) error {
 			own = own[1:]
 		}
 		asked := len(own) > 0 && own[0] == m.UID
-		s.tellFlags(seq, m, o.uid || s.condst || !asked, hush) // RFC 9051 section 7.5.2, RFC 5465 section 5.1
-		if o.told != nil {
-			o.told(m.UID)
+		s.reportFlags(seq, m, o.uid || s.condst || !asked, hush) // RFC 9051 section 7.5.2, RFC 5465 section 5.1
+		if o.onSent != nil {
+			o.onSent(m.UID)
 		}
 	}
-	return s.tellUpdates(first)
+	return s.reportUpdates(first)
 }
 
 // news holds the changes to announce.
@@ -248,7 +248,7 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		return n, err
 	}
 	rights := mailstore.AllRights
-	if s.shared(b.owner) {
+	if s.isShared(b.owner) {
 		if rights, err = v.Rights(b.id); err != nil {
 			return n, err
 		}
@@ -283,7 +283,7 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		if n.uids, err = v.UIDs(b.id); err != nil {
 			return n, err
 		}
-		missing, ok := b.replaced(n.uids, n.UIDNext)
+		missing, ok := b.compareAfterInstall(n.uids, n.UIDNext)
 		if !ok || box.UIDValidity != b.uidValidity {
 			return n, errBoxGone
 		}
@@ -302,7 +302,7 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 
 // keywordsOf returns the keywords to announce for a mailbox.
 func (s *clientSession) keywordsOf(v *lookup.View, box mailstore.MailboxID) (words []string, err error) {
-	if s.shared(s.box.owner) {
+	if s.isShared(s.box.owner) {
 		words, err = keywordsIn(v, box)
 	} else {
 		words, err = v.Keywords()
@@ -327,17 +327,17 @@ func (s *clientSession) touchRecent() {
 	}
 }
 
-// tellGone announces the expunged messages.
-func (s *clientSession) tellGone() {
+// reportGone announces the expunged messages.
+func (s *clientSession) reportGone() {
 	b := s.box
 	if len(b.gone) == 0 {
 		return
 	}
-	s.tellRemoved()
+	s.reportRemoved()
 	if s.qresync || s.uidonly {
 		// RFC 7162 section 3.2.10.2, RFC 9586 section 3.3.
 		rs := mailstore.UIDSetOf(b.gone)
-		s.tellVanished(false, rs)
+		s.reportVanished(false, rs)
 	} else {
 		// Go backwards, so the client's sequence numbers stay valid.
 		for _, u := range slices.Backward(b.gone) {
@@ -348,9 +348,9 @@ func (s *clientSession) tellGone() {
 	b.gone = nil
 }
 
-// tellFlags writes a FETCH response with the flags of a message. With modseq
+// reportFlags writes a FETCH response with the flags of a message. With modseq
 // alone the flags are left out (RFC 7162 section 3.1.3 on .SILENT).
-func (s *clientSession) tellFlags(seq uint32, m *mailstore.Message, uid, modseqOnly bool) {
+func (s *clientSession) reportFlags(seq uint32, m *mailstore.Message, uid, modseqOnly bool) {
 	out := s.beginFetch(s.w.Buf(), seq, m.UID)
 	if uid && !s.uidonly {
 		out = append(out, "UID "...)
@@ -418,14 +418,14 @@ func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
 	return out
 }
 
-// pick resolves a set to the UID ranges of announced messages. missing is set if a
+// resolveSet resolves a set to the UID ranges of announced messages. missing is set if a
 // message named by sequence number was expunged.
-func (c *call) pick(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
+func (c *call) resolveSet(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
 	b := c.s.box
 	switch {
 	case set.Saved:
-		return b.known(b.saved), false, nil
-	case c.uid():
+		return b.clipToKnown(b.saved), false, nil
+	case c.isUIDCommand():
 		return b.pickUIDs(set), false, nil
 	}
 	for _, r := range set.Resolve(b.list.n) {
@@ -456,8 +456,8 @@ func (b *view) pickUIDs(set imapwire.NumSet) mailstore.UIDSet {
 	return uids
 }
 
-// known cuts ranges down to what the client knows.
-func (b *view) known(rs mailstore.UIDSet) mailstore.UIDSet {
+// clipToKnown cuts ranges down to what the client knows.
+func (b *view) clipToKnown(rs mailstore.UIDSet) mailstore.UIDSet {
 	last := b.list.last()
 	var out mailstore.UIDSet
 	for _, r := range rs {
@@ -468,8 +468,8 @@ func (b *view) known(rs mailstore.UIDSet) mailstore.UIDSet {
 	return out
 }
 
-// count returns how many messages the client knows in ranges.
-func (b *view) count(rs mailstore.UIDSet) int {
+// countKnown returns how many messages the client knows in ranges.
+func (b *view) countKnown(rs mailstore.UIDSet) int {
 	n := 0
 	for _, r := range rs {
 		n += int(b.list.count(r))

@@ -89,7 +89,7 @@ func compareLists(t *testing.T, l *uidList, twin []mailstore.UID, next mailstore
 		if got := cur.seq(u); got != want {
 			t.Fatalf("cursor(%d) = %d, want %d", u, got, want)
 		}
-		if got := l.before(u); got != before {
+		if got := l.countBefore(u); got != before {
 			t.Fatalf("before(%d) = %d, want %d", u, got, before)
 		}
 		if ok {
@@ -164,8 +164,8 @@ func TestMatchPatternTwin(t *testing.T) {
 // expunged counts only announced messages, each once.
 func TestExpunged(t *testing.T) {
 	b := view{list: listOf([]mailstore.UID{1, 2, 5, 6})}
-	b.expunged(mailstore.UIDSet{{First: 5, Last: 9}})
-	b.expunged(mailstore.UIDSet{{First: 1, Last: 1}, {First: 3, Last: 5}})
+	b.recordExpunged(mailstore.UIDSet{{First: 5, Last: 9}})
+	b.recordExpunged(mailstore.UIDSet{{First: 1, Last: 1}, {First: 3, Last: 5}})
 	if fmt.Sprint(b.gone) != "[1 5 6]" || !b.isGone(5) || b.isGone(2) {
 		t.Error(b.gone)
 	}

@@ -21,9 +21,9 @@ const (
 	maxSuspects  = 8       // different domains, at up to nine queries each
 )
 
-// author returns the domain of the From field (RFC 9989 section 5.3.1). If the field is no
+// authorDomain returns the domain of the From field (RFC 9989 section 5.3.1). If the field is no
 // valid mailbox list, such as "From: MAILER-DAEMON", it returns the field's value instead.
-func author(raw []byte) (domain string, malformed []byte, bad bool) {
+func authorDomain(raw []byte) (domain string, malformed []byte, bad bool) {
 	var from []byte
 	fields := 0
 	for f := range message.Fields(raw) {
@@ -90,8 +90,8 @@ func judgeMalformed(ctx context.Context, resolver *dns.Resolver, from []byte) (d
 	var wg sync.WaitGroup
 	for i, name := range domains {
 		wg.Go(func() {
-			found := discover(ctx, resolver, name)
-			found.judge(ctx, resolver, &results[i])
+			found := discoverPolicy(ctx, resolver, name)
+			found.evaluateDMARC(ctx, resolver, &results[i])
 		})
 	}
 	wg.Wait()

@@ -59,7 +59,7 @@ func FuzzMailboxList(f *testing.F) {
 		if domains, _ := listSuspects([]byte(value)); len(domains) > maxSuspects {
 			t.Fatalf("%d domains", len(domains))
 		}
-		domain, _, _ := author([]byte("From: " + value + "\r\n\r\n"))
+		domain, _, _ := authorDomain([]byte("From: " + value + "\r\n\r\n"))
 		others, err := mail.ParseAddressList(value)
 		if domain == "" || err != nil || strings.ContainsAny(value, "\r\n") {
 			return

@@ -69,9 +69,9 @@ func (c *Checker) Check(ctx context.Context, e Envelope, raw []byte) Result {
 
 func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	r := Result{Client: e.Client, DMARC: DMARC{Status: PermError}}
-	defer c.count(&r)
+	defer c.countResult(&r)
 	var malformed []byte
-	if r.From, malformed, r.BadFrom = author(raw); r.BadFrom {
+	if r.From, malformed, r.BadFrom = authorDomain(raw); r.BadFrom {
 		return r
 	}
 	subject := message.Lookup(raw, "Subject")
@@ -81,23 +81,23 @@ func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	// No check waits for another one. A forger could otherwise use up the time with a slow
 	// name server of his own, and turn a DMARC failure into a temporary error.
 	var wg sync.WaitGroup
-	wg.Go(func() { r.SPF = c.spf(ctx, e) })
-	wg.Go(func() { r.ReverseDNS = c.reverse(ctx, e.Client) })
-	r.DKIM = c.dkim(ctx, &wg, raw)
+	wg.Go(func() { r.SPF = c.checkSPF(ctx, e) })
+	wg.Go(func() { r.ReverseDNS = c.checkReverseDNS(ctx, e.Client) })
+	r.DKIM = c.startDKIM(ctx, &wg, raw)
 	if r.From == "" {
 		r.From, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
 		wg.Wait()
 		return r
 	}
-	found := discover(ctx, c.cfg.DNS, r.From)
+	found := discoverPolicy(ctx, c.cfg.DNS, r.From)
 	wg.Wait()
-	found.judge(ctx, c.cfg.DNS, &r)
+	found.evaluateDMARC(ctx, c.cfg.DNS, &r)
 	return r
 }
 
-// contain turns a panic into the result of a check. The libraries parse strangers' input in
+// recoverPanic turns a panic into the result of a check. The libraries parse strangers' input in
 // goroutines of their own, where a panic would end the node.
-func (c *Checker) contain(s *Status) {
+func (c *Checker) recoverPanic(s *Status) {
 	if p := recover(); p != nil {
 		if c.cfg.Log == nil {
 			panic(p)
@@ -107,7 +107,7 @@ func (c *Checker) contain(s *Status) {
 	}
 }
 
-func (c *Checker) count(r *Result) {
+func (c *Checker) countResult(r *Result) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.counts[Count{"dmarc", r.DMARC.Status}]++
@@ -156,14 +156,14 @@ func fieldName(f message.Field) (name, value []byte) {
 	return bytes.TrimRight(name, " \t\r\n"), value
 }
 
-// failed reports whether a lookup gave no answer. A missing name is an answer.
-func failed(err error) bool { return err != nil && !errors.Is(err, dns.ErrNoDomain) }
+// lookupFailed reports whether a lookup gave no answer. A missing name is an answer.
+func lookupFailed(err error) bool { return err != nil && !errors.Is(err, dns.ErrNoDomain) }
 
-// reverse looks for a PTR name of the client that resolves back to it.
-func (c *Checker) reverse(ctx context.Context, client netip.Addr) ReverseDNS {
+// checkReverseDNS looks for a PTR name of the client that resolves back to it.
+func (c *Checker) checkReverseDNS(ctx context.Context, client netip.Addr) ReverseDNS {
 	names, _, err := c.cfg.DNS.PTR(ctx, client.String())
 	switch {
-	case failed(err):
+	case lookupFailed(err):
 		return ReverseDNS{Status: TempError}
 	case len(names) == 0:
 		return ReverseDNS{Status: PermError}
@@ -177,7 +177,7 @@ func (c *Checker) reverse(ctx context.Context, client netip.Addr) ReverseDNS {
 		if slices.Contains(addrs, client) {
 			return ReverseDNS{Pass, name}
 		}
-		if failed(err) {
+		if lookupFailed(err) {
 			status = TempError
 		}
 	}

@@ -30,8 +30,8 @@ type signedMessage struct {
 	body   []byte
 }
 
-// dkim starts the verification of the first signatures. The results are complete when wg is done.
-func (c *Checker) dkim(ctx context.Context, wg *sync.WaitGroup, raw []byte) []Signature {
+// startDKIM starts the verification of the first signatures. The results are complete when wg is done.
+func (c *Checker) startDKIM(ctx context.Context, wg *sync.WaitGroup, raw []byte) []Signature {
 	var m signedMessage
 	var at []int
 	end := 0
@@ -47,8 +47,8 @@ func (c *Checker) dkim(ctx context.Context, wg *sync.WaitGroup, raw []byte) []Si
 	for n, i := range at {
 		wg.Go(func() {
 			s := &results[n]
-			defer c.contain(&s.Status)
-			s.Status, s.Reason = c.verify(ctx, &m, i, s)
+			defer c.recoverPanic(&s.Status)
+			s.Status, s.Reason = c.verifySignature(ctx, &m, i, s)
 		})
 	}
 	return results
@@ -56,9 +56,9 @@ func (c *Checker) dkim(ctx context.Context, wg *sync.WaitGroup, raw []byte) []Si
 
 var crlf = []byte("\r\n")
 
-// tags parses a tag list (RFC 6376 section 3.2) and removes all white space from the
+// parseTags parses a tag list (RFC 6376 section 3.2) and removes all white space from the
 // values. It skips malformed parts, and keeps the first of two equal tags.
-func tags(list string) map[string]string {
+func parseTags(list string) map[string]string {
 	out := map[string]string{}
 	for part := range strings.SplitSeq(list, ";") {
 		name, value, ok := strings.Cut(part, "=")
@@ -70,13 +70,13 @@ func tags(list string) map[string]string {
 	return out
 }
 
-// verify checks the signature in field i and writes its names to s.
-func (c *Checker) verify(ctx context.Context, m *signedMessage, i int, s *Signature) (_ Status, reason string) {
+// verifySignature checks the signature in field i and writes its names to s.
+func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, s *Signature) (_ Status, reason string) {
 	if len(m.fields[i]) > maxSignature {
 		return Ignored, "signature too long"
 	}
 	_, value, _ := strings.Cut(string(m.fields[i]), ":")
-	tag := tags(value)
+	tag := parseTags(value)
 	s.Domain, s.Selector = cleanDomain(tag["d"]), cleanDomain(tag["s"])
 	s.Identity = s.Domain
 	if id, ok := tag["i"]; ok {
@@ -101,16 +101,16 @@ func (c *Checker) verify(ctx context.Context, m *signedMessage, i int, s *Signat
 	}
 
 	records, _, err := c.cfg.DNS.TXT(ctx, s.Selector+"._domainkey."+s.Domain)
-	if failed(err) {
+	if lookupFailed(err) {
 		return TempError, "key unavailable"
 	}
 	// Wildcards put unrelated records beside the key.
-	k := slices.IndexFunc(records, func(r string) bool { return len(r) <= maxKeyRecord && tags(r)["p"] != "" })
+	k := slices.IndexFunc(records, func(r string) bool { return len(r) <= maxKeyRecord && parseTags(r)["p"] != "" })
 	if k < 0 {
 		return PermError, "no key"
 	}
 	// The library ignores this flag (RFC 6376 section 3.6.1).
-	if s.Identity != s.Domain && slices.Contains(strings.Split(tags(records[k])["t"], ":"), "s") {
+	if s.Identity != s.Domain && slices.Contains(strings.Split(parseTags(records[k])["t"], ":"), "s") {
 		return PermError, "key forbids subdomains"
 	}
 

@@ -16,7 +16,7 @@ const maxLabels = 7
 // recordsAt returns the DMARC records at a DNS name.
 func recordsAt(ctx context.Context, resolver *dns.Resolver, name string) (records []*Record, err error) {
 	txt, _, err := resolver.TXT(ctx, name)
-	if failed(err) {
+	if lookupFailed(err) {
 		return nil, err
 	}
 	for _, s := range txt {
@@ -37,8 +37,8 @@ func recordOf(ctx context.Context, resolver *dns.Resolver, domain string) (*Reco
 	return records[0], nil
 }
 
-// suffix returns the last n labels of a domain.
-func suffix(domain string, n int) string {
+// lastLabels returns the last n labels of a domain.
+func lastLabels(domain string, n int) string {
 	for i := len(domain) - 1; i >= 0; i-- {
 		if domain[i] == '.' {
 			if n--; n == 0 {
@@ -49,17 +49,17 @@ func suffix(domain string, n int) string {
 	return domain
 }
 
-func labels(domain string) int { return strings.Count(domain, ".") + 1 }
+func countLabels(domain string) int { return strings.Count(domain, ".") + 1 }
 
-// within reports whether a domain is parent or lies below it.
-func within(domain, parent string) bool { return suffix(domain, labels(parent)) == parent }
+// isWithin reports whether a domain is parent or lies below it.
+func isWithin(domain, parent string) bool { return lastLabels(domain, countLabels(parent)) == parent }
 
-// walk returns a domain's organisational domain and the records from the domain upwards
+// walkDNSTree returns a domain's organisational domain and the records from the domain upwards
 // (RFC 9989 section 4.10.2). After an error it returns the records found so far.
-func walk(ctx context.Context, resolver *dns.Resolver, domain string) (org string, records []*Record, err error) {
+func walkDNSTree(ctx context.Context, resolver *dns.Resolver, domain string) (org string, records []*Record, err error) {
 	org = domain
-	for n := labels(domain); n > 0; n = min(n-1, maxLabels) {
-		name := suffix(domain, n)
+	for n := countLabels(domain); n > 0; n = min(n-1, maxLabels) {
+		name := lastLabels(domain, n)
 		r, err := recordOf(ctx, resolver, name)
 		if err != nil {
 			return "", records, err
@@ -69,7 +69,7 @@ func walk(ctx context.Context, resolver *dns.Resolver, domain string) (org strin
 		}
 		org, records = name, append(records, r)
 		if r.psd == "y" {
-			org = suffix(domain, n+1)
+			org = lastLabels(domain, n+1)
 		}
 		if r.psd == "y" || r.psd == "n" {
 			break
@@ -86,10 +86,10 @@ type discovery struct {
 	action Action
 }
 
-// discover finds the policy for an author domain: its own, else that of its organisation,
+// discoverPolicy finds the policy for an author domain: its own, else that of its organisation,
 // else that of its public suffix (RFC 9989 section 4.10.1).
-func discover(ctx context.Context, resolver *dns.Resolver, domain string) discovery {
-	org, records, err := walk(ctx, resolver, domain)
+func discoverPolicy(ctx context.Context, resolver *dns.Resolver, domain string) discovery {
+	org, records, err := walkDNSTree(ctx, resolver, domain)
 	d := discovery{domain: domain, org: org}
 	if len(records) > 0 && records[0].Domain == domain {
 		d.record, d.action = records[0], records[0].Policy
@@ -110,9 +110,9 @@ func discover(ctx context.Context, resolver *dns.Resolver, domain string) discov
 	return d
 }
 
-// supports returns Pass if a check authenticates the author domain, TempError if it might
+// checkAlignment returns Pass if a check authenticates the author domain, TempError if it might
 // have done so without a DNS failure, and otherwise Fail.
-func (d *discovery) supports(ctx context.Context, resolver *dns.Resolver, status Status, domain string, strict bool) Status {
+func (d *discovery) checkAlignment(ctx context.Context, resolver *dns.Resolver, status Status, domain string, strict bool) Status {
 	switch {
 	case status != Pass && status != TempError:
 		return Fail
@@ -120,12 +120,12 @@ func (d *discovery) supports(ctx context.Context, resolver *dns.Resolver, status
 		return status
 	case strict:
 		return Fail
-	case d.org == "" && suffix(domain, 2) == suffix(d.domain, 2):
+	case d.org == "" && lastLabels(domain, 2) == lastLabels(d.domain, 2):
 		return TempError
-	case d.org == "" || !within(domain, d.org):
+	case d.org == "" || !isWithin(domain, d.org):
 		return Fail // without a query, so a forger's name server has no influence
 	}
-	switch org, _, err := walk(ctx, resolver, domain); {
+	switch org, _, err := walkDNSTree(ctx, resolver, domain); {
 	case err != nil:
 		return TempError
 	case org != d.org:
@@ -134,18 +134,18 @@ func (d *discovery) supports(ctx context.Context, resolver *dns.Resolver, status
 	return status
 }
 
-// judge sets the DMARC result from those of SPF and DKIM (RFC 9989 section 5.3).
-func (d *discovery) judge(ctx context.Context, resolver *dns.Resolver, r *Result) {
+// evaluateDMARC sets the DMARC result from those of SPF and DKIM (RFC 9989 section 5.3).
+func (d *discovery) evaluateDMARC(ctx context.Context, resolver *dns.Resolver, r *Result) {
 	var record Record
 	if d.record != nil {
 		record = *d.record
 	}
 	out := &r.DMARC
-	status := d.supports(ctx, resolver, r.SPF.Status, r.SPF.Domain, record.StrictSPF)
+	status := d.checkAlignment(ctx, resolver, r.SPF.Status, r.SPF.Domain, record.StrictSPF)
 	out.SPFAligned = status == Pass
 	unsure := status == TempError
 	for _, s := range r.DKIM {
-		status := d.supports(ctx, resolver, s.Status, s.Domain, record.StrictDKIM)
+		status := d.checkAlignment(ctx, resolver, s.Status, s.Domain, record.StrictDKIM)
 		unsure = unsure || status == TempError
 		if out.DKIMAligned = status == Pass; out.DKIMAligned {
 			break
@@ -189,11 +189,11 @@ func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (r
 	if record, err = recordOf(ctx, resolver, domain); record == nil || len(record.ReportTo) == 0 {
 		return record, nil, err
 	}
-	d := discover(ctx, resolver, domain)
+	d := discoverPolicy(ctx, resolver, domain)
 	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
 	for _, address := range record.ReportTo {
 		host, addresses := hostOf(address), []string{address}
-		if same := d.supports(ctx, resolver, Pass, host, false); same != Pass {
+		if same := d.checkAlignment(ctx, resolver, Pass, host, false); same != Pass {
 			consent, lookupErr := recordsAt(ctx, resolver, domain+"._report._dmarc."+host)
 			if len(consent) == 0 {
 				if err = errors.Join(err, lookupErr); same == TempError {

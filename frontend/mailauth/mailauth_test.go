@@ -55,11 +55,11 @@ func signed(t testing.TB, raw string, o dkim.SignOptions) string {
 // The SPF and DKIM libraries parse strangers' input outside the session's goroutine.
 func TestPanicInLibraryIsAnError(t *testing.T) {
 	c := New(Config{Log: slog.New(slog.DiscardHandler)}) // each lookup panics
-	if r := c.spf(t.Context(), Envelope{Client: client, From: "a@x.example"}); r.Status != PermError {
+	if r := c.checkSPF(t.Context(), Envelope{Client: client, From: "a@x.example"}); r.Status != PermError {
 		t.Errorf("SPF is %q", r.Status)
 	}
 	var wg sync.WaitGroup
-	r := c.dkim(t.Context(), &wg, []byte(signed(t, mailFrom("x.example"), dkim.SignOptions{Domain: "x.example"})))
+	r := c.startDKIM(t.Context(), &wg, []byte(signed(t, mailFrom("x.example"), dkim.SignOptions{Domain: "x.example"})))
 	if wg.Wait(); r[0].Status != PermError {
 		t.Errorf("DKIM is %q", r[0].Status)
 	}
@@ -111,7 +111,7 @@ func TestReverseDNS(t *testing.T) {
 	server.Fail("down.example", true)
 	server.Fail("5.2.0.192.in-addr.arpa", true)
 	for i, want := range []ReverseDNS{{Pass, "host.example"}, {Fail, ""}, {TempError, ""}, {PermError, ""}, {TempError, ""}} {
-		if got := c.reverse(t.Context(), netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})); got != want {
+		if got := c.checkReverseDNS(t.Context(), netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)})); got != want {
 			t.Errorf("address %d: got %v, want %v", i+1, got, want)
 		}
 	}
@@ -243,7 +243,7 @@ func TestDMARC(t *testing.T) {
 
 func TestWalkIsBounded(t *testing.T) {
 	c, server := checker(t, txt("_dmarc.example.com", "v=DMARC1; p=reject"))
-	org, _, err := walk(t.Context(), c.cfg.DNS, strings.Repeat("a.", 100)+"example.com")
+	org, _, err := walkDNSTree(t.Context(), c.cfg.DNS, strings.Repeat("a.", 100)+"example.com")
 	if org != "example.com" || err != nil || server.Queries() != 8 {
 		t.Errorf("got %q, %v after %d queries", org, err, server.Queries())
 	}
@@ -256,7 +256,7 @@ func TestAuthor(t *testing.T) {
 		"From: a@x.example, b@x.example": "x.example", "From: MAILER-DAEMON": "", "From: a@[192.0.2.1]": "", "From: <>": "",
 		"Subject: x": "bad", "From: a@x.example, b@y.example": "bad", "From: a@x.example\r\nFrom\r\n\t: a@x.example": "bad",
 	} {
-		got, _, bad := author([]byte(header + "\r\n\r\nFrom: a@body.example\r\n"))
+		got, _, bad := authorDomain([]byte(header + "\r\n\r\nFrom: a@body.example\r\n"))
 		if bad {
 			got = "bad"
 		}

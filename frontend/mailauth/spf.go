@@ -14,8 +14,8 @@ import (
 // maxSPFRecord bounds a record, because the library parses macros in quadratic time.
 const maxSPFRecord = 8 << 10
 
-// spf checks the MAIL FROM identity (RFC 7208 section 2.4).
-func (c *Checker) spf(ctx context.Context, e Envelope) (r SPF) {
+// checkSPF checks the MAIL FROM identity (RFC 7208 section 2.4).
+func (c *Checker) checkSPF(ctx context.Context, e Envelope) (r SPF) {
 	local, domain := "postmaster", e.Helo
 	if at := strings.LastIndexByte(e.From, '@'); at >= 0 {
 		domain = e.From[at+1:]
@@ -24,7 +24,7 @@ func (c *Checker) spf(ctx context.Context, e Envelope) (r SPF) {
 			local = e.From[:at]
 		}
 	}
-	defer c.contain(&r.Status)
+	defer c.recoverPanic(&r.Status)
 	r = SPF{Status: None, Domain: cleanDomain(domain), Helo: e.From == ""}
 	if strings.Contains(r.Domain, ".") { // RFC 7208 section 4.3
 		// The error only explains the result, and accompanies a pass as well.
@@ -45,7 +45,7 @@ func netError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return &net.DNSError{Err: err.Error(), IsNotFound: !failed(err), IsTemporary: failed(err)}
+	return &net.DNSError{Err: err.Error(), IsNotFound: !lookupFailed(err), IsTemporary: lookupFailed(err)}
 }
 
 func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {

@@ -54,13 +54,13 @@ var commands = map[string]command{
 	"RENAMESCRIPT": {afterLogin, []string{"ss"}, (*clientSession).renameScript},
 }
 
-// next reads and executes one command.
-func (s *clientSession) next() (*response, error) {
-	words, err := s.receive()
+// executeCommand reads and executes one command.
+func (s *clientSession) executeCommand() (*response, error) {
+	words, err := s.receiveCommand()
 	var c command
 	var args [][]byte
 	if err == nil {
-		c, args, err = s.parse(words)
+		c, args, err = s.parseCommand(words)
 	}
 	if r, ok := errors.AsType[*response](err); ok && r.status == "NO" {
 		if s.bad++; s.bad > maxBad || s.account == nil && s.bad > maxBadPreAuth {
@@ -73,7 +73,7 @@ func (s *clientSession) next() (*response, error) {
 	s.bad = 0
 	if c.state == afterLogin {
 		s.budget.Work(s.link.Context, 0) // a new connection does not escape the account's debt
-		ctx, cancel := s.quorum()
+		ctx, cancel := s.quorumContext()
 		err := s.account.Sync(ctx)
 		if cancel(); err != nil {
 			return nil, err
@@ -90,7 +90,7 @@ func (s *clientSession) next() (*response, error) {
 	return r, err
 }
 
-func (s *clientSession) parse(words []word) (c command, args [][]byte, err error) {
+func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, err error) {
 	if len(words) > 0 && !words[0].isString {
 		c = commands[strings.ToUpper(string(words[0].text))]
 	}
@@ -118,9 +118,11 @@ func (s *clientSession) parse(words []word) (c command, args [][]byte, err error
 
 func (s *clientSession) mayLogin() bool { return s.tls != nil || s.cfg.AllowPlaintext }
 
-// capabilities implements RFC 5804 section 1.7.
-func (s *clientSession) capabilities() {
-	add := func(name, value string) { s.out = fmt.Appendf(s.out, "%s %s\r\n", quote(name), quote(value)) }
+// writeCapabilities implements RFC 5804 section 1.7.
+func (s *clientSession) writeCapabilities() {
+	add := func(name, value string) {
+		s.out = fmt.Appendf(s.out, "%s %s\r\n", quoteString(name), quoteString(value))
+	}
 	add("IMPLEMENTATION", "altmail")
 	extensions := sieve.Extensions()
 	add("SIEVE", strings.Join(extensions, " "))
@@ -142,7 +144,7 @@ func (s *clientSession) capabilities() {
 }
 
 func (s *clientSession) capability([][]byte) (*response, error) {
-	s.capabilities()
+	s.writeCapabilities()
 	return nil, nil
 }
 
@@ -154,7 +156,7 @@ func (s *clientSession) noop(args [][]byte) (*response, error) {
 	if len(args) == 0 {
 		return nil, nil
 	}
-	return &response{"OK", "TAG " + quote(string(args[0])), "Done"}, nil
+	return &response{"OK", "TAG " + quoteString(string(args[0])), "Done"}, nil
 }
 
 // startTLS implements RFC 5804 section 2.2.
@@ -163,9 +165,9 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 		return nil, no("", "TLS is active or not available")
 	}
 	c := tls.Server(s.link.Raw, s.cfg.TLS)
-	err := s.send("OK \"Begin TLS now\"\r\n")
+	err := s.sendResponse("OK \"Begin TLS now\"\r\n")
 	if err == nil {
-		err = s.wait(handshakeTime)
+		err = s.setReadDeadline(handshakeTime)
 	}
 	if err == nil {
 		err = c.HandshakeContext(s.link.Context)
@@ -178,7 +180,7 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 	// TLS peer.
 	s.conn, s.tls, s.r = c, c, bufio.NewReader(c)
 	s.link.TLS.Store(true)
-	s.capabilities()
+	s.writeCapabilities()
 	return nil, nil
 }
 
@@ -189,9 +191,9 @@ func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 		return nil, no("ENCRYPT-NEEDED", "Use STARTTLS first")
 	}
 	x, err := s.cfg.Logins.SASL(s.tls).Start(string(args[0]))
-	d := session.Dialogue{Exchange: x, Ask: s.challenge}
+	d := session.Dialogue{Exchange: x, Ask: s.sendChallenge}
 	if err == nil && len(args) == 2 {
-		d.Initial, err = decode(args[1])
+		d.Initial, err = decodeResponse(args[1])
 	}
 	if err == nil {
 		s.account, err = s.cfg.Logins.Run(s.link, d)
@@ -212,12 +214,12 @@ func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	return nil, err
 }
 
-// challenge sends a challenge and returns the client's response.
-func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
-	if err := s.send(quote(base64.StdEncoding.EncodeToString(challenge)) + "\r\n"); err != nil {
+// sendChallenge sends a challenge and returns the client's response.
+func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
+	if err := s.sendResponse(quoteString(base64.StdEncoding.EncodeToString(challenge)) + "\r\n"); err != nil {
 		return nil, &connError{err}
 	}
-	words, err := s.receive()
+	words, err := s.receiveCommand()
 	switch {
 	case err != nil:
 		return nil, err
@@ -226,11 +228,11 @@ func (s *clientSession) challenge(challenge []byte) ([]byte, error) {
 	case string(words[0].text) == "*":
 		return nil, no("", "Authentication cancelled")
 	}
-	return decode(words[0].text)
+	return decodeResponse(words[0].text)
 }
 
-// decode returns an empty response as a slice that is not nil.
-func decode(text []byte) ([]byte, error) {
+// decodeResponse returns an empty response as a slice that is not nil.
+func decodeResponse(text []byte) ([]byte, error) {
 	b, err := base64.StdEncoding.AppendDecode([]byte{}, text)
 	if err != nil {
 		return nil, sasl.ErrMalformed
@@ -259,7 +261,7 @@ func (s *clientSession) haveSpace(args [][]byte) (*response, error) {
 	return nil, err
 }
 
-func warn(warnings []string, err error) (*response, error) {
+func warningResponse(warnings []string, err error) (*response, error) {
 	if err != nil || len(warnings) == 0 {
 		return nil, err
 	}
@@ -267,21 +269,21 @@ func warn(warnings []string, err error) (*response, error) {
 }
 
 func (s *clientSession) putScript(args [][]byte) (*response, error) {
-	ctx, cancel := s.quorum()
+	ctx, cancel := s.quorumContext()
 	defer cancel()
-	return warn(provision.PutScript(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
+	return warningResponse(provision.PutScript(ctx, s.cfg.Commit, s.account, string(args[0]), args[1]))
 }
 
 func (s *clientSession) checkScript(args [][]byte) (*response, error) {
-	ctx, cancel := s.quorum()
+	ctx, cancel := s.quorumContext()
 	defer cancel()
-	return warn(provision.CheckScript(ctx, s.account, "", args[0]))
+	return warningResponse(provision.CheckScript(ctx, s.account, "", args[0]))
 }
 
 func (s *clientSession) listScripts([][]byte) (*response, error) {
 	all, err := provision.ListScripts(s.account)
 	for _, x := range all {
-		if s.out = append(s.out, quote(x.Name)...); x.Active {
+		if s.out = append(s.out, quoteString(x.Name)...); x.Active {
 			s.out = append(s.out, " ACTIVE"...)
 		}
 		s.out = append(s.out, "\r\n"...)
@@ -292,7 +294,7 @@ func (s *clientSession) listScripts([][]byte) (*response, error) {
 func (s *clientSession) getScript(args [][]byte) (*response, error) {
 	src, err := provision.GetScript(s.account, string(args[0]), 0)
 	if err == nil && len(src) > maxSmall {
-		err = s.hold(uint64(len(src)))
+		err = s.reserveMemory(uint64(len(src)))
 	}
 	if err == nil {
 		s.out = fmt.Appendf(s.out, "{%d}\r\n%s\r\n", len(src), src)
@@ -301,32 +303,32 @@ func (s *clientSession) getScript(args [][]byte) (*response, error) {
 }
 
 func (s *clientSession) setActive(args [][]byte) (*response, error) {
-	ctx, cancel := s.quorum()
+	ctx, cancel := s.quorumContext()
 	defer cancel()
 	return nil, provision.ActivateScript(ctx, s.cfg.Commit, s.account, string(args[0]))
 }
 
 func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
-	return s.remove(func(ctx context.Context) error { return s.cfg.Commit.DeleteScript(ctx, s.account, string(args[0])) })
+	return s.removeName(func(ctx context.Context) error { return s.cfg.Commit.DeleteScript(ctx, s.account, string(args[0])) })
 }
 
 func (s *clientSession) renameScript(args [][]byte) (*response, error) {
-	return s.remove(func(ctx context.Context) error {
+	return s.removeName(func(ctx context.Context) error {
 		return s.cfg.Commit.RenameScript(ctx, s.account, string(args[0]), string(args[1]))
 	})
 }
 
-// remove runs a change that takes a name away, and warns if the active script needs that
+// removeName runs a change that takes a name away, and warns if the active script needs that
 // name. It does not refuse, because editors replace a script by deleting it first.
-func (s *clientSession) remove(change func(context.Context) error) (*response, error) {
-	ctx, cancel := s.quorum()
+func (s *clientSession) removeName(change func(context.Context) error) (*response, error) {
+	ctx, cancel := s.quorumContext()
 	defer cancel()
 	if err := change(ctx); err != nil {
 		return nil, err
 	}
 	if err := provision.CheckActiveScript(ctx, s.account); err != nil {
 		// The change is committed, so the answer is OK in any case.
-		return &response{"OK", "WARNINGS", "The active script cannot run: " + s.answer(err).text}, nil
+		return &response{"OK", "WARNINGS", "The active script cannot run: " + s.replyError(err).text}, nil
 	}
 	return nil, nil
 }

@@ -44,12 +44,12 @@ var answers = []struct {
 	{mailstore.ErrExists, response{"NO", "ALREADYEXISTS", "A script has this name already"}},
 	{mailstore.ErrLimit, response{"NO", "QUOTA/MAXSCRIPTS", fmt.Sprintf("An account has at most %d scripts", lookup.MaxScripts)}},
 	{mailstore.ErrOverQuota, response{"NO", "QUOTA", "The scripts of this account are too large together"}},
-	{mailstore.ErrHeld, response{"NO", "TRYLATER", "Logins are closed until the operator opens them"}},
+	{mailstore.ErrLoginsClosed, response{"NO", "TRYLATER", "Logins are closed until the operator opens them"}},
 	{mailstore.ErrSuspended, response{"NO", "", "Account is suspended"}},
 	{mailstore.ErrNotPermitted, response{"NO", "", "Not permitted"}},
 	{mailstore.ErrNoAccount, response{"NO", "", "Account does not exist any more"}},
 	{mailstore.ErrExpired, tryLater},
-	{cluster.ErrNoRoom, tryLater},
+	{cluster.ErrNoSpace, tryLater},
 	{cluster.ErrClock, tryLater},
 	{cluster.ErrUnavailable, tryLater},
 	{cluster.ErrRefused, tryLater},
@@ -58,8 +58,8 @@ var answers = []struct {
 	{context.Canceled, tryLater},
 }
 
-// known returns the response to an error, or nil for an internal error.
-func known(err error) *response {
+// errorResponse returns the response to an error, or nil for an internal error.
+func errorResponse(err error) *response {
 	if r, ok := errors.AsType[*response](err); ok {
 		return r
 	}
@@ -74,9 +74,9 @@ func known(err error) *response {
 	return nil
 }
 
-// answer returns the response for a failed command.
-func (s *clientSession) answer(err error) *response {
-	if r := known(err); r != nil {
+// replyError returns the response for a failed command.
+func (s *clientSession) replyError(err error) *response {
+	if r := errorResponse(err); r != nil {
 		return r
 	}
 	s.cfg.Logger.Error("managesieve: command failed", "err", err)

@@ -88,9 +88,9 @@ func New(cfg Config) *Server {
 func (srv *Server) Serve(l net.Listener) error {
 	refusal := func(why error) string {
 		srv.rejected.Add(1)
-		return known(why).line()
+		return errorResponse(why).line()
 	}
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Run: srv.run, Refusal: refusal})
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Run: srv.serveConn, Refusal: refusal})
 }
 
 // clientSession is one connection.
@@ -105,12 +105,12 @@ type clientSession struct {
 	loginDue  time.Time
 	account   *lookup.Account // nil before login, as is budget
 	budget    *fairshare.Client
-	held      int64 // this command's share of Server.memory
+	reserved  int64 // this command's share of Server.memory
 	bad       int   // malformed commands in a row
 	badLogins int
 }
 
-func (srv *Server) run(c *session.Conn) {
+func (srv *Server) serveConn(c *session.Conn) {
 	srv.accepted.Add(1)
 	srv.open.Add(1)
 	defer srv.open.Add(-1)
@@ -120,7 +120,7 @@ func (srv *Server) run(c *session.Conn) {
 			// The panic value may contain a script; the stack does not.
 			srv.cfg.Logger.Error("managesieve: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
 		}
-		s.release()
+		s.releaseMemory()
 		if s.budget != nil {
 			s.budget.Leave()
 		}
@@ -132,23 +132,23 @@ func (srv *Server) run(c *session.Conn) {
 
 // serve answers commands until the connection ends.
 func (s *clientSession) serve() error {
-	s.capabilities()
+	s.writeCapabilities()
 	r := &response{status: "OK", text: "altmail ready"}
 	for r != loggedOut && r.status != "BYE" {
-		if err := s.send(r.line()); err != nil {
+		if err := s.sendResponse(r.line()); err != nil {
 			return err
 		}
-		s.release()
+		s.releaseMemory()
 		var err error
-		if r, err = s.next(); err != nil {
+		if r, err = s.executeCommand(); err != nil {
 			if gone, ok := errors.AsType[*connError](err); ok {
 				return gone.error
 			}
-			r = s.answer(err)
+			r = s.replyError(err)
 		}
 	}
 	s.link.Part()
-	if err := s.send(r.line()); err != nil || s.tls == nil {
+	if err := s.sendResponse(r.line()); err != nil || s.tls == nil {
 		return err
 	}
 	return s.tls.CloseWrite()
@@ -157,8 +157,8 @@ func (s *clientSession) serve() error {
 // connError is a failure of the connection, after which nothing can be answered.
 type connError struct{ error }
 
-// send writes the collected response and a last part of it.
-func (s *clientSession) send(last string) error {
+// sendResponse writes the collected response and a last part of it.
+func (s *clientSession) sendResponse(last string) error {
 	out := append(s.out, last...)
 	s.out = nil
 	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
@@ -168,9 +168,9 @@ func (s *clientSession) send(last string) error {
 	return err
 }
 
-// receive waits for a command or a SASL response and reads it.
-func (s *clientSession) receive() ([]word, error) {
-	err := s.wait(idleTime)
+// receiveCommand waits for a command or a SASL response and reads it.
+func (s *clientSession) receiveCommand() ([]word, error) {
+	err := s.setReadDeadline(idleTime)
 	if err == nil {
 		s.link.Idle.Store(true)
 		_, err = s.r.Peek(1)
@@ -178,11 +178,11 @@ func (s *clientSession) receive() ([]word, error) {
 	}
 	if err == nil {
 		// One deadline for all of it, because a literal holds shared memory.
-		err = s.wait(stepTime)
+		err = s.setReadDeadline(stepTime)
 	}
 	var words []word
 	if err == nil {
-		words, err = s.read()
+		words, err = s.readCommand()
 	}
 	if _, refused := errors.AsType[*response](err); err == nil || refused {
 		return words, err
@@ -196,8 +196,8 @@ func (s *clientSession) receive() ([]word, error) {
 	return nil, &connError{err}
 }
 
-// wait sets the deadline for reading.
-func (s *clientSession) wait(d time.Duration) error {
+// setReadDeadline sets the deadline for reading.
+func (s *clientSession) setReadDeadline(d time.Duration) error {
 	now := time.Now()
 	if s.account == nil {
 		if d = min(d, stepTime, s.loginDue.Sub(now)); d <= 0 {
@@ -214,23 +214,23 @@ func (s *clientSession) sender() membudget.Sender {
 	return membudget.Sender{Class: membudget.Any, Account: uint64(s.account.ID())}
 }
 
-// hold charges a large script to the server's memory until the command is answered.
-func (s *clientSession) hold(size uint64) error {
-	if !s.memory.Take(s.link.Context, s.sender(), s.held, int64(size), s.cfg.Logins.Timeout) {
+// reserveMemory charges a large script to the server's memory until the command is answered.
+func (s *clientSession) reserveMemory(size uint64) error {
+	if !s.memory.Take(s.link.Context, s.sender(), s.reserved, int64(size), s.cfg.Logins.Timeout) {
 		return no("TRYLATER", "Too many scripts are being transferred, try again")
 	}
-	s.held += int64(size)
+	s.reserved += int64(size)
 	return nil
 }
 
-func (s *clientSession) release() {
-	if s.held > 0 {
-		s.memory.Release(s.sender(), s.held)
-		s.held = 0
+func (s *clientSession) releaseMemory() {
+	if s.reserved > 0 {
+		s.memory.Release(s.sender(), s.reserved)
+		s.reserved = 0
 	}
 }
 
-// quorum returns the context for a step that needs a majority.
-func (s *clientSession) quorum() (context.Context, context.CancelFunc) {
+// quorumContext returns the context for a step that needs a majority.
+func (s *clientSession) quorumContext() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(s.link.Context, s.cfg.Logins.Timeout)
 }

@@ -35,40 +35,40 @@ type word struct {
 	isString bool
 }
 
-// read reads one command, or one SASL response. It consumes all of it, including its
+// readCommand reads one command, or one SASL response. It consumes all of it, including its
 // literals, before it returns a *response for a refusal, so that no part of a script is
 // ever taken for a command. Any other error ends the connection.
-func (s *clientSession) read() (words []word, err error) {
+func (s *clientSession) readCommand() (words []word, err error) {
 	var refused error
 	refuse := func(err error) {
 		if refused == nil {
 			refused = err
 		}
 	}
-	for room := maxText; ; {
-		line, err := readLine(s.r, room)
+	for available := maxText; ; {
+		line, err := readLine(s.r, available)
 		if err != nil {
 			return nil, err
 		}
-		room -= len(line) + 1
+		available -= len(line) + 1
 		line, size, literal := cutLiteral(line)
 		if refused == nil {
-			words, refused = split(words, line)
+			words, refused = splitWords(words, line)
 		}
 		if !literal {
 			return words, refused
 		}
 		switch {
 		case size <= maxSmall:
-			room -= int(size)
+			available -= int(size)
 		case s.account == nil || size > maxDrain:
 			return nil, errTooLong
 		case size > lookup.MaxScriptSize:
 			refuse(errScriptSize)
-		case s.held > 0:
+		case s.reserved > 0:
 			refuse(no("", "Too many large literals"))
 		case refused == nil:
-			refused = s.hold(size)
+			refused = s.reserveMemory(size)
 		}
 		if len(words) >= maxWords {
 			refuse(errArguments)
@@ -86,11 +86,11 @@ func (s *clientSession) read() (words []word, err error) {
 	}
 }
 
-// readLine reads a line of less than room bytes and removes its CRLF or LF.
-func readLine(r *bufio.Reader, room int) (line []byte, err error) {
+// readLine reads a line of less than available bytes and removes its CRLF or LF.
+func readLine(r *bufio.Reader, available int) (line []byte, err error) {
 	for {
 		piece, err := r.ReadSlice('\n')
-		if len(line)+len(piece) > room {
+		if len(line)+len(piece) > available {
 			return nil, errTooLong
 		}
 		line = append(line, piece...)
@@ -118,8 +118,8 @@ func cutLiteral(line []byte) (rest []byte, size uint64, found bool) {
 	return line[:i], size, true
 }
 
-// split appends the atoms and quoted strings of a line to words.
-func split(words []word, line []byte) ([]word, error) {
+// splitWords appends the atoms and quoted strings of a line to words.
+func splitWords(words []word, line []byte) ([]word, error) {
 	for {
 		if line = bytes.TrimLeft(line, " "); len(line) == 0 {
 			return words, nil
@@ -151,8 +151,8 @@ func split(words []word, line []byte) ([]word, error) {
 
 var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
-// quote returns a quoted string if the grammar allows one, and otherwise a literal.
-func quote(s string) string {
+// quoteString returns a quoted string if the grammar allows one, and otherwise a literal.
+func quoteString(s string) string {
 	if q := escaper.Replace(s); len(q) <= maxQuoted && utf8.ValidString(s) && !strings.ContainsAny(s, "\x00\r\n") {
 		return `"` + q + `"`
 	}
@@ -176,5 +176,5 @@ func (r *response) line() string {
 	// The text is cut to fit a quoted string. Net_Sieve, which Roundcube uses, does not read
 	// a literal after OK and would take it for the next response.
 	text := strings.Join(strings.FieldsFunc(r.text, unicode.IsControl), " ")
-	return r.status + code + " " + quote(strings.ToValidUTF8(text[:min(len(text), maxQuoted/2)], "?")) + "\r\n"
+	return r.status + code + " " + quoteString(strings.ToValidUTF8(text[:min(len(text), maxQuoted/2)], "?")) + "\r\n"
 }

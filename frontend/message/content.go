@@ -16,9 +16,9 @@ type scanner struct {
 	i int
 }
 
-// skip skips white space and comments (RFC 5322 section 3.2.2). An unclosed comment
+// skipCFWS skips white space and comments (RFC 5322 section 3.2.2). An unclosed comment
 // runs to the end.
-func (s *scanner) skip() {
+func (s *scanner) skipCFWS() {
 	depth := 0
 	for s.i < len(s.b) {
 		switch c := s.b[s.i]; {
@@ -36,8 +36,8 @@ func (s *scanner) skip() {
 	s.i = min(s.i, len(s.b))
 }
 
-// token takes a run of bytes up to white space or one of stops.
-func (s *scanner) token(stops string) []byte {
+// readToken takes a run of bytes up to white space or one of stops.
+func (s *scanner) readToken(stops string) []byte {
 	start := s.i
 	for s.i < len(s.b) && !isSpace(s.b[s.i]) && indexByte(stops, s.b[s.i]) < 0 {
 		s.i++
@@ -54,9 +54,9 @@ func indexByte(s string, c byte) int {
 	return -1
 }
 
-// quoted takes a quoted string whose opening quote is at s.i, and returns its
+// readQuoted takes a quoted string whose opening quote is at s.i, and returns its
 // content unescaped and unfolded. An unclosed one runs to the end.
-func (s *scanner) quoted() []byte {
+func (s *scanner) readQuoted() []byte {
 	s.i++
 	start := s.i
 	plain := true
@@ -103,18 +103,18 @@ func appendUnquoted(dst, raw []byte) []byte {
 	return dst
 }
 
-// params reads "; name=value" pairs to the end of the value. A value without
+// readParams reads "; name=value" pairs to the end of the value. A value without
 // quotes runs to the next semicolon, so that the widespread `name=my file.pdf`
 // keeps its name.
-func (s *scanner) params() []Param {
+func (s *scanner) readParams() []Param {
 	var out []Param
 	for {
 		// Anything before the next semicolon is noise.
 		for s.i < len(s.b) && s.b[s.i] != ';' {
 			if s.b[s.i] == '"' {
-				s.quoted()
+				s.readQuoted()
 			} else if s.b[s.i] == '(' {
-				s.skip()
+				s.skipCFWS()
 			} else {
 				s.i++
 			}
@@ -123,17 +123,17 @@ func (s *scanner) params() []Param {
 			return out
 		}
 		s.i++
-		s.skip()
-		name := s.token("=;\"(")
-		s.skip()
+		s.skipCFWS()
+		name := s.readToken("=;\"(")
+		s.skipCFWS()
 		if len(name) == 0 || s.i >= len(s.b) || s.b[s.i] != '=' {
 			continue
 		}
 		s.i++
-		s.skip()
+		s.skipCFWS()
 		var value []byte
 		if s.i < len(s.b) && s.b[s.i] == '"' {
-			value = s.quoted()
+			value = s.readQuoted()
 		} else {
 			start := s.i
 			for s.i < len(s.b) && s.b[s.i] != ';' && s.b[s.i] != '(' {
@@ -159,33 +159,33 @@ func isToken(b []byte) bool {
 // section 5.2).
 func (p *Part) parseType(v []byte) {
 	s := scanner{b: v}
-	s.skip()
-	t := s.token("/;(")
-	s.skip()
+	s.skipCFWS()
+	t := s.readToken("/;(")
+	s.skipCFWS()
 	if s.i < len(s.b) && s.b[s.i] == '/' {
 		s.i++
-		s.skip()
-		if sub := s.token(";("); isToken(t) && isToken(sub) {
+		s.skipCFWS()
+		if sub := s.readToken(";("); isToken(t) && isToken(sub) {
 			p.Type, p.Subtype = t, sub
 		}
 	}
-	p.Params = s.params()
+	p.Params = s.readParams()
 }
 
 func (p *Part) parseDisposition(v []byte) {
 	s := scanner{b: v}
-	s.skip()
+	s.skipCFWS()
 	if s.i < len(s.b) && s.b[s.i] == '"' {
-		p.Disposition = s.quoted()
+		p.Disposition = s.readQuoted()
 	} else {
-		p.Disposition = s.token(";=(")
+		p.Disposition = s.readToken(";=(")
 	}
-	if s.skip(); s.i < len(s.b) && s.b[s.i] == '=' {
+	if s.skipCFWS(); s.i < len(s.b) && s.b[s.i] == '=' {
 		// A file name where the type should be.
 		p.Disposition = nil
 		s = scanner{b: append([]byte{';'}, v...)}
 	}
-	p.DispositionParams = s.params()
+	p.DispositionParams = s.readParams()
 	if len(p.Disposition) == 0 {
 		p.Disposition = nil
 		if len(p.DispositionParams) > 0 {
@@ -198,11 +198,11 @@ func (p *Part) parseDisposition(v []byte) {
 func (p *Part) parseLanguage(v []byte) {
 	s := scanner{b: v}
 	for len(p.Language) < maxParams {
-		s.skip()
-		if t := s.token(",("); len(t) > 0 {
+		s.skipCFWS()
+		if t := s.readToken(",("); len(t) > 0 {
 			p.Language = append(p.Language, t)
 		}
-		s.skip()
+		s.skipCFWS()
 		if s.i >= len(s.b) {
 			return
 		}
@@ -232,8 +232,8 @@ func (p *Part) fromHeader(header []byte) {
 		case equalFold(n, "content-transfer-encoding"):
 			if first(2) {
 				s := scanner{b: f.Value}
-				s.skip()
-				if t := s.token(";("); len(t) > 0 {
+				s.skipCFWS()
+				if t := s.readToken(";("); len(t) > 0 {
 					p.Encoding = t
 				}
 			}

@@ -12,7 +12,7 @@ import (
 func joinParams(params []Param) []Param {
 	any := false
 	for i := range params {
-		_, n, _, ok := params[i].piece()
+		_, n, _, ok := params[i].parsePieceName()
 		any = any || ok && n == 0
 	}
 	if !any {
@@ -21,7 +21,7 @@ func joinParams(params []Param) []Param {
 	out := append([]Param(nil), params...)
 	used, joined := make([]bool, len(params)), make([]bool, len(params))
 	for i := range params {
-		if name, n, _, ok := params[i].piece(); ok && n == 0 && !used[i] {
+		if name, n, _, ok := params[i].parsePieceName(); ok && n == 0 && !used[i] {
 			out[i] = joinFrom(params, used, name)
 			joined[i] = true
 		}
@@ -43,7 +43,7 @@ func joinFrom(params []Param, used []bool, name []byte) Param {
 	for want := 0; want < len(params); want++ {
 		found := false
 		for i := range params {
-			base, n, enc, ok := params[i].piece()
+			base, n, enc, ok := params[i].parsePieceName()
 			if ok && n == want && !used[i] && bytes.EqualFold(base, name) {
 				used[i], found = true, true
 				q := Param{Value: params[i].Value}
@@ -76,9 +76,9 @@ func joinFrom(params []Param, used []bool, name []byte) Param {
 	return joined
 }
 
-// piece reads the name of a piece: its parameter, its number and whether its
+// parsePieceName reads the name of a piece: its parameter, its number and whether its
 // value is percent-encoded.
-func (p *Param) piece() (name []byte, n int, encoded, ok bool) {
+func (p *Param) parsePieceName() (name []byte, n int, encoded, ok bool) {
 	name = p.Name
 	i := bytes.IndexByte(name, '*')
 	if i <= 0 {

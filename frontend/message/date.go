@@ -10,7 +10,7 @@ import (
 // 2.2 says, a missing time is midnight and a missing zone UTC.
 func ParseDate(value []byte) (time.Time, bool) {
 	d := dateParser{scanner: scanner{b: value}, day: -1, year: -1}
-	for d.next() {
+	for d.readToken() {
 	}
 	if d.day < 1 || d.day > 31 || d.month < 1 || d.year < 0 {
 		return time.Time{}, false
@@ -50,20 +50,20 @@ var zoneNames = map[string]int{
 	"bst": 1, "jst": 9, "msk": 3,
 }
 
-// next takes in one word, number, time or zone.
-func (d *dateParser) next() bool {
-	d.skip()
+// readToken takes in one word, number, time or zone.
+func (d *dateParser) readToken() bool {
+	d.skipCFWS()
 	if d.i >= len(d.b) {
 		return false
 	}
 	switch c := d.b[d.i]; {
 	case isAlpha(c):
-		d.word()
+		d.readWord()
 	case isDigit(c):
-		d.number()
+		d.readNumber()
 	case (c == '+' || c == '-') && d.timed && !d.zoned && d.i+1 < len(d.b) && isDigit(d.b[d.i+1]):
 		d.i++
-		d.offset(c == '-')
+		d.readZoneOffset(c == '-')
 	default:
 		d.i++
 	}
@@ -73,7 +73,7 @@ func (d *dateParser) next() bool {
 func isAlpha(c byte) bool { return 'a' <= lower(c) && lower(c) <= 'z' }
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
-func (d *dateParser) word() {
+func (d *dateParser) readWord() {
 	start := d.i
 	var low [5]byte
 	for d.i < len(d.b) && isAlpha(d.b[d.i]) {
@@ -103,8 +103,8 @@ func (d *dateParser) word() {
 	}
 }
 
-// digits parses up to nine digits and skips any more.
-func (d *dateParser) digits() (v, n int) {
+// readDigits parses up to nine digits and skips any more.
+func (d *dateParser) readDigits() (v, n int) {
 	for d.i < len(d.b) && isDigit(d.b[d.i]) {
 		if n < 9 {
 			v = v*10 + int(d.b[d.i]-'0')
@@ -117,13 +117,13 @@ func (d *dateParser) digits() (v, n int) {
 
 func (d *dateParser) at(c byte) bool { return d.i < len(d.b) && d.b[d.i] == c }
 
-func (d *dateParser) number() {
-	v, n := d.digits()
+func (d *dateParser) readNumber() {
+	v, n := d.readDigits()
 	if n <= 2 && !d.timed {
 		// RFC 5322 section 4.3 allows comments around the colons.
 		end := d.i
-		if d.skip(); d.at(':') {
-			d.clock(v)
+		if d.skipCFWS(); d.at(':') {
+			d.readTime(v)
 			return
 		}
 		d.i = end
@@ -132,12 +132,12 @@ func (d *dateParser) number() {
 	case n == 4 && d.at('-') && d.year < 0 && d.day < 0:
 		// RFC 3339: year, month, day.
 		d.i++
-		month, _ := d.digits()
+		month, _ := d.readDigits()
 		if !d.at('-') || month > 12 {
 			return
 		}
 		d.i++
-		day, _ := d.digits()
+		day, _ := d.readDigits()
 		d.year, d.month, d.day = v, month, day
 		if d.at('T') || d.at('t') {
 			d.i++
@@ -156,18 +156,18 @@ func (d *dateParser) number() {
 	}
 }
 
-func (d *dateParser) clock(hour int) {
+func (d *dateParser) readTime(hour int) {
 	d.i++
-	d.skip()
-	min, n := d.digits()
+	d.skipCFWS()
+	min, n := d.readDigits()
 	sec, end := 0, d.i
-	if d.skip(); n > 0 && d.at(':') {
+	if d.skipCFWS(); n > 0 && d.at(':') {
 		d.i++
-		d.skip()
-		sec, _ = d.digits()
+		d.skipCFWS()
+		sec, _ = d.readDigits()
 		if d.at('.') { // fractions, RFC 3339
 			d.i++
-			d.digits()
+			d.readDigits()
 		}
 	} else {
 		d.i = end
@@ -178,11 +178,11 @@ func (d *dateParser) clock(hour int) {
 	}
 }
 
-func (d *dateParser) offset(west bool) {
-	v, n := d.digits()
+func (d *dateParser) readZoneOffset(west bool) {
+	v, n := d.readDigits()
 	if d.at(':') {
 		d.i++
-		m, _ := d.digits()
+		m, _ := d.readDigits()
 		v = v*100 + m
 	} else if n <= 2 {
 		v *= 100

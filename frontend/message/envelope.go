@@ -42,14 +42,14 @@ func (e *Envelope) FromHeader(header []byte) {
 	e.Reset()
 	for f := range Fields(header) {
 		if id := fieldID(f.Name); id != 0 && id <= lastEnvelope {
-			e.set(id, f.Value)
+			e.setField(id, f.Value)
 		}
 	}
 }
 
-// set records one field. The first of duplicate fields wins, but recipient fields are
+// setField records one field. The first of duplicate fields wins, but recipient fields are
 // merged (RFC 5322 section 4.5 allows them in old messages).
-func (e *Envelope) set(id byte, value []byte) {
+func (e *Envelope) setField(id byte, value []byte) {
 	first := e.seen&(1<<id) == 0
 	e.seen |= 1 << id
 	text, list := (*[]byte)(nil), (*[]Address)(nil)
@@ -101,7 +101,7 @@ func FirstAddresses(value []byte) []Address {
 // without white space and comments.
 func Domain(b []byte) []byte {
 	p := addrParser{scanner: scanner{b: b}}
-	return p.host()
+	return p.readDomain()
 }
 
 // addrParser reads an address list (RFC 5322 section 3.4, with the obsolete
@@ -120,7 +120,7 @@ type addrParser struct {
 func appendAddresses(out []Address, arena, value []byte, limit int) ([]Address, []byte) {
 	p := addrParser{scanner: scanner{b: value}, out: out, arena: arena}
 	for p.i < len(p.b) && len(p.out) < limit {
-		p.address()
+		p.readAddress()
 	}
 	if p.inGroup {
 		p.out = append(p.out, Address{})
@@ -150,8 +150,8 @@ var addrClass = func() (t [256]uint8) {
 	return t
 }()
 
-// space skips white space and comments, and saves the last comment.
-func (p *addrParser) space() {
+// skipCFWS skips white space and comments, and saves the last comment.
+func (p *addrParser) skipCFWS() {
 	for p.i < len(p.b) {
 		switch c := p.b[p.i]; {
 		case isSpace(c):
@@ -188,20 +188,20 @@ func (p *addrParser) skipComment() {
 	}
 }
 
-// text returns the arena's bytes from start on.
-func (p *addrParser) text(start int) []byte {
+// textSince returns the arena's bytes from start on.
+func (p *addrParser) textSince(start int) []byte {
 	return p.arena[start:len(p.arena):len(p.arena)]
 }
 
-// words reads atoms and quoted strings up to a special, joined by one space
+// readPhrase reads atoms and quoted strings up to a special, joined by one space
 // where white space stood between them, into the arena. lastWord is where the
 // last of them begins.
-func (p *addrParser) words() (text []byte, lastWord int) {
+func (p *addrParser) readPhrase() (text []byte, lastWord int) {
 	start := len(p.arena)
 	lastWord = start
 	for first := true; ; first = false {
 		before := p.i
-		p.space()
+		p.skipCFWS()
 		if p.i >= len(p.b) || addrClass[p.b[p.i]] == classSpecial {
 			break
 		}
@@ -234,26 +234,26 @@ func (p *addrParser) words() (text []byte, lastWord int) {
 		}
 		p.arena = append(p.arena, atom...)
 	}
-	return p.text(start), lastWord - start
+	return p.textSince(start), lastWord - start
 }
 
-// address reads one address, group start or group end, and its separator.
-func (p *addrParser) address() {
+// readAddress reads one address, group start or group end, and its separator.
+func (p *addrParser) readAddress() {
 	p.comment = nil
 	start := len(p.arena)
 	begin := p.i
-	text, lastWord := p.words()
+	text, lastWord := p.readPhrase()
 	if p.i >= len(p.b) {
-		p.bare(text)
+		p.emitBareWords(text)
 		return
 	}
 	switch c := p.b[p.i]; c {
 	case ',', '>':
 		p.i++
-		p.bare(text)
+		p.emitBareWords(text)
 	case ';':
 		p.i++
-		p.bare(text)
+		p.emitBareWords(text)
 		if p.inGroup {
 			p.inGroup = false
 			p.out = append(p.out, Address{})
@@ -266,7 +266,7 @@ func (p *addrParser) address() {
 		}
 	case '<':
 		p.i++
-		p.angle(text)
+		p.readAngleAddr(text)
 	case '@':
 		p.i++
 		// RFC 5322 section 4.4 allows white space around the dots of a local
@@ -282,29 +282,29 @@ func (p *addrParser) address() {
 					}
 				}
 				p.arena = p.arena[:n]
-				local = p.text(start)
+				local = p.textSince(start)
 			} else {
 				local, name = text[lastWord:], text[:lastWord-1:lastWord-1]
 			}
 		}
-		host := p.host()
-		p.space()
+		host := p.readDomain()
+		p.skipCFWS()
 		if p.i < len(p.b) && p.b[p.i] == '<' {
 			// An address as the display name of an address, without the quotes
 			// it would need.
 			name := Unfold(p.b[begin:p.i:p.i])
 			p.i++
-			p.angle(name)
+			p.readAngleAddr(name)
 			return
 		}
-		p.emit(name, nil, local, host)
-		p.finish()
+		p.emitAddress(name, nil, local, host)
+		p.skipToNextAddress()
 	}
 }
 
-// host reads a domain or domain literal.
-func (p *addrParser) host() []byte {
-	p.space()
+// readDomain reads a domain or domain literal.
+func (p *addrParser) readDomain() []byte {
+	p.skipCFWS()
 	start := p.i
 	if p.i < len(p.b) && p.b[p.i] == '[' {
 		for p.i < len(p.b) && p.b[p.i] != ']' && indexByte(",;<>", p.b[p.i]) < 0 {
@@ -320,7 +320,7 @@ func (p *addrParser) host() []byte {
 			p.i++
 		}
 		end := p.i
-		p.space()
+		p.skipCFWS()
 		// White space may stand around dots, RFC 5322 section 4.4.
 		if p.i < len(p.b) && end > start && addrClass[p.b[p.i]] < classOpen &&
 			(p.b[p.i] == '.' || p.b[end-1] == '.') {
@@ -329,7 +329,7 @@ func (p *addrParser) host() []byte {
 		if host := p.b[start:end:end]; !hasSpace(host) {
 			return host
 		}
-		return squeeze(p.b[start:end])
+		return stripCFWS(p.b[start:end])
 	}
 }
 
@@ -342,12 +342,12 @@ func hasSpace(b []byte) bool {
 	return false
 }
 
-// squeeze drops white space, comments and NULs.
-func squeeze(b []byte) []byte {
+// stripCFWS drops white space, comments and NULs.
+func stripCFWS(b []byte) []byte {
 	out := make([]byte, 0, len(b))
 	s := scanner{b: b}
 	for {
-		s.skip()
+		s.skipCFWS()
 		if s.i >= len(b) {
 			return out
 		}
@@ -358,9 +358,9 @@ func squeeze(b []byte) []byte {
 	}
 }
 
-// angle reads what follows "<": an optional route, the address, ">".
-func (p *addrParser) angle(name []byte) {
-	p.space()
+// readAngleAddr reads what follows "<": an optional route, the address, ">".
+func (p *addrParser) readAngleAddr(name []byte) {
+	p.skipCFWS()
 	var route []byte
 	if p.i < len(p.b) && p.b[p.i] == '@' {
 		// obs-route (RFC 5322 section 4.4) ends with a colon; without one it
@@ -376,18 +376,18 @@ func (p *addrParser) angle(name []byte) {
 		}
 	}
 	start := len(p.arena)
-	local, _ := p.words()
+	local, _ := p.readPhrase()
 	// Accept a colon or semicolon in a local part, although it is invalid.
 	for p.i < len(p.b) && (p.b[p.i] == ':' || p.b[p.i] == ';') {
 		p.arena = append(p.arena, p.b[p.i])
 		p.i++
-		p.words()
-		local = p.text(start)
+		p.readPhrase()
+		local = p.textSince(start)
 	}
 	host := emptyNotNil
 	if p.i < len(p.b) && p.b[p.i] == '@' {
 		p.i++
-		host = p.host()
+		host = p.readDomain()
 	}
 	if name == nil {
 		name = emptyNotNil
@@ -400,27 +400,27 @@ func (p *addrParser) angle(name []byte) {
 		p.i++
 	}
 	p.comment = comment
-	p.emit(name, route, local, host)
-	p.finish()
+	p.emitAddress(name, route, local, host)
+	p.skipToNextAddress()
 }
 
-// bare takes words that no "@" or "<" followed.
-func (p *addrParser) bare(text []byte) {
+// emitBareWords takes words that no "@" or "<" followed.
+func (p *addrParser) emitBareWords(text []byte) {
 	if len(text) > 0 {
-		p.emit(nil, nil, text, emptyNotNil)
+		p.emitAddress(nil, nil, text, emptyNotNil)
 	}
 }
 
-func (p *addrParser) emit(name, route, local, host []byte) {
+func (p *addrParser) emitAddress(name, route, local, host []byte) {
 	if len(name) == 0 {
 		name = nil
 		if p.comment == nil {
-			p.space() // foo@bar (Name)
+			p.skipCFWS() // foo@bar (Name)
 		}
 		if len(p.comment) > 0 {
 			start := len(p.arena)
 			p.arena = appendUnquoted(p.arena, p.comment)
-			name = Unfold(p.text(start))
+			name = Unfold(p.textSince(start))
 		}
 	}
 	if local == nil {
@@ -432,11 +432,11 @@ func (p *addrParser) emit(name, route, local, host []byte) {
 	p.out = append(p.out, Address{Name: name, Route: route, Mailbox: local, Host: host})
 }
 
-// finish skips the rest of an address and its comma. It leaves the semicolon that ends
+// skipToNextAddress skips the rest of an address and its comma. It leaves the semicolon that ends
 // a group.
-func (p *addrParser) finish() {
+func (p *addrParser) skipToNextAddress() {
 	for p.i < len(p.b) {
-		p.space()
+		p.skipCFWS()
 		if p.i >= len(p.b) {
 			return
 		}

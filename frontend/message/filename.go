@@ -77,7 +77,7 @@ func joinPieces(pieces map[int]Param) []byte {
 			if n == 0 {
 				charset, v = cutCharset(v)
 			}
-			v = unpercent(v)
+			v = decodePercent(v)
 		}
 		raw = append(raw, v...)
 	}
@@ -86,7 +86,7 @@ func joinPieces(pieces map[int]Param) []byte {
 
 func decodeExtended(v []byte) []byte {
 	charset, v := cutCharset(v)
-	return fromCharset(charset, unpercent(v))
+	return fromCharset(charset, decodePercent(v))
 }
 
 // cutCharset splits charset'language'text.
@@ -106,8 +106,8 @@ func fromCharset(charset string, v []byte) []byte {
 	return decodeCharset(charset, v)
 }
 
-// unpercent decodes percent encoding and leaves invalid escapes unchanged.
-func unpercent(v []byte) []byte {
+// decodePercent decodes percent encoding and leaves invalid escapes unchanged.
+func decodePercent(v []byte) []byte {
 	if bytes.IndexByte(v, '%') < 0 {
 		return v
 	}

@@ -99,7 +99,7 @@ var (
 func Parse(raw []byte) *Index {
 	x := &Index{Size: len(raw), raw: raw}
 	p := parser{raw: raw, parts: make([]Part, 0, 4)}
-	p.part(0, 0, false)
+	p.parsePart(0, 0, false)
 	x.Parts = p.parts
 	x.HeaderLen = x.Parts[0].Header.Len
 	return x
@@ -135,12 +135,12 @@ func (p *parser) linesTo(off int) int {
 	return p.lines
 }
 
-// match reports whether the line at start is a delimiter of any open multipart (RFC
+// matchDelimiter reports whether the line at start is a delimiter of any open multipart (RFC
 // 2046 section 5.1.2). It tries the innermost first, so a nested multipart that reuses
 // a boundary closes first. Only white space may follow the boundary. RFC 2046 allows a
 // prefix match, but that splits parts wrongly when one boundary is a prefix of
 // another.
-func (p *parser) match(start int) (delim, bool) {
+func (p *parser) matchDelimiter(start int) (delim, bool) {
 	b := p.raw
 	if len(p.open) == 0 || len(b)-start < 2 || b[start] != '-' || b[start+1] != '-' {
 		return delim{}, false
@@ -161,14 +161,14 @@ func (p *parser) match(start int) (delim, bool) {
 	return delim{}, false
 }
 
-// next finds the first delimiter line at or after pos, which is the start of
+// nextDelimiter finds the first delimiter line at or after pos, which is the start of
 // a line.
-func (p *parser) next(pos int) delim {
+func (p *parser) nextDelimiter(pos int) delim {
 	eof := delim{start: len(p.raw), end: len(p.raw), level: -1}
 	if len(p.open) == 0 {
 		return eof
 	}
-	if d, ok := p.match(pos); ok {
+	if d, ok := p.matchDelimiter(pos); ok {
 		return d
 	}
 	for pos < len(p.raw) {
@@ -177,7 +177,7 @@ func (p *parser) next(pos int) delim {
 			return eof
 		}
 		pos += i + 1
-		if d, ok := p.match(pos); ok {
+		if d, ok := p.matchDelimiter(pos); ok {
 			return d
 		}
 	}
@@ -200,9 +200,9 @@ func (p *parser) contentEnd(d delim, start int) int {
 	return end
 }
 
-// header finds the end of the header that starts at pos: after its empty
+// findHeaderEnd finds the end of the header that starts at pos: after its empty
 // line, or at a delimiter, or at the end.
-func (p *parser) header(pos int) (end int, d delim, cut bool) {
+func (p *parser) findHeaderEnd(pos int) (end int, d delim, cut bool) {
 	for pos < len(p.raw) {
 		switch c := p.raw[pos]; {
 		case c == '\n':
@@ -210,7 +210,7 @@ func (p *parser) header(pos int) (end int, d delim, cut bool) {
 		case c == '\r' && pos+1 < len(p.raw) && p.raw[pos+1] == '\n':
 			return pos + 2, delim{}, false
 		case c == '-':
-			if d, ok := p.match(pos); ok {
+			if d, ok := p.matchDelimiter(pos); ok {
 				return pos, d, true
 			}
 		}
@@ -223,27 +223,27 @@ func (p *parser) header(pos int) (end int, d delim, cut bool) {
 	return len(p.raw), delim{start: len(p.raw), end: len(p.raw), level: -1}, true
 }
 
-// add appends a node and returns its index.
-func (p *parser) add(q Part) int {
+// addNode appends a node and returns its index.
+func (p *parser) addNode(q Part) int {
 	q.Child, q.Next = -1, -1
 	p.parts = append(p.parts, q)
 	return len(p.parts) - 1
 }
 
-// part parses the entity at start and returns the delimiter that ended it. It
+// parsePart parses the entity at start and returns the delimiter that ended it. It
 // is called only with room for another part.
-func (p *parser) part(start, depth int, digest bool) delim {
-	i := p.add(Part{Type: typeText, Subtype: typePlain})
+func (p *parser) parsePart(start, depth int, digest bool) delim {
+	i := p.addNode(Part{Type: typeText, Subtype: typePlain})
 	if digest {
 		// RFC 2046 section 5.1.5.
 		p.parts[i].Type, p.parts[i].Subtype = typeMessage, typeRFC822
 	}
-	body, d, cut := p.header(start)
+	body, d, cut := p.findHeaderEnd(start)
 	if !cut {
 		// An empty line just before a delimiter belongs to the delimiter, not to this
 		// header (RFC 2046 section 5.1.1). The exception is a part that reuses the
 		// boundary for its own delimiters.
-		if d, cut = p.match(body); cut {
+		if d, cut = p.matchDelimiter(body); cut {
 			q := Part{Type: typeText}
 			q.fromHeader(p.raw[start:body])
 			cut = !equalFold(q.Type, "multipart") || !bytes.Equal(q.boundary(), p.open[d.level])
@@ -263,25 +263,25 @@ func (p *parser) part(start, depth int, digest bool) delim {
 		q.Kind = Multipart
 		p.parts[i] = q
 		if b := q.boundary(); nested && len(b) > 0 {
-			d = p.multipart(i, b, body, depth, equalFold(q.Subtype, "digest"))
+			d = p.parseMultipart(i, b, body, depth, equalFold(q.Subtype, "digest"))
 		} else if !cut {
-			d = p.next(body)
+			d = p.nextDelimiter(body)
 		}
 	case q.Is("message", "rfc822") || q.Is("message", "global"):
 		q.Kind = Message
 		p.parts[i] = q
 		// RFC 6532 section 3.7 allows message/global to be encoded, RFC 2046
 		// section 5.2.1 forbids it for rfc822; either is opaque then.
-		if nested && identity(q.Encoding) {
+		if nested && isIdentityEncoding(q.Encoding) {
 			p.parts[i].Child = len(p.parts)
-			d = p.part(body, depth+1, false)
+			d = p.parsePart(body, depth+1, false)
 		} else if !cut {
-			d = p.next(body)
+			d = p.nextDelimiter(body)
 		}
 	default:
 		p.parts[i] = q
 		if !cut {
-			d = p.next(body)
+			d = p.nextDelimiter(body)
 		}
 	}
 
@@ -300,21 +300,21 @@ func (p *parser) part(start, depth int, digest bool) delim {
 			made.Header.Off, made.Body, made.Lines = body, n.Body, n.Lines
 		}
 		n.Child = len(p.parts)
-		p.add(made)
+		p.addNode(made)
 	}
 	return d
 }
 
-// multipart parses the parts between the delimiters of multipart i and its
+// parseMultipart parses the parts between the delimiters of multipart i and its
 // epilogue.
-func (p *parser) multipart(i int, boundary []byte, body, depth int, digest bool) delim {
+func (p *parser) parseMultipart(i int, boundary []byte, body, depth int, digest bool) delim {
 	level := len(p.open)
 	p.open = append(p.open, boundary)
 	last := -1
-	d := p.next(body)
+	d := p.nextDelimiter(body)
 	for d.level == level && !d.last {
 		if len(p.parts) >= MaxParts {
-			d = p.next(d.end)
+			d = p.nextDelimiter(d.end)
 			continue
 		}
 		c := len(p.parts)
@@ -324,17 +324,17 @@ func (p *parser) multipart(i int, boundary []byte, body, depth int, digest bool)
 			p.parts[last].Next = c
 		}
 		last = c
-		d = p.part(d.end, depth+1, digest)
+		d = p.parsePart(d.end, depth+1, digest)
 	}
 	p.open = p.open[:level]
 	if d.level == level {
-		d = p.next(d.end)
+		d = p.nextDelimiter(d.end)
 	}
 	return d
 }
 
-// identity reports whether a transfer encoding changes nothing (RFC 2045
+// isIdentityEncoding reports whether a transfer encoding changes nothing (RFC 2045
 // section 6.2).
-func identity(enc []byte) bool {
+func isIdentityEncoding(enc []byte) bool {
 	return len(enc) == 0 || equalFold(enc, "7bit") || equalFold(enc, "8bit") || equalFold(enc, "binary")
 }

@@ -13,7 +13,7 @@ const maxSubject = 2 << 10
 func BaseSubject(subject []byte) (base []byte, reply bool) {
 	// (1) Decode and collapse white space. Long subjects are truncated, because the
 	// later steps do not run in linear time.
-	s := collapse(DecodeWords(subject[:min(len(subject), maxSubject)]))
+	s := collapseSpace(DecodeWords(subject[:min(len(subject), maxSubject)]))
 	for {
 		before := len(s)
 		// (2) trailers.
@@ -28,12 +28,12 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 		// (3) to (5): remove leaders, and blobs that more text follows.
 		for {
 			s = bytes.TrimLeft(s, " ")
-			if n := leader(s); n > 0 {
+			if n := leaderLength(s); n > 0 {
 				s = s[n:]
 				reply = true
 				continue
 			}
-			if n := blob(s); n > 0 && len(bytes.TrimLeft(s[n:], " ")) > 0 {
+			if n := blobLength(s); n > 0 && len(bytes.TrimLeft(s[n:], " ")) > 0 {
 				s = s[n:]
 				continue
 			}
@@ -51,7 +51,7 @@ func BaseSubject(subject []byte) (base []byte, reply bool) {
 	}
 }
 
-func collapse(s []byte) []byte {
+func collapseSpace(s []byte) []byte {
 	out := make([]byte, 0, len(s))
 	for _, c := range s {
 		if isSpace(c) {
@@ -71,9 +71,9 @@ func hasSuffixFold(s []byte, p string) bool {
 	return len(s) >= len(p) && equalFold(s[len(s)-len(p):], p)
 }
 
-// blob returns the length of "[...]" and the space behind it at the start of
+// blobLength returns the length of "[...]" and the space behind it at the start of
 // s, 0 if there is none.
-func blob(s []byte) int {
+func blobLength(s []byte) int {
 	if len(s) == 0 || s[0] != '[' {
 		return 0
 	}
@@ -92,12 +92,12 @@ func blob(s []byte) int {
 	return 0
 }
 
-// leader returns the length of "re:", "fw:", "fwd:" with any blobs before and
+// leaderLength returns the length of "re:", "fw:", "fwd:" with any blobs before and
 // one behind the word; 0 if there is none.
-func leader(s []byte) int {
+func leaderLength(s []byte) int {
 	i := 0
 	for {
-		n := blob(s[i:])
+		n := blobLength(s[i:])
 		if n == 0 {
 			break
 		}
@@ -114,7 +114,7 @@ func leader(s []byte) int {
 	for i < len(s) && s[i] == ' ' {
 		i++
 	}
-	i += blob(s[i:])
+	i += blobLength(s[i:])
 	if i < len(s) && s[i] == ':' {
 		return i + 1
 	}

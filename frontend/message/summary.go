@@ -59,9 +59,9 @@ type keptFields struct {
 	rest    fieldBlock
 }
 
-// cutSubject extracts a single Subject from a block in header order. room is the
+// cutSubject extracts a single Subject from a block in header order. buf is the
 // buffer for the other fields.
-func (k *keptFields) cutSubject(room []byte) {
+func (k *keptFields) cutSubject(buf []byte) {
 	var from, to, n int
 	for b := k.rest; ; {
 		id, _, _, rest, ok := b.next()
@@ -83,7 +83,7 @@ func (k *keptFields) cutSubject(room []byte) {
 	}
 	if k.place > 0 {
 		k.subject = k.rest[from:to:to]
-		k.rest = append(append(room, k.rest[:from]...), k.rest[to:]...)
+		k.rest = append(append(buf, k.rest[:from]...), k.rest[to:]...)
 	}
 }
 
@@ -167,10 +167,10 @@ func (x *Index) AppendBinary(dst []byte) ([]byte, error) {
 	dst = binary.AppendUvarint(dst, uint64(x.HeaderLen))
 
 	kept := x.kept
-	var room, more [1024]byte
+	var buf, more [1024]byte
 	if kept.known.set == 0 {
 		kept.known.set = fieldSet
-		kept.rest, kept.known.dropped = appendFields(room[:0], x.raw[:x.HeaderLen], byte(fieldSet), MaxFields)
+		kept.rest, kept.known.dropped = appendFields(buf[:0], x.raw[:x.HeaderLen], byte(fieldSet), MaxFields)
 	}
 	if kept.place == 0 {
 		kept.cutSubject(more[:0])
@@ -182,7 +182,7 @@ func (x *Index) AppendBinary(dst []byte) ([]byte, error) {
 	tree := len(dst)
 	if len(x.Parts) > 0 {
 		w := treeWriter{x: x, dst: dst, limit: tree + MaxTree}
-		w.part(0, 0)
+		w.writePart(0, 0)
 		dst = w.dst
 		if len(dst) > w.limit || w.full {
 			dst = dst[:tree]
@@ -262,7 +262,7 @@ func (e *Envelope) addBlock(b fieldBlock) {
 			return
 		}
 		if id <= lastEnvelope {
-			e.set(id, value)
+			e.setField(id, value)
 		}
 		b = rest
 	}
@@ -386,9 +386,9 @@ func (s *Summary) IndexInto(x *Index) error {
 	if x.Parts == nil {
 		x.Parts = make([]Part, 0, 4)
 	}
-	r := treeReader{reader: reader{b: s.tree}, size: s.Size, parts: x.Parts, room: x.params}
-	r.part(0, 0)
-	x.Parts, x.params = r.parts, r.room
+	r := treeReader{reader: reader{b: s.tree}, size: s.Size, parts: x.Parts, buf: x.params}
+	r.readPart(0, 0)
+	x.Parts, x.params = r.parts, r.buf
 	if r.bad || len(r.b) != 0 || r.parts[0].Header.Len != s.HeaderLen {
 		x.Parts = x.Parts[:0]
 		return ErrSummary

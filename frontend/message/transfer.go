@@ -27,7 +27,7 @@ func (p *Part) NewDecoder(r io.Reader) (io.Reader, error) {
 // characters outside the encoding, as section 6.8 requires.
 func NewDecoder(encoding []byte, r io.Reader) (io.Reader, error) {
 	switch {
-	case identity(encoding):
+	case isIdentityEncoding(encoding):
 		return r, nil
 	case equalFold(encoding, "base64"):
 		return &decoder{r: r, codec: &base64Codec{}}, nil

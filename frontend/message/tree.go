@@ -85,19 +85,19 @@ type treeWriter struct {
 	full  bool
 }
 
-func (w *treeWriter) num(n int)     { w.dst = binary.AppendUvarint(w.dst, uint64(n)) }
-func (w *treeWriter) text(s []byte) { w.dst = appendText(w.dst, s) }
+func (w *treeWriter) writeNumber(n int)  { w.dst = binary.AppendUvarint(w.dst, uint64(n)) }
+func (w *treeWriter) writeText(s []byte) { w.dst = appendText(w.dst, s) }
 
-func (w *treeWriter) params(l []Param) {
-	w.num(len(l))
+func (w *treeWriter) writeParams(l []Param) {
+	w.writeNumber(len(l))
 	for _, p := range l {
-		w.text(p.Name)
-		w.text(p.Value)
+		w.writeText(p.Name)
+		w.writeText(p.Value)
 	}
 }
 
-// part writes part i, which begins at or after from, and all below it.
-func (w *treeWriter) part(i, from int) {
+// writePart writes part i, which begins at or after from, and all below it.
+func (w *treeWriter) writePart(i, from int) {
 	if len(w.dst) > w.limit {
 		w.full = true
 		return
@@ -119,45 +119,45 @@ func (w *treeWriter) part(i, from int) {
 	set(len(p.Language) > 0, nodeLanguage)
 	set(p.Location != nil, nodeLocation)
 	set(p.Lines == 0, nodeNoLines)
-	w.num(flags)
-	w.num(p.Header.Off - from)
-	w.num(p.Header.Len)
-	w.num(p.Body.Len)
+	w.writeNumber(flags)
+	w.writeNumber(p.Header.Off - from)
+	w.writeNumber(p.Header.Len)
+	w.writeNumber(p.Body.Len)
 	if p.Lines != 0 {
-		w.num(p.Lines)
+		w.writeNumber(p.Lines)
 	}
-	w.text(p.Type)
-	w.text(p.Subtype)
+	w.writeText(p.Type)
+	w.writeText(p.Subtype)
 	if flags&nodeParams != 0 {
-		w.params(p.Params)
+		w.writeParams(p.Params)
 	}
 	for _, f := range [...]struct {
 		bit  int
 		text []byte
 	}{{nodeID, p.ID}, {nodeDescription, p.Description}, {nodeEncoding, p.Encoding}, {nodeMD5, p.MD5}} {
 		if flags&f.bit != 0 {
-			w.text(f.text)
+			w.writeText(f.text)
 		}
 	}
 	if flags&nodeDisposition != 0 {
-		w.text(p.Disposition)
-		w.params(p.DispositionParams)
+		w.writeText(p.Disposition)
+		w.writeParams(p.DispositionParams)
 	}
 	if flags&nodeLanguage != 0 {
-		w.num(len(p.Language))
+		w.writeNumber(len(p.Language))
 		for _, t := range p.Language {
-			w.text(t)
+			w.writeText(t)
 		}
 	}
 	if flags&nodeLocation != 0 {
-		w.text(p.Location)
+		w.writeText(p.Location)
 	}
 	if p.Kind == Message {
 		block := p.envelope
 		if w.x.raw != nil {
 			var dropped uint64
-			var room [512]byte
-			block, dropped = appendFields(room[:0], w.x.Parts[p.Child].Header.Of(w.x.raw), lastEnvelope, MaxFields)
+			var buf [512]byte
+			block, dropped = appendFields(buf[:0], w.x.Parts[p.Child].Header.Of(w.x.raw), lastEnvelope, MaxFields)
 			if dropped&envelopeBits != 0 {
 				w.full = true // omit the tree rather than store a wrong one
 			}
@@ -169,11 +169,11 @@ func (w *treeWriter) part(i, from int) {
 		n++
 	}
 	if p.Kind == Multipart {
-		w.num(n)
+		w.writeNumber(n)
 	}
 	at := p.Body.Off
 	for c := p.Child; c >= 0; c = w.x.Parts[c].Next {
-		w.part(c, at)
+		w.writePart(c, at)
 		if w.full {
 			return
 		}
@@ -184,24 +184,24 @@ func (w *treeWriter) part(i, from int) {
 type treeReader struct {
 	reader
 	parts []Part
-	room  []Param // all parameters, one part's after the other's
+	buf   []Param // all parameters, one part's after the other's
 	size  int
 }
 
-func (r *treeReader) params() []Param {
+func (r *treeReader) readParams() []Param {
 	n := r.uvarint()
 	if n > maxParams || n == 0 {
 		r.bad = r.bad || n > maxParams
 		return nil
 	}
-	start := len(r.room)
+	start := len(r.buf)
 	for ; n > 0 && !r.bad; n-- {
-		r.room = append(r.room, Param{Name: r.text(), Value: r.text()})
+		r.buf = append(r.buf, Param{Name: r.text(), Value: r.text()})
 	}
-	return r.room[start:len(r.room):len(r.room)]
+	return r.buf[start:len(r.buf):len(r.buf)]
 }
 
-func (r *treeReader) part(from, depth int) {
+func (r *treeReader) readPart(from, depth int) {
 	i := len(r.parts)
 	// Each node takes 6 bytes at the least, so the input bounds their number.
 	r.parts = append(r.parts, Part{Child: -1, Next: -1})
@@ -224,7 +224,7 @@ func (r *treeReader) part(from, depth int) {
 	p.Type = r.text()
 	p.Subtype = r.text()
 	if flags&nodeParams != 0 {
-		p.Params = r.params()
+		p.Params = r.readParams()
 	}
 	for _, f := range [...]struct {
 		bit  uint64
@@ -236,7 +236,7 @@ func (r *treeReader) part(from, depth int) {
 	}
 	if flags&nodeDisposition != 0 {
 		p.Disposition = r.text()
-		p.DispositionParams = r.params()
+		p.DispositionParams = r.readParams()
 	}
 	if flags&nodeLanguage != 0 {
 		n := r.uvarint()
@@ -275,7 +275,7 @@ func (r *treeReader) part(from, depth int) {
 			r.parts[last].Next = c
 		}
 		last = c
-		r.part(at, depth+1)
+		r.readPart(at, depth+1)
 		at = r.parts[c].Body.End()
 	}
 }

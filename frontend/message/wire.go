@@ -123,7 +123,7 @@ func (x *Index) AppendBodyStructure(dst []byte, extended, utf8ok bool) ([]byte, 
 		return dst, false
 	}
 	w := structureWriter{x: x, extended: extended, utf8ok: utf8ok, start: len(dst)}
-	return w.part(dst, 0), true
+	return w.writePart(dst, 0), true
 }
 
 // maxStructure is the size of a body structure beyond which contained messages
@@ -137,19 +137,19 @@ type structureWriter struct {
 	envelope         Envelope
 }
 
-// part writes one part; the tree is at most MaxDepth deep.
-func (w *structureWriter) part(dst []byte, i int) []byte {
+// writePart writes one part; the tree is at most MaxDepth deep.
+func (w *structureWriter) writePart(dst []byte, i int) []byte {
 	p := &w.x.Parts[i]
 	dst = append(dst, '(')
 	if p.Kind == Multipart {
 		for c := p.Child; c >= 0; c = w.x.Parts[c].Next {
-			dst = w.part(dst, c)
+			dst = w.writePart(dst, c)
 		}
 		dst = append(dst, ' ')
 		dst = AppendString(dst, p.Subtype, w.utf8ok)
 		if w.extended {
 			dst = append(dst, ' ')
-			dst = w.params(dst, p.Params, false)
+			dst = w.appendParams(dst, p.Params, false)
 		}
 	} else {
 		dst = AppendString(dst, p.Type, w.utf8ok)
@@ -159,7 +159,7 @@ func (w *structureWriter) part(dst []byte, i int) []byte {
 		// RFC 2046 section 4.1.2: text without a charset is us-ascii.
 		text := equalFold(p.Type, "text")
 		_, charset := p.Param("charset")
-		dst = w.params(dst, p.Params, text && !charset)
+		dst = w.appendParams(dst, p.Params, text && !charset)
 		dst = append(dst, ' ')
 		dst = AppendNString(dst, p.ID, w.utf8ok)
 		dst = append(dst, ' ')
@@ -181,7 +181,7 @@ func (w *structureWriter) part(dst []byte, i int) []byte {
 			}
 			dst = AppendEnvelope(dst, &w.envelope, w.utf8ok)
 			dst = append(dst, ' ')
-			dst = w.part(dst, p.Child)
+			dst = w.writePart(dst, p.Child)
 		}
 		if text || p.Kind == Message {
 			dst = append(dst, ' ')
@@ -200,18 +200,18 @@ func (w *structureWriter) part(dst []byte, i int) []byte {
 			dst = append(dst, '(')
 			dst = AppendString(dst, p.Disposition, w.utf8ok)
 			dst = append(dst, ' ')
-			dst = w.params(dst, p.DispositionParams, false)
+			dst = w.appendParams(dst, p.DispositionParams, false)
 			dst = append(dst, ')')
 		}
 		dst = append(dst, ' ')
-		dst = w.language(dst, p.Language)
+		dst = w.appendLanguage(dst, p.Language)
 		dst = append(dst, ' ')
 		dst = AppendNString(dst, p.Location, w.utf8ok)
 	}
 	return append(dst, ')')
 }
 
-func (w *structureWriter) params(dst []byte, params []Param, ascii bool) []byte {
+func (w *structureWriter) appendParams(dst []byte, params []Param, ascii bool) []byte {
 	params = joinParams(params)
 	if len(params) == 0 && !ascii {
 		return append(dst, "NIL"...)
@@ -231,7 +231,7 @@ func (w *structureWriter) params(dst []byte, params []Param, ascii bool) []byte 
 	return append(dst, ')')
 }
 
-func (w *structureWriter) language(dst []byte, tags [][]byte) []byte {
+func (w *structureWriter) appendLanguage(dst []byte, tags [][]byte) []byte {
 	if len(tags) == 0 {
 		return append(dst, "NIL"...)
 	}

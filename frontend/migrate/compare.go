@@ -53,8 +53,8 @@ type item struct {
 	elsewhere bool // it is in a virtual mailbox and stored in another one
 }
 
-func (it *item) here() bool    { return it.copy != nil || it.stored }
-func (it *item) pending() bool { return !it.here() && !it.elsewhere && it.err == nil }
+func (it *item) isPresent() bool { return it.copy != nil || it.stored }
+func (it *item) isPending() bool { return !it.isPresent() && !it.elsewhere && it.err == nil }
 
 // identity returns the item's key in run.present, or "" if it is not known yet.
 func (it *item) identity() string {
@@ -71,7 +71,7 @@ type local struct {
 	item   *item
 }
 
-func link(it *item, c *local) { it.copy, c.item, it.size = c, it, int(c.Size) }
+func linkItem(it *item, c *local) { it.copy, c.item, it.size = c, it, int(c.Size) }
 
 // originOf returns the origin of the nth entry with a key.
 func originOf(key string, n int) mailstore.Origin {
@@ -79,7 +79,7 @@ func originOf(key string, n int) mailstore.Origin {
 	return mailstore.Origin(max(binary.BigEndian.Uint64(sum[:])>>16, 1))
 }
 
-func (r *run) mailbox(ctx context.Context, m Mailbox) error {
+func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 	entries, err := r.src.List(ctx, &m)
 	switch {
 	case ctx.Err() != nil:
@@ -87,40 +87,40 @@ func (r *run) mailbox(ctx context.Context, m Mailbox) error {
 	case errors.Is(err, ErrUnreachable):
 		return err
 	case err != nil && len(entries) == 0:
-		r.found(Missing, m.Name, "", "mailbox left out: %v", err)
+		r.recordFinding(Missing, m.Name, "", "mailbox left out: %v", err)
 		return nil
 	case err != nil:
-		r.found(Missing, m.Name, "", "mailbox read only in part: %v", err)
+		r.recordFinding(Missing, m.Name, "", "mailbox read only in part: %v", err)
 	}
 	for _, note := range m.Notes {
-		r.found(Note, m.Name, "", "%s", note)
+		r.recordFinding(Note, m.Name, "", "%s", note)
 	}
 	b := &box{run: r, m: m, partial: err != nil}
-	b.prepare(entries)
-	err = r.retry(ctx, func() error {
+	b.prepareItems(entries)
+	err = r.retryStep(ctx, func() error {
 		for {
-			if err := b.transfer(ctx); !errors.Is(err, errBatch) {
+			if err := b.transferMissing(ctx); !errors.Is(err, errBatch) {
 				return err
 			}
 		}
 	})
 	if errors.Is(err, ErrRejected) {
-		r.found(Missing, m.Name, "", "mailbox left out: %v", err)
+		r.recordFinding(Missing, m.Name, "", "mailbox left out: %v", err)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	b.tally()
-	if err := b.update(ctx); err != nil {
+	b.reportMissing()
+	if err := b.updateExisting(ctx); err != nil {
 		return err
 	}
 	b.planRemoval()
 	return nil
 }
 
-// prepare turns the listing into items with unique origins and valid keywords.
-func (b *box) prepare(entries []Entry) {
+// prepareItems turns the listing into items with unique origins and valid keywords.
+func (b *box) prepareItems(entries []Entry) {
 	b.items = make([]item, len(entries))
 	repeats, used, odd := map[string]int{}, make(map[mailstore.Origin]bool, len(entries)), map[string]bool{}
 	for i, e := range entries {
@@ -137,11 +137,11 @@ func (b *box) prepare(entries []Entry) {
 			}
 			if valid != k && !odd[k] {
 				odd[k] = true
-				b.found(Note, b.m.Name, "", "the flag %q is not valid here and is %s", k, outcome)
+				b.recordFinding(Note, b.m.Name, "", "the flag %q is not valid here and is %s", k, outcome)
 			}
 		}
 		if len(it.Keywords) > maxKeywords {
-			b.found(Different, b.m.Name, e.Name, "too many keywords; left out: %s", it.Keywords[maxKeywords:])
+			b.recordFinding(Different, b.m.Name, e.Name, "too many keywords; left out: %s", it.Keywords[maxKeywords:])
 			it.Keywords = it.Keywords[:maxKeywords]
 		}
 		b.m.UIDNext = max(b.m.UIDNext, min(e.UID, maxSourceUID)+1)
@@ -160,8 +160,8 @@ func (b *box) sharesUIDs() bool {
 	return b.m.UIDValidity != 0 && b.m.UIDValidity == b.place.UIDValidity
 }
 
-// pair lists the mailbox in the account and links its messages to items by origin.
-func (b *box) pair(ctx context.Context) error {
+// pairWithLocal lists the mailbox in the account and links its messages to items by origin.
+func (b *box) pairWithLocal(ctx context.Context) error {
 	var list []Stored
 	if !b.opened || b.place.UIDNext != 1 {
 		var err error
@@ -182,16 +182,16 @@ func (b *box) pair(ctx context.Context) error {
 		it := &b.items[i]
 		it.copy, it.stored = nil, false
 		if c := byOrigin[it.origin]; c != nil {
-			link(it, c)
+			linkItem(it, c)
 		}
 		b.skipRepeated(it)
-		pending = pending || it.pending()
+		pending = pending || it.isPending()
 	}
-	return b.hash(ctx, pending)
+	return b.fetchDigests(ctx, pending)
 }
 
-// hash fetches the digests that the rest of the comparison needs.
-func (b *box) hash(ctx context.Context, pending bool) error {
+// fetchDigests fetches the digests that the rest of the comparison needs.
+func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 	var uids []uint32
 	var asked []*local
 	for i := range b.copies {
@@ -226,8 +226,8 @@ func (b *box) skipRepeated(it *item) {
 	}
 }
 
-// identify records an item's content and looks for a copy of it.
-func (b *box) identify(it *item, c Content) {
+// identifyItem records an item's content and looks for a copy of it.
+func (b *box) identifyItem(it *item, c Content) {
 	it.size, it.note, it.err = len(c.Raw), c.Note, c.Err
 	switch {
 	case c.Err != nil:
@@ -238,16 +238,16 @@ func (b *box) identify(it *item, c Content) {
 	case b.o.Check || len(b.spare) > 0 || b.present != nil && it.ID == "":
 		it.digest = sha256.Sum256(c.Raw)
 		b.skipRepeated(it)
-		if same := b.spare[it.digest]; it.pending() && len(same) > 0 {
+		if same := b.spare[it.digest]; it.isPending() && len(same) > 0 {
 			i := max(0, slices.IndexFunc(same, func(c *local) bool { return c.UID == it.UID }))
-			link(it, same[i])
+			linkItem(it, same[i])
 			b.spare[it.digest] = slices.Delete(same, i, i+1)
 		}
 	}
 }
 
-// tally reports every item that is not known to be in the account.
-func (b *box) tally() {
+// reportMissing reports every item that is not known to be in the account.
+func (b *box) reportMissing() {
 	t, skipped := Tally{Name: b.m.Name, OnlyHere: len(b.copies)}, 0
 	for i := range b.items {
 		it := &b.items[i]
@@ -258,20 +258,20 @@ func (b *box) tally() {
 			t.OnlyHere--
 		}
 		switch {
-		case !it.here() && it.err != nil:
-			b.found(Missing, t.Name, it.Name, "left out: %v", it.err)
-		case !it.here():
-			b.found(Missing, t.Name, it.Name, "not in the account; run the import again")
+		case !it.isPresent() && it.err != nil:
+			b.recordFinding(Missing, t.Name, it.Name, "left out: %v", it.err)
+		case !it.isPresent():
+			b.recordFinding(Missing, t.Name, it.Name, "not in the account; run the import again")
 		case it.err != nil:
-			b.found(Different, t.Name, it.Name, "imported, but not compared: %v", it.err)
+			b.recordFinding(Different, t.Name, it.Name, "imported, but not compared: %v", it.err)
 		case b.o.Check && it.copy.digest == (Digest{}):
-			b.found(Different, t.Name, it.Name, "not compared: UID %d here is locked or damaged", it.copy.UID)
+			b.recordFinding(Different, t.Name, it.Name, "not compared: UID %d here is locked or damaged", it.copy.UID)
 		case b.o.Check && it.copy.digest != it.digest:
-			b.found(Different, t.Name, it.Name, "the content differs from UID %d here; delete that message and import again", it.copy.UID)
+			b.recordFinding(Different, t.Name, it.Name, "the content differs from UID %d here; delete that message and import again", it.copy.UID)
 		case it.note != "":
-			b.found(Note, t.Name, it.Name, "%s", it.note)
+			b.recordFinding(Note, t.Name, it.Name, "%s", it.note)
 		}
-		if !it.here() {
+		if !it.isPresent() {
 			skipped++
 			continue
 		}
@@ -281,12 +281,12 @@ func (b *box) tally() {
 		}
 	}
 	if n := len(b.items) - t.Source; n > 0 {
-		b.found(Note, t.Name, "", "virtual mailbox: %d messages are in other mailboxes and are not stored again", n)
+		b.recordFinding(Note, t.Name, "", "virtual mailbox: %d messages are in other mailboxes and are not stored again", n)
 	}
 	if b.place.UIDValidity == 0 && b.m.View != Ordinary {
 		b.unused[t.Name] = true
 	} else if b.place.UIDValidity == 0 {
-		b.found(Missing, t.Name, "", "the account has no such mailbox; run the import again")
+		b.recordFinding(Missing, t.Name, "", "the account has no such mailbox; run the import again")
 	}
 	if b.report.Skipped += skipped; skipped == 0 && !b.partial {
 		b.report.Complete++
@@ -318,26 +318,26 @@ func (b *box) changedFlags() (out []Stored) {
 		switch {
 		case b.partial || it == nil || it.Flags == c.Flags && sameKeywords(it.Keywords, c.Keywords):
 		case b.o.Check:
-			b.found(Different, b.m.Name, it.Name, "the flags differ from UID %d here", c.UID)
+			b.recordFinding(Different, b.m.Name, it.Name, "the flags differ from UID %d here", c.UID)
 		default:
 			out = append(out, Stored{UID: c.UID, Flags: it.Flags, Keywords: it.Keywords})
 		}
 	}
 	if len(out) > 0 && !b.o.Follow {
-		b.found(Note, b.m.Name, "", "%d messages have other flags at the source; --follow copies them", len(out))
+		b.recordFinding(Note, b.m.Name, "", "%d messages have other flags at the source; --follow copies them", len(out))
 		return nil
 	}
 	return out
 }
 
-// clashes returns the UIDs that mean one message here and another at the source.
-func (b *box) clashes() (uids []uint32) {
+// clashingUIDs returns the UIDs that mean one message here and another at the source.
+func (b *box) clashingUIDs() (uids []uint32) {
 	if !b.sharesUIDs() || len(b.copies) == 0 {
 		return nil
 	}
 	known := make(map[uint32]bool, len(b.items))
 	for i := range b.items {
-		known[b.items[i].UID] = b.items[i].here()
+		known[b.items[i].UID] = b.items[i].isPresent()
 	}
 	for _, c := range b.copies {
 		if c.item == nil && known[c.UID] || c.item != nil && c.item.UID != c.UID && c.UID < b.m.UIDNext {
@@ -347,19 +347,19 @@ func (b *box) clashes() (uids []uint32) {
 	return uids
 }
 
-// update corrects the flags and UIDs of messages that were already in the mailbox.
-func (b *box) update(ctx context.Context) error {
-	u := Update{SetFlags: b.changedFlags(), Renumber: b.clashes()}
+// updateExisting corrects the flags and UIDs of messages that were already in the mailbox.
+func (b *box) updateExisting(ctx context.Context) error {
+	u := Update{SetFlags: b.changedFlags(), Renumber: b.clashingUIDs()}
 	if b.o.Check {
 		if len(u.Renumber) > 0 {
-			b.found(Different, b.m.Name, "UID "+uidList(u.Renumber), "the source uses these UIDs for other messages; run the import again")
+			b.recordFinding(Different, b.m.Name, "UID "+uidList(u.Renumber), "the source uses these UIDs for other messages; run the import again")
 		}
 		return nil
 	}
 	if len(u.Renumber) > 0 {
 		u.UIDNext = b.m.UIDNext + uidGap
 	}
-	if err := b.retry(ctx, func() error {
+	if err := b.retryStep(ctx, func() error {
 		n, err := b.dst.Update(ctx, b.m.Name, b.place.UIDValidity, u)
 		b.droppedKeywords += n
 		return err
@@ -368,18 +368,18 @@ func (b *box) update(ctx context.Context) error {
 	}
 	b.report.Changed += len(u.SetFlags)
 	if b.droppedKeywords > 0 {
-		b.found(Different, b.m.Name, "", "%d keywords were left out because the account has too many; --check lists the messages", b.droppedKeywords)
+		b.recordFinding(Different, b.m.Name, "", "%d keywords were left out because the account has too many; --check lists the messages", b.droppedKeywords)
 	}
 	b.reportNewUIDs(len(u.Renumber))
 	if len(u.Renumber) > 0 {
-		if err := b.retry(ctx, func() error { return b.refreshUIDs(ctx) }); err != nil {
+		if err := b.retryStep(ctx, func() error { return b.refreshUIDs(ctx) }); err != nil {
 			return err
 		}
 	}
 	if !b.sharesUIDs() {
 		return nil
 	}
-	return b.retry(ctx, func() error { return b.dst.Finish(ctx, b.m) })
+	return b.retryStep(ctx, func() error { return b.dst.Finish(ctx, b.m) })
 }
 
 // refreshUIDs updates the UIDs of imported copies after some were renumbered.
@@ -399,7 +399,7 @@ func (b *box) refreshUIDs(ctx context.Context) error {
 
 func (b *box) reportNewUIDs(n int) {
 	for i := range b.items {
-		if b.items[i].newUID && b.items[i].here() {
+		if b.items[i].newUID && b.items[i].isPresent() {
 			n++
 		}
 	}
@@ -412,5 +412,5 @@ func (b *box) reportNewUIDs(n int) {
 	case b.sharesUIDs():
 		why = "their UIDs are no longer free"
 	}
-	b.found(NewUIDs, b.m.Name, "", "%d messages got new UIDs because %s; clients will download them again", n, why)
+	b.recordFinding(NewUIDs, b.m.Name, "", "%d messages got new UIDs because %s; clients will download them again", n, why)
 }

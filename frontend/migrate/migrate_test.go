@@ -20,7 +20,7 @@ func TestPatience(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &run{dst: alwaysTransient{}, o: Options{Patience: time.Minute}, report: &Report{}}
 		away, start := errors.New("away"), time.Now()
-		err := r.retry(t.Context(), func() error {
+		err := r.retryStep(t.Context(), func() error {
 			if time.Since(start) > 50*time.Second {
 				r.report.Stored = 1
 			}
@@ -31,7 +31,7 @@ func TestPatience(t *testing.T) {
 		}
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		if err := r.retry(ctx, func() error { return away }); !errors.Is(err, context.Canceled) {
+		if err := r.retryStep(ctx, func() error { return away }); !errors.Is(err, context.Canceled) {
 			t.Errorf("cancelled: %v", err)
 		}
 	})
@@ -44,7 +44,7 @@ func FuzzNames(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		seen := map[string]bool{}
 		for _, name := range assignNames([]Mailbox{{Name: "INBOX"}, {Name: s}, {Name: s}, {Name: s + " (2)"}}) {
-			if clean, err := lookup.CleanName(name); err != nil || clean != name || seen[name] || !compile([]string{name}).match(name) {
+			if clean, err := lookup.CleanName(name); err != nil || clean != name || seen[name] || !compilePatterns([]string{name}).match(name) {
 				t.Errorf("%q became %q: %v", s, name, err)
 			}
 			seen[name] = true

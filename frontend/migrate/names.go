@@ -89,7 +89,7 @@ func assignNames(boxes []Mailbox) []string {
 // "[Gmail]/*" needs no quoting.
 type patterns []*regexp.Regexp
 
-func compile(list []string) (out patterns) {
+func compilePatterns(list []string) (out patterns) {
 	wildcards := strings.NewReplacer(`\\`, `\\`, `\*`, `.*`, `\?`, `.`, `%`, `[^/]*`)
 	for _, p := range list {
 		p = regexp.QuoteMeta(norm.NFC.String(strings.ToValidUTF8(p, "?")))

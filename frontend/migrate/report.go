@@ -76,7 +76,7 @@ func (r *Report) Count(kind Kind) (n int) {
 // Clean reports whether all findings are notes.
 func (r *Report) Clean() bool { return r.Count(Note) == len(r.Findings) }
 
-func (r *run) found(kind Kind, mailbox, message, format string, args ...any) {
+func (r *run) recordFinding(kind Kind, mailbox, message, format string, args ...any) {
 	f := Finding{Kind: kind, Mailbox: mailbox, Message: message, Reason: fmt.Sprintf(format, args...)}
 	r.report.Findings = append(r.report.Findings, f)
 	if r.o.Found != nil {

@@ -48,11 +48,11 @@ const unknownModSeq = 1 << 40
 // even with an error.
 func Run(ctx context.Context, src Source, dst Sink, o Options) (*Report, error) {
 	r := &run{
-		src: src, dst: dst, o: o, include: compile(o.Include), exclude: compile(o.Exclude),
+		src: src, dst: dst, o: o, include: compilePatterns(o.Include), exclude: compilePatterns(o.Exclude),
 		renamed: map[string]bool{}, unused: map[string]bool{},
 		report: &Report{Mailboxes: []Tally{}, Findings: []Finding{}},
 	}
-	return r.report, r.all(ctx)
+	return r.report, r.migrateAll(ctx)
 }
 
 type run struct {
@@ -79,27 +79,27 @@ type removal struct {
 	staying  int // messages of earlier runs that the source still has
 }
 
-// large reports whether the removal needs RiskRemove.
-func (x removal) large() bool {
+// needsRisk reports whether the removal needs RiskRemove.
+func (x removal) needsRisk() bool {
 	n := len(x.uids)
 	return n > x.staying || n > 5 && 5*n > n+x.staying
 }
 
-func (r *run) progress(mailbox string, done int) {
+func (r *run) reportProgress(mailbox string, done int) {
 	if r.o.Progress != nil {
 		done += r.done
 		r.o.Progress(Progress{Mailbox: mailbox, Done: done, Total: max(r.total, done), Stored: r.report.Stored, Bytes: r.report.Bytes})
 	}
 }
 
-func (r *run) all(ctx context.Context) error {
+func (r *run) migrateAll(ctx context.Context) error {
 	boxes, err := r.src.Mailboxes(ctx)
 	if err != nil {
 		return err
 	}
-	boxes = r.choose(boxes)
+	boxes = r.chooseMailboxes(boxes)
 	var here []string
-	if err := r.retry(ctx, func() (err error) {
+	if err := r.retryStep(ctx, func() (err error) {
 		if here, err = r.dst.Mailboxes(ctx); err != nil || r.o.Check {
 			return err
 		}
@@ -110,48 +110,48 @@ func (r *run) all(ctx context.Context) error {
 	listed := map[string]bool{}
 	for _, m := range boxes {
 		listed[m.Name] = true
-		if err := r.mailbox(ctx, m); err != nil {
+		if err := r.migrateMailbox(ctx, m); err != nil {
 			return fmt.Errorf("%s: %w", m.Name, err)
 		}
 		r.done += m.Messages
-		r.progress(m.Name, 0)
+		r.reportProgress(m.Name, 0)
 	}
 	for _, name := range here {
-		if (r.o.Follow || r.o.Check) && !listed[name] && r.selected(name) {
+		if (r.o.Follow || r.o.Check) && !listed[name] && r.isSelected(name) {
 			// The mailbox may have been renamed or deleted at the source.
 			b := &box{run: r, m: Mailbox{Name: name}}
-			if err := r.retry(ctx, func() error { return b.pair(ctx) }); err != nil {
+			if err := r.retryStep(ctx, func() error { return b.pairWithLocal(ctx) }); err != nil {
 				return fmt.Errorf("%s: %w", name, err)
 			}
 			b.planRemoval()
 		}
 	}
-	if err := r.remove(ctx); err != nil || r.o.Check {
+	if err := r.removeVanished(ctx); err != nil || r.o.Check {
 		return err
 	}
-	return r.subscribe(ctx, boxes)
+	return r.copySubscriptions(ctx, boxes)
 }
 
-func (r *run) selected(name string) bool {
+func (r *run) isSelected(name string) bool {
 	return (len(r.include) == 0 || r.include.match(name)) && !r.exclude.match(name)
 }
 
-// choose names, filters and orders the mailboxes.
-func (r *run) choose(all []Mailbox) (boxes []Mailbox) {
+// chooseMailboxes names, filters and orders the mailboxes.
+func (r *run) chooseMailboxes(all []Mailbox) (boxes []Mailbox) {
 	names := assignNames(all)
 	for i, p := range r.include {
 		if !slices.ContainsFunc(names, p.MatchString) {
-			r.found(Missing, r.o.Include[i], "", "no mailbox of the source matches this pattern")
+			r.recordFinding(Missing, r.o.Include[i], "", "no mailbox of the source matches this pattern")
 		}
 	}
 	for i, m := range all {
-		if !r.selected(names[i]) {
-			r.found(Note, names[i], "", "left out by --include or --exclude")
+		if !r.isSelected(names[i]) {
+			r.recordFinding(Note, names[i], "", "left out by --include or --exclude")
 			continue
 		}
 		if names[i] != m.Name && !(names[i] == "INBOX" && strings.EqualFold(m.Name, "INBOX")) {
 			r.renamed[names[i]] = true
-			r.found(Note, names[i], "", "renamed or shortened from %q, which is taken, too long or not valid here", m.Name)
+			r.recordFinding(Note, names[i], "", "renamed or shortened from %q, which is taken, too long or not valid here", m.Name)
 		}
 		m.Name = names[i]
 		if m.View != Ordinary {
@@ -172,9 +172,9 @@ func (r *run) raiseModSeq(m Mailbox) {
 	}
 }
 
-// remove runs after all mailboxes, so that a message that was moved at the source is
+// removeVanished runs after all mailboxes, so that a message that was moved at the source is
 // stored in its new mailbox before it leaves the old one.
-func (r *run) remove(ctx context.Context) error {
+func (r *run) removeVanished(ctx context.Context) error {
 	incomplete := r.report.Count(Missing) > 0
 	for _, x := range r.removals {
 		var why string
@@ -182,18 +182,18 @@ func (r *run) remove(ctx context.Context) error {
 		case r.o.Check:
 			why = "--follow removes them"
 		case !r.o.Follow:
-			r.found(Note, x.mailbox, "", "%d imported messages are no longer at the source; --follow removes them", len(x.uids))
+			r.recordFinding(Note, x.mailbox, "", "%d imported messages are no longer at the source; --follow removes them", len(x.uids))
 			continue
-		case x.large() && !slices.Contains(r.o.AcceptRisk, RiskRemove):
+		case x.needsRisk() && !slices.Contains(r.o.AcceptRisk, RiskRemove):
 			why = "they were kept because they are a large share of the mailbox. If the source is intact, add --accept-risk=" + RiskRemove
 		case incomplete && !slices.Contains(r.o.AcceptRisk, RiskIncomplete):
 			why = "they were kept because they may be the only copies of missing messages. To remove them, add --accept-risk=" + RiskIncomplete
 		}
 		if why != "" {
-			r.found(Extra, x.mailbox, "UID "+uidList(x.uids)+" here", "%d imported messages are no longer at the source; %s", len(x.uids), why)
+			r.recordFinding(Extra, x.mailbox, "UID "+uidList(x.uids)+" here", "%d imported messages are no longer at the source; %s", len(x.uids), why)
 			continue
 		}
-		if err := r.retry(ctx, func() error {
+		if err := r.retryStep(ctx, func() error {
 			_, err := r.dst.Update(ctx, x.mailbox, x.validity, Update{Remove: x.uids})
 			return err
 		}); err != nil {
@@ -218,10 +218,10 @@ func uidList(uids []uint32) string {
 	return string(out[1:])
 }
 
-func (r *run) subscribe(ctx context.Context, boxes []Mailbox) error {
+func (r *run) copySubscriptions(ctx context.Context, boxes []Mailbox) error {
 	names, err := r.src.Subscriptions(ctx)
 	if err != nil {
-		r.found(Different, "", "", "could not read the subscriptions, so all mailboxes are subscribed: %v", err)
+		r.recordFinding(Different, "", "", "could not read the subscriptions, so all mailboxes are subscribed: %v", err)
 	}
 	want := map[string]bool{}
 	for _, name := range names {
@@ -239,12 +239,12 @@ func (r *run) subscribe(ctx context.Context, boxes []Mailbox) error {
 			names = append(names, name)
 		}
 	}
-	return r.retry(ctx, func() error { return r.dst.Subscribe(ctx, names) })
+	return r.retryStep(ctx, func() error { return r.dst.Subscribe(ctx, names) })
 }
 
-// retry repeats a step after transient errors of the sink, until no message has been
+// retryStep repeats a step after transient errors of the sink, until no message has been
 // stored for Options.Patience.
-func (r *run) retry(ctx context.Context, step func() error) error {
+func (r *run) retryStep(ctx context.Context, step func() error) error {
 	var end time.Time
 	var wait time.Duration
 	for stored := -1; ; wait = min(2*wait, 5*time.Second) {

@@ -22,32 +22,32 @@ type batch struct {
 	read  int // messages read, including those that need not be stored
 }
 
-// transfer compares the mailbox and stores the missing messages. It can be repeated
+// transferMissing compares the mailbox and stores the missing messages. It can be repeated
 // after any error.
-func (b *box) transfer(ctx context.Context) error {
+func (b *box) transferMissing(ctx context.Context) error {
 	// A virtual mailbox is created only when it has something to store.
 	if !b.o.Check && (b.m.View == Ordinary || b.opened) {
 		if err := b.open(ctx); err != nil {
 			return err
 		}
 	}
-	if err := b.pair(ctx); err != nil {
+	if err := b.pairWithLocal(ctx); err != nil {
 		return err
 	}
 	var keep, rest []int
 	next := b.place.UIDNext
 	for i := range b.items {
 		switch it := &b.items[i]; {
-		case it.pending() && b.place.Kept && b.sharesUIDs() && it.UID >= next:
+		case it.isPending() && b.place.Kept && b.sharesUIDs() && it.UID >= next:
 			keep, next = append(keep, i), it.UID+1
-		case it.pending() || b.o.Check && it.copy != nil:
+		case it.isPending() || b.o.Check && it.copy != nil:
 			rest = append(rest, i)
 		}
 	}
-	if err := b.pump(ctx, keep, true, len(b.items)-len(rest)-len(keep)); err != nil {
+	if err := b.copyBatches(ctx, keep, true, len(b.items)-len(rest)-len(keep)); err != nil {
 		return err
 	}
-	return b.pump(ctx, rest, false, len(b.items)-len(rest))
+	return b.copyBatches(ctx, rest, false, len(b.items)-len(rest))
 }
 
 func (b *box) open(ctx context.Context) (err error) {
@@ -56,15 +56,15 @@ func (b *box) open(ctx context.Context) (err error) {
 	return err
 }
 
-// pump reads the next batch from the source while it stores the current one.
-func (b *box) pump(ctx context.Context, want []int, keepUIDs bool, done int) error {
+// copyBatches reads the next batch from the source while it stores the current one.
+func (b *box) copyBatches(ctx context.Context, want []int, keepUIDs bool, done int) error {
 	if len(want) == 0 {
 		return nil
 	}
 	batches, stop, read := make(chan batch), make(chan struct{}), make(chan error, 1)
 	go func() {
 		defer close(batches)
-		read <- b.read(ctx, want, func(x batch) error {
+		read <- b.readBatches(ctx, want, func(x batch) error {
 			select {
 			case batches <- x:
 				return nil
@@ -74,26 +74,26 @@ func (b *box) pump(ctx context.Context, want []int, keepUIDs bool, done int) err
 		})
 	}()
 	for x := range batches {
-		if err := b.store(ctx, x, keepUIDs); err != nil {
+		if err := b.storeBatch(ctx, x, keepUIDs); err != nil {
 			close(stop)
 			<-read // its result is replaced by err
 			return err
 		}
 		done += x.read
-		b.progress(b.m.Name, done)
+		b.reportProgress(b.m.Name, done)
 	}
 	return <-read
 }
 
-// read does not touch an item again after passing it to send.
-func (b *box) read(ctx context.Context, want []int, send func(batch) error) error {
+// readBatches does not touch an item again after passing it to send.
+func (b *box) readBatches(ctx context.Context, want []int, send func(batch) error) error {
 	var x batch
 	err := b.src.Read(ctx, want, func(i int, c Content) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
 		it := &b.items[i]
-		if b.identify(it, c); it.pending() && !b.o.Check {
+		if b.identifyItem(it, c); it.isPending() && !b.o.Check {
 			x.items, x.bytes = append(x.items, it), x.bytes+len(c.Raw)
 			x.msgs = append(x.msgs, &Message{UID: it.UID, Origin: it.origin, Flags: it.Flags, Keywords: it.Keywords, Date: c.Date, Raw: c.Raw})
 		}
@@ -107,12 +107,12 @@ func (b *box) read(ctx context.Context, want []int, send func(batch) error) erro
 	return errors.Join(err, send(x)) // keep the messages read before an error
 }
 
-func (b *box) store(ctx context.Context, x batch, keepUIDs bool) error {
+func (b *box) storeBatch(ctx context.Context, x batch, keepUIDs bool) error {
 	if len(x.msgs) == 0 {
 		return nil
 	}
 	if !keepUIDs {
-		if err := b.number(ctx, x.msgs); err != nil {
+		if err := b.assignUIDs(ctx, x.msgs); err != nil {
 			return err
 		}
 	}
@@ -137,8 +137,8 @@ func (b *box) store(ctx context.Context, x batch, keepUIDs bool) error {
 	return nil
 }
 
-// number sets Message.UID for messages that cannot keep the source's UIDs.
-func (b *box) number(ctx context.Context, msgs []*Message) error {
+// assignUIDs sets Message.UID for messages that cannot keep the source's UIDs.
+func (b *box) assignUIDs(ctx context.Context, msgs []*Message) error {
 	if !b.opened {
 		if err := b.open(ctx); err != nil {
 			return err

@@ -44,11 +44,11 @@ type attempt struct {
 
 func (a *attempt) run(ctx context.Context) {
 	r := a.r
-	if a.skipped == nil && a.route == nil && a.moved(ctx) {
+	if a.skipped == nil && a.route == nil && a.hasDestinationChanged(ctx) {
 		return
 	}
 	var outcome smtpclient.Outcome
-	err := a.begin(ctx)
+	err := a.commitBegin(ctx)
 	if err == nil {
 		stop := a.keepAlive(ctx)
 		outcome = a.send(ctx)
@@ -56,13 +56,13 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	// The connection is free, so the next attempt need not wait for this one's commit.
 	r.mu.Lock()
-	if a.vacate(); err == nil && a.skipped == nil && ctx.Err() == nil {
-		r.learn(a.dest, &outcome)
+	if a.releaseSlots(); err == nil && a.skipped == nil && ctx.Err() == nil {
+		r.adaptDestination(a.dest, &outcome)
 	}
 	r.mu.Unlock()
-	r.kick()
+	r.wakeUp()
 	if err == nil {
-		err = a.finish(ctx, &outcome)
+		err = a.commitOutcome(ctx, &outcome)
 	}
 	// The wait lets the news of this attempt arrive before the item is planned again.
 	wait := r.cfg.ReplyTimeout / 6000
@@ -71,32 +71,32 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	r.mu.Lock()
 	r.running--
-	r.release(a.item, wait)
+	r.releaseItem(a.item, wait)
 	r.mu.Unlock()
-	r.kick()
+	r.wakeUp()
 }
 
-// moved repeats the lookup, because the item may have waited for days. If the answer names
+// hasDestinationChanged repeats the lookup, because the item may have waited for days. If the answer names
 // another destination, the item moves there with that answer. Otherwise a domain could
 // borrow a provider's MX name, and then stall or fail in that provider's place.
-func (a *attempt) moved(ctx context.Context) bool {
+func (a *attempt) hasDestinationChanged(ctx context.Context) bool {
 	r := a.r
 	if a.route = r.lookUp(ctx, a.domain); a.route.name == a.dest.name {
 		return false
 	}
 	r.mu.Lock()
-	a.vacate()
+	a.releaseSlots()
 	r.running--
 	a.item.route = a.route
-	r.place(a.item, a.route.name)
+	r.queueAtDestination(a.item, a.route.name)
 	r.mu.Unlock()
-	r.kick()
+	r.wakeUp()
 	return true
 }
 
-// vacate returns the attempt's share of its destination and account. The caller holds
+// releaseSlots returns the attempt's share of its destination and account. The caller holds
 // Runner.mu.
-func (a *attempt) vacate() {
+func (a *attempt) releaseSlots() {
 	a.dest.active--
 	if a.dest.running[a.account]--; a.dest.running[a.account] == 0 {
 		delete(a.dest.running, a.account)
@@ -109,7 +109,7 @@ func (a *attempt) vacate() {
 // keepAlive renews the attempt until it has a claim or stop is called. Timeouts and large
 // messages can take many times the lease, and other nodes would count that as a crash.
 func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
-	r, lease := a.r, a.r.lease()
+	r, lease := a.r, a.r.leaseDuration()
 	ctx, cancel := context.WithCancel(ctx)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
@@ -130,13 +130,13 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 	return func() { cancel(); renewing.Wait() }
 }
 
-// lease returns how long an attempt without a claim keeps other attempts away.
-func (r *Runner) lease() time.Duration { return r.cfg.ReplyTimeout / 10 }
+// leaseDuration returns how long an attempt without a claim keeps other attempts away.
+func (r *Runner) leaseDuration() time.Duration { return r.cfg.ReplyTimeout / 10 }
 
-// begin commits the start of the attempt, and only then reads the entry.
-func (a *attempt) begin(ctx context.Context) (err error) {
+// commitBegin commits the start of the attempt, and only then reads the entry.
+func (a *attempt) commitBegin(ctx context.Context) (err error) {
 	r, g := a.r, a.key.group
-	lease := r.lease()
+	lease := r.leaseDuration()
 	// A short deadline would abandon a Begin that commits later, which counts as a crash.
 	limited, cancel := context.WithTimeout(r.results, max(lease, 10*time.Second))
 	defer cancel()
@@ -155,11 +155,11 @@ func (a *attempt) begin(ctx context.Context) (err error) {
 		return err
 	}
 	a.created = time.Now().Add(-time.Duration(now-a.entry.Created) * time.Millisecond)
-	a.pending = pending(a.entry)
+	a.pending = pendingRecipients(a.entry)
 	return nil
 }
 
-func pending(e *lookup.Entry) (indexes []int) {
+func pendingRecipients(e *lookup.Entry) (indexes []int) {
 	for i, s := range e.Status {
 		if s == mailstore.Pending {
 			indexes = append(indexes, i)
@@ -168,20 +168,20 @@ func pending(e *lookup.Entry) (indexes []int) {
 	return indexes
 }
 
-// same returns an outcome with one result for all recipients.
-func (a *attempt) same(result smtpclient.Result) smtpclient.Outcome {
+// uniformOutcome returns an outcome with one result for all recipients.
+func (a *attempt) uniformOutcome(result smtpclient.Result) smtpclient.Outcome {
 	return smtpclient.Outcome{Results: slices.Repeat([]smtpclient.Result{result}, len(a.pending))}
 }
 
 func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 	r, e := a.r, a.entry
 	if a.skipped != nil {
-		return a.same(*a.skipped)
+		return a.uniformOutcome(*a.skipped)
 	}
 	// The lookup ran before Begin had a majority, so the directory may have been far behind.
 	local := a.route.name == localKey
-	if r.cfg.Local != nil && (r.cfg.Lookup.Refresh(ctx, cluster.Directory) != nil || r.served(a.domain) != local) {
-		o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "this node's list of local domains was not current"})
+	if r.cfg.Local != nil && (r.cfg.Lookup.Refresh(ctx, cluster.Directory) != nil || r.isLocalDomain(a.domain) != local) {
+		o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "this node's list of local domains was not current"})
 		o.Pass = true
 		return o
 	}
@@ -189,20 +189,20 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		return a.sendLocal(ctx)
 	}
 	if failure := a.route.failure; failure != nil {
-		o := a.same(*failure)
+		o := a.uniformOutcome(*failure)
 		o.Down = failure.Status == smtpclient.Deferred
 		return o
 	}
 	body, err := e.Open(ctx)
 	if err != nil {
 		r.afterError(a.key, err)
-		o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read"})
+		o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read"})
 		o.Pass = true
 		return o
 	}
 	m := &smtpclient.Message{
 		From: e.From, Size: body.Size(), EightBit: e.EightBit, UTF8: e.UTF8, RequireTLS: e.RequireTLS, TLSOptional: e.TLSOptional,
-		Ret: e.Ret, EnvID: e.EnvID, FirstTry: a.number == 1, Claim: a.claim,
+		Ret: e.Ret, EnvID: e.EnvID, FirstTry: a.number == 1, Claim: a.commitClaim,
 		Open: func() (io.ReadCloser, error) { return io.NopCloser(io.NewSectionReader(body, 0, body.Size())), nil },
 	}
 	for _, i := range a.pending {
@@ -216,7 +216,7 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 	return o
 }
 
-func (a *attempt) claim(ctx context.Context) error {
+func (a *attempt) commitClaim(ctx context.Context) error {
 	r := a.r
 	if err := r.cfg.Commit.Claim(ctx, a.key.group, a.key.id, a.number, r.cfg.ReplyTimeout*3/2); err != nil {
 		return err
@@ -232,8 +232,8 @@ func (a *attempt) logID() []slog.Attr {
 	return []slog.Attr{slog.String("id", a.key.id.QueueID()), slog.String("entry", a.key.id.String()), slog.Int("attempt", int(a.number))}
 }
 
-// finish commits the outcome together with the sender's notice.
-func (a *attempt) finish(ctx context.Context, o *smtpclient.Outcome) error {
+// commitOutcome commits the outcome together with the sender's notice.
+func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) error {
 	r, e := a.r, a.entry
 	age := time.Since(a.created)
 	stopping := ctx.Err() != nil
@@ -254,27 +254,27 @@ func (a *attempt) finish(ctx context.Context, o *smtpclient.Outcome) error {
 		switch {
 		case result.Status == smtpclient.Delivered:
 			if status = mailstore.Delivered; !o.PassedDSN {
-				n.add(i, relayed, result)
+				n.addRecipient(i, relayed, result)
 			}
 		case result.Status == smtpclient.Failed, waits && age >= r.cfg.Lifetime:
 			status = mailstore.Failed
-			n.add(i, failed, result)
+			n.addRecipient(i, failed, result)
 			if r.cfg.Limits.NewRecipients > 0 && (result.Code == "5.1.1" || result.Code == "5.1.2") {
 				f.Unknown++
 			}
 		case f.Delayed:
-			n.add(i, delayed, result)
+			n.addRecipient(i, delayed, result)
 		}
 		reply := mailstore.Reply{Code: result.Code, Remote: result.Remote, Text: result.Reply}
 		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: status, Reply: reply})
 	}
 	var err error
-	if f.Notice, err = n.message(r.results); err != nil {
+	if f.Notice, err = n.buildMessage(r.results); err != nil {
 		// Still record the results: without them, delivered recipients get a second copy.
 		r.afterError(a.key, err)
 		f = withoutFailures(f, r.cfg.Retry[0])
 	}
-	return a.record(f, o)
+	return a.retryFinish(f, o)
 }
 
 // withoutFailures returns the part of f that needs no notice. The failed recipients stay
@@ -289,14 +289,14 @@ func withoutFailures(f *commit.Finished, wait time.Duration) *commit.Finished {
 	return out
 }
 
-// record repeats Finish until the group answers or the node stops.
-func (a *attempt) record(f *commit.Finished, o *smtpclient.Outcome) error {
+// retryFinish repeats Finish until the group answers or the node stops.
+func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 	r, op := a.r, commit.NewOp()
 	for {
 		q, err := r.cfg.Commit.Finish(r.results, op, a.entry, f)
 		switch {
 		case err == nil:
-			a.log(f, o)
+			a.logRecipients(f, o)
 			r.Alert(r.results, a.entry.Account, q)
 			return nil
 		case errors.Is(err, mailstore.ErrConflict), errors.Is(err, lookup.ErrNoEntry), r.results.Err() != nil:
@@ -336,9 +336,9 @@ func (r *Runner) retryAfter(age time.Duration, noticed bool) time.Duration {
 	return wait
 }
 
-// log writes one line for each recipient. It omits the text of a reply, which often
+// logRecipients writes one line for each recipient. It omits the text of a reply, which often
 // repeats the address.
-func (a *attempt) log(f *commit.Finished, o *smtpclient.Outcome) {
+func (a *attempt) logRecipients(f *commit.Finished, o *smtpclient.Outcome) {
 	r := a.r
 	for _, result := range f.Results {
 		r.stats.results[result.Status].Add(1)

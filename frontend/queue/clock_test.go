@@ -12,7 +12,7 @@ import (
 func TestTimersIgnoreWallClock(t *testing.T) {
 	r := New(Config{ReplyTimeout: time.Minute})
 	begun := time.Now()
-	r.update(key{}, mailstore.Schedule{Due: uint64(begun.Add(time.Hour).UnixMilli())})
+	r.updateSchedule(key{}, mailstore.Schedule{Due: uint64(begun.Add(time.Hour).UnixMilli())})
 	at := r.timers[0].at
 	if at == at.Round(0) {
 		t.Errorf("the timer %s has no monotonic reading", at)

@@ -79,8 +79,8 @@ func (r *Runner) setTimer(it *item, at time.Time) {
 	}
 }
 
-// unlink removes an item from the timers and from its destination.
-func (r *Runner) unlink(it *item) {
+// unlinkItem removes an item from the timers and from its destination.
+func (r *Runner) unlinkItem(it *item) {
 	if it.timer != none {
 		heap.Remove(&r.timers, it.timer)
 	}
@@ -128,7 +128,7 @@ type lane struct {
 	others []*item
 }
 
-func (r *Runner) destination(name string) *destination {
+func (r *Runner) findDestination(name string) *destination {
 	d := r.dests[name]
 	if d == nil {
 		d = &destination{name: name, lanes: map[mailstore.AccountID]*lane{}, running: map[mailstore.AccountID]int{}, window: firstWindow}
@@ -137,7 +137,7 @@ func (r *Runner) destination(name string) *destination {
 	return d
 }
 
-func (d *destination) down(now time.Time) bool { return now.Before(d.until) }
+func (d *destination) isDown(now time.Time) bool { return now.Before(d.until) }
 
 func (d *destination) add(it *item, own bool) {
 	l := d.lanes[it.Account]
@@ -169,10 +169,10 @@ func (d *destination) remove(it *item) {
 	}
 }
 
-// next returns an item of the account with the fewest active transactions here, or nil.
+// nextItem returns an item of the account with the fewest active transactions here, or nil.
 // Among equals, accounts take turns. Turns alone would let slow transactions fill the
 // window. It skips the accounts that have maxPerAccount active transactions in all.
-func (d *destination) next(active map[mailstore.AccountID]int) *item {
+func (d *destination) nextItem(active map[mailstore.AccountID]int) *item {
 	var best *lane
 	for e := d.ring.Front(); e != nil && (best == nil || d.running[best.account] > 0); e = e.Next() {
 		l := e.Value.(*lane)
@@ -190,11 +190,11 @@ func (d *destination) next(active map[mailstore.AccountID]int) *item {
 	return best.others[rand.N(len(best.others))]
 }
 
-// learn adapts a destination to the outcome of a transaction.
-func (r *Runner) learn(d *destination, o *smtpclient.Outcome) {
+// adaptDestination adapts a destination to the outcome of a transaction.
+func (r *Runner) adaptDestination(d *destination, o *smtpclient.Outcome) {
 	now := time.Now()
 	switch {
-	case o.Down && d.down(now): // a concurrent attempt has reported it
+	case o.Down && d.isDown(now): // a concurrent attempt has reported it
 	case o.Down:
 		// Probe after a sixth of the first retry time, then up to 16 times less often.
 		d.until = now.Add(r.cfg.Retry[0] / 6 << min(d.failures, 4))

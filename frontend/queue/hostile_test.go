@@ -131,6 +131,6 @@ func TestProbeAfterDNSOutageAsksAgain(t *testing.T) {
 		d.until = time.Time{} // the probe is due
 		return true
 	})
-	r.kick()
+	r.wakeUp()
 	w.await("the untried entries", func() bool { return len(w.entries()) <= firstWindow })
 }

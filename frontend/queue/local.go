@@ -15,9 +15,9 @@ import (
 // localKey is the destination of all domains of this cluster.
 const localKey = "!!local"
 
-// served reports whether a domain's entries stay in the cluster. If the directory cannot
+// isLocalDomain reports whether a domain's entries stay in the cluster. If the directory cannot
 // be read, they take the way through the domain's MX hosts.
-func (r *Runner) served(domain string) bool {
+func (r *Runner) isLocalDomain(domain string) bool {
 	if r.cfg.Local == nil {
 		return false
 	}
@@ -25,8 +25,8 @@ func (r *Runner) served(domain string) bool {
 	return local && err == nil
 }
 
-// whole appends an entry's message to b.
-func whole(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, error) {
+// appendMessage appends an entry's message to b.
+func appendMessage(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, error) {
 	body, err := e.Open(ctx)
 	if err != nil {
 		return nil, err
@@ -39,11 +39,11 @@ func whole(ctx context.Context, e *lookup.Entry, b []byte) ([]byte, error) {
 // so an attempt that repeats a lost one stores nothing twice.
 func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 	e := a.entry
-	raw, err := whole(ctx, e, nil)
+	raw, err := appendMessage(ctx, e, nil)
 	if err == nil {
-		err = a.claim(ctx)
+		err = a.commitClaim(ctx)
 	}
-	o := a.same(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read or claimed"})
+	o := a.uniformOutcome(smtpclient.Result{Code: "4.3.0", Reply: "the queued message cannot be read or claimed"})
 	if o.Pass = err != nil; o.Pass {
 		a.r.afterError(a.key, err)
 		return o
@@ -55,10 +55,10 @@ func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 	return o
 }
 
-// returned gives the account a message that it redirected without keeping a copy. A
+// returnRedirected gives the account a message that it redirected without keeping a copy. A
 // notice holds only the start of a message, so the rest would be lost.
-func (n *notice) returned(ctx context.Context) (*commit.Message, error) {
-	raw, err := whole(ctx, n.entry, []byte("X-Redirect-Failed: "+n.failure+"\r\n"))
+func (n *notice) returnRedirected(ctx context.Context) (*commit.Message, error) {
+	raw, err := appendMessage(ctx, n.entry, []byte("X-Redirect-Failed: "+n.failure+"\r\n"))
 	if err != nil {
 		return nil, err
 	}

@@ -40,8 +40,8 @@ type notice struct {
 	failure string
 }
 
-// add includes a recipient, unless the sender has declined such notices.
-func (n *notice) add(i int, ev event, r *smtpclient.Result) {
+// addRecipient includes a recipient, unless the sender has declined such notices.
+func (n *notice) addRecipient(i int, ev event, r *smtpclient.Result) {
 	to := &n.entry.To[i]
 	if n.entry.Sole && ev == failed {
 		n.failure = "<" + to.Address + ">; status=" + r.Code
@@ -54,10 +54,10 @@ func (n *notice) add(i int, ev event, r *smtpclient.Result) {
 	})
 }
 
-// message returns the notice, or nil if it has no recipients.
-func (n *notice) message(ctx context.Context) (*commit.Message, error) {
+// buildMessage returns the notice, or nil if it has no recipients.
+func (n *notice) buildMessage(ctx context.Context) (*commit.Message, error) {
 	if n.failure != "" {
-		return n.returned(ctx)
+		return n.returnRedirected(ctx)
 	}
 	if len(n.to) == 0 {
 		return nil, nil
@@ -88,11 +88,11 @@ func (n *notice) message(ctx context.Context) (*commit.Message, error) {
 func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry) (err error) {
 	result := smtpclient.Result{Status: smtpclient.Failed, Code: "5.0.0", Reply: "the operator of the sending server stopped the delivery"}
 	n, f := notice{host: host, entry: e}, &commit.Finished{}
-	for _, i := range pending(e) {
-		n.add(i, failed, &result)
+	for _, i := range pendingRecipients(e) {
+		n.addRecipient(i, failed, &result)
 		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: mailstore.Failed, Reply: mailstore.Reply{Code: result.Code, Text: result.Reply}})
 	}
-	if f.Notice, err = n.message(ctx); err != nil {
+	if f.Notice, err = n.buildMessage(ctx); err != nil {
 		return err
 	}
 	_, err = w.Finish(ctx, commit.NewOp(), e, f)
@@ -141,7 +141,7 @@ func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]
 	}
 	raw := fmt.Sprintf("Date: %s\nFrom: Mail Delivery System <postmaster@%s>\nTo: <%s>\nSubject: %s\nMessage-ID: <%s@%s>\nAuto-Submitted: auto-generated\n\n%s\n",
 		time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()), a.Address(), text[0], rand.Text(), r.cfg.Host, text[1])
-	return r.store(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
+	return r.deliverNotice(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
 }
 
 // Confirm stores the notice that a submitted message reached local recipients that had
@@ -160,15 +160,15 @@ func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID st
 		err = r.cfg.Commit.CheckReserve(ctx, a.Group(), id)
 	}
 	if err == nil {
-		err = r.store(ctx, id, dsn.Compose(report))
+		err = r.deliverNotice(ctx, id, dsn.Compose(report))
 	}
 	if err != nil {
 		r.cfg.Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
 	}
 }
 
-// store puts a notice into an account's INBOX.
-func (r *Runner) store(ctx context.Context, id mailstore.AccountID, raw []byte) error {
+// deliverNotice puts a notice into an account's INBOX.
+func (r *Runner) deliverNotice(ctx context.Context, id mailstore.AccountID, raw []byte) error {
 	m, err := ingest.Message(raw)
 	if err != nil {
 		return err

@@ -116,7 +116,7 @@ func (r *Runner) Changed(g cluster.GroupID, changed []mailstore.Schedule) {
 		r.news[key{g, s.ID}] = s
 	}
 	r.newsMu.Unlock()
-	r.kick()
+	r.wakeUp()
 }
 
 // Reset makes the runner read a group's queue again, after its state was replaced.
@@ -129,10 +129,10 @@ func (r *Runner) Reset(g cluster.GroupID) {
 		}
 	}
 	r.newsMu.Unlock()
-	r.kick()
+	r.wakeUp()
 }
 
-func (r *Runner) kick() {
+func (r *Runner) wakeUp() {
 	select {
 	case r.wake <- struct{}{}:
 	default:
@@ -151,8 +151,8 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ctx.Err() == nil {
-		r.follow()
-		timer.Reset(min(r.step(ctx), syncEvery))
+		r.syncItems()
+		timer.Reset(min(r.runRound(ctx), syncEvery))
 		select {
 		case <-ctx.Done():
 		case <-timer.C:
@@ -193,8 +193,8 @@ func (r *Runner) watchHealth(ctx context.Context) {
 	}
 }
 
-// follow brings the items up to date with the state.
-func (r *Runner) follow() {
+// syncItems brings the items up to date with the state.
+func (r *Runner) syncItems() {
 	r.newsMu.Lock()
 	news, resets := r.news, r.resets
 	r.news, r.resets = map[key]mailstore.Schedule{}, map[cluster.GroupID]bool{}
@@ -212,25 +212,25 @@ func (r *Runner) follow() {
 	// A load reads a state that is at least as new as the news, so it comes second.
 	for k, s := range news {
 		if _, loaded := r.ahead[k.group]; loaded {
-			r.update(k, s)
+			r.updateSchedule(k, s)
 		}
 	}
 	for _, g := range groups {
 		if _, loaded := r.ahead[g]; !loaded {
-			r.load(g)
+			r.loadGroup(g)
 		}
 	}
 }
 
-// load replaces the items of a group. After an error, the next call of follow retries.
-func (r *Runner) load(g cluster.GroupID) {
+// loadGroup replaces the items of a group. After an error, the next call of syncItems retries.
+func (r *Runner) loadGroup(g cluster.GroupID) {
 	for k := range r.items {
 		if k.group == g {
-			r.update(k, mailstore.Schedule{Done: true})
+			r.updateSchedule(k, mailstore.Schedule{Done: true})
 		}
 	}
 	r.ahead[g] = max(0, int64(r.cfg.Lookup.Time(g))-r.readClock())
-	if err := r.cfg.Lookup.Schedules(g, func(s mailstore.Schedule) { r.update(key{g, s.ID}, s) }); err != nil {
+	if err := r.cfg.Lookup.Schedules(g, func(s mailstore.Schedule) { r.updateSchedule(key{g, s.ID}, s) }); err != nil {
 		delete(r.ahead, g)
 		if !errors.Is(err, cluster.ErrUnavailable) {
 			r.cfg.Log.Error("could not read the outbound queue", "group", g, "err", err)
@@ -242,31 +242,31 @@ func (r *Runner) load(g cluster.GroupID) {
 // the wall clock after New, so that a step back does not stall the queue (H21).
 func (r *Runner) readClock() int64 { return r.start.UnixMilli() + time.Since(r.start).Milliseconds() }
 
-// local converts a group's state time to this node's monotonic clock.
-func (r *Runner) local(g cluster.GroupID, ms uint64) time.Time {
+// toLocalTime converts a group's state time to this node's monotonic clock.
+func (r *Runner) toLocalTime(g cluster.GroupID, ms uint64) time.Time {
 	return r.start.Add(time.Duration(int64(ms)-r.ahead[g]-r.start.UnixMilli()) * time.Millisecond)
 }
 
-// update records an entry's new schedule.
-func (r *Runner) update(k key, s mailstore.Schedule) {
+// updateSchedule records an entry's new schedule.
+func (r *Runner) updateSchedule(k key, s mailstore.Schedule) {
 	it := r.items[k]
 	if it == nil {
 		it = &item{key: k, timer: none, slot: none}
 		r.items[k] = it
 	}
-	r.unlink(it)
+	r.unlinkItem(it)
 	if it.Schedule, it.skipped, it.route = s, nil, nil; !it.busy {
-		r.plan(it, 0)
+		r.scheduleItem(it, 0)
 	}
 }
 
-// plan sets an idle item's timer, at least wait from now, or forgets a finished one.
-func (r *Runner) plan(it *item, wait time.Duration) {
+// scheduleItem sets an idle item's timer, at least wait from now, or forgets a finished one.
+func (r *Runner) scheduleItem(it *item, wait time.Duration) {
 	switch {
 	case it.Done:
 		delete(r.items, it.key)
 	case it.Hold == mailstore.NotHeld:
-		at := r.local(it.group, it.Due).Add(r.turn(it))
+		at := r.toLocalTime(it.group, it.Due).Add(r.turnDelay(it))
 		if earliest := time.Now().Add(wait); wait > 0 && at.Before(earliest) {
 			at = earliest
 		}
@@ -274,12 +274,12 @@ func (r *Runner) plan(it *item, wait time.Duration) {
 	}
 }
 
-// mine reports whether this node goes first for an item.
-func (r *Runner) mine(it *item) bool { return it.Node == r.cfg.Self && it.Passes == 0 }
+// goesFirst reports whether this node goes first for an item.
+func (r *Runner) goesFirst(it *item) bool { return it.Node == r.cfg.Self && it.Passes == 0 }
 
-// turn returns how long after the due time this node waits for the others. The same
+// turnDelay returns how long after the due time this node waits for the others. The same
 // node retries, because greylisting goes by its address.
-func (r *Runner) turn(it *item) time.Duration {
+func (r *Runner) turnDelay(it *item) time.Duration {
 	grace := r.cfg.ReplyTimeout / 60
 	jitter := rand.N(grace/10 + 1)
 	switch {
@@ -287,7 +287,7 @@ func (r *Runner) turn(it *item) time.Duration {
 		return 3*grace + jitter
 	case !r.health.Load().CanSend, it.Passes > 0 && it.Node == r.cfg.Self:
 		return grace + jitter
-	case r.mine(it):
+	case r.goesFirst(it):
 		return 0
 	case it.Passes > 0:
 		return jitter
@@ -295,31 +295,31 @@ func (r *Runner) turn(it *item) time.Duration {
 	return grace + jitter
 }
 
-// step handles due timers, starts attempts, and returns the time until the next work.
-func (r *Runner) step(ctx context.Context) time.Duration {
+// runRound handles due timers, starts attempts, and returns the time until the next work.
+func (r *Runner) runRound(ctx context.Context) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// The limit lets attempts start and news arrive while a large queue is being read.
 	for n := 0; n < 256 && len(r.timers) > 0 && !r.timers[0].at.After(time.Now()); n++ {
 		it := heap.Pop(&r.timers).(*item)
 		if d := it.dest; d == nil {
-			r.resolve(ctx, it)
-		} else if d.down(time.Now()) {
-			r.unlink(it)
+			r.resolveDestination(ctx, it)
+		} else if d.isDown(time.Now()) {
+			r.unlinkItem(it)
 			it.skipped = new(d.last)
-			r.destination(skippedKey).add(it, r.mine(it))
+			r.findDestination(skippedKey).add(it, r.goesFirst(it))
 		}
 	}
-	next := r.dispatch(ctx)
+	next := r.startAttempts(ctx)
 	if len(r.timers) > 0 {
 		next = min(next, time.Until(r.timers[0].at))
 	}
 	return next
 }
 
-// resolve finds an item's destination in the background. Items of one domain share the
+// resolveDestination finds an item's destination in the background. Items of one domain share the
 // lookup.
-func (r *Runner) resolve(ctx context.Context, it *item) {
+func (r *Runner) resolveDestination(ctx context.Context, it *item) {
 	it.busy = true
 	if it.domain == "" {
 		// Opening an entry may wait for the directory.
@@ -327,7 +327,7 @@ func (r *Runner) resolve(ctx context.Context, it *item) {
 		e, err := r.cfg.Lookup.Entry(ctx, it.group, it.id)
 		r.mu.Lock()
 		if err != nil {
-			r.release(it, r.afterError(it.key, err))
+			r.releaseItem(it, r.afterError(it.key, err))
 			return
 		}
 		it.domain = e.Domain()
@@ -342,9 +342,9 @@ func (r *Runner) resolve(ctx context.Context, it *item) {
 		<-r.lookups
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		defer r.kick()
+		defer r.wakeUp()
 		for _, it := range r.domains[domain] {
-			r.place(it, name)
+			r.queueAtDestination(it, name)
 		}
 		delete(r.domains, domain)
 	})
@@ -353,7 +353,7 @@ func (r *Runner) resolve(ctx context.Context, it *item) {
 // lookUp finds a domain's destination. A domain without one is its own destination, where
 // attempts record the failure.
 func (r *Runner) lookUp(ctx context.Context, domain string) *route {
-	if r.served(domain) {
+	if r.isLocalDomain(domain) {
 		return &route{name: localKey}
 	}
 	d, failure := r.cfg.Client.Resolve(ctx, domain)
@@ -363,18 +363,18 @@ func (r *Runner) lookUp(ctx context.Context, domain string) *route {
 	return &route{name: d.Key, dest: d}
 }
 
-// place makes a busy item wait at the destination that its lookup has found.
-func (r *Runner) place(it *item, name string) {
-	if it.Done || it.Hold != mailstore.NotHeld || r.local(it.group, it.Due).After(time.Now()) {
-		r.release(it, 0) // it changed during the lookup
+// queueAtDestination makes a busy item wait at the destination that its lookup has found.
+func (r *Runner) queueAtDestination(it *item, name string) {
+	if it.Done || it.Hold != mailstore.NotHeld || r.toLocalTime(it.group, it.Due).After(time.Now()) {
+		r.releaseItem(it, 0) // it changed during the lookup
 		return
 	}
 	it.busy = false
-	d := r.destination(name)
+	d := r.findDestination(name)
 	if it.Urgent {
 		d.until = time.Time{}
 	}
-	if d.add(it, r.mine(it)); d.failures > 0 {
+	if d.add(it, r.goesFirst(it)); d.failures > 0 {
 		r.setDeadline(it)
 	}
 }
@@ -382,20 +382,20 @@ func (r *Runner) place(it *item, name string) {
 // setDeadline makes an item that waits for a dead destination wake up for its delay
 // notice or its expiry.
 func (r *Runner) setDeadline(it *item) {
-	if it.dest.down(time.Now()) {
+	if it.dest.isDown(time.Now()) {
 		it.route = nil // the next probe needs a fresh answer
 	}
 	age := r.cfg.Lifetime
 	if !it.Noticed && r.cfg.DelayNotice > 0 {
 		age = min(age, r.cfg.DelayNotice)
 	}
-	r.setTimer(it, r.local(it.group, it.Created).Add(age+r.turn(it)))
+	r.setTimer(it, r.toLocalTime(it.group, it.Created).Add(age+r.turnDelay(it)))
 }
 
-// release makes a busy item idle.
-func (r *Runner) release(it *item, wait time.Duration) {
+// releaseItem makes a busy item idle.
+func (r *Runner) releaseItem(it *item, wait time.Duration) {
 	it.busy, it.skipped, it.route = false, nil, nil
-	r.plan(it, wait)
+	r.scheduleItem(it, wait)
 }
 
 // afterError logs an unexpected error about an entry and returns the wait until this
@@ -410,26 +410,26 @@ func (r *Runner) afterError(k key, err error) time.Duration {
 	return r.cfg.ReplyTimeout / 10
 }
 
-// dispatch starts attempts, one destination after the other, and returns the time until
+// startAttempts starts attempts, one destination after the other, and returns the time until
 // the next dead destination may be tried.
-func (r *Runner) dispatch(ctx context.Context) time.Duration {
+func (r *Runner) startAttempts(ctx context.Context) time.Duration {
 	now, next := time.Now(), syncEvery
 	for started := true; started; {
 		started = false
 		for name, d := range r.dests {
 			switch {
-			case d.down(now):
+			case d.isDown(now):
 				next = min(next, d.until.Sub(now))
 			case len(d.lanes) == 0:
 				if d.active == 0 && now.Sub(d.used) > r.cfg.Retry[0] {
 					delete(r.dests, name)
 				}
 			case d.active < d.window && r.running < maxAttempts:
-				it := d.next(r.active)
+				it := d.nextItem(r.active)
 				if it == nil {
 					continue
 				}
-				r.unlink(it)
+				r.unlinkItem(it)
 				it.busy, d.used, started = true, now, true
 				d.active++
 				d.running[it.Account]++

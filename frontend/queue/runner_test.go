@@ -330,13 +330,13 @@ func TestResultSurvivesLossOfMajority(t *testing.T) {
 }
 
 func TestAccountsTakeTurns(t *testing.T) {
-	d := New(Config{}).destination("example.net")
+	d := New(Config{}).findDestination("example.net")
 	for i, account := range []mailstore.AccountID{1, 1, 1, 1, 2, 2, 3} {
 		d.add(&item{Schedule: mailstore.Schedule{Account: account, Created: uint64(i)}}, account != 3)
 	}
 	var order []uint64
 	for len(d.lanes) > 0 {
-		it := d.next(nil)
+		it := d.nextItem(nil)
 		d.remove(it)
 		order = append(order, it.Created)
 	}

@@ -42,7 +42,7 @@ func (r *Runner) Stats() Stats {
 		}
 		s.Entries++
 		if s.Held[it.Hold]++; it.Hold == mailstore.NotHeld {
-			s.Oldest = max(s.Oldest, now.Sub(r.local(it.group, it.Created)))
+			s.Oldest = max(s.Oldest, now.Sub(r.toLocalTime(it.group, it.Created)))
 		}
 	}
 	for _, d := range r.dests {

@@ -61,7 +61,7 @@ type Cluster struct{ c ClusterConfig }
 // NewCluster returns a Cluster and starts answering requests from other nodes.
 func NewCluster(c ClusterConfig) *Cluster {
 	s := &Cluster{c}
-	c.Peers.Handle(cluster.MethodClients, s.serve)
+	c.Peers.Handle(cluster.MethodClients, s.serveCall)
 	return s
 }
 
@@ -81,7 +81,7 @@ type reply struct {
 	Count int `json:"count"`
 }
 
-func (s *Cluster) serve(_ context.Context, _ cluster.NodeID, b []byte) ([]byte, error) {
+func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(b, &r); err != nil {
 		return nil, fmt.Errorf("clients: bad request: %w", err)
@@ -107,9 +107,9 @@ func (s *Cluster) serve(_ context.Context, _ cluster.NodeID, b []byte) ([]byte, 
 	return json.Marshal(&out)
 }
 
-// ask queries one node, or all for the zero id, and merges the replies. silent lists
+// askNodes queries one node, or all for the zero id, and merges the replies. silent lists
 // the nodes that did not answer.
-func (s *Cluster) ask(ctx context.Context, node cluster.NodeID, r request) (sum reply, silent []cluster.NodeID, err error) {
+func (s *Cluster) askNodes(ctx context.Context, node cluster.NodeID, r request) (sum reply, silent []cluster.NodeID, err error) {
 	b, err := json.Marshal(&r)
 	if err != nil {
 		return sum, nil, err
@@ -134,7 +134,7 @@ func (s *Cluster) ask(ctx context.Context, node cluster.NodeID, r request) (sum 
 			one := result{node: id}
 			var answer []byte
 			if id == s.c.Self {
-				answer, one.err = s.serve(ctx, id, b)
+				answer, one.err = s.serveCall(ctx, id, b)
 			} else {
 				answer, one.err = s.c.Peers.Call(ctx, id, cluster.MethodClients, b)
 			}
@@ -159,7 +159,7 @@ func (s *Cluster) ask(ctx context.Context, node cluster.NodeID, r request) (sum 
 // List returns the matching connections, oldest first and at most ListLimit per node. It
 // also returns the total count and the nodes that did not answer.
 func (s *Cluster) List(ctx context.Context, f Filter) (list []Session, count int, silent []cluster.NodeID, err error) {
-	sum, silent, err := s.ask(ctx, cluster.NodeID{}, request{opList, f})
+	sum, silent, err := s.askNodes(ctx, cluster.NodeID{}, request{opList, f})
 	slices.SortFunc(sum.Sessions, func(a, b Session) int {
 		return cmp.Or(a.Since.Compare(b.Since), slices.Compare(a.Node[:], b.Node[:]), cmp.Compare(a.ID, b.ID))
 	})
@@ -169,6 +169,6 @@ func (s *Cluster) List(ctx context.Context, f Filter) (list []Session, count int
 // Kick ends the connections that match, with a BYE, on one node, or on all for
 // the zero id. It returns how many, and the nodes that did not answer.
 func (s *Cluster) Kick(ctx context.Context, node cluster.NodeID, f Filter) (int, []cluster.NodeID, error) {
-	sum, silent, err := s.ask(ctx, node, request{opKick, f})
+	sum, silent, err := s.askNodes(ctx, node, request{opKick, f})
 	return sum.Count, silent, err
 }

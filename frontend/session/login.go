@@ -73,7 +73,7 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 	for msg := d.Initial; ; {
 		var challenge []byte
 		var done bool
-		if challenge, done, err = l.attempt(c, d.Exchange, msg); err != nil || done {
+		if challenge, done, err = l.stepExchange(c, d.Exchange, msg); err != nil || done {
 			break
 		}
 		if msg, err = d.Ask(challenge); err != nil {
@@ -81,16 +81,16 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 		}
 	}
 	if err == nil {
-		a, err = l.admit(c, d)
+		a, err = l.admitAccount(c, d)
 	}
 	l.Counts.Add(c.protocol, err)
 	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange, err)
 	return a, err
 }
 
-// attempt passes a client message to the exchange, through the throttle if the message
+// stepExchange passes a client message to the exchange, through the throttle if the message
 // tests a password.
-func (l *Logins) attempt(c *Conn, x *sasl.Exchange, msg []byte) (challenge []byte, done bool, err error) {
+func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge []byte, done bool, err error) {
 	check := func(rank auth.Rank) (err error) {
 		// The time limit starts after the throttle's pause.
 		ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
@@ -117,7 +117,7 @@ func (l *Logins) attempt(c *Conn, x *sasl.Exchange, msg []byte) (challenge []byt
 	return challenge, done, err
 }
 
-func (l *Logins) admit(c *Conn, d Dialogue) (*lookup.Account, error) {
+func (l *Logins) admitAccount(c *Conn, d Dialogue) (*lookup.Account, error) {
 	id, ok := d.Exchange.Identity()
 	if !ok {
 		return nil, sasl.ErrCredentials
@@ -134,7 +134,7 @@ func (l *Logins) admit(c *Conn, d Dialogue) (*lookup.Account, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !c.enter(id.Account) {
+	if !c.countAgainstAccount(id.Account) {
 		return nil, mailstore.ErrLimit
 	}
 	if l.Confirm != nil {

@@ -109,7 +109,7 @@ func (r *Registry) Serve(l net.Listener, p Protocol) error {
 		raw, err := l.Accept()
 		if err == nil {
 			wait = 0
-			r.start(raw, p)
+			r.startConn(raw, p)
 			continue
 		}
 		select {
@@ -131,7 +131,7 @@ func (r *Registry) Serve(l net.Listener, p Protocol) error {
 	}
 }
 
-func (r *Registry) start(raw net.Conn, p Protocol) {
+func (r *Registry) startConn(raw net.Conn, p Protocol) {
 	c := &Conn{Raw: raw, r: r, protocol: p.Name, born: time.Now()}
 	if a, ok := auth.Origin(raw.RemoteAddr()); ok && !a.IsLoopback() {
 		c.place = a
@@ -148,7 +148,7 @@ func (r *Registry) start(raw net.Conn, p Protocol) {
 	}
 	go func() {
 		defer r.done.Done()
-		defer c.cut()
+		defer c.abortConn()
 		defer r.remove(c)
 		p.Run(c)
 	}()
@@ -169,7 +169,7 @@ func (r *Registry) add(c *Conn) error {
 	c.id = r.lastID
 	c.Context, c.cancel = context.WithCancel(context.Background())
 	r.conns[c.id] = c
-	c.count(0, true)
+	c.updateCounts(0, true)
 	r.done.Add(1)
 	return nil
 }
@@ -177,7 +177,7 @@ func (r *Registry) add(c *Conn) error {
 func (r *Registry) remove(c *Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.count(0, false)
+	c.updateCounts(0, false)
 	delete(r.conns, c.id)
 }
 
@@ -198,7 +198,7 @@ func (r *Registry) Shutdown(ctx context.Context) error {
 		}
 	}
 	for _, c := range r.conns {
-		c.wake()
+		c.interruptRead()
 	}
 	r.mu.Unlock()
 	done := make(chan struct{})
@@ -213,7 +213,7 @@ func (r *Registry) Shutdown(ctx context.Context) error {
 	}
 	r.mu.Lock()
 	for _, c := range r.conns {
-		c.cut()
+		c.abortConn()
 	}
 	r.mu.Unlock()
 	<-done
@@ -249,7 +249,7 @@ func (r *Registry) Kick(match func(Info) bool) (n int) {
 	for _, c := range r.conns {
 		if match(c.info()) {
 			c.kicked.Store(true)
-			c.wake()
+			c.interruptRead()
 			n++
 		}
 	}
@@ -278,14 +278,14 @@ type Conn struct {
 	account mailstore.AccountID
 }
 
-// count changes what the connection counts against. It is called with the lock held.
-func (c *Conn) count(account mailstore.AccountID, atPlace bool) {
+// updateCounts changes what the connection counts against. It is called with the lock held.
+func (c *Conn) updateCounts(account mailstore.AccountID, atPlace bool) {
 	change := func(by int) {
 		if c.account != 0 {
-			add(c.r.accounts, c.account, by)
+			addCount(c.r.accounts, c.account, by)
 		}
 		if c.atPlace && c.place.IsValid() {
-			add(c.r.places, c.place, by)
+			addCount(c.r.places, c.place, by)
 		}
 	}
 	change(-1)
@@ -293,20 +293,20 @@ func (c *Conn) count(account mailstore.AccountID, atPlace bool) {
 	change(1)
 }
 
-func add[K comparable](m map[K]int, k K, by int) {
+func addCount[K comparable](m map[K]int, k K, by int) {
 	if m[k] += by; m[k] == 0 {
 		delete(m, k)
 	}
 }
 
-// enter counts the connection against an account, if that has room.
-func (c *Conn) enter(a mailstore.AccountID) bool {
+// countAgainstAccount counts the connection against an account, if that has room.
+func (c *Conn) countAgainstAccount(a mailstore.AccountID) bool {
 	c.r.mu.Lock()
 	defer c.r.mu.Unlock()
 	if c.r.accounts[a] >= c.r.limits.PerAccount {
 		return false
 	}
-	c.count(a, false)
+	c.updateCounts(a, false)
 	return true
 }
 
@@ -314,7 +314,7 @@ func (c *Conn) enter(a mailstore.AccountID) bool {
 func (c *Conn) Logout() {
 	c.r.mu.Lock()
 	defer c.r.mu.Unlock()
-	c.count(0, true)
+	c.updateCounts(0, true)
 }
 
 // Part frees the connection's slots for its account and address. Call it before the last
@@ -322,7 +322,7 @@ func (c *Conn) Logout() {
 func (c *Conn) Part() {
 	c.r.mu.Lock()
 	defer c.r.mu.Unlock()
-	c.count(0, false)
+	c.updateCounts(0, false)
 }
 
 // Ending returns ErrShutdown or ErrKicked if the connection must end, or nil. Call it
@@ -340,14 +340,14 @@ func (c *Conn) Ending() error {
 	return nil
 }
 
-// wake interrupts a waiting read, so that the protocol calls Ending.
-func (c *Conn) wake() {
+// interruptRead interrupts a waiting read, so that the protocol calls Ending.
+func (c *Conn) interruptRead() {
 	if err := c.Raw.SetReadDeadline(time.Unix(1, 0)); err != nil {
-		c.cut()
+		c.abortConn()
 	}
 }
 
-func (c *Conn) cut() {
+func (c *Conn) abortConn() {
 	c.cancel()
 	c.close()
 }

@@ -24,8 +24,8 @@ const (
 	maxAddress = 254
 )
 
-// key joins strings without ambiguity.
-func key(parts ...string) string {
+// joinKey joins strings without ambiguity.
+func joinKey(parts ...string) string {
 	var b []byte
 	for _, s := range parts {
 		b = append(append(strconv.AppendInt(b, int64(len(s)), 10), ':'), s...)
@@ -33,12 +33,12 @@ func key(parts ...string) string {
 	return string(b)
 }
 
-func period(n uint64, unit time.Duration) time.Duration {
+func clampPeriod(n uint64, unit time.Duration) time.Duration {
 	return time.Duration(min(n, uint64(MaxMemory/unit))) * unit
 }
 
-// acted checks the rules between actions after one was added.
-func (r *run) acted() {
+// checkActionRules checks the rules between actions after one was added.
+func (r *run) checkActionRules() {
 	o := &r.out
 	if len(o.Stores)+len(o.Redirects)+len(o.Mails) > MaxActions {
 		r.fail("more than %d actions", MaxActions)
@@ -52,8 +52,8 @@ func (r *run) reject(n *node) {
 	if r.out.Rejected {
 		r.fail("a message can be rejected only once")
 	}
-	r.out.Rejected, r.out.Reason, r.cancelled = true, r.string(&n.args[0]), true
-	r.acted()
+	r.out.Rejected, r.out.Reason, r.cancelled = true, r.expandArgument(&n.args[0]), true
+	r.checkActionRules()
 }
 
 func (r *run) defaultMailbox() string {
@@ -63,9 +63,9 @@ func (r *run) defaultMailbox() string {
 	return r.Default
 }
 
-// store adds a copy. A mailbox gets one copy, with the flags of the last action (RFC 5232
+// addCopy adds a copy. A mailbox gets one copy, with the flags of the last action (RFC 5232
 // section 3).
-func (r *run) store(s Store) {
+func (r *run) addCopy(s Store) {
 	for i := range r.out.Stores {
 		if old := &r.out.Stores[i]; old.Mailbox == s.Mailbox {
 			old.Flags = s.Flags
@@ -74,20 +74,20 @@ func (r *run) store(s Store) {
 	}
 	s.Header = r.editedHeader()
 	r.out.Stores = append(r.out.Stores, s)
-	r.acted()
+	r.checkActionRules()
 }
 
 // flagsFor returns the flags that an action gives its copy.
 func (r *run) flagsFor(n *node, otherwise []string) []string {
 	if a := n.tag("flags"); a != nil {
-		return r.addFlags(nil, r.strings(a)...)
+		return r.addFlags(nil, r.expandList(a)...)
 	}
 	return otherwise
 }
 
 func (r *run) keep(n *node) {
 	r.cancelled = true
-	r.store(Store{Mailbox: r.defaultMailbox(), Flags: r.flagsFor(n, r.flags)})
+	r.addCopy(Store{Mailbox: r.defaultMailbox(), Flags: r.flagsFor(n, r.flags)})
 }
 
 func checkUse(line int, use string) {
@@ -97,35 +97,35 @@ func checkUse(line int, use string) {
 }
 
 func checkUses(_ *compiler, n *node) {
-	for _, use := range constants(&n.args[len(n.args)-1]) {
+	for _, use := range constantStrings(&n.args[len(n.args)-1]) {
 		checkUse(n.line, use)
 	}
 }
 
 func checkStore(_ *compiler, n *node) {
 	if n.name != "fileinto" {
-		dependent(n, "fcc", "flags", "create", "specialuse", "mailboxid")
+		checkDependentTags(n, "fcc", "flags", "create", "specialuse", "mailboxid")
 	}
-	for _, use := range constants(n.tag("specialuse")) {
+	for _, use := range constantStrings(n.tag("specialuse")) {
 		checkUse(n.line, use)
 	}
 }
 
-// target finds the mailbox of fileinto or :fcc: by id (RFC 9042), else by use (RFC 8579),
+// findMailbox finds the mailbox of fileinto or :fcc: by id (RFC 9042), else by use (RFC 8579),
 // else by name. It reports false if the mailbox neither exists nor may be created.
-func (r *run) target(n *node, name string) (Store, bool) {
-	if id := r.option(n, "mailboxid"); id != "" {
-		if found := ask(r, r.Host.MailboxByID, id); found != "" {
+func (r *run) findMailbox(n *node, name string) (Store, bool) {
+	if id := r.tagValue(n, "mailboxid"); id != "" {
+		if found := callHost(r, r.Host.MailboxByID, id); found != "" {
 			return Store{Mailbox: found}, true
 		}
 	}
-	use := r.option(n, "specialuse")
-	if n.has("specialuse") {
+	use := r.tagValue(n, "specialuse")
+	if n.hasTag("specialuse") {
 		checkUse(r.line, use)
 	}
-	box := ask(r, r.Host.Mailbox, name)
+	box := callHost(r, r.Host.Mailbox, name)
 	if use != "" {
-		if found := ask(r, r.Host.MailboxesByUse, use); len(found) > 0 {
+		if found := callHost(r, r.Host.MailboxesByUse, use); len(found) > 0 {
 			return Store{Mailbox: found[max(0, slices.Index(found, box.Name))]}, true
 		}
 	}
@@ -133,36 +133,36 @@ func (r *run) target(n *node, name string) (Store, bool) {
 		return Store{Mailbox: box.Name}, true
 	}
 	created := slices.ContainsFunc(r.out.Stores, func(s Store) bool { return s.Mailbox == box.Name })
-	return Store{Mailbox: box.Name, Create: true, Use: use}, box.Name != "" && (n.has("create") || created)
+	return Store{Mailbox: box.Name, Create: true, Use: use}, box.Name != "" && (n.hasTag("create") || created)
 }
 
 func (r *run) fileinto(n *node) {
-	name := r.string(&n.args[0])
-	s, ok := r.target(n, name)
+	name := r.expandArgument(&n.args[0])
+	s, ok := r.findMailbox(n, name)
 	if s.Mailbox == "" {
 		r.fail("%.200q is not a valid mailbox name", name)
 	} else if !ok {
 		r.fail("the mailbox %.200q does not exist", name)
 	}
 	s.Flags = r.flagsFor(n, r.flags)
-	r.cancelled = r.cancelled || !n.has("copy")
-	r.store(s)
+	r.cancelled = r.cancelled || !n.hasTag("copy")
+	r.addCopy(s)
 }
 
 func (r *run) mailboxExists(n *node) bool {
-	return every(r.strings(&n.args[0]), func(name string) bool { return ask(r, r.Host.Mailbox, name).Exists })
+	return every(r.expandList(&n.args[0]), func(name string) bool { return callHost(r, r.Host.Mailbox, name).Exists })
 }
 
 func (r *run) mailboxIDExists(n *node) bool {
-	return every(r.strings(&n.args[0]), func(id string) bool { return ask(r, r.Host.MailboxByID, id) != "" })
+	return every(r.expandList(&n.args[0]), func(id string) bool { return callHost(r, r.Host.MailboxByID, id) != "" })
 }
 
 func (r *run) specialUseExists(n *node) bool {
-	return every(r.strings(&n.args[len(n.args)-1]), func(use string) bool {
+	return every(r.expandList(&n.args[len(n.args)-1]), func(use string) bool {
 		checkUse(r.line, use)
-		found := ask(r, r.Host.MailboxesByUse, use)
+		found := callHost(r, r.Host.MailboxesByUse, use)
 		if len(n.args) == 2 {
-			return slices.Contains(found, ask(r, r.Host.Mailbox, r.string(&n.args[0])).Name)
+			return slices.Contains(found, callHost(r, r.Host.Mailbox, r.expandArgument(&n.args[0])).Name)
 		}
 		return len(found) > 0
 	})
@@ -197,67 +197,67 @@ func mustAddress(line int, s string) string {
 }
 
 func checkRedirect(_ *compiler, n *node) {
-	for _, s := range constants(&n.args[0]) {
+	for _, s := range constantStrings(&n.args[0]) {
 		mustAddress(n.line, s)
 	}
 }
 
 func (r *run) redirect(n *node) {
-	d := Redirect{To: mustAddress(r.line, r.string(&n.args[0]))}
+	d := Redirect{To: mustAddress(r.line, r.expandArgument(&n.args[0]))}
 	if r.Junk || r.NoRedirect {
 		r.declined = true
 		return
 	}
-	id := r.first("message-id")
+	id := r.firstFieldValue("message-id")
 	if id == "" && r.Fingerprint != nil {
 		id = r.Fingerprint()
 	}
 	if id != "" {
 		// A message that returns through a list, or is resent, is a new one.
-		d.Once = Mark{key("redirect", id, d.To, r.first("resent-message-id"), r.first("list-id")), redirectMemory}
-		if ask(r, r.Host.Remembered, d.Once.Key) {
+		d.Once = Mark{joinKey("redirect", id, d.To, r.firstFieldValue("resent-message-id"), r.firstFieldValue("list-id")), redirectMemory}
+		if callHost(r, r.Host.Remembered, d.Once.Key) {
 			r.declined = true
 			return
 		}
 	}
-	r.cancelled = r.cancelled || !n.has("copy")
+	r.cancelled = r.cancelled || !n.hasTag("copy")
 	if slices.ContainsFunc(r.out.Redirects, func(old Redirect) bool { return old.To == d.To }) {
 		return
 	}
 	if r.out.Redirects = append(r.out.Redirects, d); len(r.out.Redirects) > MaxRedirects {
 		r.fail("more than %d redirects", MaxRedirects)
 	}
-	r.acted()
+	r.checkActionRules()
 }
 
-// duplicate implements RFC 7352.
-func (r *run) duplicate(n *node) bool {
+// testDuplicate implements RFC 7352.
+func (r *run) testDuplicate(n *node) bool {
 	var id string
 	switch {
-	case n.has("uniqueid"):
-		id = r.option(n, "uniqueid")
-	case n.has("header"):
-		id = r.first(r.option(n, "header"))
+	case n.hasTag("uniqueid"):
+		id = r.tagValue(n, "uniqueid")
+	case n.hasTag("header"):
+		id = r.firstFieldValue(r.tagValue(n, "header"))
 	default:
-		id = r.first("message-id")
+		id = r.firstFieldValue("message-id")
 	}
 	keep := defaultMemory
 	if a := n.tag("seconds"); a != nil {
-		keep = period(a.number, time.Second)
+		keep = clampPeriod(a.number, time.Second)
 	}
-	if id == "" && !n.has("uniqueid") || keep == 0 {
+	if id == "" && !n.hasTag("uniqueid") || keep == 0 {
 		return false
 	}
-	k := key("duplicate", r.option(n, "handle"), id)
+	k := joinKey("duplicate", r.tagValue(n, "handle"), id)
 	i := slices.IndexFunc(r.out.Checks, func(c Check) bool { return c.Key == k })
 	if i < 0 {
 		if i = len(r.out.Checks); i == MaxDuplicates {
 			r.fail("more than %d duplicate tests", MaxDuplicates)
 		}
-		r.out.Checks = append(r.out.Checks, Check{Mark{Key: k}, ask(r, r.Host.Remembered, k)})
+		r.out.Checks = append(r.out.Checks, Check{Mark{Key: k}, callHost(r, r.Host.Remembered, k)})
 	}
 	c := &r.out.Checks[i]
-	if !c.Seen || n.has("last") {
+	if !c.Seen || n.hasTag("last") {
 		c.For = max(c.For, keep)
 	}
 	return c.Seen
@@ -273,9 +273,9 @@ func indexFold(list []string, s string) int {
 	return slices.IndexFunc(list, func(other string) bool { return strings.EqualFold(other, s) })
 }
 
-func (r *run) words(lists []string) (words []string) {
+func (r *run) splitWords(lists []string) (words []string) {
 	for _, list := range lists {
-		r.spend(costKept * len(list))
+		r.spendBudget(costKept * len(list))
 		words = append(words, strings.Fields(list)...)
 	}
 	return words
@@ -284,8 +284,8 @@ func (r *run) words(lists []string) (words []string) {
 // addFlags returns a new set. It ignores flags that IMAP cannot store (RFC 5232 section 2).
 func (r *run) addFlags(set []string, lists ...string) []string {
 	set = slices.Clone(set)
-	for _, flag := range r.words(lists) {
-		r.spend((1 + len(set)) * (8 + len(flag)))
+	for _, flag := range r.splitWords(lists) {
+		r.spendBudget((1 + len(set)) * (8 + len(flag)))
 		if i := indexFold(systemFlags, flag); i >= 0 {
 			flag = systemFlags[i]
 		} else if !isAtom(flag) || len(flag) > maxFlagLen {
@@ -299,9 +299,9 @@ func (r *run) addFlags(set []string, lists ...string) []string {
 }
 
 func (r *run) changeFlags(n *node) {
-	set, lists := r.flags, r.strings(&n.args[len(n.args)-1])
+	set, lists := r.flags, r.expandList(&n.args[len(n.args)-1])
 	if len(n.args) == 2 {
-		set = r.addFlags(nil, r.get(n.args[0].texts[0].raw))
+		set = r.addFlags(nil, r.getVariable(n.args[0].texts[0].raw))
 	}
 	switch n.name {
 	case "setflag":
@@ -309,28 +309,28 @@ func (r *run) changeFlags(n *node) {
 	case "addflag":
 		set = r.addFlags(set, lists...)
 	default:
-		gone := r.words(lists)
-		r.spend(costItem * len(set) * (1 + len(gone)))
+		gone := r.splitWords(lists)
+		r.spendBudget(costItem * len(set) * (1 + len(gone)))
 		set = slices.DeleteFunc(slices.Clone(set), func(flag string) bool { return indexFold(gone, flag) >= 0 })
 	}
 	if len(n.args) == 2 {
-		r.set(n.args[0].texts[0].raw, strings.Join(set, " "))
+		r.setVariable(n.args[0].texts[0].raw, strings.Join(set, " "))
 	} else {
 		r.flags = set
 	}
 }
 
 func (r *run) hasFlag(n *node) bool {
-	flags, keys := r.flags, r.strings(&n.args[len(n.args)-1])
+	flags, keys := r.flags, r.expandList(&n.args[len(n.args)-1])
 	if len(n.args) == 2 {
 		flags = nil
 		for _, t := range n.args[0].texts {
-			r.spend(costItem)
-			flags = append(flags, r.addFlags(nil, r.get(t.raw))...)
+			r.spendBudget(costItem)
+			flags = append(flags, r.addFlags(nil, r.getVariable(t.raw))...)
 		}
 	}
 	if n.match.kind != "regex" {
-		keys = r.words(keys)
+		keys = r.splitWords(keys)
 	}
 	return r.matchKeys(n, slices.Values(flags), keys)
 }

@@ -12,50 +12,50 @@ import (
 	"altmail.se/altmail/frontend/message"
 )
 
-// end returns the index after a part's last descendant. Parts are in pre-order.
-func (r *run) end(part int) int {
+// subtreeEnd returns the index after a part's last descendant. Parts are in pre-order.
+func (r *run) subtreeEnd(part int) int {
 	parts := r.index().Parts
 	for parts[part].Child >= 0 {
 		for part = parts[part].Child; parts[part].Next >= 0; {
-			r.spend(1)
+			r.spendBudget(1)
 			part = parts[part].Next
 		}
 	}
 	return part + 1
 }
 
-// span yields the parts in a range that the message really has.
-func (r *run) span(from, to int) iter.Seq[int] {
+// partsInRange yields the parts in a range that the message really has.
+func (r *run) partsInRange(from, to int) iter.Seq[int] {
 	return func(yield func(int) bool) {
 		for i := from; i < to; i++ {
-			if r.spend(costItem); (i == 0 || !r.index().Parts[i].Made) && !yield(i) {
+			if r.spendBudget(costItem); (i == 0 || !r.index().Parts[i].Made) && !yield(i) {
 				return
 			}
 		}
 	}
 }
 
-// tested yields the parts whose headers a test reads (RFC 5703 section 4).
-func (r *run) tested(n *node) iter.Seq[int] {
+// testedParts yields the parts whose headers a test reads (RFC 5703 section 4).
+func (r *run) testedParts(n *node) iter.Seq[int] {
 	part := 0
-	if n.has("mime") {
+	if n.hasTag("mime") {
 		part = max(r.part, 0)
 	}
-	if n.has("anychild") {
-		return r.span(part, r.end(part))
+	if n.hasTag("anychild") {
+		return r.partsInRange(part, r.subtreeEnd(part))
 	}
-	return r.span(part, part+1)
+	return r.partsInRange(part, part+1)
 }
 
 // forEveryPart visits all parts; an inner loop visits those below the current part.
 func (r *run) forEveryPart(n *node) {
 	outer := r.part
-	for r.part = range r.span(outer+1, r.end(max(outer, 0))) {
-		if r.block(n.block); r.jump != jumpNone {
+	for r.part = range r.partsInRange(outer+1, r.subtreeEnd(max(outer, 0))) {
+		if r.executeBlock(n.block); r.jump != jumpNone {
 			break
 		}
 	}
-	if r.jump == jumpBreak && (r.label == "" || r.label == label(n)) {
+	if r.jump == jumpBreak && (r.label == "" || r.label == loopName(n)) {
 		r.jump = jumpNone
 	}
 	r.part = outer
@@ -64,17 +64,17 @@ func (r *run) forEveryPart(n *node) {
 // mimeOption returns what the header test compares of a field (RFC 5703 section 4.1).
 func (r *run) mimeOption(n *node, value []byte) []string {
 	params := n.tag("param")
-	if params == nil && !n.has("type") && !n.has("subtype") && !n.has("contenttype") {
-		return []string{decoded(value)}
+	if params == nil && !n.hasTag("type") && !n.hasTag("subtype") && !n.hasTag("contenttype") {
+		return []string{decodeValue(value)}
 	}
-	r.spend(costKept * len(value))
+	r.spendBudget(costKept * len(value))
 	kind, rest, _ := strings.Cut(string(value), ";")
 	if params != nil {
 		// The parameters of all MIME fields have one syntax.
 		p := &message.Parse([]byte("Content-Type: application/x;" + rest + "\r\n\r\n")).Parts[0]
 		var values []string
-		for _, name := range r.strings(params) {
-			r.spend(costKept * len(value))
+		for _, name := range r.expandList(params) {
+			r.spendBudget(costKept * len(value))
 			if v := p.ParamText(name); v != nil {
 				values = append(values, string(v))
 			}
@@ -85,17 +85,17 @@ func (r *run) mimeOption(n *node, value []byte) []string {
 	typ, subtype, slash := strings.Cut(kind, "/")
 	typ, subtype = strings.TrimSpace(typ), strings.TrimSpace(subtype)
 	switch {
-	case n.has("subtype"):
+	case n.hasTag("subtype"):
 		return []string{subtype}
-	case n.has("contenttype") && slash:
+	case n.hasTag("contenttype") && slash:
 		return []string{typ + "/" + subtype}
 	}
 	return []string{typ}
 }
 
-// content returns a leaf without its transfer encoding, and text in UTF-8. If plain is
+// decodeContent returns a leaf without its transfer encoding, and text in UTF-8. If plain is
 // set, HTML loses its markup. Content that cannot be decoded is empty or ends early.
-func (r *run) content(part int, plain bool) string {
+func (r *run) decodeContent(part int, plain bool) string {
 	p := &r.index().Parts[part]
 	plain = plain && p.Is("text", "html")
 	slot := 2 * part
@@ -107,11 +107,11 @@ func (r *run) content(part int, plain bool) string {
 		return s
 	}
 	if plain {
-		s = r.content(part, false)
-		r.spend(4 * len(s))
-		s = visible(s)
+		s = r.decodeContent(part, false)
+		r.spendBudget(4 * len(s))
+		s = visibleText(s)
 	} else {
-		r.spend(1000 + 2*p.Body.Len)
+		r.spendBudget(1000 + 2*p.Body.Len)
 		open := p.NewDecoder
 		if isText(p) {
 			open = p.NewTextReader
@@ -131,8 +131,8 @@ func (r *run) content(part int, plain bool) string {
 
 func isText(p *message.Part) bool { return strings.EqualFold(string(p.Type), "text") }
 
-// visible returns the text of HTML. A tag separates words.
-func visible(s string) string {
+// visibleText returns the text of HTML. A tag separates words.
+func visibleText(s string) string {
 	var b []byte
 	hidden := false
 	for z := html.NewTokenizer(strings.NewReader(s)); ; {
@@ -153,10 +153,10 @@ func visible(s string) string {
 	}
 }
 
-// around returns the prologue and the epilogue of a multipart.
-func (r *run) around(p *message.Part) []string {
+// prologueAndEpilogue returns the prologue and the epilogue of a multipart.
+func (r *run) prologueAndEpilogue(p *message.Part) []string {
 	boundary, _ := p.Param("boundary")
-	r.spend(2 * p.Body.Len)
+	r.spendBudget(2 * p.Body.Len)
 	body := "\n" + string(p.Body.Of(r.Raw))
 	prologue, _, _ := strings.Cut(body, "\n--"+string(boundary))
 	_, epilogue, _ := strings.Cut(body, "\n--"+string(boundary)+"--")
@@ -164,23 +164,23 @@ func (r *run) around(p *message.Part) []string {
 	return []string{strings.TrimPrefix(prologue, "\n"), epilogue}
 }
 
-// body implements RFC 5173.
-func (r *run) body(n *node) bool {
+// testBody implements RFC 5173.
+func (r *run) testBody(n *node) bool {
 	x := r.index()
 	if header := r.Raw[:x.HeaderLen]; x.HeaderLen == len(r.Raw) && !bytes.HasSuffix(header, []byte("\n\r\n")) && !bytes.HasSuffix(header, []byte("\n\n")) {
 		return false // a message without an empty line has no body
 	}
-	if n.has("raw") {
-		return r.match(n, one(string(r.Raw[x.HeaderLen:])))
+	if n.hasTag("raw") {
+		return r.matchValues(n, singleValue(string(r.Raw[x.HeaderLen:])))
 	}
 	types := []string{"text"}
 	if a := n.tag("content"); a != nil {
-		types = r.strings(a)
+		types = r.expandList(a)
 	}
-	return r.match(n, func(yield func(string) bool) {
+	return r.matchValues(n, func(yield func(string) bool) {
 		for i := range x.Parts {
 			p := &x.Parts[i]
-			r.spend(costItem * len(types))
+			r.spendBudget(costItem * len(types))
 			if !slices.ContainsFunc(types, func(t string) bool {
 				typ, subtype, slash := strings.Cut(t, "/")
 				return t == "" || slash && p.Is(typ, subtype) || !slash && strings.EqualFold(t, string(p.Type))
@@ -190,11 +190,11 @@ func (r *run) body(n *node) bool {
 			var values []string
 			switch p.Kind {
 			case message.Multipart:
-				values = r.around(p)
+				values = r.prologueAndEpilogue(p)
 			case message.Message:
 				values = []string{string(x.Parts[p.Child].Header.Of(r.Raw))}
 			default:
-				values = []string{r.content(i, !n.has("content"))}
+				values = []string{r.decodeContent(i, !n.hasTag("content"))}
 			}
 			if !every(values, yield) {
 				return
@@ -207,9 +207,9 @@ func (r *run) body(n *node) bool {
 func (r *run) extractText(n *node) {
 	s := ""
 	if p := &r.index().Parts[r.part]; p.Kind == message.Leaf && isText(p) {
-		s = cut(r.content(r.part, true), maxValue)
+		s = truncateText(r.decodeContent(r.part, true), maxValue)
 	}
-	r.spend(len(s))
+	r.spendBudget(len(s))
 	if a := n.tag("first"); a != nil {
 		left := a.number
 		for i := range s {
@@ -220,5 +220,5 @@ func (r *run) extractText(n *node) {
 			left--
 		}
 	}
-	r.set(n.args[0].texts[0].raw, r.modify(n, s))
+	r.setVariable(n.args[0].texts[0].raw, r.applyModifiers(n, s))
 }

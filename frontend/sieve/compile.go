@@ -54,8 +54,8 @@ func Compile(src []byte) (*Script, error) {
 			fail(1+bytes.Count(src[:i], []byte("\n")), "the script contains a NUL byte")
 		}
 		p := &parser{src: string(src), line: 1}
-		c.commands = p.commands(0)
-		c.block(c.commands)
+		c.commands = p.readCommands(0)
+		c.compileBlock(c.commands)
 	})
 	if err != nil {
 		return nil, err
@@ -71,20 +71,20 @@ func (c *compiler) warn(n *node, format string, args ...any) {
 	}
 }
 
-func (c *compiler) need(line int, extension, what string) {
+func (c *compiler) requireExtension(line int, extension, what string) {
 	if extension != "" && !c.enabled[extension] {
 		fail(line, "%s needs require %q", what, extension)
 	}
 }
 
-func (c *compiler) enable(extension string) {
+func (c *compiler) enableExtension(extension string) {
 	c.enabled[extension] = true
 	if extension == "vacation-seconds" { // RFC 6131 section 2
 		c.enabled["vacation"] = true
 	}
 }
 
-func (c *compiler) block(list []*node) {
+func (c *compiler) compileBlock(list []*node) {
 	previous := ""
 	for _, n := range list {
 		if (n.name == "elsif" || n.name == "else") && previous != "if" && previous != "elsif" {
@@ -92,51 +92,51 @@ func (c *compiler) block(list []*node) {
 		}
 		previous = n.name
 		c.started = c.started || n.name != "require"
-		c.node(n, commands, "command")
+		c.compileNode(n, commands, "command")
 	}
 }
 
-func (c *compiler) node(n *node, table map[string]*spec, what string) {
+func (c *compiler) compileNode(n *node, table map[string]*spec, what string) {
 	c.weight += 256 + 128*len(n.args)
-	if n.err = catch(func() { c.signature(n, table, what) }); n.err != nil {
+	if n.err = catch(func() { c.checkSignature(n, table, what) }); n.err != nil {
 		if !c.lenient {
 			panic(abort{n.err})
 		}
 		return
 	}
 	for _, t := range n.tests {
-		c.node(t, tests, "test")
+		c.compileNode(t, tests, "test")
 	}
 	outer := c.loops
 	if n.name == "foreverypart" {
-		c.loops = append(c.loops, label(n))
+		c.loops = append(c.loops, loopName(n))
 	}
-	c.block(n.block)
+	c.compileBlock(n.block)
 	c.loops = outer
 }
 
 var kindNames = map[byte]string{kindTag: "a tag", kindNumber: "a number", kindString: "a string", kindList: "a string list"}
 
-func fits(a *argument, kind byte) bool {
+func hasArgumentKind(a *argument, kind byte) bool {
 	return a.kind == kind || a.kind == kindString && kind == kindList
 }
 
-// signature checks a node against its spec and separates its tags from its arguments.
-func (c *compiler) signature(n *node, table map[string]*spec, what string) {
+// checkSignature checks a node against its spec and separates its tags from its arguments.
+func (c *compiler) checkSignature(n *node, table map[string]*spec, what string) {
 	s := table[n.name]
 	if s == nil {
 		fail(n.line, "unknown %s %.80q", what, n.name)
 	}
 	n.spec = s
-	c.need(n.line, s.needs, n.name)
-	c.texts(n)
-	c.tags(n)
+	c.requireExtension(n.line, s.needs, n.name)
+	c.compileStrings(n)
+	c.checkTags(n)
 	forms := strings.Split(s.args, "|")
 	i := slices.IndexFunc(forms, func(form string) bool { return len(form) == len(n.args) })
 	for j := range n.args {
 		if a := &n.args[j]; a.kind == kindTag {
 			fail(n.line, "the tag :%.80s must precede the other arguments of %s", a.tag, n.name)
-		} else if i >= 0 && !fits(a, forms[i][j]) {
+		} else if i >= 0 && !hasArgumentKind(a, forms[i][j]) {
 			fail(n.line, "argument %d of %s must be %s, not %s", j+1, n.name, kindNames[forms[i][j]], kindNames[a.kind])
 		}
 	}
@@ -155,24 +155,24 @@ func (c *compiler) signature(n *node, table map[string]*spec, what string) {
 		fail(n.line, "%s takes no block", n.name)
 	}
 	if strings.Contains(s.tags, matchTags) {
-		c.matcher(n)
+		c.compileMatcher(n)
 	}
 	if index := n.tag("index"); index != nil && index.number == 0 {
 		fail(n.line, ":index counts from 1")
 	}
 	if strings.Contains(s.tags, "index=") {
-		dependent(n, "index", "last")
+		checkDependentTags(n, "index", "last")
 	}
 	if strings.Contains(s.tags, mimeTags) {
-		dependent(n, "mime", "anychild", "type", "subtype", "contenttype", "param")
+		checkDependentTags(n, "mime", "anychild", "type", "subtype", "contenttype", "param")
 	}
 	if s.check != nil {
 		s.check(c, n)
 	}
 }
 
-// texts decodes the strings of a node and finds their variables.
-func (c *compiler) texts(n *node) {
+// compileStrings decodes the strings of a node and finds their variables.
+func (c *compiler) compileStrings(n *node) {
 	for _, a := range n.args {
 		for i := range a.texts {
 			t := &a.texts[i]
@@ -180,14 +180,14 @@ func (c *compiler) texts(n *node) {
 				t.raw = decodeCharacters(n.line, t.raw)
 			}
 			if c.enabled["variables"] {
-				t.pieces = braces(t.raw, func(name string) (string, bool) { return c.reference(n.line, name) })
+				t.pieces = splitAtReferences(t.raw, func(name string) (string, bool) { return c.parseReference(n.line, name) })
 			}
 			c.weight += 128 + 16*len(t.pieces)
 		}
 	}
 }
 
-func (c *compiler) tags(n *node) {
+func (c *compiler) checkTags(n *node) {
 	groups := map[string]string{}
 	for len(n.args) > 0 && n.args[0].kind == kindTag {
 		a := n.args[0]
@@ -196,13 +196,13 @@ func (c *compiler) tags(n *node) {
 		if group == "" {
 			fail(n.line, "%s has no tag :%.80s", n.name, a.tag)
 		}
-		c.need(n.line, needs, ":"+a.tag)
+		c.requireExtension(n.line, needs, ":"+a.tag)
 		if other, ok := groups[group]; ok {
 			fail(n.line, ":%s cannot be used after :%s", a.tag, other)
 		}
 		groups[group] = a.tag
 		if kind != 0 {
-			if len(n.args) == 0 || !fits(&n.args[0], kind) {
+			if len(n.args) == 0 || !hasArgumentKind(&n.args[0], kind) {
 				fail(n.line, ":%s needs %s", a.tag, kindNames[kind])
 			}
 			a.number, a.texts = n.args[0].number, n.args[0].texts
@@ -212,20 +212,20 @@ func (c *compiler) tags(n *node) {
 	}
 }
 
-// dependent refuses tags that are only valid beside another one.
-func dependent(n *node, on string, tags ...string) {
+// checkDependentTags refuses tags that are only valid beside another one.
+func checkDependentTags(n *node, on string, tags ...string) {
 	for _, tag := range tags {
-		if n.has(tag) && !n.has(on) {
+		if n.hasTag(tag) && !n.hasTag(on) {
 			fail(n.line, ":%s needs :%s", tag, on)
 		}
 	}
 }
 
-// constants returns the strings of an argument that contain no variable. a may be nil.
-func constants(a *argument) (list []string) {
+// constantStrings returns the strings of an argument that contain no variable. a may be nil.
+func constantStrings(a *argument) (list []string) {
 	if a != nil {
 		for _, t := range a.texts {
-			if t.constant() {
+			if t.isConstant() {
 				list = append(list, t.raw)
 			}
 		}
@@ -233,9 +233,9 @@ func constants(a *argument) (list []string) {
 	return list
 }
 
-// literals returns the strings of an argument that must not contain variables.
-func literals(n *node, a *argument) []string {
-	list := constants(a)
+// literalStrings returns the strings of an argument that must not contain variables.
+func literalStrings(n *node, a *argument) []string {
+	list := constantStrings(a)
 	if len(list) != len(a.texts) {
 		fail(n.line, "this argument of %s cannot contain variables", n.name)
 	}
@@ -250,14 +250,14 @@ func checkRequire(c *compiler, n *node) {
 		if !slices.Contains(extensions, t.raw) {
 			fail(n.line, "the extension %.80q is not supported", t.raw)
 		}
-		c.enable(t.raw)
+		c.enableExtension(t.raw)
 	}
 }
 
 // checkIhave implements RFC 5463 section 4. Extensions that change how strings are read
 // cannot be enabled this way.
 func checkIhave(c *compiler, n *node) {
-	names := literals(n, &n.args[0])
+	names := literalStrings(n, &n.args[0])
 	n.truth = every(names, func(name string) bool {
 		return slices.Contains(extensions, name) && name != "variables" && name != "encoded-character"
 	})
@@ -266,7 +266,7 @@ func checkIhave(c *compiler, n *node) {
 		return
 	}
 	for _, name := range names {
-		c.enable(name)
+		c.enableExtension(name)
 	}
 }
 
@@ -277,8 +277,8 @@ func checkSize(_ *compiler, n *node) {
 }
 
 func checkSet(c *compiler, n *node) {
-	for _, name := range literals(n, &n.args[0]) {
-		c.variable(n.line, name)
+	for _, name := range literalStrings(n, &n.args[0]) {
+		c.checkVariableName(n.line, name)
 		c.locals[lower(name)] = true
 	}
 }
@@ -297,8 +297,8 @@ func checkExtract(c *compiler, n *node) {
 }
 
 func checkGlobal(c *compiler, n *node) {
-	for _, name := range literals(n, &n.args[0]) {
-		c.variable(n.line, name)
+	for _, name := range literalStrings(n, &n.args[0]) {
+		c.checkVariableName(n.line, name)
 		name = lower(name)
 		if !isIdentifier(name) || c.locals[name] && !c.globals[name] {
 			fail(n.line, "%.80q cannot become global: it has a namespace or is already in use", name)
@@ -308,21 +308,21 @@ func checkGlobal(c *compiler, n *node) {
 }
 
 func checkInclude(c *compiler, n *node) {
-	name := literals(n, &n.args[0])[0]
+	name := literalStrings(n, &n.args[0])[0]
 	if name == "" || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == '/' }) {
 		fail(n.line, "%.80q is not a valid script name", name)
 	}
 	switch {
-	case n.has("optional"):
-	case n.has("global"):
+	case n.hasTag("optional"):
+	case n.hasTag("global"):
 		fail(n.line, "this server has no global scripts")
 	default:
 		c.includes = append(c.includes, name)
 	}
 }
 
-// label returns the name of a loop, or the name that break refers to.
-func label(n *node) string {
+// loopName returns the name of a loop, or the name that break refers to.
+func loopName(n *node) string {
 	if a := n.tag("name"); a != nil {
 		return a.texts[0].raw
 	}
@@ -330,7 +330,7 @@ func label(n *node) string {
 }
 
 func checkBreak(c *compiler, n *node) {
-	if len(c.loops) == 0 || label(n) != "" && !slices.Contains(c.loops, label(n)) {
+	if len(c.loops) == 0 || loopName(n) != "" && !slices.Contains(c.loops, loopName(n)) {
 		fail(n.line, "break must be inside the foreverypart that it ends")
 	}
 }

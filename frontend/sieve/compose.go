@@ -24,17 +24,17 @@ const (
 // Compose returns an automatic plain-text message. fields are further header fields, each
 // with its CRLF.
 func Compose(from, to, subject, fields, text string, now time.Time) []byte {
-	return append(head(from, to, subject, fields, now), plainText(text)...)
+	return append(replyHeader(from, to, subject, fields, now), plainText(text)...)
 }
 
-func head(from, to, subject, fields string, now time.Time) []byte {
+func replyHeader(from, to, subject, fields string, now time.Time) []byte {
 	address, _ := parseAddress(from)
 	_, domain := splitAddress(address)
 	if domain == "" {
 		domain = "invalid"
 	}
-	return []byte(field("From", from) + field("To", to) + textField("Subject", cut(subject, maxSubject)) +
-		field("Date", now.Format(time.RFC1123Z)) + field("Message-ID", "<"+rand.Text()+"@"+domain+">") +
+	return []byte(formatField("From", from) + formatField("To", to) + textField("Subject", truncateText(subject, maxSubject)) +
+		formatField("Date", now.Format(time.RFC1123Z)) + formatField("Message-ID", "<"+rand.Text()+"@"+domain+">") +
 		fields + "MIME-Version: 1.0\r\n")
 }
 
@@ -51,9 +51,9 @@ func plainText(text string) []byte {
 	return b.Bytes()
 }
 
-// entity returns the reason of vacation :mime, with only its MIME fields (RFC 5230
+// vacationEntity returns the reason of vacation :mime, with only its MIME fields (RFC 5230
 // section 4.4).
-func (r *run) entity(reason string) (b []byte) {
+func (r *run) vacationEntity(reason string) (b []byte) {
 	reason = strings.NewReplacer("\r\n", "\r\n", "\r", "\r\n", "\n", "\r\n", "\x00", "").Replace(reason)
 	if !strings.HasSuffix(reason, "\n") {
 		reason += "\r\n"
@@ -71,58 +71,58 @@ func (r *run) entity(reason string) (b []byte) {
 	return append(append(b, "\r\n"...), raw[n:]...)
 }
 
-// author returns the address and the From field of an automatic message. It ignores a
+// replyAuthor returns the address and the From field of an automatic message. It ignores a
 // :from that the account may not send as (RFC 5230 section 4.3). The same holds for the
 // default, because an account also receives mail for addresses of others (P11).
-func (r *run) author(n *node, otherwise string) (address, value string) {
+func (r *run) replyAuthor(n *node, otherwise string) (address, value string) {
 	choose := func(address string) string {
 		local, domain := splitAddress(address)
-		sender := ask(r, r.Host.ChooseSender, local+"@"+domain)
+		sender := callHost(r, r.Host.ChooseSender, local+"@"+domain)
 		at := strings.LastIndexByte(sender, '@')
 		return joinAddress(sender[:at], sender[at+1:])
 	}
-	address, name := parseAddress(r.option(n, "from"))
+	address, name := parseAddress(r.tagValue(n, "from"))
 	if address == "" || choose(address) != address {
 		address = choose(otherwise)
 	}
-	if name = cut(oneLine(name), 200); name == "" {
+	if name = truncateText(oneLine(name), 200); name == "" {
 		return address, "<" + address + ">"
 	}
 	local, domain := splitAddress(address)
 	return address, (&mail.Address{Name: name, Address: local + "@" + domain}).String()
 }
 
-// send adds a message. A missing :fcc mailbox costs only the copy.
-func (r *run) send(n *node, m Mail) {
-	if r.spend(costKept * len(m.Raw)); len(m.Raw) > maxReply {
+// addOutgoing adds a message. A missing :fcc mailbox costs only the copy.
+func (r *run) addOutgoing(n *node, m Mail) {
+	if r.spendBudget(costKept * len(m.Raw)); len(m.Raw) > maxReply {
 		r.fail("the message of %s is larger than %d bytes", n.name, maxReply)
 	}
-	if n.has("fcc") {
-		if s, ok := r.target(n, r.option(n, "fcc")); ok {
+	if n.hasTag("fcc") {
+		if s, ok := r.findMailbox(n, r.tagValue(n, "fcc")); ok {
 			s.Flags = r.flagsFor(n, nil)
 			m.Copy = &s
 		}
 	}
 	r.out.Mails = append(r.out.Mails, m)
-	r.acted()
+	r.checkActionRules()
 }
 
-// automatic reports whether a program sent the message (RFC 3834 section 2).
-func (r *run) automatic() bool {
-	return !every(r.values(0, "auto-submitted"), func(v []byte) bool { return lower(string(v)) == "no" })
+// isAutomatic reports whether a program sent the message (RFC 3834 section 2).
+func (r *run) isAutomatic() bool {
+	return !every(r.fieldValues(0, "auto-submitted"), func(v []byte) bool { return lower(string(v)) == "no" })
 }
 
 var listFields = []string{"list-id", "list-help", "list-subscribe", "list-unsubscribe", "list-post", "list-owner", "list-archive"}
 
-// unanswerable reports whether the sender is a list or a program (RFC 5230 section 4.6).
-func (r *run) unanswerable() bool {
+// isUnanswerable reports whether the sender is a list or a program (RFC 5230 section 4.6).
+func (r *run) isUnanswerable() bool {
 	local, _ := splitAddress(lower(r.From))
 	if slices.Contains([]string{"mailer-daemon", "listserv", "majordomo"}, local) ||
-		strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request") || r.automatic() {
+		strings.HasPrefix(local, "owner-") || strings.HasSuffix(local, "-request") || r.isAutomatic() {
 		return true
 	}
-	says := func(name string, words ...string) bool {
-		for _, v := range r.values(0, name) {
+	reason := func(name string, words ...string) bool {
+		for _, v := range r.fieldValues(0, name) {
 			for word := range strings.SplitSeq(string(v), ",") {
 				if indexFold(words, strings.TrimSpace(word)) >= 0 {
 					return true
@@ -131,24 +131,24 @@ func (r *run) unanswerable() bool {
 		}
 		return false
 	}
-	return says("precedence", "bulk", "list", "junk") || says("x-auto-response-suppress", "all", "oof") ||
-		slices.ContainsFunc(listFields, func(name string) bool { return len(r.values(0, name)) > 0 })
+	return reason("precedence", "bulk", "list", "junk") || reason("x-auto-response-suppress", "all", "oof") ||
+		slices.ContainsFunc(listFields, func(name string) bool { return len(r.fieldValues(0, name)) > 0 })
 }
 
-// addressed reports whether the header names the user (RFC 5230 section 4.5), and returns
+// findOwnAddress reports whether the header names the user (RFC 5230 section 4.5), and returns
 // the address to answer from.
-func (r *run) addressed(own []string) (string, bool) {
+func (r *run) findOwnAddress(own []string) (string, bool) {
 	asked := 0
 	for _, name := range []string{"to", "cc", "bcc", "resent-to", "resent-cc", "resent-bcc"} {
-		for _, v := range r.values(0, name) {
+		for _, v := range r.fieldValues(0, name) {
 			for local, domain := range r.addresses(v) {
 				address := joinAddress(local, domain)
-				r.spend(costItem * len(own))
+				r.spendBudget(costItem * len(own))
 				listed := indexFold(own, address)
 				if asked++; listed == 0 {
 					return r.To, true
 				}
-				if clean, _ := parseAddress(address); clean != "" && asked <= maxOwnChecks && ask(r, r.Host.Owns, clean) {
+				if clean, _ := parseAddress(address); clean != "" && asked <= maxOwnChecks && callHost(r, r.Host.Owns, clean) {
 					return clean, true
 				}
 				if listed > 0 {
@@ -162,18 +162,18 @@ func (r *run) addressed(own []string) (string, bool) {
 
 func checkVacation(c *compiler, n *node) {
 	checkStore(c, n)
-	for _, from := range constants(n.tag("from")) {
+	for _, from := range constantStrings(n.tag("from")) {
 		if from != "" {
 			mustAddress(n.line, from)
 		}
 	}
 }
 
-// response identifies a vacation response. Without :handle it consists of the arguments
+// vacationHandle identifies a vacation response. Without :handle it consists of the arguments
 // before variables are expanded (RFC 5230 section 4.2).
-func (r *run) response(n *node) string {
-	if n.has("handle") {
-		return key(r.option(n, "handle"))
+func (r *run) vacationHandle(n *node) string {
+	if n.hasTag("handle") {
+		return joinKey(r.tagValue(n, "handle"))
 	}
 	parts := []string{n.args[0].texts[0].raw}
 	for _, tag := range []string{"subject", "from", "mime"} {
@@ -184,13 +184,13 @@ func (r *run) response(n *node) string {
 			}
 		}
 	}
-	return key(parts...)
+	return joinKey(parts...)
 }
 
-// thread returns the fields that attach a reply to the message (RFC 5230 section 5.8).
-func (r *run) thread() string {
+// threadFields returns the fields that attach a reply to the message (RFC 5230 section 5.8).
+func (r *run) threadFields() string {
 	ids := func(name string) (list []string) {
-		for _, id := range message.MessageIDs([]byte(r.first(name))) {
+		for _, id := range message.MessageIDs([]byte(r.firstFieldValue(name))) {
 			if len(id) < 250 && !bytes.ContainsFunc(id, func(c rune) bool { return c <= ' ' || c >= 0x7f }) {
 				list = append(list, "<"+string(id)+">")
 			}
@@ -201,7 +201,7 @@ func (r *run) thread() string {
 	if len(own) == 0 {
 		return ""
 	}
-	return field("In-Reply-To", own[0]) + field("References", strings.Join(append(ids("references"), own[0]), " "))
+	return formatField("In-Reply-To", own[0]) + formatField("References", strings.Join(append(ids("references"), own[0]), " "))
 }
 
 // vacation implements RFC 5230 and RFC 6131.
@@ -209,50 +209,50 @@ func (r *run) vacation(n *node) {
 	if r.vacations++; r.vacations > 1 {
 		r.fail("vacation can run only once")
 	}
-	r.acted()
+	r.checkActionRules()
 	own := []string{r.To}
 	if a := n.tag("addresses"); a != nil {
-		for _, s := range r.strings(a) {
-			r.spend(costKept * len(s))
+		for _, s := range r.expandList(a) {
+			r.spendBudget(costKept * len(s))
 			if address, _ := parseAddress(s); address != "" {
 				own = append(own, address)
 			}
 		}
 	}
 	to, _ := parseAddress(r.From)
-	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.unanswerable() {
+	if to == "" || r.Junk || r.NoReply || indexFold(own, to) >= 0 || r.isUnanswerable() {
 		return
 	}
-	written, ok := r.addressed(own)
+	written, ok := r.findOwnAddress(own)
 	if !ok {
 		return
 	}
-	m := Mail{Vacation: true, To: []string{to}, Once: Mark{key("vacation", strings.ToLower(to), r.response(n)), defaultMemory}}
+	m := Mail{Vacation: true, To: []string{to}, Once: Mark{joinKey("vacation", strings.ToLower(to), r.vacationHandle(n)), defaultMemory}}
 	if a := n.tag("days"); a != nil {
-		m.Once.For = period(max(a.number, 1), day)
+		m.Once.For = clampPeriod(max(a.number, 1), day)
 	} else if a := n.tag("seconds"); a != nil {
-		m.Once.For = period(a.number, time.Second)
+		m.Once.For = clampPeriod(a.number, time.Second)
 	}
 	if m.Once.For == 0 {
 		m.Once.Key = ""
-	} else if ask(r, r.Host.Remembered, m.Once.Key) {
+	} else if callHost(r, r.Host.Remembered, m.Once.Key) {
 		return
 	}
-	subject := r.option(n, "subject")
-	if original := r.first("subject"); subject == "" && original != "" {
+	subject := r.tagValue(n, "subject")
+	if original := r.firstFieldValue("subject"); subject == "" && original != "" {
 		subject = "Auto: " + original
 	} else if subject == "" {
 		subject = "Automated reply"
 	}
 	var from string
-	m.From, from = r.author(n, written)
-	m.Raw = head(from, "<"+to+">", subject, r.thread()+"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n", r.Now)
-	if reason := r.string(&n.args[0]); n.has("mime") {
-		m.Raw = append(m.Raw, r.entity(reason)...)
+	m.From, from = r.replyAuthor(n, written)
+	m.Raw = replyHeader(from, "<"+to+">", subject, r.threadFields()+"Auto-Submitted: auto-replied\r\nX-Auto-Response-Suppress: All\r\nPrecedence: bulk\r\n", r.Now)
+	if reason := r.expandArgument(&n.args[0]); n.hasTag("mime") {
+		m.Raw = append(m.Raw, r.vacationEntity(reason)...)
 	} else {
 		m.Raw = append(m.Raw, plainText(reason)...)
 	}
-	r.send(n, m)
+	r.addOutgoing(n, m)
 }
 
 // mailto is a notification method (RFC 5436, RFC 6068). Its other fields are ignored.
@@ -308,35 +308,35 @@ var importances = map[string]string{"1": "high", "2": "normal", "3": "low"}
 
 func checkNotify(c *compiler, n *node) {
 	checkVacation(c, n)
-	for _, uri := range constants(&n.args[0]) {
+	for _, uri := range constantStrings(&n.args[0]) {
 		mustMailto(n.line, uri)
 	}
-	for _, s := range constants(n.tag("importance")) {
+	for _, s := range constantStrings(n.tag("importance")) {
 		if importances[s] == "" {
 			fail(n.line, `:importance must be "1", "2" or "3"`)
 		}
 	}
 }
 
-func (r *run) method(uri string) *mailto {
-	r.spend(costItem * len(uri))
+func (r *run) parseMethod(uri string) *mailto {
+	r.spendBudget(costItem * len(uri))
 	return parseMailto(uri)
 }
 
 func (r *run) validMethod(n *node) bool {
-	return every(r.strings(&n.args[0]), func(uri string) bool { return r.method(uri) != nil })
+	return every(r.expandList(&n.args[0]), func(uri string) bool { return r.parseMethod(uri) != nil })
 }
 
 func (r *run) methodCapability(n *node) bool {
-	return r.method(r.string(&n.args[0])) != nil && lower(r.string(&n.args[1])) == "online" && r.match(n, one("maybe"))
+	return r.parseMethod(r.expandArgument(&n.args[0])) != nil && lower(r.expandArgument(&n.args[1])) == "online" && r.matchValues(n, singleValue("maybe"))
 }
 
 // notify implements RFC 5435. Each address gets one notification for a message.
 func (r *run) notify(n *node) {
-	uri := r.string(&n.args[0])
-	r.spend(costItem * len(uri))
+	uri := r.expandArgument(&n.args[0])
+	r.spendBudget(costItem * len(uri))
 	method := mustMailto(r.line, uri)
-	if r.Junk || r.automatic() { // RFC 5436 section 2.7
+	if r.Junk || r.isAutomatic() { // RFC 5436 section 2.7
 		return
 	}
 	var m Mail
@@ -352,23 +352,23 @@ func (r *run) notify(n *node) {
 	if len(m.To) == 0 {
 		return
 	}
-	subject, text := r.option(n, "message"), method.body
+	subject, text := r.tagValue(n, "message"), method.body
 	if subject == "" {
 		subject = method.subject
 	}
 	if subject == "" {
-		subject = r.first("subject")
+		subject = r.firstFieldValue("subject")
 	}
 	if text == "" {
-		text = "A new message has arrived.\r\n\r\nFrom: " + cut(oneLine(r.first("from")), maxSubject) +
-			"\r\nSubject: " + cut(oneLine(r.first("subject")), maxSubject)
+		text = "A new message has arrived.\r\n\r\nFrom: " + truncateText(oneLine(r.firstFieldValue("from")), maxSubject) +
+			"\r\nSubject: " + truncateText(oneLine(r.firstFieldValue("subject")), maxSubject)
 	}
 	var from string
-	m.From, from = r.author(n, r.To)
-	fields := field("Auto-Submitted", `auto-notified; owner-email="`+backslashed(m.From, `"\`)+`"`)
-	if importance := importances[r.option(n, "importance")]; importance != "" {
-		fields += field("Importance", importance)
+	m.From, from = r.replyAuthor(n, r.To)
+	fields := formatField("Auto-Submitted", `auto-notified; owner-email="`+escapeSpecials(m.From, `"\`)+`"`)
+	if importance := importances[r.tagValue(n, "importance")]; importance != "" {
+		fields += formatField("Importance", importance)
 	}
 	m.Raw = Compose(from, "<"+strings.Join(m.To, ">, <")+">", subject, fields, text, r.Now)
-	r.send(n, m)
+	r.addOutgoing(n, m)
 }

@@ -38,37 +38,37 @@ func parseZone(s string) *time.Location {
 }
 
 func checkDate(c *compiler, n *node) {
-	for _, zone := range constants(n.tag("zone")) {
+	for _, zone := range constantStrings(n.tag("zone")) {
 		if parseZone(zone) == nil {
 			c.warn(n, `%.80q is not a zone such as "+0100"; the server's zone applies`, zone)
 		}
 	}
-	for _, part := range constants(&n.args[len(n.args)-2]) {
+	for _, part := range constantStrings(&n.args[len(n.args)-2]) {
 		if _, ok := dateLayouts[lower(part)]; !ok {
 			c.warn(n, "%.80q is not a date part; the test is false", part)
 		}
 	}
 }
 
-// date implements the tests date and currentdate.
-func (r *run) date(n *node) bool {
+// testDate implements the tests date and currentdate.
+func (r *run) testDate(n *node) bool {
 	t, ok := r.Now, n.name == "currentdate"
 	if !ok {
-		for value := range r.selected(n) {
+		for value := range r.selectedValues(n) {
 			// The date of a Received field follows its last semicolon.
 			t, ok = message.ParseDate(value[bytes.LastIndexByte(value, ';')+1:])
 			break
 		}
 	}
-	r.spend(10 * costItem)
-	if zone := parseZone(r.option(n, "zone")); zone != nil {
+	r.spendBudget(10 * costItem)
+	if zone := parseZone(r.tagValue(n, "zone")); zone != nil {
 		t = t.In(zone)
-	} else if !n.has("originalzone") {
+	} else if !n.hasTag("originalzone") {
 		t = t.In(r.Now.Location())
 	}
 	var values []string
-	if s, known := datePart(t, lower(r.string(&n.args[len(n.args)-2]))); ok && known {
+	if s, known := datePart(t, lower(r.expandArgument(&n.args[len(n.args)-2]))); ok && known {
 		values = append(values, s)
 	}
-	return r.match(n, slices.Values(values))
+	return r.matchValues(n, slices.Values(values))
 }

@@ -19,14 +19,14 @@ const (
 
 func (r *run) index() *message.Index {
 	if r.parsed == nil {
-		r.spend(len(r.Raw) / 4)
+		r.spendBudget(len(r.Raw) / 4)
 		r.parsed = message.Parse(r.Raw)
 	}
 	return r.parsed
 }
 
-// header returns the fields of a part; those of part 0 include the script's edits.
-func (r *run) header(part int) []message.Field {
+// partFields returns the fields of a part; those of part 0 include the script's edits.
+func (r *run) partFields(part int) []message.Field {
 	if part == 0 && r.top != nil {
 		return r.top
 	}
@@ -36,7 +36,7 @@ func (r *run) header(part int) []message.Field {
 	}
 	fields := make([]message.Field, 0, 16)
 	for f := range message.Fields(raw) {
-		r.spend(4*costItem + len(f.Raw))
+		r.spendBudget(4*costItem + len(f.Raw))
 		fields = append(fields, f)
 	}
 	if part == 0 {
@@ -45,68 +45,68 @@ func (r *run) header(part int) []message.Field {
 	return fields
 }
 
-func named(f *message.Field, name string) bool {
+func hasName(f *message.Field, name string) bool {
 	return len(f.Name) == len(name) && name != "" && strings.EqualFold(string(f.Name), name)
 }
 
-// values returns the unfolded values of a part's fields with one name.
-func (r *run) values(part int, name string) (values [][]byte) {
+// fieldValues returns the unfolded values of a part's fields with one name.
+func (r *run) fieldValues(part int, name string) (values [][]byte) {
 	if part == 0 && strings.EqualFold(name, "return-path") {
 		// Delivery adds this field in front of the message.
 		return [][]byte{[]byte("<" + r.From + ">")}
 	}
 	if part == 0 && !strings.EqualFold(name, "delivered-to") {
-		r.spend(len(r.Prefix))
+		r.spendBudget(len(r.Prefix))
 		for f := range message.Fields(r.Prefix) {
-			if named(&f, name) {
+			if hasName(&f, name) {
 				values = append(values, message.Unfold(f.Value))
 			}
 		}
 	}
-	fields := r.header(part)
-	r.spend(4 * len(fields))
+	fields := r.partFields(part)
+	r.spendBudget(4 * len(fields))
 	for i := range fields {
-		if f := &fields[i]; named(f, name) {
-			r.spend(4*costItem + 4*len(f.Value))
+		if f := &fields[i]; hasName(f, name) {
+			r.spendBudget(4*costItem + 4*len(f.Value))
 			values = append(values, message.Unfold(f.Value))
 		}
 	}
 	return values
 }
 
-// first returns the decoded value of the message's first field with a name, or "".
-func (r *run) first(name string) string {
-	if values := r.values(0, name); len(values) > 0 {
-		return decoded(values[0])
+// firstFieldValue returns the decoded value of the message's first field with a name, or "".
+func (r *run) firstFieldValue(name string) string {
+	if values := r.fieldValues(0, name); len(values) > 0 {
+		return decodeValue(values[0])
 	}
 	return ""
 }
 
-func decoded(value []byte) string { return string(message.DecodeWords(value)) }
+func decodeValue(value []byte) string { return string(message.DecodeWords(value)) }
 
-// position returns the index that :index and :last select among count fields, or -1.
-func position(n *node, count int) int {
+// indexPosition returns the index that :index and :last select among count fields, or -1.
+func indexPosition(n *node, count int) int {
 	i := n.tag("index").number
 	switch {
 	case i > uint64(count):
 		return -1
-	case n.has("last"):
+	case n.hasTag("last"):
 		return count - int(i)
 	}
 	return int(i) - 1
 }
 
-// selected yields the values of the fields that a test names in its first argument.
-func (r *run) selected(n *node) iter.Seq[[]byte] {
-	names := r.strings(&n.args[0])
+// selectedValues yields the values of the fields that a test names in its first argument.
+func (r *run) selectedValues(n *node) iter.Seq[[]byte] {
+	names := r.expandList(&n.args[0])
 	return func(yield func([]byte) bool) {
-		for part := range r.tested(n) {
+		for part := range r.testedParts(n) {
 			var values [][]byte
 			for _, name := range names {
-				values = append(values, r.values(part, name)...)
+				values = append(values, r.fieldValues(part, name)...)
 			}
-			if n.has("index") { // RFC 5260 section 6
-				i := position(n, len(values))
+			if n.hasTag("index") { // RFC 5260 section 6
+				i := indexPosition(n, len(values))
 				values = values[max(i, 0) : i+1]
 			}
 			for _, v := range values {
@@ -119,8 +119,8 @@ func (r *run) selected(n *node) iter.Seq[[]byte] {
 }
 
 func (r *run) headerTest(n *node) bool {
-	return r.match(n, func(yield func(string) bool) {
-		for v := range r.selected(n) {
+	return r.matchValues(n, func(yield func(string) bool) {
+		for v := range r.selectedValues(n) {
 			for _, s := range r.mimeOption(n, v) {
 				if !yield(s) {
 					return
@@ -130,19 +130,19 @@ func (r *run) headerTest(n *node) bool {
 	})
 }
 
-func (r *run) exists(n *node) bool {
-	names := r.strings(&n.args[0])
-	for part := range r.tested(n) {
-		if every(names, func(name string) bool { return len(r.values(part, name)) > 0 }) {
+func (r *run) testExists(n *node) bool {
+	names := r.expandList(&n.args[0])
+	for part := range r.testedParts(n) {
+		if every(names, func(name string) bool { return len(r.fieldValues(part, name)) > 0 }) {
 			return true
 		}
 	}
 	return false
 }
 
-func (r *run) size(n *node) bool {
+func (r *run) testSize(n *node) bool {
 	size := uint64(len(r.Raw) + r.growth)
-	if n.has("over") {
+	if n.hasTag("over") {
 		return size > n.args[0].number
 	}
 	return size < n.args[0].number
@@ -156,8 +156,8 @@ var addressFields = strings.Fields(`from to cc bcc sender reply-to resent-from r
 	x-complaints-to x-confirm-reading-to x-original-from x-original-to x-report-abuse-to`)
 
 func checkAddress(_ *compiler, n *node) {
-	for _, name := range constants(&n.args[0]) {
-		if !n.has("mime") && indexFold(addressFields, name) < 0 {
+	for _, name := range constantStrings(&n.args[0]) {
+		if !n.hasTag("mime") && indexFold(addressFields, name) < 0 {
 			fail(n.line, "the address test does not apply to the field %.80q; use header or envelope", name)
 		}
 	}
@@ -166,7 +166,7 @@ func checkAddress(_ *compiler, n *node) {
 // joinAddress quotes the local part if it is not a dot-atom.
 func joinAddress(local, domain string) string {
 	if strings.ContainsAny(local, " \t\"(),:;<>@[\\]") || strings.Contains("."+local+".", "..") {
-		local = `"` + backslashed(local, `"\`) + `"`
+		local = `"` + escapeSpecials(local, `"\`) + `"`
 	}
 	return local + "@" + domain
 }
@@ -176,26 +176,26 @@ func joinAddress(local, domain string) string {
 func addressPart(n *node, local, domain string) (string, bool) {
 	user, detail, separated := strings.Cut(local, "+")
 	switch {
-	case n.has("localpart"):
+	case n.hasTag("localpart"):
 		return local, true
-	case n.has("domain"):
+	case n.hasTag("domain"):
 		return domain, true
-	case n.has("user"):
+	case n.hasTag("user"):
 		return user, true
-	case n.has("detail"):
+	case n.hasTag("detail"):
 		return detail, separated
 	}
 	return joinAddress(local, domain), true
 }
 
 func wholeAddress(n *node) bool {
-	return !n.has("localpart") && !n.has("domain") && !n.has("user") && !n.has("detail")
+	return !n.hasTag("localpart") && !n.hasTag("domain") && !n.hasTag("user") && !n.hasTag("detail")
 }
 
 // addresses yields the local part and domain of each valid address in a field.
 func (r *run) addresses(value []byte) iter.Seq2[string, string] {
 	return func(yield func(string, string) bool) {
-		r.spend(costKept * len(value))
+		r.spendBudget(costKept * len(value))
 		for _, a := range message.ParseAddresses(value) {
 			if len(a.Mailbox) > 0 && len(a.Host) > 0 && !yield(string(a.Mailbox), string(a.Host)) {
 				return
@@ -205,8 +205,8 @@ func (r *run) addresses(value []byte) iter.Seq2[string, string] {
 }
 
 func (r *run) addressTest(n *node) bool {
-	return r.match(n, func(yield func(string) bool) {
-		for v := range r.selected(n) {
+	return r.matchValues(n, func(yield func(string) bool) {
+		for v := range r.selectedValues(n) {
 			valid := false
 			for local, domain := range r.addresses(v) {
 				valid = true
@@ -215,7 +215,7 @@ func (r *run) addressTest(n *node) bool {
 				}
 			}
 			// :all compares a field without any address as text.
-			if !valid && wholeAddress(n) && n.match.kind != "count" && !yield(decoded(v)) {
+			if !valid && wholeAddress(n) && n.match.kind != "count" && !yield(decodeValue(v)) {
 				return
 			}
 		}
@@ -223,7 +223,7 @@ func (r *run) addressTest(n *node) bool {
 }
 
 func checkEnvelope(_ *compiler, n *node) {
-	for _, name := range constants(&n.args[0]) {
+	for _, name := range constantStrings(&n.args[0]) {
 		if indexFold([]string{"from", "to", "auth"}, name) < 0 {
 			fail(n.line, "the envelope has no part %.80q", name)
 		}
@@ -244,16 +244,16 @@ func splitAddress(address string) (local, domain string) {
 	return address[:at], address[at+1:]
 }
 
-func (r *run) envelope(n *node) bool {
+func (r *run) testEnvelope(n *node) bool {
 	var values []string
-	for _, name := range r.strings(&n.args[0]) {
+	for _, name := range r.expandList(&n.args[0]) {
 		address := r.To
 		if name = lower(name); name == "from" {
 			address = r.From
 		} else if name != "to" {
 			continue
 		}
-		r.spend(costKept * len(address))
+		r.spendBudget(costKept * len(address))
 		local, domain := splitAddress(address)
 		// Every part of the null sender is empty (RFC 5228 section 5.4).
 		if domain == "" && (address == "" || wholeAddress(n)) {
@@ -262,29 +262,29 @@ func (r *run) envelope(n *node) bool {
 			values = append(values, s)
 		}
 	}
-	return r.match(n, slices.Values(values))
+	return r.matchValues(n, slices.Values(values))
 }
 
 func (r *run) stringTest(n *node) bool {
-	values := r.strings(&n.args[0])
+	values := r.expandList(&n.args[0])
 	if n.match.kind == "count" { // RFC 5229 section 5
 		values = slices.DeleteFunc(values, func(s string) bool { return s == "" })
 	}
-	return r.match(n, slices.Values(values))
+	return r.matchValues(n, slices.Values(values))
 }
 
 var environment = map[string]string{"name": "altmail", "location": "MDA", "phase": "during"}
 
-func (r *run) environment(n *node) bool {
-	name := lower(r.string(&n.args[0]))
+func (r *run) testEnvironment(n *node) bool {
+	name := lower(r.expandArgument(&n.args[0]))
 	value, ok := r.Environment[name]
 	if !ok {
 		value, ok = environment[name]
 	}
 	if value == "" && n.match.kind == "count" { // RFC 5183 section 4
-		return ok && r.match(n, slices.Values([]string{}))
+		return ok && r.matchValues(n, slices.Values([]string{}))
 	}
-	return ok && r.match(n, one(value))
+	return ok && r.matchValues(n, singleValue(value))
 }
 
 func checkFieldName(line int, name string) {
@@ -293,16 +293,16 @@ func checkFieldName(line int, name string) {
 	}
 }
 
-// protected reports whether a command must leave a field alone. Loop detection depends on
+// isProtectedField reports whether a command must leave a field alone. Loop detection depends on
 // these fields (RFC 5293 section 6).
-func protected(n *node, name string) bool {
+func isProtectedField(n *node, name string) bool {
 	name = lower(name)
 	return name == "auto-submitted" || name == "received" || name == "delivered-to" && n.name == "deleteheader"
 }
 
 func checkEdit(c *compiler, n *node) {
-	for _, name := range constants(&n.args[0]) {
-		if checkFieldName(n.line, name); protected(n, name) {
+	for _, name := range constantStrings(&n.args[0]) {
+		if checkFieldName(n.line, name); isProtectedField(n, name) {
 			c.warn(n, "%s has no effect on the field %s", n.name, name)
 		}
 	}
@@ -319,8 +319,8 @@ func oneLine(s string) string {
 	}, s))
 }
 
-// field formats a field whose value is one encoded line, and folds it at spaces.
-func field(name, value string) string {
+// formatField formats a field whose value is one encoded line, and folds it at spaces.
+func formatField(name, value string) string {
 	var b strings.Builder
 	b.WriteString(name + ":")
 	width := b.Len()
@@ -342,11 +342,11 @@ func textField(name, value string) string {
 	if i := strings.IndexFunc(value, func(c rune) bool { return c >= 0x80 }); i >= 0 {
 		plain = strings.LastIndexByte(value[:i], ' ') + 1
 	}
-	return field(name, value[:plain]+mime.BEncoding.Encode("utf-8", value[plain:]))
+	return formatField(name, value[:plain]+mime.BEncoding.Encode("utf-8", value[plain:]))
 }
 
-func (r *run) edit(fields []message.Field, growth int) {
-	r.spend(costItem * len(fields))
+func (r *run) replaceFields(fields []message.Field, growth int) {
+	r.spendBudget(costItem * len(fields))
 	r.top, r.edited, r.rendered = fields, true, nil
 	if r.growth += growth; r.growth > maxGrowth {
 		r.fail("addheader adds more than %d bytes", maxGrowth)
@@ -354,41 +354,41 @@ func (r *run) edit(fields []message.Field, growth int) {
 }
 
 func (r *run) addHeader(n *node) {
-	name, value := r.string(&n.args[0]), r.string(&n.args[1])
-	if checkFieldName(r.line, name); protected(n, name) {
+	name, value := r.expandArgument(&n.args[0]), r.expandArgument(&n.args[1])
+	if checkFieldName(r.line, name); isProtectedField(n, name) {
 		return
 	}
-	r.spend(1000 + costKept*len(value))
+	r.spendBudget(1000 + costKept*len(value))
 	raw := []byte(textField(name, value))
 	for line := range bytes.Lines(raw) {
 		if len(line) > maxLine+2 {
 			r.fail("the value for the field %s has a word that is too long for a line", name)
 		}
 	}
-	fields, at := r.header(0), 0
-	if n.has("last") {
+	fields, at := r.partFields(0), 0
+	if n.hasTag("last") {
 		at = len(fields)
 	}
-	r.edit(slices.Insert(fields, at, message.Field{Name: raw[:len(name)], Value: raw[len(name)+1 : len(raw)-2], Raw: raw}), len(raw))
+	r.replaceFields(slices.Insert(fields, at, message.Field{Name: raw[:len(name)], Value: raw[len(name)+1 : len(raw)-2], Raw: raw}), len(raw))
 }
 
 func (r *run) deleteHeader(n *node) {
-	name := r.string(&n.args[0])
-	if checkFieldName(r.line, name); protected(n, name) {
+	name := r.expandArgument(&n.args[0])
+	if checkFieldName(r.line, name); isProtectedField(n, name) {
 		return
 	}
-	fields, count := r.header(0), 0
-	r.spend(costItem * len(fields))
+	fields, count := r.partFields(0), 0
+	r.spendBudget(costItem * len(fields))
 	for i := range fields {
-		if named(&fields[i], name) {
+		if hasName(&fields[i], name) {
 			count++
 		}
 	}
 	kept, seen, growth := make([]message.Field, 0, len(fields)), -1, 0
 	for _, f := range fields {
-		if named(&f, name) {
-			r.spend(4 * len(f.Value))
-			if seen++; (!n.has("index") || position(n, count) == seen) && (len(n.args) == 1 || r.match(n, one(decoded(message.Unfold(f.Value))))) {
+		if hasName(&f, name) {
+			r.spendBudget(4 * len(f.Value))
+			if seen++; (!n.hasTag("index") || indexPosition(n, count) == seen) && (len(n.args) == 1 || r.matchValues(n, singleValue(decodeValue(message.Unfold(f.Value))))) {
 				growth -= len(f.Raw)
 				continue
 			}
@@ -396,7 +396,7 @@ func (r *run) deleteHeader(n *node) {
 		kept = append(kept, f)
 	}
 	if growth != 0 {
-		r.edit(kept, growth)
+		r.replaceFields(kept, growth)
 	}
 }
 

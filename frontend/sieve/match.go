@@ -46,17 +46,17 @@ type expression struct {
 	effort int
 }
 
-func (c *compiler) matcher(n *node) {
+func (c *compiler) compileMatcher(n *node) {
 	m := &matcher{kind: "is", comparator: casemap, relation: relations["eq"]}
 	n.match = m
 	for i := range n.tags {
 		switch a := &n.tags[i]; a.tag {
 		case "comparator":
-			m.comparator = lower(literals(n, a)[0])
+			m.comparator = lower(literalStrings(n, a)[0])
 		case "contains", "matches", "regex":
 			m.kind = a.tag
 		case "count", "value":
-			relation, ok := relations[lower(literals(n, a)[0])]
+			relation, ok := relations[lower(literalStrings(n, a)[0])]
 			if !ok {
 				fail(n.line, ":%s needs one of gt, ge, lt, le, eq and ne", a.tag)
 			}
@@ -69,7 +69,7 @@ func (c *compiler) matcher(n *node) {
 			c.warn(n, `:count compares text, so 2 is more than 10; add :comparator "i;ascii-numeric"`)
 		}
 	case numeric:
-		c.need(n.line, "comparator-"+numeric, "this comparator")
+		c.requireExtension(n.line, "comparator-"+numeric, "this comparator")
 		if m.kind == "contains" || m.kind == "matches" || m.kind == "regex" {
 			fail(n.line, "%s cannot be used with :%s", numeric, m.kind)
 		}
@@ -80,7 +80,7 @@ func (c *compiler) matcher(n *node) {
 		return
 	}
 	m.regexps = map[string]*expression{}
-	for _, key := range constants(&n.args[len(n.args)-1]) {
+	for _, key := range constantStrings(&n.args[len(n.args)-1]) {
 		if c.regexps > maxRegexps {
 			fail(n.line, "the script has too many regular expressions")
 		}
@@ -149,7 +149,7 @@ func (m *matcher) compile(line int, key string) *expression {
 	}
 	tree, err := syntax.Parse(source, syntax.Perl)
 	if err == nil {
-		if e.size = instructions(tree); e.size > maxRegexp {
+		if e.size = estimateInstructions(tree); e.size > maxRegexp {
 			fail(line, "the regular expression is too large")
 		}
 		e.Regexp, err = regexp.Compile(source)
@@ -166,11 +166,11 @@ func (m *matcher) compile(line int, key string) *expression {
 	return e
 }
 
-// instructions estimates the size of an expression's program without building it.
-func instructions(re *syntax.Regexp) int {
+// estimateInstructions estimates the size of an expression's program without building it.
+func estimateInstructions(re *syntax.Regexp) int {
 	n := 1 + len(re.Rune)
 	for _, sub := range re.Sub {
-		n += instructions(sub)
+		n += estimateInstructions(sub)
 	}
 	if re.Op == syntax.OpRepeat {
 		n *= max(re.Min, re.Max, 1)
@@ -200,31 +200,31 @@ func (m *matcher) compare(a, b string) int {
 	return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
 }
 
-// match compares values with the test's last argument.
-func (r *run) match(n *node, values iter.Seq[string]) bool {
-	return r.matchKeys(n, values, r.strings(&n.args[len(n.args)-1]))
+// matchValues compares values with the test's last argument.
+func (r *run) matchValues(n *node, values iter.Seq[string]) bool {
+	return r.matchKeys(n, values, r.expandList(&n.args[len(n.args)-1]))
 }
 
-func one(value string) iter.Seq[string] { return slices.Values([]string{value}) }
+func singleValue(value string) iter.Seq[string] { return slices.Values([]string{value}) }
 
 func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
 	m := n.match
 	if m.kind == "count" {
 		count := 0
 		for range values {
-			r.spend(costItem)
+			r.spendBudget(costItem)
 			count++
 		}
-		values = one(strconv.Itoa(count))
+		values = singleValue(strconv.Itoa(count))
 	}
 	for value := range values {
-		r.spend(costItem + len(value)/2)
+		r.spendBudget(costItem + len(value)/2)
 		folded := value
 		if m.kind != "regex" {
 			folded = m.fold(value)
 		}
 		for _, key := range keys {
-			r.spend(costItem + len(key) + len(value)/4)
+			r.spendBudget(costItem + len(key) + len(value)/4)
 			var spans []int
 			switch m.kind {
 			case "contains":
@@ -232,14 +232,14 @@ func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
 					return true
 				}
 			case "matches":
-				spans = r.glob(m.fold(key), folded)
+				spans = r.matchGlob(m.fold(key), folded)
 			case "regex":
 				e := m.regexps[key]
 				if e == nil {
 					e = m.compile(r.line, key)
-					r.spend(costRegexp * e.effort)
+					r.spendBudget(costRegexp * e.effort)
 				}
-				r.spend((len(value) + 1) * e.size * (1 + e.NumSubexp()/16))
+				r.spendBudget((len(value) + 1) * e.size * (1 + e.NumSubexp()/16))
 				spans = e.FindStringSubmatchIndex(value)
 			default:
 				if m.relation[m.compare(folded, m.fold(key))+1] {
@@ -249,7 +249,7 @@ func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
 			if spans != nil {
 				// RFC 5173 section 6 and RFC 5293 set no match variables.
 				if n.name != "body" && n.name != "deleteheader" {
-					r.capture(value, spans)
+					r.setMatchVariables(value, spans)
 				}
 				return true
 			}
@@ -258,25 +258,25 @@ func (r *run) matchKeys(n *node, values iter.Seq[string], keys []string) bool {
 	return false
 }
 
-func (r *run) capture(value string, spans []int) {
+func (r *run) setMatchVariables(value string, spans []int) {
 	r.frame.matched = r.frame.matched[:0]
 	for i := 0; i < min(len(spans), 2*maxCaptures); i += 2 {
 		s := ""
 		if spans[i] >= 0 {
-			s = cut(value[spans[i]:spans[i+1]], maxValue)
+			s = truncateText(value[spans[i]:spans[i+1]], maxValue)
 		}
 		r.frame.matched = append(r.frame.matched, s)
 	}
 }
 
-// glob implements :matches on bytes. It returns the offsets of the whole value and of
+// matchGlob implements :matches on bytes. It returns the offsets of the whole value and of
 // each wildcard, or nil. Each star takes as little as it can (RFC 5229 section 3.2), so
 // only the last star that was passed ever has to grow.
-func (r *run) glob(pattern, s string) []int {
+func (r *run) matchGlob(pattern, s string) []int {
 	spans := append(make([]int, 0, 8), 0, len(s))
 	afterStar, starSpans := -1, 0
 	for p, i := 0, 0; p < len(pattern) || i < len(s); {
-		r.spend(2)
+		r.spendBudget(2)
 		if p < len(pattern) {
 			c := pattern[p]
 			p++

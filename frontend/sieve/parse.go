@@ -90,7 +90,7 @@ func (n *node) tag(name string) *argument {
 	return nil
 }
 
-func (n *node) has(name string) bool { return n.tag(name) != nil }
+func (n *node) hasTag(name string) bool { return n.tag(name) != nil }
 
 // parser reads the grammar of RFC 5228 section 8.
 type parser struct {
@@ -143,7 +143,7 @@ func (p *parser) accept(c byte) bool {
 	return true
 }
 
-func (p *parser) unexpected(want string) {
+func (p *parser) failUnexpected(want string) {
 	if p.peek() == 0 {
 		fail(p.line, "expected %s, found the end of the script", want)
 	}
@@ -169,10 +169,10 @@ func digitsLen(s string) (n int) {
 	return n
 }
 
-func (p *parser) identifier(want string) string {
+func (p *parser) readIdentifier(want string) string {
 	n := identifierLen(p.src)
 	if n == 0 {
-		p.unexpected(want)
+		p.failUnexpected(want)
 	}
 	return lower(p.take(n))
 }
@@ -183,73 +183,73 @@ func (p *parser) nest() {
 	}
 }
 
-// commands reads commands up to the byte end.
-func (p *parser) commands(end byte) (list []*node) {
+// readCommands reads commands up to the byte end.
+func (p *parser) readCommands(end byte) (list []*node) {
 	for p.peek() != end {
-		n := p.call("a command")
+		n := p.readCall("a command")
 		if n.hasBlock = p.accept('{'); n.hasBlock {
 			p.nest()
-			n.block = p.commands('}')
+			n.block = p.readCommands('}')
 			p.take(1)
 			p.depth--
 		} else if !p.accept(';') {
-			p.unexpected(`";" or "{"`)
+			p.failUnexpected(`";" or "{"`)
 		}
 		list = append(list, n)
 	}
 	return list
 }
 
-// call reads a name with its arguments and tests.
-func (p *parser) call(want string) *node {
+// readCall reads a name with its arguments and tests.
+func (p *parser) readCall(want string) *node {
 	p.nest()
 	p.peek()
 	n := &node{line: p.line}
-	n.name = p.identifier(want)
-	for a, ok := p.argument(); ok; a, ok = p.argument() {
+	n.name = p.readIdentifier(want)
+	for a, ok := p.readArgument(); ok; a, ok = p.readArgument() {
 		n.args = append(n.args, a)
 	}
 	if n.testList = p.accept('('); n.testList {
 		for more := true; more; more = p.accept(',') {
-			n.tests = append(n.tests, p.call("a test"))
+			n.tests = append(n.tests, p.readCall("a test"))
 		}
 		if !p.accept(')') {
-			p.unexpected(`"," or ")"`)
+			p.failUnexpected(`"," or ")"`)
 		}
 	} else if isLetter(p.peek()) {
-		n.tests = []*node{p.call("a test")}
+		n.tests = []*node{p.readCall("a test")}
 	}
 	p.depth--
 	return n
 }
 
-func (p *parser) argument() (a argument, ok bool) {
+func (p *parser) readArgument() (a argument, ok bool) {
 	switch c := p.peek(); {
 	case p.accept(':'):
-		return argument{kind: kindTag, tag: p.identifier("the name of a tag")}, true
+		return argument{kind: kindTag, tag: p.readIdentifier("the name of a tag")}, true
 	case isDigit(c):
-		return argument{kind: kindNumber, number: p.number()}, true
+		return argument{kind: kindNumber, number: p.readNumber()}, true
 	case p.accept('['):
 		for more := true; more; more = p.accept(',') {
-			s, ok := p.string()
+			s, ok := p.readString()
 			if !ok {
-				p.unexpected("a string")
+				p.failUnexpected("a string")
 			}
 			a.texts = append(a.texts, text{raw: s})
 		}
 		if !p.accept(']') {
-			p.unexpected(`"," or "]"`)
+			p.failUnexpected(`"," or "]"`)
 		}
 		a.kind = kindList
 		return a, true
 	}
-	if s, ok := p.string(); ok {
+	if s, ok := p.readString(); ok {
 		return argument{kind: kindString, texts: []text{{raw: s}}}, true
 	}
 	return a, false
 }
 
-func (p *parser) number() uint64 {
+func (p *parser) readNumber() uint64 {
 	n, err := strconv.ParseUint(p.take(digitsLen(p.src)), 10, 63)
 	shift := 0
 	if p.src != "" {
@@ -263,8 +263,8 @@ func (p *parser) number() uint64 {
 	return n << shift
 }
 
-// string reads a quoted or multi-line string. Its line ends become CRLF.
-func (p *parser) string() (string, bool) {
+// readString reads a quoted or multi-line string. Its line ends become CRLF.
+func (p *parser) readString() (string, bool) {
 	var b strings.Builder
 	if p.accept('"') {
 		for i := 0; i < len(p.src); i++ {

@@ -201,10 +201,10 @@ func (s *Script) Run(in *Input) (o *Outcome, err error) {
 		}
 	}()
 	err = catch(func() {
-		r.block(s.commands)
+		r.executeBlock(s.commands)
 		nowhere := len(r.out.Stores)+len(r.out.Redirects) == 0 && !r.out.Rejected
 		if !r.cancelled || r.declined && nowhere {
-			r.store(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
+			r.addCopy(Store{Mailbox: r.defaultMailbox(), Flags: r.flags})
 		}
 	})
 	if err != nil {
@@ -247,7 +247,7 @@ func union[T any](a, b []T, key func(T) string) []T {
 
 func (r *run) fail(format string, args ...any) { fail(r.line, format, args...) }
 
-func (r *run) spend(cost int) {
+func (r *run) spendBudget(cost int) {
 	if r.out.Cost += cost; r.out.Cost > cmp.Or(r.Budget, MaxCost) {
 		r.out.Cost = cmp.Or(r.Budget, MaxCost)
 		r.fail("the script needs too much processor time")
@@ -259,9 +259,9 @@ func (r *run) spend(cost int) {
 	}
 }
 
-// ask calls the host.
-func ask[T any](r *run, f func(string) (T, error), arg string) T {
-	r.spend(costHost + len(arg))
+// callHost calls the host.
+func callHost[T any](r *run, f func(string) (T, error), arg string) T {
+	r.spendBudget(costHost + len(arg))
 	v, err := f(arg)
 	if err != nil {
 		panic(abort{err})
@@ -269,34 +269,34 @@ func ask[T any](r *run, f func(string) (T, error), arg string) T {
 	return v
 }
 
-func (r *run) enter(n *node) {
+func (r *run) enterNode(n *node) {
 	r.line = n.line
-	r.spend(costItem)
+	r.spendBudget(costItem)
 	if n.err != nil {
 		panic(abort{n.err})
 	}
 }
 
-func (r *run) test(n *node) bool {
-	r.enter(n)
+func (r *run) evaluateTest(n *node) bool {
+	r.enterNode(n)
 	return n.spec.test(r, n)
 }
 
-func (r *run) block(list []*node) {
+func (r *run) executeBlock(list []*node) {
 	taken := false // a branch of the current if
 	for _, n := range list {
 		if r.jump != jumpNone {
 			return
 		}
 		if taken && (n.name == "elsif" || n.name == "else") {
-			r.spend(1)
+			r.spendBudget(1)
 			continue
 		}
-		r.enter(n)
+		r.enterNode(n)
 		if n.spec.run != nil {
 			n.spec.run(r, n)
-		} else if taken = n.name == "else" || r.test(n.tests[0]); taken {
-			r.block(n.block)
+		} else if taken = n.name == "else" || r.evaluateTest(n.tests[0]); taken {
+			r.executeBlock(n.block)
 		}
 	}
 }
@@ -304,13 +304,13 @@ func (r *run) block(list []*node) {
 // include implements RFC 6609 section 3.2.
 func (r *run) include(n *node) {
 	name := n.args[0].texts[0].raw
-	if n.has("global") || n.has("once") && slices.Contains(r.included, name) {
+	if n.hasTag("global") || n.hasTag("once") && slices.Contains(r.included, name) {
 		return
 	}
 	var s *Script
-	r.within(name, func() { s = ask(r, r.Host.Script, name) })
+	r.runIncluded(name, func() { s = callHost(r, r.Host.Script, name) })
 	switch {
-	case s == nil && n.has("optional"), slices.Contains(r.active, s) && n.has("once"):
+	case s == nil && n.hasTag("optional"), slices.Contains(r.active, s) && n.hasTag("once"):
 		return
 	case s == nil:
 		r.fail("the script %.80q does not exist", name)
@@ -321,15 +321,15 @@ func (r *run) include(n *node) {
 	}
 	outer := r.frame
 	r.frame, r.active, r.included = &frame{script: s}, append(r.active, s), append(r.included, name)
-	r.within(name, func() { r.block(s.commands) })
+	r.runIncluded(name, func() { r.executeBlock(s.commands) })
 	r.frame, r.active = outer, r.active[:len(r.active)-1]
 	if r.jump == jumpReturn {
 		r.jump = jumpNone
 	}
 }
 
-// within attributes the errors of f to an included script.
-func (r *run) within(name string, f func()) {
+// runIncluded attributes the errors of f to an included script.
+func (r *run) runIncluded(name string, f func()) {
 	err := catch(f)
 	if e, ok := errors.AsType[*Error](err); ok && e.Script == "" {
 		err = &Error{Script: name, Line: e.Line, Text: e.Text}

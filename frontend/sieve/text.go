@@ -21,7 +21,7 @@ type text struct {
 	pieces []string
 }
 
-func (t *text) constant() bool { return t.pieces == nil }
+func (t *text) isConstant() bool { return t.pieces == nil }
 
 func shiftCase(s string, first, last byte) string {
 	for i := range len(s) {
@@ -42,8 +42,8 @@ func shiftCase(s string, first, last byte) string {
 func lower(s string) string { return shiftCase(s, 'A', 'Z') }
 func upper(s string) string { return shiftCase(s, 'a', 'z') }
 
-// cut shortens s to at most n bytes without splitting a character.
-func cut(s string, n int) string {
+// truncateText shortens s to at most n bytes without splitting a character.
+func truncateText(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
@@ -53,9 +53,9 @@ func cut(s string, n int) string {
 	return s[:n]
 }
 
-// braces splits s at each "${...}" that accept recognizes. The result alternates literal
+// splitAtReferences splits s at each "${...}" that accept recognizes. The result alternates literal
 // text and what accept returned. It is nil if accept recognized nothing.
-func braces(s string, accept func(inner string) (string, bool)) (pieces []string) {
+func splitAtReferences(s string, accept func(inner string) (string, bool)) (pieces []string) {
 	done := 0
 	for at := 0; ; {
 		i := strings.Index(s[at:], "${")
@@ -83,7 +83,7 @@ func braces(s string, accept func(inner string) (string, bool)) (pieces []string
 
 // decodeCharacters implements RFC 5228 section 2.4.2.4.
 func decodeCharacters(line int, s string) string {
-	pieces := braces(s, func(inner string) (string, bool) {
+	pieces := splitAtReferences(s, func(inner string) (string, bool) {
 		kind, list, _ := strings.Cut(lower(inner), ":")
 		numbers := strings.Fields(list)
 		if kind != "hex" && kind != "unicode" || len(numbers) == 0 || strings.Trim(list, "0123456789abcdef \t\r\n") != "" {
@@ -114,8 +114,8 @@ func decodeCharacters(line int, s string) string {
 func isIdentifier(s string) bool { return s != "" && identifierLen(s) == len(s) }
 func isNumber(s string) bool     { return s != "" && digitsLen(s) == len(s) }
 
-// reference recognizes the name in a variable reference (RFC 5229 section 3).
-func (c *compiler) reference(line int, name string) (string, bool) {
+// parseReference recognizes the name in a variable reference (RFC 5229 section 3).
+func (c *compiler) parseReference(line int, name string) (string, bool) {
 	names := strings.Split(name, ".")
 	for i, s := range names {
 		if !isIdentifier(s) && (!isNumber(s) || i == 0 && len(names) > 1) {
@@ -123,16 +123,16 @@ func (c *compiler) reference(line int, name string) (string, bool) {
 		}
 	}
 	if len(names) > 1 {
-		c.variable(line, name)
+		c.checkVariableName(line, name)
 	}
 	return lower(name), true
 }
 
-// variable checks the name of a variable that can be set.
-func (c *compiler) variable(line int, name string) {
-	c.need(line, "variables", "a variable")
+// checkVariableName checks the name of a variable that can be set.
+func (c *compiler) checkVariableName(line int, name string) {
+	c.requireExtension(line, "variables", "a variable")
 	if rest, ok := strings.CutPrefix(lower(name), globalPrefix); ok {
-		c.need(line, "include", "the namespace global")
+		c.requireExtension(line, "include", "the namespace global")
 		name = rest
 	}
 	if !isIdentifier(name) {
@@ -140,8 +140,8 @@ func (c *compiler) variable(line int, name string) {
 	}
 }
 
-// scope returns the map that holds a variable, and the variable's key in it.
-func (r *run) scope(name string) (*map[string]string, string) {
+// variableScope returns the map that holds a variable, and the variable's key in it.
+func (r *run) variableScope(name string) (*map[string]string, string) {
 	name, global := strings.CutPrefix(lower(name), globalPrefix)
 	if global || r.frame.script.globals[name] {
 		return &r.globals, name
@@ -149,58 +149,58 @@ func (r *run) scope(name string) (*map[string]string, string) {
 	return &r.frame.variables, name
 }
 
-func (r *run) get(name string) string {
+func (r *run) getVariable(name string) string {
 	if isDigit(name[0]) {
 		if i, err := strconv.Atoi(name); err == nil && i < len(r.frame.matched) {
 			return r.frame.matched[i]
 		}
 		return ""
 	}
-	m, key := r.scope(name)
+	m, key := r.variableScope(name)
 	return (*m)[key]
 }
 
-func (r *run) set(name, value string) {
-	m, key := r.scope(name)
+func (r *run) setVariable(name, value string) {
+	m, key := r.variableScope(name)
 	if *m == nil {
 		*m = map[string]string{}
 	}
-	if (*m)[key] = strings.Clone(cut(value, maxValue)); len(*m) > maxVariables {
+	if (*m)[key] = strings.Clone(truncateText(value, maxValue)); len(*m) > maxVariables {
 		r.fail("more than %d variables", maxVariables)
 	}
 }
 
-func (r *run) expand(t *text) string {
-	if t.constant() {
-		r.spend(costItem + len(t.raw))
+func (r *run) expandText(t *text) string {
+	if t.isConstant() {
+		r.spendBudget(costItem + len(t.raw))
 		return t.raw
 	}
 	var b strings.Builder
 	for i, piece := range t.pieces {
 		if i%2 == 1 {
-			r.spend(len(piece))
-			piece = r.get(piece)
+			r.spendBudget(len(piece))
+			piece = r.getVariable(piece)
 		}
-		r.spend(costItem + costKept*len(piece))
+		r.spendBudget(costItem + costKept*len(piece))
 		b.WriteString(piece)
 	}
 	return b.String()
 }
 
-func (r *run) string(a *argument) string { return r.expand(&a.texts[0]) }
+func (r *run) expandArgument(a *argument) string { return r.expandText(&a.texts[0]) }
 
-func (r *run) strings(a *argument) []string {
+func (r *run) expandList(a *argument) []string {
 	list := make([]string, len(a.texts))
 	for i := range list {
-		list[i] = r.expand(&a.texts[i])
+		list[i] = r.expandText(&a.texts[i])
 	}
 	return list
 }
 
-// option returns the string of a tag, or "" without the tag.
-func (r *run) option(n *node, tag string) string {
+// tagValue returns the string of a tag, or "" without the tag.
+func (r *run) tagValue(n *node, tag string) string {
 	if a := n.tag(tag); a != nil {
-		return r.string(a)
+		return r.expandArgument(a)
 	}
 	return ""
 }
@@ -213,7 +213,7 @@ func escapeBytes(s string, escape func(c byte) string) string {
 	return b.String()
 }
 
-func backslashed(s, special string) string {
+func escapeSpecials(s, special string) string {
 	return escapeBytes(s, func(c byte) string {
 		if strings.IndexByte(special, c) >= 0 {
 			return string([]byte{'\\', c})
@@ -222,25 +222,25 @@ func backslashed(s, special string) string {
 	})
 }
 
-// modify applies the modifiers of set in their order (RFC 5229 section 4.1).
-func (r *run) modify(n *node, s string) string {
-	r.spend(costKept * len(s) * len(n.tags))
-	if n.has("lower") {
+// applyModifiers applies the modifiers of set in their order (RFC 5229 section 4.1).
+func (r *run) applyModifiers(n *node, s string) string {
+	r.spendBudget(costKept * len(s) * len(n.tags))
+	if n.hasTag("lower") {
 		s = lower(s)
-	} else if n.has("upper") {
+	} else if n.hasTag("upper") {
 		s = upper(s)
 	}
-	if first := min(1, len(s)); n.has("lowerfirst") {
+	if first := min(1, len(s)); n.hasTag("lowerfirst") {
 		s = lower(s[:first]) + s[first:]
-	} else if n.has("upperfirst") {
+	} else if n.hasTag("upperfirst") {
 		s = upper(s[:first]) + s[first:]
 	}
-	if n.has("quotewildcard") {
-		s = backslashed(s, `*?\`)
-	} else if n.has("quoteregex") {
-		s = backslashed(s, `\.+*?()|[]{}^$`)
+	if n.hasTag("quotewildcard") {
+		s = escapeSpecials(s, `*?\`)
+	} else if n.hasTag("quoteregex") {
+		s = escapeSpecials(s, `\.+*?()|[]{}^$`)
 	}
-	if n.has("encodeurl") { // RFC 5435 section 6
+	if n.hasTag("encodeurl") { // RFC 5435 section 6
 		s = escapeBytes(s, func(c byte) string {
 			if isLetter(c) || isDigit(c) || c == '-' || c == '.' || c == '~' {
 				return string([]byte{c})
@@ -249,7 +249,7 @@ func (r *run) modify(n *node, s string) string {
 			return string([]byte{'%', hex[c>>4], hex[c&15]})
 		})
 	}
-	if n.has("length") {
+	if n.hasTag("length") {
 		s = strconv.Itoa(utf8.RuneCountInString(s))
 	}
 	return s

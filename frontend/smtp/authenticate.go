@@ -10,11 +10,11 @@ import (
 	"altmail.se/altmail/frontend/mailauth"
 )
 
-var errAuthor = reply(550, 5, 7, 1, "message must have exactly one From field, with addresses of one domain")
+var errAuthor = newReply(550, 5, 7, 1, "message must have exactly one From field, with addresses of one domain")
 
-// authenticate sets tx.auth for a message from another server. It must precede every
+// checkAuthentication sets tx.auth for a message from another server. It must precede every
 // change to the header, because a signature may cover the fields that are removed.
-func (s *session) authenticate(tx *transaction, raw []byte) *gosmtp.SMTPError {
+func (s *session) checkAuthentication(tx *transaction, raw []byte) *gosmtp.SMTPError {
 	cfg := &s.srv.cfg
 	client, ok := s.link.remote.(*net.TCPAddr)
 	if cfg.Policy == nil || cfg.Role != MX || !ok {
@@ -27,9 +27,9 @@ func (s *session) authenticate(tx *transaction, raw []byte) *gosmtp.SMTPError {
 	return nil
 }
 
-// results returns the Authentication-Results field of a message, or "". unproven is a
+// authResultsField returns the Authentication-Results field of a message, or "". unproven is a
 // local domain that the From field names without proof.
-func (s *session) results(tx *transaction, unproven string) string {
+func (s *session) authResultsField(tx *transaction, unproven string) string {
 	field := "Authentication-Results: " + unproven
 	switch {
 	case tx.auth.Ran():
@@ -43,9 +43,9 @@ func (s *session) results(tx *transaction, unproven string) string {
 	return field + "\r\n"
 }
 
-// observe passes the fate of a checked message to the DMARC reports. A deferred message
+// recordForDMARC passes the fate of a checked message to the DMARC reports. A deferred message
 // counts when it returns.
-func (s *session) observe(tx *transaction, errs []error, refusal error) {
+func (s *session) recordForDMARC(tx *transaction, errs []error, refusal error) {
 	observe := s.srv.cfg.Observe
 	if observe == nil || !tx.auth.WantsReport() {
 		return

@@ -9,8 +9,8 @@ import (
 const (
 	// slack is kept free in front of a message for the fields added to it.
 	slack = 2 << 10
-	// firstRoom is the initial buffer size for a message without SIZE.
-	firstRoom = 30 << 10
+	// firstBufferSize is the initial buffer size for a message without SIZE.
+	firstBufferSize = 30 << 10
 	// pooled is the largest buffer kept for the next message.
 	pooled = 256 << 10
 )
@@ -21,7 +21,7 @@ type intake struct {
 	sender    membudget.Sender
 	announced int64  // by SIZE; 0 if unknown
 	buf       []byte // slack, then the message
-	held      int64  // charged to the budget
+	reserved  int64  // charged to the budget
 	err       error  // the reply, once the message is refused
 }
 
@@ -44,15 +44,15 @@ func (t *intake) grow(need int64) error {
 	if need > cfg.MaxMessage {
 		return errTooBig
 	}
-	size := max(need, 2*t.held-slack, firstRoom)
+	size := max(need, 2*t.reserved-slack, firstBufferSize)
 	if need <= t.announced {
 		size = membudget.BufferSize(need, t.announced)
 	}
 	size = min(size, cfg.MaxMessage) + slack
-	if !cfg.Memory.Take(t.srv.ctx, t.sender, t.held, size-t.held, 0) {
+	if !cfg.Memory.Take(t.srv.ctx, t.sender, t.reserved, size-t.reserved, 0) {
 		return errNoMemory
 	}
-	t.held = size
+	t.reserved = size
 	if int64(cap(t.buf)) >= size {
 		return nil
 	}
@@ -79,7 +79,7 @@ func (t *intake) recycle() {
 
 // Write adds bytes. Its error is the reply to the message.
 func (t *intake) Write(p []byte) (int, error) {
-	if need := int64(max(slack, len(t.buf)) + len(p)); t.err == nil && need > t.held {
+	if need := int64(max(slack, len(t.buf)) + len(p)); t.err == nil && need > t.reserved {
 		t.err = t.grow(need - slack)
 	}
 	if t.err != nil {
@@ -92,8 +92,8 @@ func (t *intake) Write(p []byte) (int, error) {
 
 // drop releases the memory. The message must not be used afterwards.
 func (t *intake) drop() {
-	t.srv.cfg.Memory.Release(t.sender, t.held)
-	t.held = 0
+	t.srv.cfg.Memory.Release(t.sender, t.reserved)
+	t.reserved = 0
 	t.recycle()
 }
 

@@ -100,9 +100,9 @@ type Config struct {
 	// Auth is required for Submission. Its Binding is made for each
 	// connection.
 	Auth *sasl.Options
-	// Holds reports whether an earlier login is still valid; a password change ends it.
+	// StillValid reports whether an earlier login is still valid; a password change ends it.
 	// If nil, logins stay valid.
-	Holds func(ctx context.Context, id sasl.Identity) (bool, error)
+	StillValid func(ctx context.Context, id sasl.Identity) (bool, error)
 	// Throttle slows down guessing; nil for none.
 	Throttle Throttle
 	// Logins counts the results of AUTH; nil for none.
@@ -174,18 +174,18 @@ func (c Config) withDefaults() (Config, error) {
 	case c.Implicit && c.TLS == nil:
 		return c, fmt.Errorf("smtp: implicit TLS without a TLS configuration")
 	}
-	def(&c.PostmasterDomain, c.Hostname)
-	def(&c.ServiceName, c.Hostname)
-	def(&c.MaxMessage, 50<<20)
-	def(&c.MaxRecipients, 500)
-	def(&c.MaxConns, 1000)
-	def(&c.MaxConnsPerIP, 50)
-	def(&c.RouteTimeout, 5*time.Second)
-	def(&c.CommandTimeout, 5*time.Minute)
-	def(&c.DataTimeout, 3*time.Minute)
-	def(&c.MinRate, membudget.MinRate)
-	def(&c.HandshakeTimeout, 30*time.Second)
-	def(&c.WriteTimeout, time.Minute)
+	setDefault(&c.PostmasterDomain, c.Hostname)
+	setDefault(&c.ServiceName, c.Hostname)
+	setDefault(&c.MaxMessage, 50<<20)
+	setDefault(&c.MaxRecipients, 500)
+	setDefault(&c.MaxConns, 1000)
+	setDefault(&c.MaxConnsPerIP, 50)
+	setDefault(&c.RouteTimeout, 5*time.Second)
+	setDefault(&c.CommandTimeout, 5*time.Minute)
+	setDefault(&c.DataTimeout, 3*time.Minute)
+	setDefault(&c.MinRate, membudget.MinRate)
+	setDefault(&c.HandshakeTimeout, 30*time.Second)
+	setDefault(&c.WriteTimeout, time.Minute)
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
 	}
@@ -204,7 +204,7 @@ func (c Config) withDefaults() (Config, error) {
 	return c, nil
 }
 
-func def[T comparable](v *T, d T) {
+func setDefault[T comparable](v *T, d T) {
 	var zero T
 	if *v == zero {
 		*v = d

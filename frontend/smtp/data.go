@@ -42,7 +42,7 @@ func (l *link) tooSlow() {
 
 // fillData reads more of a message.
 func (l *link) fillData() error {
-	err := l.fill(l.dataDeadline())
+	err := l.fillBuffer(l.dataDeadline())
 	switch {
 	case err == nil:
 		return nil
@@ -64,14 +64,14 @@ func (l *link) startData() {
 		l.pace, l.took = membudget.Pace{}, 0
 	}
 	if len(l.in) < dataBuffer {
-		l.swap(readBuffers.Get().(*[dataBuffer]byte)[:])
+		l.swapBuffer(readBuffers.Get().(*[dataBuffer]byte)[:])
 	}
 }
 
 var readBuffers = sync.Pool{New: func() any { return new([dataBuffer]byte) }}
 
-// swap switches to another read buffer.
-func (l *link) swap(in []byte) {
+// swapBuffer switches to another read buffer.
+func (l *link) swapBuffer(in []byte) {
 	old := l.in
 	l.b = copy(in, old[l.a:l.b])
 	l.a, l.in = 0, in

@@ -40,12 +40,12 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		for i, r := range named[n] {
 			addresses[i] = r.address
 		}
-		to[n].Prefix, to[n].Forward = tx.appendVerdict(prefix(tx.from, addresses), named[n][0]), s.forward(tx, m, id, named[n])
+		to[n].Prefix, to[n].Forward = tx.appendVerdict(accountFields(tx.from, addresses), named[n][0]), s.forwardedCopy(tx, m, id, named[n])
 	}
 	var err error
-	results := s.filter(tx, m, id, to, named)
+	results := s.attachFilters(tx, m, id, to, named)
 	if results == nil {
-		results, err = s.store(op, m, tx, to)
+		results, err = s.storeAndQueue(op, m, tx, to)
 	}
 	errs := make([]error, len(tx.to))
 	stored := false
@@ -76,7 +76,7 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 			s.logNotForwarded(id, f.Account, f.Err.Error())
 		}
 	}
-	s.confirm(tx, m, id, errs)
+	s.sendSuccessDSN(tx, m, id, errs)
 	s.srv.stats.messages.Add(1)
 	s.srv.stats.octets.Add(uint64(len(m.Raw)))
 	return errs

@@ -43,14 +43,14 @@ func (d quotaReader) Quota(ctx context.Context, id mailstore.AccountID, current 
 	}
 	q, err := a.Quota()
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		err = d.missing(ctx, id)
+		err = d.missingAccountError(ctx, id)
 	}
 	return q, err
 }
 
-// missing returns the error for an account that its mail group lacks. After a recover,
+// missingAccountError returns the error for an account that its mail group lacks. After a recover,
 // the group may briefly lack an account that is still in the directory.
-func (d quotaReader) missing(ctx context.Context, id mailstore.AccountID) error {
+func (d quotaReader) missingAccountError(ctx context.Context, id mailstore.AccountID) error {
 	if err := d.SyncDirectory(ctx); err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ type storeDirectory struct {
 	store  reader
 	host   string
 	served func(ctx context.Context, domain string) (bool, error)
-	roomy  roomy
+	space  spaceCache
 }
 
 // An account with ampleBytes and ampleMessages of free quota is not checked again for
@@ -77,37 +77,37 @@ const (
 	ampleBytes    = 1 << 30
 	ampleMessages = 1 << 20
 	ampleFor      = time.Second
-	maxRoomy      = 1 << 15 // accounts remembered, some 32 bytes each
+	maxSpaceCache = 1 << 15 // accounts remembered, some 32 bytes each
 )
 
-// roomy remembers accounts that are far from their quota. Looking costs a read
+// spaceCache remembers accounts that are far from their quota. Looking costs a read
 // of the state, about 4 % of a delivery on three nodes.
-type roomy struct {
+type spaceCache struct {
 	mu    sync.Mutex
 	until map[mailstore.AccountID]time.Time
 }
 
-func (r *roomy) has(id mailstore.AccountID, now time.Time) bool {
+func (r *spaceCache) has(id mailstore.AccountID, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return now.Before(r.until[id])
 }
 
-func (r *roomy) note(id mailstore.AccountID, until time.Time) {
+func (r *spaceCache) recordSpace(id mailstore.AccountID, until time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.until == nil {
 		r.until = make(map[mailstore.AccountID]time.Time)
 	}
-	if len(r.until) >= maxRoomy {
+	if len(r.until) >= maxSpaceCache {
 		clear(r.until)
 	}
 	r.until[id] = until
 }
 
-// find tries the address as it is, then without what follows the first "+" of
+// findAddress tries the address as it is, then without what follows the first "+" of
 // the local part.
-func (d *storeDirectory) find(ctx context.Context, local, domain string) (lookup.Target, error) {
+func (d *storeDirectory) findAddress(ctx context.Context, local, domain string) (lookup.Target, error) {
 	t, err := d.store.Route(ctx, local, domain)
 	if user, _, tagged := strings.Cut(local, "+"); tagged && user != "" && errors.Is(err, mailstore.ErrNoAddress) {
 		t, err = d.store.Route(ctx, user, domain)
@@ -115,12 +115,12 @@ func (d *storeDirectory) find(ctx context.Context, local, domain string) (lookup
 	return t, err
 }
 
-// postmaster resolves <postmaster>, which every server must accept (RFC 5321 section
+// resolvePostmaster resolves <postmaster>, which every server must accept (RFC 5321 section
 // 4.5.1). Hosts seldom have addresses, so it uses the nearest parent domain that has a
 // postmaster, or else the default postmaster.
-func (d *storeDirectory) postmaster(ctx context.Context) (t lookup.Target, err error) {
+func (d *storeDirectory) resolvePostmaster(ctx context.Context) (t lookup.Target, err error) {
 	for domain, more := d.host, true; more; _, domain, more = strings.Cut(domain, ".") {
-		if t, err = d.find(ctx, "postmaster", domain); !errors.Is(err, mailstore.ErrNoAddress) {
+		if t, err = d.findAddress(ctx, "postmaster", domain); !errors.Is(err, mailstore.ErrNoAddress) {
 			return t, err
 		}
 	}
@@ -129,19 +129,19 @@ func (d *storeDirectory) postmaster(ctx context.Context) (t lookup.Target, err e
 
 // Route finds the account and checks its quota.
 func (d *storeDirectory) Route(ctx context.Context, local, domain string, size int64) (Recipient, error) {
-	t, err := d.find(ctx, local, domain)
+	t, err := d.findAddress(ctx, local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) && strings.EqualFold(local, "postmaster") && strings.EqualFold(domain, d.host) {
-		t, err = d.postmaster(ctx)
+		t, err = d.resolvePostmaster(ctx)
 	}
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		// A restore or recover may have lost the address, and it may be recreated before
 		// logins are opened (H9).
-		hold, herr := d.store.Setting(lookup.SettingHold)
+		loginsClosed, herr := d.store.Setting(lookup.SettingLoginsClosed)
 		if herr != nil {
 			return Recipient{}, herr
 		}
-		if len(hold) > 0 {
-			return Recipient{}, mailstore.ErrHeld
+		if len(loginsClosed) > 0 {
+			return Recipient{}, mailstore.ErrLoginsClosed
 		}
 		t, err = d.store.Fallback(local, domain)
 	}
@@ -159,17 +159,17 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 	case lookup.Closing, lookup.Closed:
 		return Recipient{}, mailstore.ErrNoAddress
 	}
-	if err := d.room(ctx, t.Account, size); err != nil {
+	if err := d.checkQuota(ctx, t.Account, size); err != nil {
 		return Recipient{}, err
 	}
 	return Recipient{Account: t.Account, Group: t.Group, Address: t.Address}, nil
 }
 
-// room checks the quota. No later step refuses a delivery for quota (H14).
-func (d *storeDirectory) room(ctx context.Context, id mailstore.AccountID, size int64) error {
+// checkQuota checks the quota. No later step refuses a delivery for quota (H14).
+func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID, size int64) error {
 	octets := uint64(max(size, 0))
 	now := time.Now()
-	if octets <= ampleBytes && d.roomy.has(id, now) {
+	if octets <= ampleBytes && d.space.has(id, now) {
 		return nil
 	}
 	tooBig := func(q lookup.Quota) bool { return q.LimitBytes > 0 && octets > q.LimitBytes }
@@ -188,7 +188,7 @@ func (d *storeDirectory) room(ctx context.Context, id mailstore.AccountID, size 
 		return mailstore.ErrOverQuota
 	case (q.LimitBytes == 0 || q.LimitBytes-q.UsedBytes >= ampleBytes) &&
 		(q.LimitMessages == 0 || q.LimitMessages-q.UsedMessages >= ampleMessages):
-		d.roomy.note(id, now.Add(ampleFor))
+		d.space.recordSpace(id, now.Add(ampleFor))
 	}
 	return nil
 }

@@ -153,11 +153,11 @@ func TestAmpleRoom(t *testing.T) {
 			}
 		})
 	}
-	var r roomy
-	for i := range 2 * maxRoomy {
-		r.note(mailstore.AccountID(i), time.Time{})
+	var r spaceCache
+	for i := range 2 * maxSpaceCache {
+		r.recordSpace(mailstore.AccountID(i), time.Time{})
 	}
-	if len(r.until) > maxRoomy {
+	if len(r.until) > maxSpaceCache {
 		t.Errorf("%d accounts remembered", len(r.until))
 	}
 }
@@ -226,7 +226,7 @@ func TestUnknownWhileHeld(t *testing.T) {
 	id := s.AddAccount("anna@example.org", "pw")
 	hold := func(why string) {
 		t.Helper()
-		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingHold, func([]byte) ([]byte, error) { return []byte(why), nil }); err != nil {
+		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(why), nil }); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -18,7 +18,7 @@ const (
 	cpuPerByte    = 2 * time.Nanosecond
 )
 
-var errBusyRecipient = reply(450, 4, 2, 1, "the recipient's mail filter is overloaded, try again later")
+var errBusyRecipient = newReply(450, 4, 2, 1, "the recipient's mail filter is overloaded, try again later")
 
 // admitDelivery delays or defers a recipient at RCPT, where the message holds no memory yet
 // and the other recipients can go on without it.

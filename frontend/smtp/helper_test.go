@@ -198,7 +198,7 @@ func startOn(t testing.TB, w *world, role Role, change func(*Config), wrap func(
 
 // traced is how a message stands behind the end of its trace fields.
 func traced(message string) string {
-	if headless([]byte(message)) {
+	if lacksHeader([]byte(message)) {
 		message = "\r\n" + message
 	}
 	return "+0100\r\n" + message

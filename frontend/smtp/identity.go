@@ -30,15 +30,15 @@ type identity struct {
 	unproven string
 }
 
-// spend counts one check that parses n bytes and reports whether it is allowed.
-func (c *identity) spend(n int) bool {
+// spendCheck counts one check that parses n bytes and reports whether it is allowed.
+func (c *identity) spendCheck(n int) bool {
 	c.lookups++
 	c.parsed += n
 	return c.lookups <= maxIdentities && c.parsed <= maxParsed
 }
 
-// local returns the canonical form of a local domain, or "" for any other name.
-func (c *identity) local(name string) (string, *gosmtp.SMTPError) {
+// localDomain returns the canonical form of a local domain, or "" for any other name.
+func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
 	cfg := &c.s.srv.cfg
 	domain, err := lookup.CleanDomain(name)
 	if err != nil || cfg.LocalDomain == nil {
@@ -50,11 +50,11 @@ func (c *identity) local(name string) (string, *gosmtp.SMTPError) {
 	return domain, nil
 }
 
-// originator checks a From, Sender, Resent-From or Resent-Sender field.
-func (c *identity) originator(name string, value []byte) *gosmtp.SMTPError {
+// checkOriginator checks a From, Sender, Resent-From or Resent-Sender field.
+func (c *identity) checkOriginator(name string, value []byte) *gosmtp.SMTPError {
 	switch role := c.s.srv.cfg.Role; {
 	case role == Submission:
-		return c.owned(value)
+		return c.checkOwnedField(value)
 	case role == MX && name == "from":
 		return c.findLocal(value)
 	case role == LMTP && name == "from":
@@ -73,11 +73,11 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 	if c.unproven != "" {
 		return nil
 	}
-	if !c.spend(len(value)) {
+	if !c.spendCheck(len(value)) {
 		return errIdentities
 	}
 	for name := range message.NamedDomains(value) {
-		if !c.spend(len(name)) {
+		if !c.spendCheck(len(name)) {
 			return errIdentities
 		}
 		domain, err := lookup.CleanDomain(name)
@@ -99,7 +99,7 @@ func (c *identity) findLocal(value []byte) (answer *gosmtp.SMTPError) {
 // findParent returns the nearest local domain that a name equals or lies below, or "".
 func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
 	for name = name[max(0, len(name)-1024):]; ; {
-		if local, answer := c.local(name); local != "" || answer != nil {
+		if local, answer := c.localDomain(name); local != "" || answer != nil {
 			return local, answer
 		}
 		if _, name, _ = strings.Cut(name, "."); !strings.Contains(name, ".") {
@@ -122,30 +122,30 @@ func (c *identity) wouldAlign(domain string) (bool, error) {
 	return cfg.Outbound.Lookup.HasOrganization(org)
 }
 
-// owned requires that a field has addresses and that the account owns all of them.
-func (c *identity) owned(value []byte) *gosmtp.SMTPError {
-	if !c.spend(len(value)) {
+// checkOwnedField requires that a field has addresses and that the account owns all of them.
+func (c *identity) checkOwnedField(value []byte) *gosmtp.SMTPError {
+	if !c.spendCheck(len(value)) {
 		return errIdentities
 	}
-	if !unambiguous(value) {
+	if !isUnambiguous(value) {
 		return errHeaderNotOwn
 	}
 	for _, a := range message.ParseAddresses(value) {
 		if a.Host == nil {
 			continue // start or end of a group
 		}
-		if answer := c.owns(string(a.Mailbox), string(a.Host)); answer != nil {
+		if answer := c.checkOwnership(string(a.Mailbox), string(a.Host)); answer != nil {
 			return answer
 		}
 	}
 	return nil
 }
 
-func (c *identity) owns(local, domain string) *gosmtp.SMTPError {
+func (c *identity) checkOwnership(local, domain string) *gosmtp.SMTPError {
 	if quotePath(local, domain) == c.tx.from {
 		return nil // checked at MAIL
 	}
-	if !c.spend(0) {
+	if !c.spendCheck(0) {
 		return errIdentities
 	}
 	cfg := &c.s.srv.cfg
@@ -173,9 +173,9 @@ var addressList = func() *regexp.Regexp {
 	return regexp.MustCompile(`^(?:` + text + `+:)?` + mailbox + `(?:,` + mailbox + `)*[,;]?` + gap + `$`)
 }()
 
-// unambiguous reports whether v is an address list that needs no repair. Mail clients
+// isUnambiguous reports whether v is an address list that needs no repair. Mail clients
 // repair differently: "jo anna@example.org" is from anna for some, from joanna for others.
-func unambiguous(v []byte) bool {
+func isUnambiguous(v []byte) bool {
 	outline, ok := message.Outline(v)
 	if !ok {
 		return false
@@ -216,12 +216,12 @@ func (c *identity) forgedResults(value []byte) (bool, *gosmtp.SMTPError) {
 		return false, nil
 	}
 	name := serviceName(value)
-	if !c.spend(len(name)) {
+	if !c.spendCheck(len(name)) {
 		return false, errIdentities
 	}
 	if strings.EqualFold(name, cfg.ServiceName) || strings.EqualFold(name, cfg.Hostname) || cfg.MemberHost != nil && cfg.MemberHost(name) {
 		return true, nil
 	}
-	domain, answer := c.local(name)
+	domain, answer := c.localDomain(name)
 	return domain != "", answer
 }

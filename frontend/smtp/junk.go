@@ -11,10 +11,10 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 )
 
-// judge returns the reply that refuses or defers a message from another server. If it
+// judgeJunk returns the reply that refuses or defers a message from another server. If it
 // returns nil, the recipients for whom the message is junk have their Junk mailbox as
 // target and forward nothing.
-func (s *session) judge(tx *transaction, m *commit.Message, id string) *gosmtp.SMTPError {
+func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosmtp.SMTPError {
 	cfg := &s.srv.cfg
 	if cfg.Junk == nil {
 		return nil
@@ -40,9 +40,9 @@ func (s *session) judge(tx *transaction, m *commit.Message, id string) *gosmtp.S
 	}
 	cfg.MailLog.Line("mail judged", slog.String("id", id), slog.String("action", v.Action.String()), slog.String("junk", string(v.Reason)))
 	if v.Action == junk.Defer {
-		return reply(451, 4, 7, 1, v.Text)
+		return newReply(451, 4, 7, 1, v.Text)
 	}
-	return reply(550, 5, 7, 1, v.Text)
+	return newReply(550, 5, 7, 1, v.Text)
 }
 
 func (s *session) quarantine(tx *transaction, id string, reasons []junk.Reason) (err error) {

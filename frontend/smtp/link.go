@@ -69,17 +69,17 @@ type link struct {
 	authFail int
 	plain    bool // the client said HELO
 
-	mu       sync.Mutex
-	view     *view
-	out      []byte
-	reply    []byte // a reply line not yet complete
-	verb     string // of the command being answered
-	code     int    // of the last complete reply
-	first    bool   // the next line is the first of a reply
-	muted    bool   // the engine's replies are dropped
-	closed   bool
-	draining bool
-	idle     bool // waiting for a command
+	mu           sync.Mutex
+	view         *view
+	out          []byte
+	partialReply []byte // a reply line not yet complete
+	verb         string // of the command being answered
+	code         int    // of the last complete reply
+	first        bool   // the next line is the first of a reply
+	muted        bool   // the engine's replies are dropped
+	closed       bool
+	draining     bool
+	idle         bool // waiting for a command
 }
 
 // view is the engine's net.Conn.
@@ -92,7 +92,7 @@ type view struct {
 
 func newLink(s *Server, nc net.Conn, ip string) *link {
 	l := &link{srv: s, raw: nc, nc: nc, remote: nc.RemoteAddr(), ip: ip, began: time.Now(), first: true}
-	l.view, l.origin = &view{l: l}, s.cfg.Rates.origin(l.remote)
+	l.view, l.origin = &view{l: l}, s.cfg.Rates.clientOrigin(l.remote)
 	return l
 }
 
@@ -100,7 +100,7 @@ func newLink(s *Server, nc net.Conn, ip string) *link {
 func (v *view) Read(p []byte) (int, error) { return v.l.read(v, p) }
 
 // Write queues the engine's replies.
-func (v *view) Write(p []byte) (int, error) { return v.l.write(v, p) }
+func (v *view) Write(p []byte) (int, error) { return v.l.writeReplies(v, p) }
 
 // Close ends the connection, unless another view has taken it over.
 func (v *view) Close() error {
@@ -119,8 +119,8 @@ func (v *view) SetDeadline(time.Time) error      { return nil } // deadlines are
 func (v *view) SetReadDeadline(time.Time) error  { return nil }
 func (v *view) SetWriteDeadline(time.Time) error { return nil }
 
-// secure reports whether the client's bytes are protected.
-func (l *link) secure() bool { return l.tls != nil }
+// isSecure reports whether the client's bytes are protected.
+func (l *link) isSecure() bool { return l.tls != nil }
 
 // close flushes pending replies and closes the connection, once.
 func (l *link) close() {
@@ -133,12 +133,12 @@ func (l *link) close() {
 		if err := nc.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
 			l.srv.cfg.Log.Debug("smtp: close", "err", err)
 		}
-		l.srv.forget(l)
+		l.srv.removeLink(l)
 	}
 }
 
-// say queues a reply of the link's own.
-func (l *link) say(code int, text string) {
+// reply queues a reply of the link's own.
+func (l *link) reply(code int, text string) {
 	l.mu.Lock()
 	if !l.muted {
 		l.out = strconv.AppendInt(l.out, int64(code), 10)
@@ -149,7 +149,7 @@ func (l *link) say(code int, text string) {
 
 // bye sends a last reply; whatever the engine says after it is dropped.
 func (l *link) bye(code int, text string) {
-	l.say(code, text)
+	l.reply(code, text)
 	l.mute()
 }
 
@@ -159,11 +159,11 @@ func (l *link) mute() {
 	l.mu.Unlock()
 }
 
-// write queues replies line by line. The link sends them when it next waits for the
+// writeReplies queues replies line by line. The link sends them when it next waits for the
 // client, so a pipelined batch or a long EHLO reply needs one packet (RFC 2920 section
 // 3.2).
-func (l *link) write(v *view, p []byte) (int, error) {
-	full, err := l.queue(v, p)
+func (l *link) writeReplies(v *view, p []byte) (int, error) {
+	full, err := l.bufferReply(v, p)
 	if full {
 		// LMTP's per-recipient replies can exceed the buffer. flush gives up on a client
 		// that does not read them.
@@ -172,8 +172,8 @@ func (l *link) write(v *view, p []byte) (int, error) {
 	return len(p), err
 }
 
-// queue buffers reply bytes and reports whether they must be sent now.
-func (l *link) queue(v *view, p []byte) (full bool, err error) {
+// bufferReply buffers reply bytes and reports whether they must be sent now.
+func (l *link) bufferReply(v *view, p []byte) (full bool, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -182,20 +182,20 @@ func (l *link) queue(v *view, p []byte) (full bool, err error) {
 	if l.view != v || l.muted {
 		return false, nil
 	}
-	l.reply = append(l.reply, p...)
+	l.partialReply = append(l.partialReply, p...)
 	for {
-		i := bytes.IndexByte(l.reply, '\n')
+		i := bytes.IndexByte(l.partialReply, '\n')
 		if i < 0 {
 			break
 		}
-		l.line(v, l.reply[:i+1])
-		l.reply = append(l.reply[:0], l.reply[i+1:]...)
+		l.queueLine(v, l.partialReply[:i+1])
+		l.partialReply = append(l.partialReply[:0], l.partialReply[i+1:]...)
 	}
 	return len(l.out) > maxOut, nil
 }
 
-// line queues one reply line and replaces the engine's hard-coded texts.
-func (l *link) line(v *view, line []byte) {
+// queueLine queues one reply line and replaces the engine's hard-coded texts.
+func (l *link) queueLine(v *view, line []byte) {
 	first, last := l.first, len(line) < 4 || line[3] != '-'
 	l.first = last
 	if last {
@@ -247,9 +247,9 @@ func (l *link) flush() {
 	}
 }
 
-// fill reads more of the client's bytes into the buffer, until deadline.
+// fillBuffer reads more of the client's bytes into the buffer, until deadline.
 // The replies are sent first: the client may wait for them.
-func (l *link) fill(deadline time.Time) error {
+func (l *link) fillBuffer(deadline time.Time) error {
 	l.flush()
 	if l.a == l.b {
 		l.a, l.b = 0, 0
@@ -261,7 +261,7 @@ func (l *link) fill(deadline time.Time) error {
 		l.in = make([]byte, commandBuffer)
 	}
 	if l.b == len(l.in) {
-		l.swap(make([]byte, 2*len(l.in)))
+		l.swapBuffer(make([]byte, 2*len(l.in)))
 	}
 	if err := l.nc.SetReadDeadline(deadline); err != nil {
 		return err
@@ -317,7 +317,7 @@ func (l *link) read(v *view, p []byte) (int, error) {
 		}
 		l.mode = modeCommand
 	}
-	if err := l.command(v); err != nil {
+	if err := l.readCommand(v); err != nil {
 		return 0, err
 	}
 	n := copy(p, l.pending)
@@ -325,8 +325,8 @@ func (l *link) read(v *view, p []byte) (int, error) {
 	return n, nil
 }
 
-// command reads command lines until there is one for the engine.
-func (l *link) command(v *view) error {
+// readCommand reads command lines until there is one for the engine.
+func (l *link) readCommand(v *view) error {
 	l.mu.Lock()
 	code, verb := l.code, l.verb
 	l.mu.Unlock()
@@ -336,7 +336,7 @@ func (l *link) command(v *view) error {
 	}
 	if len(l.in) > commandBuffer && l.b-l.a <= commandBuffer {
 		// Release the large buffer of a message or long line.
-		l.swap(make([]byte, commandBuffer))
+		l.swapBuffer(make([]byte, commandBuffer))
 	}
 	for {
 		line, err := l.readLine(response)
@@ -345,47 +345,47 @@ func (l *link) command(v *view) error {
 		}
 		if response {
 			if line == nil {
-				return l.fail(500, "5.5.6 authentication exchange line is too long")
+				return l.replyAndClose(500, "5.5.6 authentication exchange line is too long")
 			}
-			l.set("AUTH", line)
+			l.setEngineInput("AUTH", line)
 			return nil
 		}
-		if ok, err := l.dispatch(v, line); ok || err != nil {
+		if ok, err := l.dispatchCommand(v, line); ok || err != nil {
 			return err
 		}
 	}
 }
 
-// set makes line the engine's next input and records the verb being answered.
-func (l *link) set(verb string, line []byte) {
+// setEngineInput makes line the engine's next input and records the verb being answered.
+func (l *link) setEngineInput(verb string, line []byte) {
 	l.mu.Lock()
 	l.verb, l.code, l.first = verb, 0, true
 	l.mu.Unlock()
 	l.pending = append(append(l.pending[:0], line...), '\r', '\n')
 }
 
-// fail answers and ends the connection.
-func (l *link) fail(code int, text string) error {
+// replyAndClose answers and ends the connection.
+func (l *link) replyAndClose(code int, text string) error {
 	l.bye(code, text)
 	return io.EOF
 }
 
-// refuse answers a command that the engine does not get to see.
-func (l *link) refuse(code int, text string) (bool, error) {
+// refuseCommand answers a command that the engine does not get to see.
+func (l *link) refuseCommand(code int, text string) (bool, error) {
 	if l.bad++; l.bad > maxBad {
-		return false, l.fail(421, "4.7.0 too many errors")
+		return false, l.replyAndClose(421, "4.7.0 too many errors")
 	}
-	l.say(code, text)
+	l.reply(code, text)
 	return false, nil
 }
 
-// dispatch looks at one command line and reports whether the engine gets it.
-func (l *link) dispatch(v *view, line []byte) (bool, error) {
+// dispatchCommand looks at one command line and reports whether the engine gets it.
+func (l *link) dispatchCommand(v *view, line []byte) (bool, error) {
 	if line == nil {
-		return l.refuse(500, "5.5.2 line is too long")
+		return l.refuseCommand(500, "5.5.2 line is too long")
 	}
 	if bytes.IndexByte(line, 0) >= 0 || bytes.IndexByte(line, '\r') >= 0 {
-		return l.refuse(500, "5.5.2 control character in command")
+		return l.refuseCommand(500, "5.5.2 control character in command")
 	}
 	// RFC 5321 section 4.1.1 tolerates trailing white space; the engine does not.
 	line = bytes.TrimRight(line, " \t")
@@ -394,7 +394,7 @@ func (l *link) dispatch(v *view, line []byte) (bool, error) {
 	case "STAR":
 		// Require the exact word. The engine would accept any word with this prefix.
 		if !strings.EqualFold(strings.TrimSpace(string(line)), "STARTTLS") {
-			return l.refuse(501, "5.5.4 STARTTLS has no parameters")
+			return l.refuseCommand(501, "5.5.4 STARTTLS has no parameters")
 		}
 		return false, l.startTLS(v)
 	case "BDAT":
@@ -402,7 +402,7 @@ func (l *link) dispatch(v *view, line []byte) (bool, error) {
 		// cannot be read leaves no way to find the next command.
 		n, ok := chunkSize(line)
 		if !ok {
-			return false, l.fail(501, "5.5.4 BDAT needs a size")
+			return false, l.replyAndClose(501, "5.5.4 BDAT needs a size")
 		}
 		if n > 0 {
 			l.mode, l.chunk = modeChunk, n
@@ -423,7 +423,7 @@ func (l *link) dispatch(v *view, line []byte) (bool, error) {
 		// If the engine agrees, it calls the session, which calls readData.
 		l.mode = modeData
 	}
-	l.set(verb, line)
+	l.setEngineInput(verb, line)
 	return true, nil
 }
 
@@ -471,10 +471,10 @@ func (l *link) readLine(response bool) ([]byte, error) {
 			skipped += scanned
 			l.a, l.b, scanned = 0, 0, 0
 			if skipped > maxSkip {
-				return nil, l.fail(421, "4.7.0 line is too long")
+				return nil, l.replyAndClose(421, "4.7.0 line is too long")
 			}
 		}
-		if err := l.await(deadline); err != nil {
+		if err := l.awaitInput(deadline); err != nil {
 			return nil, err
 		}
 	}
@@ -484,12 +484,12 @@ func authLine(line []byte) bool {
 	return len(line) > 5 && strings.EqualFold(string(line[:5]), "AUTH ")
 }
 
-// await reads more of a command, and ends the connection if there is none.
-func (l *link) await(deadline time.Time) error {
+// awaitInput reads more of a command, and ends the connection if there is none.
+func (l *link) awaitInput(deadline time.Time) error {
 	l.mu.Lock()
 	l.idle = true
 	l.mu.Unlock()
-	err := l.fill(deadline)
+	err := l.fillBuffer(deadline)
 	l.mu.Lock()
 	l.idle = false
 	draining := l.draining
@@ -498,11 +498,11 @@ func (l *link) await(deadline time.Time) error {
 	case err == nil:
 		return nil
 	case draining:
-		return l.fail(421, "4.3.2 shutting down")
+		return l.replyAndClose(421, "4.3.2 shutting down")
 	case errors.Is(err, os.ErrDeadlineExceeded) && l.receiving.Load():
 		l.tooSlow()
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return l.fail(421, "4.4.2 timeout")
+		return l.replyAndClose(421, "4.4.2 timeout")
 	}
 	l.mute()
 	return io.EOF
@@ -515,7 +515,7 @@ func (l *link) drain() {
 	idle := l.idle
 	l.mu.Unlock()
 	if idle {
-		// fill checks draining after idle is set and before it reads.
+		// fillBuffer checks draining after idle is set and before it reads.
 		if err := l.raw.SetReadDeadline(time.Unix(1, 0)); err != nil {
 			l.srv.cfg.Log.Debug("smtp: drain", "err", err)
 		}
@@ -526,15 +526,15 @@ func (l *link) drain() {
 // 4.2 requires discarding all earlier state.
 func (l *link) startTLS(v *view) error {
 	if l.srv.cfg.TLS == nil || l.tls != nil {
-		_, err := l.refuse(502, "5.5.1 STARTTLS is not available")
+		_, err := l.refuseCommand(502, "5.5.1 STARTTLS is not available")
 		return err
 	}
 	if l.a != l.b {
 		// If plaintext commands after STARTTLS were answered under TLS, the client would
 		// mistake them for protected ones.
-		return l.fail(501, "5.5.1 nothing may follow STARTTLS")
+		return l.replyAndClose(501, "5.5.1 nothing may follow STARTTLS")
 	}
-	l.say(220, "2.0.0 ready for TLS")
+	l.reply(220, "2.0.0 ready for TLS")
 	l.flush()
 	if err := l.handshake(); err != nil {
 		l.mute() // the client could not read a reply
@@ -545,7 +545,7 @@ func (l *link) startTLS(v *view) error {
 	l.view, l.verb, l.code, l.first = next, "", 0, true
 	l.mu.Unlock()
 	l.authFail = 0
-	if !l.srv.hand(next) {
+	if !l.srv.passToEngine(next) {
 		l.close()
 	}
 	return io.EOF // to the old session

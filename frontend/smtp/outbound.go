@@ -37,16 +37,16 @@ const maxForwardHops = 50
 const maxORCPT = 500
 
 var (
-	errDomain     = reply(550, 5, 1, 2, "the recipient's domain is not a valid, fully qualified name")
-	errQueueFull  = reply(452, 4, 3, 1, "too much of your mail is still waiting to be sent, try again later")
-	errUpgrading  = reply(451, 4, 3, 2, "mail to other providers is accepted once all nodes are upgraded")
-	errLongLine   = reply(550, 5, 6, 0, "message has a line of more than 998 bytes that cannot be broken (RFC 5321 section 4.5.3.1.6)")
-	errParameter  = reply(501, 5, 5, 4, "ORCPT or ENVID is too long")
-	errRequireTLS = reply(530, 5, 7, 10, "REQUIRETLS needs a TLS session")
+	errDomain     = newReply(550, 5, 1, 2, "the recipient's domain is not a valid, fully qualified name")
+	errQueueFull  = newReply(452, 4, 3, 1, "too much of your mail is still waiting to be sent, try again later")
+	errUpgrading  = newReply(451, 4, 3, 2, "mail to other providers is accepted once all nodes are upgraded")
+	errLongLine   = newReply(550, 5, 6, 0, "message has a line of more than 998 bytes that cannot be broken (RFC 5321 section 4.5.3.1.6)")
+	errParameter  = newReply(501, 5, 5, 4, "ORCPT or ENVID is too long")
+	errRequireTLS = newReply(530, 5, 7, 10, "REQUIRETLS needs a TLS session")
 )
 
-// outside reports whether a submitted recipient belongs to another provider.
-func (s *session) outside(ctx context.Context, tx *transaction, domain string) (bool, error) {
+// isRemote reports whether a submitted recipient belongs to another provider.
+func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) (bool, error) {
 	cfg := &s.srv.cfg
 	if cfg.Role != Submission || cfg.Outbound == nil || strings.EqualFold(domain, cfg.Hostname) {
 		return false, nil
@@ -67,8 +67,8 @@ func (s *session) outside(ctx context.Context, tx *transaction, domain string) (
 	return !local, err
 }
 
-// route resolves a local recipient and the targets that it forwards to.
-func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, domain string) (err error) {
+// routeRecipient resolves a local recipient and the targets that it forwards to.
+func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, local, domain string) (err error) {
 	cfg := &s.srv.cfg
 	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
 	if out != nil && tx.from == "" {
@@ -100,13 +100,13 @@ func (s *session) route(ctx context.Context, tx *transaction, r *rcpt, local, do
 	return err
 }
 
-// leaves reports whether the message or a copy of it goes to another provider.
-func (tx *transaction) leaves() bool {
+// hasRemoteCopy reports whether the message or a copy of it goes to another provider.
+func (tx *transaction) hasRemoteCopy() bool {
 	return slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.outside || len(r.forwards) > 0 && r.junk == "" })
 }
 
-// sign returns a submitted message in its final form, with its DKIM signatures.
-func (s *session) sign(tx *transaction, raw []byte, id string) ([]byte, *gosmtp.SMTPError) {
+// signMessage returns a submitted message in its final form, with its DKIM signatures.
+func (s *session) signMessage(tx *transaction, raw []byte, id string) ([]byte, *gosmtp.SMTPError) {
 	cfg := &s.srv.cfg
 	author := tx.from
 	if author == "" {
@@ -142,9 +142,9 @@ func notASCII(s string) bool {
 	return strings.ContainsFunc(s, func(r rune) bool { return r > unicode.MaxASCII })
 }
 
-// envelope returns the envelope of a queued message. It asks for SMTPUTF8 only if needed,
+// queueEnvelope returns the envelope of a queued message. It asks for SMTPUTF8 only if needed,
 // because a server without that extension must refuse the message.
-func (tx *transaction) envelope(m *commit.Message, from string, to []mailstore.Addressee) mailstore.Envelope {
+func (tx *transaction) queueEnvelope(m *commit.Message, from string, to []mailstore.Addressee) mailstore.Envelope {
 	if tx.facts == nil {
 		tx.facts = new(sign.Inspect(m.Raw))
 	}
@@ -159,9 +159,9 @@ func (tx *transaction) envelope(m *commit.Message, from string, to []mailstore.A
 	return e
 }
 
-// forward returns the copy of a message that an account's addresses forward, or nil. The
+// forwardedCopy returns the copy of a message that an account's addresses forward, or nil. The
 // stored bytes stay unchanged, so their signatures remain valid.
-func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts []*rcpt) *commit.Outgoing {
+func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, rcpts []*rcpt) *commit.Outgoing {
 	var first *rcpt
 	var to []mailstore.Addressee
 	for _, r := range rcpts {
@@ -189,7 +189,7 @@ func (s *session) forward(tx *transaction, m *commit.Message, id string, rcpts [
 		s.logNotForwarded(id, first.Account, "unauthenticated local From")
 		return nil
 	}
-	e := tx.envelope(m, first.returnPath, to)
+	e := tx.queueEnvelope(m, first.returnPath, to)
 	e.Forwarded, e.Prefix = first.address, loopField
 	return cfg.Outbound.Runner.Outgoing(first.Account, e)
 }
@@ -204,9 +204,9 @@ func (s *session) logNotForwarded(id string, a mailstore.AccountID, reason strin
 	log.Line("mail not forwarded", slog.String("id", id), log.Account(a), slog.String("reason", reason))
 }
 
-// store delivers a message to local recipients and queues it for the others. It returns
+// storeAndQueue delivers a message to local recipients and queues it for the others. It returns
 // the local recipients' results, or one error for all recipients.
-func (s *session) store(op cluster.OpID, m *commit.Message, tx *transaction, to []commit.Recipient) ([]error, error) {
+func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transaction, to []commit.Recipient) ([]error, error) {
 	cfg := &s.srv.cfg
 	var outside []mailstore.Addressee
 	for i := range tx.to {
@@ -217,7 +217,7 @@ func (s *session) store(op cluster.OpID, m *commit.Message, tx *transaction, to 
 	if outside == nil {
 		return cfg.Deliverer.Deliver(s.srv.ctx, op, m, to), nil
 	}
-	e := tx.envelope(m, tx.from, outside)
+	e := tx.queueEnvelope(m, tx.from, outside)
 	// REQUIRETLS overrides the header field (RFC 8689 section 4.1).
 	e.Ret, e.EnvID, e.TLSOptional = tx.ret, tx.envID, tx.facts.TLSOptional && !tx.requireTLS
 	q, errs, err := cfg.Outbound.Commit.Send(s.srv.ctx, op, m, cfg.Outbound.Runner.Outgoing(s.user.Account, e), to)
@@ -240,9 +240,9 @@ func (r *rcpt) addressee() mailstore.Addressee {
 	return mailstore.Addressee{Address: r.address, Original: r.original, Notify: r.notify}
 }
 
-// confirm notifies the sender of the local recipients that asked for it with
+// sendSuccessDSN notifies the sender of the local recipients that asked for it with
 // NOTIFY=SUCCESS and got the message.
-func (s *session) confirm(tx *transaction, m *commit.Message, id string, errs []error) {
+func (s *session) sendSuccessDSN(tx *transaction, m *commit.Message, id string, errs []error) {
 	e := mailstore.Envelope{From: tx.from, EnvID: tx.envID}
 	for i := range tx.to {
 		if r := &tx.to[i]; errs[i] == nil && !r.outside && slices.Contains(r.notify, "SUCCESS") {
@@ -254,13 +254,13 @@ func (s *session) confirm(tx *transaction, m *commit.Message, id string, errs []
 	}
 }
 
-// accepted returns the positive reply to a message.
-func (tx *transaction) accepted(id string) error {
+// acceptedReply returns the positive reply to a message.
+func (tx *transaction) acceptedReply(id string) error {
 	switch {
 	case tx.queued == nil:
-		return reply(250, 2, 0, 0, "stored as "+id)
+		return newReply(250, 2, 0, 0, "stored as "+id)
 	case tx.queued.Hold != mailstore.NotHeld:
-		return reply(250, 2, 0, 0, "queued as "+id+" and held until the operator releases it")
+		return newReply(250, 2, 0, 0, "queued as "+id+" and held until the operator releases it")
 	}
-	return reply(250, 2, 0, 0, "queued as "+id)
+	return newReply(250, 2, 0, 0, "queued as "+id)
 }

@@ -62,7 +62,7 @@ func FuzzIdentity(f *testing.F) {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, v string) {
-		if unambiguous([]byte(v)) && !slices.ContainsFunc(message.ParseAddresses([]byte(v)), func(a message.Address) bool { return a.Host != nil }) {
+		if isUnambiguous([]byte(v)) && !slices.ContainsFunc(message.ParseAddresses([]byte(v)), func(a message.Address) bool { return a.Host != nil }) {
 			t.Error("accepted a list without an address to check")
 		}
 		if len(message.Domain([]byte(v))) > len(v) {
@@ -98,7 +98,7 @@ func limited(t *testing.T, rates Rates) func(ip string) *client {
 	return func(ip string) *client {
 		ours, theirs := net.Pipe()
 		t.Cleanup(func() { ours.Close() })
-		s.accept(remoteConn{theirs, ip})
+		s.acceptConn(remoteConn{theirs, ip})
 		c := &client{t: t}
 		c.use(ours)
 		c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<>\nS: 250")
@@ -161,12 +161,12 @@ func TestLimiterIsBounded(t *testing.T) {
 	l := limiter{Rates: Rates{Unknown: 1}, clients: map[string]usage{}}
 	hostile := origin{network: "hostile"}
 	for range 5 {
-		l.unknown(hostile, testTime)
+		l.countUnknown(hostile, testTime)
 	}
 	for i := range 2 * maxClients {
-		l.unknown(origin{network: strconv.Itoa(i)}, testTime)
+		l.countUnknown(origin{network: strconv.Itoa(i)}, testTime)
 	}
-	if _, err := l.check(hostile, testTime); err == nil || len(l.clients) > maxClients {
+	if _, err := l.checkRates(hostile, testTime); err == nil || len(l.clients) > maxClients {
 		t.Errorf("%d clients; the hostile one gets %v", len(l.clients), err)
 	}
 }
@@ -177,7 +177,7 @@ func TestMailLog(t *testing.T) {
 	_, addr := start(t, &world{}, Submission, func(c *Config) {
 		c.MailLog = log
 		c.Reserve = func(_ context.Context, _ cluster.GroupID, a mailstore.AccountID) error {
-			return map[mailstore.AccountID]error{1: cluster.ErrNoRoom}[a]
+			return map[mailstore.AccountID]error{1: cluster.ErrNoSpace}[a]
 		}
 	})
 	c := greet(t, addr, Submission)

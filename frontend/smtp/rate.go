@@ -32,7 +32,7 @@ type origin struct {
 	exempt  bool
 }
 
-func (r *Rates) origin(remote net.Addr) origin {
+func (r *Rates) clientOrigin(remote net.Addr) origin {
 	t, ok := remote.(*net.TCPAddr)
 	if !ok {
 		return origin{exempt: true}
@@ -61,9 +61,9 @@ type limiter struct {
 	clients map[string]usage
 }
 
-// check returns how long the next RCPT of a client is delayed, or the reply that
+// checkRates returns how long the next RCPT of a client is delayed, or the reply that
 // defers it.
-func (l *limiter) check(o origin, now time.Time) (time.Duration, error) {
+func (l *limiter) checkRates(o origin, now time.Time) (time.Duration, error) {
 	l.mu.Lock()
 	u, ok := l.clients[o.network]
 	l.mu.Unlock()
@@ -82,28 +82,28 @@ func (l *limiter) check(o origin, now time.Time) (time.Duration, error) {
 	return 0, nil
 }
 
-// recipient counts an accepted recipient.
-func (l *limiter) recipient(o origin, now time.Time) {
+// countRecipient counts an accepted recipient.
+func (l *limiter) countRecipient(o origin, now time.Time) {
 	if l.Recipients > 0 && !o.exempt {
-		l.add(o, usedRecipients, now, time.Minute/time.Duration(l.Recipients), rateWindow)
+		l.addToBucket(o, usedRecipients, now, time.Minute/time.Duration(l.Recipients), rateWindow)
 	}
 }
 
-// unknown counts an unknown recipient.
-func (l *limiter) unknown(o origin, now time.Time) {
+// countUnknown counts an unknown recipient.
+func (l *limiter) countUnknown(o origin, now time.Time) {
 	if l.Unknown > 0 {
-		l.add(o, usedUnknown, now, unknownDecay, 5*time.Duration(l.Unknown)*unknownDecay+time.Hour)
+		l.addToBucket(o, usedUnknown, now, unknownDecay, 5*time.Duration(l.Unknown)*unknownDecay+time.Hour)
 	}
 }
 
-// message counts a received message and reports whether it is within the limit. The
+// countMessage counts a received message and reports whether it is within the limit. The
 // check at RCPT is not enough: many connections can pass it before any sends data.
-func (l *limiter) message(o origin, now time.Time, size int64) bool {
-	return l.Bytes == 0 || o.exempt || l.add(o, usedBytes, now, time.Duration(size)*time.Minute/time.Duration(l.Bytes), rateWindow)
+func (l *limiter) countMessage(o origin, now time.Time, size int64) bool {
+	return l.Bytes == 0 || o.exempt || l.addToBucket(o, usedBytes, now, time.Duration(size)*time.Minute/time.Duration(l.Bytes), rateWindow)
 }
 
-// add puts cost into a bucket, or returns false if the bucket is at its capacity.
-func (l *limiter) add(o origin, bucket int, now time.Time, cost, capacity time.Duration) bool {
+// addToBucket puts cost into a bucket, or returns false if the bucket is at its capacity.
+func (l *limiter) addToBucket(o origin, bucket int, now time.Time, cost, capacity time.Duration) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	u, known := l.clients[o.network]
@@ -112,15 +112,15 @@ func (l *limiter) add(o origin, bucket int, now time.Time, cost, capacity time.D
 		return false
 	}
 	if !known && len(l.clients) >= maxClients {
-		l.evict()
+		l.evictClient()
 	}
 	u[bucket] = now.Add(level + cost)
 	l.clients[o.network] = u
 	return true
 }
 
-// evict forgets the least active of a few random clients.
-func (l *limiter) evict() {
+// evictClient forgets the least active of a few random clients.
+func (l *limiter) evictClient() {
 	var victim string
 	var least time.Time
 	seen := 0
@@ -135,10 +135,10 @@ func (l *limiter) evict() {
 	delete(l.clients, victim)
 }
 
-// admit applies the rate limits before a recipient is looked up. Known recipients
+// applyRateLimits applies the rate limits before a recipient is looked up. Known recipients
 // are delayed too; otherwise a quick answer would reveal them.
-func (s *session) admit() error {
-	delay, err := s.srv.limiter.check(s.link.origin, time.Now())
+func (s *session) applyRateLimits() error {
+	delay, err := s.srv.limiter.checkRates(s.link.origin, time.Now())
 	if delay > 0 {
 		s.srv.stats.delayed.Add(1)
 		s.link.flush() // a client that pipelines must not wait for all delays at once
@@ -147,7 +147,7 @@ func (s *session) admit() error {
 		case <-s.srv.ctx.Done():
 			return errQuorum
 		}
-		_, err = s.srv.limiter.check(s.link.origin, time.Now())
+		_, err = s.srv.limiter.checkRates(s.link.origin, time.Now())
 	}
 	if err != nil {
 		s.srv.stats.limited.Add(1)

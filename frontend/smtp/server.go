@@ -145,8 +145,8 @@ func (a *viewListener) Close() error {
 
 func (a *viewListener) Addr() net.Addr { return &net.UnixAddr{Name: "link", Net: "unix"} }
 
-// hand gives a view to the engine; it reports false after the engine stopped.
-func (s *Server) hand(v *view) bool {
+// passToEngine gives a view to the engine; it reports false after the engine stopped.
+func (s *Server) passToEngine(v *view) bool {
 	select {
 	case s.views.views <- v:
 		return true
@@ -172,7 +172,7 @@ func (s *Server) Serve(ln net.Listener) error {
 		nc, err := ln.Accept()
 		if err == nil {
 			pause = 5 * time.Millisecond
-			s.accept(nc)
+			s.acceptConn(nc)
 			continue
 		}
 		s.mu.Lock()
@@ -196,11 +196,11 @@ func (s *Server) Serve(ln net.Listener) error {
 	}
 }
 
-// accept admits a connection within the limits.
-func (s *Server) accept(nc net.Conn) {
+// acceptConn admits a connection within the limits.
+func (s *Server) acceptConn(nc net.Conn) {
 	ip := ""
 	if t, ok := nc.RemoteAddr().(*net.TCPAddr); ok && s.cfg.Role != LMTP {
-		ip = network(t.IP)
+		ip = clientNetwork(t.IP)
 	}
 	l := newLink(s, nc, ip)
 	s.mu.Lock()
@@ -222,7 +222,7 @@ func (s *Server) accept(nc net.Conn) {
 	s.mu.Unlock()
 	if why != "" {
 		s.stats.rejected.Add(1)
-		reject(nc, why, s.cfg.Implicit)
+		rejectConn(nc, why, s.cfg.Implicit)
 		return
 	}
 	s.stats.accepted.Add(1)
@@ -234,31 +234,31 @@ func (s *Server) accept(nc net.Conn) {
 				return
 			}
 		}
-		if !s.hand(l.view) {
+		if !s.passToEngine(l.view) {
 			l.close()
 		}
 	}()
 }
 
-// network returns the range that counts as one client: an IPv4 address or an IPv6 /64.
-func network(ip net.IP) string {
+// clientNetwork returns the range that counts as one client: an IPv4 address or an IPv6 /64.
+func clientNetwork(ip net.IP) string {
 	if ip.To4() == nil {
 		ip = ip.Mask(net.CIDRMask(64, 128))
 	}
 	return ip.String()
 }
 
-// reject refuses a connection. It sends the reason if that is possible without
+// rejectConn refuses a connection. It sends the reason if that is possible without
 // waiting.
-func reject(nc net.Conn, why string, implicit bool) {
+func rejectConn(nc net.Conn, why string, implicit bool) {
 	if !implicit && nc.SetWriteDeadline(time.Now().Add(time.Second)) == nil {
 		nc.Write([]byte(why)) //nolint:errcheck // the client is turned away in any case
 	}
 	nc.Close() //nolint:errcheck // nothing was written that must arrive
 }
 
-// forget is called once for each link that was closed.
-func (s *Server) forget(l *link) {
+// removeLink is called once for each link that was closed.
+func (s *Server) removeLink(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.links, l)

@@ -160,7 +160,7 @@ func TestHELO(t *testing.T) {
 		t.Errorf("trace %q", raw)
 	}
 	for in, want := range map[string]string{"10.1.2.3": "10.1.2.3", "2001:db8::1:2:3:4": "2001:db8::", "::ffff:10.1.2.3": "10.1.2.3"} {
-		if got := network(net.ParseIP(in)); got != want {
+		if got := clientNetwork(net.ParseIP(in)); got != want {
 			t.Errorf("%s: %s", in, got)
 		}
 	}
@@ -287,7 +287,7 @@ func TestVerdict(t *testing.T) {
 		{[]error{cluster.ErrUnavailable, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{mailstore.ErrNoAccount, cluster.ErrUnavailable}, "451 4.3.2"},
 		{[]error{nil, cluster.ErrUnavailable}, "451 4.3.2"},
-		{[]error{cluster.ErrNoRoom, cluster.ErrNoRoom}, "452 4.3.1"},
+		{[]error{cluster.ErrNoSpace, cluster.ErrNoSpace}, "452 4.3.1"},
 		{[]error{cluster.ErrTooLarge, cluster.ErrTooLarge}, "552 5.3.4"},
 		{[]error{errors.New("odd"), errors.New("odd")}, "451 4.3.0"},
 		{nil, "451 4.3.0"},
@@ -408,9 +408,9 @@ func TestDataInPieces(t *testing.T) {
 }
 
 func TestShutdown(t *testing.T) {
-	hold, held := make(chan struct{}), make(chan struct{})
+	hold, reserved := make(chan struct{}), make(chan struct{})
 	w := &world{store: func(to []commit.Recipient) []error {
-		close(held)
+		close(reserved)
 		<-hold
 		return make([]error, len(to))
 	}}
@@ -429,7 +429,7 @@ func TestShutdown(t *testing.T) {
 	idle.talk("S: 220\nC: EHLO x\nS: 250")
 	busy.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250\nC: DATA\nS: 354\nC: A: b\\n\\n.")
 	select {
-	case <-held:
+	case <-reserved:
 	case <-time.After(5 * time.Second):
 		t.Fatal("the message was not handed over")
 	}

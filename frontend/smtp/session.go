@@ -91,7 +91,7 @@ func (s *Server) newSession(c *gosmtp.Conn) (gosmtp.Session, error) {
 		return nil, errLocal
 	}
 	ses := &session{srv: s, link: v.l, conn: c}
-	if s.cfg.Role == Submission && (v.l.secure() || s.cfg.InsecureAuth) {
+	if s.cfg.Role == Submission && (v.l.isSecure() || s.cfg.InsecureAuth) {
 		// No channel binding: see ../sasl/DESIGN.md.
 		ses.opts = s.cfg.Auth
 	}
@@ -146,7 +146,7 @@ type authentication struct {
 }
 
 func (a *authentication) Next(response []byte) ([]byte, bool, error) {
-	challenge, done, err := a.attempt(response)
+	challenge, done, err := a.stepExchange(response)
 	if err != nil {
 		r := authReply(err)
 		if r == errBadAuth || r == errDisabled {
@@ -169,9 +169,9 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 	return challenge, done, nil
 }
 
-// attempt passes a client message to the exchange, through the throttle if the
+// stepExchange passes a client message to the exchange, through the throttle if the
 // message tests a password.
-func (a *authentication) attempt(response []byte) (challenge []byte, done bool, err error) {
+func (a *authentication) stepExchange(response []byte) (challenge []byte, done bool, err error) {
 	srv, remote := a.s.srv, a.s.link.remote
 	check := func(rank auth.Rank) (err error) {
 		ctx, cancel := context.WithTimeout(srv.ctx, srv.cfg.RouteTimeout)
@@ -193,14 +193,14 @@ func (a *authentication) attempt(response []byte) (challenge []byte, done bool, 
 
 // Mail begins a transaction.
 func (s *session) Mail(from string, opts *gosmtp.MailOptions) error {
-	err := s.mail(from, opts)
+	err := s.startTransaction(from, opts)
 	if err != nil {
 		s.logRefused("", from, "", err)
 	}
 	return err
 }
 
-func (s *session) mail(from string, opts *gosmtp.MailOptions) error {
+func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error {
 	s.mu.Lock()
 	nested := s.tx != nil
 	s.mu.Unlock()
@@ -212,7 +212,7 @@ func (s *session) mail(from string, opts *gosmtp.MailOptions) error {
 		return errAuthFirst
 	case opts.Size > cfg.MaxMessage+sizeTolerance:
 		return errTooBig // RFC 1870 section 6.1
-	case opts.RequireTLS && !s.link.secure():
+	case opts.RequireTLS && !s.link.isSecure():
 		return errRequireTLS
 	case len(opts.EnvelopeID) > maxORCPT:
 		return errParameter
@@ -245,8 +245,8 @@ func (s *session) maySend(from string) error {
 	cfg := &s.srv.cfg
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
-	if cfg.Holds != nil {
-		good, err := cfg.Holds(ctx, *s.user)
+	if cfg.StillValid != nil {
+		good, err := cfg.StillValid(ctx, *s.user)
 		if err != nil {
 			return routeReply(cfg.Role, err)
 		}
@@ -277,7 +277,7 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 	if tx == nil {
 		return errSequence
 	}
-	if err := s.admit(); err != nil {
+	if err := s.applyRateLimits(); err != nil {
 		if !s.limitLogged {
 			s.limitLogged = true
 			s.logRefused("", tx.from, to, err)
@@ -286,15 +286,15 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 	}
 	err := s.addRecipient(tx, to, opts)
 	if err == nil {
-		s.srv.limiter.recipient(s.link.origin, time.Now())
+		s.srv.limiter.countRecipient(s.link.origin, time.Now())
 		return nil
 	}
 	s.logRefused("", tx.from, to, err)
 	switch err {
 	case errUnknown, errRelay:
-		s.srv.limiter.unknown(s.link.origin, time.Now())
+		s.srv.limiter.countUnknown(s.link.origin, time.Now())
 	case errNoRelay:
-		return reply(550, 5, 7, 1, errNoRelay.Message+": nothing was sent to "+to)
+		return newReply(550, 5, 7, 1, errNoRelay.Message+": nothing was sent to "+to)
 	}
 	return err
 }
@@ -321,8 +321,8 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 		r.notify = append(r.notify, string(n))
 	}
 	var err error
-	if r.outside, err = s.outside(ctx, tx, domain); err == nil && !r.outside {
-		if err = s.route(ctx, tx, &r, local, domain); err == nil && cfg.Reserve != nil {
+	if r.outside, err = s.isRemote(ctx, tx, domain); err == nil && !r.outside {
+		if err = s.routeRecipient(ctx, tx, &r, local, domain); err == nil && cfg.Reserve != nil {
 			err = cfg.Reserve(ctx, r.Group, r.Account)
 		}
 		if err == nil {
@@ -346,32 +346,32 @@ func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOpti
 
 // Data takes a message and answers for all recipients at once.
 func (s *session) Data(r io.Reader) error {
-	tx, id, errs, err := s.message(r)
+	tx, id, errs, err := s.receiveAndDeliver(r)
 	if err != nil {
-		s.refuse(r)
+		s.recordRefusal(r)
 		return err
 	}
-	return s.verdict(tx, id, errs)
+	return s.combinedReply(tx, id, errs)
 }
 
 // LMTPData takes a message and answers for each recipient (RFC 2033 section
 // 4.2).
 func (s *session) LMTPData(r io.Reader, status gosmtp.StatusCollector) error {
-	tx, id, errs, err := s.message(r)
+	tx, id, errs, err := s.receiveAndDeliver(r)
 	if err != nil {
-		s.refuse(r)
+		s.recordRefusal(r)
 		return err
 	}
 	for i := range tx.to {
-		status.SetStatus(tx.to[i].key, s.outcome(id, errs[i]))
+		status.SetStatus(tx.to[i].key, s.recipientReply(id, errs[i]))
 	}
 	return nil
 }
 
-// refuse is called before a message is answered with an error. If the client abandoned
+// recordRefusal is called before a message is answered with an error. If the client abandoned
 // a BDAT transfer, it ends the goroutine without a result. Otherwise the engine would
 // use the error for the next message, which would be stored, refused and sent again.
-func (s *session) refuse(r io.Reader) {
+func (s *session) recordRefusal(r io.Reader) {
 	chunks, ok := r.(*io.PipeReader)
 	if !ok {
 		return
@@ -388,19 +388,19 @@ func (s *session) refuse(r io.Reader) {
 	}
 }
 
-// outcome is the reply for one recipient.
-func (s *session) outcome(id string, err error) error {
+// recipientReply is the reply for one recipient.
+func (s *session) recipientReply(id string, err error) error {
 	if r := deliverReply(err); r != nil {
 		return r
 	}
-	return reply(250, 2, 0, 0, "stored as "+id)
+	return newReply(250, 2, 0, 0, "stored as "+id)
 }
 
-// verdict returns one reply for all recipients. A recipient whose account has been
+// combinedReply returns one reply for all recipients. A recipient whose account has been
 // deleted does not fail the others (H14). After a partial delivery the deliverer has
 // already tried all it can (H1), so the sender must retry: two copies are better than
 // none.
-func (s *session) verdict(tx *transaction, id string, errs []error) error {
+func (s *session) combinedReply(tx *transaction, id string, errs []error) error {
 	var stored, later, never int
 	var worst error
 	for _, err := range errs {
@@ -423,7 +423,7 @@ func (s *session) verdict(tx *transaction, id string, errs []error) error {
 			s.srv.stats.partial.Add(1)
 			s.srv.cfg.Log.Warn("smtp: message stored for some recipients only", "id", id, "stored", stored, "gone", never)
 		}
-		return tx.accepted(id)
+		return tx.acceptedReply(id)
 	}
 	if stored > 0 {
 		s.srv.stats.partial.Add(1)
@@ -432,9 +432,9 @@ func (s *session) verdict(tx *transaction, id string, errs []error) error {
 	return worst
 }
 
-// message reads the message and delivers it. With err nothing was delivered
+// receiveAndDeliver reads the message and delivers it. With err nothing was delivered
 // and all recipients get that answer.
-func (s *session) message(r io.Reader) (tx *transaction, id string, errs []error, err error) {
+func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, errs []error, err error) {
 	s.mu.Lock()
 	tx = s.tx
 	s.mu.Unlock()
@@ -443,13 +443,13 @@ func (s *session) message(r io.Reader) (tx *transaction, id string, errs []error
 	}
 	t := s.newIntake(tx.size)
 	defer t.drop()
-	defer func(tx *transaction) { s.observe(tx, errs, err) }(tx)
+	defer func(tx *transaction) { s.recordForDMARC(tx, errs, err) }(tx)
 	op := commit.NewOp()
 	id = queueID(op)
-	if err = s.receive(t, r); err == nil {
-		m, answer := s.envelop(tx, t, id)
+	if err = s.receiveMessage(t, r); err == nil {
+		m, answer := s.prepareMessage(tx, t, id)
 		if answer == nil {
-			answer = s.judge(tx, m, id)
+			answer = s.judgeJunk(tx, m, id)
 		}
 		if answer == nil {
 			defer s.chargeSender(tx, m)()
@@ -466,8 +466,8 @@ func (s *session) message(r io.Reader) (tx *transaction, id string, errs []error
 	return nil, "", nil, err
 }
 
-// receive reads a message into t. Its error is the reply.
-func (s *session) receive(t *intake, r io.Reader) error {
+// receiveMessage reads a message into t. Its error is the reply.
+func (s *session) receiveMessage(t *intake, r io.Reader) error {
 	l := s.link
 	// Decide by the reader's type, not by the current command. After an empty chunk the
 	// next command may already be current, and both would read the link.
@@ -490,7 +490,7 @@ func (s *session) receive(t *intake, r io.Reader) error {
 	if _, err := t.Write(nil); err != nil {
 		return err
 	}
-	if !s.srv.limiter.message(l.origin, time.Now(), int64(len(t.message()))) {
+	if !s.srv.limiter.countMessage(l.origin, time.Now(), int64(len(t.message()))) {
 		s.srv.stats.limited.Add(1)
 		return errRate
 	}

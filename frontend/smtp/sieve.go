@@ -17,20 +17,20 @@ import (
 )
 
 // errRejected replaces a script's reason in the mail log, because users write it.
-var errRejected = reply(550, 5, 7, 1, "rejected by the recipient's Sieve script")
+var errRejected = newReply(550, 5, 7, 1, "rejected by the recipient's Sieve script")
 
-// filter gives each recipient its Sieve filter. SMTP has one reply for all recipients, so
+// attachFilters gives each recipient its Sieve filter. SMTP has one reply for all recipients, so
 // one of several can reject a message only if all do. filter then returns their errors.
-func (s *session) filter(tx *transaction, m *commit.Message, id string, to []commit.Recipient, named [][]*rcpt) []error {
+func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, to []commit.Recipient, named [][]*rcpt) []error {
 	cfg := &s.srv.cfg
 	if cfg.Sieve == nil || len(to) == 0 {
 		return nil
 	}
-	leaves := tx.leaves()
+	leaves := tx.hasRemoteCopy()
 	shared := &delivery.Message{
 		Message: m, ID: id, From: tx.from, Remote: s.link.remote, Now: to[0].InternalDate, Hops: tx.hops,
 		RequireTLS: tx.requireTLS, Unsigned: cfg.Role == Submission && !leaves,
-		Forged: forged(&tx.auth), Impostor: tx.impostor,
+		Forged: isForgedSender(&tx.auth), Impostor: tx.impostor,
 	}
 	filters := make([]delivery.Filter, len(to))
 	for n := range to {
@@ -66,9 +66,9 @@ func (s *session) filter(tx *transaction, m *commit.Message, id string, to []com
 	return errs
 }
 
-// forged reports whether SPF disowns the envelope sender. Forwarded mail fails SPF too, so
+// isForgedSender reports whether SPF disowns the envelope sender. Forwarded mail fails SPF too, so
 // a valid signature of that domain outweighs it.
-func forged(r *mailauth.Result) bool {
+func isForgedSender(r *mailauth.Result) bool {
 	return (r.SPF.Status == mailauth.Fail || r.SPF.Status == mailauth.SoftFail) &&
 		!slices.ContainsFunc(r.DKIM, func(s mailauth.Signature) bool { return s.Status == mailauth.Pass && s.Domain == r.SPF.Domain })
 }

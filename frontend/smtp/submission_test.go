@@ -109,7 +109,7 @@ func TestSuspendedMeanwhile(t *testing.T) {
 func TestPasswordChangedMeanwhile(t *testing.T) {
 	var changed atomic.Bool
 	_, addr := start(t, &world{}, Submission, func(c *Config) {
-		c.Holds = func(_ context.Context, id sasl.Identity) (bool, error) {
+		c.StillValid = func(_ context.Context, id sasl.Identity) (bool, error) {
 			return id.Account == 1 && !changed.Load(), nil
 		}
 	})

@@ -28,9 +28,9 @@ func queueID(op cluster.OpID) string { return hex.EncodeToString(op[:6]) }
 // maxPrefix bounds a prefix with more than one Delivered-To field.
 const maxPrefix = 2 << 10
 
-// prefix returns the header fields that only one account gets (H13). Its addresses
+// accountFields returns the header fields that only one account gets (H13). Its addresses
 // are sorted, so the order of the RCPT commands does not matter.
-func prefix(from string, to []string) []byte {
+func accountFields(from string, to []string) []byte {
 	const field = "Delivered-To: "
 	slices.Sort(to)
 	to = slices.Compact(to)
@@ -45,8 +45,8 @@ func prefix(from string, to []string) []byte {
 	return b
 }
 
-// envelop checks the message, edits its header and indexes it.
-func (s *session) envelop(tx *transaction, t *intake, id string) (*commit.Message, *gosmtp.SMTPError) {
+// prepareMessage checks the message, edits its header and indexes it.
+func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit.Message, *gosmtp.SMTPError) {
 	raw := t.message()
 	if bytes.IndexByte(raw, 0) >= 0 {
 		return nil, errNUL // H22
@@ -62,8 +62,8 @@ func (s *session) envelop(tx *transaction, t *intake, id string) (*commit.Messag
 		return nil, answer
 	}
 	raw = t.prepend(start, head.Bytes())
-	if s.srv.cfg.Role == Submission && tx.leaves() {
-		if raw, answer = s.sign(tx, raw, id); answer != nil {
+	if s.srv.cfg.Role == Submission && tx.hasRemoteCopy() {
+		if raw, answer = s.signMessage(tx, raw, id); answer != nil {
 			return nil, answer
 		}
 	}
@@ -82,10 +82,10 @@ func onlyCRLF(b []byte) bool {
 	return n == bytes.Count(b, []byte{'\n'}) && n == bytes.Count(b, []byte{'\r'})
 }
 
-// headless reports whether a message has no header, as scripts often send. After the
+// lacksHeader reports whether a message has no header, as scripts often send. After the
 // trace fields, clients would treat its text as header lines and hide it. A header may
 // begin with a non-field line, as in an mbox.
-func headless(raw []byte) bool {
+func lacksHeader(raw []byte) bool {
 	lines := false
 	for f := range message.Fields(raw) {
 		if len(f.Name) > 0 {
@@ -106,7 +106,7 @@ func headless(raw []byte) bool {
 // new fields to head, and returns where the message now begins.
 func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.Buffer) (int, *gosmtp.SMTPError) {
 	raw := t.message()
-	text := headless(raw)
+	text := lacksHeader(raw)
 	if text {
 		raw = nil // it has no fields
 	}
@@ -114,7 +114,7 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 		s.srv.stats.bigHeaders.Add(1)
 		return 0, errBigHeader
 	}
-	if answer := s.authenticate(tx, raw); answer != nil {
+	if answer := s.checkAuthentication(tx, raw); answer != nil {
 		return 0, answer
 	}
 	claims := identity{s: s, tx: tx}
@@ -143,7 +143,7 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 				cut = append(cut, message.Range{Off: at, Len: n})
 			}
 		case "from", "sender", "resent-from", "resent-sender":
-			if answer := claims.originator(name, f.Value); answer != nil {
+			if answer := claims.checkOriginator(name, f.Value); answer != nil {
 				return 0, answer
 			}
 		case "authentication-results":
@@ -181,8 +181,8 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 		s.srv.stats.marked.Add(1)
 		tx.impostor = true
 	}
-	head.WriteString(s.results(tx, claims.unproven))
-	s.received(head, tx, id)
+	head.WriteString(s.authResultsField(tx, claims.unproven))
+	s.receivedField(head, tx, id)
 	if s.srv.cfg.Role == Submission {
 		// RFC 6409 section 8.
 		if !date {
@@ -198,9 +198,9 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	return start, nil
 }
 
-// received writes the trace field of RFC 5321 section 4.4. It names the recipient only
+// receivedField writes the trace field of RFC 5321 section 4.4. It names the recipient only
 // if there is just one, so recipients do not learn of each other.
-func (s *session) received(b *bytes.Buffer, tx *transaction, id string) {
+func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 	// The words of RFC 3848 and RFC 6531 section 4.3.
 	with := "ESMTP"
 	if s.srv.cfg.Role == LMTP {
@@ -209,7 +209,7 @@ func (s *session) received(b *bytes.Buffer, tx *transaction, id string) {
 	if tx.utf8 {
 		with = "UTF8" + strings.TrimPrefix(with, "E")
 	}
-	if s.link.secure() {
+	if s.link.isSecure() {
 		with += "S"
 	}
 	if s.user != nil {
@@ -226,7 +226,7 @@ func (s *session) received(b *bytes.Buffer, tx *transaction, id string) {
 	if len(tx.to) == 1 && len(tx.to[0].address) < 300 {
 		fmt.Fprintf(b, "\r\n\tfor <%s>", tx.to[0].address)
 	}
-	if s.link.secure() {
+	if s.link.isSecure() {
 		fmt.Fprintf(b, "\r\n\t(%s %s)", tls.VersionName(s.link.tls.Version), tls.CipherSuiteName(s.link.tls.CipherSuite))
 	}
 	fmt.Fprintf(b, ";\r\n\t%s\r\n", s.srv.cfg.now().Format(time.RFC1123Z))

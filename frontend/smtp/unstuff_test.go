@@ -110,6 +110,6 @@ func BenchmarkUnstuff(b *testing.B) {
 		if err := l.readData(io.Discard); err != nil {
 			b.Fatal(err)
 		}
-		l.swap(nil)
+		l.swapBuffer(nil)
 	}
 }

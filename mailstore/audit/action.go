@@ -44,7 +44,7 @@ func (l *Log) Begin(ctx context.Context, when When, e Event) (context.Context, *
 	return context.WithValue(ctx, actionKey{}, a), a
 }
 
-func of(ctx context.Context) *Action {
+func actionFromContext(ctx context.Context) *Action {
 	a, _ := ctx.Value(actionKey{}).(*Action)
 	return a
 }
@@ -52,7 +52,7 @@ func of(ctx context.Context) *Action {
 // Step returns a context for a change that ctx's action needs first and that
 // has a record of its own. Without an action it is ctx.
 func Step(ctx context.Context, verb, object string) context.Context {
-	a := of(ctx)
+	a := actionFromContext(ctx)
 	if a == nil {
 		return ctx
 	}
@@ -65,7 +65,7 @@ func Step(ctx context.Context, verb, object string) context.Context {
 // and not at all on error. If ctx has no action, About does nothing: users' access to
 // their own accounts is not audited.
 func About(ctx context.Context, id mailstore.AccountID, name string) error {
-	a := of(ctx)
+	a := actionFromContext(ctx)
 	if a == nil {
 		return nil
 	}
@@ -98,7 +98,7 @@ func (a *Action) Record(ctx context.Context) error {
 // already written. Call recorded once the command has been executed. A refused command
 // leaves no record.
 func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(), err error) {
-	a := of(ctx)
+	a := actionFromContext(ctx)
 	if _, is := c.Op.(*pb.Command_Audit); a == nil || is {
 		return c, func() {}, nil
 	}
@@ -109,7 +109,7 @@ func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(
 	}
 	e := a.event
 	e.Outcome = Done
-	rec, err := a.log.seal(&e)
+	rec, err := a.log.sealEvent(&e)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
@@ -118,7 +118,7 @@ func Carry(ctx context.Context, c *pb.Command) (with *pb.Command, recorded func(
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		a.done = true
-		a.log.told(&e)
+		a.log.copyToNodeLog(&e)
 	}, nil
 }
 

@@ -260,9 +260,9 @@ func TestVerifyHead(t *testing.T) {
 			t.Errorf("record %d %q, want %q", h.Seq, got, want)
 		}
 	}
-	check(r, empty, Holds)
-	check(r, one, Holds)
-	check(r, two, Holds)
+	check(r, empty, Intact)
+	check(r, one, Intact)
+	check(r, two, Intact)
 	check(other, one, Differs)
 	check(other, two, Ends)
 	_, err = other.propose(t.Context(), &pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 100}}})
@@ -272,7 +272,7 @@ func TestVerifyHead(t *testing.T) {
 	r.now = r.now.Add(31 * 24 * time.Hour)
 	must(t, r.Write(t.Context(), Event{Verb: "d"}))
 	check(r, one, Dropped)
-	check(r, two, Holds) // it is the checkpoint
+	check(r, two, Intact) // it is the checkpoint
 }
 
 // Without a majority the log is refused soon, however long reading it may take.

@@ -89,7 +89,7 @@ const (
 func (e *Event) encode() ([]byte, error) {
 	c := *e
 	for _, s := range []*string{&c.User, &c.Login, &c.Grant, &c.Verb, &c.Object, &c.Detail} {
-		*s = clean(*s)
+		*s = sanitizeText(*s)
 	}
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
@@ -109,13 +109,13 @@ func decode(b []byte) (e Event, err error) {
 	}
 	// Sanitize for the terminal, because a later build may write other text.
 	for _, s := range []*string{&e.User, &e.Login, &e.Grant, &e.Verb, &e.Object, &e.Detail, (*string)(&e.Outcome)} {
-		*s = clean(*s)
+		*s = sanitizeText(*s)
 	}
 	return e, nil
 }
 
-// clean makes a text one line that is safe to show, and not too long.
-func clean(s string) string {
+// sanitizeText makes a text one line that is safe to show, and not too long.
+func sanitizeText(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return '?'

@@ -69,7 +69,7 @@ func New(c Config) *Log {
 	}
 	l := &Log{c: c, seen: map[part]time.Time{}, limits: map[Event]allowance{}, turn: semaphore.NewWeighted(1)}
 	if c.Peers != nil {
-		c.Peers.Handle(cluster.MethodAudit, l.serve)
+		c.Peers.Handle(cluster.MethodAudit, l.serveCall)
 	}
 	return l
 }
@@ -90,23 +90,23 @@ func (l *Log) Write(ctx context.Context, e Event) error {
 	if e.Outcome == "" {
 		e.Outcome = Begun
 	}
-	a, err := l.seal(&e)
+	a, err := l.sealEvent(&e)
 	if err == nil {
 		_, err = l.c.Propose(ctx, &pb.Command{Op: &pb.Command_Audit{Audit: a}})
 	}
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNotRecorded, err)
 	}
-	l.told(&e)
+	l.copyToNodeLog(&e)
 	if e.Outcome == Begun {
-		l.began(&e)
+		l.recordStart(&e)
 	}
 	return nil
 }
 
-// told copies a record to the node's own log. It omits names, because the cluster
+// copyToNodeLog copies a record to the node's own log. It omits names, because the cluster
 // cannot erase them from a remote syslog server.
-func (l *Log) told(e *Event) {
+func (l *Log) copyToNodeLog(e *Event) {
 	l.c.Log.Info("audit", "who", e.Who.String(), "verb", e.Verb, "account", e.Account, "outcome", string(e.Outcome))
 }
 
@@ -128,18 +128,18 @@ const (
 // same user began the same action on the same account on this node within the last
 // hour.
 func (l *Log) Once(ctx context.Context, e Event) error {
-	if l.recent(&e) {
+	if l.isRecent(&e) {
 		return nil
 	}
 	return l.inTurn(ctx, func(ctx context.Context) error {
-		if l.recent(&e) {
+		if l.isRecent(&e) {
 			return nil
 		}
 		return l.Write(ctx, e)
 	})
 }
 
-func (l *Log) recent(e *Event) bool {
+func (l *Log) isRecent(e *Event) bool {
 	l.mu.Lock()
 	at, ok := l.seen[part{e.Who, e.Verb, e.Account}]
 	l.mu.Unlock()
@@ -147,7 +147,7 @@ func (l *Log) recent(e *Event) bool {
 	return ok && age >= 0 && age < onceFor
 }
 
-func (l *Log) began(e *Event) {
+func (l *Log) recordStart(e *Event) {
 	now := l.c.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -162,7 +162,7 @@ func (l *Log) began(e *Event) {
 	l.seen[part{e.Who, e.Verb, e.Account}] = now
 }
 
-func (l *Log) seal(e *Event) (*pb.Audit, error) {
+func (l *Log) sealEvent(e *Event) (*pb.Audit, error) {
 	key, err := l.c.Ring.AuditKey()
 	if err != nil {
 		return nil, err
@@ -174,8 +174,8 @@ func (l *Log) seal(e *Event) (*pb.Audit, error) {
 	return &pb.Audit{Node: l.c.Self[:], Sealed: key.Seal(l.c.Self[:], b)}, nil
 }
 
-// record opens a row. A mark has no event.
-func record(key *keyring.AuditKey, row *directory.AuditRow) (Record, error) {
+// openRecord opens a row. A mark has no event.
+func openRecord(key *keyring.AuditKey, row *directory.AuditRow) (Record, error) {
 	r := Record{Seq: row.Seq, Time: time.UnixMilli(int64(row.Time)), Node: row.Node, Mark: len(row.Sealed) == 0}
 	if r.Mark {
 		return r, nil
@@ -205,7 +205,7 @@ func (l *Log) List(ctx context.Context, after uint64, fn func(*Record) bool) err
 	err = r.Audit(after, func(row *directory.AuditRow, bad error) error {
 		rec := Record{Seq: row.Seq}
 		if bad == nil {
-			rec, bad = record(key, row)
+			rec, bad = openRecord(key, row)
 		}
 		if bad != nil {
 			rec.Event = Event{Detail: "damaged: see audit verify"}

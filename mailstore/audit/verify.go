@@ -55,7 +55,7 @@ type Standing string
 
 // The standings.
 const (
-	Holds   Standing = "holds"   // nothing up to it was changed
+	Intact  Standing = "holds"   // nothing up to it was changed
 	Differs Standing = "differs" // another record has its number
 	Ends    Standing = "ends"    // the log ends before it
 	Dropped Standing = "dropped" // it is older than the retained records
@@ -96,7 +96,7 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 	if err := l.sync(ctx); err != nil {
 		return nil, err
 	}
-	own, err := l.verify(ctx, question{Kept: kept})
+	own, err := l.verifyLocalCopy(ctx, question{Kept: kept})
 	if err != nil {
 		return nil, err
 	}
@@ -127,8 +127,8 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 	return out, nil
 }
 
-// serve answers another node's question.
-func (l *Log) serve(ctx context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
+// serveCall answers another node's question.
+func (l *Log) serveCall(ctx context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
 	var q question
 	if err := json.Unmarshal(req, &q); err != nil {
 		return nil, fmt.Errorf("audit: question: %w", err)
@@ -136,7 +136,7 @@ func (l *Log) serve(ctx context.Context, _ cluster.NodeID, req []byte) ([]byte, 
 	if err := l.sync(ctx); err != nil {
 		return nil, err
 	}
-	c, err := l.verify(ctx, q)
+	c, err := l.verifyLocalCopy(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -146,8 +146,8 @@ func (l *Log) serve(ctx context.Context, _ cluster.NodeID, req []byte) ([]byte, 
 // maxBad limits the number of reported faults.
 const maxBad = 100
 
-// verify reads this node's copy.
-func (l *Log) verify(ctx context.Context, q question) (c Copy, err error) {
+// verifyLocalCopy reads this node's copy.
+func (l *Log) verifyLocalCopy(ctx context.Context, q question) (c Copy, err error) {
 	key, err := l.c.Ring.AuditKey()
 	if err != nil {
 		return c, err
@@ -163,21 +163,21 @@ func (l *Log) verify(ctx context.Context, q question) (c Copy, err error) {
 		Records: h.Records, Base: h.Base, Early: h.Early, Days: h.Keep() / uint64((24 * time.Hour).Milliseconds()),
 	}
 	k := keptHead{head: q.Kept}
-	k.meet(c.End, Dropped)
+	k.compareRecord(c.End, Dropped)
 	var unread []string
 	faults, err := r.VerifyAudit(func(row *directory.AuditRow) error {
 		at := Head{row.Seq, row.Hash}
 		if q.To == nil || row.Seq <= *q.To { // others may have more by now
 			c.End = at
 		}
-		rec, err := record(key, row)
+		rec, err := openRecord(key, row)
 		if err != nil && len(unread) < maxBad {
 			unread = append(unread, fmt.Sprintf("cannot decrypt record %d: %v", row.Seq, err))
 		}
 		if rec.Mark {
-			k.meet(at, Lost)
+			k.compareRecord(at, Lost)
 		} else {
-			k.meet(at, Differs)
+			k.compareRecord(at, Differs)
 		}
 		return ctx.Err()
 	})
@@ -196,14 +196,14 @@ type keptHead struct {
 	found Standing
 }
 
-// meet is called for the checkpoint and then each record in order. The first one that
+// compareRecord is called for the checkpoint and then each record in order. The first one that
 // is not before the head decides the result, which is beyond if its number is greater
 // than the head's.
-func (k *keptHead) meet(at Head, beyond Standing) {
+func (k *keptHead) compareRecord(at Head, beyond Standing) {
 	switch {
 	case k.head == nil || k.found != "" || at.Seq < k.head.Seq:
 	case at == *k.head:
-		k.found = Holds
+		k.found = Intact
 	case at.Seq == k.head.Seq:
 		k.found = Differs
 	default:

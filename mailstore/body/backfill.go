@@ -62,8 +62,8 @@ func (b *backfill) init() {
 	b.limit = maxMissing
 }
 
-// restart begins the scan again; called with the lock.
-func (b *backfill) restart() {
+// restartScan begins the scan again; called with the lock.
+func (b *backfill) restartScan() {
 	b.scan++
 	b.scanned, b.cursor = false, cluster.BodyID{}
 }
@@ -84,7 +84,7 @@ func (b *backfill) add(s *Store, index uint64, heal bool, refs ...cluster.BodyRe
 			// The queue is full. The scan finds the body once the entry that names it has
 			// been applied.
 			b.after = max(b.after, index)
-			b.restart()
+			b.restartScan()
 			break
 		}
 		b.missing[r.ID] = &lack{ref: r, index: index, heal: heal}
@@ -94,9 +94,9 @@ func (b *backfill) add(s *Store, index uint64, heal bool, refs ...cluster.BodyRe
 	s.wakeFill()
 }
 
-// settle dequeues a body that has arrived or is no longer needed. It reports whether
+// dequeueBody dequeues a body that has arrived or is no longer needed. It reports whether
 // the body was stored here before.
-func (b *backfill) settle(id cluster.BodyID) (healed bool) {
+func (b *backfill) dequeueBody(id cluster.BodyID) (healed bool) {
 	if b.n.Load() == 0 && b.replays.Load() == 0 {
 		return false
 	}
@@ -105,20 +105,20 @@ func (b *backfill) settle(id cluster.BodyID) (healed bool) {
 	l := b.missing[id]
 	delete(b.missing, id)
 	b.n.Store(int64(len(b.missing)))
-	b.replayed(id)
+	b.markReplayed(id)
 	return l != nil && l.heal
 }
 
-// replayed takes a body off the replay set; called with the lock.
-func (b *backfill) replayed(id cluster.BodyID) {
+// markReplayed takes a body off the replay set; called with the lock.
+func (b *backfill) markReplayed(id cluster.BodyID) {
 	delete(b.replay, id)
 	b.replays.Store(int64(len(b.replay)))
 }
 
-// unpinned handles missing bodies whose last pin was released. Before a restart, a
+// handleUnpinned handles missing bodies whose last pin was released. Before a restart, a
 // committed entry may have been stored while its body was still in transit. That body
 // is in no queue, and the scan may have run before the entry was applied.
-func (g *group) unpinned(refs []cluster.BodyRef) {
+func (g *group) handleUnpinned(refs []cluster.BodyRef) {
 	b := &g.back
 	if !b.ready() {
 		return // the scan has yet to run and will see the applied entry
@@ -130,7 +130,7 @@ func (g *group) unpinned(refs []cluster.BodyRef) {
 			b.add(g.s, index, false, r)
 		}
 		b.mu.Lock()
-		b.replayed(r.ID)
+		b.markReplayed(r.ID)
 		b.mu.Unlock()
 	}
 }
@@ -147,9 +147,9 @@ func (b *backfill) ready() bool {
 	return b.begun
 }
 
-// due returns at most n bodies that are due, and the highest index of an entry that
+// dueBodies returns at most n bodies that are due, and the highest index of an entry that
 // names one of them.
-func (b *backfill) due(now time.Time, n int) (refs []cluster.BodyRef, index uint64) {
+func (b *backfill) dueBodies(now time.Time, n int) (refs []cluster.BodyRef, index uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, l := range b.missing {
@@ -168,14 +168,14 @@ func (b *backfill) due(now time.Time, n int) (refs []cluster.BodyRef, index uint
 // Backfill implements cluster.Gate: bodies of a committed entry that are not
 // here are fetched in the background.
 func (s *Store) Backfill(group cluster.GroupID, index uint64, refs []cluster.BodyRef) {
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return // closed or failed: Reconcile finds them after the restart
 	}
 	var missing []cluster.BodyRef
 	g.mu.Lock()
 	for _, r := range refs {
-		if _, ok := g.locate(r.ID); !ok {
+		if _, ok := g.locateBody(r.ID); !ok {
 			missing = append(missing, r)
 			continue
 		}
@@ -197,16 +197,16 @@ func (s *Store) Backfill(group cluster.GroupID, index uint64, refs []cluster.Bod
 // durable index are pinned, and after an install. It returns when the first scan ends
 // or the queue is full; Run then continues the scan.
 func (s *Store) Reconcile(ctx context.Context, group cluster.GroupID, live Live) error {
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return err
 	}
-	g.distrust(live)
+	g.markIncomplete(live)
 	return g.scanLive(ctx)
 }
 
-// distrust restarts the comparison and marks the node as not whole.
-func (g *group) distrust(live Live) {
+// markIncomplete restarts the comparison and marks the node as not complete.
+func (g *group) markIncomplete(live Live) {
 	b := &g.back
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -216,9 +216,9 @@ func (g *group) distrust(live Live) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.live, b.begun = live, true
-	b.restart()
+	b.restartScan()
 	for id := range g.pins {
-		if _, here := g.locate(id); !here {
+		if _, here := g.locateBody(id); !here {
 			b.replay[id] = struct{}{}
 		}
 	}
@@ -244,11 +244,11 @@ func (g *group) scanLive(ctx context.Context) error {
 			return fmt.Errorf("body: comparing with the state: %w", err)
 		}
 		g.mu.Lock()
-		_, here := g.locate(ref.ID)
+		_, here := g.locateBody(ref.ID)
 		g.mu.Unlock()
 		if !here {
 			if b.len() >= b.limit {
-				b.pause(scan, cursor)
+				b.pauseScan(scan, cursor)
 				return nil
 			}
 			b.add(g.s, max(index, 1), false, ref)
@@ -263,9 +263,9 @@ func (g *group) scanLive(ctx context.Context) error {
 	return nil
 }
 
-// pause notes where a scan stopped because the queue is full, unless another
+// pauseScan notes where a scan stopped because the queue is full, unless another
 // has begun meanwhile.
-func (b *backfill) pause(scan int, cursor cluster.BodyID) {
+func (b *backfill) pauseScan(scan int, cursor cluster.BodyID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.scan == scan {
@@ -273,10 +273,10 @@ func (b *backfill) pause(scan int, cursor cluster.BodyID) {
 	}
 }
 
-// Whole implements cluster.Gate: every body that the group's state refers to
+// Complete implements cluster.Gate: every body that the group's state refers to
 // is durable here, as far as Reconcile and the gate know.
-func (s *Store) Whole(group cluster.GroupID) bool {
-	g := s.known(group)
+func (s *Store) Complete(group cluster.GroupID) bool {
+	g := s.findGroup(group)
 	if g == nil {
 		return false
 	}
@@ -301,7 +301,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for {
-		for _, g := range s.all() {
+		for _, g := range s.sortedGroups() {
 			if s.opts.Peers == nil || !g.claimFill() {
 				continue
 			}
@@ -313,7 +313,7 @@ func (s *Store) fillLoop(ctx context.Context) {
 			}
 			wg.Go(func() {
 				defer func() { g.releaseFill(); <-slots }()
-				g.fill(ctx)
+				g.fetchDue(ctx)
 			})
 		}
 		select {
@@ -342,9 +342,9 @@ func (g *group) releaseFill() {
 	g.back.mu.Unlock()
 }
 
-// fill fetches the bodies that are due. It spreads them over the members by id to
+// fetchDue fetches the bodies that are due. It spreads them over the members by id to
 // share the load.
-func (g *group) fill(ctx context.Context) {
+func (g *group) fetchDue(ctx context.Context) {
 	for ctx.Err() == nil {
 		if g.back.len() <= g.back.limit/2 {
 			if err := g.scanLive(ctx); err != nil {
@@ -352,7 +352,7 @@ func (g *group) fill(ctx context.Context) {
 				return
 			}
 		}
-		refs, index := g.back.due(time.Now(), 4*maxItems)
+		refs, index := g.back.dueBodies(time.Now(), 4*maxItems)
 		refs = g.stillWanted(refs, index)
 		peers := len(g.s.opts.Members(g.id))
 		if len(refs) == 0 || peers == 0 {
@@ -374,7 +374,7 @@ func (g *group) fill(ctx context.Context) {
 func (g *group) fillShare(ctx context.Context, turn int, index uint64, refs []cluster.BodyRef) {
 	asked := len(refs)
 	sure := true
-	for _, peer := range g.candidates(cluster.NodeID{}, turn) {
+	for _, peer := range g.fetchSources(cluster.NodeID{}, turn) {
 		if len(refs) == 0 || ctx.Err() != nil {
 			break
 		}
@@ -415,7 +415,7 @@ func (g *group) stillWanted(refs []cluster.BodyRef, index uint64) []cluster.Body
 			here = err == nil && !ref
 		}
 		if here {
-			g.back.settle(r.ID)
+			g.back.dequeueBody(r.ID)
 			continue
 		}
 		keep = append(keep, r)

@@ -57,7 +57,7 @@ func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *r
 	b := make([]byte, holeSize)
 	for _, at := range holes {
 		if _, err := f.ReadAt(b[:holeSize-at%holeSize], at); err != nil && err != io.EOF {
-			return !g.s.Whole(g.id), nil
+			return !g.s.Complete(g.id), nil
 		}
 	}
 	sc, err := scanSegment(f, g.id, seg.seq)
@@ -66,7 +66,7 @@ func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *r
 	}
 	lost = len(sc.holes) > 0
 	for _, e := range append(sc.index.entries, sc.last...) {
-		if ok, err := g.save(ctx, f, seg, e, pace); err != nil {
+		if ok, err := g.saveRescued(ctx, f, seg, e, pace); err != nil {
 			return false, err
 		} else if !ok {
 			lost = true

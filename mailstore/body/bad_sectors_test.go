@@ -77,7 +77,7 @@ func TestHoleAtStart(t *testing.T) {
 				t.Errorf("record %d: body %d: %v", record, i, err)
 			}
 		}
-		if !s.Whole(1) {
+		if !s.Complete(1) {
 			t.Errorf("record %d: not whole", record)
 		}
 		mustClose(t, s)

@@ -43,11 +43,11 @@ func TestBundle(t *testing.T) {
 			t.Errorf("%d bodies in %d writes, want 2 in 1", puts, writes)
 		}
 		free.Store(0)
-		s.space.expire()
+		s.space.forgetMeasurement()
 		push([]byte{stDurable}, old)
-		if got := s.stats.noRoom.Load(); got != 0 {
+		if got := s.stats.refusedForSpace.Load(); got != 0 {
 			t.Errorf("%d refusals counted for a body that is here", got)
 		}
-		push([]byte{stNoRoom, stDurable}, late, old)
+		push([]byte{stNoSpace, stDurable}, late, old)
 	})
 }

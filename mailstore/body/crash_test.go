@@ -488,7 +488,7 @@ func TestFullDisk(t *testing.T) {
 			case err == nil:
 				refs = append(refs, ref)
 				state.apply([]cluster.BodyRef{ref}, nil)
-			case errors.Is(err, cluster.ErrNoRoom):
+			case errors.Is(err, cluster.ErrNoSpace):
 				refused++
 			default:
 				t.Fatalf("%v: Put: %v", kind, err)

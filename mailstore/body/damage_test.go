@@ -34,7 +34,7 @@ func TestScrub(t *testing.T) {
 		}
 		g := only(t, n[0].Store, 1)
 		reconcile(t, n[0].Store, n[0].state)
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		if done, err := n[0].Scrub(t.Context(), 1); err != nil || done.Bodies != 20 || done.Damaged != 0 {
@@ -45,8 +45,8 @@ func TestScrub(t *testing.T) {
 			flip(t, n[0].fs, g.segs[p.seq].path, int64(p.off)+at)
 		}
 		done, err := n[0].Scrub(t.Context(), 1)
-		if err != nil || done.Damaged != 4 || n[0].Whole(1) {
-			t.Fatalf("%+v %v, whole %v", done, err, n[0].Whole(1))
+		if err != nil || done.Damaged != 4 || n[0].Complete(1) {
+			t.Fatalf("%+v %v, whole %v", done, err, n[0].Complete(1))
 		}
 		for i := range 4 {
 			if n[0].Has(1, refs[i*5].ID) {
@@ -56,7 +56,7 @@ func TestScrub(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { n[0].Run(ctx) })
-		waitBubble(t, "the bodies to heal", func() bool { return n[0].Whole(1) })
+		waitBubble(t, "the bodies to heal", func() bool { return n[0].Complete(1) })
 		stop()
 		wg.Wait()
 		for _, r := range refs {
@@ -124,11 +124,11 @@ func TestQuarantineSurvivesRestart(t *testing.T) {
 		t.Error("the damaged body is back")
 	}
 	reconcile(t, s, state)
-	if s.Whole(1) {
+	if s.Complete(1) {
 		t.Error("whole without it")
 	}
 	mustPut(t, s, 1, data)
-	if err := readBody(s, 1, ref.ID); err != nil || !s.Whole(1) {
+	if err := readBody(s, 1, ref.ID); err != nil || !s.Complete(1) {
 		t.Errorf("after it was put again: %v", err)
 	}
 	mustClose(t, s)
@@ -156,7 +156,7 @@ func TestLastCopy(t *testing.T) {
 		state.sync()
 		reconcile(t, s, state)
 		g := only(t, s, 1)
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		path, at := g.segs[1].path, int64(segHeaderLen+recHeaderLen+77)
@@ -178,11 +178,11 @@ func TestLastCopy(t *testing.T) {
 				t.Errorf("body %d: %v", i, err)
 			}
 		}
-		if !s.Whole(1) {
+		if !s.Complete(1) {
 			t.Error("not whole with all bodies")
 		}
 
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		flip(t, fs, g.segs[2].path, at)
@@ -212,7 +212,7 @@ func TestNotesOfAnother(t *testing.T) {
 	if err := s.Verify(t.Context(), 1, ref.ID); !errors.Is(err, mailstore.ErrDamaged) {
 		t.Errorf("Verify: %v", err)
 	}
-	if err := only(t, s, 1).rotate(t.Context()); err != nil {
+	if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	if done := reclaim(t, s); done.Segments != 1 {
@@ -403,7 +403,7 @@ func TestReclaimPassesOver(t *testing.T) {
 			refs = append(refs, mustPut(t, s, 1, data))
 		}
 		state.apply(refs, nil)
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		s.Dead(1, state.apply(nil, refs[:1]), refs[0].ID)

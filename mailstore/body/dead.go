@@ -17,7 +17,7 @@ func (s *Store) OldestDead(ctx context.Context, look bool) (oldest time.Time, er
 			oldest = t
 		}
 	}
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		g.mu.Lock()
 		var segs []*segment
 		for _, seg := range g.segs {
@@ -37,7 +37,7 @@ func (s *Store) OldestDead(ctx context.Context, look bool) (oldest time.Time, er
 			continue
 		}
 		for _, seg := range segs {
-			unnoted, err := g.unnoted(ctx, seg)
+			unnoted, err := g.hasUnrecordedDead(ctx, seg)
 			if err != nil {
 				return oldest, err
 			}
@@ -49,10 +49,10 @@ func (s *Store) OldestDead(ctx context.Context, look bool) (oldest time.Time, er
 	return oldest, nil
 }
 
-// unnoted reports whether a segment holds an unreferenced body that is not recorded as
+// hasUnrecordedDead reports whether a segment holds an unreferenced body that is not recorded as
 // dead.
-func (g *group) unnoted(ctx context.Context, seg *segment) (bool, error) {
-	entries, err := g.list(seg)
+func (g *group) hasUnrecordedDead(ctx context.Context, seg *segment) (bool, error) {
+	entries, err := g.listRecords(seg)
 	if errors.Is(err, errSegmentGone) {
 		return false, nil // reclaim already rewrote the segment and kept only live bodies
 	} else if err != nil {

@@ -122,7 +122,7 @@ func TestErasureAfterFullDisk(t *testing.T) {
 		}
 		secret := []byte("the bytes that have to go")
 		full = true
-		if err := s.Put(t.Context(), 1, sha256.Sum256(secret), secret); !errors.Is(err, cluster.ErrNoRoom) {
+		if err := s.Put(t.Context(), 1, sha256.Sum256(secret), secret); !errors.Is(err, cluster.ErrNoSpace) {
 			t.Fatalf("Put on a full disk: %v", err)
 		}
 		full = false
@@ -167,7 +167,7 @@ func TestLookWhileReclaimed(t *testing.T) {
 	reconcile(t, s, state)
 	g := only(t, s, 1)
 	seg := g.segs[1]
-	if err := g.rotate(t.Context()); err != nil {
+	if err := g.rotateSegment(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s.Dead(1, state.apply(nil, nil), ref.ID)
@@ -175,7 +175,7 @@ func TestLookWhileReclaimed(t *testing.T) {
 	if done := reclaim(t, s); done.Segments != 1 {
 		t.Fatalf("%+v", done)
 	}
-	if found, err := g.unnoted(t.Context(), seg); found || err != nil {
+	if found, err := g.hasUnrecordedDead(t.Context(), seg); found || err != nil {
 		t.Errorf("%v, %v", found, err)
 	}
 }
@@ -234,7 +234,7 @@ func TestLastCopyWithClockSetBack(t *testing.T) {
 		s.Dead(1, state.apply(nil, nil), dead.ID)
 		state.sync()
 		g := only(t, s, 1)
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		flip(t, fs, g.segs[1].path, segHeaderLen+recHeaderLen+77)

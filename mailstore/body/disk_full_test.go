@@ -36,7 +36,7 @@ func TestReclaimOnFullDisk(t *testing.T) {
 		}
 		index := state.apply(refs, nil)
 		full.Store(i == 1)
-		if err := only(t, s, 1).rotate(t.Context()); err != nil {
+		if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 		state.apply(nil, refs)
@@ -78,7 +78,7 @@ func TestRescueOnFullDisk(t *testing.T) {
 	for range 2 {
 		data, _ := randBody(rng, 1000)
 		refs = append(refs, mustPut(t, s, 1, data))
-		if err := g.rotate(t.Context()); err != nil {
+		if err := g.rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -93,7 +93,7 @@ func TestRescueOnFullDisk(t *testing.T) {
 	s.Dead(1, state.apply(nil, refs[1:]), refs[1].ID)
 	state.sync()
 	full.Store(true)
-	if done, err := s.Reclaim(t.Context(), 1); done.Segments != 1 || !errors.Is(err, cluster.ErrNoRoom) {
+	if done, err := s.Reclaim(t.Context(), 1); done.Segments != 1 || !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("on a full disk: %+v, %v", done, err)
 	}
 	full.Store(false)
@@ -119,7 +119,7 @@ func TestScrubOnFullDisk(t *testing.T) {
 	for range 3 {
 		data, _ := randBody(rng, 1000)
 		mustPut(t, s, 1, data)
-		if err := only(t, s, 1).rotate(t.Context()); err != nil {
+		if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -162,12 +162,12 @@ func TestEnsureGone(t *testing.T) {
 		if err := n[1].Reconcile(t.Context(), 1, n[1].state.live); err != nil {
 			t.Fatal(err)
 		}
-		if n[1].Whole(1) {
+		if n[1].Complete(1) {
 			t.Error("whole before the death was applied here")
 		}
 		n[1].state.apply(nil, nil)
 		n[1].state.apply(nil, nil)
-		if !n[1].Whole(1) {
+		if !n[1].Complete(1) {
 			t.Error("not whole after it")
 		}
 		if err := ensure(n[1], n[0].id, 3, ref); err == nil {

@@ -58,7 +58,7 @@ func degradedDisk(t *testing.T, seed uint64) {
 				if err := s.Put(t.Context(), 1, ref.ID, data); err == nil {
 					live[ref.ID] = ref
 					state.apply([]cluster.BodyRef{ref}, nil)
-				} else if !errors.Is(err, cluster.ErrNoRoom) {
+				} else if !errors.Is(err, cluster.ErrNoSpace) {
 					t.Fatalf("seed %d: Put: %v", seed, err)
 				}
 			}

@@ -26,15 +26,15 @@ func (g *group) callFetch(ctx context.Context, peer cluster.NodeID, index uint64
 	if err != nil {
 		return nil, err
 	}
-	s.space.heard(peer, r)
+	s.space.recordReport(peer, r)
 	return states, nil
 }
 
 // unknownSize is the size assumed for a body of unknown size.
 const unknownSize = 64 << 10
 
-// bundle returns how many of refs are asked for at once, and their bytes.
-func bundle(refs []cluster.BodyRef) (n int, total int64) {
+// bundleSize returns how many of refs are asked for at once, and their bytes.
+func bundleSize(refs []cluster.BodyRef) (n int, total int64) {
 	for n < len(refs) && n < maxItems {
 		size := int64(refs[n].Size)
 		if size == 0 {
@@ -54,7 +54,7 @@ func bundle(refs []cluster.BodyRef) (n int, total int64) {
 // proves to be gone for the entry at index are noted as such and not returned.
 func (g *group) fetchInto(ctx context.Context, sem *semaphore.Weighted, peer cluster.NodeID, index uint64, want []cluster.BodyRef) (left []cluster.BodyRef, err error) {
 	for len(want) > 0 {
-		n, total := bundle(want)
+		n, total := bundleSize(want)
 		cur, rest := want[:n], want[n:]
 		weight := min(total, g.s.opts.MaxPullBytes)
 		if err := sem.Acquire(ctx, weight); err != nil {
@@ -64,7 +64,7 @@ func (g *group) fetchInto(ctx context.Context, sem *semaphore.Weighted, peer clu
 		again, missed, err := g.fetchBundle(ctx, peer, index, cur)
 		sem.Release(weight)
 		if sem == g.s.net.backPulls {
-			yield(ctx, time.Since(began))
+			pauseBackfill(ctx, time.Since(began))
 		}
 		left = append(left, missed...)
 		if err != nil {
@@ -78,9 +78,9 @@ func (g *group) fetchInto(ctx context.Context, sem *semaphore.Weighted, peer clu
 // maxYield bounds a backfill pause. Work that took longer was waiting for a peer.
 const maxYield = 50 * time.Millisecond
 
-// yield pauses the backfill for as long as it worked. The backfill is not urgent and
+// pauseBackfill pauses the backfill for as long as it worked. The backfill is not urgent and
 // shares cores and disks with deliveries and reads, here and on the peer.
-func yield(ctx context.Context, worked time.Duration) {
+func pauseBackfill(ctx context.Context, worked time.Duration) {
 	t := time.NewTimer(min(worked, maxYield))
 	defer t.Stop()
 	select {
@@ -107,7 +107,7 @@ func (g *group) fetchBundle(ctx context.Context, peer cluster.NodeID, index uint
 		switch {
 		case f.state == stGone && f.at >= index:
 			g.proveGone(ref.ID, f.at)
-			g.back.settle(ref.ID)
+			g.back.dequeueBody(ref.ID)
 		case f.state == stLater && i > 0 && (ref.Size == 0 || ref.Size == f.size):
 			ref.Size = f.size // no loop: the next bundle fits
 			again = append(again, ref)
@@ -172,14 +172,14 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 	if !errors.Is(err, cluster.ErrNotHere) || s.opts.Peers == nil {
 		return h, err
 	}
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return nil, err
 	}
 	index := max(s.opts.Live.Applied(group), 1)
 	g.back.add(s, index, false, ref)
 	cause := error(cluster.ErrNotHere)
-	for _, peer := range g.candidates(cluster.NodeID{}, int(ref.ID[0])) {
+	for _, peer := range g.fetchSources(cluster.NodeID{}, int(ref.ID[0])) {
 		h, err := g.fetchOne(ctx, peer, index, ref)
 		if err == nil {
 			s.stats.readThrough.Add(1)
@@ -223,7 +223,7 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 		}
 		g.s.spawn(func() {
 			// Best effort: if it fails the body stays queued for backfill.
-			if err := g.put(g.s.ctx, ref.ID, data, putMember); err != nil {
+			if err := g.putBody(g.s.ctx, ref.ID, data, putMember); err != nil {
 				g.s.log.Debug("could not store a body fetched from another node", "group", g.id, "err", err)
 			}
 		})

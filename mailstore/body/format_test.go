@@ -60,7 +60,7 @@ func golden() map[string][]byte {
 	a, b := goldenIDs()
 	seg, _ := goldenSegment()
 	items := []pushItem{{a, []byte("first body")}, {b, nil}}
-	resp := appendReport(nil, report{room: true, free: 1 << 33})
+	resp := appendReport(nil, report{hasSpace: true, free: 1 << 33})
 	table := len(resp)
 	resp = append(resp, make([]byte, 3*fetchStateLen)...)
 	for i, f := range []fetchState{
@@ -121,7 +121,7 @@ func TestParsersReadGolden(t *testing.T) {
 	if err != nil || gid != 7 || len(items) != 2 || items[0].id != a || string(items[0].data) != "first body" || items[1].id != b || len(items[1].data) != 0 {
 		t.Errorf("push: %v %v %v", gid, items, err)
 	}
-	if r, st, err := parseStates(g["push-response"], 2); err != nil || r.room || r.free != 77 || !bytes.Equal(st, []byte{stDurable, stBadHash}) {
+	if r, st, err := parseStates(g["push-response"], 2); err != nil || r.hasSpace || r.free != 77 || !bytes.Equal(st, []byte{stDurable, stBadHash}) {
 		t.Errorf("push-response: %v %v %v", r, st, err)
 	}
 	if r, err := parseRedo(g["redo"]); err != nil || r.seq != 3 || r.off != entries[2].off || !bytes.Equal(r.records, seg[r.off:]) {
@@ -132,7 +132,7 @@ func TestParsersReadGolden(t *testing.T) {
 		t.Errorf("fetch: %v %v %v %v", gid, index, fetch, err)
 	}
 	r, states, err := parseFetched(g["fetch-response"], 3)
-	if err != nil || !r.room || r.free != 1<<33 || string(states[0].data) != "first" || states[1].at != 99 || states[2].state != stLater {
+	if err != nil || !r.hasSpace || r.free != 1<<33 || string(states[0].data) != "first" || states[1].at != 99 || states[2].state != stLater {
 		t.Errorf("fetch-response: %v %v %v", r, states, err)
 	}
 	if gid, ids, err := parseHave(g["have"]); err != nil || gid != 7 || !reflect.DeepEqual(ids, []cluster.BodyID{a, b}) {

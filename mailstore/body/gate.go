@@ -31,11 +31,11 @@ func (s *Store) Ensure(ctx context.Context, group cluster.GroupID, from cluster.
 	if err := s.failure(); err != nil {
 		return err
 	}
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return err
 	}
-	w, missing := g.register(index, refs)
+	w, missing := g.registerWaiter(index, refs)
 	if w == nil {
 		return nil
 	}
@@ -49,49 +49,49 @@ func (s *Store) Ensure(ctx context.Context, group cluster.GroupID, from cluster.
 	defer timer.Stop()
 	select {
 	case <-w.done:
-		g.grace.learn(time.Since(begun))
+		g.grace.recordDelay(time.Since(begun))
 		return nil
 	case <-ctx.Done():
-		return g.leave(w, missing, index, ctx.Err())
+		return g.unregisterWaiter(w, missing, index, ctx.Err())
 	case <-timer.C:
 	}
 	s.stats.gatePulls.Add(1)
-	g.pull(from, missing)
+	g.startFetch(from, missing)
 	select {
 	case <-w.done:
 		return nil
 	case <-ctx.Done():
-		return g.leave(w, missing, index, ctx.Err())
+		return g.unregisterWaiter(w, missing, index, ctx.Err())
 	case <-s.ctx.Done():
-		return g.leave(w, missing, index, cluster.ErrStopped)
+		return g.unregisterWaiter(w, missing, index, cluster.ErrStopped)
 	}
 }
 
 // Present implements cluster.Gate.
 func (s *Store) Present(group cluster.GroupID, refs []cluster.BodyRef) bool {
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil || s.failure() != nil {
 		return false
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, r := range refs {
-		if _, ok := g.locate(r.ID); !ok {
+		if _, ok := g.locateBody(r.ID); !ok {
 			return false
 		}
 	}
 	return true
 }
 
-// register returns nil when every body is here or proven gone; otherwise a
+// registerWaiter returns nil when every body is here or proven gone; otherwise a
 // waiter for the rest.
-func (g *group) register(index uint64, refs []cluster.BodyRef) (*waiter, []cluster.BodyRef) {
+func (g *group) registerWaiter(index uint64, refs []cluster.BodyRef) (*waiter, []cluster.BodyRef) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var w *waiter
 	var missing []cluster.BodyRef
 	for _, r := range refs {
-		if _, ok := g.locate(r.ID); ok {
+		if _, ok := g.locateBody(r.ID); ok {
 			continue
 		}
 		if d, ok := g.gone[r.ID]; ok && d >= index {
@@ -107,8 +107,8 @@ func (g *group) register(index uint64, refs []cluster.BodyRef) (*waiter, []clust
 	return w, missing
 }
 
-// leave unregisters the waiter and returns its outcome.
-func (g *group) leave(w *waiter, missing []cluster.BodyRef, index uint64, cause error) error {
+// unregisterWaiter unregisters the waiter and returns its outcome.
+func (g *group) unregisterWaiter(w *waiter, missing []cluster.BodyRef, index uint64, cause error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	left := w.left
@@ -126,9 +126,9 @@ func (g *group) leave(w *waiter, missing []cluster.BodyRef, index uint64, cause 
 	return fmt.Errorf("body: %d bodies of entry %d: %w: %w", left, index, cluster.ErrNotHere, cause)
 }
 
-// arrived unregisters the waiters for id and appends those that need no other body to
+// releaseWaiters unregisters the waiters for id and appends those that need no other body to
 // ready. It is called with the lock, after id was indexed or staged.
-func (g *group) arrived(id cluster.BodyID, ready []*waiter) []*waiter {
+func (g *group) releaseWaiters(id cluster.BodyID, ready []*waiter) []*waiter {
 	if len(g.waiters) == 0 {
 		return ready
 	}
@@ -146,7 +146,7 @@ func (g *group) arrived(id cluster.BodyID, ready []*waiter) []*waiter {
 const maxGone = 4096
 
 // proveGone records a member's report that the body is unreferenced at its durable
-// index d. The report covers every entry up to d. This node is not whole until it has
+// index d. The report covers every entry up to d. This node is not complete until it has
 // applied d itself.
 func (g *group) proveGone(id cluster.BodyID, d uint64) {
 	g.s.stats.goneProven.Add(1)
@@ -177,8 +177,8 @@ func (g *group) proveGone(id cluster.BodyID, d uint64) {
 	}
 }
 
-// pull starts fetching the missing bodies that are not already being fetched.
-func (g *group) pull(from cluster.NodeID, missing []cluster.BodyRef) {
+// startFetch starts fetching the missing bodies that are not already being fetched.
+func (g *group) startFetch(from cluster.NodeID, missing []cluster.BodyRef) {
 	if g.s.opts.Peers == nil {
 		return
 	}
@@ -213,12 +213,12 @@ const (
 func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 	backoff := pullBackoffMin
 	for {
-		want, index, left := g.wanted(claim)
+		want, index, left := g.classifyClaimed(claim)
 		if len(left) == 0 {
 			return
 		}
 		claim = left
-		for _, peer := range g.candidates(from, 0) {
+		for _, peer := range g.fetchSources(from, 0) {
 			if len(want) == 0 || g.s.ctx.Err() != nil {
 				break
 			}
@@ -249,10 +249,10 @@ func (g *group) pullLoop(from cluster.NodeID, claim []cluster.BodyRef) {
 	}
 }
 
-// wanted classifies the bodies that a pull has claimed. want lists those to request
+// classifyClaimed classifies the bodies that a pull has claimed. want lists those to request
 // now, for an entry at index. left lists those that stay claimed, including bodies
 // whose push is being written. The other claims are released.
-func (g *group) wanted(claim []cluster.BodyRef) (want []cluster.BodyRef, index uint64, left []cluster.BodyRef) {
+func (g *group) classifyClaimed(claim []cluster.BodyRef) (want []cluster.BodyRef, index uint64, left []cluster.BodyRef) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, r := range claim {
@@ -273,9 +273,9 @@ func (g *group) wanted(claim []cluster.BodyRef) (want []cluster.BodyRef, index u
 	return want, index, left
 }
 
-// candidates lists the members to ask, beginning with first. turn rotates the order of
+// fetchSources lists the members to ask, beginning with first. turn rotates the order of
 // the others.
-func (g *group) candidates(first cluster.NodeID, turn int) []cluster.NodeID {
+func (g *group) fetchSources(first cluster.NodeID, turn int) []cluster.NodeID {
 	members := g.s.opts.Members(g.id)
 	self := g.s.opts.Peers.Self()
 	list := make([]cluster.NodeID, 0, len(members)+1)
@@ -317,7 +317,7 @@ func (t *graceTimer) get(size int64) time.Duration {
 	return d + time.Duration(size*int64(time.Second)/pushRate)
 }
 
-func (t *graceTimer) learn(d time.Duration) {
+func (t *graceTimer) recordDelay(d time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.n {

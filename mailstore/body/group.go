@@ -55,7 +55,7 @@ type group struct {
 
 	// Owned by the current writer, the goroutine that set writing.
 	buf  []byte
-	last journal.Ticket // of the newest batch in the journal
+	last journal.SyncWaiter // of the newest batch in the journal
 }
 
 // request is one record on its way to the disk.
@@ -95,9 +95,9 @@ func newGroup(s *Store, id cluster.GroupID) *group {
 	return g
 }
 
-// locate returns the location of a body that is durable or staged here, and so
+// locateBody returns the location of a body that is durable or staged here, and so
 // available to any entry stored from now on. Called with the lock.
-func (g *group) locate(id cluster.BodyID) (place, bool) {
+func (g *group) locateBody(id cluster.BodyID) (place, bool) {
 	if p, ok := g.tab.get(keyOf(id)); ok {
 		return p, true
 	}
@@ -107,9 +107,9 @@ func (g *group) locate(id cluster.BodyID) (place, bool) {
 	return place{}, false
 }
 
-// join completes a Put without writing if the body is already stored or another Put is
+// joinPendingPut completes a Put without writing if the body is already stored or another Put is
 // writing it.
-func (g *group) join(ctx context.Context, id cluster.BodyID) (done bool, err error) {
+func (g *group) joinPendingPut(ctx context.Context, id cluster.BodyID) (done bool, err error) {
 	g.mu.Lock()
 	if _, ok := g.tab.get(keyOf(id)); ok {
 		g.mu.Unlock()
@@ -137,12 +137,12 @@ func (g *group) join(ctx context.Context, id cluster.BodyID) (done bool, err err
 // copied into the batch buffer.
 const directWrite = 128 << 10
 
-// commit appends the records of batch to the active segment. It either syncs the
+// writeBatch appends the records of batch to the active segment. It either syncs the
 // segment or appends the records to the journal too; in that case later is not nil and
 // completes the batch once the journal is synced. Only the current writer calls
 // commit, without the lock.
-func (g *group) commit(batch []*request) (later func(), err error) {
-	seg, fresh, err := g.writable()
+func (g *group) writeBatch(batch []*request) (later func(), err error) {
+	seg, fresh, err := g.activeSegment()
 	if err != nil {
 		return nil, g.writeError(seg, err)
 	}
@@ -163,7 +163,7 @@ func (g *group) commit(batch []*request) (later func(), err error) {
 		off = 0
 		buf = appendSegHeader(buf, segHeader{g.id, seg.seq, seg.salt, seg.created})
 	}
-	small := g.small(batch, fresh)
+	small := g.usesJournal(batch, fresh)
 	flush := func() error {
 		if len(buf) == 0 {
 			return nil
@@ -207,12 +207,12 @@ func (g *group) commit(batch []*request) (later func(), err error) {
 	g.buf = buf
 	seg.end = off
 	if small {
-		t, ok, err := g.log(seg, begin, buf)
+		t, ok, err := g.appendToJournal(seg, begin, buf)
 		if err != nil {
 			return nil, err
 		}
 		if ok {
-			return g.later(batch, seg, off, t), nil
+			return g.completeWhenDurable(batch, seg, off, t), nil
 		}
 	}
 	logged := seg.logged // only the current writer modifies it
@@ -229,7 +229,7 @@ func (g *group) commit(batch []*request) (later func(), err error) {
 	seg.size = off
 	seg.fresh = false
 	g.mu.Unlock()
-	g.home(seg, logged)
+	g.reportFlushed(seg, logged)
 	return nil, nil
 }
 
@@ -240,7 +240,7 @@ func (g *group) mayMark(seg *segment, fresh bool) (bool, error) {
 	mark := fresh || seg.size == seg.end
 	g.mu.Unlock()
 	if !mark && seg.end-seg.marked >= markEvery {
-		if err := g.drain(); err != nil {
+		if err := g.waitForJournal(); err != nil {
 			return false, err
 		}
 		mark = true
@@ -251,8 +251,8 @@ func (g *group) mayMark(seg *segment, fresh bool) (bool, error) {
 	return mark, nil
 }
 
-// writable returns the active segment, making one if there is none.
-func (g *group) writable() (seg *segment, fresh bool, err error) {
+// activeSegment returns the active segment, making one if there is none.
+func (g *group) activeSegment() (seg *segment, fresh bool, err error) {
 	if g.active != nil { // only the current writer modifies it
 		return g.active, g.active.fresh, nil
 	}
@@ -288,24 +288,24 @@ func (g *group) writeError(seg *segment, err error) error {
 		return g.s.fail(fmt.Errorf("writing a segment: %w", err))
 	}
 	g.s.stats.noSpace.Add(1)
-	g.s.space.expire()
+	g.s.space.forgetMeasurement()
 	if seg != nil && g.active == seg {
 		// The segment may hold part of the batch, which will be stored again elsewhere.
 		g.mu.Lock()
-		seg.bury(time.Now())
+		seg.recordDeadBody(time.Now())
 		g.mu.Unlock()
-		if _, serr := g.seal(); serr != nil {
+		if _, serr := g.sealSegment(); serr != nil {
 			return serr
 		}
 	}
-	return fmt.Errorf("body: %w: %w", cluster.ErrNoRoom, err)
+	return fmt.Errorf("body: %w: %w", cluster.ErrNoSpace, err)
 }
 
-// seal ends the active segment, if any, and starts writing its index file. The channel
+// sealSegment ends the active segment, if any, and starts writing its index file. The channel
 // is closed after that attempt. Only the current writer and close call it.
-func (g *group) seal() (<-chan struct{}, error) {
+func (g *group) sealSegment() (<-chan struct{}, error) {
 	done := make(chan struct{})
-	if err := g.drain(); err != nil {
+	if err := g.waitForJournal(); err != nil {
 		return nil, err
 	}
 	g.mu.Lock()
@@ -347,8 +347,8 @@ func (g *group) seal() (<-chan struct{}, error) {
 	return done, nil
 }
 
-// finish answers the requests of a batch.
-func (g *group) finish(batch []*request, err error) {
+// answerRequests answers the requests of a batch.
+func (g *group) answerRequests(batch []*request, err error) {
 	g.mu.Lock()
 	var ready []*waiter
 	var healed []cluster.BodyID
@@ -370,17 +370,17 @@ func (g *group) finish(batch []*request, err error) {
 		if r.moved.seq != 0 {
 			// The body was freed or repaired during the copy, so the copy is dead.
 			if cur, ok := g.tab.get(k); !ok || cur != r.moved {
-				seg.bury(now)
+				seg.recordDeadBody(now)
 				continue
 			}
 		}
-		g.index(k, r.at, now)
+		g.recordLocation(k, r.at, now)
 		delete(g.gone, r.id)
-		if g.back.settle(r.id) {
+		if g.back.dequeueBody(r.id) {
 			g.s.stats.healed.Add(1)
 			healed = append(healed, r.id)
 		}
-		ready = g.arrived(r.id, ready)
+		ready = g.releaseWaiters(r.id, ready)
 	}
 	g.mu.Unlock()
 	if err == nil {
@@ -399,34 +399,34 @@ func (g *group) finish(batch []*request, err error) {
 	}
 }
 
-// index notes that the body with key k lies at p; called with the lock.
-func (g *group) index(k key, p place, now time.Time) {
+// recordLocation notes that the body with key k lies at p; called with the lock.
+func (g *group) recordLocation(k key, p place, now time.Time) {
 	seg := g.segs[p.seq]
 	seg.live += recHeaderLen + int64(p.size)
 	seg.count++
 	if old, had := g.tab.put(k, p); had {
-		g.drop(old, now)
+		g.markDead(old, now)
 	}
 }
 
-// drop notes that the record at p is dead; called with the lock.
-func (g *group) drop(p place, now time.Time) {
+// markDead notes that the record at p is dead; called with the lock.
+func (g *group) markDead(p place, now time.Time) {
 	seg := g.segs[p.seq]
 	if seg == nil {
 		return
 	}
 	seg.live -= recHeaderLen + int64(p.size)
 	seg.count--
-	seg.bury(now)
+	seg.recordDeadBody(now)
 }
 
-// rotate seals the active segment, if there is one, and waits for its index.
-func (g *group) rotate(ctx context.Context) error {
+// rotateSegment seals the active segment, if there is one, and waits for its index.
+func (g *group) rotateSegment(ctx context.Context) error {
 	r := &request{rotate: true, done: make(chan struct{})}
-	if _, err := g.enqueue(r); err != nil {
+	if _, err := g.enqueueIfMissing(r); err != nil {
 		return err
 	}
-	if err := g.await(ctx, r); err != nil {
+	if err := g.waitDurable(ctx, r); err != nil {
 		return err
 	}
 	<-r.sealing
@@ -440,10 +440,10 @@ func (g *group) close() error {
 	g.wake()
 	g.mu.Unlock()
 	<-g.stopped
-	err := g.drain()
+	err := g.waitForJournal()
 	failed := err != nil
 	if !failed {
-		_, err = g.seal()
+		_, err = g.sealSegment()
 	}
 	g.mu.Lock()
 	g.sealed = true

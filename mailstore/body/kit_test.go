@@ -175,7 +175,7 @@ func mustClose(t testing.TB, s *Store) {
 // checkStore compares the accounting of every segment with the table.
 func checkStore(t testing.TB, s *Store) {
 	t.Helper()
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		g.mu.Lock()
 		live := make(map[uint32]int64)
 		count := make(map[uint32]int)
@@ -246,7 +246,7 @@ func readHandle(h *Handle, id cluster.BodyID) error {
 // only returns the test's group, which must exist.
 func only(t testing.TB, s *Store, gid cluster.GroupID) *group {
 	t.Helper()
-	g := s.known(gid)
+	g := s.findGroup(gid)
 	if g == nil {
 		t.Fatalf("group %v is not in the store", gid)
 	}

@@ -54,7 +54,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 				} else {
 					reconcile(t, n[0].Store, n[0].state)
 					g := only(t, n[0].Store, 1)
-					if err := g.rotate(t.Context()); err != nil {
+					if err := g.rotateSegment(t.Context()); err != nil {
 						t.Fatal(err)
 					}
 					for _, r := range refs {
@@ -65,13 +65,13 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 						t.Fatalf("%+v %v", done, err)
 					}
 				}
-				if n[0].Whole(1) {
+				if n[0].Complete(1) {
 					t.Fatal("whole with bodies missing")
 				}
 				ctx, stop := context.WithCancel(t.Context())
 				var wg sync.WaitGroup
 				wg.Go(func() { n[0].Run(ctx) })
-				waitBubble(t, "the bodies to heal", func() bool { return n[0].Whole(1) })
+				waitBubble(t, "the bodies to heal", func() bool { return n[0].Complete(1) })
 				stop()
 				wg.Wait()
 				for _, r := range refs {
@@ -86,7 +86,7 @@ func TestHealIgnoresALaggingMember(t *testing.T) {
 
 // TestReplayedEntryWithoutItsBody: an entry that was stored as committed, its
 // body still on the way, is replayed after a crash. The queue of the backfill
-// did not survive, and the scan was before the entry: the node is not whole,
+// did not survive, and the scan was before the entry: the node is not complete,
 // and fetches the body, all the same.
 func TestReplayedEntryWithoutItsBody(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, net *fakeNet, n []*node) {
@@ -99,22 +99,22 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		// The log is read at the start, and what it names is pinned.
 		release := n[2].Pin(1, []cluster.BodyRef{ref})
 		reconcile(t, n[2].Store, n[2].state)
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole before the entry is applied")
 		}
 		n[2].state.apply([]cluster.BodyRef{ref}, nil)
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole although the body is missing")
 		}
 		n[2].state.sync()
 		release()
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole although the body is missing and the entry durable")
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { n[2].Run(ctx) })
-		waitBubble(t, "the backfill", func() bool { return n[2].Whole(1) })
+		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })
 		stop()
 		wg.Wait()
 		if err := readBody(n[2].Store, 1, ref.ID); err != nil {
@@ -128,14 +128,14 @@ func TestReplayedEntryWithoutItsBody(t *testing.T) {
 		live := mustPut(t, n[0].Store, 1, pushed)
 		release = n[2].Pin(1, []cluster.BodyRef{dead, live})
 		reconcile(t, n[2].Store, n[2].state)
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole before the entries are applied")
 		}
 		mustPut(t, n[2].Store, 1, pushed)
 		n[2].state.apply([]cluster.BodyRef{live}, nil)
 		n[2].state.sync()
 		release()
-		if !n[2].Whole(1) {
+		if !n[2].Complete(1) {
 			t.Errorf("not whole, %d missing", n[2].Stats().Missing)
 		}
 	})
@@ -158,7 +158,7 @@ func TestCommittedEntryKeepsItsBody(t *testing.T) {
 	st.apply(nil, nil)
 	st.sync()
 	reconcile(t, s, st)
-	if err := only(t, s, 1).rotate(t.Context()); err != nil {
+	if err := only(t, s, 1).rotateSegment(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	s.Backfill(1, 2, []cluster.BodyRef{kept, refused}) // committed, not applied

@@ -192,7 +192,7 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		if err := last.Wait(t.Context(), 2); !errors.Is(err, cluster.ErrUnavailable) {
 			t.Errorf("Wait for the slow one: %v", err)
 		}
-		l := n[0].net.lane(slow)
+		l := n[0].net.laneTo(slow)
 		l.mu.Lock()
 		if l.small > 64<<10 || l.running > laneCalls {
 			t.Errorf("%d bytes in %d calls on their way", l.small, l.running)
@@ -288,7 +288,7 @@ func TestBadAmongMany(t *testing.T) {
 		from.tab.put(keyOf(unreadable.ID), p)
 		from.mu.Unlock()
 
-		g, err := n[1].group(1)
+		g, err := n[1].ensureGroup(1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -311,15 +311,15 @@ func TestGoneChecksAtBothEnds(t *testing.T) {
 		n[0].state.apply(nil, nil)
 		n[0].state.sync()
 		for index, want := range []byte{stGone, stGone, stNotHere} {
-			if f := n[0].absent(1, ref.ID, uint64(index)); f.state != want {
+			if f := n[0].absentError(1, ref.ID, uint64(index)); f.state != want {
 				t.Errorf("entry %d: state %d, want %d", index, f.state, want)
 			}
 		}
-		g, err := n[1].group(1)
+		g, err := n[1].ensureGroup(1)
 		if err != nil {
 			t.Fatal(err)
 		}
-		w, _ := g.register(5, []cluster.BodyRef{ref})
+		w, _ := g.registerWaiter(5, []cluster.BodyRef{ref})
 		g.proveGone(ref.ID, 4)
 		select {
 		case <-w.done:
@@ -403,7 +403,7 @@ func TestFetchReadThrough(t *testing.T) {
 }
 
 // TestBackfillOfAnEmptyNode: a new node gets everything, from all members, and
-// is whole only then.
+// is complete only then.
 func TestBackfillOfAnEmptyNode(t *testing.T) {
 	bubble(t, nil, func(t *testing.T, net *fakeNet, n []*node) {
 		rng := seeded(36)
@@ -424,19 +424,19 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 			o.state.apply(refs, nil)
 			o.state.sync()
 		}
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole before Reconcile")
 		}
 		if err := n[2].Reconcile(t.Context(), 1, n[2].state.live); err != nil {
 			t.Fatal(err)
 		}
-		if m := n[2].Stats().Missing; m != len(refs) || n[2].Whole(1) {
-			t.Errorf("%d missing; whole: %v", m, n[2].Whole(1))
+		if m := n[2].Stats().Missing; m != len(refs) || n[2].Complete(1) {
+			t.Errorf("%d missing; whole: %v", m, n[2].Complete(1))
 		}
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { n[2].Run(ctx) })
-		waitBubble(t, "the backfill", func() bool { return n[2].Whole(1) })
+		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })
 		for _, r := range refs {
 			if err := readBody(n[2].Store, 1, r.ID); err != nil {
 				t.Error(err)
@@ -451,16 +451,16 @@ func TestBackfillOfAnEmptyNode(t *testing.T) {
 		n[2].Backfill(1, 2, []cluster.BodyRef{lost, refs[0]})
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
-		if st := n[2].Stats(); n[2].Whole(1) || st.Missing != 1 || st.Unavailable == 0 {
-			t.Errorf("a lost body: whole %v, %d missing", n[2].Whole(1), st.Missing)
+		if st := n[2].Stats(); n[2].Complete(1) || st.Missing != 1 || st.Unavailable == 0 {
+			t.Errorf("a lost body: whole %v, %d missing", n[2].Complete(1), st.Missing)
 		}
 		n[2].state.apply(nil, []cluster.BodyRef{lost})
-		waitBubble(t, "the lost body to be dropped with its message", func() bool { return n[2].Whole(1) })
+		waitBubble(t, "the lost body to be dropped with its message", func() bool { return n[2].Complete(1) })
 		// One that died meanwhile is not waited for.
 		_, dead := randBody(rng, 10)
 		n[2].Backfill(1, 3, []cluster.BodyRef{dead})
 		n[2].state.apply(nil, nil)
-		waitBubble(t, "the dead body to be dropped", func() bool { return n[2].Whole(1) })
+		waitBubble(t, "the dead body to be dropped", func() bool { return n[2].Complete(1) })
 		stop()
 		wg.Wait()
 	})
@@ -478,7 +478,7 @@ func TestBackfillQueueIsBounded(t *testing.T) {
 		}
 		late := refs[99]
 		n[2].state.apply(refs[:99], nil)
-		g, err := n[2].group(1)
+		g, err := n[2].ensureGroup(1)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -493,11 +493,11 @@ func TestBackfillQueueIsBounded(t *testing.T) {
 		wg.Go(func() { n[2].Run(ctx) })
 		time.Sleep(time.Minute)
 		synctest.Wait()
-		if n[2].Whole(1) {
+		if n[2].Complete(1) {
 			t.Error("whole although a body of an entry was dropped from the queue")
 		}
 		n[2].state.apply([]cluster.BodyRef{late}, nil)
-		waitBubble(t, "the backfill", func() bool { return n[2].Whole(1) })
+		waitBubble(t, "the backfill", func() bool { return n[2].Complete(1) })
 		for _, r := range refs {
 			if err := readBody(n[2].Store, 1, r.ID); err != nil {
 				t.Error(err)
@@ -532,11 +532,11 @@ func TestReportsReachTheLeader(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustPut(t, n[0].Store, 1, data)
-		if !n[0].Room(1) {
+		if !n[0].HasSpace(1) {
 			t.Error("no room although all have some")
 		}
 		free.Store(200)
-		waitBubble(t, "the members' reports", func() bool { return !n[0].Room(1) })
+		waitBubble(t, "the members' reports", func() bool { return !n[0].HasSpace(1) })
 		// Bodies that an entry names still get in.
 		d2, r2 := randBody(seeded(38), 10)
 		mustPut(t, n[0].Store, 1, d2)
@@ -544,7 +544,7 @@ func TestReportsReachTheLeader(t *testing.T) {
 			t.Errorf("the gate on a full disk: %v", err)
 		}
 		free.Store(1000)
-		waitBubble(t, "room again", func() bool { return n[0].Room(1) })
+		waitBubble(t, "room again", func() bool { return n[0].HasSpace(1) })
 		stop()
 		wg.Wait()
 	})

@@ -25,7 +25,7 @@ type network struct {
 
 	mu    sync.Mutex
 	lanes map[cluster.NodeID]*lane
-	unref map[unrefKey]uint64 // see Store.absent
+	unref map[unrefKey]uint64 // see Store.absentError
 }
 
 type unrefKey struct {
@@ -42,9 +42,9 @@ func (n *network) init(s *Store) {
 	n.unref = make(map[unrefKey]uint64)
 }
 
-// unreferenced records that the body was unreferenced at index now and returns the
+// recordUnreferenced records that the body was unreferenced at index now and returns the
 // index at which that was first seen.
-func (n *network) unreferenced(g cluster.GroupID, id cluster.BodyID, now uint64) uint64 {
+func (n *network) recordUnreferenced(g cluster.GroupID, id cluster.BodyID, now uint64) uint64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	k := unrefKey{g, id}
@@ -58,7 +58,7 @@ func (n *network) unreferenced(g cluster.GroupID, id cluster.BodyID, now uint64)
 	return now
 }
 
-func (n *network) lane(peer cluster.NodeID) *lane {
+func (n *network) laneTo(peer cluster.NodeID) *lane {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.lanes[peer]
@@ -77,7 +77,7 @@ func (n *network) close() {
 	n.lanes = make(map[cluster.NodeID]*lane)
 	n.mu.Unlock()
 	for _, l := range lanes {
-		l.drop()
+		l.dropQueued()
 	}
 }
 
@@ -118,15 +118,15 @@ func (s *Store) Distribute(ctx context.Context, group cluster.GroupID, id cluste
 	sp := &Spread{pending: len(peers), changed: make(chan struct{})}
 	for _, p := range peers {
 		if ctx.Err() != nil || s.opts.Peers == nil || p == s.opts.Peers.Self() ||
-			!s.net.lane(p).push(&pushJob{group, id, data, sp}) {
+			!s.net.laneTo(p).enqueueJob(&pushJob{group, id, data, sp}) {
 			s.stats.pushDropped.Add(1)
-			sp.note(false)
+			sp.recordResult(false)
 		}
 	}
 	return sp
 }
 
-func (sp *Spread) note(durable bool) {
+func (sp *Spread) recordResult(durable bool) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	sp.pending--
@@ -167,23 +167,23 @@ func (sp *Spread) Wait(ctx context.Context, n int) error {
 	}
 }
 
-// largeRoom multiplies the byte limit for large bodies. Skipping one blocks its
+// largeLimitFactor multiplies the byte limit for large bodies. Skipping one blocks its
 // group's log until the body is pulled.
-const largeRoom = 4
+const largeLimitFactor = 4
 
-// room returns the byte counter that applies to a job, and its limit.
-func (l *lane) room(j *pushJob) (used *int64, most int64) {
+// byteBudget returns the byte counter that applies to a job, and its limit.
+func (l *lane) byteBudget(j *pushJob) (used *int64, most int64) {
 	if len(j.data) > pushBundle {
-		return &l.large, largeRoom * l.s.opts.MaxPushBytes
+		return &l.large, largeLimitFactor * l.s.opts.MaxPushBytes
 	}
 	return &l.small, l.s.opts.MaxPushBytes
 }
 
-// push queues a job; false if the lane is full, resting or closed.
-func (l *lane) push(j *pushJob) bool {
+// enqueueJob queues a job; false if the lane is full, resting or closed.
+func (l *lane) enqueueJob(j *pushJob) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	used, most := l.room(j)
+	used, most := l.byteBudget(j)
 	if *used > 0 && *used+int64(len(j.data)) > most || time.Now().Before(l.rest) {
 		return false
 	}
@@ -204,11 +204,11 @@ func (l *lane) push(j *pushJob) bool {
 // run pushes until the queue is empty.
 func (l *lane) run() {
 	for {
-		jobs := l.take()
+		jobs := l.takeBundle()
 		if len(jobs) == 0 {
 			return
 		}
-		states, err := l.send(jobs)
+		states, err := l.sendBundle(jobs)
 		for i, j := range jobs {
 			ok := err == nil && states[i] == stDurable
 			if ok {
@@ -217,24 +217,24 @@ func (l *lane) run() {
 			} else {
 				l.s.stats.pushFailed.Add(1)
 			}
-			j.spread.note(ok)
+			j.spread.recordResult(ok)
 		}
 		l.mu.Lock()
-		l.free(jobs)
+		l.releaseBytes(jobs)
 		if err != nil {
 			l.rest = time.Now().Add(laneRest)
 		}
 		l.mu.Unlock()
 		if err != nil {
 			l.s.log.Debug("push failed", "peer", l.peer, "bodies", len(jobs), "err", err)
-			l.drop()
+			l.dropQueued()
 		}
 	}
 }
 
-// take dequeues the oldest body and as many of its group as fit in a bundle. If the
+// takeBundle dequeues the oldest body and as many of its group as fit in a bundle. If the
 // queue is empty, it unregisters the runner.
-func (l *lane) take() []*pushJob {
+func (l *lane) takeBundle() []*pushJob {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.queue) == 0 {
@@ -253,28 +253,28 @@ func (l *lane) take() []*pushJob {
 	return jobs
 }
 
-// free releases the bytes counted for jobs. mu is held.
-func (l *lane) free(jobs []*pushJob) {
+// releaseBytes releases the bytes counted for jobs. mu is held.
+func (l *lane) releaseBytes(jobs []*pushJob) {
 	for _, j := range jobs {
-		used, _ := l.room(j)
+		used, _ := l.byteBudget(j)
 		*used -= int64(len(j.data))
 	}
 }
 
-// drop gives up everything queued.
-func (l *lane) drop() {
+// dropQueued gives up everything queued.
+func (l *lane) dropQueued() {
 	l.mu.Lock()
 	jobs := l.queue
 	l.queue = nil
-	l.free(jobs)
+	l.releaseBytes(jobs)
 	l.mu.Unlock()
 	for _, j := range jobs {
 		l.s.stats.pushDropped.Add(1)
-		j.spread.note(false)
+		j.spread.recordResult(false)
 	}
 }
 
-func (l *lane) send(jobs []*pushJob) ([]byte, error) {
+func (l *lane) sendBundle(jobs []*pushJob) ([]byte, error) {
 	items := make([]pushItem, len(jobs))
 	parts := make([][]byte, 1, len(jobs)+1)
 	total := 0
@@ -294,6 +294,6 @@ func (l *lane) send(jobs []*pushJob) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.s.space.heard(l.peer, r)
+	l.s.space.recordReport(l.peer, r)
 	return states, nil
 }

@@ -35,13 +35,13 @@ var _ io.ReaderAt = (*Handle)(nil)
 
 // Open returns a reader of a body on this node, or cluster.ErrNotHere.
 func (s *Store) Open(group cluster.GroupID, id cluster.BodyID) (*Handle, error) {
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil {
 		return nil, cluster.ErrNotHere
 	}
 	for {
 		g.mu.Lock()
-		p, ok := g.locate(id)
+		p, ok := g.locateBody(id)
 		seg := g.segs[p.seq]
 		g.mu.Unlock()
 		if !ok {
@@ -114,7 +114,7 @@ func (h *Handle) release() {
 // and the error is mailstore.ErrDamaged. Readers call it when a body does not
 // open.
 func (s *Store) Verify(ctx context.Context, group cluster.GroupID, id cluster.BodyID) error {
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil {
 		return cluster.ErrNotHere
 	}
@@ -126,21 +126,21 @@ func (s *Store) Verify(ctx context.Context, group cluster.GroupID, id cluster.Bo
 		if !ok {
 			return cluster.ErrNotHere
 		}
-		err := g.verify(ctx, seg, indexEntry{id, p.off, p.size}, nil)
+		err := g.verifyRecord(ctx, seg, indexEntry{id, p.off, p.size}, nil)
 		switch {
 		case errors.Is(err, errSegmentGone):
 			continue // reclaim moved it meanwhile
 		case errors.Is(err, mailstore.ErrDamaged):
-			g.quarantine(cluster.BodyRef{ID: id, Size: p.size}, p)
+			g.quarantineBody(cluster.BodyRef{ID: id, Size: p.size}, p)
 			return errors.Join(err, g.saveNotes())
 		}
 		return err
 	}
 }
 
-// verify reads one record and checks header and hash. With pace it goes no
+// verifyRecord reads one record and checks header and hash. With pace it goes no
 // faster than that allows.
-func (g *group) verify(ctx context.Context, seg *segment, e indexEntry, pace *rate.Limiter) error {
+func (g *group) verifyRecord(ctx context.Context, seg *segment, e indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -192,16 +192,16 @@ func checkSum(sum hash.Hash, id cluster.BodyID) error {
 	return nil
 }
 
-// quarantine takes a damaged body out of the table, so that it counts as
+// quarantineBody takes a damaged body out of the table, so that it counts as
 // missing and is fetched again. Its segment is rewritten soon, without it.
-func (g *group) quarantine(ref cluster.BodyRef, p place) {
+func (g *group) quarantineBody(ref cluster.BodyRef, p place) {
 	g.mu.Lock()
 	if cur, ok := g.tab.get(keyOf(ref.ID)); !ok || cur != p {
 		g.mu.Unlock()
 		return
 	}
 	g.tab.del(keyOf(ref.ID))
-	g.drop(p, time.Now())
+	g.markDead(p, time.Now())
 	seg := g.segs[p.seq]
 	if seg.damaged == nil {
 		seg.damaged = make(map[uint32]struct{})
@@ -221,7 +221,7 @@ func (g *group) quarantine(ref cluster.BodyRef, p place) {
 // entry that names it is durably applied or overwritten. Bodies need not be
 // here yet.
 func (s *Store) Pin(group cluster.GroupID, refs []cluster.BodyRef) (release func()) {
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil || len(refs) == 0 {
 		return func() {} // closed or failed: nothing is reclaimed any more
 	}
@@ -243,13 +243,13 @@ func (s *Store) Pin(group cluster.GroupID, refs []cluster.BodyRef) (release func
 				continue
 			}
 			delete(g.pins, r.ID)
-			if _, here := g.locate(r.ID); !here {
+			if _, here := g.locateBody(r.ID); !here {
 				absent = append(absent, r)
 			}
 		}
 		g.mu.Unlock()
 		if len(absent) > 0 {
-			g.unpinned(absent)
+			g.handleUnpinned(absent)
 		}
 	}
 }

@@ -34,7 +34,7 @@ const (
 // and the sweep finds dead bodies that had no hint. Dead is cheap enough to call
 // during apply.
 func (s *Store) Dead(group cluster.GroupID, index uint64, ids ...cluster.BodyID) {
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil {
 		return
 	}
@@ -44,7 +44,7 @@ func (s *Store) Dead(group cluster.GroupID, index uint64, ids ...cluster.BodyID)
 	for _, id := range ids {
 		// The deadline starts now, not when the body is freed.
 		if p, ok := g.tab.get(keyOf(id)); ok && g.segs[p.seq] != nil {
-			g.segs[p.seq].bury(now)
+			g.segs[p.seq].recordDeadBody(now)
 		}
 		if len(g.dead) >= maxDead {
 			for _, seg := range g.segs {
@@ -70,7 +70,7 @@ type Reclaimed struct {
 // Options.ReclaimRate, and may be called at any time; Run calls it.
 func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, error) {
 	var done Reclaimed
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil || !g.back.ready() {
 		return done, nil
 	}
@@ -79,13 +79,13 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	pace := rate.NewLimiter(rate.Limit(s.opts.ReclaimRate), paceBurst)
 	// A full disk postpones writes, but freeing must continue.
 	full := g.retryIndexes()
-	if full != nil && !errors.Is(full, cluster.ErrNoRoom) {
+	if full != nil && !errors.Is(full, cluster.ErrNoSpace) {
 		return done, full
 	}
-	if err := g.retire(ctx); err != nil {
+	if err := g.sealIfDue(ctx); err != nil {
 		return done, err
 	}
-	if err := g.sweep(ctx, pace); err != nil {
+	if err := g.sweepSegments(ctx, pace); err != nil {
 		return done, err
 	}
 	freed, err := g.freeDead(ctx)
@@ -93,22 +93,22 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	if err != nil {
 		return done, err
 	}
-	if err := g.saveNotes(); errors.Is(err, cluster.ErrNoRoom) {
+	if err := g.saveNotes(); errors.Is(err, cluster.ErrNoSpace) {
 		full = err
 	} else if err != nil {
 		return done, err
 	}
 	var held error
-	noRoom := false
-	for _, seg := range g.worth() {
-		if noRoom && g.lives(seg) {
+	refusedForSpace := false
+	for _, seg := range g.segmentsToRewrite() {
+		if refusedForSpace && g.hasLiveBody(seg) {
 			break // the next ones need room, too
 		}
-		n, err := g.rewrite(ctx, seg, pace)
+		n, err := g.rewriteSegment(ctx, seg, pace)
 		if errors.Is(err, errLastCopy) {
 			continue
-		} else if errors.Is(err, cluster.ErrNoRoom) {
-			full, noRoom = err, true
+		} else if errors.Is(err, cluster.ErrNoSpace) {
+			full, refusedForSpace = err, true
 			continue
 		} else if err != nil && (ctx.Err() != nil || s.failure() != nil) {
 			return done, err
@@ -122,24 +122,24 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	return done, errors.Join(full, held, g.removeBad())
 }
 
-// retire seals the active segment when the sweep or the erasure deadline
+// sealIfDue seals the active segment when the sweep or the erasure deadline
 // needs it.
-func (g *group) retire(ctx context.Context) error {
+func (g *group) sealIfDue(ctx context.Context) error {
 	now := time.Now()
 	g.mu.Lock()
 	a := g.active
 	due := a != nil && !a.fresh &&
-		(age(now, int64(a.created)) > g.s.opts.OrphanAfter || g.overdue(a, now))
+		(age(now, int64(a.created)) > g.s.opts.OrphanAfter || g.isErasureOverdue(a, now))
 	g.mu.Unlock()
 	if !due {
 		return nil
 	}
-	return g.rotate(ctx)
+	return g.rotateSegment(ctx)
 }
 
-// overdue reports whether seg has held a dead body for too long (R17);
+// isErasureOverdue reports whether seg has held a dead body for too long (R17);
 // called with the lock.
-func (g *group) overdue(seg *segment, now time.Time) bool {
+func (g *group) isErasureOverdue(seg *segment, now time.Time) bool {
 	return seg.deadSince != 0 && age(now, seg.deadSince) >= g.s.opts.EraseAfter
 }
 
@@ -166,10 +166,10 @@ func (g *group) retryIndexes() error {
 	return nil
 }
 
-// sweep finds unreferenced bodies in sealed segments: those whose entry never arrived,
+// sweepSegments finds unreferenced bodies in sealed segments: those whose entry never arrived,
 // and those whose hint was lost in a crash. Segments that existed at startup are swept
 // immediately, newer ones after OrphanAfter.
-func (g *group) sweep(ctx context.Context, pace *rate.Limiter) error {
+func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 	if g.s.opts.Live.Applied(g.id) == 0 {
 		// This node lost its log and is rejoining the group (R25). The state has not
 		// arrived yet and will reference these bodies.
@@ -186,7 +186,7 @@ func (g *group) sweep(ctx context.Context, pace *rate.Limiter) error {
 	}
 	g.mu.Unlock()
 	for _, seg := range todo {
-		entries, err := g.list(seg)
+		entries, err := g.listRecords(seg)
 		if err != nil {
 			return fmt.Errorf("body: sweeping a segment: %w", err)
 		}
@@ -282,14 +282,14 @@ func (g *group) freeOne(id cluster.BodyID, durable uint64) (bool, error) {
 	}
 	p, ok := g.tab.del(keyOf(id))
 	if ok {
-		g.drop(p, time.Now())
+		g.markDead(p, time.Now())
 	}
 	return ok, nil
 }
 
-// worth returns the sealed segments worth rewriting, emptiest first, so that a nearly
+// segmentsToRewrite returns the sealed segments worth rewriting, emptiest first, so that a nearly
 // full disk gains space before it needs more.
-func (g *group) worth() []*segment {
+func (g *group) segmentsToRewrite() []*segment {
 	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -297,7 +297,7 @@ func (g *group) worth() []*segment {
 	for _, seg := range g.segs {
 		switch {
 		case seg.sealed == 0 || seg.indexing || !seg.indexed && seg.count > 0:
-		case seg.count == 0 || len(seg.damaged) > 0 || len(seg.holes) > 0 || 2*seg.live < seg.size-segHeaderLen || g.overdue(seg, now):
+		case seg.count == 0 || len(seg.damaged) > 0 || len(seg.holes) > 0 || 2*seg.live < seg.size-segHeaderLen || g.isErasureOverdue(seg, now):
 			list = append(list, seg)
 		case seg.size < g.s.opts.SegmentSize/8:
 			small = append(small, seg)
@@ -316,19 +316,19 @@ func (g *group) worth() []*segment {
 	return list
 }
 
-// lives reports whether seg holds a body that is to be moved.
-func (g *group) lives(seg *segment) bool {
+// hasLiveBody reports whether seg holds a body that is to be moved.
+func (g *group) hasLiveBody(seg *segment) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return seg.count > 0
 }
 
-// rewrite copies the live bodies of seg to the active segment and unlinks seg. Safety
+// rewriteSegment copies the live bodies of seg to the active segment and unlinks seg. Safety
 // depends on the order: the copies and their file's name are durable before the table
 // points to them, and no table entry points into seg when it is unlinked. Open readers
 // can still read seg.
-func (g *group) rewrite(ctx context.Context, seg *segment, pace *rate.Limiter) (int64, error) {
-	entries, err := g.list(seg)
+func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Limiter) (int64, error) {
+	entries, err := g.listRecords(seg)
 	if err != nil {
 		return 0, fmt.Errorf("body: rewriting a segment: %w", err)
 	}
@@ -342,12 +342,12 @@ func (g *group) rewrite(ctx context.Context, seg *segment, pace *rate.Limiter) (
 			total += int64(rest[n].size)
 			n++
 		}
-		if err := g.move(ctx, seg, rest[:n], pace); err != nil {
+		if err := g.moveRecords(ctx, seg, rest[:n], pace); err != nil {
 			return 0, err
 		}
 		rest = rest[n:]
 	}
-	if err := g.rescue(ctx, seg, entries, pace); err != nil {
+	if err := g.rescueRecords(ctx, seg, entries, pace); err != nil {
 		return 0, err
 	}
 	g.mu.Lock()
@@ -367,14 +367,14 @@ func (g *group) rewrite(ctx context.Context, seg *segment, pace *rate.Limiter) (
 	if err := g.s.failIfSync(disk.SyncDir(g.s.fs, g.dir)); err != nil {
 		return 0, err
 	}
-	g.s.space.expire()
+	g.s.space.forgetMeasurement()
 	g.s.stats.rewritten.Add(1)
 	g.s.stats.reclaimedBytes.Add(uint64(max(0, before-moved)))
 	return before - moved, nil
 }
 
-// move copies the live records among entries, with one sync.
-func (g *group) move(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
+// moveRecords copies the live records among entries, with one sync.
+func (g *group) moveRecords(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -394,11 +394,11 @@ func (g *group) move(ctx context.Context, seg *segment, entries []indexEntry, pa
 		}
 		data, ok := readRecord(f, seg, e)
 		if !ok {
-			g.quarantine(cluster.BodyRef{ID: e.id, Size: e.size}, at)
+			g.quarantineBody(cluster.BodyRef{ID: e.id, Size: e.size}, at)
 			continue
 		}
 		r := &request{id: e.id, data: data, crc: crc32.Checksum(data, castagnoli), class: putMove, moved: at, done: make(chan struct{})}
-		if _, err := g.enqueue(r); err != nil {
+		if _, err := g.enqueueIfMissing(r); err != nil {
 			return errors.Join(err, g.awaitAll(reqs))
 		}
 		reqs = append(reqs, r)
@@ -419,11 +419,11 @@ func readRecord(f io.ReaderAt, seg *segment, e indexEntry) (data []byte, ok bool
 // errLastCopy keeps a segment that holds the only copy of a body this node knows.
 var errLastCopy = errors.New("no other node has supplied a copy of a damaged body yet")
 
-// rescue rereads the damaged records of a segment whose bodies are needed and have not
+// rescueRecords rereads the damaged records of a segment whose bodies are needed and have not
 // arrived from a member, so that a transient disk error does not lose them. While one
 // is unreadable the segment is kept, but not past the erasure deadline of its dead
 // bodies.
-func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
+func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []indexEntry, pace *rate.Limiter) error {
 	f, err := g.s.files.acquire(seg)
 	if err != nil {
 		return err
@@ -440,7 +440,7 @@ func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, 
 		if !damaged {
 			continue
 		}
-		if ok, err := g.save(ctx, f, seg, e, pace); err != nil {
+		if ok, err := g.saveRescued(ctx, f, seg, e, pace); err != nil {
 			return err
 		} else if !ok {
 			lost = true
@@ -454,11 +454,11 @@ func (g *group) rescue(ctx context.Context, seg *segment, entries []indexEntry, 
 	return nil
 }
 
-// save stores the body of a record again if it is wanted and not here. ok is false
+// saveRescued stores the body of a record again if it is wanted and not here. ok is false
 // if it cannot be read.
-func (g *group) save(ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *rate.Limiter) (ok bool, err error) {
+func (g *group) saveRescued(ctx context.Context, f io.ReaderAt, seg *segment, e indexEntry, pace *rate.Limiter) (ok bool, err error) {
 	g.mu.Lock()
-	_, here := g.locate(e.id)
+	_, here := g.locateBody(e.id)
 	wanted := g.pins[e.id] > 0
 	g.mu.Unlock()
 	if here {
@@ -478,7 +478,7 @@ func (g *group) save(ctx context.Context, f io.ReaderAt, seg *segment, e indexEn
 	if !ok {
 		return false, nil
 	}
-	return true, g.put(ctx, e.id, data, putMove)
+	return true, g.putBody(ctx, e.id, data, putMove)
 }
 
 func (g *group) awaitAll(reqs []*request) error {

@@ -152,7 +152,7 @@ func TestFreedWhileMoved(t *testing.T) {
 	s.Dead(1, state.apply(nil, refs[:3]), refs[0].ID, refs[1].ID, refs[2].ID)
 	state.sync()
 	g := only(t, s, 1)
-	if err := g.rotate(t.Context()); err != nil {
+	if err := g.rotateSegment(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	hold.Store(true)
@@ -357,7 +357,7 @@ func TestReclaimSyncOrder(t *testing.T) {
 	state.apply(refs, nil)
 	s.Dead(1, state.apply(nil, refs[1:]), refs[1].ID, refs[2].ID, refs[3].ID)
 	state.sync()
-	if err := only(t, s, 1).rotate(context.Background()); err != nil {
+	if err := only(t, s, 1).rotateSegment(context.Background()); err != nil {
 		t.Fatal(err)
 	}
 	ops = nil

@@ -32,21 +32,21 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	if err := s.failIfSync(disk.MakeDir(s.fs, g.dir)); err != nil {
 		return nil, fmt.Errorf("making its folder: %w", err)
 	}
-	found, err := g.redo()
+	found, err := g.replayJournal()
 	if err != nil {
 		return nil, err
 	}
-	doubtful, err := g.load()
+	doubtful, err := g.loadSegments()
 	if err != nil {
 		return nil, err
 	}
-	if g.jw, err = s.journal.Stream(g.stream(), g.flush); err != nil {
+	if g.jw, err = s.journal.Stream(g.journalStream(), g.flushSegments); err != nil {
 		return nil, fmt.Errorf("joining the journal: %w", err)
 	}
 	go g.writeLoop()
-	err = g.settle(doubtful)
+	err = g.syncScanned(doubtful)
 	if err == nil && found {
-		err = g.recall()
+		err = g.restoreFromJournal()
 	}
 	if err != nil {
 		return nil, errors.Join(err, g.close())
@@ -54,9 +54,9 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	return g, nil
 }
 
-// load reads the folder's segments into the table. It returns those whose last batch
+// loadSegments reads the folder's segments into the table. It returns those whose last batch
 // may not have been synced.
-func (g *group) load() (doubtful []*scanned, err error) {
+func (g *group) loadSegments() (doubtful []*scanned, err error) {
 	fs := g.s.fs
 	names, err := fs.List(g.dir)
 	if err != nil {
@@ -96,7 +96,7 @@ func (g *group) load() (doubtful []*scanned, err error) {
 			}
 		}
 		if x == nil || uint64(st.Size()) < x.valid { // shorter than its index says
-			sc, err := g.scan(seq, path)
+			sc, err := g.scanUnsealed(seq, path)
 			if errors.Is(err, errFormat) {
 				g.s.stats.badSegments.Add(1)
 				g.s.log.Error("segment unreadable, set aside", "group", g.id, "segment", seq, "err", err)
@@ -155,16 +155,16 @@ func (g *group) addSegment(x *segIndex, path string, size int64, n segNotes) {
 		e := &x.entries[i]
 		listed += recHeaderLen + int64(e.size)
 		if _, bad := seg.damaged[e.off]; bad {
-			seg.bury(now)
+			seg.recordDeadBody(now)
 			continue
 		}
-		g.index(keyOf(e.id), place{seg.seq, e.off, e.size}, now)
+		g.recordLocation(keyOf(e.id), place{seg.seq, e.off, e.size}, now)
 	}
 	if size > listed {
 		// The rest of the file may hold a copy of a body stored elsewhere, from a batch
 		// that was rewritten or hit a full disk. That body's death would never be recorded
 		// for this segment.
-		seg.bury(now)
+		seg.recordDeadBody(now)
 	}
 }
 
@@ -204,10 +204,10 @@ type scanned struct {
 	holes []int64      // offsets of unreadable sectors
 }
 
-// scan reads a segment that was being written when the process or machine stopped. It
+// scanUnsealed reads a segment that was being written when the process or machine stopped. It
 // ignores the torn tail after the last complete record. It skips a damaged record and
 // continues, so that acknowledged bodies after it are not lost.
-func (g *group) scan(seq uint32, path string) (*scanned, error) {
+func (g *group) scanUnsealed(seq uint32, path string) (*scanned, error) {
 	f, err := g.s.fs.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("opening a segment: %w", err)
@@ -296,11 +296,11 @@ func skip(br *bufio.Reader, n int) error {
 	return err
 }
 
-// settle makes the last batch of each scanned segment durable. Its records may be only
+// syncScanned makes the last batch of each scanned segment durable. Its records may be only
 // in the page cache, and after a failed fsync the kernel lets the next one succeed
 // without writing them. So settle copies them to a new segment. Only if there is no
 // space for that does it sync and trust the old file.
-func (g *group) settle(doubtful []*scanned) error {
+func (g *group) syncScanned(doubtful []*scanned) error {
 	for _, sc := range doubtful {
 		g.mu.Lock()
 		seg := g.segs[sc.index.seq]
@@ -318,7 +318,7 @@ func (g *group) settle(doubtful []*scanned) error {
 			g.s.log.Error("could not read all of a segment; check the disk", "group", g.id, "segment", seg.seq, "holes", len(sc.holes))
 		}
 		g.s.stats.recovered.Add(1)
-		if err := g.writeIndex(seg); err != nil && !errors.Is(err, cluster.ErrNoRoom) {
+		if err := g.writeIndex(seg); err != nil && !errors.Is(err, cluster.ErrNoSpace) {
 			return err
 		}
 	}
@@ -345,8 +345,8 @@ func (g *group) rewriteLast(seg *segment, sc *scanned) error {
 				g.s.stats.badHash.Add(1)
 				return nil
 			}
-			err := g.put(context.Background(), e.id, data, putMove)
-			if errors.Is(err, cluster.ErrNoRoom) {
+			err := g.putBody(context.Background(), e.id, data, putMove)
+			if errors.Is(err, cluster.ErrNoSpace) {
 				mu.Lock()
 				defer mu.Unlock()
 				trusted = append(trusted, e)
@@ -368,7 +368,7 @@ func (g *group) rewriteLast(seg *segment, sc *scanned) error {
 	defer g.mu.Unlock()
 	now := time.Now()
 	for _, e := range trusted {
-		g.index(keyOf(e.id), place{seg.seq, e.off, e.size}, now)
+		g.recordLocation(keyOf(e.id), place{seg.seq, e.off, e.size}, now)
 	}
 	sc.index.entries = append(sc.index.entries, trusted...)
 	return nil
@@ -397,8 +397,8 @@ func (g *group) writeIndex(seg *segment) error {
 	return nil
 }
 
-// list returns the records of a sealed segment.
-func (g *group) list(seg *segment) ([]indexEntry, error) {
+// listRecords returns the records of a sealed segment.
+func (g *group) listRecords(seg *segment) ([]indexEntry, error) {
 	g.mu.Lock()
 	indexed, entries := seg.indexed, seg.entries
 	g.mu.Unlock()

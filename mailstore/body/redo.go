@@ -62,15 +62,15 @@ func parseRedo(b []byte) (redo, error) {
 	if r.seq == 0 || r.off < segHeaderLen || len(r.records) == 0 || uint64(r.off)+uint64(len(r.records)) > 2*maxSegment {
 		return r, fmt.Errorf("%w: place of a redo record", errFormat)
 	}
-	if err := r.each(func(cluster.BodyID, []byte) error { return nil }); err != nil {
+	if err := r.forEachBody(func(cluster.BodyID, []byte) error { return nil }); err != nil {
 		return r, err
 	}
 	return r, nil
 }
 
-// each calls f with every body of the record, until one is not well formed or f
+// forEachBody calls f with every body of the record, until one is not well formed or f
 // fails.
-func (r redo) each(f func(id cluster.BodyID, data []byte) error) error {
+func (r redo) forEachBody(f func(id cluster.BodyID, data []byte) error) error {
 	for at := 0; at < len(r.records); {
 		p := r.records[at:]
 		h, err := parseRecHeader(p, r.salt, r.off+uint32(at))
@@ -92,13 +92,15 @@ func (r redo) each(f func(id cluster.BodyID, data []byte) error) error {
 	return nil
 }
 
-func (g *group) stream() journal.Stream { return journal.Stream{Group: g.id, Kind: journal.KindBody} }
+func (g *group) journalStream() journal.Stream {
+	return journal.Stream{Group: g.id, Kind: journal.KindBody}
+}
 
-// redo writes the journal's records back into their segments and syncs them, before
+// replayJournal writes the journal's records back into their segments and syncs them, before
 // the segments are loaded. A segment that is missing or has another salt has since
 // been rewritten. redo cannot overwrite newer data, because segments are append-only
 // and only the process that created one appends to it.
-func (g *group) redo() (found bool, err error) {
+func (g *group) replayJournal() (found bool, err error) {
 	files := make(map[uint32]*redoFile)
 	defer func() {
 		for _, f := range files {
@@ -107,7 +109,7 @@ func (g *group) redo() (found bool, err error) {
 			}
 		}
 	}()
-	err = g.s.journal.Replay(g.stream(), func(_ uint64, content []byte) error {
+	err = g.s.journal.Replay(g.journalStream(), func(_ uint64, content []byte) error {
 		r, err := parseRedo(content)
 		if err != nil {
 			return err
@@ -145,12 +147,12 @@ func (g *group) redo() (found bool, err error) {
 	return found, nil
 }
 
-// recall stores again the journal's bodies that belong to existing segments but are
+// restoreFromJournal stores again the journal's bodies that belong to existing segments but are
 // missing from the table. This happens if the store was opened with another journal
-// after a power loss and indexed only the surviving records. recall runs after the
+// after a power loss and indexed only the surviving records. restoreFromJournal runs after the
 // segments are loaded and ignores rewritten segments.
-func (g *group) recall() error {
-	err := g.s.journal.Replay(g.stream(), func(_ uint64, content []byte) error {
+func (g *group) restoreFromJournal() error {
+	err := g.s.journal.Replay(g.journalStream(), func(_ uint64, content []byte) error {
 		r, err := parseRedo(content)
 		if err != nil {
 			return err
@@ -161,7 +163,7 @@ func (g *group) recall() error {
 		if seg == nil || seg.salt != r.salt {
 			return nil
 		}
-		return r.each(func(id cluster.BodyID, data []byte) error {
+		return r.forEachBody(func(id cluster.BodyID, data []byte) error {
 			if g.has(id) {
 				return nil
 			}
@@ -170,7 +172,7 @@ func (g *group) recall() error {
 				return nil
 			}
 			g.s.stats.recalled.Add(1)
-			return g.put(context.Background(), id, data, putMove)
+			return g.putBody(context.Background(), id, data, putMove)
 		})
 	})
 	if err != nil {
@@ -199,7 +201,7 @@ func (g *group) openRedo(seq uint32) (*redoFile, error) {
 	}
 	h, err := readSegHeader(f, g.id, seq)
 	if errors.Is(err, errFormat) {
-		// load sets it aside, and what it held counts as missing.
+		// loadSegments sets it aside, and what it held counts as missing.
 		g.s.log.Error("segment unreadable; its journal records cannot be replayed", "group", g.id, "segment", seq, "err", err)
 		return &redoFile{}, f.Close()
 	} else if err != nil {
@@ -208,10 +210,10 @@ func (g *group) openRedo(seq uint32) (*redoFile, error) {
 	return &redoFile{file: f, salt: h.salt}, nil
 }
 
-// small reports whether a batch goes through the journal. Reclaim's batches do not,
+// usesJournal reports whether a batch goes through the journal. Reclaim's batches do not,
 // because they are large and not urgent. Recovery's do not, because a full journal
 // frees no space before Settle.
-func (g *group) small(batch []*request, fresh bool) bool {
+func (g *group) usesJournal(batch []*request, fresh bool) bool {
 	if fresh {
 		return false
 	}
@@ -225,9 +227,9 @@ func (g *group) small(batch []*request, fresh bool) bool {
 	return true
 }
 
-// log appends to the journal the records just written to seg at off. ok is false if
+// appendToJournal appends to the journal the records just written to seg at off. ok is false if
 // the segment must be synced instead. Only the current writer calls it.
-func (g *group) log(seg *segment, off int64, records []byte) (t journal.Ticket, ok bool, err error) {
+func (g *group) appendToJournal(seg *segment, off int64, records []byte) (t journal.SyncWaiter, ok bool, err error) {
 	var head [redoHeaderLen]byte
 	h := appendRedoHead(head[:0], seg.seq, seg.salt, uint32(off))
 	t, err = g.jw.AppendLazy(h, records) // an entry that names them is about to follow
@@ -240,9 +242,9 @@ func (g *group) log(seg *segment, off int64, records []byte) (t journal.Ticket, 
 	return t, true, nil
 }
 
-// later returns a function that completes a batch once it is durable in the journal.
+// completeWhenDurable returns a function that completes a batch once it is durable in the journal.
 // end is the batch's end offset in seg.
-func (g *group) later(batch []*request, seg *segment, end int64, t journal.Ticket) func() {
+func (g *group) completeWhenDurable(batch []*request, seg *segment, end int64, t journal.SyncWaiter) func() {
 	g.s.stats.journaled.Add(1)
 	g.last = t
 	var ready []*waiter
@@ -250,7 +252,7 @@ func (g *group) later(batch []*request, seg *segment, end int64, t journal.Ticke
 	seg.logged = t.End
 	for _, r := range batch {
 		r.staged = true
-		ready = g.arrived(r.id, ready)
+		ready = g.releaseWaiters(r.id, ready)
 	}
 	g.mu.Unlock()
 	for _, w := range ready {
@@ -268,13 +270,13 @@ func (g *group) later(batch []*request, seg *segment, end int64, t journal.Ticke
 			seg.size = max(seg.size, end)
 			g.mu.Unlock()
 		}
-		g.finish(batch, err)
+		g.answerRequests(batch, err)
 	}
 }
 
-// drain waits until all batches pending in the journal have completed. Only the
+// waitForJournal waits until all batches pending in the journal have completed. Only the
 // current writer and close call it.
-func (g *group) drain() error {
+func (g *group) waitForJournal() error {
 	if g.last.End != 0 {
 		// Its error reaches the batch and ends the process there.
 		_ = g.last.Wait()
@@ -283,8 +285,8 @@ func (g *group) drain() error {
 	return g.s.failure()
 }
 
-// flush is called by the journal to have the group's records synced in their segment.
-func (g *group) flush() {
+// flushSegments is called by the journal to have the group's records synced in their segment.
+func (g *group) flushSegments() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.flushing || g.sealed || g.active == nil || g.active.home >= g.active.logged {
@@ -327,13 +329,13 @@ func (g *group) bringHome(seg *segment) error {
 		return g.s.fail(fmt.Errorf("syncing a segment: %w", err))
 	}
 	g.s.stats.flushes.Add(1)
-	g.home(seg, lsn)
+	g.reportFlushed(seg, lsn)
 	return nil
 }
 
-// home notifies the journal that a segment's records below lsn are synced in the
+// reportFlushed notifies the journal that a segment's records below lsn are synced in the
 // segment. The group's earlier segments were synced before they were sealed.
-func (g *group) home(seg *segment, lsn uint64) {
+func (g *group) reportFlushed(seg *segment, lsn uint64) {
 	if lsn == 0 {
 		return
 	}

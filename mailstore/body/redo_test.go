@@ -430,7 +430,7 @@ func TestEnsureThenCrash(t *testing.T) {
 					put := make(chan error, 1)
 					go func() { put <- s.Put(context.Background(), 1, ref.ID, data) }()
 					err := s.Ensure(t.Context(), 1, cluster.NodeID{}, 1, []cluster.BodyRef{ref})
-					var tk journal.Ticket
+					var tk journal.SyncWaiter
 					if err == nil {
 						tk, err = entries.Append(ref.ID[:])
 					}

@@ -33,12 +33,14 @@ func (s *Store) run(ctx context.Context) {
 	defer stop()
 	var wg sync.WaitGroup
 	wg.Go(func() { s.fillLoop(ctx) })
-	wg.Go(func() { s.every(ctx, min(reclaimEvery, max(s.opts.EraseAfter/16, time.Second)), s.reclaimAll) })
-	wg.Go(func() { s.every(ctx, reportEvery, s.askReports) })
+	wg.Go(func() {
+		s.runPeriodically(ctx, min(reclaimEvery, max(s.opts.EraseAfter/16, time.Second)), s.reclaimAll)
+	})
+	wg.Go(func() { s.runPeriodically(ctx, reportEvery, s.askReports) })
 	wg.Wait()
 }
 
-func (s *Store) every(ctx context.Context, d time.Duration, f func(context.Context)) {
+func (s *Store) runPeriodically(ctx context.Context, d time.Duration, f func(context.Context)) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -50,7 +52,7 @@ func (s *Store) every(ctx context.Context, d time.Duration, f func(context.Conte
 }
 
 func (s *Store) reclaimAll(ctx context.Context) {
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		done, err := s.Reclaim(ctx, g.id)
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("reclaim stopped", "group", g.id, "err", err)
@@ -68,7 +70,7 @@ func (s *Store) askReports(ctx context.Context) {
 	}
 	asked := make(map[cluster.NodeID]bool)
 	var wg sync.WaitGroup
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		for _, m := range s.opts.Members(g.id) {
 			if asked[m] || m == s.opts.Peers.Self() || s.space.recent(m) {
 				continue
@@ -104,7 +106,7 @@ type Scrubbed struct {
 // and fetched again from a member.
 func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, error) {
 	var done Scrubbed
-	g := s.known(group)
+	g := s.findGroup(group)
 	if g == nil {
 		return done, nil
 	}
@@ -118,10 +120,10 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 	g.mu.Unlock()
 	pace := rate.NewLimiter(rate.Limit(s.opts.ScrubRate), paceBurst)
 	for _, seg := range todo {
-		err := g.scrub(ctx, seg, pace, &done)
+		err := g.scrubSegment(ctx, seg, pace, &done)
 		if done.Damaged > 0 {
 			// If the disk is full, reclaim saves the notes once there is space.
-			if nerr := g.saveNotes(); !errors.Is(nerr, cluster.ErrNoRoom) {
+			if nerr := g.saveNotes(); !errors.Is(nerr, cluster.ErrNoSpace) {
 				err = errors.Join(err, nerr)
 			}
 		}
@@ -132,8 +134,8 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 	return done, nil
 }
 
-func (g *group) scrub(ctx context.Context, seg *segment, pace *rate.Limiter, done *Scrubbed) error {
-	entries, err := g.list(seg)
+func (g *group) scrubSegment(ctx context.Context, seg *segment, pace *rate.Limiter, done *Scrubbed) error {
+	entries, err := g.listRecords(seg)
 	if errors.Is(err, errSegmentGone) {
 		return nil
 	} else if err != nil {
@@ -147,10 +149,10 @@ func (g *group) scrub(ctx context.Context, seg *segment, pace *rate.Limiter, don
 		if !ok || p != at {
 			continue
 		}
-		err := g.verify(ctx, seg, e, pace)
+		err := g.verifyRecord(ctx, seg, e, pace)
 		switch {
 		case errors.Is(err, mailstore.ErrDamaged):
-			g.quarantine(cluster.BodyRef{ID: e.id, Size: e.size}, at)
+			g.quarantineBody(cluster.BodyRef{ID: e.id, Size: e.size}, at)
 			done.Damaged++
 		case errors.Is(err, errSegmentGone):
 			return nil // rewritten concurrently, which also verified it

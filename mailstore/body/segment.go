@@ -45,8 +45,8 @@ type segment struct {
 	removed bool
 }
 
-// bury notes that the segment holds a dead body.
-func (seg *segment) bury(now time.Time) {
+// recordDeadBody notes that the segment holds a dead body.
+func (seg *segment) recordDeadBody(now time.Time) {
 	if seg.deadSince == 0 {
 		seg.deadSince = max(now.Unix(), 1)
 	}
@@ -77,7 +77,7 @@ func (c *fileCache) adopt(seg *segment, f vfs.File) {
 	seg.file = f
 	seg.refs = 1
 	c.open++
-	c.trim()
+	c.closeSurplus()
 }
 
 // acquire returns the open file of seg, which stays open until release.
@@ -100,7 +100,7 @@ func (c *fileCache) acquire(seg *segment) (vfs.File, error) {
 		seg.idle = nil
 	}
 	seg.refs++
-	c.trim()
+	c.closeSurplus()
 	return seg.file, nil
 }
 
@@ -114,11 +114,11 @@ func (c *fileCache) release(seg *segment) {
 		return
 	}
 	if seg.removed || c.closed {
-		c.shut(seg)
+		c.closeFile(seg)
 		return
 	}
 	seg.idle = c.idle.PushBack(seg)
-	c.trim()
+	c.closeSurplus()
 }
 
 // remove forgets a segment whose file is about to be unlinked.
@@ -127,17 +127,17 @@ func (c *fileCache) remove(seg *segment) {
 	defer c.mu.Unlock()
 	seg.removed = true
 	if seg.refs == 0 {
-		c.shut(seg)
+		c.closeFile(seg)
 	}
 }
 
-func (c *fileCache) trim() {
+func (c *fileCache) closeSurplus() {
 	for c.open > c.max && c.idle.Len() > 0 {
-		c.shut(c.idle.Front().Value.(*segment))
+		c.closeFile(c.idle.Front().Value.(*segment))
 	}
 }
 
-func (c *fileCache) shut(seg *segment) {
+func (c *fileCache) closeFile(seg *segment) {
 	if seg.idle != nil {
 		c.idle.Remove(seg.idle)
 		seg.idle = nil
@@ -160,7 +160,7 @@ func (c *fileCache) close() error {
 	defer c.mu.Unlock()
 	c.closed = true
 	for c.idle.Len() > 0 {
-		c.shut(c.idle.Front().Value.(*segment))
+		c.closeFile(c.idle.Front().Value.(*segment))
 	}
 	return errors.Join(c.errs...)
 }

@@ -9,8 +9,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// serve registers the handlers of the body methods.
-func (s *Store) serve() {
+// registerHandlers registers the handlers of the body methods.
+func (s *Store) registerHandlers() {
 	p := s.opts.Peers
 	if p == nil {
 		return
@@ -38,7 +38,7 @@ func (s *Store) servePush(ctx context.Context, _ cluster.NodeID, req []byte) ([]
 	if err != nil {
 		return nil, err
 	}
-	g, err := s.group(gid)
+	g, err := s.ensureGroup(gid)
 	if err != nil {
 		return nil, err
 	}
@@ -47,7 +47,7 @@ func (s *Store) servePush(ctx context.Context, _ cluster.NodeID, req []byte) ([]
 	for i, err := range g.putMany(ctx, items) {
 		states[i] = pushState(err)
 	}
-	resp := appendReport(make([]byte, 0, 10+len(items)), s.space.self())
+	resp := appendReport(make([]byte, 0, 10+len(items)), s.space.ownReport())
 	return append(resp, states...), nil
 }
 
@@ -55,8 +55,8 @@ func pushState(err error) byte {
 	switch {
 	case err == nil:
 		return stDurable
-	case errors.Is(err, cluster.ErrNoRoom):
-		return stNoRoom
+	case errors.Is(err, cluster.ErrNoSpace):
+		return stNoSpace
 	case errors.Is(err, errFormat):
 		return stBadHash
 	default:
@@ -79,7 +79,7 @@ func (g *group) putMany(ctx context.Context, items []pushItem) []error {
 	}
 	var err error
 	if len(valid) > 0 {
-		_, err = g.store(ctx, valid, putMember)
+		_, err = g.storeBodies(ctx, valid, putMember)
 	}
 	for i, it := range items {
 		switch {
@@ -87,7 +87,7 @@ func (g *group) putMany(ctx context.Context, items []pushItem) []error {
 		case err != nil:
 			errs[i] = err
 		default: // too large, or another call is writing it
-			errs[i] = g.put(ctx, it.id, it.data, putMember)
+			errs[i] = g.putBody(ctx, it.id, it.data, putMember)
 		}
 	}
 	return errs
@@ -114,7 +114,7 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 		f := &states[i]
 		h, err := s.Open(gid, it.id)
 		if errors.Is(err, cluster.ErrNotHere) {
-			*f = s.absent(gid, it.id, index)
+			*f = s.absentError(gid, it.id, index)
 			continue
 		} else if err != nil {
 			return nil, err
@@ -130,7 +130,7 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 		total += int(n)
 		lens[i] = int(n)
 	}
-	resp := appendReport(make([]byte, 0, 10+len(items)*fetchStateLen+total), s.space.self())
+	resp := appendReport(make([]byte, 0, 10+len(items)*fetchStateLen+total), s.space.ownReport())
 	table := len(resp)
 	resp = resp[:table+len(items)*fetchStateLen]
 	for i, it := range items {
@@ -154,9 +154,9 @@ func (s *Store) serveFetch(_ context.Context, _ cluster.NodeID, req []byte) ([]b
 	return resp, nil
 }
 
-// absent answers for a body that is not here. It is gone if this node's
+// absentError answers for a body that is not here. It is gone if this node's
 // durable state is as new as the asker's entry and refers to it nowhere (R8).
-func (s *Store) absent(gid cluster.GroupID, id cluster.BodyID, index uint64) fetchState {
+func (s *Store) absentError(gid cluster.GroupID, id cluster.BodyID, index uint64) fetchState {
 	notHere := fetchState{state: stNotHere}
 	d := s.opts.Live.DurableApplied(gid)
 	if d < index {
@@ -171,7 +171,7 @@ func (s *Store) absent(gid cluster.GroupID, id cluster.BodyID, index uint64) fet
 	if seen <= d {
 		return fetchState{state: stGone, at: d}
 	}
-	if since := s.net.unreferenced(gid, id, seen); since <= d {
+	if since := s.net.recordUnreferenced(gid, id, seen); since <= d {
 		return fetchState{state: stGone, at: d}
 	}
 	return notHere
@@ -183,10 +183,10 @@ func (s *Store) serveHave(_ context.Context, _ cluster.NodeID, req []byte) ([]by
 	if err != nil {
 		return nil, err
 	}
-	resp := appendReport(make([]byte, 0, 10+len(ids)*fetchStateLen), s.space.self())
+	resp := appendReport(make([]byte, 0, 10+len(ids)*fetchStateLen), s.space.ownReport())
 	table := len(resp)
 	resp = resp[:table+len(ids)*fetchStateLen]
-	g := s.known(gid)
+	g := s.findGroup(gid)
 	for i := range ids {
 		f := fetchState{state: stNotHere}
 		if g != nil {
@@ -214,7 +214,7 @@ func (s *Store) Have(ctx context.Context, peer cluster.NodeID, group cluster.Gro
 	if err != nil {
 		return nil, err
 	}
-	s.space.heard(peer, r)
+	s.space.recordReport(peer, r)
 	have := make([]bool, len(ids))
 	for i := range states {
 		have[i] = states[i].state == stDurable

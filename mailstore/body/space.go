@@ -35,9 +35,9 @@ type space struct {
 
 // report is what a member says of its disk.
 type report struct {
-	room bool // it takes new bodies
-	free uint64
-	at   time.Time
+	hasSpace bool // it takes new bodies
+	free     uint64
+	at       time.Time
 }
 
 func (sp *space) init(s *Store) {
@@ -49,15 +49,15 @@ func (sp *space) init(s *Store) {
 	}
 }
 
-// expire forgets the measurement: the disk was just seen to be full.
-func (sp *space) expire() {
+// forgetMeasurement forgets the measurement: the disk was just seen to be full.
+func (sp *space) forgetMeasurement() {
 	sp.mu.Lock()
 	sp.at = time.Time{}
 	sp.mu.Unlock()
 }
 
-// free returns the free bytes and whether the file system knows them.
-func (sp *space) free() (free, total uint64, limited bool) {
+// freeBytes returns the free bytes and whether the file system knows them.
+func (sp *space) freeBytes() (free, total uint64, limited bool) {
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	if now := time.Now(); sp.at.IsZero() || now.Sub(sp.at) > usageFresh {
@@ -83,7 +83,7 @@ func (sp *space) free() (free, total uint64, limited bool) {
 	return free, sp.last.TotalBytes, sp.limited
 }
 
-func (sp *space) marks(total uint64) (refuse, reserve uint64) {
+func (sp *space) thresholds(total uint64) (refuse, reserve uint64) {
 	refuse, reserve = sp.s.opts.RefuseFree, sp.s.opts.ReserveFree
 	if refuse == 0 {
 		refuse = min(total/10, 20<<30)
@@ -94,57 +94,57 @@ func (sp *space) marks(total uint64) (refuse, reserve uint64) {
 	return refuse, reserve
 }
 
-// admit says whether a body of that class may be written now.
-func (sp *space) admit(class putClass) error {
-	free, total, limited := sp.free()
+// admitBody says whether a body of that class may be written now.
+func (sp *space) admitBody(class putClass) error {
+	free, total, limited := sp.freeBytes()
 	if !limited {
 		return nil
 	}
-	refuse, reserve := sp.marks(total)
+	refuse, reserve := sp.thresholds(total)
 	if class == putNew && free < refuse || class == putMember && free < reserve {
-		sp.s.stats.noRoom.Add(1)
-		return cluster.ErrNoRoom
+		sp.s.stats.refusedForSpace.Add(1)
+		return cluster.ErrNoSpace
 	}
 	return nil
 }
 
 // Full reports whether this node refuses even the bodies that an entry names.
 func (s *Store) Full() bool {
-	free, total, limited := s.space.free()
-	_, reserve := s.space.marks(total)
+	free, total, limited := s.space.freeBytes()
+	_, reserve := s.space.thresholds(total)
 	return limited && free < reserve
 }
 
-// self is what this node reports to others.
-func (sp *space) self() report {
-	free, total, limited := sp.free()
-	refuse, _ := sp.marks(total)
-	return report{room: !limited || free >= refuse, free: free}
+// ownReport is what this node reports to others.
+func (sp *space) ownReport() report {
+	free, total, limited := sp.freeBytes()
+	refuse, _ := sp.thresholds(total)
+	return report{hasSpace: !limited || free >= refuse, free: free}
 }
 
-// heard notes a member's report.
-func (sp *space) heard(from cluster.NodeID, r report) {
+// recordReport notes a member's report.
+func (sp *space) recordReport(from cluster.NodeID, r report) {
 	r.at = time.Now()
 	sp.mu.Lock()
 	sp.members[from] = r
 	sp.mu.Unlock()
 }
 
-// Room reports whether new bodies may be accepted for the group: no more than
+// HasSpace reports whether new bodies may be accepted for the group: no more than
 // a minority of its members, this node included, is short of disk space. A
 // member that has not been heard of for a minute counts as having room.
-func (s *Store) Room(group cluster.GroupID) bool {
+func (s *Store) HasSpace(group cluster.GroupID) bool {
 	sp := &s.space
 	members := s.opts.Members(group)
 	short := 0
-	if !sp.self().room {
+	if !sp.ownReport().hasSpace {
 		short++
 	}
 	now := time.Now()
 	sp.mu.Lock()
 	defer sp.mu.Unlock()
 	for _, m := range members {
-		if r, ok := sp.members[m]; ok && !r.room && now.Sub(r.at) < reportFresh {
+		if r, ok := sp.members[m]; ok && !r.hasSpace && now.Sub(r.at) < reportFresh {
 			short++
 		}
 	}
@@ -159,9 +159,9 @@ const failsReads = time.Minute
 
 // Disk reports this node's disk status for operators: whether it accepts new bodies,
 // and whether all reads of the last minute succeeded.
-func (s *Store) Disk() (room, reads bool) {
+func (s *Store) Disk() (hasSpace, reads bool) {
 	at := s.unread.Load()
-	return s.space.self().room, at == 0 || time.Since(time.Unix(0, at)) > failsReads
+	return s.space.ownReport().hasSpace, at == 0 || time.Since(time.Unix(0, at)) > failsReads
 }
 
 // AccountLimit returns the size above which an account gets no new mail, or 0 for no
@@ -170,8 +170,8 @@ func (s *Store) Disk() (room, reads bool) {
 // while it is smaller than the space left, so it cannot use that space up alone.
 func (s *Store) AccountLimit(group cluster.GroupID) uint64 {
 	sp := &s.space
-	free, total, limited := sp.free()
-	refuse, _ := sp.marks(total)
+	free, total, limited := sp.freeBytes()
+	refuse, _ := sp.thresholds(total)
 	if !limited || free >= 2*refuse {
 		return 0
 	}

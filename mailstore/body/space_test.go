@@ -28,7 +28,7 @@ func TestAccountLimit(t *testing.T) {
 			DiskUsage: func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: c.free, TotalBytes: c.total}, nil },
 		}}
 		s.space.init(s)
-		s.space.heard(peers[0], report{free: c.peer})
+		s.space.recordReport(peers[0], report{free: c.peer})
 		if got := s.AccountLimit(1); got != c.want {
 			t.Errorf("%s: limit %d, want %d", c.name, got, c.want)
 		}

@@ -6,7 +6,7 @@ import (
 )
 
 type stats struct {
-	puts, syncs, noSpace, noRoom, badHash, badSegments, recovered           atomic.Uint64
+	puts, syncs, noSpace, refusedForSpace, badHash, badSegments, recovered  atomic.Uint64
 	readBytes, damaged, healed, scrubbed, usageErrors                       atomic.Uint64
 	pushed, pushedBytes, pushFailed, pushDropped, pushReceived              atomic.Uint64
 	pulled, pulledBytes, pullFailed, goneProven, readThrough, backfilled    atomic.Uint64
@@ -62,7 +62,7 @@ type Stats struct {
 func (s *Store) Stats() Stats {
 	c := &s.stats
 	st := Stats{
-		Puts: c.puts.Load(), Syncs: c.syncs.Load(), NoSpace: c.noSpace.Load(), Refused: c.noRoom.Load(),
+		Puts: c.puts.Load(), Syncs: c.syncs.Load(), NoSpace: c.noSpace.Load(), Refused: c.refusedForSpace.Load(),
 		BadHash: c.badHash.Load(), BadSegments: c.badSegments.Load(), Recovered: c.recovered.Load(),
 		ReadBytes: c.readBytes.Load(), Damaged: c.damaged.Load(), Healed: c.healed.Load(),
 		ScrubbedBytes: c.scrubbed.Load(), UsageErrors: c.usageErrors.Load(),
@@ -77,7 +77,7 @@ func (s *Store) Stats() Stats {
 		Redone: c.redone.Load(), RedoStale: c.redoStale.Load(), Recalled: c.recalled.Load(),
 	}
 	now := time.Now().Unix()
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		g.mu.Lock()
 		st.Bodies += g.tab.n
 		for _, seg := range g.segs {
@@ -91,6 +91,6 @@ func (s *Store) Stats() Stats {
 		g.mu.Unlock()
 		st.Missing += g.back.len()
 	}
-	st.FreeBytes, _, _ = s.space.free()
+	st.FreeBytes, _, _ = s.space.freeBytes()
 	return st
 }

@@ -84,7 +84,7 @@ type Options struct {
 	Healed func(group cluster.GroupID, id cluster.BodyID, done bool)
 }
 
-func (o *Options) fill() error {
+func (o *Options) setDefaults() error {
 	if o.Fatal == nil || o.Live == nil {
 		return errors.New("body: Options.Fatal and Options.Live are required")
 	}
@@ -94,23 +94,23 @@ func (o *Options) fill() error {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	def(&o.SegmentSize, 256<<20)
-	def(&o.MaxBatch, 16<<20)
-	def(&o.MaxQueued, 64<<20)
-	def(&o.MaxFiles, 256)
-	def(&o.MaxPushBytes, 32<<20)
-	def(&o.MaxPullBytes, 64<<20)
-	def(&o.EraseAfter, 72*time.Hour)
-	def(&o.OrphanAfter, 24*time.Hour)
-	def(&o.ReclaimRate, 20<<20)
-	def(&o.ScrubRate, 20<<20)
+	setDefault(&o.SegmentSize, 256<<20)
+	setDefault(&o.MaxBatch, 16<<20)
+	setDefault(&o.MaxQueued, 64<<20)
+	setDefault(&o.MaxFiles, 256)
+	setDefault(&o.MaxPushBytes, 32<<20)
+	setDefault(&o.MaxPullBytes, 64<<20)
+	setDefault(&o.EraseAfter, 72*time.Hour)
+	setDefault(&o.OrphanAfter, 24*time.Hour)
+	setDefault(&o.ReclaimRate, 20<<20)
+	setDefault(&o.ScrubRate, 20<<20)
 	if o.SegmentSize > maxSegment {
 		return fmt.Errorf("body: segments of %d bytes are over the limit of %d", o.SegmentSize, maxSegment)
 	}
 	return nil
 }
 
-func def[T int | int64 | time.Duration](v *T, d T) {
+func setDefault[T int | int64 | time.Duration](v *T, d T) {
 	if *v <= 0 {
 		*v = d
 	}
@@ -152,7 +152,7 @@ type Store struct {
 // group must store its entries through j, or else make them durable only after all
 // earlier records of j, because Ensure does not wait for the sync of a small body.
 func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, error) {
-	if err := opts.fill(); err != nil {
+	if err := opts.setDefaults(); err != nil {
 		return nil, err
 	}
 	s := &Store{
@@ -168,7 +168,7 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 	if err := s.openGroups(); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
-	s.serve()
+	s.registerHandlers()
 	return s, nil
 }
 
@@ -202,8 +202,8 @@ func (s *Store) openGroups() error {
 	return eg.Wait()
 }
 
-// group returns the group's part of the store, making it if it is new.
-func (s *Store) group(gid cluster.GroupID) (*group, error) {
+// ensureGroup returns the group's part of the store, making it if it is new.
+func (s *Store) ensureGroup(gid cluster.GroupID) (*group, error) {
 	s.mu.RLock()
 	g, closed := s.groups[gid], s.closed
 	s.mu.RUnlock()
@@ -229,15 +229,15 @@ func (s *Store) group(gid cluster.GroupID) (*group, error) {
 	return g, nil
 }
 
-// known returns the group if the store holds it, without making it.
-func (s *Store) known(gid cluster.GroupID) *group {
+// findGroup returns the group if the store holds it, without making it.
+func (s *Store) findGroup(gid cluster.GroupID) *group {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.groups[gid]
 }
 
-// all returns the groups in order of their number.
-func (s *Store) all() []*group {
+// sortedGroups returns the groups in order of their number.
+func (s *Store) sortedGroups() []*group {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	gs := make([]*group, 0, len(s.groups))
@@ -262,7 +262,7 @@ func (s *Store) Close() error {
 	s.net.close()
 	s.workers.Wait()
 	var errs []error
-	for _, g := range s.all() {
+	for _, g := range s.sortedGroups() {
 		errs = append(errs, g.close())
 	}
 	errs = append(errs, s.files.close())
@@ -304,11 +304,11 @@ const (
 // change until Put returns. A body that is here already costs nothing.
 // cluster.ErrNoRoom is returned when the disk is too full for new bodies.
 func (s *Store) Put(ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte) error {
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return err
 	}
-	return g.put(ctx, id, data, putNew)
+	return g.putBody(ctx, id, data, putNew)
 }
 
 // PutVerified is Put for bytes that came from another node: they are hashed
@@ -318,32 +318,32 @@ func (s *Store) PutVerified(ctx context.Context, group cluster.GroupID, id clust
 		s.stats.badHash.Add(1)
 		return fmt.Errorf("body: %w: bytes do not match their id", errFormat)
 	}
-	g, err := s.group(group)
+	g, err := s.ensureGroup(group)
 	if err != nil {
 		return err
 	}
-	return g.put(ctx, id, data, putMember)
+	return g.putBody(ctx, id, data, putMember)
 }
 
-func (g *group) put(ctx context.Context, id cluster.BodyID, data []byte, class putClass) error {
+func (g *group) putBody(ctx context.Context, id cluster.BodyID, data []byte, class putClass) error {
 	if len(data) > MaxBody {
 		return fmt.Errorf("body: %d bytes: %w", len(data), cluster.ErrTooLarge)
 	}
 	for {
-		if done, err := g.join(ctx, id); done {
+		if done, err := g.joinPendingPut(ctx, id); done {
 			return err
 		}
-		if stored, err := g.store(ctx, []pushItem{{id, data}}, class); err != nil || stored > 0 {
+		if stored, err := g.storeBodies(ctx, []pushItem{{id, data}}, class); err != nil || stored > 0 {
 			return err
 		}
 	}
 }
 
-// store writes bodies in as few batches as possible. It skips those that are here or
+// storeBodies writes bodies in as few batches as possible. It skips those that are here or
 // being written, and returns the number of the others and their first error.
-func (g *group) store(ctx context.Context, items []pushItem, class putClass) (int, error) {
+func (g *group) storeBodies(ctx context.Context, items []pushItem, class putClass) (int, error) {
 	s := g.s
-	if err := s.space.admit(class); err != nil {
+	if err := s.space.admitBody(class); err != nil {
 		return 0, err
 	}
 	weight := int64(0)
@@ -357,16 +357,16 @@ func (g *group) store(ctx context.Context, items []pushItem, class putClass) (in
 		return 0, fmt.Errorf("body: waiting to write: %w", err)
 	}
 	defer s.queued.Release(weight)
-	rs, err := g.write(rs)
+	rs, err := g.enqueueRequests(rs)
 	for _, r := range rs {
-		err = cmp.Or(err, g.await(ctx, r))
+		err = cmp.Or(err, g.waitDurable(ctx, r))
 	}
 	return len(rs), err
 }
 
 // Has reports whether the body is durable on this node.
 func (s *Store) Has(group cluster.GroupID, id cluster.BodyID) bool {
-	g := s.known(group)
+	g := s.findGroup(group)
 	return g != nil && g.has(id)
 }
 
@@ -400,7 +400,7 @@ func (s *Store) replaceFile(dir, name string, data []byte) error {
 // again; anything else is fatal.
 func (s *Store) smallWriteError(err error) error {
 	if diskfull.Is(err) {
-		return fmt.Errorf("body: %w: %w", cluster.ErrNoRoom, err)
+		return fmt.Errorf("body: %w: %w", cluster.ErrNoSpace, err)
 	}
 	return s.fail(err)
 }

@@ -345,36 +345,36 @@ func TestRoom(t *testing.T) {
 	s := mustOpen(t, fs, opts)
 	defer mustClose(t, s)
 	for _, c := range []struct {
-		free             uint64
-		one, two         bool // the members' reports
-		room, put, heard bool
+		free                 uint64
+		one, two             bool // the members' reports
+		hasSpace, put, heard bool
 	}{
-		{free: 1000, one: true, two: true, room: true, put: true, heard: true},
-		{free: 1000, one: false, two: true, room: true, put: true, heard: true},
-		{free: 1000, one: false, two: false, room: false, put: true, heard: true},
-		{free: 499, one: true, two: true, room: true, put: false, heard: true},
-		{free: 499, one: false, two: true, room: false, put: false, heard: true},
-		{free: 99, one: true, two: true, room: true, put: false, heard: false},
+		{free: 1000, one: true, two: true, hasSpace: true, put: true, heard: true},
+		{free: 1000, one: false, two: true, hasSpace: true, put: true, heard: true},
+		{free: 1000, one: false, two: false, hasSpace: false, put: true, heard: true},
+		{free: 499, one: true, two: true, hasSpace: true, put: false, heard: true},
+		{free: 499, one: false, two: true, hasSpace: false, put: false, heard: true},
+		{free: 99, one: true, two: true, hasSpace: true, put: false, heard: false},
 	} {
 		free = c.free
-		s.space.expire()
-		s.space.heard(peers[0], report{room: c.one})
-		s.space.heard(peers[1], report{room: c.two})
-		if got := s.Room(1); got != c.room {
+		s.space.forgetMeasurement()
+		s.space.recordReport(peers[0], report{hasSpace: c.one})
+		s.space.recordReport(peers[1], report{hasSpace: c.two})
+		if got := s.HasSpace(1); got != c.hasSpace {
 			t.Errorf("%+v: Room is %v", c, got)
 		}
-		if err := s.space.admit(putNew); (err == nil) != c.put {
+		if err := s.space.admitBody(putNew); (err == nil) != c.put {
 			t.Errorf("%+v: a new body: %v", c, err)
 		}
-		if err := s.space.admit(putMember); (err == nil) != c.heard {
+		if err := s.space.admitBody(putMember); (err == nil) != c.heard {
 			t.Errorf("%+v: a member's body: %v", c, err)
 		}
-		if err := s.space.admit(putMove); err != nil {
+		if err := s.space.admitBody(putMove); err != nil {
 			t.Errorf("%+v: reclaim: %v", c, err)
 		}
 	}
 	data, ref := randBody(seeded(7), 10)
-	if err := s.Put(context.Background(), 1, ref.ID, data); !errors.Is(err, cluster.ErrNoRoom) {
+	if err := s.Put(context.Background(), 1, ref.ID, data); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("Put on a full disk: %v", err)
 	}
 }

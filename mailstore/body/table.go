@@ -45,7 +45,7 @@ type shard struct {
 
 func (t *table) shard(k *key) *shard { return &t.shards[k[0]%tableShards] }
 
-func home(k *key, mask uint64) uint64 { return binary.LittleEndian.Uint64(k[8:]) & mask }
+func homeSlot(k *key, mask uint64) uint64 { return binary.LittleEndian.Uint64(k[8:]) & mask }
 
 func (t *table) get(k key) (place, bool) {
 	s := t.shard(&k)
@@ -53,7 +53,7 @@ func (t *table) get(k key) (place, bool) {
 		return place{}, false
 	}
 	mask := uint64(len(s.slots) - 1)
-	for i := home(&k, mask); ; i = (i + 1) & mask {
+	for i := homeSlot(&k, mask); ; i = (i + 1) & mask {
 		e := &s.slots[i]
 		if e.p.seq == 0 {
 			return place{}, false
@@ -71,7 +71,7 @@ func (t *table) put(k key, p place) (old place, had bool) {
 		s.grow()
 	}
 	mask := uint64(len(s.slots) - 1)
-	for i := home(&k, mask); ; i = (i + 1) & mask {
+	for i := homeSlot(&k, mask); ; i = (i + 1) & mask {
 		e := &s.slots[i]
 		if e.p.seq == 0 {
 			*e = slot{k, p}
@@ -92,7 +92,7 @@ func (t *table) del(k key) (old place, had bool) {
 		return place{}, false
 	}
 	mask := uint64(len(s.slots) - 1)
-	i := home(&k, mask)
+	i := homeSlot(&k, mask)
 	for s.slots[i].k != k || s.slots[i].p.seq == 0 {
 		if s.slots[i].p.seq == 0 {
 			return place{}, false
@@ -107,7 +107,7 @@ func (t *table) del(k key) (old place, had bool) {
 		if e.p.seq == 0 {
 			break
 		}
-		if h := home(&e.k, mask); (j-h)&mask >= (j-i)&mask {
+		if h := homeSlot(&e.k, mask); (j-h)&mask >= (j-i)&mask {
 			s.slots[i] = *e
 			i = j
 		}
@@ -127,7 +127,7 @@ func (s *shard) grow() {
 		if old[j].p.seq == 0 {
 			continue
 		}
-		i := home(&old[j].k, mask)
+		i := homeSlot(&old[j].k, mask)
 		for s.slots[i].p.seq != 0 {
 			i = (i + 1) & mask
 		}

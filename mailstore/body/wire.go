@@ -19,7 +19,7 @@ const (
 // The states of a body in a response. The numbers are on the wire.
 const (
 	stDurable = 0 // push: durable here; fetch and have: it is here
-	stNoRoom  = 1 // push: the disk is too full
+	stNoSpace = 1 // push: the disk is too full
 	stBadHash = 2 // push: the bytes do not match the id
 	stFailed  = 3 // push: could not be written
 	stNotHere = 4
@@ -85,11 +85,11 @@ func parseHead(b []byte) (group cluster.GroupID, n int, rest []byte, err error) 
 
 // appendReport begins a response with the responding node's disk status.
 func appendReport(b []byte, r report) []byte {
-	room := byte(0)
-	if r.room {
-		room = 1
+	hasSpace := byte(0)
+	if r.hasSpace {
+		hasSpace = 1
 	}
-	b = append(b, wireVersion, room)
+	b = append(b, wireVersion, hasSpace)
 	return binary.LittleEndian.AppendUint64(b, r.free)
 }
 
@@ -97,7 +97,7 @@ func parseReport(b []byte) (report, []byte, error) {
 	if len(b) < 10 || b[0] != wireVersion || b[1] > 1 {
 		return report{}, nil, fmt.Errorf("%w: response", errFormat)
 	}
-	return report{room: b[1] == 1, free: binary.LittleEndian.Uint64(b[2:])}, b[10:], nil
+	return report{hasSpace: b[1] == 1, free: binary.LittleEndian.Uint64(b[2:])}, b[10:], nil
 }
 
 // parseStates decodes the response to a push of n bodies.

@@ -11,11 +11,11 @@ import (
 // A group has one writer at a time: either a Put that found no active writer, or the
 // group's goroutine, which writes the requests queued meanwhile.
 
-// enqueue hands r to the writer, unless its body has come meanwhile.
-func (g *group) enqueue(r *request) (bool, error) {
+// enqueueIfMissing hands r to the writer, unless its body has come meanwhile.
+func (g *group) enqueueIfMissing(r *request) (bool, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if ok, err := g.admit(r); !ok {
+	if ok, err := g.enqueueLocked(r); !ok {
 		return false, err
 	}
 	if !g.writing { // an active writer checks the queue when it finishes
@@ -24,8 +24,8 @@ func (g *group) enqueue(r *request) (bool, error) {
 	return true, nil
 }
 
-// admit queues r; called with the lock.
-func (g *group) admit(r *request) (bool, error) {
+// enqueueLocked queues r; called with the lock.
+func (g *group) enqueueLocked(r *request) (bool, error) {
 	if err := g.s.failure(); err != nil {
 		return false, err
 	}
@@ -45,15 +45,15 @@ func (g *group) admit(r *request) (bool, error) {
 	return true, nil
 }
 
-// write queues requests and returns those that it has queued, for await. It skips a
+// enqueueRequests queues requests and returns those that it has queued, for waitDurable. It skips a
 // body that has come meanwhile. If no writer is active, the caller writes, which saves
 // three goroutine switches. The writer goroutine handles requests queued meanwhile.
-func (g *group) write(rs []*request) (queued []*request, err error) {
+func (g *group) enqueueRequests(rs []*request) (queued []*request, err error) {
 	g.mu.Lock()
 	first := !g.writing && len(g.queue) == 0
 	for _, r := range rs {
 		var ok bool
-		if ok, err = g.admit(r); err != nil {
+		if ok, err = g.enqueueLocked(r); err != nil {
 			break
 		} else if ok {
 			queued = append(queued, r)
@@ -68,9 +68,9 @@ func (g *group) write(rs []*request) (queued []*request, err error) {
 		return queued, err
 	}
 	g.writing = true
-	batch, rotate := g.take()
+	batch, rotate := g.takeBatch()
 	g.mu.Unlock()
-	later := g.turn(batch, rotate)
+	later := g.writeNextBatch(batch, rotate)
 	g.mu.Lock()
 	g.writing = false
 	if len(g.queue) > 0 || g.closing {
@@ -90,10 +90,10 @@ func (g *group) wake() {
 	}
 }
 
-// await waits until r is durable. When ctx ends it withdraws r, unless the
+// waitDurable waits until r is durable. When ctx ends it withdraws r, unless the
 // writer has it or others wait for it: then the data is in use until the
 // write has ended.
-func (g *group) await(ctx context.Context, r *request) error {
+func (g *group) waitDurable(ctx context.Context, r *request) error {
 	select {
 	case <-r.done:
 		return r.err
@@ -131,9 +131,9 @@ func (g *group) writeLoop() {
 			g.mu.Lock()
 		}
 		g.writing = true
-		batch, rotate := g.take()
+		batch, rotate := g.takeBatch()
 		g.mu.Unlock()
-		if later := g.turn(batch, rotate); later != nil {
+		if later := g.writeNextBatch(batch, rotate); later != nil {
 			go later()
 		}
 		g.mu.Lock()
@@ -141,29 +141,29 @@ func (g *group) writeLoop() {
 	}
 }
 
-// turn writes and completes a batch; the caller must have set writing. If completion
+// writeNextBatch writes and completes a batch; the caller must have set writing. If completion
 // must wait for the journal, turn returns later, which the caller must call. Others
 // may write meanwhile.
-func (g *group) turn(batch []*request, rotate bool) (later func()) {
+func (g *group) writeNextBatch(batch []*request, rotate bool) (later func()) {
 	err := g.s.failure()
 	if err == nil && rotate {
-		batch[0].sealing, err = g.seal()
+		batch[0].sealing, err = g.sealSegment()
 	}
 	if err == nil && !batch[0].rotate {
-		if later, err = g.commit(batch); later != nil {
+		if later, err = g.writeBatch(batch); later != nil {
 			return later
 		}
 	}
-	g.finish(batch, err)
+	g.answerRequests(batch, err)
 	return nil
 }
 
-// take returns the requests of the next batch and whether the active segment must be
+// takeBatch returns the requests of the next batch and whether the active segment must be
 // sealed first. A rotate request forms its own batch.
-func (g *group) take() (batch []*request, rotate bool) {
-	room := int64(0)
+func (g *group) takeBatch() (batch []*request, rotate bool) {
+	hasSpace := int64(0)
 	if g.active != nil {
-		room = g.s.opts.SegmentSize - g.active.end
+		hasSpace = g.s.opts.SegmentSize - g.active.end
 	}
 	if g.queue[0].rotate {
 		batch, rotate = g.queue[:1], true
@@ -171,11 +171,11 @@ func (g *group) take() (batch []*request, rotate bool) {
 		n, total := 0, int64(0)
 		for n < len(g.queue) && !g.queue[n].rotate {
 			size := recHeaderLen + int64(len(g.queue[n].data))
-			if n == 0 && size > room {
+			if n == 0 && size > hasSpace {
 				rotate = true
-				room = max(size, g.s.opts.SegmentSize-segHeaderLen)
+				hasSpace = max(size, g.s.opts.SegmentSize-segHeaderLen)
 			}
-			if n > 0 && (total+size > room || total+size > g.s.opts.MaxBatch) {
+			if n > 0 && (total+size > hasSpace || total+size > g.s.opts.MaxBatch) {
 				break
 			}
 			total += size

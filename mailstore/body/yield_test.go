@@ -15,14 +15,14 @@ func TestYield(t *testing.T) {
 			{0, 0}, {10 * time.Millisecond, 10 * time.Millisecond}, {time.Hour, maxYield},
 		} {
 			began := time.Now()
-			yield(ctx, c.worked)
+			pauseBackfill(ctx, c.worked)
 			if got := time.Since(began); got != c.want {
 				t.Errorf("worked %s, paused %s", c.worked, got)
 			}
 		}
 		cancel()
 		began := time.Now()
-		yield(ctx, maxYield)
+		pauseBackfill(ctx, maxYield)
 		if got := time.Since(began); got != 0 {
 			t.Errorf("paused %s after the end", got)
 		}

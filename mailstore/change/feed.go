@@ -43,7 +43,7 @@ func New() *Feed {
 }
 
 // account ids are random, so their low bits spread well.
-func (f *Feed) shard(a mailstore.AccountID) *shard { return &f.shards[uint64(a)%shards] }
+func (f *Feed) shardOf(a mailstore.AccountID) *shard { return &f.shards[uint64(a)%shards] }
 
 // Publish delivers events in order and never waits for a reader. An event with Reset
 // set reaches all subscriptions; those of other groups ignore it based on its Group.
@@ -60,7 +60,7 @@ func (f *Feed) Publish(evs []mailstore.Event) {
 		if fn := f.observer.Load(); fn != nil {
 			(*fn)(ev.Account)
 		}
-		f.shard(ev.Account).publish(ev.Account, ev)
+		f.shardOf(ev.Account).publish(ev.Account, ev)
 	}
 }
 
@@ -68,7 +68,7 @@ func (s *shard) publish(a mailstore.AccountID, ev *mailstore.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for sub := range s.subs[a] {
-		sub.add(ev)
+		sub.addEvent(ev)
 	}
 }
 
@@ -77,7 +77,7 @@ func (s *shard) publishAll(ev *mailstore.Event) {
 	defer s.mu.Unlock()
 	for _, subs := range s.subs {
 		for sub := range subs {
-			sub.add(ev)
+			sub.addEvent(ev)
 		}
 	}
 }
@@ -85,7 +85,7 @@ func (s *shard) publishAll(ev *mailstore.Event) {
 // Subscribe returns a subscription to all events of an account, and to the
 // resets of whole groups. Account 0 subscribes to everything.
 func (f *Feed) Subscribe(a mailstore.AccountID) *Subscription {
-	sh := f.shard(a)
+	sh := f.shardOf(a)
 	if a == 0 {
 		sh = &f.all
 	}
@@ -120,8 +120,8 @@ type place struct {
 
 func placeOf(ev *mailstore.Event) place { return place{ev.Group, ev.Account, ev.Mailbox} }
 
-// add merges an event into the pending events.
-func (s *Subscription) add(ev *mailstore.Event) {
+// addEvent merges an event into the pending events.
+func (s *Subscription) addEvent(ev *mailstore.Event) {
 	s.mu.Lock()
 	s.merge(ev)
 	s.mu.Unlock()
@@ -144,7 +144,7 @@ func (s *Subscription) merge(ev *mailstore.Event) {
 		}
 	}
 	if ev.Reset && ev.Account == 0 {
-		s.reset(ev.Group)
+		s.replaceWithReset(ev.Group)
 		return
 	}
 	if len(s.pending) < maxPending {
@@ -160,12 +160,12 @@ func (s *Subscription) merge(ev *mailstore.Event) {
 	groups[ev.Group] = struct{}{}
 	s.pending = s.pending[:0]
 	for g := range groups {
-		s.reset(g)
+		s.replaceWithReset(g)
 	}
 }
 
-// reset replaces the pending events of a group by one that covers them.
-func (s *Subscription) reset(g cluster.GroupID) {
+// replaceWithReset replaces the pending events of a group by one that covers them.
+func (s *Subscription) replaceWithReset(g cluster.GroupID) {
 	kept := s.pending[:0]
 	for _, p := range s.pending {
 		if p.Group != g {

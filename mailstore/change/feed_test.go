@@ -116,7 +116,7 @@ func TestConcurrentReaderMissesNothing(t *testing.T) {
 		}
 	}
 	s.Close()
-	if n := len(f.shard(7).subs); n != 0 {
+	if n := len(f.shardOf(7).subs); n != 0 {
 		t.Errorf("%d subscriptions left", n)
 	}
 }

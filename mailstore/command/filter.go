@@ -16,13 +16,13 @@ func IsFiltered(to *pb.Deliver_To) bool {
 	return to != nil && (to.Scripts != nil || to.Filtered != nil)
 }
 
-func filters(level uint32, d *pb.Deliver) error {
+func checkFilters(level uint32, d *pb.Deliver) error {
 	for _, to := range d.GetTo() {
 		if IsFiltered(to) && level < LevelQueue {
-			return invalid("level")
+			return invalidError("level")
 		}
 		if f := to.GetFiltered(); f != nil {
-			if err := filtered(to.Account, f); err != nil {
+			if err := checkFiltered(to.Account, f); err != nil {
 				return err
 			}
 		}
@@ -30,52 +30,52 @@ func filters(level uint32, d *pb.Deliver) error {
 	return nil
 }
 
-func filtered(account uint64, f *pb.Filtered) error {
-	err := between("actions", max(len(f.Checks), len(f.Contents), len(f.Copies), len(f.Effects)), 0, MaxFiltered)
+func checkFiltered(account uint64, f *pb.Filtered) error {
+	err := checkBetween("actions", max(len(f.Checks), len(f.Contents), len(f.Copies), len(f.Effects)), 0, MaxFiltered)
 	for _, m := range f.Checks {
-		err = first(err, mark(m))
+		err = firstError(err, checkMark(m))
 	}
 	for _, c := range f.Contents {
-		err = first(err, content(c))
+		err = firstError(err, checkContent(c))
 	}
 	for _, c := range f.Copies {
-		err = first(err, filteredCopy(account, c, len(f.Contents)))
+		err = firstError(err, filteredCopy(account, c, len(f.Contents)))
 	}
 	for _, e := range f.Effects {
 		if e.GetOnce() != nil {
-			err = first(err, mark(e.Once))
+			err = firstError(err, checkMark(e.Once))
 		}
 		if e.GetCopy() != nil {
-			err = first(err, filteredCopy(account, e.Copy, len(f.Contents)))
+			err = firstError(err, filteredCopy(account, e.Copy, len(f.Contents)))
 		}
 		if s := e.GetSend(); s != nil {
 			if s.Account != account || !s.Forward {
-				return invalid("sender of an effect")
+				return invalidError("sender of an effect")
 			}
-			err = first(err, enqueue(s))
+			err = firstError(err, checkEnqueue(s))
 		}
 	}
 	return err
 }
 
-func mark(m *pb.Filtered_Mark) error {
+func checkMark(m *pb.Filtered_Mark) error {
 	if m.GetSeconds() > MaxRemember {
-		return invalid("seconds")
+		return invalidError("seconds")
 	}
-	return exact("key", m.GetKey(), 16)
+	return checkLength("key", m.GetKey(), 16)
 }
 
 func filteredCopy(account uint64, c *pb.Filtered_Copy, contents int) error {
 	if c.GetContent() > uint32(contents) {
-		return invalid("content index")
+		return invalidError("content index")
 	}
-	err := first(exact("mailbox hash", c.GetMailbox(), 16), flags(c.GetFlags()), keywords(c.GetKeywords()),
-		between("new mailboxes", len(c.GetCreate()), 0, maxCreate))
+	err := firstError(checkLength("mailbox hash", c.GetMailbox(), 16), checkFlags(c.GetFlags()), checkKeywords(c.GetKeywords()),
+		checkBetween("new mailboxes", len(c.GetCreate()), 0, maxCreate))
 	for _, m := range c.GetCreate() {
 		if m.GetAccount() != account {
-			return invalid("account of a new mailbox")
+			return invalidError("account of a new mailbox")
 		}
-		err = first(err, createMailbox(m))
+		err = firstError(err, createMailbox(m))
 	}
 	return err
 }

@@ -8,12 +8,12 @@ const (
 	maxScriptText = 501 << 10
 )
 
-func script(c *pb.Command) error {
+func checkScriptCommand(c *pb.Command) error {
 	if c.Level < LevelQueue {
-		return invalid("level")
+		return invalidError("level")
 	}
 	if p := c.GetPutScript(); p != nil {
-		return first(scriptName(p.Hash, p.Name), exact("text id", p.TextId, 16), between("script", len(p.Text), 1, maxScriptText))
+		return firstError(scriptName(p.Hash, p.Name), checkLength("text id", p.TextId, 16), checkBetween("script", len(p.Text), 1, maxScriptText))
 	}
 	o := c.GetChangeScript()
 	switch o.GetAction() {
@@ -27,11 +27,11 @@ func script(c *pb.Command) error {
 		}
 	case pb.ChangeScript_DELETE:
 	default:
-		return invalid("action")
+		return invalidError("action")
 	}
-	return exact("script hash", o.Hash, 16)
+	return checkLength("script hash", o.Hash, 16)
 }
 
 func scriptName(hash, sealed []byte) error {
-	return first(exact("script hash", hash, 16), between("script name", len(sealed), 1, maxScriptName))
+	return firstError(checkLength("script hash", hash, 16), checkBetween("script name", len(sealed), 1, maxScriptName))
 }

@@ -49,58 +49,58 @@ const (
 	maxDate = 253402300799 // 9999-12-31, the end of what date-time can say
 )
 
-func invalid(what string) error { return fmt.Errorf("%w: %s", ErrInvalid, what) }
+func invalidError(what string) error { return fmt.Errorf("%w: %s", ErrInvalid, what) }
 
 // Validate checks everything about a command that can be known without the
 // state. Machines answer INVALID for one that fails.
 func Validate(c *pb.Command) error {
 	if c == nil {
-		return invalid("no command")
+		return invalidError("no command")
 	}
 	if c.Level == 0 || c.Level > Level {
-		return invalid("level")
+		return invalidError("level")
 	}
-	if err := actor(c); err != nil {
+	if err := checkActor(c); err != nil {
 		return err
 	}
-	return operation(c)
+	return checkOperation(c)
 }
 
-func operation(c *pb.Command) error {
+func checkOperation(c *pb.Command) error {
 	switch o := c.Op.(type) {
 	case *pb.Command_OpenAccount:
 		return openAccount(o.OpenAccount)
 	case *pb.Command_UpdateAccount, *pb.Command_CloseAccount, *pb.Command_TouchRecent:
 		return nil
 	case *pb.Command_Deliver:
-		return first(deliver(o.Deliver), filters(c.Level, o.Deliver))
+		return firstError(checkDeliver(o.Deliver), checkFilters(c.Level, o.Deliver))
 	case *pb.Command_Append:
 		return appendTo(o.Append)
 	case *pb.Command_StoreFlags:
 		return storeFlags(o.StoreFlags)
 	case *pb.Command_Expunge:
-		return ranges(o.Expunge.GetUids())
+		return checkRanges(o.Expunge.GetUids())
 	case *pb.Command_Copy:
-		return first(ranges(o.Copy.GetUids()), flags(o.Copy.GetDrop()))
+		return firstError(checkRanges(o.Copy.GetUids()), checkFlags(o.Copy.GetDrop()))
 	case *pb.Command_CreateMailbox:
 		return createMailbox(o.CreateMailbox)
 	case *pb.Command_DeleteMailbox:
 		return nil
 	case *pb.Command_RenameMailboxes:
-		return rename(o.RenameMailboxes)
+		return checkRename(o.RenameMailboxes)
 	case *pb.Command_Subscribe:
-		return name(o.Subscribe.GetName())
+		return checkName(o.Subscribe.GetName())
 	case *pb.Command_Purge:
-		return between("purge limit", int(o.Purge.GetLimit()), 1, MaxPurge)
+		return checkBetween("purge limit", int(o.Purge.GetLimit()), 1, MaxPurge)
 	case *pb.Command_OpenHandoff:
 		return openHandoff(o.OpenHandoff)
 	case *pb.Command_CloseHandoff:
-		return exact("handoff id", o.CloseHandoff.GetId(), 16)
+		return checkLength("handoff id", o.CloseHandoff.GetId(), 16)
 	case *pb.Command_BodyLost:
-		return exact("body id", o.BodyLost.GetBody(), 32)
+		return checkLength("body id", o.BodyLost.GetBody(), 32)
 	case *pb.Command_Jump:
 		if o.Jump.GetModseqs() > 1<<40 || o.Jump.GetUids() > 1<<28 {
-			return invalid("jump too far")
+			return invalidError("jump too far")
 		}
 		return nil
 	case *pb.Command_SetMetadata:
@@ -108,91 +108,91 @@ func operation(c *pb.Command) error {
 	case *pb.Command_SetAcl:
 		return setACL(o.SetAcl)
 	case *pb.Command_BeginImport:
-		return exact("source", o.BeginImport.GetSource(), 16)
+		return checkLength("source", o.BeginImport.GetSource(), 16)
 	case *pb.Command_AdoptMailbox:
 		return adoptMailbox(o.AdoptMailbox)
 	case *pb.Command_ResealMail:
 		return resealMail(o.ResealMail)
 	case *pb.Command_Enqueue, *pb.Command_Begin, *pb.Command_Claim, *pb.Command_Finish, *pb.Command_ChangeQueue, *pb.Command_SetSending:
-		return queue(c)
+		return checkQueueCommand(c)
 	case *pb.Command_PutScript, *pb.Command_ChangeScript:
-		return script(c)
+		return checkScriptCommand(c)
 	case *pb.Command_SetLevel:
-		return between("level", int(o.SetLevel.GetLevel()), 1, 1<<20)
-	case *pb.Command_SetWhole:
-		return exact("node id", o.SetWhole.GetNode(), 16)
+		return checkBetween("level", int(o.SetLevel.GetLevel()), 1, 1<<20)
+	case *pb.Command_SetComplete:
+		return checkLength("node id", o.SetComplete.GetNode(), 16)
 	default:
-		return directory(c)
+		return checkDirectoryCommand(c)
 	}
 }
 
-func directory(c *pb.Command) error {
+func checkDirectoryCommand(c *pb.Command) error {
 	switch o := c.Op.(type) {
 	case *pb.Command_PutNode:
 		n := o.PutNode
-		return first(exact("node id", n.GetId(), 16), between("node name", len(n.GetName()), 1, 255),
-			between("node address", len(n.GetAddress()), 1, 255), atMost("public key", n.GetPublicKey(), MaxVerifier))
+		return firstError(checkLength("node id", n.GetId(), 16), checkBetween("node name", len(n.GetName()), 1, 255),
+			checkBetween("node address", len(n.GetAddress()), 1, 255), atMost("public key", n.GetPublicKey(), MaxVerifier))
 	case *pb.Command_RemoveNode:
-		return exact("node id", o.RemoveNode.GetId(), 16)
+		return checkLength("node id", o.RemoveNode.GetId(), 16)
 	case *pb.Command_PutToken:
-		return first(exact("token id", o.PutToken.GetId(), 16), atMost("verifier", o.PutToken.GetVerifier(), MaxVerifier))
+		return firstError(checkLength("token id", o.PutToken.GetId(), 16), atMost("verifier", o.PutToken.GetVerifier(), MaxVerifier))
 	case *pb.Command_UseToken:
-		return first(exact("token id", o.UseToken.GetId(), 16),
-			between("public key", len(o.UseToken.GetPublicKey()), 1, MaxVerifier))
+		return firstError(checkLength("token id", o.UseToken.GetId(), 16),
+			checkBetween("public key", len(o.UseToken.GetPublicKey()), 1, MaxVerifier))
 	case *pb.Command_PutDomain:
-		return name(o.PutDomain.GetDomain())
+		return checkName(o.PutDomain.GetDomain())
 	case *pb.Command_RemoveDomain:
-		return exact("domain hash", o.RemoveDomain.GetHash(), 16)
+		return checkLength("domain hash", o.RemoveDomain.GetHash(), 16)
 	case *pb.Command_AddAccount:
 		a := o.AddAccount
 		if a.GetId() == 0 || a.GetGroup() == 0 {
-			return invalid("account id or group")
+			return invalidError("account id or group")
 		}
-		return first(between("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), name(a.GetAddress()), credential(a.GetCredential()))
+		return firstError(checkBetween("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), checkName(a.GetAddress()), checkCredential(a.GetCredential()))
 	case *pb.Command_SetAccountStatus:
 		s := o.SetAccountStatus
 		if s.GetStatus() < pb.AccountStatus_OPENING || s.GetStatus() > pb.AccountStatus_CLOSED || len(s.GetFrom()) > 8 {
-			return invalid("account status")
+			return invalidError("account status")
 		}
 		return nil
 	case *pb.Command_SetQuota, *pb.Command_ShredAccount:
 		return nil
 	case *pb.Command_SetCredential:
-		return credential(o.SetCredential.GetCredential())
+		return checkCredential(o.SetCredential.GetCredential())
 	case *pb.Command_RemoveCredential:
-		return exact("credential id", o.RemoveCredential.GetId(), 16)
+		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
 	case *pb.Command_AddAddress:
-		return name(o.AddAddress.GetAddress())
+		return checkName(o.AddAddress.GetAddress())
 	case *pb.Command_RemoveAddress:
-		return exact("address hash", o.RemoveAddress.GetHash(), 16)
+		return checkLength("address hash", o.RemoveAddress.GetHash(), 16)
 	case *pb.Command_PutGroup:
-		return between("group", int(o.PutGroup.GetGroup()), 1, 1<<20)
+		return checkBetween("group", int(o.PutGroup.GetGroup()), 1, 1<<20)
 	case *pb.Command_PutShare:
-		return share(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
+		return checkShare(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
 	case *pb.Command_RemoveShare:
-		return share(o.RemoveShare.GetOwner(), o.RemoveShare.GetGrantee())
+		return checkShare(o.RemoveShare.GetOwner(), o.RemoveShare.GetGrantee())
 	case *pb.Command_PutSetting:
-		return first(between("setting name", len(o.PutSetting.GetName()), 1, MaxText), atMost("setting", o.PutSetting.GetValue(), MaxBlob))
+		return firstError(checkBetween("setting name", len(o.PutSetting.GetName()), 1, MaxText), atMost("setting", o.PutSetting.GetValue(), MaxBlob))
 	case *pb.Command_Audit:
-		return audit(o.Audit)
+		return checkAudit(o.Audit)
 	case *pb.Command_KeepAudit:
-		return between("days", int(o.KeepAudit.GetDays()), MinAuditDays, MaxAuditDays)
+		return checkBetween("days", int(o.KeepAudit.GetDays()), MinAuditDays, MaxAuditDays)
 	case *pb.Command_BeginRoot:
-		return first(rootEpoch(o.BeginRoot.GetEpoch()), exact("mark", o.BeginRoot.GetMark(), 16))
+		return firstError(rootEpoch(o.BeginRoot.GetEpoch()), checkLength("mark", o.BeginRoot.GetMark(), 16))
 	case *pb.Command_UseRoot:
 		return rootEpoch(o.UseRoot.GetEpoch())
 	case *pb.Command_DropRoot:
 		return rootEpoch(o.DropRoot.GetEpoch())
 	case *pb.Command_Reseal:
-		return reseal(o.Reseal.GetItems())
+		return checkReseal(o.Reseal.GetItems())
 	}
-	return invalid("no operation")
+	return invalidError("no operation")
 }
 
-// audit checks a record and its wrapped command, which must be a directory command and
+// checkAudit checks a record and its wrapped command, which must be a directory command and
 // takes the outer command's level.
-func audit(a *pb.Audit) error {
-	if err := first(exact("node id", a.GetNode(), 16), between("record", len(a.GetSealed()), 1, MaxRecord)); err != nil {
+func checkAudit(a *pb.Audit) error {
+	if err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord)); err != nil {
 		return err
 	}
 	c := a.Command
@@ -200,21 +200,21 @@ func audit(a *pb.Audit) error {
 		return nil
 	}
 	if _, again := c.Op.(*pb.Command_Audit); again || c.Level != 0 || c.As != nil {
-		return invalid("audited command")
+		return invalidError("audited command")
 	}
-	return directory(c)
+	return checkDirectoryCommand(c)
 }
 
-func rootEpoch(e uint32) error { return between("root epoch", int(e), 1, 1<<31-1) }
+func rootEpoch(e uint32) error { return checkBetween("root epoch", int(e), 1, 1<<31-1) }
 
-func reseal(items []*pb.Reseal_Item) error {
-	if err := between("values to reseal", len(items), 1, MaxReseal); err != nil {
+func checkReseal(items []*pb.Reseal_Item) error {
+	if err := checkBetween("values to reseal", len(items), 1, MaxReseal); err != nil {
 		return err
 	}
 	for _, it := range items {
-		if err := first(between("what to reseal", int(it.GetWhat()), int(pb.Reseal_ACCOUNT), int(pb.Reseal_SETTING)),
-			between("key to reseal", len(it.GetKey()), 1, MaxText),
-			between("value to reseal", len(it.GetOld()), 1, MaxBlob), between("resealed value", len(it.GetSealed()), 1, MaxBlob)); err != nil {
+		if err := firstError(checkBetween("what to reseal", int(it.GetWhat()), int(pb.Reseal_ACCOUNT), int(pb.Reseal_SETTING)),
+			checkBetween("key to reseal", len(it.GetKey()), 1, MaxText),
+			checkBetween("value to reseal", len(it.GetOld()), 1, MaxBlob), checkBetween("resealed value", len(it.GetSealed()), 1, MaxBlob)); err != nil {
 			return err
 		}
 	}
@@ -222,19 +222,19 @@ func reseal(items []*pb.Reseal_Item) error {
 }
 
 func resealMail(r *pb.ResealMail) error {
-	if err := between("messages to reseal", len(r.GetItems()), 1, MaxReseal); err != nil {
+	if err := checkBetween("messages to reseal", len(r.GetItems()), 1, MaxReseal); err != nil {
 		return err
 	}
 	for _, it := range r.Items {
-		if err := first(exact("content id", it.GetContent(), 16), between("key to replace", len(it.GetOldKey()), 1, MaxWrapped),
-			between("wrapped key", len(it.GetWrappedKey()), 1, MaxWrapped), between("summary", len(it.GetSummary()), 1, MaxSummary)); err != nil {
+		if err := firstError(checkLength("content id", it.GetContent(), 16), checkBetween("key to replace", len(it.GetOldKey()), 1, MaxWrapped),
+			checkBetween("wrapped key", len(it.GetWrappedKey()), 1, MaxWrapped), checkBetween("summary", len(it.GetSummary()), 1, MaxSummary)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func first(errs ...error) error {
+func firstError(errs ...error) error {
 	for _, err := range errs {
 		if err != nil {
 			return err
@@ -243,106 +243,106 @@ func first(errs ...error) error {
 	return nil
 }
 
-func exact(what string, b []byte, n int) error {
+func checkLength(what string, b []byte, n int) error {
 	if len(b) != n {
-		return invalid(what)
+		return invalidError(what)
 	}
 	return nil
 }
 
 func atMost(what string, b []byte, n int) error {
 	if len(b) > n {
-		return invalid(what + " too long")
+		return invalidError(what + " too long")
 	}
 	return nil
 }
 
-func between(what string, n, low, high int) error {
+func checkBetween(what string, n, low, high int) error {
 	if n < low || n > high {
-		return invalid(what)
+		return invalidError(what)
 	}
 	return nil
 }
 
-func name(n *pb.Name) error {
-	return first(exact("name hash", n.GetHash(), 16), atMost("name", n.GetSealed(), MaxSealedName))
+func checkName(n *pb.Name) error {
+	return firstError(checkLength("name hash", n.GetHash(), 16), atMost("name", n.GetSealed(), MaxSealedName))
 }
 
-func keywords(ks []*pb.Keyword) error {
+func checkKeywords(ks []*pb.Keyword) error {
 	if len(ks) > MaxKeywords {
-		return invalid("too many keywords")
+		return invalidError("too many keywords")
 	}
 	for _, k := range ks {
-		if err := first(exact("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName)); err != nil {
+		if err := firstError(checkLength("keyword hash", k.GetHash(), 16), atMost("keyword", k.GetSealed(), MaxSealedName)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func flags(f uint32) error {
+func checkFlags(f uint32) error {
 	if f&^uint32(mailstore.AllFlags) != 0 {
-		return invalid("flags")
+		return invalidError("flags")
 	}
 	return nil
 }
 
-// ranges must be non-empty, ascending and apart from each other, so that the
+// checkRanges must be non-empty, ascending and apart from each other, so that the
 // machine walks the mailbox once.
-func ranges(rs []*pb.UIDRange) error {
+func checkRanges(rs []*pb.UIDRange) error {
 	if len(rs) == 0 || len(rs) > MaxRanges {
-		return invalid("number of ranges")
+		return invalidError("number of ranges")
 	}
 	last := uint64(0)
 	for _, r := range rs {
 		if uint64(r.GetFirst()) <= last || r.GetLast() < r.GetFirst() {
-			return invalid("ranges not sorted and merged")
+			return invalidError("ranges not sorted and merged")
 		}
 		last = uint64(r.GetLast())
 	}
 	return nil
 }
 
-func content(c *pb.Content) error {
+func checkContent(c *pb.Content) error {
 	if c == nil {
-		return invalid("no content")
+		return invalidError("no content")
 	}
-	if err := first(exact("content id", c.Id, 16), exact("body id", c.Body, 32),
+	if err := firstError(checkLength("content id", c.Id, 16), checkLength("body id", c.Body, 32),
 		atMost("wrapped key", c.WrappedKey, MaxWrapped), atMost("summary", c.Summary, MaxSummary)); err != nil {
 		return err
 	}
 	if c.BodySize == 0 {
-		return invalid("body size")
+		return invalidError("body size")
 	}
 	if len(c.Subject) != 0 && len(c.Subject) != 16 {
-		return invalid("subject hash")
+		return invalidError("subject hash")
 	}
 	if len(c.Threads) > MaxThreads {
-		return invalid("too many thread hashes")
+		return invalidError("too many thread hashes")
 	}
 	for i, t := range c.Threads {
 		if len(t) != 16 && (i != 0 || len(t) != 0) {
-			return invalid("thread hash")
+			return invalidError("thread hash")
 		}
 	}
 	return nil
 }
 
-func placed(p *pb.Placed) error {
+func checkPlaced(p *pb.Placed) error {
 	if p == nil {
-		return invalid("no message")
+		return invalidError("no message")
 	}
 	if p.InternalDate < minDate || p.InternalDate > maxDate || p.Zone < -1439 || p.Zone > 1439 {
-		return invalid("internal date")
+		return invalidError("internal date")
 	}
-	return first(content(p.Content), flags(p.Flags), keywords(p.Keywords))
+	return firstError(checkContent(p.Content), checkFlags(p.Flags), checkKeywords(p.Keywords))
 }
 
 func openAccount(a *pb.OpenAccount) error {
 	if a.GetAccount() == 0 {
-		return invalid("account id")
+		return invalidError("account id")
 	}
-	if err := between("first mailboxes", len(a.Mailboxes), 1, MaxFirstBoxes); err != nil {
+	if err := checkBetween("first mailboxes", len(a.Mailboxes), 1, MaxFirstBoxes); err != nil {
 		return err
 	}
 	seen := make(map[string]bool, len(a.Mailboxes))
@@ -351,7 +351,7 @@ func openAccount(a *pb.OpenAccount) error {
 			return err
 		}
 		if seen[string(m.Name.Hash)] {
-			return invalid("a mailbox twice")
+			return invalidError("a mailbox twice")
 		}
 		seen[string(m.Name.Hash)] = true
 	}
@@ -360,20 +360,20 @@ func openAccount(a *pb.OpenAccount) error {
 
 func createMailbox(m *pb.CreateMailbox) error {
 	if m.GetSpecialUse() > 0x7f {
-		return invalid("special use")
+		return invalidError("special use")
 	}
-	return name(m.GetName())
+	return checkName(m.GetName())
 }
 
-func deliver(d *pb.Deliver) error {
-	if err := between("recipients", len(d.GetTo()), 1, MaxRecipients); err != nil {
+func checkDeliver(d *pb.Deliver) error {
+	if err := checkBetween("recipients", len(d.GetTo()), 1, MaxRecipients); err != nil {
 		return err
 	}
 	for _, t := range d.To {
 		if len(t.GetMailbox()) != 0 && len(t.GetMailbox()) != 16 {
-			return invalid("mailbox hash")
+			return invalidError("mailbox hash")
 		}
-		if err := placed(t.GetMessage()); err != nil {
+		if err := checkPlaced(t.GetMessage()); err != nil {
 			return err
 		}
 	}
@@ -381,27 +381,27 @@ func deliver(d *pb.Deliver) error {
 }
 
 func appendTo(a *pb.Append) error {
-	if err := between("messages", len(a.GetMessages()), 1, MaxAppend); err != nil {
+	if err := checkBetween("messages", len(a.GetMessages()), 1, MaxAppend); err != nil {
 		return err
 	}
 	for _, m := range a.Messages {
-		if err := placed(m); err != nil {
+		if err := checkPlaced(m); err != nil {
 			return err
 		}
 	}
 	if len(a.SourceUids) == 0 {
 		if a.KeepUids {
-			return invalid("no UIDs to keep")
+			return invalidError("no UIDs to keep")
 		}
 		return nil
 	}
 	if len(a.SourceUids) != len(a.Messages) || a.Replace != 0 {
-		return invalid("source UIDs")
+		return invalidError("source UIDs")
 	}
 	last := uint32(0)
 	for _, u := range a.SourceUids {
 		if u <= last {
-			return invalid("source UIDs not ascending")
+			return invalidError("source UIDs not ascending")
 		}
 		last = u
 	}
@@ -410,37 +410,37 @@ func appendTo(a *pb.Append) error {
 
 func adoptMailbox(m *pb.AdoptMailbox) error {
 	if m.GetUidValidity() > MaxImportUID || m.GetModSeq() > MaxImportModSeq {
-		return invalid("counter too high")
+		return invalidError("counter too high")
 	}
 	return atMostUID(m.GetUidNext())
 }
 
 func atMostUID(u uint32) error {
 	if u > MaxImportUID {
-		return invalid("UID too high")
+		return invalidError("UID too high")
 	}
 	return nil
 }
 
 func storeFlags(s *pb.StoreFlags) error {
 	if m := s.GetMode(); m < pb.StoreFlags_SET || m > pb.StoreFlags_REMOVE {
-		return invalid("mode")
+		return invalidError("mode")
 	}
-	return first(ranges(s.GetUids()), flags(s.GetFlags()), flags(s.GetKeep()), keywords(s.GetKeywords()))
+	return firstError(checkRanges(s.GetUids()), checkFlags(s.GetFlags()), checkFlags(s.GetKeep()), checkKeywords(s.GetKeywords()))
 }
 
-func rename(r *pb.RenameMailboxes) error {
-	if err := between("items", len(r.GetItems()), 1, MaxItems); err != nil {
+func checkRename(r *pb.RenameMailboxes) error {
+	if err := checkBetween("items", len(r.GetItems()), 1, MaxItems); err != nil {
 		return err
 	}
 	boxes := make(map[uint32]bool, len(r.Items))
 	names := make(map[string]bool, len(r.Items))
 	for _, it := range r.Items {
-		if err := name(it.GetName()); err != nil {
+		if err := checkName(it.GetName()); err != nil {
 			return err
 		}
 		if boxes[it.Mailbox] || names[string(it.Name.Hash)] {
-			return invalid("a mailbox or name twice")
+			return invalidError("a mailbox or name twice")
 		}
 		boxes[it.Mailbox], names[string(it.Name.Hash)] = true, true
 	}
@@ -448,16 +448,16 @@ func rename(r *pb.RenameMailboxes) error {
 }
 
 func setMetadata(s *pb.SetMetadata) error {
-	if err := between("entries", len(s.GetEntries()), 1, MaxMetadataEntries); err != nil {
+	if err := checkBetween("entries", len(s.GetEntries()), 1, MaxMetadataEntries); err != nil {
 		return err
 	}
 	seen := make(map[string]bool, len(s.Entries))
 	for _, e := range s.Entries {
-		if err := first(exact("entry hash", e.GetHash(), 16), atMost("entry", e.GetSealed(), MaxMetadata)); err != nil {
+		if err := firstError(checkLength("entry hash", e.GetHash(), 16), atMost("entry", e.GetSealed(), MaxMetadata)); err != nil {
 			return err
 		}
 		if seen[string(e.Hash)] {
-			return invalid("an entry twice")
+			return invalidError("an entry twice")
 		}
 		seen[string(e.Hash)] = true
 	}
@@ -466,31 +466,31 @@ func setMetadata(s *pb.SetMetadata) error {
 
 func setACL(s *pb.SetACL) error {
 	if m := s.GetMode(); m < pb.SetACL_SET || m > pb.SetACL_REMOVE {
-		return invalid("mode")
+		return invalidError("mode")
 	}
 	if s.GetMailbox() == 0 && (s.GetMode() != pb.SetACL_SET || s.GetRights() != 0) {
-		return invalid("rights on every mailbox")
+		return invalidError("rights on every mailbox")
 	}
-	return first(exact("identifier hash", s.GetHash(), 16), atMost("identifier", s.GetSealed(), MaxIdentifier), rights(s.GetRights()))
+	return firstError(checkLength("identifier hash", s.GetHash(), 16), atMost("identifier", s.GetSealed(), MaxIdentifier), checkRights(s.GetRights()))
 }
 
-func rights(r uint32) error {
+func checkRights(r uint32) error {
 	if r&^uint32(mailstore.AllRights) != 0 {
-		return invalid("rights")
+		return invalidError("rights")
 	}
 	return nil
 }
 
-func share(owner, grantee uint64) error {
+func checkShare(owner, grantee uint64) error {
 	if owner == 0 || grantee == 0 || owner == grantee {
-		return invalid("share")
+		return invalidError("share")
 	}
 	return nil
 }
 
-// actor validates the Actor. Only commands on the mailboxes of one account may have
+// checkActor validates the Actor. Only commands on the mailboxes of one account may have
 // one.
-func actor(c *pb.Command) error {
+func checkActor(c *pb.Command) error {
 	if c.As == nil {
 		return nil
 	}
@@ -498,19 +498,19 @@ func actor(c *pb.Command) error {
 	case *pb.Command_Append, *pb.Command_StoreFlags, *pb.Command_Expunge, *pb.Command_Copy, *pb.Command_CreateMailbox,
 		*pb.Command_DeleteMailbox, *pb.Command_RenameMailboxes, *pb.Command_SetMetadata, *pb.Command_SetAcl:
 	default:
-		return invalid("an actor")
+		return invalidError("an actor")
 	}
 	if len(c.GetAppend().GetSourceUids()) > 0 {
-		return invalid("an import by an actor")
+		return invalidError("an import by an actor")
 	}
-	if err := first(exact("actor", c.As.GetHash(), 16), between("needs", len(c.As.GetNeeds()), 1, MaxNeeds)); err != nil {
+	if err := firstError(checkLength("actor", c.As.GetHash(), 16), checkBetween("needs", len(c.As.GetNeeds()), 1, MaxNeeds)); err != nil {
 		return err
 	}
 	for _, n := range c.As.Needs {
 		if n.GetMailbox() == 0 || n.GetRights() == 0 {
-			return invalid("need")
+			return invalidError("need")
 		}
-		if err := rights(n.Rights); err != nil {
+		if err := checkRights(n.Rights); err != nil {
 			return err
 		}
 	}
@@ -518,22 +518,22 @@ func actor(c *pb.Command) error {
 }
 
 func openHandoff(h *pb.OpenHandoff) error {
-	if err := first(exact("handoff id", h.GetId(), 16), exact("body id", h.GetBody(), 32),
-		between("items", len(h.GetItems()), 1, MaxHandoff)); err != nil {
+	if err := firstError(checkLength("handoff id", h.GetId(), 16), checkLength("body id", h.GetBody(), 32),
+		checkBetween("items", len(h.GetItems()), 1, MaxHandoff)); err != nil {
 		return err
 	}
 	if h.BodySize == 0 {
-		return invalid("body size")
+		return invalidError("body size")
 	}
 	for _, it := range h.Items {
-		if err := first(exact("operation id", it.GetOp(), 16), between("command", len(it.GetCommand()), 1, 64<<20)); err != nil {
+		if err := firstError(checkLength("operation id", it.GetOp(), 16), checkBetween("command", len(it.GetCommand()), 1, 64<<20)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func credential(c *pb.Credential) error {
-	return first(exact("credential id", c.GetId(), 16), between("scope", len(c.GetScope()), 0, 255),
-		atMost("label", c.GetLabel(), MaxSealedName), between("verifier", len(c.GetVerifier()), 1, MaxVerifier))
+func checkCredential(c *pb.Credential) error {
+	return firstError(checkLength("credential id", c.GetId(), 16), checkBetween("scope", len(c.GetScope()), 0, 255),
+		atMost("label", c.GetLabel(), MaxSealedName), checkBetween("verifier", len(c.GetVerifier()), 1, MaxVerifier))
 }

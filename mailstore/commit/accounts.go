@@ -34,14 +34,14 @@ var firstMailboxes = []struct {
 	{"Archive", mailstore.UseArchive},
 }
 
-// directory proposes to group 0, with the record of the action that ctx belongs
+// proposeToDirectory proposes to group 0, with the record of the action that ctx belongs
 // to.
-func (d *Writer) directory(ctx context.Context, c *commandpb.Command) (*commandpb.Result, error) {
+func (w *Writer) proposeToDirectory(ctx context.Context, c *commandpb.Command) (*commandpb.Result, error) {
 	c, recorded, err := audit.Carry(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	res, err := d.propose(ctx, cluster.Directory, NewOp(), c, nil)
+	res, err := w.propose(ctx, cluster.Directory, NewOp(), c, nil)
 	if err == nil {
 		recorded()
 	}
@@ -50,60 +50,60 @@ func (d *Writer) directory(ctx context.Context, c *commandpb.Command) (*commandp
 
 // AddDomain makes the cluster take mail for a domain. Adding one twice is no
 // error.
-func (d *Writer) AddDomain(ctx context.Context, name string) error {
-	clean, h, err := d.domainHash(name)
+func (w *Writer) AddDomain(ctx context.Context, name string) error {
+	clean, h, err := w.domainHash(name)
 	if err != nil {
 		return err
 	}
-	sealed, err := d.cfg.Ring.SealRoot(keyring.KindDomain, h[:], []byte(clean))
+	sealed, err := w.cfg.Ring.SealRoot(keyring.KindDomain, h[:], []byte(clean))
 	if err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
 	c := &commandpb.PutDomain{Domain: &commandpb.Name{Hash: h[:], Sealed: sealed}}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_PutDomain{PutDomain: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutDomain{PutDomain: c}})
 	return err
 }
 
 // SetPostmaster makes an account the default postmaster (see lookup.Reader.Fallback).
-func (d *Writer) SetPostmaster(ctx context.Context, a mailstore.AccountID) error {
-	return d.ChangeSetting(ctx, lookup.SettingPostmaster, func([]byte) ([]byte, error) {
+func (w *Writer) SetPostmaster(ctx context.Context, a mailstore.AccountID) error {
+	return w.ChangeSetting(ctx, lookup.SettingPostmaster, func([]byte) ([]byte, error) {
 		return fmt.Appendf(nil, "%016x", uint64(a)), nil
 	})
 }
 
 // RemoveDomain removes a domain and its DKIM keys. Addresses in it keep receiving mail, so
 // the caller removes them first.
-func (d *Writer) RemoveDomain(ctx context.Context, name string) error {
-	_, h, err := d.domainHash(name)
+func (w *Writer) RemoveDomain(ctx context.Context, name string) error {
+	_, h, err := w.domainHash(name)
 	if err != nil {
 		return ErrNoDomain
 	}
 	// The keys go first, so an interruption leaves no keys without a domain.
-	if err := d.ChangeDomainKeys(ctx, name, func([]byte) ([]byte, error) { return nil, nil }); err != nil {
+	if err := w.ChangeDomainKeys(ctx, name, func([]byte) ([]byte, error) { return nil, nil }); err != nil {
 		return err
 	}
 	c := &commandpb.RemoveDomain{Hash: h[:]}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveDomain{RemoveDomain: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveDomain{RemoveDomain: c}})
 	if errors.Is(err, ErrNoSuch) {
 		return ErrNoDomain
 	}
 	return err
 }
 
-func (d *Writer) domainHash(name string) (clean string, h mailstore.Hash, err error) {
+func (w *Writer) domainHash(name string) (clean string, h mailstore.Hash, err error) {
 	if clean, err = lookup.CleanDomain(name); err != nil {
 		return "", h, err
 	}
-	h, err = d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
+	h, err = w.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
 		return "", h, fmt.Errorf("commit: %w", err)
 	}
 	return clean, h, nil
 }
 
-// address returns the parts of an address for the directory, once its domain
+// addressParts returns the parts of an address for the directory, once its domain
 // is known to be ours.
-func (d *Writer) address(ctx context.Context, address string) (shown string, h mailstore.Hash, err error) {
+func (w *Writer) addressParts(ctx context.Context, address string) (shown string, h mailstore.Hash, err error) {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
 		return "", h, fmt.Errorf("%w: not an address", mailstore.ErrNoAddress)
@@ -112,10 +112,10 @@ func (d *Writer) address(ctx context.Context, address string) (shown string, h m
 	if err != nil {
 		return "", h, err
 	}
-	if h, err = d.cfg.Lookup.AddressHash(key); err != nil {
+	if h, err = w.cfg.Lookup.AddressHash(key); err != nil {
 		return "", h, err
 	}
-	known, err := d.cfg.Lookup.HasDomain(ctx, domain)
+	known, err := w.cfg.Lookup.HasDomain(ctx, domain)
 	if err == nil && !known {
 		err = ErrNoDomain
 	}
@@ -127,12 +127,12 @@ func (d *Writer) address(ctx context.Context, address string) (shown string, h m
 // directory by its first step: when it is interrupted after that, the driver
 // finishes it. Its errors are mailstore.ErrExists (the address is taken),
 // ErrNoDomain, mailstore.ErrNoAddress (not an address), and cluster's.
-func (d *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.AccountID, error) {
-	shown, h, err := d.address(ctx, add.Address)
+func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.AccountID, error) {
+	shown, h, err := w.addressParts(ctx, add.Address)
 	if err != nil {
 		return 0, err
 	}
-	group, err := d.emptiest()
+	group, err := w.emptiestGroup()
 	if err != nil {
 		return 0, err
 	}
@@ -141,12 +141,12 @@ func (d *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if err != nil {
 		return 0, fmt.Errorf("commit: %w", err)
 	}
-	wrapped, err := d.cfg.Ring.WrapAccount(keys)
+	wrapped, err := w.cfg.Ring.WrapAccount(keys)
 	if err != nil {
 		return 0, fmt.Errorf("commit: %w", err)
 	}
 	k := rowseal.Keys{Account: keys}
-	cred, err := d.credential(k, add.Password, add.Verifier)
+	cred, err := w.makeCredential(k, add.Password, add.Verifier)
 	if err != nil {
 		return 0, err
 	}
@@ -159,12 +159,12 @@ func (d *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if err := audit.About(ctx, id, shown); err != nil {
 		return 0, err
 	}
-	if _, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}); err != nil {
+	if _, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}); err != nil {
 		return 0, err
 	}
-	d.counted(group)
-	if err := d.finish(ctx, id); err != nil {
-		d.Wake()
+	w.countAccount(group)
+	if err := w.finishPlan(ctx, id); err != nil {
+		w.Wake()
 		return id, fmt.Errorf("commit: the account is created but not ready yet (it will be finished automatically): %w", err)
 	}
 	return id, nil
@@ -173,15 +173,15 @@ func (d *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 func newAccountID() mailstore.AccountID {
 	var b [8]byte
 	for {
-		random(b[:])
+		fillRandom(b[:])
 		if id := mailstore.AccountID(binary.BigEndian.Uint64(b[:])); id != 0 {
 			return id
 		}
 	}
 }
 
-// credential makes the record by which a user logs in.
-func (d *Writer) credential(k rowseal.Keys, password []byte, encoded string) (*commandpb.Credential, error) {
+// makeCredential makes the record by which a user logs in.
+func (w *Writer) makeCredential(k rowseal.Keys, password []byte, encoded string) (*commandpb.Credential, error) {
 	if encoded == "" {
 		v, err := passwd.NewVerifier(password)
 		if err != nil {
@@ -191,29 +191,29 @@ func (d *Writer) credential(k rowseal.Keys, password []byte, encoded string) (*c
 	} else if _, err := passwd.ParseChecker(encoded); err != nil {
 		return nil, fmt.Errorf("commit: %w", err)
 	}
-	return d.sealCredential(k, encoded), nil
+	return w.sealCredential(k, encoded), nil
 }
 
-func (d *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credential {
+func (w *Writer) sealCredential(k rowseal.Keys, text string) *commandpb.Credential {
 	var id [16]byte
-	random(id[:])
+	fillRandom(id[:])
 	return &commandpb.Credential{
-		Id: id[:], Verifier: k.SealVerifier(id, text), Created: uint64(max(d.cfg.Now().UnixMilli(), 0)),
+		Id: id[:], Verifier: k.SealVerifier(id, text), Created: uint64(max(w.cfg.Now().UnixMilli(), 0)),
 	}
 }
 
-// emptiest returns the mail group with the fewest accounts. The counts are refreshed
+// emptiestGroup returns the mail group with the fewest accounts. The counts are refreshed
 // once a minute, which is enough to fill groups evenly.
-func (d *Writer) emptiest() (cluster.GroupID, error) {
-	groups := d.cfg.Groups.Mail()
+func (w *Writer) emptiestGroup() (cluster.GroupID, error) {
+	groups := w.cfg.Groups.Mail()
 	if len(groups) == 0 {
 		return 0, fmt.Errorf("%w: no mail group", cluster.ErrUnavailable)
 	}
-	d.countMu.Lock()
-	defer d.countMu.Unlock()
-	if now := d.cfg.Now(); d.counts == nil || now.Sub(d.countedAt) > countFor {
+	w.countMu.Lock()
+	defer w.countMu.Unlock()
+	if now := w.cfg.Now(); w.counts == nil || now.Sub(w.countedAt) > countFor {
 		counts := map[cluster.GroupID]int{}
-		r := d.cfg.Directory.Read()
+		r := w.cfg.Directory.Read()
 		err := r.Accounts(func(row *directory.AccountRow) error {
 			counts[row.Group]++
 			return nil
@@ -221,40 +221,40 @@ func (d *Writer) emptiest() (cluster.GroupID, error) {
 		if err = errors.Join(err, r.Close()); err != nil {
 			return 0, err
 		}
-		d.counts, d.countedAt = counts, now
+		w.counts, w.countedAt = counts, now
 	}
 	best := groups[0]
 	for _, g := range groups {
-		if d.counts[g] < d.counts[best] {
+		if w.counts[g] < w.counts[best] {
 			best = g
 		}
 	}
 	return best, nil
 }
 
-func (d *Writer) counted(g cluster.GroupID) {
-	d.countMu.Lock()
-	defer d.countMu.Unlock()
-	d.counts[g]++
+func (w *Writer) countAccount(g cluster.GroupID) {
+	w.countMu.Lock()
+	defer w.countMu.Unlock()
+	w.counts[g]++
 }
 
 // SetPassword replaces every credential of an account by one password. Where the
 // mail is locked with the former one it is mailstore.ErrLocked: see ChangePassword.
-func (d *Writer) SetPassword(ctx context.Context, a mailstore.AccountID, password []byte) error {
-	return d.setCredential(ctx, a, password, "")
+func (w *Writer) SetPassword(ctx context.Context, a mailstore.AccountID, password []byte) error {
+	return w.setCredential(ctx, a, password, "")
 }
 
 // SetVerifier replaces every credential of an account by a stored password
 // record in the text of crypto/passwd, as SetPassword does.
-func (d *Writer) SetVerifier(ctx context.Context, a mailstore.AccountID, verifier string) error {
-	return d.setCredential(ctx, a, nil, verifier)
+func (w *Writer) SetVerifier(ctx context.Context, a mailstore.AccountID, verifier string) error {
+	return w.setCredential(ctx, a, nil, verifier)
 }
 
 // UpgradeCredential replaces the imported record of a just-verified password with one
 // in our own format. It returns ErrNoSuch if a password change has removed the
 // credential.
-func (d *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, id [16]byte, password []byte) error {
-	acc, err := d.cfg.Lookup.Open(ctx, a)
+func (w *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, id [16]byte, password []byte) error {
+	acc, err := w.cfg.Lookup.Open(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -262,7 +262,7 @@ func (d *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, i
 	if err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
-	r := d.cfg.Directory.Read()
+	r := w.cfg.Directory.Read()
 	rows, err := r.Credentials(a)
 	if err = errors.Join(err, r.Close()); err != nil {
 		return err
@@ -274,50 +274,50 @@ func (d *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, i
 	c := &commandpb.SetCredential{Account: uint64(a), Existing: true, Credential: &commandpb.Credential{
 		Id: id[:], Scope: rows[i].Scope, Label: rows[i].Label, Created: rows[i].Created, Verifier: acc.Keys().SealVerifier(id, v.Encode()),
 	}}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
 	return err
 }
 
-func (d *Writer) setCredential(ctx context.Context, a mailstore.AccountID, password []byte, verifier string) error {
-	acc, l, err := d.user(ctx, a)
+func (w *Writer) setCredential(ctx context.Context, a mailstore.AccountID, password []byte, verifier string) error {
+	acc, l, err := w.readCredentials(ctx, a)
 	if err != nil {
 		return err
 	}
 	if l.Lock != nil {
 		return mailstore.ErrLocked
 	}
-	return d.replaceCredential(ctx, acc, l.Version, password, verifier)
+	return w.replaceCredential(ctx, acc, l.Version, password, verifier)
 }
 
 // replaceCredential replaces every credential of an account that is still at a
 // version (lookup.Login); else it is mailstore.ErrConflict.
-func (d *Writer) replaceCredential(ctx context.Context, a *lookup.Account, version uint64, password []byte, verifier string) error {
-	cred, err := d.credential(a.Keys(), password, verifier)
+func (w *Writer) replaceCredential(ctx context.Context, a *lookup.Account, version uint64, password []byte, verifier string) error {
+	cred, err := w.makeCredential(a.Keys(), password, verifier)
 	if err != nil {
 		return err
 	}
-	return d.onlyCredential(ctx, a, version, cred)
+	return w.onlyCredential(ctx, a, version, cred)
 }
 
 // putCredential is replaceCredential for a credential with this text.
-func (d *Writer) putCredential(ctx context.Context, a *lookup.Account, version uint64, text string) error {
-	return d.onlyCredential(ctx, a, version, d.sealCredential(a.Keys(), text))
+func (w *Writer) putCredential(ctx context.Context, a *lookup.Account, version uint64, text string) error {
+	return w.onlyCredential(ctx, a, version, w.sealCredential(a.Keys(), text))
 }
 
-func (d *Writer) onlyCredential(ctx context.Context, a *lookup.Account, version uint64, cred *commandpb.Credential) error {
+func (w *Writer) onlyCredential(ctx context.Context, a *lookup.Account, version uint64, cred *commandpb.Credential) error {
 	c := &commandpb.SetCredential{Account: uint64(a.ID()), Credential: cred, Only: true, Version: &version}
-	_, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
+	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
 	return err
 }
 
 // AddAddress gives an account a further address. mailstore.ErrExists: it is
 // taken.
-func (d *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address string) error {
-	shown, h, err := d.address(ctx, address)
+func (w *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address string) error {
+	shown, h, err := w.addressParts(ctx, address)
 	if err != nil {
 		return err
 	}
-	acc, err := d.cfg.Lookup.Open(ctx, a)
+	acc, err := w.cfg.Lookup.Open(ctx, a)
 	if err != nil {
 		return err
 	}
@@ -326,13 +326,13 @@ func (d *Writer) AddAddress(ctx context.Context, a mailstore.AccountID, address 
 		return err
 	}
 	c := &commandpb.AddAddress{Account: uint64(a), Address: &commandpb.Name{Hash: s.Hash[:], Sealed: s.Sealed}}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAddress{AddAddress: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAddress{AddAddress: c}})
 	return err
 }
 
 // RemoveAddress takes an address from an account. mailstore.ErrNoAddress: it
 // has none such; mailstore.ErrNotPermitted: it is its main address.
-func (d *Writer) RemoveAddress(ctx context.Context, a mailstore.AccountID, address string) error {
+func (w *Writer) RemoveAddress(ctx context.Context, a mailstore.AccountID, address string) error {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
 		return mailstore.ErrNoAddress
@@ -341,12 +341,12 @@ func (d *Writer) RemoveAddress(ctx context.Context, a mailstore.AccountID, addre
 	if err != nil {
 		return err
 	}
-	h, err := d.cfg.Lookup.AddressHash(key)
+	h, err := w.cfg.Lookup.AddressHash(key)
 	if err != nil {
 		return err
 	}
 	c := &commandpb.RemoveAddress{Account: uint64(a), Hash: h[:]}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveAddress{RemoveAddress: c}})
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveAddress{RemoveAddress: c}})
 	switch {
 	case errors.Is(err, ErrNoSuch):
 		return mailstore.ErrNoAddress
@@ -358,57 +358,57 @@ func (d *Writer) RemoveAddress(ctx context.Context, a mailstore.AccountID, addre
 
 // SetQuota changes what an account may use; 0 is no limit. The directory has
 // it first; its mail group follows, by the driver if this is interrupted.
-func (d *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, messages uint64) error {
+func (w *Writer) SetQuota(ctx context.Context, a mailstore.AccountID, bytes, messages uint64) error {
 	c := &commandpb.SetQuota{Id: uint64(a), QuotaBytes: bytes, QuotaMessages: messages}
-	if _, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_SetQuota{SetQuota: c}}); err != nil {
+	if _, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetQuota{SetQuota: c}}); err != nil {
 		return err
 	}
-	return d.finish(ctx, a)
+	return w.finishPlan(ctx, a)
 }
 
 // SuspendAccount ends logins and changes; mail is still taken.
-func (d *Writer) SuspendAccount(ctx context.Context, a mailstore.AccountID) error {
-	err := d.status(ctx, a, commandpb.AccountStatus_SUSPENDED, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
+func (w *Writer) SuspendAccount(ctx context.Context, a mailstore.AccountID) error {
+	err := w.changeStatus(ctx, a, commandpb.AccountStatus_SUSPENDED, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
 	if err != nil {
 		return err
 	}
-	return d.finish(ctx, a)
+	return w.finishPlan(ctx, a)
 }
 
 // ResumeAccount takes a suspension back.
-func (d *Writer) ResumeAccount(ctx context.Context, a mailstore.AccountID) error {
-	err := d.status(ctx, a, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
+func (w *Writer) ResumeAccount(ctx context.Context, a mailstore.AccountID) error {
+	err := w.changeStatus(ctx, a, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED)
 	if err != nil {
 		return err
 	}
-	return d.finish(ctx, a)
+	return w.finishPlan(ctx, a)
 }
 
 // CloseAccount closes an account permanently. Its mail group drops it, and then its
 // keys are destroyed, which makes any remaining data unreadable. If it is interrupted
 // after the first step, the driver finishes it.
-func (d *Writer) CloseAccount(ctx context.Context, a mailstore.AccountID) error {
-	err := d.status(ctx, a, commandpb.AccountStatus_CLOSING, commandpb.AccountStatus_OPENING,
+func (w *Writer) CloseAccount(ctx context.Context, a mailstore.AccountID) error {
+	err := w.changeStatus(ctx, a, commandpb.AccountStatus_CLOSING, commandpb.AccountStatus_OPENING,
 		commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_SUSPENDED, commandpb.AccountStatus_CLOSING)
 	if err != nil {
 		return err
 	}
-	if err := d.finish(ctx, a); err != nil {
-		d.Wake()
+	if err := w.finishPlan(ctx, a); err != nil {
+		w.Wake()
 		return fmt.Errorf("commit: closing has begun and will be finished automatically: %w", err)
 	}
 	return nil
 }
 
-// status moves an account from one of some states to another; one that is
+// changeStatus moves an account from one of some states to another; one that is
 // closed is gone.
-func (d *Writer) status(ctx context.Context, a mailstore.AccountID, to commandpb.AccountStatus, from ...commandpb.AccountStatus) error {
+func (w *Writer) changeStatus(ctx context.Context, a mailstore.AccountID, to commandpb.AccountStatus, from ...commandpb.AccountStatus) error {
 	c := &commandpb.SetAccountStatus{Id: uint64(a), Status: to, From: from}
-	_, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: c}})
+	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetAccountStatus{SetAccountStatus: c}})
 	if !errors.Is(err, mailstore.ErrConflict) {
 		return err
 	}
-	row, ok, rerr := d.dirAccount(a)
+	row, ok, rerr := w.dirAccount(a)
 	if rerr != nil {
 		return errors.Join(err, rerr)
 	}

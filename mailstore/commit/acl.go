@@ -18,9 +18,9 @@ type need struct {
 	rights mailstore.Rights
 }
 
-// as adds the acting user and the needed rights to a command. An owner's command is
+// withActor adds the acting user and the needed rights to a command. An owner's command is
 // unchanged.
-func as(a *lookup.Account, c *commandpb.Command, needs ...need) *commandpb.Command {
+func withActor(a *lookup.Account, c *commandpb.Command, needs ...need) *commandpb.Command {
 	h, ok := a.Actor()
 	if !ok {
 		return c
@@ -32,21 +32,21 @@ func as(a *lookup.Account, c *commandpb.Command, needs ...need) *commandpb.Comma
 	return c
 }
 
-// change proposes a command on behalf of the account's acting user.
-func (d *Writer) change(ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need) (*commandpb.Result, error) {
-	if err := d.mayChange(a); err != nil {
+// proposeAsUser proposes a command on behalf of the account's acting user.
+func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need) (*commandpb.Result, error) {
+	if err := w.mayChange(a); err != nil {
 		return nil, err
 	}
-	return d.propose(ctx, a.Group(), NewOp(), as(a, c, needs...), nil)
+	return w.propose(ctx, a.Group(), NewOp(), withActor(a, c, needs...), nil)
 }
 
 // mayChange stops a suspended user from changing another account, whose mail group
 // does not know of the suspension.
-func (d *Writer) mayChange(a *lookup.Account) error {
+func (w *Writer) mayChange(a *lookup.Account) error {
 	if a.User() == a.ID() {
 		return nil // decided when it is executed
 	}
-	row, ok, err := d.dirAccount(a.User())
+	row, ok, err := w.dirAccount(a.User())
 	if err == nil && (!ok || lookup.Status(row.Status) != lookup.Active) {
 		err = fmt.Errorf("%w: the user's own account is not active", mailstore.ErrNotPermitted)
 	}
@@ -59,9 +59,9 @@ const flagRights = mailstore.RightSeen | mailstore.RightWrite | mailstore.RightD
 // othersFlags are the system flags that RightWrite is about.
 const othersFlags = mailstore.AllFlags &^ (mailstore.FlagSeen | mailstore.FlagDeleted)
 
-// changeable returns the system flags that rights allow to change; keywords are
+// changeableFlags returns the system flags that rights allow to change; keywords are
 // with RightWrite.
-func changeable(r mailstore.Rights) (f mailstore.Flags) {
+func changeableFlags(r mailstore.Rights) (f mailstore.Flags) {
 	if r.Has(mailstore.RightSeen) {
 		f |= mailstore.FlagSeen
 	}
@@ -88,10 +88,10 @@ func rightsFor(f mailstore.Flags, words bool) (r mailstore.Rights) {
 	return r
 }
 
-// permit restricts a flag change to the flags that the user may change, and refuses it
+// restrictFlags restricts a flag change to the flags that the user may change, and refuses it
 // only if none remain (RFC 4314 section 4). It returns the flags to preserve, whether
 // to preserve keywords, and the required rights.
-func permit(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (keep mailstore.Flags, words bool, needs mailstore.Rights, err error) {
+func restrictFlags(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (keep mailstore.Flags, words bool, needs mailstore.Rights, err error) {
 	if _, shared := a.Actor(); !shared {
 		return 0, false, 0, nil
 	}
@@ -99,7 +99,7 @@ func permit(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (keep ma
 	if err != nil {
 		return 0, false, 0, err
 	}
-	may := changeable(r)
+	may := changeableFlags(r)
 	if ch.Mode == Set {
 		if r&flagRights == 0 {
 			return 0, false, 0, mailstore.ErrNotPermitted
@@ -124,7 +124,7 @@ func permit(a *lookup.Account, box mailstore.MailboxID, ch *FlagChange) (keep ma
 // returns mailstore.ErrNoAccount for an unknown grantee, and ErrNotPermitted if the
 // grantee is the owner or the account is locked. Other errors are ErrNoMailbox,
 // ErrLimit and those of cluster.
-func (d *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, mode Mode, rights mailstore.Rights) error {
+func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, who mailstore.AccountID, mode Mode, rights mailstore.Rights) error {
 	if who == a.ID() {
 		return fmt.Errorf("%w: the owner keeps all rights", mailstore.ErrNotPermitted)
 	}
@@ -142,17 +142,17 @@ func (d *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	}}}
 	admin := need{box, mailstore.RightAdminister}
 	if mode == Remove || rights == 0 {
-		if _, err := d.change(ctx, a, c, admin); err != nil {
+		if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
 			return err
 		}
-		d.settleShares(ctx, a, who)
+		w.settleShares(ctx, a, who)
 		return nil
 	}
 	// Write the directory's record first, so that the grantee can always find the grant.
 	// Renew it afterwards, so that a concurrent cleanup that saw no grant does not
 	// remove it.
 	share := func() error {
-		_, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_PutShare{PutShare: &commandpb.PutShare{
+		_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutShare{PutShare: &commandpb.PutShare{
 			Owner: uint64(a.ID()), Grantee: uint64(who),
 		}}})
 		return err
@@ -160,40 +160,40 @@ func (d *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	if err := share(); err != nil {
 		return err
 	}
-	if _, err := d.change(ctx, a, c, admin); err != nil {
+	if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
 		if !errors.Is(err, cluster.ErrUnavailable) {
-			d.settleShares(ctx, a, who)
+			w.settleShares(ctx, a, who)
 		}
 		return err
 	}
 	err := share()
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		// The other account is being closed.
-		if rerr := d.revoke(ctx, a, who); rerr != nil {
+		if rerr := w.revokeRights(ctx, a, who); rerr != nil {
 			return rerr
 		}
 	}
 	return err
 }
 
-// revoke takes every right on every mailbox of an account from another.
-func (d *Writer) revoke(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
+// revokeRights takes every right on every mailbox of an account from another.
+func (w *Writer) revokeRights(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
 	h := a.Keys().IdentifierHash(who)
 	c := &commandpb.SetACL{Account: uint64(a.ID()), Hash: h[:]}
-	_, err := d.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetAcl{SetAcl: c}}, nil)
+	_, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetAcl{SetAcl: c}}, nil)
 	return err
 }
 
 // revokeAll removes a closing account's rights on other accounts' mailboxes.
-func (d *Writer) revokeAll(ctx context.Context, who mailstore.AccountID) error {
-	owners, err := d.cfg.Lookup.SharedWith(who)
+func (w *Writer) revokeAll(ctx context.Context, who mailstore.AccountID) error {
+	owners, err := w.cfg.Lookup.SharedWith(who)
 	if err != nil {
 		return err
 	}
 	for _, id := range owners {
-		a, err := d.cfg.Lookup.Open(ctx, id)
+		a, err := w.cfg.Lookup.Open(ctx, id)
 		if err == nil {
-			err = d.revoke(ctx, a, who)
+			err = w.revokeRights(ctx, a, who)
 		}
 		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 			return err
@@ -204,21 +204,21 @@ func (d *Writer) revokeAll(ctx context.Context, who mailstore.AccountID) error {
 
 // settleShares removes directory records of shares that no longer exist. A leftover
 // record is harmless, so failure is not an error.
-func (d *Writer) settleShares(ctx context.Context, a *lookup.Account, whom ...mailstore.AccountID) {
+func (w *Writer) settleShares(ctx context.Context, a *lookup.Account, whom ...mailstore.AccountID) {
 	for _, who := range whom {
-		if err := d.settleShare(ctx, a, who); err != nil {
-			d.cfg.Logger.Debug("a record of shared mailboxes is left", "group", a.Group(), "error", err)
+		if err := w.settleShare(ctx, a, who); err != nil {
+			w.cfg.Logger.Debug("a record of shared mailboxes is left", "group", a.Group(), "error", err)
 			return
 		}
 	}
 }
 
-func (d *Writer) settleShare(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
+func (w *Writer) settleShare(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
 	// Read the record before the grants: a later grant changes its version.
-	if err := d.cfg.Lookup.SyncDirectory(ctx); err != nil {
+	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	version, ok, err := d.cfg.Lookup.Share(a.ID(), who)
+	version, ok, err := w.cfg.Lookup.Share(a.ID(), who)
 	if err != nil || !ok {
 		return err
 	}
@@ -228,7 +228,7 @@ func (d *Writer) settleShare(ctx context.Context, a *lookup.Account, who mailsto
 	if granted, err := a.Grants(a.Keys().IdentifierHash(who)); err != nil || granted {
 		return err
 	}
-	_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveShare{RemoveShare: &commandpb.RemoveShare{
+	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_RemoveShare{RemoveShare: &commandpb.RemoveShare{
 		Owner: uint64(a.ID()), Grantee: uint64(who), Version: version,
 	}}})
 	if errors.Is(err, ErrNoSuch) || errors.Is(err, mailstore.ErrConflict) {

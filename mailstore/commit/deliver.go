@@ -52,40 +52,40 @@ type part struct {
 // the caller's deadline, for at most Config.HandoffTimeout, to store or hand off the
 // rest. It stops immediately if the caller is cancelled or the Writer is closed, because
 // no client is waiting then.
-func (d *Writer) Deliver(ctx context.Context, op cluster.OpID, m *Message, to []Recipient) []error {
+func (w *Writer) Deliver(ctx context.Context, op cluster.OpID, m *Message, to []Recipient) []error {
 	errs := make([]error, len(to))
 	if len(to) == 0 {
 		return errs
 	}
-	if _, err := d.store(ctx, op, m, nil, to, errs); err != nil {
-		return all(errs, err)
+	if _, err := w.queueAndDeliver(ctx, op, m, nil, to, errs); err != nil {
+		return failAll(errs, err)
 	}
 	return errs
 }
 
-// store queues a message if out is not nil, and then delivers it. If it returns an
+// queueAndDeliver queues a message if out is not nil, and then delivers it. If it returns an
 // error, no recipient got the message. Otherwise errs holds their results.
-func (d *Writer) store(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient, errs []error) (q Queued, err error) {
+func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient, errs []error) (q Queued, err error) {
 	caller := ctx
-	ctx, cancel := d.deadlineFor(ctx, int64(len(m.Raw)))
+	ctx, cancel := w.deadlineFor(ctx, int64(len(m.Raw)))
 	defer cancel()
-	release, err := d.memory.take(ctx, int64(len(m.Raw)))
+	release, err := w.memory.reserveBytes(ctx, int64(len(m.Raw)))
 	if err != nil {
-		return q, unanswered(err)
+		return q, mapDeadlineError(err)
 	}
 	defer release()
-	s, err := d.seal(m)
+	s, err := w.sealBody(m)
 	if err != nil {
 		return q, err
 	}
 	defer func() {
-		s.forget()
-		d.memory.give(s.extra.Load())
+		s.wipeKey()
+		w.memory.releaseBytes(s.extra.Load())
 	}()
 	var first *part
-	parts, err := d.parts(ctx, op, s, to, errs)
+	parts, err := w.buildParts(ctx, op, s, to, errs)
 	if err == nil && out != nil {
-		first, err = d.enqueuePart(ctx, op, s, out, 0)
+		first, err = w.enqueuePart(ctx, op, s, out, 0)
 	}
 	if err != nil {
 		return q, err
@@ -93,40 +93,40 @@ func (d *Writer) store(ctx context.Context, op cluster.OpID, m *Message, out *Ou
 	var stored []cluster.GroupID
 	if first != nil {
 		// Apply may refuse it, and the refusal must then cover all recipients.
-		if d.deliverPart(ctx, first, s); first.err != nil {
+		if w.deliverPart(ctx, first, s); first.err != nil {
 			return q, first.err
 		}
 		q = Queued{Hold: mailstore.Hold(first.result.Hold), Alert: first.result.Alert}
 		stored = append(stored, first.group)
 	}
 	if len(parts) == 1 {
-		d.deliverFresh(ctx, op, parts[0], s, to, errs)
+		w.deliverFresh(ctx, op, parts[0], s, to, errs)
 	} else {
 		var wg sync.WaitGroup
 		for _, p := range parts {
-			wg.Go(func() { d.deliverFresh(ctx, op, p, s, to, errs) })
+			wg.Go(func() { w.deliverFresh(ctx, op, p, s, to, errs) })
 		}
 		wg.Wait()
 	}
-	d.settle(caller, parts, s, stored, errs)
+	w.resolveOutcomes(caller, parts, s, stored, errs)
 	return q, nil
 }
 
-func all(errs []error, err error) []error {
+func failAll(errs []error, err error) []error {
 	for i := range errs {
 		errs[i] = err
 	}
 	return errs
 }
 
-// parts seals the message for each recipient and groups the recipients. A refused
+// buildParts seals the message for each recipient and groups the recipients. A refused
 // recipient gets an error in errs and no part. If parts returns an error, nothing may
 // be stored: a recipient that is temporarily unavailable here cannot be handed off, so
 // the sender must retry for all (H1).
-func (d *Writer) parts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) ([]*part, error) {
+func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) ([]*part, error) {
 	var parts []*part
 	for i := range to {
-		item, err := d.recipient(ctx, op, s, &to[i], false, maxFiltered)
+		item, err := w.prepareRecipient(ctx, op, s, &to[i], false, maxFiltered)
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return nil, err
 		}
@@ -141,7 +141,7 @@ func (d *Writer) parts(ctx context.Context, op cluster.OpID, s *sealed, to []Rec
 			if p != nil {
 				n = p.number + 1
 			}
-			p = &part{group: group, number: n, op: derive(op, opDeliver, uint32(group), n), deliver: &commandpb.Deliver{}}
+			p = &part{group: group, number: n, op: deriveOpID(op, opDeliver, uint32(group), n), deliver: &commandpb.Deliver{}}
 			parts = append(parts, p)
 		}
 		p.add(i, item)
@@ -151,7 +151,7 @@ func (d *Writer) parts(ctx context.Context, op cluster.OpID, s *sealed, to []Rec
 			return nil, err
 		}
 	}
-	forwards, err := d.forwardParts(ctx, op, s, to, errs)
+	forwards, err := w.forwardParts(ctx, op, s, to, errs)
 	return append(parts, forwards...), err
 }
 
@@ -183,24 +183,24 @@ func (p *part) encode() (err error) {
 	if slices.ContainsFunc(p.deliver.To, command.IsFiltered) {
 		c.Level = command.LevelQueue
 	}
-	p.command, err = encode(c)
+	p.command, err = encodeCommand(c)
 	return err
 }
 
-// recipient seals the message for a recipient and runs its filter, whose outcome may take
+// prepareRecipient seals the message for a recipient and runs its filter, whose outcome may take
 // room bytes of the command.
-func (d *Writer) recipient(ctx context.Context, op cluster.OpID, s *sealed, r *Recipient, again bool, room int) (it item, err error) {
-	a, err := d.cfg.Lookup.Open(ctx, r.Account)
+func (w *Writer) prepareRecipient(ctx context.Context, op cluster.OpID, s *sealed, r *Recipient, again bool, available int) (it item, err error) {
+	a, err := w.cfg.Lookup.Open(ctx, r.Account)
 	if err != nil {
 		return it, err
 	}
-	msg, err := d.placed(a.Keys(), s, r.Prefix, &r.Placement)
+	msg, err := w.accountCopy(a.Keys(), s, r.Prefix, &r.Placement)
 	if err != nil {
 		return it, err
 	}
 	it = item{to: &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg}, group: a.Group()}
-	if r.Filter != nil && d.level(it.group) >= command.LevelQueue {
-		err = (&FilterRun{Account: a, Again: again, d: d, op: op, s: s, r: r}).run(ctx, &it, room)
+	if r.Filter != nil && w.featureLevel(it.group) >= command.LevelQueue {
+		err = (&FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}).run(ctx, &it, available)
 	}
 	return it, err
 }
@@ -217,29 +217,29 @@ func targetHash(a *lookup.Account, mailbox string) []byte {
 }
 
 // deliverPart stores one part and leaves its outcome in it.
-func (d *Writer) deliverPart(ctx context.Context, p *part, s *sealed) {
-	p.result, p.err = d.proposeWithBodies(ctx, p.group, p.op, p.command, append(p.extra, s))
+func (w *Writer) deliverPart(ctx context.Context, p *part, s *sealed) {
+	p.result, p.err = w.proposeWithBodies(ctx, p.group, p.op, p.command, append(p.extra, s))
 }
 
-// final reports whether an error is permanent, so that a handoff would not help.
+// isPermanent reports whether an error is permanent, so that a handoff would not help.
 // ErrUnsupported is temporary, because the group will reach the others' level.
-func final(err error) bool {
+func isPermanent(err error) bool {
 	return errors.Is(err, cluster.ErrTooLarge) || errors.Is(err, command.ErrInvalid)
 }
 
-// settle turns the parts' outcomes into per-recipient errors. If any part was stored,
+// resolveOutcomes turns the parts' outcomes into per-recipient errors. If any part was stored,
 // it hands off the missing ones. stored lists groups that have the message already.
-func (d *Writer) settle(ctx context.Context, parts []*part, s *sealed, stored []cluster.GroupID, errs []error) {
+func (w *Writer) resolveOutcomes(ctx context.Context, parts []*part, s *sealed, stored []cluster.GroupID, errs []error) {
 	var missing []*part
 	for _, p := range parts {
 		switch {
 		case p.forward != nil && refusedForward(p.err):
 			p.forward.Err = p.err
 		case p.err == nil:
-			if p.report(errs) && !slices.Contains(stored, p.group) {
+			if p.recordResults(errs) && !slices.Contains(stored, p.group) {
 				stored = append(stored, p.group)
 			}
-		case final(p.err):
+		case isPermanent(p.err):
 			p.fail(errs)
 		default:
 			missing = append(missing, p)
@@ -256,22 +256,22 @@ func (d *Writer) settle(ctx context.Context, parts []*part, s *sealed, stored []
 	}
 	// The message is now stored for some recipient, who would get a duplicate if the
 	// sender retried. So ignore the caller's deadline.
-	ctx, cancel := d.lasting(ctx)
+	ctx, cancel := w.detachDeadline(ctx)
 	defer cancel()
 	for _, p := range missing {
-		if p.err = d.handoff(ctx, p, s, stored); p.err != nil {
+		if p.err = w.storeHandoff(ctx, p, s, stored); p.err != nil {
 			p.fail(errs)
 			continue
 		}
 		if p.result != nil {
-			p.report(errs)
+			p.recordResults(errs)
 		}
 	}
 }
 
-// report gives the recipients of a committed part their errors and reports whether it
+// recordResults gives the recipients of a committed part their errors and reports whether it
 // stored anything.
-func (p *part) report(errs []error) (stored bool) {
+func (p *part) recordResults(errs []error) (stored bool) {
 	for n, i := range p.to {
 		if n >= len(p.result.Stored) {
 			errs[i] = fmt.Errorf("%w: %d results for %d recipients", command.ErrInvalid, len(p.result.Stored), len(p.to))
@@ -296,38 +296,38 @@ func (p *part) fail(errs []error) {
 	}
 }
 
-// handoff stores a part as a handoff in one of the groups that have the message, until
+// storeHandoff stores a part as a handoff in one of the groups that have the message, until
 // the part's own group responds. Between attempts it retries the part itself; a nil
 // error with a result in p means that this succeeded. The operation id derives from
 // the part's, because different parts may be missing when the message is retried.
-func (d *Writer) handoff(ctx context.Context, p *part, s *sealed, stored []cluster.GroupID) error {
-	if err := p.detach(s); err != nil {
+func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []cluster.GroupID) error {
+	if err := p.prepareHandoff(s); err != nil {
 		return err
 	}
 	open := &commandpb.OpenHandoff{
 		Id: p.op[:], Body: s.ref.ID[:], BodySize: s.ref.Size,
 		Items: []*commandpb.OpenHandoff_Item{{Group: uint32(p.group), Op: p.op[:], Command: p.command}},
 	}
-	cmd, err := encode(&commandpb.Command{Op: &commandpb.Command_OpenHandoff{OpenHandoff: open}})
+	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_OpenHandoff{OpenHandoff: open}})
 	if err != nil {
 		return err
 	}
 	last := p.err
 	for wait := 20 * time.Millisecond; ; wait = min(2*wait, time.Second) {
 		for _, g := range stored {
-			try, cancel := context.WithTimeout(ctx, d.cfg.Timeout)
-			_, err := d.proposeBytes(try, g, derive(p.op, opHandoff, uint32(g), p.number), cmd, []cluster.BodyRef{s.ref})
+			try, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+			_, err := w.proposeBytes(try, g, deriveOpID(p.op, opHandoff, uint32(g), p.number), cmd, []cluster.BodyRef{s.ref})
 			cancel()
 			if err == nil || errors.Is(err, mailstore.ErrExists) { // it is kept there already
 				p.result = nil
-				d.stats.handoffs.Add(1)
-				d.Wake()
+				w.stats.handoffs.Add(1)
+				w.Wake()
 				return nil
 			}
 			last = err
 		}
-		try, cancel := context.WithTimeout(ctx, d.allowed(int64(len(s.data))))
-		res, err := d.proposeWithBodies(try, p.group, p.op, p.command, []*sealed{s})
+		try, cancel := context.WithTimeout(ctx, w.timeoutForSize(int64(len(s.data))))
+		res, err := w.proposeWithBodies(try, p.group, p.op, p.command, []*sealed{s})
 		cancel()
 		if err == nil || p.forward != nil && refusedForward(err) {
 			p.result = res
@@ -335,7 +335,7 @@ func (d *Writer) handoff(ctx context.Context, p *part, s *sealed, stored []clust
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("commit: stored for some recipients, not for these: %w", unanswered(last))
+			return fmt.Errorf("commit: stored for some recipients, not for these: %w", mapDeadlineError(last))
 		case <-time.After(wait):
 		}
 	}
@@ -343,7 +343,7 @@ func (d *Writer) handoff(ctx context.Context, p *part, s *sealed, stored []clust
 
 // proposeWithBodies stores bodies in a group and proposes the command that
 // names them.
-func (d *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cluster.OpID, cmd []byte, bodies []*sealed) (*commandpb.Result, error) {
+func (w *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cluster.OpID, cmd []byte, bodies []*sealed) (*commandpb.Result, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	refs := make([]cluster.BodyRef, 0, len(bodies))
@@ -352,81 +352,81 @@ func (d *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cl
 		refs = append(refs, s.ref)
 		large = large || len(s.data) > smallBody
 	}
-	spread := d.spread(ctx, g, bodies)
+	spread := w.distributeBodies(ctx, g, bodies)
 	if large {
-		if err := d.reachable(ctx, g); err != nil {
+		if err := w.checkMajority(ctx, g); err != nil {
 			return nil, err
 		}
-		if err := spread.majority(ctx); err != nil {
-			return nil, unanswered(err) // nothing was proposed
+		if err := spread.waitMajority(ctx); err != nil {
+			return nil, mapDeadlineError(err) // nothing was proposed
 		}
 	}
-	res, err := d.proposeBytes(ctx, g, op, cmd, refs)
+	res, err := w.proposeBytes(ctx, g, op, cmd, refs)
 	if err != nil {
 		// The command cannot be acknowledged without its body. Report the disk error,
 		// which is more useful than a timeout.
 		cancel()
-		if put := spread.local(); put != nil && !errors.Is(put, context.Canceled) {
+		if put := spread.waitLocal(); put != nil && !errors.Is(put, context.Canceled) {
 			err = fmt.Errorf("%w: %w", err, put)
 		}
 		return nil, err
 	}
 	// Committed: a majority has the bodies, whatever became of the write here.
-	if err := spread.local(); err != nil {
-		d.stats.lateBodies.Add(1)
+	if err := spread.waitLocal(); err != nil {
+		w.stats.lateBodies.Add(1)
 	}
 	return res, nil
 }
 
-// reachable checks that a group has a majority, so that a large body's long timeout is
+// checkMajority checks that a group has a majority, so that a large body's long timeout is
 // not spent waiting for one.
-func (d *Writer) reachable(ctx context.Context, gid cluster.GroupID) error {
-	g, ok := d.cfg.Groups.Group(gid)
+func (w *Writer) checkMajority(ctx context.Context, gid cluster.GroupID) error {
+	g, ok := w.cfg.Groups.Group(gid)
 	if !ok {
 		return fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, gid)
 	}
-	ctx, cancel := context.WithTimeout(ctx, d.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
 	defer cancel()
-	return unanswered(g.ReadIndex(ctx))
+	return mapDeadlineError(g.ReadIndex(ctx))
 }
 
 // Append adds messages to one mailbox, all of them or none. With replace, the
 // message of that UID is expunged in the same step (RFC 8508).
-func (d *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID) (Appended, error) {
-	return d.append(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(replace)}, msgs)
+func (w *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID) (Appended, error) {
+	return w.appendMessages(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(replace)}, msgs)
 }
 
 // Replace adds a message to a mailbox and expunges another one, of the same or
 // another mailbox of the account, in the same step: both or neither (RFC 8508).
 // A message that is gone is mailstore.ErrExpunged.
-func (d *Writer) Replace(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
-	done, err := d.append(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(uid), ReplaceMailbox: uint32(from)}, []AppendMessage{msg})
+func (w *Writer) Replace(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
+	done, err := w.appendMessages(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(uid), ReplaceMailbox: uint32(from)}, []AppendMessage{msg})
 	if errors.Is(err, ErrNoSuch) {
 		return done, mailstore.ErrExpunged
 	}
 	return done, err
 }
 
-func (d *Writer) append(ctx context.Context, a *lookup.Account, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
+func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
 	var done Appended
 	if len(msgs) == 0 || len(msgs) > MaxAppend {
 		return done, fmt.Errorf("%w: %d messages in one append", mailstore.ErrLimit, len(msgs))
 	}
-	if err := d.mayChange(a); err != nil {
+	if err := w.mayChange(a); err != nil {
 		return done, err
 	}
 	octets := int64(0)
 	for i := range msgs {
 		octets += int64(len(msgs[i].Raw))
 	}
-	ctx, cancel := d.deadlineFor(ctx, octets)
+	ctx, cancel := w.deadlineFor(ctx, octets)
 	defer cancel()
-	release, err := d.memory.take(ctx, octets)
+	release, err := w.memory.reserveBytes(ctx, octets)
 	if err != nil {
-		return done, unanswered(err)
+		return done, mapDeadlineError(err)
 	}
 	defer release()
-	if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+	if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 		return done, err
 	}
 	ap.Account = uint64(a.ID())
@@ -441,7 +441,7 @@ func (d *Writer) append(ctx context.Context, a *lookup.Account, ap *commandpb.Ap
 	bodies := make([]*sealed, 0, len(msgs))
 	for i := range msgs {
 		m := &msgs[i]
-		s, err := d.seal(&m.Message)
+		s, err := w.sealBody(&m.Message)
 		if err != nil {
 			return done, err
 		}
@@ -450,13 +450,13 @@ func (d *Writer) append(ctx context.Context, a *lookup.Account, ap *commandpb.Ap
 			// RFC 4314 section 4: flags that the user may not set are lost.
 			if ok, err := mayName(a, p.Keywords); err != nil {
 				return done, err
-			} else if p.Flags &= changeable(rights); !ok || !rights.Has(mailstore.RightWrite) {
+			} else if p.Flags &= changeableFlags(rights); !ok || !rights.Has(mailstore.RightWrite) {
 				p.Keywords = nil
 			}
 			to.rights |= rightsFor(p.Flags, len(p.Keywords) > 0)
 		}
-		placed, err := d.placed(a.Keys(), s, nil, &p)
-		s.forget()
+		placed, err := w.accountCopy(a.Keys(), s, nil, &p)
+		s.wipeKey()
 		if err != nil {
 			return done, err
 		}
@@ -470,11 +470,11 @@ func (d *Writer) append(ctx context.Context, a *lookup.Account, ap *commandpb.Ap
 		}
 		needs = append(needs, need{from, mailstore.RightDeleted | mailstore.RightExpunge})
 	}
-	cmd, err := encode(as(a, &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}, needs...))
+	cmd, err := encodeCommand(withActor(a, &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}, needs...))
 	if err != nil {
 		return done, err
 	}
-	res, err := d.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
+	res, err := w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
 	if err != nil {
 		return done, err
 	}

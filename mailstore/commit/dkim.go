@@ -13,14 +13,14 @@ var errSameKeys = errors.New("commit: the keys are unchanged")
 
 // ChangeDomainKeys replaces a domain's DKIM keys with the result of change, and retries on
 // conflict. No bytes mean no keys. It commits nothing if change returns its argument.
-func (d *Writer) ChangeDomainKeys(ctx context.Context, domain string, change func(old []byte) ([]byte, error)) error {
-	_, h, err := d.domainHash(domain)
+func (w *Writer) ChangeDomainKeys(ctx context.Context, domain string, change func(old []byte) ([]byte, error)) error {
+	_, h, err := w.domainHash(domain)
 	if err != nil {
 		return err
 	}
 	setting := rowseal.DKIMSetting(h)
-	err = d.ChangeSetting(ctx, setting, func(sealed []byte) ([]byte, error) {
-		old, err := d.cfg.Lookup.OpenDomainKeys(setting, sealed)
+	err = w.ChangeSetting(ctx, setting, func(sealed []byte) ([]byte, error) {
+		old, err := w.cfg.Lookup.OpenDomainKeys(setting, sealed)
 		if err != nil {
 			return nil, err
 		}
@@ -34,7 +34,7 @@ func (d *Writer) ChangeDomainKeys(ctx context.Context, domain string, change fun
 		if len(keys) == 0 {
 			return nil, nil
 		}
-		return d.cfg.Ring.SealRoot(keyring.KindDKIM, []byte(setting), keys)
+		return w.cfg.Ring.SealRoot(keyring.KindDKIM, []byte(setting), keys)
 	})
 	if errors.Is(err, errSameKeys) {
 		return nil

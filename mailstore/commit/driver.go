@@ -23,7 +23,7 @@ import (
 // this node leads, and it resumes an earlier leader's work because it relies only on
 // the state.
 type Driver struct {
-	d *Writer
+	writer *Writer
 	// Every is the interval at which the state is polled for work; 2 s.
 	Every time.Duration
 	// AuditEvery is the time between two comparisons of every account in the
@@ -53,14 +53,14 @@ const (
 )
 
 // NewDriver returns a driver for the Writer.
-func (d *Writer) NewDriver() *Driver {
-	return &Driver{d: d, Every: 2 * time.Second, AuditEvery: 10 * time.Minute, PurgePause: 20 * time.Millisecond}
+func (w *Writer) NewDriver() *Driver {
+	return &Driver{writer: w, Every: 2 * time.Second, AuditEvery: 10 * time.Minute, PurgePause: 20 * time.Millisecond}
 }
 
 // Wake notifies the node's driver of possible work.
-func (d *Writer) Wake() {
+func (w *Writer) Wake() {
 	select {
-	case d.wake <- struct{}{}:
+	case w.wake <- struct{}{}:
 	default:
 	}
 }
@@ -69,7 +69,7 @@ func (d *Writer) Wake() {
 func (r *Driver) Run(ctx context.Context) {
 	for woken := false; ; {
 		var ready <-chan time.Time
-		if r.step(ctx, woken) {
+		if r.runRound(ctx, woken) {
 			ready = time.After(r.PurgePause)
 		}
 		woken = false
@@ -78,7 +78,7 @@ func (r *Driver) Run(ctx context.Context) {
 			return
 		case <-cluster.Tick(r.Every):
 		case <-ready:
-		case <-r.d.wake:
+		case <-r.writer.wake:
 			woken = true
 		}
 	}
@@ -86,42 +86,42 @@ func (r *Driver) Run(ctx context.Context) {
 
 // Step does one round of work for the groups that this node leads and reports whether
 // more remains. It must not run concurrently with itself or Run.
-func (r *Driver) Step(ctx context.Context) (more bool) { return r.step(ctx, true) }
+func (r *Driver) Step(ctx context.Context) (more bool) { return r.runRound(ctx, true) }
 
-func (r *Driver) step(ctx context.Context, woken bool) (more bool) {
+func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 	if r.led == nil {
 		r.led = map[cluster.GroupID]bool{}
 	}
-	for _, id := range r.d.cfg.Groups.Mail() {
-		if !r.leads(id) {
+	for _, id := range r.writer.cfg.Groups.Mail() {
+		if !r.isLeader(id) {
 			continue
 		}
-		again, err := r.handoffs(ctx, id)
+		again, err := r.retryHandoffs(ctx, id)
 		if err != nil {
-			r.failed("handoff", id, err)
+			r.logFailure("handoff", id, err)
 		}
 		more = more || again
-		if again, err = r.purge(ctx, id); err != nil {
-			r.failed("purge", id, err)
+		if again, err = r.purgeBatch(ctx, id); err != nil {
+			r.logFailure("purge", id, err)
 		}
 		more = more || again
 	}
 	before := r.led[cluster.Directory]
-	if !r.leads(cluster.Directory) {
+	if !r.isLeader(cluster.Directory) {
 		return more && ctx.Err() == nil
 	}
-	again, err := r.purge(ctx, cluster.Directory)
+	again, err := r.purgeBatch(ctx, cluster.Directory)
 	if err != nil {
-		r.failed("purge", cluster.Directory, err)
+		r.logFailure("purge", cluster.Directory, err)
 	}
 	more = more || again
-	now := r.d.cfg.Now()
+	now := r.writer.cfg.Now()
 	audit := !before || now.Sub(r.audited) >= r.AuditEvery
-	index, _ := r.d.cfg.Directory.Applied()
+	index, _ := r.writer.cfg.Directory.Applied()
 	if audit || woken || index != r.seen && now.Sub(r.scanned) >= scanEvery {
 		r.scanned = now
-		if err := errors.Join(r.plans(ctx, audit), r.stolen()); err != nil {
-			r.failed("accounts", cluster.Directory, err)
+		if err := errors.Join(r.finishPlans(ctx, audit), r.resealAfterTheft()); err != nil {
+			r.logFailure("accounts", cluster.Directory, err)
 			r.seen = 0
 		} else {
 			r.seen = index
@@ -133,23 +133,23 @@ func (r *Driver) step(ctx context.Context, woken bool) (more bool) {
 	return more && ctx.Err() == nil
 }
 
-func (r *Driver) leads(id cluster.GroupID) bool {
-	g, ok := r.d.cfg.Groups.Group(id)
+func (r *Driver) isLeader(id cluster.GroupID) bool {
+	g, ok := r.writer.cfg.Groups.Group(id)
 	leads := ok && g.IsLeader()
 	r.led[id] = leads
 	return leads
 }
 
-func (r *Driver) failed(what string, id cluster.GroupID, err error) {
+func (r *Driver) logFailure(what string, id cluster.GroupID, err error) {
 	if !errors.Is(err, context.Canceled) {
-		r.d.cfg.Logger.Warn("background work failed and will be retried", "work", what, "group", id, "err", err)
+		r.writer.cfg.Logger.Warn("background work failed and will be retried", "work", what, "group", id, "err", err)
 	}
 }
 
-// handoffs repeats the deliveries that the group keeps for others and reports
+// retryHandoffs repeats the deliveries that the group keeps for others and reports
 // whether there are more. A group that does not answer is asked once a round.
-func (r *Driver) handoffs(ctx context.Context, id cluster.GroupID) (more bool, err error) {
-	m, ok := r.d.cfg.Mail(id)
+func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bool, err error) {
+	m, ok := r.writer.cfg.Mail(id)
 	if !ok {
 		return false, nil
 	}
@@ -184,7 +184,7 @@ func (r *Driver) deliverHandoffs(ctx context.Context, id cluster.GroupID, rows [
 		h := &rows[i]
 		work.Go(func() error {
 			mu.Lock()
-			waits := hopeless(h, silent)
+			waits := isUnreachable(h, silent)
 			mu.Unlock()
 			if waits {
 				return nil
@@ -204,8 +204,8 @@ func (r *Driver) deliverHandoffs(ctx context.Context, id cluster.GroupID, rows [
 	return done, err
 }
 
-// hopeless reports whether a handoff is for a group that does not answer.
-func hopeless(h *state.HandoffRow, silent map[cluster.GroupID]error) bool {
+// isUnreachable reports whether a handoff is for a group that does not answer.
+func isUnreachable(h *state.HandoffRow, silent map[cluster.GroupID]error) bool {
 	return slices.ContainsFunc(h.Items, func(it state.HandoffItem) bool { return silent[it.Group] != nil })
 }
 
@@ -216,7 +216,7 @@ func openHandoffs(m *state.Mail, silent map[cluster.GroupID]error) (rows []state
 	defer func() { err = errors.Join(err, rd.Close()) }()
 	enough := errors.New("enough")
 	err = rd.Handoffs(func(h *state.HandoffRow) error {
-		if hopeless(h, silent) {
+		if isUnreachable(h, silent) {
 			return nil
 		}
 		if rows = append(rows, *h); len(rows) == maxHandoffs {
@@ -236,35 +236,35 @@ func (r *Driver) deliverHandoff(ctx context.Context, kept cluster.GroupID, h *st
 	for i := range h.Items {
 		it := &h.Items[i]
 		failed, err := r.deliverItem(ctx, kept, h.Body, it)
-		if err != nil && !final(err) && !refusedForward(err) && !errors.Is(err, errBodyLost) {
+		if err != nil && !isPermanent(err) && !refusedForward(err) && !errors.Is(err, errBodyLost) {
 			return failed, fmt.Errorf("commit: pending delivery to group %v: %w", it.Group, err)
 		}
 		if err != nil {
 			// It can never be executed, so keeping it helps nobody.
-			r.d.stats.handoffsLost.Add(1)
-			r.d.cfg.Logger.Warn("pending delivery was refused by its mail group", "from", kept, "to", it.Group, "err", err)
+			r.writer.stats.handoffsLost.Add(1)
+			r.writer.cfg.Logger.Warn("pending delivery was refused by its mail group", "from", kept, "to", it.Group, "err", err)
 		}
 	}
 	c := &commandpb.Command{Op: &commandpb.Command_CloseHandoff{CloseHandoff: &commandpb.CloseHandoff{Id: h.ID[:]}}}
-	if _, err := r.d.propose(ctx, kept, derive(h.ID, opClose, uint32(kept), 0), c, nil); err != nil && !errors.Is(err, ErrNoSuch) {
+	if _, err := r.writer.propose(ctx, kept, deriveOpID(h.ID, opClose, uint32(kept), 0), c, nil); err != nil && !errors.Is(err, ErrNoSuch) {
 		return kept, err
 	}
-	r.d.stats.handoffsClosed.Add(1)
+	r.writer.stats.handoffsClosed.Add(1)
 	return 0, nil
 }
 
 // deliverItem brings one kept Deliver or Enqueue, with its body, to its group, or returns the
 // group that failed.
 func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref cluster.BodyRef, it *state.HandoffItem) (cluster.GroupID, error) {
-	ctx, cancel := r.d.deadlineFor(ctx, int64(ref.Size))
+	ctx, cancel := r.writer.deadlineFor(ctx, int64(ref.Size))
 	defer cancel()
-	release, err := r.d.memory.take(ctx, int64(ref.Size))
+	release, err := r.writer.memory.reserveBytes(ctx, int64(ref.Size))
 	if err != nil {
-		return it.Group, unanswered(err)
+		return it.Group, mapDeadlineError(err)
 	}
 	defer release()
-	data, err := r.d.body(ctx, kept, ref)
-	if errors.Is(err, cluster.ErrNotHere) && r.lost(kept, ref.ID) {
+	data, err := r.writer.readSealedBody(ctx, kept, ref)
+	if errors.Is(err, cluster.ErrNotHere) && r.isBodyLost(kept, ref.ID) {
 		return kept, errBodyLost
 	}
 	if err != nil {
@@ -273,15 +273,15 @@ func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref clus
 		}
 		return kept, err
 	}
-	res, err := r.d.proposeWithBodies(ctx, it.Group, it.Op, it.Command, []*sealed{{ref: ref, data: data}})
+	res, err := r.writer.proposeWithBodies(ctx, it.Group, it.Op, it.Command, []*sealed{{ref: ref, data: data}})
 	if err != nil {
 		return it.Group, err
 	}
 	for _, s := range res.Stored {
 		// The message was acknowledged, and the account has been closed since (H14).
 		if s.Code != commandpb.Code_OK && s.Code != commandpb.Code_EXISTS {
-			r.d.stats.handoffsLost.Add(1)
-			r.d.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail", "group", it.Group, "code", s.Code)
+			r.writer.stats.handoffsLost.Add(1)
+			r.writer.cfg.Logger.Warn("pending delivery dropped: the account no longer accepts mail", "group", it.Group, "code", s.Code)
 		}
 	}
 	return it.Group, nil
@@ -289,9 +289,9 @@ func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref clus
 
 var errBodyLost = errors.New("commit: the message body is lost")
 
-// lost reports whether a group has recorded that a body is nowhere any more.
-func (r *Driver) lost(g cluster.GroupID, id cluster.BodyID) bool {
-	m, ok := r.d.cfg.Mail(g)
+// isBodyLost reports whether a group has recorded that a body is nowhere any more.
+func (r *Driver) isBodyLost(g cluster.GroupID, id cluster.BodyID) bool {
+	m, ok := r.writer.cfg.Mail(g)
 	if !ok {
 		return false
 	}
@@ -299,15 +299,15 @@ func (r *Driver) lost(g cluster.GroupID, id cluster.BodyID) bool {
 	return err == nil && lost
 }
 
-// body reads a group's sealed body. If the local copy is damaged it uses another
+// readSealedBody reads a group's sealed body. If the local copy is damaged it uses another
 // member's, because the bytes sent on must match their id.
-func (d *Writer) body(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
-	data, err := d.readBody(ctx, g, ref)
+func (w *Writer) readSealedBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
+	data, err := w.readBody(ctx, g, ref)
 	if err == nil && sha256.Sum256(data) != ref.ID || errors.Is(err, mailstore.ErrDamaged) {
-		if err := d.cfg.Bodies.Verify(ctx, g, ref.ID); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		if err := w.cfg.Bodies.Verify(ctx, g, ref.ID); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 			return nil, err
 		}
-		data, err = d.readBody(ctx, g, ref)
+		data, err = w.readBody(ctx, g, ref)
 	}
 	if err == nil && sha256.Sum256(data) != ref.ID {
 		err = fmt.Errorf("commit: body of a pending delivery: %w", mailstore.ErrDamaged)
@@ -315,8 +315,8 @@ func (d *Writer) body(ctx context.Context, g cluster.GroupID, ref cluster.BodyRe
 	return data, err
 }
 
-func (d *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
-	h, err := d.cfg.Bodies.Fetch(ctx, g, ref)
+func (w *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) ([]byte, error) {
+	h, err := w.cfg.Bodies.Fetch(ctx, g, ref)
 	if err != nil {
 		return nil, err
 	}
@@ -325,16 +325,16 @@ func (d *Writer) readBody(ctx context.Context, g cluster.GroupID, ref cluster.Bo
 	return data, errors.Join(err, h.Close())
 }
 
-// purge removes one batch of deleted rows or old directory records, and reports
+// purgeBatch removes one batch of deleted rows or old directory records, and reports
 // whether more remain.
-func (r *Driver) purge(ctx context.Context, id cluster.GroupID) (more bool, err error) {
+func (r *Driver) purgeBatch(ctx context.Context, id cluster.GroupID) (more bool, err error) {
 	var rd interface {
 		NeedsPurge() (bool, error)
 		Close() error
 	}
 	if id == cluster.Directory {
-		rd = r.d.cfg.Directory.Read()
-	} else if m, ok := r.d.cfg.Mail(id); ok {
+		rd = r.writer.cfg.Directory.Read()
+	} else if m, ok := r.writer.cfg.Mail(id); ok {
 		rd = m.Read()
 	} else {
 		return false, nil
@@ -343,7 +343,7 @@ func (r *Driver) purge(ctx context.Context, id cluster.GroupID) (more bool, err 
 	if err = errors.Join(err, rd.Close()); err != nil || !dying {
 		return false, err
 	}
-	res, err := r.d.propose(ctx, id, NewOp(), &commandpb.Command{Op: &commandpb.Command_Purge{Purge: &commandpb.Purge{Limit: purgeLimit}}}, nil)
+	res, err := r.writer.propose(ctx, id, NewOp(), &commandpb.Command{Op: &commandpb.Command_Purge{Purge: &commandpb.Purge{Limit: purgeLimit}}}, nil)
 	if err != nil {
 		return false, err
 	}

@@ -84,7 +84,7 @@ type FilterRun struct {
 	// then current.
 	Again bool
 
-	d        *Writer
+	writer   *Writer
 	op       cluster.OpID
 	s        *sealed
 	r        *Recipient
@@ -97,11 +97,11 @@ type FilterRun struct {
 // delivery ends. It returns mailstore.ErrTooBig if the delivery needs too much, and
 // cluster.ErrUnavailable if the node is short of memory at present.
 func (f *FilterRun) Reserve(n int) error {
-	size, m := 2*int64(n), f.d.memory
+	size, m := 2*int64(n), f.writer.memory
 	if f.s.extra.Load()+size > m.max/2 {
 		return mailstore.ErrTooBig
 	}
-	if !m.try(size) {
+	if !m.tryReserve(size) {
 		return fmt.Errorf("%w: no memory for an edited message", cluster.ErrUnavailable)
 	}
 	f.s.extra.Add(size)
@@ -110,7 +110,7 @@ func (f *FilterRun) Reserve(n int) error {
 
 // run calls the filter and adds its outcome to it. An outcome that cannot be stored leaves
 // the plain copy.
-func (f *FilterRun) run(ctx context.Context, it *item, room int) error {
+func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	version, o, err := f.r.Filter.Run(ctx, f)
 	if it.to.Scripts = &version; err != nil {
 		return err
@@ -121,16 +121,16 @@ func (f *FilterRun) run(ctx context.Context, it *item, room int) error {
 	if err := errors.Join(f.keepIfHeld(o), f.keepIfInboxExhausted(o)); err != nil {
 		return err
 	}
-	filtered, err := f.outcome(o)
+	filtered, err := f.encodeOutcome(o)
 	for _, s := range f.bodies {
-		s.forget()
+		s.wipeKey()
 	}
 	size := proto.Size(filtered)
-	if err == nil && size > room {
+	if err == nil && size > available {
 		err = cluster.ErrTooLarge
 	}
 	if err != nil {
-		f.d.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept", "account", f.Account.ID(), "err", err)
+		f.writer.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept", "account", f.Account.ID(), "err", err)
 		return nil
 	}
 	it.to.Filtered, it.size, it.extra = filtered, size, f.bodies
@@ -166,7 +166,7 @@ func (f *FilterRun) keepIfHeld(o *Outcome) error {
 	if len(o.Copies) > 0 || !slices.ContainsFunc(o.Effects, isRedirect) {
 		return nil
 	}
-	s, err := f.Account.Sending(f.d.cfg.Now())
+	s, err := f.Account.Sending(f.writer.cfg.Now())
 	if err != nil || s.Frozen == mailstore.NotHeld {
 		return err
 	}
@@ -194,15 +194,15 @@ func (f *FilterRun) keepIfInboxExhausted(o *Outcome) error {
 	return err
 }
 
-func (f *FilterRun) outcome(o *Outcome) (*commandpb.Filtered, error) {
+func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
 	out := &commandpb.Filtered{}
 	for _, c := range o.Checks {
-		m := f.mark(c.Mark)
+		m := f.encodeMark(c.Mark)
 		m.Seen = &c.Seen
 		out.Checks = append(out.Checks, m)
 	}
 	for i := range o.Copies {
-		c, err := f.copy(out, &o.Copies[i], f.r.Prefix)
+		c, err := f.addCopy(out, &o.Copies[i], f.r.Prefix)
 		if err != nil {
 			return nil, err
 		}
@@ -211,14 +211,14 @@ func (f *FilterRun) outcome(o *Outcome) (*commandpb.Filtered, error) {
 	for _, e := range o.Effects {
 		effect := &commandpb.Filtered_Effect{}
 		if e.Once.Key != "" {
-			effect.Once = f.mark(e.Once)
+			effect.Once = f.encodeMark(e.Once)
 		}
-		s, err := f.body(e.Message)
+		s, err := f.sealOnce(e.Message)
 		if err == nil && e.Send != nil {
-			effect.Send, err = f.d.enqueue(f.Account, f.op, s, &f.s.entries, e.Send)
+			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, &f.s.entries, e.Send)
 		}
 		if err == nil && e.Copy != nil {
-			effect.Copy, err = f.copy(out, e.Copy, nil)
+			effect.Copy, err = f.addCopy(out, e.Copy, nil)
 		}
 		if err != nil {
 			return nil, err
@@ -228,38 +228,38 @@ func (f *FilterRun) outcome(o *Outcome) (*commandpb.Filtered, error) {
 	return out, nil
 }
 
-func (f *FilterRun) mark(m Mark) *commandpb.Filtered_Mark {
+func (f *FilterRun) encodeMark(m Mark) *commandpb.Filtered_Mark {
 	h := f.Account.Keys().MemoryHash(m.Key)
 	return &commandpb.Filtered_Mark{Key: h[:], Seconds: uint32(min(m.For/time.Second, command.MaxRemember))}
 }
 
-// body seals each message once.
-func (f *FilterRun) body(m *Message) (*sealed, error) {
+// sealOnce seals each message once.
+func (f *FilterRun) sealOnce(m *Message) (*sealed, error) {
 	if m == nil {
 		return f.s, nil
 	}
 	if i := slices.Index(f.messages, m); i >= 0 {
 		return f.bodies[i], nil
 	}
-	s, err := f.d.seal(m)
+	s, err := f.writer.sealBody(m)
 	if err == nil {
 		f.messages, f.bodies = append(f.messages, m), append(f.bodies, s)
 	}
 	return s, err
 }
 
-func (f *FilterRun) copy(out *commandpb.Filtered, c *Copy, prefix []byte) (*commandpb.Filtered_Copy, error) {
+func (f *FilterRun) addCopy(out *commandpb.Filtered, c *Copy, prefix []byte) (*commandpb.Filtered_Copy, error) {
 	k := f.Account.Keys()
-	words, err := keywords(k, c.Keywords)
+	words, err := sealKeywords(k, c.Keywords)
 	if err != nil {
 		return nil, err
 	}
 	if c.Message != nil && !slices.Contains(f.contents, c.Message) {
-		s, err := f.body(c.Message)
+		s, err := f.sealOnce(c.Message)
 		if err != nil {
 			return nil, err
 		}
-		p, err := f.d.placed(k, s, prefix, &Placement{})
+		p, err := f.writer.accountCopy(k, s, prefix, &Placement{})
 		if err != nil {
 			return nil, err
 		}
@@ -277,7 +277,7 @@ func (f *FilterRun) copy(out *commandpb.Filtered, c *Copy, prefix []byte) (*comm
 		return nil, err
 	}
 	for _, n := range append(lookup.Superiors(clean), clean) {
-		copied.Create = append(copied.Create, &commandpb.CreateMailbox{Account: uint64(f.Account.ID()), Name: name(k, n), Subscribe: true})
+		copied.Create = append(copied.Create, &commandpb.CreateMailbox{Account: uint64(f.Account.ID()), Name: sealMailboxName(k, n), Subscribe: true})
 	}
 	copied.Create[len(copied.Create)-1].SpecialUse = uint32(c.Use)
 	return copied, nil
@@ -285,13 +285,13 @@ func (f *FilterRun) copy(out *commandpb.Filtered, c *Copy, prefix []byte) (*comm
 
 // deliverFresh stores a part, and runs its filters again while apply finds them stale. A
 // stale command leaves its operation id unused, so all runs share it.
-func (d *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *sealed, to []Recipient, errs []error) {
-	d.deliverPart(ctx, p, s)
+func (w *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *sealed, to []Recipient, errs []error) {
+	w.deliverPart(ctx, p, s)
 	for runs := 2; errors.Is(p.err, errStale) && runs <= maxRuns; runs++ {
-		next, room := &part{group: p.group, number: p.number, op: p.op, deliver: &commandpb.Deliver{}}, maxFiltered
+		next, available := &part{group: p.group, number: p.number, op: p.op, deliver: &commandpb.Deliver{}}, maxFiltered
 		refused := map[int]error{}
 		for _, i := range p.to {
-			it, err := d.recipient(ctx, op, s, &to[i], true, room)
+			it, err := w.prepareRecipient(ctx, op, s, &to[i], true, available)
 			if errors.Is(err, cluster.ErrUnavailable) {
 				p.err = err
 				return
@@ -300,7 +300,7 @@ func (d *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *
 				refused[i] = err
 				continue
 			}
-			room -= it.size
+			available -= it.size
 			next.add(i, it)
 		}
 		for i, err := range refused {
@@ -310,16 +310,16 @@ func (d *Writer) deliverFresh(ctx context.Context, op cluster.OpID, p *part, s *
 			return
 		}
 		if runs == maxRuns {
-			p.unconditional()
+			p.dropConditions()
 		}
 		if p.err = p.encode(); p.err == nil {
-			d.deliverPart(ctx, p, s)
+			w.deliverPart(ctx, p, s)
 		}
 	}
 }
 
-// unconditional keeps apply from refusing the part. At worst, a duplicate is stored.
-func (p *part) unconditional() {
+// dropConditions keeps apply from refusing the part. At worst, a duplicate is stored.
+func (p *part) dropConditions() {
 	for _, to := range p.deliver.To {
 		to.Scripts = nil
 		for _, c := range to.Filtered.GetChecks() {
@@ -328,13 +328,13 @@ func (p *part) unconditional() {
 	}
 }
 
-// detach prepares a part for a handoff, which cannot run a filter again and holds only the
+// prepareHandoff prepares a part for a handoff, which cannot run a filter again and holds only the
 // delivered message. Copies lose their edits; replies and notices are dropped.
-func (p *part) detach(s *sealed) error {
+func (p *part) prepareHandoff(s *sealed) error {
 	if p.deliver == nil {
 		return nil
 	}
-	p.unconditional()
+	p.dropConditions()
 	p.extra = nil
 	for _, to := range p.deliver.To {
 		if f := to.Filtered; f != nil {

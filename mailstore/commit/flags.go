@@ -23,9 +23,9 @@ const (
 	maxFew = 16
 )
 
-// pieces calls fn for at most maxPiece uids at a time. Each call has its own timeout,
+// forEachPiece calls fn for at most maxPiece uids at a time. Each call has its own timeout,
 // because changing a million messages takes more than five seconds.
-func (d *Writer) pieces(ctx context.Context, uids []mailstore.UID, fn func(ctx context.Context, uids []mailstore.UID) error) error {
+func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func(ctx context.Context, uids []mailstore.UID) error) error {
 	_, limited := ctx.Deadline()
 	for len(uids) > 0 {
 		n, done, err := nextPiece(ctx, min(len(uids), maxPiece))
@@ -34,7 +34,7 @@ func (d *Writer) pieces(ctx context.Context, uids []mailstore.UID, fn func(ctx c
 		}
 		try, cancel := ctx, context.CancelFunc(func() {})
 		if !limited {
-			try, cancel = context.WithTimeout(ctx, d.cfg.Timeout)
+			try, cancel = context.WithTimeout(ctx, w.cfg.Timeout)
 		}
 		err = fn(try, uids[:n])
 		cancel()
@@ -51,9 +51,9 @@ func (d *Writer) pieces(ctx context.Context, uids []mailstore.UID, fn func(ctx c
 // 1000. Each piece is atomic and completes before the next begins. Small UID sets are
 // proposed without an existence check. After an error, the result covers the completed
 // pieces.
-func (d *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, ch FlagChange) (StoreResult, error) {
+func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, ch FlagChange) (StoreResult, error) {
 	var done StoreResult
-	keep, keepWords, rights, err := permit(a, box, &ch)
+	keep, keepWords, rights, err := restrictFlags(a, box, &ch)
 	if err != nil {
 		return done, err
 	}
@@ -62,7 +62,7 @@ func (d *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 	} else if !ok && ch.Mode != Remove {
 		return done, fmt.Errorf("%w: too many keywords", mailstore.ErrLimit)
 	}
-	words, err := keywords(a.Keys(), ch.Keywords)
+	words, err := sealKeywords(a.Keys(), ch.Keywords)
 	if err != nil {
 		return done, err
 	}
@@ -78,10 +78,10 @@ func (d *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		// Which of them exist is decided at Apply (H16); to look here first
 		// would cost as much as the change.
 		exist = few.UIDs()
-	} else if _, exist, err = d.existing(a, box, uids); err != nil {
+	} else if _, exist, err = w.existingUIDs(a, box, uids); err != nil {
 		return done, err
 	}
-	err = d.pieces(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
+	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
 		c := &commandpb.StoreFlags{
 			Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)),
 			Mode: mode, Flags: uint32(ch.Flags & mailstore.AllFlags), Keywords: words,
@@ -91,7 +91,7 @@ func (d *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 			since := uint64(*ch.UnchangedSince)
 			c.UnchangedSince = &since
 		}
-		res, err := d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, need{box, rights})
+		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, need{box, rights})
 		if err != nil {
 			return err
 		}
@@ -132,8 +132,8 @@ func mayName(a *lookup.Account, words []string) (bool, error) {
 	return fresh == 0 || len(known)+fresh <= state.MaxKeywordsPerAccount/2, nil
 }
 
-// existing returns the mailbox and the UIDs of the ranges that exist here.
-func (d *Writer) existing(a *lookup.Account, box mailstore.MailboxID, ranges []mailstore.Range) (mailstore.Mailbox, []mailstore.UID, error) {
+// existingUIDs returns the mailbox and the UIDs of the ranges that exist here.
+func (w *Writer) existingUIDs(a *lookup.Account, box mailstore.MailboxID, ranges []mailstore.Range) (mailstore.Mailbox, []mailstore.UID, error) {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.Mailbox(box)
@@ -158,7 +158,7 @@ func (d *Writer) existing(a *lookup.Account, box mailstore.MailboxID, ranges []m
 // 9051 section 6.4.3, RFC 4315 section 2.1). The ranges cover the messages that the
 // session has seen; others stay. It returns the removed UIDs and their modification
 // sequence, also for the part completed before an error.
-func (d *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
+func (w *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
 	// Catch up first, because \Deleted may have been set through another node. Filtering
 	// here saves one command per thousand undeleted messages.
 	if err := a.Sync(ctx); err != nil {
@@ -183,9 +183,9 @@ func (d *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.M
 	v.Close()
 	seq := m.HighestModSeq
 	var gone []mailstore.Range
-	err = d.pieces(ctx, marked, func(ctx context.Context, uids []mailstore.UID) error {
+	err = w.forEachPiece(ctx, marked, func(ctx context.Context, uids []mailstore.UID) error {
 		c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids))}
-		res, err := d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need{box, mailstore.RightExpunge})
+		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need{box, mailstore.RightExpunge})
 		if err != nil {
 			return err
 		}
@@ -199,15 +199,15 @@ func (d *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.M
 // Remove expunges the messages of the ranges that still exist, whether or not
 // they have \Deleted set: the second half of a move to another account. It takes
 // the rights of a move (RFC 6851 section 3.3).
-func (d *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) error {
-	_, exist, err := d.existing(a, box, uids)
+func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) error {
+	_, exist, err := w.existingUIDs(a, box, uids)
 	if err != nil {
 		return err
 	}
-	return d.pieces(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
+	return w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
 		c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)), Any: true}
 		need := need{box, mailstore.RightDeleted | mailstore.RightExpunge}
-		_, err := d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need)
+		_, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need)
 		return err
 	})
 }
@@ -216,22 +216,22 @@ func (d *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 // the account; with move, each leaves its mailbox in the same step. It works in
 // pieces. After an error, a move returns what it has moved (RFC 6851 section
 // 3.3), and a copy removes the copies it has made (RFC 9051 section 6.4.7).
-func (d *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, target mailstore.MailboxID, move bool) (Copied, error) {
-	_, exist, err := d.existing(a, box, uids)
+func (w *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, target mailstore.MailboxID, move bool) (Copied, error) {
+	_, exist, err := w.existingUIDs(a, box, uids)
 	if err != nil {
 		return Copied{}, err
 	}
 	if len(exist) == 0 {
-		return d.copyUIDs(ctx, a, box, nil, target, move)
+		return w.copyUIDs(ctx, a, box, nil, target, move)
 	}
 	if !move {
-		if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+		if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 			return Copied{}, err
 		}
 	}
 	var done Copied
-	err = d.pieces(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		step, err := d.copyUIDs(ctx, a, box, uids, target, move)
+	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
+		step, err := w.copyUIDs(ctx, a, box, uids, target, move)
 		if err != nil {
 			return err
 		}
@@ -241,7 +241,7 @@ func (d *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.Mail
 		return nil
 	})
 	if err != nil && !move {
-		return Copied{}, d.UndoCopy(ctx, a, target, done.Dest, err)
+		return Copied{}, w.UndoCopy(ctx, a, target, done.Dest, err)
 	}
 	return done, err
 }
@@ -250,23 +250,23 @@ func (d *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.Mail
 // It returns cause, or cluster.ErrUnavailable if some may remain. It acts with the
 // owner's rights, because a user who may insert may lack the right to expunge,
 // and it continues after ctx has ended.
-func (d *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, cause error) error {
+func (w *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, cause error) error {
 	if len(uids) == 0 {
 		return cause
 	}
 	ctx = context.WithoutCancel(ctx)
-	owner, err := d.cfg.Lookup.Open(ctx, a.ID())
+	owner, err := w.cfg.Lookup.Open(ctx, a.ID())
 	if err == nil {
-		err = d.Remove(ctx, owner, box, mailstore.UIDSetOf(uids))
+		err = w.Remove(ctx, owner, box, mailstore.UIDSetOf(uids))
 	}
 	if err == nil || errors.Is(err, mailstore.ErrNoMailbox) {
 		return cause
 	}
-	d.cfg.Logger.Warn("could not undo a failed COPY; the user may see duplicates", "account", a.ID(), "messages", len(uids), "err", err)
+	w.cfg.Logger.Warn("could not undo a failed COPY; the user may see duplicates", "account", a.ID(), "messages", len(uids), "err", err)
 	return fmt.Errorf("%w: copy failed (%v) and could not be undone (%v)", cluster.ErrUnavailable, cause, err)
 }
 
-func (d *Writer) copyUIDs(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, target mailstore.MailboxID, move bool) (Copied, error) {
+func (w *Writer) copyUIDs(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, target mailstore.MailboxID, move bool) (Copied, error) {
 	var done Copied
 	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)), Target: uint32(target), Move: move}
 	if len(uids) == 0 {
@@ -290,9 +290,9 @@ func (d *Writer) copyUIDs(ctx context.Context, a *lookup.Account, box mailstore.
 			return done, err
 		}
 		to.rights |= r & flagRights
-		c.Drop, c.DropKeywords = uint32(mailstore.AllFlags&^changeable(r)), !r.Has(mailstore.RightWrite)
+		c.Drop, c.DropKeywords = uint32(mailstore.AllFlags&^changeableFlags(r)), !r.Has(mailstore.RightWrite)
 	}
-	res, err := d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}, from, to)
+	res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}, from, to)
 	if err != nil {
 		return done, err
 	}
@@ -322,39 +322,39 @@ type touch struct {
 // TouchRecent raises the mark below which no message of the mailbox is \Recent
 // any more (H23). It returns at once; the mark is proposed in the background
 // and is lost, to no harm, when that fails.
-func (d *Writer) TouchRecent(a *lookup.Account, box mailstore.MailboxID, uid mailstore.UID) {
+func (w *Writer) TouchRecent(a *lookup.Account, box mailstore.MailboxID, uid mailstore.UID) {
 	if _, shared := a.Actor(); shared {
 		return // \Recent belongs to the owner
 	}
 	t := touch{a.Group(), a.ID(), box}
-	d.touchMu.Lock()
-	defer d.touchMu.Unlock()
-	if old, ok := d.touches[t]; ok || len(d.touches) < maxTouches {
-		d.touches[t] = max(old, uid)
+	w.touchMu.Lock()
+	defer w.touchMu.Unlock()
+	if old, ok := w.touches[t]; ok || len(w.touches) < maxTouches {
+		w.touches[t] = max(old, uid)
 	}
-	if !d.touching && !d.closed {
-		d.touching = true
-		d.background.Go(d.sendTouches)
+	if !w.touching && !w.closed {
+		w.touching = true
+		w.background.Go(w.sendTouches)
 	}
 }
 
-func (d *Writer) sendTouches() {
+func (w *Writer) sendTouches() {
 	for {
-		d.touchMu.Lock()
-		batch := d.touches
-		d.touches = map[touch]mailstore.UID{}
-		if len(batch) == 0 || d.closed {
-			d.touching = false
-			d.touchMu.Unlock()
+		w.touchMu.Lock()
+		batch := w.touches
+		w.touches = map[touch]mailstore.UID{}
+		if len(batch) == 0 || w.closed {
+			w.touching = false
+			w.touchMu.Unlock()
 			return
 		}
-		d.touchMu.Unlock()
+		w.touchMu.Unlock()
 		for t, uid := range batch {
 			c := &commandpb.TouchRecent{Account: uint64(t.account), Mailbox: uint32(t.mailbox), Uid: uint32(uid)}
-			_, err := d.propose(d.ctx, t.group, NewOp(), &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}, nil)
+			_, err := w.propose(w.ctx, t.group, NewOp(), &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}, nil)
 			if err != nil {
-				d.stats.lostTouches.Add(1)
-				d.cfg.Logger.Debug("a mark of recent messages was not stored", "group", t.group, "error", err)
+				w.stats.lostTouches.Add(1)
+				w.cfg.Logger.Debug("a mark of recent messages was not stored", "group", t.group, "error", err)
 			}
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	"altmail.se/altmail/mailstore/storetest"
 )
 
-// unanswered simulates a proposal to a group without a majority.
-func unanswered(cluster.Proposal) error { return cluster.ErrUnavailable }
+// mapDeadlineError simulates a proposal to a group without a majority.
+func mapDeadlineError(cluster.Proposal) error { return cluster.ErrUnavailable }
 
 // H1: one group's majority is cut off between RCPT and DATA.
 func TestHandoff(t *testing.T) {
@@ -28,7 +28,7 @@ func TestHandoff(t *testing.T) {
 		t.Run(fmt.Sprintf("large=%v", large), func(t *testing.T) {
 			s := storetest.New(t)
 			a, b := apart(t, s)
-			s.Solo(b.Group()).Before(unanswered)
+			s.Solo(b.Group()).Before(mapDeadlineError)
 			m := message("m", 10)
 			if large {
 				m.Raw = append(m.Raw, noise(600<<10)...)
@@ -96,7 +96,7 @@ func TestHandoffWithoutAHome(t *testing.T) {
 	s := storetest.New(t)
 	a, b := apart(t, s)
 	ga, gb := s.Solo(a.Group()), s.Solo(b.Group())
-	gb.Before(unanswered)
+	gb.Before(mapDeadlineError)
 	var tries atomic.Int32
 	ga.Before(func(p cluster.Proposal) error {
 		c, err := command.Decode(p.Command)
@@ -131,7 +131,7 @@ func TestHandoffWithoutAHome(t *testing.T) {
 func TestHandoffGivesUp(t *testing.T) {
 	s := storetest.NewWith(t, storetest.Options{HandoffTimeout: 100 * time.Millisecond})
 	a, b := apart(t, s)
-	s.Solo(b.Group()).Before(unanswered)
+	s.Solo(b.Group()).Before(mapDeadlineError)
 	s.Solo(a.Group()).Before(func(p cluster.Proposal) error {
 		if c, err := command.Decode(p.Command); err != nil || c.GetOpenHandoff() != nil {
 			return cluster.ErrUnavailable
@@ -151,7 +151,7 @@ func TestHandoffEndsAtShutdown(t *testing.T) {
 		t.Run(how, func(t *testing.T) {
 			s := storetest.New(t)
 			a, b := apart(t, s)
-			s.Solo(b.Group()).Before(unanswered)
+			s.Solo(b.Group()).Before(mapDeadlineError)
 			c, cancel := context.WithCancel(ctx)
 			defer cancel()
 			s.Solo(a.Group()).Before(func(p cluster.Proposal) error {
@@ -204,8 +204,8 @@ func TestHandoffAtTheSecondOffer(t *testing.T) {
 		}
 		return nil
 	})
-	s.Solo(b.Group()).Before(unanswered)
-	s.Solo(c.Group()).Before(unanswered)
+	s.Solo(b.Group()).Before(mapDeadlineError)
+	s.Solo(c.Group()).Before(mapDeadlineError)
 	op, r := commit.NewOp(), []commit.Recipient{to(a), to(b), to(c)}
 	errs := s.Commit.Deliver(ctx, op, message("m", 10), r)
 	if errs[0] != nil || errs[1] != nil || !errors.Is(errs[2], cluster.ErrUnavailable) {
@@ -231,7 +231,7 @@ func TestHandoffAtTheSecondOffer(t *testing.T) {
 func TestHandoffToAClosedAccount(t *testing.T) {
 	s := storetest.New(t)
 	a, b := apart(t, s)
-	s.Solo(b.Group()).Before(unanswered)
+	s.Solo(b.Group()).Before(mapDeadlineError)
 	if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
 		t.Fatal(errs)
 	}
@@ -252,7 +252,7 @@ func TestHandoffToAClosedAccount(t *testing.T) {
 func TestHandoffOutlivesAnUpgrade(t *testing.T) {
 	s := storetest.New(t)
 	a, b := apart(t, s)
-	s.Solo(b.Group()).Before(unanswered)
+	s.Solo(b.Group()).Before(mapDeadlineError)
 	if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
 		t.Fatal(errs)
 	}
@@ -289,7 +289,7 @@ func TestHandoffWithoutBody(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s.Solo(b.Group()).Before(unanswered)
+	s.Solo(b.Group()).Before(mapDeadlineError)
 	if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
 		t.Fatal(errs)
 	}
@@ -336,8 +336,8 @@ func TestHandoffPastASilentGroup(t *testing.T) {
 		t.Fatal(err)
 	}
 	keep(t, s, a.Group(), silent, id, len(data), 250)
-	s.Solo(silent).Before(unanswered)
-	s.Solo(b.Group()).Before(unanswered)
+	s.Solo(silent).Before(mapDeadlineError)
+	s.Solo(b.Group()).Before(mapDeadlineError)
 	if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
 		t.Fatal(errs)
 	}
@@ -370,7 +370,7 @@ func TestHandoffDriverInterrupted(t *testing.T) {
 	for cut := 1; ; cut++ {
 		s := storetest.New(t)
 		a, b := apart(t, s)
-		s.Solo(b.Group()).Before(unanswered)
+		s.Solo(b.Group()).Before(mapDeadlineError)
 		if errs := s.Commit.Deliver(ctx, commit.NewOp(), message("m", 10), []commit.Recipient{to(a), to(b)}); errs[1] != nil {
 			t.Fatal(errs)
 		}

@@ -44,10 +44,10 @@ const (
 // BeginImport prepares an account for an import; source is any text that identifies
 // the source. Unless mix is set, it returns mailstore.ErrExists if the account has
 // mail of its own or from another source.
-func (d *Writer) BeginImport(ctx context.Context, a *lookup.Account, source string, mix bool) error {
+func (w *Writer) BeginImport(ctx context.Context, a *lookup.Account, source string, mix bool) error {
 	h := a.Keys().Hash(keyring.KindSource, []byte(source))
 	c := &commandpb.BeginImport{Account: uint64(a.ID()), Source: h[:], Mix: mix}
-	_, err := d.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_BeginImport{BeginImport: c}}, nil)
+	_, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_BeginImport{BeginImport: c}}, nil)
 	return err
 }
 
@@ -55,7 +55,7 @@ func (d *Writer) BeginImport(ctx context.Context, a *lookup.Account, source stri
 // mailbox that never had a message can adopt a UIDVALIDITY (else
 // mailstore.ErrConflict), and only one that no mailbox of the account has or had (else
 // mailstore.ErrExists). Repeating the call during one import succeeds.
-func (d *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, what Adoption) (uint32, error) {
+func (w *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, what Adoption) (uint32, error) {
 	if what.UIDValidity > command.MaxImportUID || what.UIDNext > command.MaxImportUID || what.ModSeq > command.MaxImportModSeq {
 		return 0, fmt.Errorf("%w: UIDVALIDITY, UIDNEXT or HIGHESTMODSEQ of the source", mailstore.ErrLimit)
 	}
@@ -63,7 +63,7 @@ func (d *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		Account: uint64(a.ID()), Mailbox: uint32(box),
 		UidValidity: what.UIDValidity, UidNext: uint32(what.UIDNext), ModSeq: uint64(what.ModSeq), Again: what.Again,
 	}
-	res, err := d.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_AdoptMailbox{AdoptMailbox: c}}, nil)
+	res, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_AdoptMailbox{AdoptMailbox: c}}, nil)
 	if err != nil {
 		return 0, err
 	}
@@ -75,23 +75,23 @@ func (d *Writer) Adopt(ctx context.Context, a *lookup.Account, box mailstore.Mai
 // It returns how many leading messages were stored. A message that is already stored,
 // or whose UID is taken, causes mailstore.ErrConflict; Account.Imported returns where
 // to resume.
-func (d *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (stored int, err error) {
+func (w *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (stored int, err error) {
 	octets := int64(0)
 	for i := range msgs {
 		octets += int64(len(msgs[i].Raw))
 	}
-	ctx, cancel := d.deadlineFor(ctx, octets)
+	ctx, cancel := w.deadlineFor(ctx, octets)
 	defer cancel()
-	release, err := d.memory.take(ctx, octets)
+	release, err := w.memory.reserveBytes(ctx, octets)
 	if err != nil {
-		return 0, unanswered(err)
+		return 0, mapDeadlineError(err)
 	}
 	defer release()
-	if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+	if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 		return 0, err
 	}
 	for stored < len(msgs) {
-		n, err := d.importSome(ctx, a, box, msgs[stored:], keep)
+		n, err := w.importSome(ctx, a, box, msgs[stored:], keep)
 		if err != nil {
 			return stored, err
 		}
@@ -101,22 +101,22 @@ func (d *Writer) Import(ctx context.Context, a *lookup.Account, box mailstore.Ma
 }
 
 // importSome stores as many of the messages as go into one command.
-func (d *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (int, error) {
+func (w *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []ImportMessage, keep bool) (int, error) {
 	ap := &commandpb.Append{Account: uint64(a.ID()), Mailbox: uint32(box), KeepUids: keep}
 	var bodies []*sealed
 	size := 0
 	for i := range msgs[:min(len(msgs), maxImport)] {
 		m := &msgs[i]
-		s, err := d.seal(&m.Message)
+		s, err := w.sealBody(&m.Message)
 		if err != nil {
 			return 0, err
 		}
-		id := d.contentID()
+		id := w.contentID()
 		if m.Origin != 0 {
 			id = a.WithOrigin(id, m.From, box, m.Origin)
 		}
-		p, err := d.placedAs(id, a.Keys(), s, nil, &m.Placement)
-		s.forget()
+		p, err := w.placedAs(id, a.Keys(), s, nil, &m.Placement)
+		s.wipeKey()
 		if err != nil {
 			return 0, err
 		}
@@ -126,10 +126,10 @@ func (d *Writer) importSome(ctx context.Context, a *lookup.Account, box mailstor
 		ap.Messages, ap.SourceUids = append(ap.Messages, p), append(ap.SourceUids, uint32(m.Source))
 		bodies = append(bodies, s)
 	}
-	cmd, err := encode(&commandpb.Command{Op: &commandpb.Command_Append{Append: ap}})
+	cmd, err := encodeCommand(&commandpb.Command{Op: &commandpb.Command_Append{Append: ap}})
 	if err != nil {
 		return 0, err
 	}
-	_, err = d.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
+	_, err = w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
 	return len(bodies), err
 }

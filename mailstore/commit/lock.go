@@ -28,8 +28,8 @@ const (
 // messages and returns their number. The returned recovery code also opens the mail
 // and is stored nowhere. A repeated call completes an interrupted one and returns a
 // new code. A wrong password is mailstore.ErrNotPermitted.
-func (d *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, password []byte) (code string, n int, err error) {
-	a, l, err := d.user(ctx, id)
+func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, password []byte) (code string, n int, err error) {
+	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return "", 0, err
 	}
@@ -60,20 +60,20 @@ func (d *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 		}
 	}
 	// Store the key before sealing any message to it.
-	if err := d.lockCredential(ctx, a, l.Version, k, password, byCode); err != nil {
+	if err := w.lockCredential(ctx, a, l.Version, k, password, byCode); err != nil {
 		return "", 0, err
 	}
-	if err := d.replaceKeys(ctx, a, keys); err != nil {
+	if err := w.replaceKeys(ctx, a, keys); err != nil {
 		return "", 0, err
 	}
-	n, err = d.resealWith(ctx, id, k)
+	n, err = w.resealWith(ctx, id, k)
 	return code, n, err
 }
 
 // UnlockAccount removes the lock from an account's mail, given its password or
 // recovery code. A wrong secret or an unlocked account is mailstore.ErrNotPermitted.
-func (d *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secret []byte) (n int, err error) {
-	a, l, err := d.user(ctx, id)
+func (w *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secret []byte) (n int, err error) {
+	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return 0, err
 	}
@@ -90,25 +90,25 @@ func (d *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secr
 			return 0, fmt.Errorf("commit: %w", err)
 		}
 	}
-	if err := d.replaceKeys(ctx, a, keys); err != nil {
+	if err := w.replaceKeys(ctx, a, keys); err != nil {
 		return 0, err
 	}
-	if n, err = d.resealWith(ctx, id, k); err != nil {
+	if n, err = w.resealWith(ctx, id, k); err != nil {
 		return n, err
 	}
 	// The account's keys now open anything that other nodes still seal to the lock.
 	// Remove the other means of opening it last.
 	if l.Check(secret) {
-		return n, d.replaceCredential(ctx, a, l.Version, secret, "")
+		return n, w.replaceCredential(ctx, a, l.Version, secret, "")
 	}
-	return n, d.replaceCredential(ctx, a, l.Version, nil, l.Checkers[0].Encode())
+	return n, w.replaceCredential(ctx, a, l.Version, nil, l.Checkers[0].Encode())
 }
 
 // ChangePassword replaces a locked account's password, given the old password or the
 // recovery code, which stays valid. A wrong secret is mailstore.ErrNotPermitted. For
 // an unlocked account it equals SetPassword.
-func (d *Writer) ChangePassword(ctx context.Context, id mailstore.AccountID, secret, password []byte) error {
-	a, l, err := d.user(ctx, id)
+func (w *Writer) ChangePassword(ctx context.Context, id mailstore.AccountID, secret, password []byte) error {
+	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -117,24 +117,24 @@ func (d *Writer) ChangePassword(ctx context.Context, id mailstore.AccountID, sec
 		return err
 	}
 	if k == nil {
-		return d.replaceCredential(ctx, a, l.Version, password, "")
+		return w.replaceCredential(ctx, a, l.Version, password, "")
 	}
-	return d.lockCredential(ctx, a, l.Version, k, password, l.Lock.ByCode)
+	return w.lockCredential(ctx, a, l.Version, k, password, l.Lock.ByCode)
 }
 
-// user returns an account and its credentials from this node's state. A change based
+// readCredentials returns an account and its credentials from this node's state. A change based
 // on them is refused if they were stale.
-func (d *Writer) user(ctx context.Context, id mailstore.AccountID) (*lookup.Account, *lookup.Login, error) {
-	a, err := d.cfg.Lookup.Open(ctx, id)
+func (w *Writer) readCredentials(ctx context.Context, id mailstore.AccountID) (*lookup.Account, *lookup.Login, error) {
+	a, err := w.cfg.Lookup.Open(ctx, id)
 	if err != nil {
 		return nil, nil, err
 	}
-	l, err := d.cfg.Lookup.Credentials(a)
+	l, err := w.cfg.Lookup.Credentials(a)
 	return a, l, err
 }
 
 // lockCredential makes a password the one that opens an account's lock.
-func (d *Writer) lockCredential(ctx context.Context, a *lookup.Account, version uint64, k *keyring.LockKey, password, byCode []byte) error {
+func (w *Writer) lockCredential(ctx context.Context, a *lookup.Account, version uint64, k *keyring.LockKey, password, byCode []byte) error {
 	v, err := passwd.NewLockVerifier(password)
 	if err != nil {
 		return fmt.Errorf("commit: %w", err)
@@ -145,21 +145,21 @@ func (d *Writer) lockCredential(ctx context.Context, a *lookup.Account, version 
 	if err != nil {
 		return err
 	}
-	return d.putCredential(ctx, a, version, lookup.Credential(v.Encode(), &lookup.Lock{ByPassword: byPassword, ByCode: byCode}))
+	return w.putCredential(ctx, a, version, lookup.Credential(v.Encode(), &lookup.Lock{ByPassword: byPassword, ByCode: byCode}))
 }
 
 // replaceKeys replaces the keys that an account was opened with, or returns
 // mailstore.ErrConflict if they have changed. It reseals even identical keys, so that
 // a concurrent lock or unlock gets the conflict.
-func (d *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyring.Account) error {
-	wrapped, err := d.cfg.Ring.WrapAccount(keys)
+func (w *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyring.Account) error {
+	wrapped, err := w.cfg.Ring.WrapAccount(keys)
 	if err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
 	c := &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(a.ID())), Old: a.WrappedKeys(), Sealed: wrapped,
 	}}}
-	res, err := d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: c}})
+	res, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_Reseal{Reseal: c}})
 	if err == nil && res.Version == 0 {
 		err = mailstore.ErrConflict
 	}
@@ -167,21 +167,21 @@ func (d *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyri
 }
 
 // resealWith is ResealMail for an account whose keys have just changed.
-func (d *Writer) resealWith(ctx context.Context, id mailstore.AccountID, k *keyring.LockKey) (int, error) {
-	a, err := d.cfg.Lookup.Open(ctx, id)
+func (w *Writer) resealWith(ctx context.Context, id mailstore.AccountID, k *keyring.LockKey) (int, error) {
+	a, err := w.cfg.Lookup.Open(ctx, id)
 	if err == nil {
 		a, err = a.With(k)
 	}
 	if err != nil {
 		return 0, err
 	}
-	return d.ResealMail(ctx, a)
+	return w.ResealMail(ctx, a)
 }
 
 // ResealMail reseals an account's messages that are not sealed like new mail, and
 // returns their number. It returns mailstore.ErrLocked if a cannot read them. It may
 // take long; each command has its own timeout.
-func (d *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err error) {
+func (w *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err error) {
 	for after := (mailstore.ContentID{}); ; {
 		v := a.Read()
 		items, err := v.Stale(after, resealAtOnce, resealOctets)
@@ -198,8 +198,8 @@ func (d *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err 
 			}
 			c.Items = append(c.Items, &commandpb.ResealMail_Item{Content: it.ID[:], OldKey: it.Key, WrappedKey: key, Summary: summary})
 		}
-		one, cancel := context.WithTimeout(ctx, d.cfg.Timeout)
-		res, err := d.propose(one, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_ResealMail{ResealMail: c}}, nil)
+		one, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+		res, err := w.propose(one, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_ResealMail{ResealMail: c}}, nil)
 		cancel()
 		if err != nil {
 			return n, err
@@ -212,18 +212,18 @@ func (d *Writer) ResealMail(ctx context.Context, a *lookup.Account) (n int, err 
 // Tidy reseals, in the background, the mail that a locked account received while its
 // user was logged out. That mail then opens a hundred times faster. Call it at every
 // login, when the key is available.
-func (d *Writer) Tidy(a *lookup.Account) {
-	now := d.cfg.Now()
-	d.touchMu.Lock()
-	defer d.touchMu.Unlock()
-	if t, ok := d.tidied[a.ID()]; d.closed || ok && now.Sub(t) < tidyEvery {
+func (w *Writer) Tidy(a *lookup.Account) {
+	now := w.cfg.Now()
+	w.touchMu.Lock()
+	defer w.touchMu.Unlock()
+	if t, ok := w.tidied[a.ID()]; w.closed || ok && now.Sub(t) < tidyEvery {
 		return
 	}
-	maps.DeleteFunc(d.tidied, func(_ mailstore.AccountID, t time.Time) bool { return now.Sub(t) >= tidyEvery })
-	d.tidied[a.ID()] = now
-	d.background.Go(func() {
-		if _, err := d.ResealMail(d.ctx, a); err != nil && !errors.Is(err, context.Canceled) {
-			d.cfg.Logger.Info("could not re-encrypt the mail of a locked account; will retry at its next login", "account", a.ID(), "err", err)
+	maps.DeleteFunc(w.tidied, func(_ mailstore.AccountID, t time.Time) bool { return now.Sub(t) >= tidyEvery })
+	w.tidied[a.ID()] = now
+	w.background.Go(func() {
+		if _, err := w.ResealMail(w.ctx, a); err != nil && !errors.Is(err, context.Canceled) {
+			w.cfg.Logger.Info("could not re-encrypt the mail of a locked account; will retry at its next login", "account", a.ID(), "err", err)
 		}
 	})
 }

@@ -14,8 +14,8 @@ import (
 // because somebody else changed the list meanwhile.
 const maxConflicts = 20
 
-// retry repeats fn while it conflicts with concurrent changes of the mailbox list.
-func retry(fn func() error) error {
+// retryOnConflict repeats fn while it conflicts with concurrent changes of the mailbox list.
+func retryOnConflict(fn func() error) error {
 	var err error
 	for range maxConflicts {
 		if err = fn(); !errors.Is(err, mailstore.ErrConflict) {
@@ -27,7 +27,7 @@ func retry(fn func() error) error {
 
 // Create makes a mailbox, and the superiors it lacks (RFC 9051 section 6.3.4).
 // Its errors are mailstore.ErrMailboxExists, ErrBadName, ErrLimit and cluster's.
-func (d *Writer) Create(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
+func (w *Writer) Create(ctx context.Context, a *lookup.Account, name string, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
 	clean, err := lookup.CleanName(name)
 	if err != nil {
 		return 0, err
@@ -37,22 +37,22 @@ func (d *Writer) Create(ctx context.Context, a *lookup.Account, name string, use
 	}
 	// The name itself is decided when the command is applied. Superiors come
 	// first, so that a failure in between leaves whole, if empty, mailboxes.
-	up, err := d.createSuperiors(ctx, a, clean)
+	up, err := w.createSuperiors(ctx, a, clean)
 	if err != nil {
 		return 0, err
 	}
-	return d.create(ctx, a, clean, up, use)
+	return w.createMailbox(ctx, a, clean, up, use)
 }
 
-// create makes a mailbox that inherits the access list of its parent up, which is 0 at
+// createMailbox makes a mailbox that inherits the access list of its parent up, which is 0 at
 // the top level.
-func (d *Writer) create(ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
+func (w *Writer) createMailbox(ctx context.Context, a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) (mailstore.MailboxID, error) {
 	if _, shared := a.Actor(); shared && up == 0 {
 		return 0, mailstore.ErrNotPermitted
 	}
-	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: name(a.Keys(), clean), SpecialUse: uint32(use), Inherit: uint32(up)}
+	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use), Inherit: uint32(up)}
 	cmd := &commandpb.Command{Op: &commandpb.Command_CreateMailbox{CreateMailbox: c}}
-	res, err := d.change(ctx, a, cmd, need{up, mailstore.RightCreate})
+	res, err := w.proposeAsUser(ctx, a, cmd, need{up, mailstore.RightCreate})
 	if err != nil {
 		return 0, err
 	}
@@ -62,7 +62,7 @@ func (d *Writer) create(ctx context.Context, a *lookup.Account, clean string, up
 // createSuperiors makes the mailboxes above a clean name that are not there, and
 // returns the one right above it, 0 if there is none. Each takes a commit with a time
 // limit of its own, because distant nodes need a second for one.
-func (d *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean string) (above mailstore.MailboxID, err error) {
+func (w *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean string) (above mailstore.MailboxID, err error) {
 	for _, up := range lookup.Superiors(clean) {
 		m, err := a.Mailbox(up)
 		if err == nil {
@@ -72,7 +72,7 @@ func (d *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean s
 		if !errors.Is(err, mailstore.ErrNoMailbox) {
 			return 0, err
 		}
-		made, err := d.create(ctx, a, up, above, 0)
+		made, err := w.createMailbox(ctx, a, up, above, 0)
 		if errors.Is(err, mailstore.ErrMailboxExists) {
 			// It was created concurrently.
 			if err = a.Sync(ctx); err == nil {
@@ -91,7 +91,7 @@ func (d *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean s
 // Delete removes a mailbox and its messages; inferiors stay, and INBOX cannot be
 // removed (RFC 9051 section 6.3.5). Apply checks the list counter, so that the id
 // still belongs to this name.
-func (d *Writer) Delete(ctx context.Context, a *lookup.Account, name string) error {
+func (w *Writer) Delete(ctx context.Context, a *lookup.Account, name string) error {
 	clean, err := lookup.CleanName(name)
 	if err != nil {
 		return mailstore.ErrNoMailbox
@@ -99,10 +99,10 @@ func (d *Writer) Delete(ctx context.Context, a *lookup.Account, name string) err
 	if clean == lookup.Inbox {
 		return fmt.Errorf("%w: INBOX cannot be deleted", mailstore.ErrNotPermitted)
 	}
-	ctx, cancel := d.deadline(ctx)
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	var shared []mailstore.AccountID
-	err = retry(func() error {
+	err = retryOnConflict(func() error {
 		if err := a.Sync(ctx); err != nil {
 			return err
 		}
@@ -114,12 +114,12 @@ func (d *Writer) Delete(ctx context.Context, a *lookup.Account, name string) err
 			return err
 		}
 		c := &commandpb.DeleteMailbox{Account: uint64(a.ID()), Mailbox: uint32(m.ID), List: &list}
-		_, err = d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_DeleteMailbox{DeleteMailbox: c}}, need{m.ID, mailstore.RightDelete})
+		_, err = w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_DeleteMailbox{DeleteMailbox: c}}, need{m.ID, mailstore.RightDelete})
 		return err
 	})
 	if err == nil {
-		d.Wake()
-		d.settleShares(ctx, a, shared...)
+		w.Wake()
+		w.settleShares(ctx, a, shared...)
 	}
 	return err
 }
@@ -150,7 +150,7 @@ func byName(a *lookup.Account, clean string) (mailstore.Mailbox, uint64, error) 
 // superiors the new name lacks. Renaming INBOX moves its messages to a new
 // mailbox and leaves it and its inferiors where they are (RFC 9051 section
 // 6.3.6).
-func (d *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string) error {
+func (w *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string) error {
 	src, err := lookup.CleanName(from)
 	if err != nil {
 		return mailstore.ErrNoMailbox
@@ -169,9 +169,9 @@ func (d *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string)
 		if _, shared := a.Actor(); shared {
 			return fmt.Errorf("%w: another user's INBOX cannot be renamed", mailstore.ErrNotPermitted)
 		}
-		return d.renameInbox(ctx, a, dst)
+		return w.renameInbox(ctx, a, dst)
 	}
-	return retry(func() error {
+	return retryOnConflict(func() error {
 		if err := a.Sync(ctx); err != nil {
 			return err
 		}
@@ -181,14 +181,14 @@ func (d *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string)
 		} else if !errors.Is(err, mailstore.ErrNoMailbox) {
 			return err
 		}
-		if _, err := renames(a, src, dst); err != nil {
+		if _, err := renameCommand(a, src, dst); err != nil {
 			return err
 		}
-		up, err := d.createSuperiors(ctx, a, dst)
+		up, err := w.createSuperiors(ctx, a, dst)
 		if err != nil {
 			return err
 		}
-		c, err := renames(a, src, dst)
+		c, err := renameCommand(a, src, dst)
 		if err != nil {
 			return err
 		}
@@ -196,13 +196,13 @@ func (d *Writer) Rename(ctx context.Context, a *lookup.Account, from, to string)
 		if _, shared := a.Actor(); shared && up == 0 {
 			return mailstore.ErrNotPermitted
 		}
-		_, err = d.change(ctx, a, cmd, need{mailstore.MailboxID(c.Items[0].Mailbox), mailstore.RightDelete}, need{up, mailstore.RightCreate})
+		_, err = w.proposeAsUser(ctx, a, cmd, need{mailstore.MailboxID(c.Items[0].Mailbox), mailstore.RightDelete}, need{up, mailstore.RightCreate})
 		return err
 	})
 }
 
-// renames makes the command that renames a mailbox and its inferiors.
-func renames(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, error) {
+// renameCommand makes the command that renames a mailbox and its inferiors.
+func renameCommand(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, error) {
 	boxes, list, err := a.Mailboxes()
 	if err != nil {
 		return nil, err
@@ -220,7 +220,7 @@ func renames(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, er
 		if err != nil {
 			return nil, err
 		}
-		c.Items = append(c.Items, &commandpb.RenameMailboxes_Item{Mailbox: uint32(m.ID), Name: name(a.Keys(), clean)})
+		c.Items = append(c.Items, &commandpb.RenameMailboxes_Item{Mailbox: uint32(m.ID), Name: sealMailboxName(a.Keys(), clean)})
 	}
 	if !found {
 		return nil, mailstore.ErrNoMailbox
@@ -232,7 +232,7 @@ func renames(a *lookup.Account, src, dst string) (*commandpb.RenameMailboxes, er
 // command; when it ends between two of them, the messages are in INBOX and in
 // the new mailbox, each in one of them. Each has its own time limit where the
 // caller sets none.
-func (d *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string) error {
+func (w *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string) error {
 	if err := a.Sync(ctx); err != nil {
 		return err
 	}
@@ -246,30 +246,30 @@ func (d *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string)
 	} else if !errors.Is(err, mailstore.ErrNoMailbox) {
 		return err
 	}
-	up, err := d.createSuperiors(ctx, a, dst)
+	up, err := w.createSuperiors(ctx, a, dst)
 	if err != nil {
 		return err
 	}
-	target, err := d.create(ctx, a, dst, up, 0)
+	target, err := w.createMailbox(ctx, a, dst, up, 0)
 	if err != nil {
 		return err
 	}
-	if err := d.copyMetadata(ctx, a, inbox.ID, target); err != nil {
+	if err := w.copyMetadata(ctx, a, inbox.ID, target); err != nil {
 		return err
 	}
-	_, err = d.Copy(ctx, a, inbox.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, target, true)
+	_, err = w.Copy(ctx, a, inbox.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, target, true)
 	return err
 }
 
 // Subscribe adds a name to the subscriptions or removes it; no mailbox of that
 // name need exist (RFC 9051 section 6.3.7).
-func (d *Writer) Subscribe(ctx context.Context, a *lookup.Account, mailbox string, on bool) error {
+func (w *Writer) Subscribe(ctx context.Context, a *lookup.Account, mailbox string, on bool) error {
 	clean, err := lookup.CleanName(mailbox)
 	if err != nil {
 		return err
 	}
-	c := &commandpb.Subscribe{Account: uint64(a.ID()), Name: name(a.Keys(), clean), Remove: !on}
-	_, err = d.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_Subscribe{Subscribe: c}}, nil)
+	c := &commandpb.Subscribe{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), Remove: !on}
+	_, err = w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_Subscribe{Subscribe: c}}, nil)
 	if !on && errors.Is(err, ErrNoSuch) {
 		return nil
 	}

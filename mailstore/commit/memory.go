@@ -11,38 +11,38 @@ import (
 // memory limits the bytes of sealed copies in flight. An operation reserves all it
 // needs at once, to avoid deadlock.
 type memory struct {
-	max  int64
-	room *semaphore.Weighted
-	used atomic.Int64
+	max       int64
+	available *semaphore.Weighted
+	used      atomic.Int64
 }
 
 func newMemory(max int64) *memory {
-	return &memory{max: max, room: semaphore.NewWeighted(max)}
+	return &memory{max: max, available: semaphore.NewWeighted(max)}
 }
 
-// take waits to reserve n bytes, capped at the total, and returns a function that
+// reserveBytes waits to reserve n bytes, capped at the total, and returns a function that
 // releases them.
-func (m *memory) take(ctx context.Context, n int64) (release func(), err error) {
+func (m *memory) reserveBytes(ctx context.Context, n int64) (release func(), err error) {
 	n = min(n, m.max)
-	if err := m.room.Acquire(ctx, n); err != nil {
+	if err := m.available.Acquire(ctx, n); err != nil {
 		return nil, fmt.Errorf("commit: no memory for a sealed message: %w", err)
 	}
 	m.used.Add(n)
-	return func() { m.give(n) }, nil
+	return func() { m.releaseBytes(n) }, nil
 }
 
-// try reserves n bytes if they are free. An operation that holds memory must not wait.
-func (m *memory) try(n int64) bool {
-	ok := m.room.TryAcquire(n)
+// tryReserve reserves n bytes if they are free. An operation that holds memory must not wait.
+func (m *memory) tryReserve(n int64) bool {
+	ok := m.available.TryAcquire(n)
 	if ok {
 		m.used.Add(n)
 	}
 	return ok
 }
 
-func (m *memory) give(n int64) {
+func (m *memory) releaseBytes(n int64) {
 	if n > 0 {
 		m.used.Add(-n)
-		m.room.Release(n)
+		m.available.Release(n)
 	}
 }

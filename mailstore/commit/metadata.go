@@ -21,7 +21,7 @@ type MetadataChange struct {
 // 0) and returns the modification sequence. A non-owner may change only a mailbox's
 // shared annotations. Errors are mailstore.ErrBadName, ErrTooBig (one value), ErrLimit
 // (count), ErrOverQuota (total size), ErrNoMailbox and those of cluster.
-func (d *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, changes []MetadataChange) (mailstore.ModSeq, error) {
+func (w *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, changes []MetadataChange) (mailstore.ModSeq, error) {
 	if len(changes) == 0 || len(changes) > command.MaxMetadataEntries {
 		return 0, fmt.Errorf("%w: %d annotations at once", mailstore.ErrLimit, len(changes))
 	}
@@ -56,7 +56,7 @@ func (d *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailsto
 		at[s.Hash] = len(c.Entries)
 		c.Entries = append(c.Entries, e)
 	}
-	res, err := d.change(ctx, a, &commandpb.Command{Op: &commandpb.Command_SetMetadata{SetMetadata: c}}, need{box, mailstore.RightWrite})
+	res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_SetMetadata{SetMetadata: c}}, need{box, mailstore.RightWrite})
 	if err != nil {
 		return 0, err
 	}
@@ -68,7 +68,7 @@ func (d *Writer) SetMetadata(ctx context.Context, a *lookup.Account, box mailsto
 const metadataAtOnce = 10
 
 // copyMetadata gives a new mailbox the annotations of another.
-func (d *Writer) copyMetadata(ctx context.Context, a *lookup.Account, from, to mailstore.MailboxID) error {
+func (w *Writer) copyMetadata(ctx context.Context, a *lookup.Account, from, to mailstore.MailboxID) error {
 	all, err := a.Metadata(from)
 	if err != nil {
 		return err
@@ -77,7 +77,7 @@ func (d *Writer) copyMetadata(ctx context.Context, a *lookup.Account, from, to m
 	for i := range all {
 		changes = append(changes, MetadataChange{Name: all[i].Name, Value: all[i].Value})
 		if len(changes) == metadataAtOnce || i == len(all)-1 {
-			if _, err := d.SetMetadata(ctx, a, to, changes); err != nil {
+			if _, err := w.SetMetadata(ctx, a, to, changes); err != nil {
 				return fmt.Errorf("commit: copying annotations: %w", err)
 			}
 			changes = changes[:0]

@@ -13,11 +13,11 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// finish completes, in both groups, the change that an account's directory row
+// finishPlan completes, in both groups, the change that an account's directory row
 // records. Any node may repeat any step, and a late repeat undoes nothing: a closed
 // account stays closed.
-func (d *Writer) finish(ctx context.Context, id mailstore.AccountID) error {
-	row, ok, err := d.dirAccount(id)
+func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
+	row, ok, err := w.dirAccount(id)
 	if err != nil {
 		return err
 	}
@@ -26,63 +26,63 @@ func (d *Writer) finish(ctx context.Context, id mailstore.AccountID) error {
 	}
 	switch lookup.Status(row.Status) {
 	case lookup.Opening:
-		return d.finishOpening(ctx, &row)
+		return w.finishOpening(ctx, &row)
 	case lookup.Active, lookup.Suspended:
-		return d.finishUpdate(ctx, &row)
+		return w.finishUpdate(ctx, &row)
 	case lookup.Closing:
-		return d.finishClosing(ctx, &row)
+		return w.finishClosing(ctx, &row)
 	}
 	return nil
 }
 
-func (d *Writer) dirAccount(id mailstore.AccountID) (row directory.AccountRow, ok bool, err error) {
-	r := d.cfg.Directory.Read()
+func (w *Writer) dirAccount(id mailstore.AccountID) (row directory.AccountRow, ok bool, err error) {
+	r := w.cfg.Directory.Read()
 	defer func() { err = errors.Join(err, r.Close()) }()
 	return r.Account(id)
 }
 
-func (d *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) error {
-	if err := d.openInGroup(ctx, row); err != nil {
+func (w *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) error {
+	if err := w.openInGroup(ctx, row); err != nil {
 		return err
 	}
-	err := d.status(ctx, row.ID, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_OPENING)
+	err := w.changeStatus(ctx, row.ID, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_OPENING)
 	if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, mailstore.ErrNoAccount) {
 		return nil // another caller has already passed this step
 	}
 	return err
 }
 
-func (d *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) error {
-	a, err := d.cfg.Lookup.Open(ctx, row.ID)
+func (w *Writer) openInGroup(ctx context.Context, row *directory.AccountRow) error {
+	a, err := w.cfg.Lookup.Open(ctx, row.ID)
 	if err != nil {
 		return err
 	}
 	c := &commandpb.OpenAccount{Account: uint64(row.ID), QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages}
 	for _, m := range firstMailboxes {
 		c.Mailboxes = append(c.Mailboxes, &commandpb.CreateMailbox{
-			Name: name(a.Keys(), m.name), SpecialUse: uint32(m.use), Subscribe: true,
+			Name: sealMailboxName(a.Keys(), m.name), SpecialUse: uint32(m.use), Subscribe: true,
 		})
 	}
-	_, err = d.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_OpenAccount{OpenAccount: c}}, nil)
+	_, err = w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_OpenAccount{OpenAccount: c}}, nil)
 	return err
 }
 
 // finishUpdate copies quota and suspension into the mail group, which decides
 // by its own rows alone (R15).
-func (d *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
+func (w *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) error {
 	frozen := lookup.Status(row.Status) == lookup.Suspended
 	c := &commandpb.UpdateAccount{
 		Account: uint64(row.ID), QuotaBytes: &row.QuotaBytes, QuotaMessages: &row.QuotaMessages, Frozen: &frozen,
 	}
 	update := func() error {
-		_, err := d.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_UpdateAccount{UpdateAccount: c}}, nil)
+		_, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Op: &commandpb.Command_UpdateAccount{UpdateAccount: c}}, nil)
 		return err
 	}
 	err := update()
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		// Only after a recover, from a node that had less of the mail group than
 		// of the directory.
-		if err = d.openInGroup(ctx, row); err == nil {
+		if err = w.openInGroup(ctx, row); err == nil {
 			err = update()
 		}
 	}
@@ -91,44 +91,44 @@ func (d *Writer) finishUpdate(ctx context.Context, row *directory.AccountRow) er
 	}
 	// Concurrent changes, possibly from different nodes, may reach the mail group out of
 	// order. Repeat if the directory has changed since it was read.
-	if err := d.cfg.Lookup.SyncDirectory(ctx); err != nil {
+	if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}
-	now, ok, err := d.dirAccount(row.ID)
+	now, ok, err := w.dirAccount(row.ID)
 	if err != nil {
 		return err
 	}
 	if ok && (now.Status != row.Status || now.QuotaBytes != row.QuotaBytes || now.QuotaMessages != row.QuotaMessages) {
-		return d.finish(ctx, row.ID)
+		return w.finishPlan(ctx, row.ID)
 	}
 	return nil
 }
 
-func (d *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) error {
+func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) error {
 	id := uint64(row.ID)
 	closing := &commandpb.Command{Op: &commandpb.Command_CloseAccount{CloseAccount: &commandpb.CloseAccount{Account: id}}}
 	// An account that its group never heard of leaves a tombstone there too,
 	// for an OpenAccount that comes late.
-	if _, err := d.propose(ctx, row.Group, NewOp(), closing, nil); err != nil {
+	if _, err := w.propose(ctx, row.Group, NewOp(), closing, nil); err != nil {
 		return err
 	}
 	// Revoke its rights in other accounts while the directory still lists the shares.
-	if err := d.revokeAll(ctx, row.ID); err != nil {
+	if err := w.revokeAll(ctx, row.ID); err != nil {
 		return err
 	}
 	shred := &commandpb.Command{Op: &commandpb.Command_ShredAccount{ShredAccount: &commandpb.ShredAccount{Id: id}}}
-	if _, err := d.directory(ctx, shred); err != nil {
+	if _, err := w.proposeToDirectory(ctx, shred); err != nil {
 		return err
 	}
-	d.cfg.Lookup.Forget(row.ID)
-	d.Wake() // there is something to purge
-	return d.status(ctx, row.ID, commandpb.AccountStatus_CLOSED, commandpb.AccountStatus_CLOSING)
+	w.cfg.Lookup.Forget(row.ID)
+	w.Wake() // there is something to purge
+	return w.changeStatus(ctx, row.ID, commandpb.AccountStatus_CLOSED, commandpb.AccountStatus_CLOSING)
 }
 
-// plans brings interrupted account commands to an end. With all, it compares
+// finishPlans brings interrupted account commands to an end. With all, it compares
 // every account with its mail group.
-func (r *Driver) plans(ctx context.Context, all bool) error {
-	rd := r.d.cfg.Directory.Read()
+func (r *Driver) finishPlans(ctx context.Context, all bool) error {
+	rd := r.writer.cfg.Directory.Read()
 	var todo, sharing []mailstore.AccountID
 	var owners map[mailstore.AccountID]bool
 	if all {
@@ -145,7 +145,7 @@ func (r *Driver) plans(ctx context.Context, all bool) error {
 		case all && (s == lookup.Active || s == lookup.Suspended):
 			in, read := copies[row.Group]
 			if !read {
-				if in, err = r.copies(row.Group); err != nil {
+				if in, err = r.readAccountCopies(row.Group); err != nil {
 					return err
 				}
 				copies[row.Group] = in
@@ -165,27 +165,27 @@ func (r *Driver) plans(ctx context.Context, all bool) error {
 	}
 	var failed []error
 	for _, id := range todo {
-		if err := r.d.finish(ctx, id); err != nil {
+		if err := r.writer.finishPlan(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("commit: account %v: %w", id, err))
 			continue
 		}
-		r.d.stats.plans.Add(1)
+		r.writer.stats.plans.Add(1)
 	}
 	for _, id := range sharing {
-		if err := r.shares(ctx, id); err != nil {
+		if err := r.pruneShares(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("commit: shares of account %v: %w", id, err))
 		}
 	}
 	return errors.Join(failed...)
 }
 
-// shares removes an account's obsolete share records.
-func (r *Driver) shares(ctx context.Context, id mailstore.AccountID) error {
-	a, err := r.d.cfg.Lookup.Open(ctx, id)
+// pruneShares removes an account's obsolete share records.
+func (r *Driver) pruneShares(ctx context.Context, id mailstore.AccountID) error {
+	a, err := r.writer.cfg.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
-	whom, err := r.d.cfg.Lookup.SharesOf(id)
+	whom, err := r.writer.cfg.Lookup.SharesOf(id)
 	if err != nil {
 		return err
 	}
@@ -196,7 +196,7 @@ func (r *Driver) shares(ctx context.Context, id mailstore.AccountID) error {
 			}
 			continue
 		}
-		if err := r.d.settleShare(ctx, a, who); err != nil {
+		if err := r.writer.settleShare(ctx, a, who); err != nil {
 			return err
 		}
 	}
@@ -209,10 +209,10 @@ type copied struct {
 	frozen, closed            bool
 }
 
-// copies reads all accounts of a mail group in one scan, which is much faster than a
+// readAccountCopies reads all accounts of a mail group in one scan, which is much faster than a
 // lookup for each. It returns nil if this node does not have the group.
-func (r *Driver) copies(g cluster.GroupID) (map[mailstore.AccountID]copied, error) {
-	m, ok := r.d.cfg.Mail(g)
+func (r *Driver) readAccountCopies(g cluster.GroupID) (map[mailstore.AccountID]copied, error) {
+	m, ok := r.writer.cfg.Mail(g)
 	if !ok {
 		return nil, nil
 	}

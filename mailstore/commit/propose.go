@@ -21,13 +21,13 @@ var ErrUnsupported = errors.New("commit: not supported until every node is upgra
 // NewOp returns a fresh operation id.
 func NewOp() cluster.OpID {
 	var op cluster.OpID
-	random(op[:])
+	fillRandom(op[:])
 	return op
 }
 
-// derive returns the operation id of a part of an operation: the same one
+// deriveOpID returns the operation id of a part of an operation: the same one
 // whenever the part is repeated (H1).
-func derive(op cluster.OpID, what byte, a, b uint32) cluster.OpID {
+func deriveOpID(op cluster.OpID, what byte, a, b uint32) cluster.OpID {
 	var buf [len("altmail op 1") + 16 + 1 + 8]byte
 	n := copy(buf[:], "altmail op 1")
 	n += copy(buf[n:], op[:])
@@ -47,33 +47,33 @@ const (
 	opEnqueue byte = 4 // Enqueue; numbers: 0 or the recipient that forwards, from 1
 )
 
-// deadline gives ctx the default time limit when it has none.
-func (d *Writer) deadline(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout gives ctx the default time limit when it has none.
+func (w *Writer) withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, d.cfg.Timeout)
+	return context.WithTimeout(ctx, w.cfg.Timeout)
 }
 
-// deadlineFor is like deadline, with extra time for the given size of messages.
-func (d *Writer) deadlineFor(ctx context.Context, octets int64) (context.Context, context.CancelFunc) {
+// deadlineFor is like withDefaultTimeout, with extra time for the given size of messages.
+func (w *Writer) deadlineFor(ctx context.Context, octets int64) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, d.allowed(octets))
+	return context.WithTimeout(ctx, w.timeoutForSize(octets))
 }
 
-// allowed returns the time limit for storing the given size: one extra second per MiB,
+// timeoutForSize returns the time limit for storing the given size: one extra second per MiB,
 // as for pushes between nodes.
-func (d *Writer) allowed(octets int64) time.Duration {
-	return d.cfg.Timeout + time.Duration(octets>>20)*time.Second
+func (w *Writer) timeoutForSize(octets int64) time.Duration {
+	return w.cfg.Timeout + time.Duration(octets>>20)*time.Second
 }
 
-// lasting returns a context that outlasts the caller's deadline. It ends after
+// detachDeadline returns a context that outlasts the caller's deadline. It ends after
 // HandoffTimeout, on Close, or when the caller is cancelled.
-func (d *Writer) lasting(caller context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(caller), d.cfg.HandoffTimeout)
-	stopWriter := context.AfterFunc(d.ctx, cancel)
+func (w *Writer) detachDeadline(caller context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(caller), w.cfg.HandoffTimeout)
+	stopWriter := context.AfterFunc(w.ctx, cancel)
 	stopCaller := context.AfterFunc(caller, func() {
 		if errors.Is(caller.Err(), context.Canceled) {
 			cancel()
@@ -89,8 +89,8 @@ func (d *Writer) lasting(caller context.Context) (context.Context, context.Cance
 // maxCommand is the largest command that a group accepts.
 const maxCommand = 512 << 10
 
-// encode checks a command and returns its bytes.
-func encode(c *commandpb.Command) ([]byte, error) {
+// encodeCommand checks a command and returns its bytes.
+func encodeCommand(c *commandpb.Command) ([]byte, error) {
 	b, err := command.Encode(c)
 	if err != nil {
 		return nil, fmt.Errorf("commit: %w", err)
@@ -103,63 +103,63 @@ func encode(c *commandpb.Command) ([]byte, error) {
 
 // propose offers one command to a group and returns its result when its code
 // is OK, else the code's error. Errors of the group are cluster's.
-func (d *Writer) propose(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command, bodies []cluster.BodyRef) (*commandpb.Result, error) {
-	b, err := encode(c)
+func (w *Writer) propose(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command, bodies []cluster.BodyRef) (*commandpb.Result, error) {
+	b, err := encodeCommand(c)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := d.deadline(ctx)
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	if err := d.needLevel(ctx, g, c.Level); err != nil {
+	if err := w.needLevel(ctx, g, c.Level); err != nil {
 		return nil, err
 	}
-	return d.proposeBytes(ctx, g, op, b, bodies)
+	return w.proposeBytes(ctx, g, op, b, bodies)
 }
 
 // needLevel returns ErrUnsupported if a group is below a feature level. A command
 // of that level must not reach the log, because older members would stop at it.
-func (d *Writer) needLevel(ctx context.Context, gid cluster.GroupID, level uint32) error {
-	if level <= 1 || level <= d.level(gid) {
+func (w *Writer) needLevel(ctx context.Context, gid cluster.GroupID, level uint32) error {
+	if level <= 1 || level <= w.featureLevel(gid) {
 		return nil
 	}
-	g, ok := d.cfg.Groups.Group(gid)
+	g, ok := w.cfg.Groups.Group(gid)
 	if !ok {
 		return fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, gid)
 	}
 	if err := g.ReadIndex(ctx); err != nil {
-		return unanswered(err)
+		return mapDeadlineError(err)
 	}
-	if level > d.level(gid) {
+	if level > w.featureLevel(gid) {
 		return ErrUnsupported
 	}
 	return nil
 }
 
-// level returns a group's feature level, or 0 if this node does not host it.
-func (d *Writer) level(g cluster.GroupID) uint32 {
+// featureLevel returns a group's feature level, or 0 if this node does not host it.
+func (w *Writer) featureLevel(g cluster.GroupID) uint32 {
 	if g == cluster.Directory {
-		return d.cfg.Directory.Level()
+		return w.cfg.Directory.Level()
 	}
-	if m, ok := d.cfg.Mail(g); ok {
+	if m, ok := w.cfg.Mail(g); ok {
 		return m.Level()
 	}
 	return 0
 }
 
-func (d *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op cluster.OpID, cmd []byte, bodies []cluster.BodyRef) (*commandpb.Result, error) {
-	g, ok := d.cfg.Groups.Group(gid)
+func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op cluster.OpID, cmd []byte, bodies []cluster.BodyRef) (*commandpb.Result, error) {
+	g, ok := w.cfg.Groups.Group(gid)
 	if !ok {
 		return nil, fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, gid)
 	}
 	for fresh := false; ; fresh = true {
-		start := d.cfg.Now()
-		out, err := g.Propose(ctx, cluster.Proposal{Op: op, First: d.time(gid), Command: cmd, Bodies: bodies})
-		d.stats.proposals.Add(1)
+		start := w.cfg.Now()
+		out, err := g.Propose(ctx, cluster.Proposal{Op: op, First: w.stateTime(gid), Command: cmd, Bodies: bodies})
+		w.stats.proposals.Add(1)
 		if err != nil {
-			d.stats.failures.Add(1)
-			return nil, unanswered(err)
+			w.stats.failures.Add(1)
+			return nil, mapDeadlineError(err)
 		}
-		d.stats.proposeNanos.Add(uint64(d.cfg.Now().Sub(start)))
+		w.stats.proposeNanos.Add(uint64(w.cfg.Now().Sub(start)))
 		res, err := command.DecodeResult(out.Value)
 		if err != nil {
 			return nil, fmt.Errorf("commit: %w", err)
@@ -169,7 +169,7 @@ func (d *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op clust
 			// expired. It was not executed, or its first result would have been returned.
 			// Catch up and retry.
 			if err := g.ReadIndex(ctx); err != nil {
-				return nil, unanswered(err)
+				return nil, mapDeadlineError(err)
 			}
 			continue
 		}
@@ -177,9 +177,9 @@ func (d *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op clust
 	}
 }
 
-// unanswered maps the caller's expired deadline to cluster.ErrUnavailable, because the
+// mapDeadlineError maps the caller's expired deadline to cluster.ErrUnavailable, because the
 // outcome is unknown.
-func unanswered(err error) error {
+func mapDeadlineError(err error) error {
 	if (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)) && !errors.Is(err, cluster.ErrUnavailable) {
 		return fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
 	}
@@ -209,19 +209,19 @@ const (
 )
 
 // contentID returns a fresh content id: time for locality, then random bytes.
-func (d *Writer) contentID() (id mailstore.ContentID) {
-	ms := uint64(max(d.cfg.Now().UnixMilli(), 0))
+func (w *Writer) contentID() (id mailstore.ContentID) {
+	ms := uint64(max(w.cfg.Now().UnixMilli(), 0))
 	var t [8]byte
 	binary.BigEndian.PutUint64(t[:], ms)
 	copy(id[:6], t[2:])
-	random(id[6:])
+	fillRandom(id[6:])
 	return id
 }
 
 // internalDate returns a date as commands carry it, now for a zero one.
-func (d *Writer) internalDate(t time.Time) (seconds int64, zone int32) {
+func (w *Writer) internalDate(t time.Time) (seconds int64, zone int32) {
 	if t.IsZero() {
-		t = d.cfg.Now().UTC()
+		t = w.cfg.Now().UTC()
 	}
 	_, off := t.Zone()
 	// Clamp years and zones to the range of date-time (RFC 9051 section 9).

@@ -26,7 +26,7 @@ func TestDerivedOpsStay(t *testing.T) {
 	}{
 		{opDeliver, 1, 0, "0a5003e4124e31d0d638c660ada0b001"}, {opDeliver, 2, 0, "513f377485203498e21dce1e3c5f9c74"}, {opDeliver, 1, 1, "a491bdf847dd47cf4be7b67746051d72"}, {opHandoff, 1, 0, "bce0ca2d6ce400ea848a3495e30761d9"}, {opClose, 1, 0, "5669d224b2b2208f546c7dd218977a75"},
 	} {
-		got := derive(op, tc.what, tc.a, tc.b)
+		got := deriveOpID(op, tc.what, tc.a, tc.b)
 		if s := hex.EncodeToString(got[:]); s != tc.want {
 			t.Errorf("%d %d %d: %s, want %s", tc.what, tc.a, tc.b, s, tc.want)
 		}

@@ -54,38 +54,38 @@ type Queued struct {
 // cluster.ErrUnavailable leaves it open whether the message was queued. Other errors
 // are mailstore.ErrOverQuota, ErrNotPermitted (suspended), ErrBadName (a recipient's
 // domain), cluster.ErrNoRoom and ErrUnsupported. The same op queues a message once.
-func (d *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
+func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
 	errs := make([]error, len(to))
-	q, err := d.store(ctx, op, m, out, to, errs)
+	q, err := w.queueAndDeliver(ctx, op, m, out, to, errs)
 	return q, errs, err
 }
 
 // enqueuePart builds the Enqueue command of a submission (n is 0), or of the nth
 // recipient's forwarded copy.
-func (d *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, out *Outgoing, n uint32) (*part, error) {
-	a, err := d.cfg.Lookup.Open(ctx, out.Account)
+func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, out *Outgoing, n uint32) (*part, error) {
+	a, err := w.cfg.Lookup.Open(ctx, out.Account)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.needLevel(ctx, a.Group(), command.LevelQueue); err != nil {
+	if err := w.needLevel(ctx, a.Group(), command.LevelQueue); err != nil {
 		return nil, err
 	}
 	if n == 0 { // a recipient that forwards was checked as a recipient
-		if err := d.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+		if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 			return nil, err
 		}
 	}
-	c, err := d.enqueue(a, op, s, &s.entries, out)
+	c, err := w.sealQueueEntries(a, op, s, &s.entries, out)
 	if err != nil {
 		return nil, err
 	}
-	p := &part{group: a.Group(), op: derive(op, opEnqueue, n, 0)}
-	p.command, err = encode(&commandpb.Command{Level: command.LevelQueue, Op: &commandpb.Command_Enqueue{Enqueue: c}})
+	p := &part{group: a.Group(), op: deriveOpID(op, opEnqueue, n, 0)}
+	p.command, err = encodeCommand(&commandpb.Command{Level: command.LevelQueue, Op: &commandpb.Command_Enqueue{Enqueue: c}})
 	return p, err
 }
 
-// enqueue seals the entries of a message. entries counts those of the whole operation.
-func (d *Writer) enqueue(a *lookup.Account, op cluster.OpID, s *sealed, entries *atomic.Uint32, out *Outgoing) (_ *commandpb.Enqueue, err error) {
+// sealQueueEntries seals the entries of a message. entries counts those of the whole operation.
+func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s *sealed, entries *atomic.Uint32, out *Outgoing) (_ *commandpb.Enqueue, err error) {
 	g, keys := a.Group(), a.Keys()
 	byDomain := map[string][]mailstore.Addressee{}
 	for _, to := range out.To {
@@ -101,7 +101,7 @@ func (d *Writer) enqueue(a *lookup.Account, op cluster.OpID, s *sealed, entries 
 		Limits: &commandpb.Enqueue_Limits{Recipients: l.Recipients, NewRecipients: l.NewRecipients, Entries: l.Entries, Bytes: l.Bytes},
 		Node:   out.Node[:], Pass: out.Pass, Forward: out.Forwarded != "" || out.Report || out.Automatic, Automatic: out.Automatic,
 	}
-	now, envelope := d.time(g), out.Envelope
+	now, envelope := w.stateTime(g), out.Envelope
 	for _, domain := range slices.Sorted(maps.Keys(byDomain)) {
 		for envelope.To = range slices.Chunk(byDomain[domain], command.MaxEntryRecipients) {
 			id := mailstore.NewEntryID(now, op, uint16(entries.Add(1)))
@@ -123,13 +123,13 @@ func (d *Writer) enqueue(a *lookup.Account, op cluster.OpID, s *sealed, entries 
 }
 
 // forwardParts builds the parts that forward the recipients' copies.
-func (d *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) (parts []*part, err error) {
+func (w *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, to []Recipient, errs []error) (parts []*part, err error) {
 	for i := range to {
 		out := to[i].Forward
 		if out == nil || out.filtered || errs[i] != nil {
 			continue
 		}
-		p, err := d.enqueuePart(ctx, op, s, out, uint32(i+1))
+		p, err := w.enqueuePart(ctx, op, s, out, uint32(i+1))
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return nil, err
 		}
@@ -149,9 +149,9 @@ func refusedForward(err error) bool {
 
 // proposeQueue proposes a command of the queue. An entry that is gone is
 // lookup.ErrNoEntry.
-func (d *Writer) proposeQueue(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command) (*commandpb.Result, error) {
+func (w *Writer) proposeQueue(ctx context.Context, g cluster.GroupID, op cluster.OpID, c *commandpb.Command) (*commandpb.Result, error) {
 	c.Level = command.LevelQueue
-	res, err := d.propose(ctx, g, op, c, nil)
+	res, err := w.propose(ctx, g, op, c, nil)
 	return res, noEntry(err)
 }
 
@@ -168,9 +168,9 @@ func millis(d time.Duration) uint64 { return uint64(max(d.Milliseconds(), 0)) }
 // the entry, another one may begin after wait. It returns mailstore.ErrConflict if the
 // entry is held or not due, and lookup.ErrNoEntry. now is the state time in
 // milliseconds at which the command was applied, or 0.
-func (d *Writer) Begin(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, node cluster.NodeID, wait time.Duration) (attempt uint32, now uint64, err error) {
+func (w *Writer) Begin(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, node cluster.NodeID, wait time.Duration) (attempt uint32, now uint64, err error) {
 	c := &commandpb.Begin{Id: id[:], Node: node[:], Wait: millis(wait)}
-	res, err := d.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Begin{Begin: c}})
+	res, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Begin{Begin: c}})
 	if err == nil && res.Attempt == 0 {
 		err = mailstore.ErrConflict
 	}
@@ -179,17 +179,17 @@ func (d *Writer) Begin(ctx context.Context, g cluster.GroupID, id mailstore.Entr
 
 // Claim asks for permission to send the final dot. After a nil error, no other attempt
 // begins for wait, unless this one finishes. After any error the dot must not be sent.
-func (d *Writer) Claim(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
+func (w *Writer) Claim(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
 	c := &commandpb.Claim{Id: id[:], Attempt: attempt, Wait: millis(wait)}
-	_, err := d.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
+	_, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
 	return err
 }
 
 // Renew keeps other attempts away from a slow one for another wait. It returns
 // mailstore.ErrConflict if Claim would, or if the attempt has its claim.
-func (d *Writer) Renew(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
+func (w *Writer) Renew(ctx context.Context, g cluster.GroupID, id mailstore.EntryID, attempt uint32, wait time.Duration) error {
 	c := &commandpb.Claim{Id: id[:], Attempt: attempt, Wait: millis(wait), Renew: true}
-	_, err := d.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
+	_, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_Claim{Claim: c}})
 	return err
 }
 
@@ -219,7 +219,7 @@ type RecipientResult struct {
 // the same op. It returns mailstore.ErrConflict if a newer attempt has begun and no
 // recipient was delivered, or if the operator meets a claim. Alert is set if the
 // results froze the account (see Hold) or ended its forwarding.
-func (d *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f *Finished) (q Queued, err error) {
+func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f *Finished) (q Queued, err error) {
 	g, keys := e.Owner.Group(), e.Owner.Keys()
 	c := &commandpb.Finish{Id: e.ID[:], Attempt: f.Attempt, Wait: millis(f.Wait), Pass: f.Pass, Delayed: f.Delayed, Unknown: uint32(f.Unknown)}
 	c.Neutral = e.Report || e.Automatic
@@ -232,23 +232,23 @@ func (d *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 	}
 	var bodies []*sealed
 	if f.Notice != nil {
-		s, err := d.seal(f.Notice)
+		s, err := w.sealBody(f.Notice)
 		if err != nil {
 			return q, err
 		}
-		c.Notice, err = d.placed(keys, s, []byte("Return-Path: <>\r\n"), &Placement{})
-		if s.forget(); err != nil {
+		c.Notice, err = w.accountCopy(keys, s, []byte("Return-Path: <>\r\n"), &Placement{})
+		if s.wipeKey(); err != nil {
 			return q, err
 		}
 		bodies = append(bodies, s)
 	}
-	cmd, err := encode(&commandpb.Command{Level: command.LevelQueue, Op: &commandpb.Command_Finish{Finish: c}})
+	cmd, err := encodeCommand(&commandpb.Command{Level: command.LevelQueue, Op: &commandpb.Command_Finish{Finish: c}})
 	if err != nil {
 		return q, err
 	}
-	ctx, cancel := d.deadline(ctx)
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	res, err := d.proposeWithBodies(ctx, g, op, cmd, bodies)
+	res, err := w.proposeWithBodies(ctx, g, op, cmd, bodies)
 	return Queued{Hold: mailstore.Hold(res.GetHold()), Alert: res.GetAlert()}, noEntry(err)
 }
 
@@ -265,19 +265,19 @@ const (
 
 // ChangeQueue applies an action to the unfinished entries that match a filter. It
 // returns how many matched and how many changed, also after an error.
-func (d *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.QueueFilter) (matched, changed int, err error) {
+func (w *Writer) ChangeQueue(ctx context.Context, action QueueAction, f lookup.QueueFilter) (matched, changed int, err error) {
 	c := &commandpb.ChangeQueue{Action: commandpb.ChangeQueue_Action(action)}
 	var g cluster.GroupID
 	flush := func() error {
 		if len(c.Ids) == 0 {
 			return nil
 		}
-		res, err := d.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ChangeQueue{ChangeQueue: c}})
+		res, err := w.proposeQueue(ctx, g, NewOp(), &commandpb.Command{Op: &commandpb.Command_ChangeQueue{ChangeQueue: c}})
 		changed, c.Ids = changed+int(res.GetVersion()), nil
 		return err
 	}
 	f.History = false
-	err = d.cfg.Lookup.Queue(ctx, f, func(e *lookup.Entry) error {
+	err = w.cfg.Lookup.Queue(ctx, f, func(e *lookup.Entry) error {
 		if e.Owner.Group() != g || len(c.Ids) == purgeLimit {
 			if err := flush(); err != nil {
 				return err
@@ -299,7 +299,7 @@ const MaxSendDelay = command.MaxSendDelay * time.Second
 // SetSending changes how an account sends; a nil argument changes nothing. delay
 // postpones the first attempt of new mail, in whole seconds. frozen holds all present
 // and future entries; false resets today's counters and releases no entry.
-func (d *Writer) SetSending(ctx context.Context, id mailstore.AccountID, delay *time.Duration, frozen *bool) error {
+func (w *Writer) SetSending(ctx context.Context, id mailstore.AccountID, delay *time.Duration, frozen *bool) error {
 	c := &commandpb.SetSending{Frozen: frozen}
 	if delay != nil {
 		if *delay < 0 || *delay > MaxSendDelay {
@@ -307,16 +307,16 @@ func (d *Writer) SetSending(ctx context.Context, id mailstore.AccountID, delay *
 		}
 		c.Delay = new(uint32(*delay / time.Second))
 	}
-	return d.setSending(ctx, id, c)
+	return w.setSending(ctx, id, c)
 }
 
-func (d *Writer) setSending(ctx context.Context, id mailstore.AccountID, c *commandpb.SetSending) error {
-	a, err := d.cfg.Lookup.Open(ctx, id)
+func (w *Writer) setSending(ctx context.Context, id mailstore.AccountID, c *commandpb.SetSending) error {
+	a, err := w.cfg.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
 	c.Account = uint64(id)
-	_, err = d.proposeQueue(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetSending{SetSending: c}})
+	_, err = w.proposeQueue(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetSending{SetSending: c}})
 	return err
 }
 
@@ -327,8 +327,8 @@ const MaxForwards = 10
 // it stops. The account keeps a copy of every message. It also resumes forwarding that
 // failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName, ErrLimit and
 // ErrUnsupported.
-func (d *Writer) SetForward(ctx context.Context, address string, targets []string) error {
-	ctx, cancel := d.deadline(ctx)
+func (w *Writer) SetForward(ctx context.Context, address string, targets []string) error {
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	if len(targets) > MaxForwards {
 		return fmt.Errorf("%w: an address forwards to at most %d others", mailstore.ErrLimit, MaxForwards)
@@ -340,7 +340,7 @@ func (d *Writer) SetForward(ctx context.Context, address string, targets []strin
 		if err != nil {
 			return err
 		}
-		if served, err := d.cfg.Lookup.HasDomain(ctx, domain); err != nil {
+		if served, err := w.cfg.Lookup.HasDomain(ctx, domain); err != nil {
 			return err
 		} else if served {
 			return fmt.Errorf("%w: %s is served here; forwarding is for other providers", mailstore.ErrBadName, domain)
@@ -348,11 +348,11 @@ func (d *Writer) SetForward(ctx context.Context, address string, targets []strin
 		clean[i] = shown
 	}
 	slices.Sort(clean)
-	owner, err := d.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Forward = slices.Compact(slices.Clone(clean)) })
+	owner, err := w.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Forward = slices.Compact(slices.Clone(clean)) })
 	if err != nil {
 		return err
 	}
-	return d.setSending(ctx, owner, &commandpb.SetSending{ResumeForwarding: true})
+	return w.setSending(ctx, owner, &commandpb.SetSending{ResumeForwarding: true})
 }
 
 // MaxSenders bounds the other accounts that may send as one address.
@@ -360,32 +360,32 @@ const MaxSenders = 100
 
 // SetSenders replaces the list of other accounts that may send as an address. Errors are
 // mailstore.ErrNoAddress, ErrLimit and ErrUnsupported.
-func (d *Writer) SetSenders(ctx context.Context, address string, senders []mailstore.AccountID) error {
+func (w *Writer) SetSenders(ctx context.Context, address string, senders []mailstore.AccountID) error {
 	if len(senders) > MaxSenders {
 		return fmt.Errorf("%w: at most %d other accounts may send as one address", mailstore.ErrLimit, MaxSenders)
 	}
-	ctx, cancel := d.deadline(ctx)
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	_, err := d.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Senders = slices.Compact(slices.Sorted(slices.Values(senders))) })
+	_, err := w.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Senders = slices.Compact(slices.Sorted(slices.Values(senders))) })
 	return err
 }
 
 // changeRules changes the rules of an address and returns its account.
-func (d *Writer) changeRules(ctx context.Context, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
+func (w *Writer) changeRules(ctx context.Context, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
 	local, domain, _ := lookup.SplitAddress(address)
-	t, err := d.cfg.Lookup.Route(ctx, local, domain)
+	t, err := w.cfg.Lookup.Route(ctx, local, domain)
 	if err != nil {
 		return 0, err
 	}
-	a, err := d.cfg.Lookup.Open(ctx, t.Account)
+	a, err := w.cfg.Lookup.Open(ctx, t.Account)
 	if err != nil {
 		return 0, err
 	}
-	if err := d.needLevel(ctx, cluster.Directory, command.LevelQueue); err != nil {
+	if err := w.needLevel(ctx, cluster.Directory, command.LevelQueue); err != nil {
 		return 0, err
 	}
 	setting, key := rowseal.AddressSetting(a.ID()), strings.ToLower(t.Address)
-	return a.ID(), d.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
+	return a.ID(), w.ChangeSetting(ctx, setting, func(old []byte) ([]byte, error) {
 		all, err := a.Keys().OpenAddressRules(setting, old)
 		if err != nil {
 			return nil, err

@@ -20,15 +20,15 @@ type reserveStats struct {
 // large to use the rest. Its queued mail counts too. CheckReserve reads nothing while
 // there is enough space. Append, Import, Copy and Send call it; SMTP calls it at RCPT,
 // where it can still refuse a single recipient.
-func (d *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailstore.AccountID) error {
-	if d.cfg.AccountLimit == nil {
+func (w *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailstore.AccountID) error {
+	if w.cfg.AccountLimit == nil {
 		return nil
 	}
-	limit := d.cfg.AccountLimit(g)
+	limit := w.cfg.AccountLimit(g)
 	if limit == 0 {
 		return nil
 	}
-	a, err := d.cfg.Lookup.Open(ctx, id)
+	a, err := w.cfg.Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -36,21 +36,21 @@ func (d *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailsto
 	if err != nil {
 		return err
 	}
-	queued, err := a.Sending(d.cfg.Now())
+	queued, err := a.Sending(w.cfg.Now())
 	if err != nil || q.UsedBytes+queued.Bytes <= limit {
 		return err
 	}
-	r, now := &d.reserve, time.Now().Unix()
+	r, now := &w.reserve, time.Now().Unix()
 	r.refused.Add(1)
 	r.last.Store(now)
 	if was := r.logged.Load(); now-was >= 60 && r.logged.CompareAndSwap(was, now) {
-		d.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list)", "larger_than", limit)
+		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list)", "larger_than", limit)
 	}
-	return fmt.Errorf("%w: the rest is reserved for smaller accounts", cluster.ErrNoRoom)
+	return fmt.Errorf("%w: the rest is reserved for smaller accounts", cluster.ErrNoSpace)
 }
 
 // ReserveRefusals returns how often CheckReserve refused, and whether it did so in
 // the last hour. Mail servers retry deferred mail more often than that.
-func (d *Writer) ReserveRefusals() (total uint64, recent bool) {
-	return d.reserve.refused.Load(), time.Since(time.Unix(d.reserve.last.Load(), 0)) < time.Hour
+func (w *Writer) ReserveRefusals() (total uint64, recent bool) {
+	return w.reserve.refused.Load(), time.Since(time.Unix(w.reserve.last.Load(), 0)) < time.Hour
 }

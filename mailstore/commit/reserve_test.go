@@ -21,7 +21,7 @@ func TestReserveStopsOnlyLargeAccounts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Commit.Append(t.Context(), large, box.ID, make([]commit.AppendMessage, 1), 0); !errors.Is(err, cluster.ErrNoRoom) {
+	if _, err := s.Commit.Append(t.Context(), large, box.ID, make([]commit.AppendMessage, 1), 0); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("large account: %v", err)
 	}
 	if total, recent := s.Commit.ReserveRefusals(); total != 1 || !recent {
@@ -34,7 +34,7 @@ func TestReserveCoversQueueImportAndCopy(t *testing.T) {
 	ctx, m := t.Context(), commit.Message{Raw: []byte("\r\nmore than ten bytes\r\n"), HeaderLen: 2, Summary: []byte("s")}
 	sender, large := s.Account("sender@example.org", "pw"), s.Account("large@example.org", "pw")
 	out := &commit.Outgoing{Account: sender.ID(), Envelope: mailstore.Envelope{To: []mailstore.Addressee{{Address: "a@other.example"}}}}
-	for _, want := range []error{nil, cluster.ErrNoRoom} { // the first message makes the account large
+	for _, want := range []error{nil, cluster.ErrNoSpace} { // the first message makes the account large
 		if _, _, err := s.Commit.Send(ctx, commit.NewOp(), &m, out, nil); !errors.Is(err, want) {
 			t.Errorf("Send: %v, want %v", err, want)
 		}
@@ -46,11 +46,11 @@ func TestReserveCoversQueueImportAndCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	imported := []commit.ImportMessage{{AppendMessage: commit.AppendMessage{Message: m}, Source: 1}}
-	if _, err := s.Commit.Import(ctx, large, inbox.ID, imported, false); !errors.Is(err, cluster.ErrNoRoom) {
+	if _, err := s.Commit.Import(ctx, large, inbox.ID, imported, false); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("Import: %v", err)
 	}
 	first := []mailstore.Range{{First: 1, Last: 1}}
-	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, false); !errors.Is(err, cluster.ErrNoRoom) {
+	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, false); !errors.Is(err, cluster.ErrNoSpace) {
 		t.Errorf("COPY: %v", err)
 	}
 	if _, err := s.Commit.Copy(ctx, large, inbox.ID, first, trash.ID, true); err != nil {

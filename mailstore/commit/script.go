@@ -18,7 +18,7 @@ var ErrScriptActive = errors.New("the script is active")
 // PutScript stores a Sieve script, or a new version of one. It does not check the text.
 // Errors are lookup.ErrScriptName, mailstore.ErrTooBig (this script), ErrLimit (their
 // number), ErrOverQuota (their total size) and those of cluster.
-func (d *Writer) PutScript(ctx context.Context, a *lookup.Account, name string, src []byte) error {
+func (w *Writer) PutScript(ctx context.Context, a *lookup.Account, name string, src []byte) error {
 	if err := lookup.CheckScriptName(name); err != nil {
 		return err
 	}
@@ -26,36 +26,36 @@ func (d *Writer) PutScript(ctx context.Context, a *lookup.Account, name string, 
 		return fmt.Errorf("%w: a script has at most %d bytes", mailstore.ErrTooBig, lookup.MaxScriptSize)
 	}
 	var id mailstore.Hash
-	random(id[:])
+	fillRandom(id[:])
 	n := a.Keys().SealScriptName(name)
 	c := &commandpb.PutScript{Account: uint64(a.ID()), Hash: n.Hash[:], Name: n.Sealed, TextId: id[:], Text: a.Keys().SealScript(id, src)}
-	return d.proposeScript(ctx, a, &commandpb.Command{Op: &commandpb.Command_PutScript{PutScript: c}})
+	return w.proposeScript(ctx, a, &commandpb.Command{Op: &commandpb.Command_PutScript{PutScript: c}})
 }
 
 // ActivateScript makes a script the active one, or none if name is empty. A missing
 // script is lookup.ErrNoScript.
-func (d *Writer) ActivateScript(ctx context.Context, a *lookup.Account, name string) error {
+func (w *Writer) ActivateScript(ctx context.Context, a *lookup.Account, name string) error {
 	c := &commandpb.ChangeScript{Action: commandpb.ChangeScript_ACTIVATE}
 	if name != "" {
 		c.Hash = scriptHash(a, name)
 	}
-	return d.changeScript(ctx, a, c)
+	return w.changeScript(ctx, a, c)
 }
 
 // RenameScript renames a script, which keeps its versions and stays active if it is.
 // Errors are lookup.ErrNoScript, ErrScriptName and mailstore.ErrExists.
-func (d *Writer) RenameScript(ctx context.Context, a *lookup.Account, from, to string) error {
+func (w *Writer) RenameScript(ctx context.Context, a *lookup.Account, from, to string) error {
 	if err := lookup.CheckScriptName(to); err != nil {
 		return err
 	}
 	n := a.Keys().SealScriptName(to)
-	return d.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_RENAME, Hash: scriptHash(a, from), NewHash: n.Hash[:], NewName: n.Sealed})
+	return w.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_RENAME, Hash: scriptHash(a, from), NewHash: n.Hash[:], NewName: n.Sealed})
 }
 
 // DeleteScript deletes a script with all its versions. Errors are lookup.ErrNoScript and
 // ErrScriptActive.
-func (d *Writer) DeleteScript(ctx context.Context, a *lookup.Account, name string) error {
-	return d.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_DELETE, Hash: scriptHash(a, name)})
+func (w *Writer) DeleteScript(ctx context.Context, a *lookup.Account, name string) error {
+	return w.changeScript(ctx, a, &commandpb.ChangeScript{Action: commandpb.ChangeScript_DELETE, Hash: scriptHash(a, name)})
 }
 
 func scriptHash(a *lookup.Account, name string) []byte {
@@ -63,17 +63,17 @@ func scriptHash(a *lookup.Account, name string) []byte {
 	return h[:]
 }
 
-func (d *Writer) changeScript(ctx context.Context, a *lookup.Account, c *commandpb.ChangeScript) error {
+func (w *Writer) changeScript(ctx context.Context, a *lookup.Account, c *commandpb.ChangeScript) error {
 	c.Account = uint64(a.ID())
-	return d.proposeScript(ctx, a, &commandpb.Command{Op: &commandpb.Command_ChangeScript{ChangeScript: c}})
+	return w.proposeScript(ctx, a, &commandpb.Command{Op: &commandpb.Command_ChangeScript{ChangeScript: c}})
 }
 
-func (d *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *commandpb.Command) error {
+func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *commandpb.Command) error {
 	if _, shared := a.Actor(); shared {
 		return mailstore.ErrNotPermitted
 	}
 	c.Level = command.LevelQueue
-	_, err := d.propose(ctx, a.Group(), NewOp(), c, nil)
+	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
 	switch {
 	case errors.Is(err, ErrNoSuch):
 		return lookup.ErrNoScript

@@ -24,8 +24,8 @@ const (
 	MaxSummary = 128 << 10
 )
 
-// random fills b from the system's source, which never fails (crypto/rand).
-func random(b []byte) {
+// fillRandom fills b from the system's source, which never fails (crypto/rand).
+func fillRandom(b []byte) {
 	if _, err := rand.Read(b); err != nil {
 		panic(err)
 	}
@@ -55,36 +55,36 @@ func checkMessage(m *Message) error {
 	return nil
 }
 
-// seal makes the sealed body of a message under a fresh key.
-func (d *Writer) seal(m *Message) (*sealed, error) {
+// sealBody makes the sealed body of a message under a fresh key.
+func (w *Writer) sealBody(m *Message) (*sealed, error) {
 	if err := checkMessage(m); err != nil {
 		return nil, err
 	}
 	s := &sealed{m: m}
-	random(s.key[:])
+	fillRandom(s.key[:])
 	var err error
 	if s.data, err = seal.Seal(nil, &s.key, m.Raw, m.HeaderLen); err != nil {
 		return nil, fmt.Errorf("commit: %w", err)
 	}
 	s.ref = cluster.BodyRef{ID: seal.ID(s.data), Size: uint32(len(s.data))}
-	d.stats.sealedBytes.Add(uint64(len(m.Raw)))
+	w.stats.sealedBytes.Add(uint64(len(m.Raw)))
 	return s, nil
 }
 
-// forget drops the message key: it is only in the wrapped keys from then on.
-func (s *sealed) forget() { clear(s.key[:]) }
+// wipeKey drops the message key: it is only in the wrapped keys from then on.
+func (s *sealed) wipeKey() { clear(s.key[:]) }
 
-// placed is the form in which one account keeps the message.
-func (d *Writer) placed(k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
-	return d.placedAs(d.contentID(), k, s, prefix, p)
+// accountCopy is the form in which one account keeps the message.
+func (w *Writer) accountCopy(k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
+	return w.placedAs(w.contentID(), k, s, prefix, p)
 }
 
 // placedAs is placed with a given content id.
-func (d *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
+func (w *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, prefix []byte, p *Placement) (*commandpb.Placed, error) {
 	if len(prefix) > rowseal.MaxPrefix {
 		return nil, fmt.Errorf("%w: prefix of %d bytes", mailstore.ErrTooBig, len(prefix))
 	}
-	words, err := keywords(k, p.Keywords)
+	words, err := sealKeywords(k, p.Keywords)
 	if err != nil {
 		return nil, err
 	}
@@ -95,14 +95,14 @@ func (d *Writer) placedAs(id mailstore.ContentID, k rowseal.Keys, s *sealed, pre
 		WrappedKey: k.WrapKey(nil, id[:], &s.key),
 		Summary:    k.SealSummary(id, prefix, s.m.Summary),
 		Size:       uint32(len(prefix) + len(s.m.Raw)),
-		Threads:    threads(k, s.m),
+		Threads:    hashThreadIDs(k, s.m),
 	}
 	if s.m.Subject != "" {
 		h := k.SubjectHash(s.m.Subject)
 		c.Subject = h[:]
 	}
 	pb := &commandpb.Placed{Content: c, Flags: uint32(p.Flags & mailstore.AllFlags), Keywords: words}
-	pb.InternalDate, pb.Zone = d.internalDate(p.InternalDate)
+	pb.InternalDate, pb.Zone = w.internalDate(p.InternalDate)
 	return pb, nil
 }
 
@@ -115,17 +115,17 @@ func placedSize(p *commandpb.Placed) int {
 	return n
 }
 
-// threads hashes the message's id, or nothing where it has none, and the ids
+// hashThreadIDs hashes the message's id, or nothing where it has none, and the ids
 // it refers to.
-func threads(k rowseal.Keys, m *Message) [][]byte {
+func hashThreadIDs(k rowseal.Keys, m *Message) [][]byte {
 	refs := m.References
 	n := min(len(refs), maxReferences)
-	room := make([]byte, 0, 16*(1+n))
+	buf := make([]byte, 0, 16*(1+n))
 	out := make([][]byte, 0, 1+n)
 	add := func(id string) {
 		h := k.ThreadHash(id)
-		room = append(room, h[:]...)
-		out = append(out, room[len(room)-16:len(room):len(room)])
+		buf = append(buf, h[:]...)
+		out = append(out, buf[len(buf)-16:len(buf):len(buf)])
 	}
 	if m.MessageID == "" {
 		out = append(out, nil)
@@ -146,8 +146,8 @@ func threads(k rowseal.Keys, m *Message) [][]byte {
 	return out
 }
 
-// keywords seals keywords, each once.
-func keywords(k rowseal.Keys, words []string) ([]*commandpb.Keyword, error) {
+// sealKeywords seals keywords, each once.
+func sealKeywords(k rowseal.Keys, words []string) ([]*commandpb.Keyword, error) {
 	if len(words) == 0 {
 		return nil, nil
 	}
@@ -170,8 +170,8 @@ func keywords(k rowseal.Keys, words []string) ([]*commandpb.Keyword, error) {
 	return out, nil
 }
 
-// name seals a clean mailbox name for a command.
-func name(k rowseal.Keys, clean string) *commandpb.Name {
+// sealMailboxName seals a clean mailbox name for a command.
+func sealMailboxName(k rowseal.Keys, clean string) *commandpb.Name {
 	s := k.SealName(clean)
 	return &commandpb.Name{Hash: s.Hash[:], Sealed: s.Sealed}
 }

@@ -10,14 +10,14 @@ import (
 
 // ChangeSetting replaces a cluster setting with the result of change, and retries on
 // conflict. It returns any error of change. The caller seals the value.
-func (d *Writer) ChangeSetting(ctx context.Context, name string, change func(old []byte) ([]byte, error)) error {
-	ctx, cancel := d.deadline(ctx)
+func (w *Writer) ChangeSetting(ctx context.Context, name string, change func(old []byte) ([]byte, error)) error {
+	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	for {
-		if err := d.cfg.Lookup.SyncDirectory(ctx); err != nil {
+		if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
 			return err
 		}
-		r := d.cfg.Directory.Read()
+		r := w.cfg.Directory.Read()
 		row, _, err := r.Setting(name)
 		if err := errors.Join(err, r.Close()); err != nil {
 			return err
@@ -27,7 +27,7 @@ func (d *Writer) ChangeSetting(ctx context.Context, name string, change func(old
 			return err
 		}
 		c := &commandpb.PutSetting{Name: name, Value: value, Expect: &row.Version}
-		_, err = d.directory(ctx, &commandpb.Command{Op: &commandpb.Command_PutSetting{PutSetting: c}})
+		_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutSetting{PutSetting: c}})
 		if !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
 			return err
 		}

@@ -14,12 +14,12 @@ import (
 // which mail has been resealed after thefts. Frozen.
 const settingResealed = "mail/resealed"
 
-// stolen reseals mail once the accounts have keys that a stolen node never had.
+// resealAfterTheft reseals mail once the accounts have keys that a stolen node never had.
 // Otherwise the thief's keys would open mail received between theft and eviction. It
 // runs in the background; after an interruption it starts over and skips finished
 // messages.
-func (r *Driver) stolen() error {
-	rd := r.d.cfg.Directory.Read()
+func (r *Driver) resealAfterTheft() error {
+	rd := r.writer.cfg.Directory.Read()
 	rows, err := rd.Roots()
 	done, _, serr := rd.Setting(settingResealed)
 	if err := errors.Join(err, serr, rd.Close()); err != nil {
@@ -42,21 +42,21 @@ func (r *Driver) stolen() error {
 	if !r.resealing.CompareAndSwap(false, true) {
 		return nil
 	}
-	if !r.d.spawn(func() {
+	if !r.writer.spawn(func() {
 		defer r.resealing.Store(false)
-		n, err := r.resealAll(r.d.ctx)
+		n, err := r.resealAll(r.writer.ctx)
 		if err == nil {
-			err = r.d.ChangeSetting(r.d.ctx, settingResealed, func([]byte) ([]byte, error) {
+			err = r.writer.ChangeSetting(r.writer.ctx, settingResealed, func([]byte) ([]byte, error) {
 				return strconv.AppendUint(nil, newest, 10), nil
 			})
 		}
 		if err != nil {
-			if r.d.ctx.Err() == nil {
-				r.d.cfg.Logger.Warn("re-encrypting mail after a node theft failed; will retry", "messages", n, "err", err)
+			if r.writer.ctx.Err() == nil {
+				r.writer.cfg.Logger.Warn("re-encrypting mail after a node theft failed; will retry", "messages", n, "err", err)
 			}
 			return
 		}
-		r.d.cfg.Logger.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
+		r.writer.cfg.Logger.Info("re-encrypted mail with keys that the stolen node does not have", "messages", n)
 	}) {
 		r.resealing.Store(false)
 	}
@@ -67,7 +67,7 @@ func (r *Driver) stolen() error {
 // with its user's password.
 func (r *Driver) resealAll(ctx context.Context) (n int, err error) {
 	var ids []mailstore.AccountID
-	rd := r.d.cfg.Directory.Read()
+	rd := r.writer.cfg.Directory.Read()
 	err = rd.Accounts(func(row *directory.AccountRow) error {
 		if s := lookup.Status(row.Status); s == lookup.Active || s == lookup.Suspended {
 			ids = append(ids, row.ID)
@@ -78,10 +78,10 @@ func (r *Driver) resealAll(ctx context.Context) (n int, err error) {
 		return 0, err
 	}
 	for _, id := range ids {
-		a, err := r.d.cfg.Lookup.Open(ctx, id)
+		a, err := r.writer.cfg.Lookup.Open(ctx, id)
 		if err == nil && !a.Locked() {
 			var some int
-			some, err = r.d.ResealMail(ctx, a)
+			some, err = r.writer.ResealMail(ctx, a)
 			n += some
 		}
 		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {

@@ -117,31 +117,31 @@ func New(cfg Config) *Writer {
 }
 
 // Close stops the background work and waits for it.
-func (d *Writer) Close() {
-	d.touchMu.Lock()
-	d.closed = true
-	d.touchMu.Unlock()
-	d.cancel()
-	d.background.Wait()
+func (w *Writer) Close() {
+	w.touchMu.Lock()
+	w.closed = true
+	w.touchMu.Unlock()
+	w.cancel()
+	w.background.Wait()
 }
 
-// spawn runs f in the background, where its context is d.ctx and Close waits for it;
+// spawn runs f in the background, where its context is w.ctx and Close waits for it;
 // false: the Writer is closed.
-func (d *Writer) spawn(f func()) bool {
-	d.touchMu.Lock()
-	defer d.touchMu.Unlock()
-	if !d.closed {
-		d.background.Go(f)
+func (w *Writer) spawn(f func()) bool {
+	w.touchMu.Lock()
+	defer w.touchMu.Unlock()
+	if !w.closed {
+		w.background.Go(f)
 	}
-	return !d.closed
+	return !w.closed
 }
 
-// time returns the machine time of a group's state on this node.
-func (d *Writer) time(g cluster.GroupID) uint64 {
+// stateTime returns the machine time of a group's state on this node.
+func (w *Writer) stateTime(g cluster.GroupID) uint64 {
 	if g == cluster.Directory {
-		return d.cfg.Directory.Time()
+		return w.cfg.Directory.Time()
 	}
-	m, ok := d.cfg.Mail(g)
+	m, ok := w.cfg.Mail(g)
 	if !ok {
 		return 0
 	}
@@ -174,13 +174,13 @@ type Stats struct {
 }
 
 // Stats returns the Writer's counters.
-func (d *Writer) Stats() Stats {
-	s := &d.stats
+func (w *Writer) Stats() Stats {
+	s := &w.stats
 	return Stats{
 		Proposals: s.proposals.Load(), Failures: s.failures.Load(), ProposeNanos: s.proposeNanos.Load(),
 		SealedBytes: s.sealedBytes.Load(), LateBodies: s.lateBodies.Load(),
 		Handoffs: s.handoffs.Load(), HandoffsClosed: s.handoffsClosed.Load(), HandoffsLost: s.handoffsLost.Load(),
-		LostTouches: s.lostTouches.Load(), Plans: s.plans.Load(), SealedMemory: d.memory.used.Load(),
+		LostTouches: s.lostTouches.Load(), Plans: s.plans.Load(), SealedMemory: w.memory.used.Load(),
 	}
 }
 
@@ -193,22 +193,22 @@ type spread struct {
 	others  int
 }
 
-// spread writes bodies here and pushes them to the group's other members, all
+// distributeBodies writes bodies here and pushes them to the group's other members, all
 // at the same time.
-func (d *Writer) spread(ctx context.Context, g cluster.GroupID, bodies []*sealed) *spread {
-	members := d.cfg.Members(g)
+func (w *Writer) distributeBodies(ctx context.Context, g cluster.GroupID, bodies []*sealed) *spread {
+	members := w.cfg.Members(g)
 	sp := &spread{others: len(members), puts: make(chan error, len(bodies)), pending: len(bodies)}
 	for _, s := range bodies {
 		if len(members) > 0 {
-			sp.pushes = append(sp.pushes, d.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, members))
+			sp.pushes = append(sp.pushes, w.cfg.Bodies.Distribute(ctx, g, s.ref.ID, s.data, members))
 		}
-		go func() { sp.puts <- d.cfg.Bodies.Put(ctx, g, s.ref.ID, s.data) }()
+		go func() { sp.puts <- w.cfg.Bodies.Put(ctx, g, s.ref.ID, s.data) }()
 	}
 	return sp
 }
 
-// local waits for the writes on this node and returns the first error.
-func (sp *spread) local() error {
+// waitLocal waits for the writes on this node and returns the first error.
+func (sp *spread) waitLocal() error {
 	for ; sp.pending > 0; sp.pending-- {
 		if err := <-sp.puts; err != nil && sp.failed == nil {
 			sp.failed = err
@@ -217,11 +217,11 @@ func (sp *spread) local() error {
 	return sp.failed
 }
 
-// majority waits until a majority of the group's members, this node among
+// waitMajority waits until a majority of the group's members, this node among
 // them, has the bodies durably. It gives up early, without an error, when the
 // pushes will not get that far: the members may still pull.
-func (sp *spread) majority(ctx context.Context) error {
-	if err := sp.local(); err != nil {
+func (sp *spread) waitMajority(ctx context.Context) error {
+	if err := sp.waitLocal(); err != nil {
 		return err
 	}
 	need := (sp.others + 1) / 2 // besides this node

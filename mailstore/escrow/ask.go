@@ -31,7 +31,7 @@ func (r *Receipt) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte
 	}
 	var errs []error
 	for _, addr := range r.Nodes {
-		if key, err = r.ask(ctx, dial, addr); err == nil {
+		if key, err = r.requestKey(ctx, dial, addr); err == nil {
 			return key, nil
 		}
 		errs = append(errs, fmt.Errorf("%s: %w", addr, err))
@@ -39,7 +39,7 @@ func (r *Receipt) Ask(ctx context.Context, dial Dial) (key [keyring.KeySize]byte
 	return key, fmt.Errorf("no member gave the unlock key: %w", errors.Join(errs...))
 }
 
-func (r *Receipt) ask(ctx context.Context, dial Dial, addr string) (key [keyring.KeySize]byte, err error) {
+func (r *Receipt) requestKey(ctx context.Context, dial Dial, addr string) (key [keyring.KeySize]byte, err error) {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	ca, err := r.Fingerprint()

@@ -17,8 +17,8 @@ const Setting = "key/custody"
 // ErrUnknown means that no key is stored for the requesting node.
 var ErrUnknown = errors.New("no unlock key is stored for this node")
 
-// Held is a node's unlock key as stored by all members.
-type Held struct {
+// Deposit is a node's unlock key as stored by all members.
+type Deposit struct {
 	Node cluster.NodeID `json:"node"`
 	// Guest is the public key that the node shows to get its own back
 	// (SubjectPublicKeyInfo).
@@ -34,7 +34,7 @@ type Ring interface {
 }
 
 // Seal returns the setting's value.
-func Seal(r Ring, list []Held) ([]byte, error) {
+func Seal(r Ring, list []Deposit) ([]byte, error) {
 	b, err := json.Marshal(list)
 	if err != nil {
 		return nil, fmt.Errorf("escrow: %w", err)
@@ -44,7 +44,7 @@ func Seal(r Ring, list []Held) ([]byte, error) {
 }
 
 // Open reads it; an empty value is an empty list.
-func Open(r Ring, sealed []byte) (list []Held, err error) {
+func Open(r Ring, sealed []byte) (list []Deposit, err error) {
 	if len(sealed) == 0 {
 		return nil, nil
 	}
@@ -60,30 +60,30 @@ func Open(r Ring, sealed []byte) (list []Held, err error) {
 }
 
 // Put returns the list with h in place of what it had for the same node.
-func Put(list []Held, h Held) []Held {
+func Put(list []Deposit, h Deposit) []Deposit {
 	return append(Remove(list, func(id cluster.NodeID) bool { return id == h.Node }), h)
 }
 
 // Remove returns the list without the nodes that gone names.
-func Remove(list []Held, gone func(cluster.NodeID) bool) []Held {
-	return slices.DeleteFunc(slices.Clone(list), func(h Held) bool { return gone(h.Node) })
+func Remove(list []Deposit, gone func(cluster.NodeID) bool) []Deposit {
+	return slices.DeleteFunc(slices.Clone(list), func(h Deposit) bool { return gone(h.Node) })
 }
 
 // Of returns the key held for a node.
-func Of(list []Held, id cluster.NodeID) (Held, bool) {
-	i := slices.IndexFunc(list, func(h Held) bool { return h.Node == id })
+func Of(list []Deposit, id cluster.NodeID) (Deposit, bool) {
+	i := slices.IndexFunc(list, func(h Deposit) bool { return h.Node == id })
 	if i < 0 {
-		return Held{}, false
+		return Deposit{}, false
 	}
 	return list[i], true
 }
 
 // byGuest finds the entry with a guest's public key.
-func byGuest(list []Held, spki []byte) (Held, error) {
+func byGuest(list []Deposit, spki []byte) (Deposit, error) {
 	for _, h := range list {
 		if bytes.Equal(h.Guest, spki) {
 			return h, nil
 		}
 	}
-	return Held{}, ErrUnknown
+	return Deposit{}, ErrUnknown
 }

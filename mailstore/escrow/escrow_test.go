@@ -34,7 +34,7 @@ func must[T any](t testing.TB) func(T, error) T {
 type world struct {
 	t       *testing.T
 	ring    *keyring.Ring
-	list    []Held
+	list    []Deposit
 	member  string // address of the node in the member store; none: it is no member
 	given   []string
 	receipt *Receipt
@@ -59,7 +59,7 @@ func newWorld(t *testing.T) *world {
 	}
 	w.spki = spki
 	node := cluster.NodeID{3}
-	w.list = []Held{{Node: node, Guest: spki, Unlock: w.key[:], Created: 1}}
+	w.list = []Deposit{{Node: node, Guest: spki, Unlock: w.key[:], Created: 1}}
 	w.receipt = &Receipt{Version: receiptVersion, Node: node, CA: hex.EncodeToString(make([]byte, 32)), Nodes: []string{"127.0.0.1:1"}, Key: pkcs8}
 	return w
 }
@@ -153,11 +153,11 @@ func TestList(t *testing.T) {
 	if bytes.Contains(sealed, w.key[:]) {
 		t.Fatal("the key is in clear")
 	}
-	list := must[[]Held](t)(Open(w.ring, sealed))
+	list := must[[]Deposit](t)(Open(w.ring, sealed))
 	if h, ok := Of(list, cluster.NodeID{3}); !ok || !bytes.Equal(h.Unlock, w.key[:]) {
 		t.Fatalf("%+v", list)
 	}
-	list = Put(list, Held{Node: cluster.NodeID{3}, Created: 2})
+	list = Put(list, Deposit{Node: cluster.NodeID{3}, Created: 2})
 	if h, _ := Of(list, cluster.NodeID{3}); len(list) != 1 || h.Created != 2 {
 		t.Fatalf("%+v", list)
 	}

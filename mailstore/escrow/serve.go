@@ -44,8 +44,8 @@ type Server struct{ c Config }
 // NewServer returns a Server.
 func NewServer(c Config) *Server { return &Server{c} }
 
-// find returns the unlock key and node that belong to a guest's public key.
-func (s *Server) find(spki []byte) (h Held, name, addr string, err error) {
+// findKey returns the unlock key and node that belong to a guest's public key.
+func (s *Server) findKey(spki []byte) (h Deposit, name, addr string, err error) {
 	v, err := s.c.Setting()
 	if err != nil {
 		return h, "", "", err
@@ -59,7 +59,7 @@ func (s *Server) find(spki []byte) (h Held, name, addr string, err error) {
 	}
 	name, addr, ok := s.c.Member(h.Node)
 	if !ok {
-		return Held{}, "", "", cluster.ErrNotMember
+		return Deposit{}, "", "", cluster.ErrNotMember
 	}
 	return h, name, addr, nil
 }
@@ -67,7 +67,7 @@ func (s *Server) find(spki []byte) (h Held, name, addr string, err error) {
 // Admit returns an error unless the holder of this public key is a member whose
 // unlock key is kept here.
 func (s *Server) Admit(spki []byte) error {
-	_, _, _, err := s.find(spki)
+	_, _, _, err := s.findKey(spki)
 	return err
 }
 
@@ -76,10 +76,10 @@ func (s *Server) Admit(spki []byte) error {
 func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	ctx, cancel := context.WithTimeout(ctx, serveTime)
 	defer cancel()
-	h, name, addr, err := s.find(spki)
+	h, name, addr, err := s.findKey(spki)
 	var a answer
 	if err == nil {
-		if a.Refused = elsewhere(ctx, conn.RemoteAddr(), addr); a.Refused == "" {
+		if a.Refused = explainWrongHost(ctx, conn.RemoteAddr(), addr); a.Refused == "" {
 			a.Key = h.Unlock
 		} else {
 			s.c.Log.Warn("unlock key refused", "node", name, "reason", a.Refused)
@@ -101,8 +101,8 @@ func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	}
 }
 
-// elsewhere says why a connection is not from the host of an address, or nothing.
-func elsewhere(ctx context.Context, from net.Addr, addr string) string {
+// explainWrongHost says why a connection is not from the host of an address, or nothing.
+func explainWrongHost(ctx context.Context, from net.Addr, addr string) string {
 	p, err := netip.ParseAddrPort(from.String())
 	if err != nil {
 		return "the request has no source address"

@@ -24,7 +24,7 @@ type Account struct {
 
 // opened holds the data that an account's sessions on this node share.
 type opened struct {
-	d       *Reader
+	reader  *Reader
 	id      mailstore.AccountID
 	group   cluster.GroupID
 	mail    *state.Mail
@@ -81,7 +81,7 @@ func (a *Account) InboxHash() mailstore.Hash { return a.inbox }
 
 // Sync returns once this node's state is at least as new as every change acknowledged,
 // on any node, before the call (H7, H8), or cluster.ErrUnavailable.
-func (a *Account) Sync(ctx context.Context) error { return a.d.Sync(ctx, a.group) }
+func (a *Account) Sync(ctx context.Context) error { return a.reader.Sync(ctx, a.group) }
 
 // Quota returns what the account uses and may use.
 func (a *Account) Quota() (Quota, error) {
@@ -118,7 +118,7 @@ func (a *Account) MailboxByID(id mailstore.MailboxID) (mailstore.Mailbox, error)
 func (a *Account) Subscriptions() ([]string, error) {
 	v := a.Read()
 	defer v.Close()
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.Subscriptions(a.id)
@@ -127,7 +127,7 @@ func (a *Account) Subscriptions() ([]string, error) {
 	}
 	names := make([]string, len(rows))
 	for i := range rows {
-		if names[i], err = a.name(&rows[i]); err != nil {
+		if names[i], err = a.openName(&rows[i]); err != nil {
 			return nil, err
 		}
 	}
@@ -139,8 +139,8 @@ func (a *Account) Subscriptions() ([]string, error) {
 // pins cannot be erased.
 func (a *Account) Read() *View { return &View{a: a, r: a.mail.Read()} }
 
-// name opens a sealed name, through the cache.
-func (a *Account) name(row *state.NameRow) (string, error) {
+// openName opens a sealed name, through the cache.
+func (a *Account) openName(row *state.NameRow) (string, error) {
 	a.mu.RLock()
 	s, ok := a.names[row.Hash]
 	a.mu.RUnlock()
@@ -160,13 +160,13 @@ func (a *Account) name(row *state.NameRow) (string, error) {
 	return s, nil
 }
 
-// keywords returns the texts of keyword ids. The slice is shared: it is not
+// keywordTexts returns the texts of keyword ids. The slice is shared: it is not
 // to be changed.
-func (a *Account) keywords(r *state.Reader, key []byte, ids []uint16) ([]string, error) {
+func (a *Account) keywordTexts(r *state.Reader, key []byte, ids []uint16) ([]string, error) {
 	for _, id := range ids {
 		key = append(key, byte(id>>8), byte(id))
 	}
-	now := a.d.generation.Load()
+	now := a.reader.generation.Load()
 	a.mu.RLock()
 	set, ok := a.sets[string(key)]
 	stale := a.born != now
@@ -242,9 +242,9 @@ func (a *Account) loadKeywords(r *state.Reader) error {
 	return nil
 }
 
-// subscribed returns the set of subscribed names at the reader's list counter.
-func (a *Account) subscribed(r *state.Reader, list uint64) (map[mailstore.Hash]struct{}, error) {
-	now := a.d.generation.Load()
+// subscribedNames returns the set of subscribed names at the reader's list counter.
+func (a *Account) subscribedNames(r *state.Reader, list uint64) (map[mailstore.Hash]struct{}, error) {
+	now := a.reader.generation.Load()
 	a.mu.RLock()
 	s := a.subs
 	a.mu.RUnlock()

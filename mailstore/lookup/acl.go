@@ -53,7 +53,7 @@ func (a *Account) User() mailstore.AccountID {
 // Rights returns the acting user's rights on a mailbox: all for the owner, and those
 // in the access list for others. A missing mailbox is mailstore.ErrNoMailbox.
 func (v *View) Rights(box mailstore.MailboxID) (mailstore.Rights, error) {
-	if err := v.exists(box); err != nil {
+	if err := v.checkMailboxExists(box); err != nil {
 		return 0, err
 	}
 	if v.a.actor == nil {
@@ -78,7 +78,7 @@ type Granted struct {
 // Granted returns the mailboxes on which a user who is not the account's own
 // has any right, sorted by name.
 func (v *View) Granted() ([]Granted, error) {
-	if _, err := v.account(); err != nil || v.a.actor == nil {
+	if _, err := v.accountRow(); err != nil || v.a.actor == nil {
 		return nil, err
 	}
 	var ids []mailstore.MailboxID
@@ -128,7 +128,7 @@ type ACLEntry struct {
 // ACL returns the access list of a mailbox, without its owner, in the order of
 // the accounts' ids. A mailbox that is not there is mailstore.ErrNoMailbox.
 func (v *View) ACL(box mailstore.MailboxID) ([]ACLEntry, error) {
-	if err := v.exists(box); err != nil {
+	if err := v.checkMailboxExists(box); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.ACL(v.a.id, box)
@@ -169,8 +169,8 @@ func (a *Account) Grants(h mailstore.Hash) (bool, error) {
 // SharedWith returns the accounts that may share mailboxes with id, according to this
 // node. Their Granted method lists the mailboxes, if any. Call SyncDirectory first for
 // a current answer.
-func (d *Reader) SharedWith(id mailstore.AccountID) ([]mailstore.AccountID, error) {
-	rows, err := d.shares(id, (*directory.Reader).SharedWith)
+func (r *Reader) SharedWith(id mailstore.AccountID) ([]mailstore.AccountID, error) {
+	rows, err := r.readShares(id, (*directory.Reader).SharedWith)
 	out := make([]mailstore.AccountID, len(rows))
 	for i := range rows {
 		out[i] = rows[i].Owner
@@ -180,8 +180,8 @@ func (d *Reader) SharedWith(id mailstore.AccountID) ([]mailstore.AccountID, erro
 
 // SharesOf returns the accounts that one may share mailboxes with, as this node
 // knows them.
-func (d *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error) {
-	rows, err := d.shares(id, (*directory.Reader).SharesOf)
+func (r *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error) {
+	rows, err := r.readShares(id, (*directory.Reader).SharesOf)
 	out := make([]mailstore.AccountID, len(rows))
 	for i := range rows {
 		out[i] = rows[i].Grantee
@@ -189,18 +189,18 @@ func (d *Reader) SharesOf(id mailstore.AccountID) ([]mailstore.AccountID, error)
 	return out, err
 }
 
-func (d *Reader) shares(id mailstore.AccountID, read func(*directory.Reader, mailstore.AccountID) ([]directory.ShareRow, error)) ([]directory.ShareRow, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	return read(r, id)
+func (r *Reader) readShares(id mailstore.AccountID, read func(*directory.Reader, mailstore.AccountID) ([]directory.ShareRow, error)) ([]directory.ShareRow, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	return read(snap, id)
 }
 
 // Share returns the version of the record that an account may share mailboxes
 // with another, as this node knows it, and whether there is one.
-func (d *Reader) Share(owner, grantee mailstore.AccountID) (version uint64, ok bool, err error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	row, ok, err := r.Share(owner, grantee)
+func (r *Reader) Share(owner, grantee mailstore.AccountID) (version uint64, ok bool, err error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, ok, err := snap.Share(owner, grantee)
 	return row.Version, ok, err
 }
 

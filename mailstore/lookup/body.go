@@ -43,7 +43,7 @@ type Body struct {
 // when they are not here or damaged here. Its errors are mailstore.ErrExpunged,
 // mailstore.ErrDamaged and cluster's. No view has to be open.
 func (a *Account) OpenBody(ctx context.Context, c *Content) (*Body, error) {
-	b, err := a.body(ctx, c)
+	b, err := a.newBody(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -66,10 +66,10 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 		err = errors.Join(err, lerr)
 	}
 	if err != nil {
-		return nil, gone(err)
+		return nil, mapGoneError(err)
 	}
 	if err := b.unseal(); err != nil {
-		if err = b.heal(err); err != nil {
+		if err = b.readFromPeer(err); err != nil {
 			return nil, errors.Join(err, b.Close())
 		}
 	}
@@ -79,27 +79,27 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 // OpenBodyHere is like OpenBody but asks no other node. A missing body is
 // cluster.ErrNotHere.
 func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
-	b, err := a.body(ctx, c)
+	b, err := a.newBody(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	b.healed = true
 	if b.handle, err = b.bodies.Open(b.group, b.ref.ID); err != nil {
-		return nil, gone(err)
+		return nil, mapGoneError(err)
 	}
 	if err := b.unseal(); err != nil {
-		return nil, errors.Join(b.heal(err), b.Close())
+		return nil, errors.Join(b.readFromPeer(err), b.Close())
 	}
 	return b, nil
 }
 
-// body returns the reader of a message whose sealed bytes are not open yet.
-func (a *Account) body(ctx context.Context, c *Content) (*Body, error) {
+// newBody returns the reader of a message whose sealed bytes are not open yet.
+func (a *Account) newBody(ctx context.Context, c *Content) (*Body, error) {
 	key, err := a.keys.UnwrapKey(c.id[:], c.wrapped[:c.wrapLen])
 	if err != nil {
 		return nil, rowseal.Damaged("a message key", err)
 	}
-	b := &Body{ctx: ctx, bodies: a.d.cfg.Bodies, group: a.group, ref: c.body, key: key}
+	b := &Body{ctx: ctx, bodies: a.reader.cfg.Bodies, group: a.group, ref: c.body, key: key}
 	if len(c.Prefix) > 0 {
 		b.prefix = append([]byte(nil), c.Prefix...)
 	}
@@ -109,8 +109,8 @@ func (a *Account) body(ctx context.Context, c *Content) (*Body, error) {
 // OpenBody is Account.OpenBody.
 func (v *View) OpenBody(ctx context.Context, c *Content) (*Body, error) { return v.a.OpenBody(ctx, c) }
 
-// gone maps cluster.ErrGone to the error for a concurrently expunged message.
-func gone(err error) error {
+// mapGoneError maps cluster.ErrGone to the error for a concurrently expunged message.
+func mapGoneError(err error) error {
 	if errors.Is(err, cluster.ErrGone) {
 		return fmt.Errorf("%w: %w", mailstore.ErrExpunged, err)
 	}
@@ -122,9 +122,9 @@ func (b *Body) unseal() (err error) {
 	return err
 }
 
-// heal is called when the local copy fails to decrypt. It verifies that copy and
+// readFromPeer is called when the local copy fails to decrypt. It verifies that copy and
 // switches to a peer's, at most once. It returns nil if the read can be retried.
-func (b *Body) heal(cause error) error {
+func (b *Body) readFromPeer(cause error) error {
 	cause = fmt.Errorf("%w: a body does not open: %w", mailstore.ErrDamaged, cause)
 	if b.healed {
 		return cause
@@ -135,7 +135,7 @@ func (b *Body) heal(cause error) error {
 	}
 	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
 	if err != nil {
-		return errors.Join(cause, gone(err))
+		return errors.Join(cause, mapGoneError(err))
 	}
 	if err := b.closeParts(); err != nil {
 		return errors.Join(cause, err, h.Close())
@@ -171,7 +171,7 @@ func (b *Body) ReadAt(p []byte, off int64) (int, error) {
 		if err == nil || errors.Is(err, io.EOF) {
 			return n + k, err
 		}
-		if err = b.heal(err); err != nil {
+		if err = b.readFromPeer(err); err != nil {
 			return n, err
 		}
 	}
@@ -206,7 +206,7 @@ func (b *Body) WriteRange(w io.Writer, off, n int64) error {
 		}
 		off += done
 		n -= done
-		if err = b.heal(err); err != nil {
+		if err = b.readFromPeer(err); err != nil {
 			return err
 		}
 	}
@@ -233,7 +233,7 @@ func (b *Body) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 		if err == nil {
 			return out, nil
 		}
-		if err = b.heal(err); err != nil {
+		if err = b.readFromPeer(err); err != nil {
 			return dst[:base], err
 		}
 	}

@@ -27,35 +27,35 @@ const SettingPostmaster = "postmaster"
 // reported unknown. In this order: for abuse the domain's postmaster; the domain's
 // catch-all; for postmaster and abuse the default postmaster. Otherwise it returns
 // mailstore.ErrNoAddress. A fallback grants no right to log in or send as the address.
-func (d *Reader) Fallback(local, domain string) (Target, error) {
+func (r *Reader) Fallback(local, domain string) (Target, error) {
 	domain, err := CleanDomain(domain)
 	if err != nil {
 		return Target{}, err
 	}
 	local, _, _ = strings.Cut(strings.ToLower(local), "+")
 	if local == "abuse" {
-		if t, err := d.route("postmaster@" + domain); !errors.Is(err, mailstore.ErrNoAddress) {
+		if t, err := r.resolveRoute("postmaster@" + domain); !errors.Is(err, mailstore.ErrNoAddress) {
 			return t, err
 		}
 	}
-	t, err := d.route(CatchAll + "@" + domain)
+	t, err := r.resolveRoute(CatchAll + "@" + domain)
 	if !errors.Is(err, mailstore.ErrNoAddress) || local != "postmaster" && local != "abuse" {
 		return t, err
 	}
-	h, err := d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
+	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
 		return Target{}, err
 	}
-	if ours, err := d.hasDomain(h); err != nil || !ours {
+	if ours, err := r.hasDomain(h); err != nil || !ours {
 		return Target{}, cmp.Or(err, mailstore.ErrNoAddress)
 	}
-	return d.Postmaster()
+	return r.Postmaster()
 }
 
 // Postmaster returns the default postmaster as this node knows it, or
 // mailstore.ErrNoAddress if none is set or the account is closed.
-func (d *Reader) Postmaster() (Target, error) {
-	value, err := d.Setting(SettingPostmaster)
+func (r *Reader) Postmaster() (Target, error) {
+	value, err := r.Setting(SettingPostmaster)
 	if err != nil || len(value) == 0 {
 		return Target{}, cmp.Or(err, mailstore.ErrNoAddress)
 	}
@@ -63,7 +63,7 @@ func (d *Reader) Postmaster() (Target, error) {
 	if err != nil {
 		return Target{}, rowseal.Damaged("the postmaster setting", err)
 	}
-	i, err := d.AccountByID(mailstore.AccountID(id))
+	i, err := r.AccountByID(mailstore.AccountID(id))
 	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && i.Status >= Closing {
 		err = mailstore.ErrNoAddress
 	}
@@ -75,10 +75,10 @@ func (d *Reader) Postmaster() (Target, error) {
 
 // Domains returns the number of addresses in each domain, as this node knows it. It
 // reads every account.
-func (d *Reader) Domains() (map[string]int, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	names, err := d.domains(r)
+func (r *Reader) Domains() (map[string]int, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	names, err := r.domainNames(snap)
 	if err != nil {
 		return nil, err
 	}
@@ -86,8 +86,8 @@ func (d *Reader) Domains() (map[string]int, error) {
 	for _, name := range names {
 		counts[name] = 0
 	}
-	err = r.Accounts(func(row *directory.AccountRow) error {
-		i, err := d.info(r, row)
+	err = snap.Accounts(func(row *directory.AccountRow) error {
+		i, err := r.accountInfo(snap, row)
 		for _, address := range i.Addresses {
 			_, domain, _ := SplitAddress(address)
 			counts[domain]++
@@ -108,14 +108,14 @@ func FindOrganization(domain string) string {
 
 // HasOrganization reports whether a result of FindOrganization is that of a local domain,
 // as this node knows it.
-func (d *Reader) HasOrganization(org string) (bool, error) {
-	at := d.now()
-	if all, ok := d.orgs.get(mailstore.Hash{}, at); ok {
+func (r *Reader) HasOrganization(org string) (bool, error) {
+	at := r.currentState()
+	if all, ok := r.orgs.get(mailstore.Hash{}, at); ok {
 		return all[org], nil
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	names, err := d.domains(r)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	names, err := r.domainNames(snap)
 	if err != nil {
 		return false, err
 	}
@@ -123,47 +123,47 @@ func (d *Reader) HasOrganization(org string) (bool, error) {
 	for _, name := range names {
 		all[FindOrganization(name)] = true
 	}
-	at.index = r.Index()
-	d.orgs.put(mailstore.Hash{}, at, all)
+	at.index = snap.Index()
+	r.orgs.put(mailstore.Hash{}, at, all)
 	return all[org], nil
 }
 
 // DomainKeys returns the DKIM keys of a domain as this node knows them, or nil. The domain
 // is a result of CleanDomain. frontend/mailauth/sign defines the encoding.
-func (d *Reader) DomainKeys(domain string) ([]byte, error) {
-	h, err := d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
+func (r *Reader) DomainKeys(domain string) ([]byte, error) {
+	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(domain))
 	if err != nil {
 		return nil, err
 	}
 	setting := rowseal.DKIMSetting(h)
-	sealed, err := d.Setting(setting)
+	sealed, err := r.Setting(setting)
 	if err != nil {
 		return nil, err
 	}
-	return d.OpenDomainKeys(setting, sealed)
+	return r.OpenDomainKeys(setting, sealed)
 }
 
 // OpenDomainKeys opens the value of a setting with DKIM keys. No value means no keys.
-func (d *Reader) OpenDomainKeys(setting string, sealed []byte) ([]byte, error) {
+func (r *Reader) OpenDomainKeys(setting string, sealed []byte) ([]byte, error) {
 	if len(sealed) == 0 {
 		return nil, nil
 	}
-	keys, err := d.cfg.Ring.OpenRoot(keyring.KindDKIM, []byte(setting), sealed)
+	keys, err := r.cfg.Ring.OpenRoot(keyring.KindDKIM, []byte(setting), sealed)
 	if err != nil {
 		return nil, rowseal.Damaged("a domain's DKIM keys", err)
 	}
 	return keys, nil
 }
 
-// domains returns the names of all domains, sorted.
-func (d *Reader) domains(r *directory.Reader) ([]string, error) {
-	rows, err := r.Domains()
+// domainNames returns the names of all domains, sorted.
+func (r *Reader) domainNames(snap *directory.Reader) ([]string, error) {
+	rows, err := snap.Domains()
 	if err != nil {
 		return nil, err
 	}
 	names := make([]string, len(rows))
 	for i, row := range rows {
-		name, err := d.cfg.Ring.OpenRoot(keyring.KindDomain, row.Hash[:], row.Sealed)
+		name, err := r.cfg.Ring.OpenRoot(keyring.KindDomain, row.Hash[:], row.Sealed)
 		if err != nil {
 			return nil, rowseal.Damaged("a domain name", err)
 		}

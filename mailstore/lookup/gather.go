@@ -49,7 +49,7 @@ func (v *View) Gather(g *Gathered, ids []mailstore.ContentID) error {
 	}
 	g.rows = g.rows[:len(ids)]
 	clear(g.rows)
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return err
 	}
 	return v.r.Contents(v.a.id, ids, func(i int, row *state.ContentRow) error {

@@ -8,7 +8,7 @@ import "altmail.se/altmail/mailstore"
 func (a *Account) Imported(box mailstore.MailboxID) (last mailstore.UID, kept bool, err error) {
 	v := a.Read()
 	defer v.Close()
-	if err := v.exists(box); err != nil {
+	if err := v.checkMailboxExists(box); err != nil {
 		return 0, false, err
 	}
 	last, kept, _, err = v.r.Imported(a.id, box)

@@ -7,14 +7,14 @@ import (
 
 // Lesson returns the oldest lesson with a number above after in this node's state of a
 // group.
-func (d *Reader) Lesson(g cluster.GroupID, after uint64) (l mailstore.Lesson, found bool, err error) {
-	m, err := d.mail(g)
+func (r *Reader) Lesson(g cluster.GroupID, after uint64) (l mailstore.Lesson, found bool, err error) {
+	m, err := r.mailState(g)
 	if err != nil {
 		return l, false, err
 	}
-	r := m.Read()
-	defer d.close(r)
-	return r.Lesson(after)
+	snap := m.Read()
+	defer r.close(snap)
+	return snap.Lesson(after)
 }
 
 // WroteTo reports whether the outbound queue or its history has mail from the account
@@ -22,7 +22,7 @@ func (d *Reader) Lesson(g cluster.GroupID, after uint64) (l mailstore.Lesson, fo
 func (a *Account) WroteTo(address string) (bool, error) {
 	local, _, _ := SplitAddress(address)
 	r := a.mail.Read()
-	defer a.d.close(r)
+	defer a.reader.close(r)
 	return r.Known(a.id, a.keys.RecipientHash(local+"@"+RecipientDomain(address)))
 }
 
@@ -30,7 +30,7 @@ func (a *Account) WroteTo(address string) (bool, error) {
 // in this node's state. The id has no angle brackets.
 func (a *Account) HasMessageID(id string) (bool, error) {
 	r := a.mail.Read()
-	defer a.d.close(r)
+	defer a.reader.close(r)
 	_, found, err := r.Thread(a.id, a.keys.ThreadHash(id))
 	return found, err
 }

@@ -20,7 +20,7 @@ type AccountInfo struct {
 
 // AccountByAddress returns the account an address belongs to, whatever its status, as
 // this node knows it; call SyncDirectory first for a current answer.
-func (d *Reader) AccountByAddress(address string) (AccountInfo, error) {
+func (r *Reader) AccountByAddress(address string) (AccountInfo, error) {
 	local, domain, ok := SplitAddress(address)
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAddress
@@ -29,41 +29,41 @@ func (d *Reader) AccountByAddress(address string) (AccountInfo, error) {
 	if err != nil {
 		return AccountInfo{}, err
 	}
-	h, err := d.AddressHash(key)
+	h, err := r.AddressHash(key)
 	if err != nil {
 		return AccountInfo{}, err
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	addr, ok, err := r.AddressByHash(h)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	addr, ok, err := snap.AddressByHash(h)
 	if err != nil {
 		return AccountInfo{}, err
 	}
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAddress
 	}
-	row, ok, err := r.Account(addr.Account)
+	row, ok, err := snap.Account(addr.Account)
 	if err != nil {
 		return AccountInfo{}, err
 	}
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAccount
 	}
-	return d.info(r, &row)
+	return r.accountInfo(snap, &row)
 }
 
 // AccountByID returns an account, whatever its status, as this node knows it.
-func (d *Reader) AccountByID(id mailstore.AccountID) (AccountInfo, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	row, ok, err := r.Account(id)
+func (r *Reader) AccountByID(id mailstore.AccountID) (AccountInfo, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, ok, err := snap.Account(id)
 	if err != nil {
 		return AccountInfo{}, err
 	}
 	if !ok {
 		return AccountInfo{}, mailstore.ErrNoAccount
 	}
-	return d.info(r, &row)
+	return r.accountInfo(snap, &row)
 }
 
 // errEnough ends a listing.
@@ -71,18 +71,18 @@ var errEnough = errors.New("lookup: enough")
 
 // Accounts returns up to limit accounts whose ids come after one, in the order
 // of their ids, closed ones included.
-func (d *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
+func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
 	var out []AccountInfo
-	err := r.Accounts(func(row *directory.AccountRow) error {
+	err := snap.Accounts(func(row *directory.AccountRow) error {
 		if row.ID <= after {
 			return nil
 		}
 		if len(out) == limit {
 			return errEnough
 		}
-		i, err := d.info(r, row)
+		i, err := r.accountInfo(snap, row)
 		out = append(out, i)
 		return err
 	})
@@ -92,7 +92,7 @@ func (d *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 	return out, err
 }
 
-func (d *Reader) info(r *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
+func (r *Reader) accountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
 		ID: row.ID, Group: row.Group, Status: Status(row.Status),
 		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages,
@@ -100,12 +100,12 @@ func (d *Reader) info(r *directory.Reader, row *directory.AccountRow) (AccountIn
 	if len(row.WrappedKeys) == 0 {
 		return i, nil // shredded
 	}
-	a, err := d.account(r, row)
+	a, err := r.openAccount(snap, row)
 	if err != nil {
 		return i, err
 	}
 	i.Locked = a.Locked()
-	rows, err := r.Addresses(row.ID)
+	rows, err := snap.Addresses(row.ID)
 	if err != nil {
 		return i, err
 	}

@@ -109,7 +109,7 @@ type SealedContent struct {
 // their ids, starting behind after. It stops at limit messages, or once a command
 // that reseals them (old key, new key, summary) would have about size bytes.
 func (v *View) Stale(after mailstore.ContentID, limit, size int) (out []SealedContent, err error) {
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return nil, err
 	}
 	k := v.a.keys

@@ -34,48 +34,48 @@ type Login struct {
 	Lock *Lock
 }
 
-// SettingHold names the setting that, while not empty, blocks logins after a restore
+// SettingLoginsClosed names the setting that, while not empty, blocks logins after a restore
 // or recovery, because clients would delete mail that the server no longer lists (H9).
 // Its value is the reason. Frozen.
-const SettingHold = "logins/held"
+const SettingLoginsClosed = "logins/held"
 
 // Login returns the login data of the account with this address. The node catches up
 // first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrHeld and
 // cluster.ErrUnavailable. With mailstore.ErrSuspended it also returns the Login, so
 // that the caller can reject a wrong password without revealing the suspension.
-func (d *Reader) Login(ctx context.Context, user string) (*Login, error) {
+func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
 	stale := false
-	if err := d.SyncDirectory(ctx); err != nil {
-		if stale = d.cfg.Stale && errors.Is(err, cluster.ErrUnavailable); !stale {
+	if err := r.SyncDirectory(ctx); err != nil {
+		if stale = r.cfg.Stale && errors.Is(err, cluster.ErrUnavailable); !stale {
 			return nil, err
 		}
 	}
-	key, err := d.LoginAddress(user)
+	key, err := r.LoginAddress(user)
 	if errors.Is(err, mailstore.ErrNoAccount) && stale {
 		return nil, cluster.ErrUnavailable
 	}
 	if err != nil {
 		return nil, err
 	}
-	h, err := d.AddressHash(key)
+	h, err := r.AddressHash(key)
 	if err != nil {
 		return nil, err
 	}
 	// Each directory index has exactly one state, so data cached at this index is
 	// current.
-	at := d.now()
-	if l, ok := d.logins.get(h, at); ok {
+	at := r.currentState()
+	if l, ok := r.logins.get(h, at); ok {
 		return l, nil
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	l, err := d.readLogin(r, h)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	l, err := r.readLogin(snap, h)
 	if errors.Is(err, mailstore.ErrNoAccount) && stale {
 		return nil, cluster.ErrUnavailable // it may exist by now
 	}
 	if err == nil {
-		at.index = r.Index()
-		d.logins.put(h, at, l)
+		at.index = snap.Index()
+		r.logins.put(h, at, l)
 	}
 	return l, err
 }
@@ -85,7 +85,7 @@ func (d *Reader) Login(ctx context.Context, user string) (*Login, error) {
 // account has it, it gets a domain chosen by a keyed hash, so that the SCRAM salts of
 // the short and the full name do not reveal whether the account exists. An invalid
 // name, or one that several accounts have, is mailstore.ErrNoAccount.
-func (d *Reader) LoginAddress(user string) (string, error) {
+func (r *Reader) LoginAddress(user string) (string, error) {
 	if local, domain, ok := SplitAddress(user); ok {
 		_, key, err := CleanAddress(local, domain)
 		if err != nil || local == CatchAll {
@@ -97,28 +97,28 @@ func (d *Reader) LoginAddress(user string) (string, error) {
 	if err != nil || user == CatchAll {
 		return "", mailstore.ErrNoAccount
 	}
-	h, err := d.AddressHash(key)
+	h, err := r.AddressHash(key)
 	if err != nil {
 		return "", err
 	}
-	at := d.now()
-	if full, ok := d.shortNames.get(h, at); ok {
+	at := r.currentState()
+	if full, ok := r.shortNames.get(h, at); ok {
 		return full, nil
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
 	local, _, _ := SplitAddress(key)
-	full, err := d.complete(r, local)
+	full, err := r.completeAddress(snap, local)
 	if err == nil {
-		at.index = r.Index()
-		d.shortNames.put(h, at, full)
+		at.index = snap.Index()
+		r.shortNames.put(h, at, full)
 	}
 	return full, err
 }
 
-// complete adds a domain to a local part, as LoginAddress describes.
-func (d *Reader) complete(r *directory.Reader, local string) (key string, err error) {
-	domains, err := d.domains(r)
+// completeAddress adds a domain to a local part, as LoginAddress describes.
+func (r *Reader) completeAddress(snap *directory.Reader, local string) (key string, err error) {
+	domains, err := r.domainNames(snap)
 	if err != nil {
 		return "", err
 	}
@@ -126,11 +126,11 @@ func (d *Reader) complete(r *directory.Reader, local string) (key string, err er
 	var highest mailstore.Hash
 	for _, domain := range domains {
 		candidate := local + "@" + domain
-		h, err := d.AddressHash(candidate)
+		h, err := r.AddressHash(candidate)
 		if err != nil {
 			return "", err
 		}
-		switch row, ok, err := r.AddressByHash(h); {
+		switch row, ok, err := snap.AddressByHash(h); {
 		case err != nil:
 			return "", err
 		case ok && owner != 0 && owner != row.Account:
@@ -148,21 +148,21 @@ func (d *Reader) complete(r *directory.Reader, local string) (key string, err er
 }
 
 // readLogin reads the Login for an address.
-func (d *Reader) readLogin(r *directory.Reader, h mailstore.Hash) (*Login, error) {
+func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, error) {
 	// Check this first, so that unknown users get the same answer.
-	if hold, _, err := r.Setting(SettingHold); err != nil {
+	if reason, _, err := snap.Setting(SettingLoginsClosed); err != nil {
 		return nil, err
-	} else if len(hold.Value) > 0 {
-		return nil, mailstore.ErrHeld
+	} else if len(reason.Value) > 0 {
+		return nil, mailstore.ErrLoginsClosed
 	}
-	addr, ok, err := r.AddressByHash(h)
+	addr, ok, err := snap.AddressByHash(h)
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
 		return nil, mailstore.ErrNoAccount
 	}
-	row, ok, err := r.Account(addr.Account)
+	row, ok, err := snap.Account(addr.Account)
 	if err != nil {
 		return nil, err
 	}
@@ -172,11 +172,11 @@ func (d *Reader) readLogin(r *directory.Reader, h mailstore.Hash) (*Login, error
 	if Status(row.Status) == Opening {
 		return nil, errOpening
 	}
-	a, err := d.account(r, &row)
+	a, err := r.openAccount(snap, &row)
 	if err != nil {
 		return nil, err
 	}
-	l, err := a.login(r, row.Version)
+	l, err := a.readLogin(snap, row.Version)
 	if err == nil && Status(row.Status) == Suspended {
 		err = mailstore.ErrSuspended
 	}
@@ -185,26 +185,26 @@ func (d *Reader) readLogin(r *directory.Reader, h mailstore.Hash) (*Login, error
 
 // Credentials returns an account's login data from this node's state, even if logins
 // are not allowed now.
-func (d *Reader) Credentials(a *Account) (*Login, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	row, ok, err := r.Account(a.id)
+func (r *Reader) Credentials(a *Account) (*Login, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, ok, err := snap.Account(a.id)
 	if err == nil && !ok {
 		err = mailstore.ErrNoAccount
 	}
 	if err != nil {
 		return nil, err
 	}
-	return a.login(r, row.Version)
+	return a.readLogin(snap, row.Version)
 }
 
-func (a *Account) login(r *directory.Reader, version uint64) (*Login, error) {
+func (a *Account) readLogin(r *directory.Reader, version uint64) (*Login, error) {
 	creds, err := r.Credentials(a.id)
 	if err != nil {
 		return nil, err
 	}
 	l := &Login{Account: a.id, Group: a.group, Address: a.address, Version: version}
-	if err := l.fill(a, creds); err != nil {
+	if err := l.setCredentials(a, creds); err != nil {
 		return nil, err
 	}
 	return l, nil
@@ -218,10 +218,10 @@ func (l *Login) Check(password []byte) bool {
 // directoryAt identifies one state of the directory.
 type directoryAt struct{ index, generation uint64 }
 
-// now returns the state that readers see.
-func (d *Reader) now() directoryAt {
-	at := directoryAt{generation: d.generation.Load()}
-	at.index, _ = d.cfg.Directory.Applied()
+// currentState returns the state that readers see.
+func (r *Reader) currentState() directoryAt {
+	at := directoryAt{generation: r.generation.Load()}
+	at.index, _ = r.cfg.Directory.Applied()
 	return at
 }
 
@@ -258,7 +258,7 @@ func (c *remembered[T]) put(h mailstore.Hash, at directoryAt, v T) {
 	c.by[h] = v
 }
 
-func (l *Login) fill(a *Account, creds []directory.CredentialRow) error {
+func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) error {
 	for i := range creds {
 		c := &creds[i]
 		text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)

@@ -16,7 +16,7 @@ func TestHeld(t *testing.T) {
 	s.AddAccount("anna@example.org", "pw")
 	put := func(v string) {
 		t.Helper()
-		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingHold, func([]byte) ([]byte, error) { return []byte(v), nil }); err != nil {
+		if err := s.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(v), nil }); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -25,7 +25,7 @@ func TestHeld(t *testing.T) {
 	}
 	put("restore")
 	for _, who := range []string{"anna@example.org", "nobody@example.org"} {
-		if _, err := s.Lookup.Login(t.Context(), who); !errors.Is(err, mailstore.ErrHeld) {
+		if _, err := s.Lookup.Login(t.Context(), who); !errors.Is(err, mailstore.ErrLoginsClosed) {
 			t.Errorf("%s while logins are closed: %v", who, err)
 		}
 	}

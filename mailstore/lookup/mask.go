@@ -26,7 +26,7 @@ func CleanMask(caps []string) ([]string, error) {
 		if len(c) > MaxCapability || CheckKeyword(c) != nil {
 			return nil, fmt.Errorf("%w: no capability has this name", mailstore.ErrBadName)
 		}
-		if name, on := strings.CutPrefix(c, "+"); on && !optional(name) {
+		if name, on := strings.CutPrefix(c, "+"); on && !isOffByDefault(name) {
 			return nil, fmt.Errorf("%w: no capability that can be turned on has this name: UIDONLY, MESSAGELIMIT=N", mailstore.ErrBadName)
 		}
 		if !seen[c] {
@@ -40,8 +40,8 @@ func CleanMask(caps []string) ([]string, error) {
 	return out, nil
 }
 
-// optional reports whether a capability is off by default.
-func optional(name string) bool {
+// isOffByDefault reports whether a capability is off by default.
+func isOffByDefault(name string) bool {
 	if name == "UIDONLY" {
 		return true
 	}
@@ -67,11 +67,11 @@ func SplitMask(caps []string) (hidden, on []string) {
 
 // Mask returns the IMAP capabilities hidden from or enabled for the account's clients
 // (see SplitMask), from this node's state.
-func (d *Reader) Mask(a *Account) ([]string, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
+func (r *Reader) Mask(a *Account) ([]string, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
 	setting := rowseal.MaskSetting(a.id)
-	row, ok, err := r.Setting(setting)
+	row, ok, err := snap.Setting(setting)
 	if err != nil || !ok {
 		return nil, err
 	}

@@ -62,10 +62,10 @@ func PrivateEntry(name string) bool { return strings.HasPrefix(name, "/private/"
 // mailstore.ErrNoMailbox.
 func (v *View) Metadata(box mailstore.MailboxID) ([]Metadata, error) {
 	if box == 0 {
-		if _, err := v.account(); err != nil {
+		if _, err := v.accountRow(); err != nil {
 			return nil, err
 		}
-	} else if err := v.exists(box); err != nil {
+	} else if err := v.checkMailboxExists(box); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.Metadata(v.a.id, box)

@@ -54,13 +54,13 @@ func (e *Entry) Open(ctx context.Context) (*Body, error) {
 		return nil, err
 	}
 	defer clear(key)
-	b := &Body{ctx: ctx, bodies: a.d.cfg.Bodies, group: a.group, ref: e.body, prefix: e.Prefix}
+	b := &Body{ctx: ctx, bodies: a.reader.cfg.Bodies, group: a.group, ref: e.body, prefix: e.Prefix}
 	copy(b.key[:], key)
 	return a.openBody(b)
 }
 
-func (d *Reader) mail(g cluster.GroupID) (*state.Mail, error) {
-	m, ok := d.cfg.Mail(g)
+func (r *Reader) mailState(g cluster.GroupID) (*state.Mail, error) {
+	m, ok := r.cfg.Mail(g)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, g)
 	}
@@ -69,35 +69,35 @@ func (d *Reader) mail(g cluster.GroupID) (*state.Mail, error) {
 
 // Time returns the state time of a group in milliseconds since the Unix epoch:
 // the time of the last entry applied here, or 0 if this node lacks the group.
-func (d *Reader) Time(g cluster.GroupID) uint64 {
+func (r *Reader) Time(g cluster.GroupID) uint64 {
 	if g == cluster.Directory {
-		return d.cfg.Directory.Time()
+		return r.cfg.Directory.Time()
 	}
-	if m, ok := d.cfg.Mail(g); ok {
+	if m, ok := r.cfg.Mail(g); ok {
 		return m.Time()
 	}
 	return 0
 }
 
 // Entry returns an unfinished entry from this node's state, or ErrNoEntry.
-func (d *Reader) Entry(ctx context.Context, g cluster.GroupID, id mailstore.EntryID) (*Entry, error) {
-	m, err := d.mail(g)
+func (r *Reader) Entry(ctx context.Context, g cluster.GroupID, id mailstore.EntryID) (*Entry, error) {
+	m, err := r.mailState(g)
 	if err != nil {
 		return nil, err
 	}
-	r := m.Read()
-	row, found, err := r.Entry(id)
-	if d.close(r); err != nil {
+	snap := m.Read()
+	row, found, err := snap.Entry(id)
+	if r.close(snap); err != nil {
 		return nil, err
 	}
 	if !found {
 		return nil, ErrNoEntry
 	}
-	return d.openEntry(ctx, &row)
+	return r.openEntry(ctx, &row)
 }
 
-func (d *Reader) openEntry(ctx context.Context, row *state.EntryRow) (*Entry, error) {
-	a, err := d.Open(ctx, row.Account)
+func (r *Reader) openEntry(ctx context.Context, row *state.EntryRow) (*Entry, error) {
+	a, err := r.Open(ctx, row.Account)
 	if err != nil {
 		return nil, err
 	}
@@ -111,12 +111,12 @@ func (d *Reader) openEntry(ctx context.Context, row *state.EntryRow) (*Entry, er
 	if len(e.To) != len(row.Recipients) {
 		return nil, fmt.Errorf("%w: a queue entry and its envelope differ", mailstore.ErrDamaged)
 	}
-	for i, r := range row.Recipients {
-		e.Status = append(e.Status, r.Status)
-		if len(r.Reply) == 0 {
+	for i, rcpt := range row.Recipients {
+		e.Status = append(e.Status, rcpt.Status)
+		if len(rcpt.Reply) == 0 {
 			continue
 		}
-		if err := a.keys.OpenQueued(e.ID, byte(i), r.Reply, &e.Replies[i]); err != nil {
+		if err := a.keys.OpenQueued(e.ID, byte(i), rcpt.Reply, &e.Replies[i]); err != nil {
 			return nil, err
 		}
 	}
@@ -125,14 +125,14 @@ func (d *Reader) openEntry(ctx context.Context, row *state.EntryRow) (*Entry, er
 
 // Schedules calls fn for each unfinished entry in this node's state of a group. fn
 // must not block.
-func (d *Reader) Schedules(g cluster.GroupID, fn func(mailstore.Schedule)) error {
-	m, err := d.mail(g)
+func (r *Reader) Schedules(g cluster.GroupID, fn func(mailstore.Schedule)) error {
+	m, err := r.mailState(g)
 	if err != nil {
 		return err
 	}
-	r := m.Read()
-	defer d.close(r)
-	return r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
+	snap := m.Read()
+	defer r.close(snap)
+	return snap.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
 		fn(e.Schedule)
 		return true, nil
 	})
@@ -151,16 +151,16 @@ type QueueFilter struct {
 // Queue takes a read index on each mail group and calls fn for its matching entries,
 // oldest first and the history last. It stops at fn's first error and returns it. No
 // snapshot is open while fn runs, so fn may change the queue.
-func (d *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error) error {
-	for _, g := range d.cfg.Groups.Mail() {
-		if err := d.Sync(ctx, g); err != nil {
+func (r *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error) error {
+	for _, g := range r.cfg.Groups.Mail() {
+		if err := r.Sync(ctx, g); err != nil {
 			return err
 		}
-		if err := d.queue(ctx, g, false, f, fn); err != nil {
+		if err := r.readQueue(ctx, g, false, f, fn); err != nil {
 			return err
 		}
 		if f.History {
-			if err := d.queue(ctx, g, true, f, fn); err != nil {
+			if err := r.readQueue(ctx, g, true, f, fn); err != nil {
 				return err
 			}
 		}
@@ -168,27 +168,27 @@ func (d *Reader) Queue(ctx context.Context, f QueueFilter, fn func(*Entry) error
 	return nil
 }
 
-func (d *Reader) queue(ctx context.Context, g cluster.GroupID, history bool, f QueueFilter, fn func(*Entry) error) error {
+func (r *Reader) readQueue(ctx context.Context, g cluster.GroupID, history bool, f QueueFilter, fn func(*Entry) error) error {
 	const page = 256
-	m, err := d.mail(g)
+	m, err := r.mailState(g)
 	if err != nil {
 		return err
 	}
 	for after := (mailstore.EntryID{}); ; {
 		var rows []*state.EntryRow
-		r := m.Read()
-		err := r.Queue(history, after, func(e *state.EntryRow) (bool, error) {
+		snap := m.Read()
+		err := snap.Queue(history, after, func(e *state.EntryRow) (bool, error) {
 			if (f.Account == 0 || e.Account == f.Account) && (f.Before.IsZero() || int64(e.Created) < f.Before.UnixMilli()) &&
 				(f.Hold == mailstore.NotHeld || e.Hold == f.Hold) && (f.ID == "" || f.ID == e.ID.QueueID() || f.ID == e.ID.String()) {
 				rows = append(rows, e)
 			}
 			return len(rows) < page, ctx.Err()
 		})
-		if d.close(r); err != nil {
+		if r.close(snap); err != nil {
 			return err
 		}
 		for _, row := range rows {
-			e, err := d.openEntry(ctx, row)
+			e, err := r.openEntry(ctx, row)
 			if errors.Is(err, mailstore.ErrNoAccount) {
 				continue // the history of a removed account cannot be opened
 			}

@@ -113,41 +113,41 @@ type Stats struct {
 }
 
 // Stats returns the Reader's counters.
-func (d *Reader) Stats() Stats {
-	d.mu.Lock()
-	n := d.open.Len()
-	d.mu.Unlock()
-	return Stats{d.stats.syncs.Load(), d.stats.failedSyncs.Load(), d.stats.hits.Load(), d.stats.misses.Load(), n, d.stats.failedCloses.Load()}
+func (r *Reader) Stats() Stats {
+	r.mu.Lock()
+	n := r.open.Len()
+	r.mu.Unlock()
+	return Stats{r.stats.syncs.Load(), r.stats.failedSyncs.Load(), r.stats.hits.Load(), r.stats.misses.Load(), n, r.stats.failedCloses.Load()}
 }
 
 // close releases a reader. There is nothing a caller could do about a failure,
 // so it is counted.
-func (d *Reader) close(r interface{ Close() error }) {
-	if err := r.Close(); err != nil {
-		d.stats.failedCloses.Add(1)
+func (r *Reader) close(snap interface{ Close() error }) {
+	if err := snap.Close(); err != nil {
+		r.stats.failedCloses.Add(1)
 	}
 }
 
 // Sync waits until this node has applied every change that a group acknowledged before the
 // call, or returns cluster.ErrUnavailable.
-func (d *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
-	g, ok := d.cfg.Groups.Group(id)
+func (r *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
+	g, ok := r.cfg.Groups.Group(id)
 	if !ok {
 		return fmt.Errorf("%w: group %v is not on this node", cluster.ErrUnavailable, id)
 	}
 	if _, ok := ctx.Deadline(); !ok {
-		limited, cancel := context.WithTimeout(ctx, d.cfg.Timeout)
+		limited, cancel := context.WithTimeout(ctx, r.cfg.Timeout)
 		defer cancel()
 		ctx = limited
 	}
-	d.stats.syncs.Add(1)
+	r.stats.syncs.Add(1)
 	begun := time.Now()
 	err := g.ReadIndex(ctx)
 	if err == nil {
-		d.syncs.Store(id, begun)
+		r.syncs.Store(id, begun)
 		return nil
 	}
-	d.stats.failedSyncs.Add(1)
+	r.stats.failedSyncs.Add(1)
 	if !errors.Is(err, cluster.ErrUnavailable) && ctx.Err() != nil {
 		err = fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
 	}
@@ -156,63 +156,63 @@ func (d *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
 
 // SyncDirectory returns once this node's directory is at least as new as every change
 // acknowledged before the call, or cluster.ErrUnavailable.
-func (d *Reader) SyncDirectory(ctx context.Context) error { return d.Sync(ctx, cluster.Directory) }
+func (r *Reader) SyncDirectory(ctx context.Context) error { return r.Sync(ctx, cluster.Directory) }
 
 // Refresh is Sync, unless one has succeeded within Config.MaxAge. It bounds the age of
 // answers that come from the local replica, which may be days behind after a start or a
 // partition (H8).
-func (d *Reader) Refresh(ctx context.Context, id cluster.GroupID) error {
-	if d.isFresh(id) {
+func (r *Reader) Refresh(ctx context.Context, id cluster.GroupID) error {
+	if r.isFresh(id) {
 		return nil
 	}
-	return d.Sync(ctx, id)
+	return r.Sync(ctx, id)
 }
 
-func (d *Reader) isFresh(id cluster.GroupID) bool {
-	begun, ok := d.syncs.Load(id)
-	return ok && time.Since(begun.(time.Time)) < d.cfg.MaxAge
+func (r *Reader) isFresh(id cluster.GroupID) bool {
+	begun, ok := r.syncs.Load(id)
+	return ok && time.Since(begun.(time.Time)) < r.cfg.MaxAge
 }
 
 // Route finds the account that an address belongs to. A match may be Config.MaxAge old, so
 // an address removed a moment ago may still receive mail (H14). mailstore.ErrNoAddress is
 // returned only after this node has caught up (H8). If it cannot, the error is
 // cluster.ErrUnavailable.
-func (d *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
+func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
 		return Target{}, err
 	}
-	if d.isFresh(cluster.Directory) {
-		if t, err := d.route(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
+	if r.isFresh(cluster.Directory) {
+		if t, err := r.resolveRoute(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
 			return t, err
 		}
 	}
 	// This node's directory may be stale.
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return Target{}, err
 	}
-	return d.route(key)
+	return r.resolveRoute(key)
 }
 
-func (d *Reader) route(key string) (Target, error) {
-	h, err := d.AddressHash(key)
+func (r *Reader) resolveRoute(key string) (Target, error) {
+	h, err := r.AddressHash(key)
 	if err != nil {
 		return Target{}, err
 	}
-	at := d.now()
-	if t, ok := d.routes.get(h, at); ok {
+	at := r.currentState()
+	if t, ok := r.routes.get(h, at); ok {
 		return t, nil
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	addr, ok, err := r.AddressByHash(h)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	addr, ok, err := snap.AddressByHash(h)
 	if err != nil {
 		return Target{}, err
 	}
 	if !ok {
 		return Target{}, mailstore.ErrNoAddress
 	}
-	row, ok, err := r.Account(addr.Account)
+	row, ok, err := snap.Account(addr.Account)
 	if err != nil {
 		return Target{}, err
 	}
@@ -222,7 +222,7 @@ func (d *Reader) route(key string) (Target, error) {
 	if Status(row.Status) == Opening {
 		return Target{}, errOpening
 	}
-	a, err := d.account(r, &row)
+	a, err := r.openAccount(snap, &row)
 	if err != nil {
 		return Target{}, err
 	}
@@ -231,8 +231,8 @@ func (d *Reader) route(key string) (Target, error) {
 		return Target{}, err
 	}
 	t := Target{Account: row.ID, Group: row.Group, Status: Status(row.Status), Address: shown}
-	at.index = r.Index()
-	d.routes.put(h, at, t)
+	at.index = snap.Index()
+	r.routes.put(h, at, t)
 	return t, nil
 }
 
@@ -241,8 +241,8 @@ var errOpening = fmt.Errorf("%w: the account is being made", cluster.ErrUnavaila
 
 // AddressHash returns the hash by which the directory matches the key of an
 // address, as CleanAddress gives it.
-func (d *Reader) AddressHash(key string) (mailstore.Hash, error) {
-	h, err := d.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
+func (r *Reader) AddressHash(key string) (mailstore.Hash, error) {
+	h, err := r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
 	if err != nil {
 		return h, fmt.Errorf("lookup: %w", err)
 	}
@@ -253,14 +253,14 @@ func (d *Reader) AddressHash(key string) (mailstore.Hash, error) {
 // has the same keys. It returns mailstore.ErrNoAccount only after catching up. It also
 // catches up if this node's replica of the mail group lacks the account, so reads of the
 // Account return that error only for one that is really missing there (H8).
-func (d *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, error) {
-	a, err := d.openKeys(ctx, id)
+func (r *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, error) {
+	a, err := r.openKeys(ctx, id)
 	if err != nil || a.replicated.Load() {
 		return a, err
 	}
-	r := a.mail.Read()
-	_, found, err := r.Account(id)
-	if d.close(r); err == nil && !found {
+	snap := a.mail.Read()
+	_, found, err := snap.Account(id)
+	if r.close(snap); err == nil && !found {
 		err = a.Sync(ctx)
 	}
 	if err != nil {
@@ -271,95 +271,95 @@ func (d *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, er
 }
 
 // openKeys is the part of Open that needs only the directory.
-func (d *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account, error) {
-	index, _ := d.cfg.Directory.Applied()
-	d.mu.Lock()
-	if a, ok := d.open.Get(id); ok && a.checked == index {
+func (r *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account, error) {
+	index, _ := r.cfg.Directory.Applied()
+	r.mu.Lock()
+	if a, ok := r.open.Get(id); ok && a.checked == index {
 		// Nothing in the directory has changed since its row was looked at.
-		d.mu.Unlock()
-		d.stats.hits.Add(1)
+		r.mu.Unlock()
+		r.stats.hits.Add(1)
 		return a, nil
 	}
-	d.mu.Unlock()
-	a, err := d.openLocal(id)
+	r.mu.Unlock()
+	a, err := r.openLocal(id)
 	if !errors.Is(err, mailstore.ErrNoAccount) {
 		return a, err
 	}
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	return d.openLocal(id)
+	return r.openLocal(id)
 }
 
-func (d *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
-	index, _ := d.cfg.Directory.Applied() // read first, so that it is not newer than the row
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	row, ok, err := r.Account(id)
+func (r *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
+	index, _ := r.cfg.Directory.Applied() // read first, so that it is not newer than the row
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, ok, err := snap.Account(id)
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
 		return nil, mailstore.ErrNoAccount
 	}
-	a, err := d.account(r, &row)
+	a, err := r.openAccount(snap, &row)
 	if errors.Is(err, mailstore.ErrNoAccount) {
-		d.Forget(id)
+		r.Forget(id)
 	}
 	if err == nil {
-		d.mu.Lock()
+		r.mu.Lock()
 		a.checked = max(a.checked, index)
-		d.mu.Unlock()
+		r.mu.Unlock()
 	}
 	return a, err
 }
 
-// account returns the account of a directory row, opened.
-func (d *Reader) account(r *directory.Reader, row *directory.AccountRow) (*Account, error) {
+// openAccount returns the account of a directory row, opened.
+func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) (*Account, error) {
 	if len(row.WrappedKeys) == 0 {
 		return nil, mailstore.ErrNoAccount // shredded
 	}
-	d.mu.Lock()
-	if a, ok := d.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group {
-		d.mu.Unlock()
-		d.stats.hits.Add(1)
+	r.mu.Lock()
+	if a, ok := r.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group {
+		r.mu.Unlock()
+		r.stats.hits.Add(1)
 		return a, nil
 	}
-	d.open.Remove(row.ID)
-	d.mu.Unlock()
-	d.stats.misses.Add(1)
-	a, err := d.unwrap(r, row)
+	r.open.Remove(row.ID)
+	r.mu.Unlock()
+	r.stats.misses.Add(1)
+	a, err := r.unwrapKeys(snap, row)
 	if err != nil {
 		return nil, err
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if first, ok := d.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if first, ok := r.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) {
 		// Another goroutine opened it meanwhile; sessions had better share.
 		return first, nil
 	}
-	d.open.Add(row.ID, a)
+	r.open.Add(row.ID, a)
 	return a, nil
 }
 
-// unwrap opens an account's keys.
-func (d *Reader) unwrap(r *directory.Reader, row *directory.AccountRow) (*Account, error) {
-	mail, ok := d.cfg.Mail(row.Group)
+// unwrapKeys opens an account's keys.
+func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (*Account, error) {
+	mail, ok := r.cfg.Mail(row.Group)
 	if !ok {
 		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, row.Group)
 	}
-	k, err := d.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
+	k, err := r.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
 	if err != nil {
 		return nil, rowseal.Damaged("an account's keys", err)
 	}
-	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return d.renewed(row.ID, e) })
+	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return r.currentKeys(row.ID, e) })
 	a := &Account{keys: rowseal.Keys{Account: k}, opened: &opened{
-		d: d, id: row.ID, group: row.Group, mail: mail,
+		reader: r, id: row.ID, group: row.Group, mail: mail,
 		wrapped: bytes.Clone(row.WrappedKeys),
 		names:   map[mailstore.Hash]string{}, words: map[uint16]keyword{}, sets: map[string][]string{},
 	}}
 	a.inbox = a.keys.NameHash(Inbox)
-	main, ok, err := r.AddressByHash(row.Main)
+	main, ok, err := snap.AddressByHash(row.Main)
 	if err != nil {
 		return nil, err
 	}
@@ -370,28 +370,28 @@ func (d *Reader) unwrap(r *directory.Reader, row *directory.AccountRow) (*Accoun
 	return a, err
 }
 
-// renewed returns an account's keys as they are now, for a session that meets
+// currentKeys returns an account's keys as they are now, for a session that meets
 // an epoch it does not know. A mail group may be ahead of the directory here.
-func (d *Reader) renewed(id mailstore.AccountID, e keyring.Epoch) (*keyring.Account, error) {
+func (r *Reader) currentKeys(id mailstore.AccountID, e keyring.Epoch) (*keyring.Account, error) {
 	read := func() (*keyring.Account, error) {
-		r := d.cfg.Directory.Read()
-		defer d.close(r)
-		row, ok, err := r.Account(id)
+		snap := r.cfg.Directory.Read()
+		defer r.close(snap)
+		row, ok, err := snap.Account(id)
 		if err != nil {
 			return nil, err
 		}
 		if !ok || len(row.WrappedKeys) == 0 {
 			return nil, mailstore.ErrNoAccount
 		}
-		return d.cfg.Ring.UnwrapAccount(uint64(id), row.WrappedKeys)
+		return r.cfg.Ring.UnwrapAccount(uint64(id), row.WrappedKeys)
 	}
 	k, err := read()
 	if err != nil || k.Epoch() >= e {
 		return k, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), d.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), r.cfg.Timeout)
 	defer cancel()
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
 	return read()
@@ -399,73 +399,73 @@ func (d *Reader) renewed(id mailstore.AccountID, e keyring.Epoch) (*keyring.Acco
 
 // Forget closes the keys of an account that no session uses. Sessions that
 // hold the account keep it.
-func (d *Reader) Forget(id mailstore.AccountID) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.open.Remove(id)
+func (r *Reader) Forget(id mailstore.AccountID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.open.Remove(id)
 }
 
 // Reset makes every account forget the names it has opened. It is to be called
 // when the state of a group was replaced (mailstore.Event.Reset): a state from
 // elsewhere may give a keyword's id to another keyword.
-func (d *Reader) Reset() { d.generation.Add(1) }
+func (r *Reader) Reset() { r.generation.Add(1) }
 
-// location returns the zone of so many minutes east.
-func (d *Reader) location(minutes int32) *time.Location {
+// timeZone returns the zone of so many minutes east.
+func (r *Reader) timeZone(minutes int32) *time.Location {
 	if minutes == 0 {
 		return time.UTC
 	}
-	if l, ok := d.zones.Load(minutes); ok {
+	if l, ok := r.zones.Load(minutes); ok {
 		return l.(*time.Location)
 	}
-	l, _ := d.zones.LoadOrStore(minutes, time.FixedZone("", int(minutes)*60))
+	l, _ := r.zones.LoadOrStore(minutes, time.FixedZone("", int(minutes)*60))
 	return l.(*time.Location)
 }
 
 // HasDomain reports whether the cluster accepts mail for a domain. It returns false
 // only after catching up.
-func (d *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
+func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
 	clean, err := CleanDomain(domain)
 	if err != nil {
 		return false, nil
 	}
-	h, err := d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
+	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
 		return false, fmt.Errorf("lookup: %w", err)
 	}
-	if ok, err := d.hasDomain(h); ok || err != nil {
+	if ok, err := r.hasDomain(h); ok || err != nil {
 		return ok, err
 	}
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return false, err
 	}
-	return d.hasDomain(h)
+	return r.hasDomain(h)
 }
 
 // LocalDomain reports whether a domain, in the form of CleanDomain, is served here.
 // Unlike HasDomain it asks no other node, so it may miss a domain added a moment ago.
-func (d *Reader) LocalDomain(clean string) (bool, error) {
-	h, err := d.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
+func (r *Reader) LocalDomain(clean string) (bool, error) {
+	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
 		return false, fmt.Errorf("lookup: %w", err)
 	}
-	at := d.now()
-	if local, ok := d.local.get(h, at); ok {
+	at := r.currentState()
+	if local, ok := r.local.get(h, at); ok {
 		return local, nil
 	}
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	_, local, err := r.Domain(h)
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	_, local, err := snap.Domain(h)
 	if err == nil {
-		at.index = r.Index()
-		d.local.put(h, at, local)
+		at.index = snap.Index()
+		r.local.put(h, at, local)
 	}
 	return local, err
 }
 
-func (d *Reader) hasDomain(h mailstore.Hash) (bool, error) {
-	r := d.cfg.Directory.Read()
-	defer d.close(r)
-	_, ok, err := r.Domain(h)
+func (r *Reader) hasDomain(h mailstore.Hash) (bool, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	_, ok, err := snap.Domain(h)
 	return ok, err
 }

@@ -64,14 +64,14 @@ const maxCachedScript = 16 << 10
 // is none. The caller must not change src. version rises with every change to any
 // script of the account, and is 0 before the first.
 func (a *Account) ActiveScript() (name string, src []byte, version uint64, err error) {
-	generation := a.d.generation.Load()
+	generation := a.reader.generation.Load()
 	s := a.active.Load()
 	if s != nil && s.generation == generation && s.index >= a.mail.ScriptsChangedAt() {
 		return s.name, s.src, s.version, nil
 	}
 	v := a.Read()
 	defer v.Close()
-	row, err := v.scripts()
+	row, err := v.scriptsRow()
 	if err != nil {
 		return "", nil, 0, err
 	}
@@ -117,7 +117,7 @@ func IncludeKey(name string) string { return strings.TrimSuffix(strings.ToLower(
 
 // Scripts lists the account's scripts by name.
 func (v *View) Scripts() ([]Script, error) {
-	row, err := v.scripts()
+	row, err := v.scriptsRow()
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (v *View) Scripts() ([]Script, error) {
 // Script returns one version (0: the current one) of the script with exactly this name,
 // or ErrNoScript.
 func (v *View) Script(name string, number uint64) ([]byte, error) {
-	row, err := v.scripts()
+	row, err := v.scriptsRow()
 	if err != nil {
 		return nil, err
 	}
@@ -171,11 +171,11 @@ func (a *Account) AllScripts() ([]mailstore.Script, error) {
 	return out, nil
 }
 
-func (v *View) scripts() (state.ScriptsRow, error) {
+func (v *View) scriptsRow() (state.ScriptsRow, error) {
 	if v.a.actor != nil {
 		return state.ScriptsRow{}, mailstore.ErrNotPermitted
 	}
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return state.ScriptsRow{}, err
 	}
 	return v.r.Scripts(v.a.id)

@@ -23,10 +23,10 @@ type Found = search.Found
 // search to bodies. The caller must read messages that the index does not cover. The
 // only error is the context's.
 func (a *Account) Search(ctx context.Context, text []byte, body bool, messages int) (*Found, error) {
-	if a.d.cfg.Search == nil || a.Locked() {
+	if a.reader.cfg.Search == nil || a.Locked() {
 		return &Found{}, nil
 	}
-	return a.d.cfg.Search.Search(ctx, a.id, a.keys, text, body, messages)
+	return a.reader.cfg.Search.Search(ctx, a.id, a.keys, text, body, messages)
 }
 
 // Extract appends the searchable text of a message to dst as one document, and returns
@@ -35,20 +35,20 @@ func (a *Account) Search(ctx context.Context, text []byte, body bool, messages i
 type Extract func(ctx context.Context, a *Account, c *Content, dst []byte, limit int) (text []byte, body int, err error)
 
 // Indexed shows the accounts of this node to a search.Indexer.
-func (d *Reader) Indexed(extract Extract) search.Mail { return &indexed{d, extract} }
+func (r *Reader) Indexed(extract Extract) search.Mail { return &indexed{r, extract} }
 
 type indexed struct {
-	d       *Reader
+	reader  *Reader
 	extract Extract
 }
 
 // Account implements search.Mail. It uses only local state. An account that is locked
 // or has no keys on this node gets no index.
 func (x *indexed) Account(_ context.Context, id mailstore.AccountID) (search.MailAccount, error) {
-	if index, _ := x.d.cfg.Directory.Applied(); index == 0 {
+	if index, _ := x.reader.cfg.Directory.Applied(); index == 0 {
 		return nil, fmt.Errorf("%w: the directory has not arrived at this node yet", cluster.ErrUnavailable)
 	}
-	a, err := x.d.openLocal(id)
+	a, err := x.reader.openLocal(id)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (x *indexedAccount) Keys() search.Keys { return x.a.keys }
 func (x *indexedAccount) Contents(since mailstore.ModSeq, fn func(mailstore.ContentID) error) (mailstore.ModSeq, error) {
 	v := x.a.Read()
 	defer v.Close()
-	row, err := v.account()
+	row, err := v.accountRow()
 	if err != nil {
 		return 0, err
 	}

@@ -16,13 +16,13 @@ import (
 //
 // It returns false only after catching up (H8), and mailstore.ErrSuspended if the account
 // or the address's owner is suspended.
-func (d *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
-	t, err := d.findOwner(ctx, id, address)
+func (r *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
+	t, err := r.findOwner(ctx, id, address)
 	if err != nil || t.Account == 0 {
 		return false, err
 	}
 	if t.Account != id {
-		owner, err := d.Open(ctx, t.Account)
+		owner, err := r.Open(ctx, t.Account)
 		if err != nil {
 			return false, err
 		}
@@ -30,7 +30,7 @@ func (d *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address 
 		if err != nil || !slices.Contains(senders, id) {
 			return false, err
 		}
-		sender, err := d.AccountByID(id)
+		sender, err := r.AccountByID(id)
 		if err != nil {
 			return false, err
 		}
@@ -46,19 +46,19 @@ func (d *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address 
 
 // Owns reports whether an address or subaddress belongs to the account. It syncs before
 // it returns false.
-func (d *Reader) Owns(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
-	t, err := d.findOwner(ctx, id, address)
+func (r *Reader) Owns(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
+	t, err := r.findOwner(ctx, id, address)
 	return err == nil && t.Account == id, err
 }
 
 // findOwner returns the owner of an address or subaddress (RFC 5233), or the zero Target.
 // It catches up unless the owner is the expected account.
-func (d *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, address string) (Target, error) {
+func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, address string) (Target, error) {
 	local, domain, _ := SplitAddress(address)
 	find := func() (Target, error) {
-		t, err := d.Route(ctx, local, domain)
+		t, err := r.Route(ctx, local, domain)
 		if user, _, tagged := strings.Cut(local, "+"); tagged && errors.Is(err, mailstore.ErrNoAddress) {
-			t, err = d.Route(ctx, user, domain)
+			t, err = r.Route(ctx, user, domain)
 		}
 		if errors.Is(err, mailstore.ErrNoAddress) || strings.HasPrefix(t.Address, CatchAll+"@") {
 			return Target{}, nil
@@ -70,7 +70,7 @@ func (d *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 		return t, err
 	}
 	// Another account has the address here, but it may have been reassigned.
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return Target{}, err
 	}
 	return find()
@@ -79,7 +79,7 @@ func (d *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 // ChooseSender returns address if MaySendAs allows it, and otherwise the account's main
 // address.
 func (a *Account) ChooseSender(ctx context.Context, address string) (string, error) {
-	switch allowed, err := a.d.MaySendAs(ctx, a.id, address); {
+	switch allowed, err := a.reader.MaySendAs(ctx, a.id, address); {
 	case allowed:
 		return address, nil
 	case err != nil && !errors.Is(err, mailstore.ErrSuspended):

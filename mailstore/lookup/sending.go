@@ -32,7 +32,7 @@ type Sending struct {
 // Sending returns the account's sending state at a time, from this node's state.
 func (a *Account) Sending(now time.Time) (Sending, error) {
 	r := a.mail.Read()
-	defer a.d.close(r)
+	defer a.reader.close(r)
 	row, err := r.Sender(a.id)
 	s := Sending{
 		Delay: time.Duration(row.Delay) * time.Second, Frozen: row.Frozen, Entries: int(row.Entries), Bytes: row.Bytes,
@@ -53,10 +53,10 @@ type addressRules struct {
 }
 
 func (a *Account) addressRules(address string) (none rowseal.AddressRules, err error) {
-	r, at := a.rules.Load(), a.d.now()
+	r, at := a.rules.Load(), a.reader.currentState()
 	if r == nil || r.at != at {
 		setting := rowseal.AddressSetting(a.id)
-		sealed, err := a.d.Setting(setting)
+		sealed, err := a.reader.Setting(setting)
 		if err != nil {
 			return none, err
 		}
@@ -129,7 +129,7 @@ func (a *Account) returnPath(stamp int64) string {
 // the account still has an address in the domain. Otherwise it returns
 // mailstore.ErrNoAddress. A return path of an earlier version has no tag, and is valid in
 // each of the account's domains. The node catches up before it looks for the account (H8).
-func (d *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
+func (r *Reader) Returned(ctx context.Context, local, domain string, now time.Time) (*Account, error) {
 	local = strings.ToLower(local)
 	rest, ok := strings.CutPrefix(local, "fwd=")
 	f := strings.Split(rest, ".")
@@ -142,10 +142,10 @@ func (d *Reader) Returned(ctx context.Context, local, domain string, now time.Ti
 	if idErr != nil || stampErr != nil || domainErr != nil || stamp&dayMask+returnDays < day(now) {
 		return nil, mailstore.ErrNoAddress
 	}
-	if err := d.SyncDirectory(ctx); err != nil {
+	if err := r.SyncDirectory(ctx); err != nil {
 		return nil, err
 	}
-	a, err := d.openLocal(mailstore.AccountID(id))
+	a, err := r.openLocal(mailstore.AccountID(id))
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return nil, mailstore.ErrNoAddress
 	} else if err != nil {
@@ -154,7 +154,7 @@ func (d *Reader) Returned(ctx context.Context, local, domain string, now time.Ti
 	if tag := stamp >> dayBits; subtle.ConstantTimeCompare([]byte(local), []byte(a.returnPath(stamp))) != 1 || tag != 0 && tag != a.tagDomain(domain) {
 		return nil, mailstore.ErrNoAddress
 	}
-	info, err := d.AccountByID(a.id)
+	info, err := r.AccountByID(a.id)
 	if err != nil {
 		return nil, err
 	}

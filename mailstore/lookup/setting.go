@@ -8,8 +8,8 @@ const SettingsRemote = "remote/"
 
 // Setting returns the sealed value of a setting of the cluster as this node
 // knows it; nil: there is none.
-func (d *Reader) Setting(name string) ([]byte, error) {
-	r := d.cfg.Directory.Read()
-	row, _, err := r.Setting(name)
-	return row.Value, errors.Join(err, r.Close())
+func (r *Reader) Setting(name string) ([]byte, error) {
+	snap := r.cfg.Directory.Read()
+	row, _, err := snap.Setting(name)
+	return row.Value, errors.Join(err, snap.Close())
 }

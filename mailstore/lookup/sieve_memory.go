@@ -6,7 +6,7 @@ import "time"
 // state. The state time stands still in an idle group, so now counts if it is later.
 func (a *Account) Remembered(key string, now time.Time) (bool, error) {
 	r := a.mail.Read()
-	defer a.d.close(r)
+	defer a.reader.close(r)
 	expires, err := r.Expiry(a.id, a.keys.MemoryHash(key))
 	return expires > max(a.mail.Time(), uint64(max(now.UnixMilli(), 0))), err
 }

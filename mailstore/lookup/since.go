@@ -27,7 +27,7 @@ type Since struct {
 // mailstore.ErrNoMailbox. All ranges are sorted, merged and disjoint.
 func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, error) {
 	var c Since
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return c, err
 	}
 	box, ok, err := v.r.Mailbox(v.a.id, id)
@@ -38,7 +38,7 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 		return c, mailstore.ErrNoMailbox
 	}
 	c.HighestModSeq, c.UIDNext = box.HighestModSeq, box.UIDNext
-	lost, err := v.lost(&box, since)
+	lost, err := v.jumpedAfter(&box, since)
 	if err != nil {
 		return c, err
 	}
@@ -82,9 +82,9 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 // a restore or a recover is 1<<32 (R23).
 const jumped = 1 << 31
 
-// lost reports whether the counters jumped right after a modification sequence. A
+// jumpedAfter reports whether the counters jumped right after a modification sequence. A
 // client that presents it may have seen lost changes that no row records.
-func (v *View) lost(box *state.MailboxRow, since mailstore.ModSeq) (bool, error) {
+func (v *View) jumpedAfter(box *state.MailboxRow, since mailstore.ModSeq) (bool, error) {
 	if since >= box.HighestModSeq || box.HighestModSeq-since < jumped {
 		return false, nil
 	}
@@ -99,7 +99,7 @@ func (v *View) lost(box *state.MailboxRow, since mailstore.ModSeq) (bool, error)
 // Keywords returns the keywords that messages of the account have or had, as
 // they were first spelled, oldest first.
 func (v *View) Keywords() ([]string, error) {
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return nil, err
 	}
 	rows, err := v.r.Keywords(v.a.id)

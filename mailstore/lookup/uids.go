@@ -81,7 +81,7 @@ func (v *View) UIDs(id mailstore.MailboxID) ([]mailstore.UID, error) {
 // mailstore.ErrNoMailbox. They are not to be changed. In most mailboxes they
 // are few, however many messages there are.
 func (v *View) UIDRuns(id mailstore.MailboxID) (mailstore.UIDSet, error) {
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return nil, err
 	}
 	row, ok, err := v.r.Mailbox(v.a.id, id)
@@ -92,16 +92,16 @@ func (v *View) UIDRuns(id mailstore.MailboxID) (mailstore.UIDSet, error) {
 		return nil, mailstore.ErrNoMailbox
 	}
 	v.box = id
-	return v.runs(&row)
+	return v.uidRuns(&row)
 }
 
-// runs returns the UIDs of a mailbox as runs, which are not to be changed.
-func (v *View) runs(row *state.MailboxRow) (mailstore.UIDSet, error) {
+// uidRuns returns the UIDs of a mailbox as runs, which are not to be changed.
+func (v *View) uidRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	e := &uidEntry{
-		key: uidKey{v.a.id, row.ID}, validity: row.UIDValidity, generation: v.a.d.generation.Load(),
+		key: uidKey{v.a.id, row.ID}, validity: row.UIDValidity, generation: v.a.reader.generation.Load(),
 		modseq: row.HighestModSeq, next: row.UIDNext,
 	}
-	c := v.a.d.uids
+	c := v.a.reader.uids
 	old := c.get(e.key)
 	if old != nil && (old.validity != e.validity || old.generation != e.generation) {
 		old = nil
@@ -110,7 +110,7 @@ func (v *View) runs(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	case old != nil && old.modseq == e.modseq:
 		return old.runs, nil
 	case old != nil && old.modseq < e.modseq:
-		runs, err := v.since(row, old)
+		runs, err := v.updateRuns(row, old)
 		if err != nil {
 			return nil, err
 		}
@@ -131,10 +131,10 @@ func (v *View) runs(row *state.MailboxRow) (mailstore.UIDSet, error) {
 	return runs, nil
 }
 
-// since updates cached runs without reading messages: the old UIDs plus all assigned
+// updateRuns updates cached runs without reading messages: the old UIDs plus all assigned
 // since, minus vanished ones. If the count differs from the mailbox's, UIDs were
 // skipped and the mailbox must be read.
-func (v *View) since(row *state.MailboxRow, old *uidEntry) (mailstore.UIDSet, error) {
+func (v *View) updateRuns(row *state.MailboxRow, old *uidEntry) (mailstore.UIDSet, error) {
 	gone, err := v.r.Vanished(v.a.id, row.ID, old.modseq)
 	if err != nil {
 		return nil, err

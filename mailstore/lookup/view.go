@@ -29,7 +29,7 @@ type View struct {
 // Close ends the view. Closing twice is allowed.
 func (v *View) Close() {
 	if v.r != nil {
-		v.a.d.close(v.r)
+		v.a.reader.close(v.r)
 		v.r = nil
 	}
 }
@@ -37,8 +37,8 @@ func (v *View) Close() {
 // Index returns the index of the group's log that the view stands for.
 func (v *View) Index() uint64 { return v.r.Index() }
 
-// account returns the account's row, or mailstore.ErrNoAccount.
-func (v *View) account() (*state.AccountRow, error) {
+// accountRow returns the account's row, or mailstore.ErrNoAccount.
+func (v *View) accountRow() (*state.AccountRow, error) {
 	if v.rowed {
 		return &v.row, nil
 	}
@@ -55,7 +55,7 @@ func (v *View) account() (*state.AccountRow, error) {
 
 // HighestModSeq returns the account's modification sequence.
 func (v *View) HighestModSeq() (mailstore.ModSeq, error) {
-	row, err := v.account()
+	row, err := v.accountRow()
 	if err != nil {
 		return 0, err
 	}
@@ -64,7 +64,7 @@ func (v *View) HighestModSeq() (mailstore.ModSeq, error) {
 
 // Quota is Account.Quota for this view.
 func (v *View) Quota() (Quota, error) {
-	row, err := v.account()
+	row, err := v.accountRow()
 	if err != nil {
 		return Quota{}, err
 	}
@@ -74,17 +74,17 @@ func (v *View) Quota() (Quota, error) {
 	}, nil
 }
 
-func (v *View) open(row *state.MailboxRow) (mailstore.Mailbox, error) {
+func (v *View) openMailbox(row *state.MailboxRow) (mailstore.Mailbox, error) {
 	m := row.Mailbox
 	var err error
-	if m.Name, err = v.a.name(&row.NameRow); err != nil {
+	if m.Name, err = v.a.openName(&row.NameRow); err != nil {
 		return m, err
 	}
-	acc, err := v.account()
+	acc, err := v.accountRow()
 	if err != nil {
 		return m, err
 	}
-	subs, err := v.a.subscribed(v.r, acc.List)
+	subs, err := v.a.subscribedNames(v.r, acc.List)
 	if err != nil {
 		return m, err
 	}
@@ -94,7 +94,7 @@ func (v *View) open(row *state.MailboxRow) (mailstore.Mailbox, error) {
 
 // Mailboxes is Account.Mailboxes for this view.
 func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
-	acc, err := v.account()
+	acc, err := v.accountRow()
 	if err != nil {
 		return nil, 0, err
 	}
@@ -104,7 +104,7 @@ func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
 	}
 	out := make([]mailstore.Mailbox, len(rows))
 	for i := range rows {
-		if out[i], err = v.open(&rows[i]); err != nil {
+		if out[i], err = v.openMailbox(&rows[i]); err != nil {
 			return nil, 0, err
 		}
 	}
@@ -114,7 +114,7 @@ func (v *View) Mailboxes() ([]mailstore.Mailbox, uint64, error) {
 
 // Mailbox returns a mailbox, or mailstore.ErrNoMailbox.
 func (v *View) Mailbox(id mailstore.MailboxID) (mailstore.Mailbox, error) {
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return mailstore.Mailbox{}, err
 	}
 	row, ok, err := v.r.Mailbox(v.a.id, id)
@@ -124,7 +124,7 @@ func (v *View) Mailbox(id mailstore.MailboxID) (mailstore.Mailbox, error) {
 	if !ok {
 		return mailstore.Mailbox{}, mailstore.ErrNoMailbox
 	}
-	return v.open(&row)
+	return v.openMailbox(&row)
 }
 
 // MailboxByName returns the mailbox with a name, or mailstore.ErrNoMailbox if it is
@@ -134,7 +134,7 @@ func (v *View) MailboxByName(name string) (mailstore.Mailbox, error) {
 	if err != nil {
 		return mailstore.Mailbox{}, mailstore.ErrNoMailbox
 	}
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return mailstore.Mailbox{}, err
 	}
 	row, ok, err := v.r.MailboxByName(v.a.id, v.a.keys.NameHash(clean))
@@ -144,16 +144,16 @@ func (v *View) MailboxByName(name string) (mailstore.Mailbox, error) {
 	if !ok {
 		return mailstore.Mailbox{}, mailstore.ErrNoMailbox
 	}
-	return v.open(&row)
+	return v.openMailbox(&row)
 }
 
-// exists returns mailstore.ErrNoMailbox or mailstore.ErrNoAccount after a deletion.
+// checkMailboxExists returns mailstore.ErrNoMailbox or mailstore.ErrNoAccount after a deletion.
 // The rows may remain until they are purged, but are no longer served (H2).
-func (v *View) exists(id mailstore.MailboxID) error {
+func (v *View) checkMailboxExists(id mailstore.MailboxID) error {
 	if v.box == id && id != 0 {
 		return nil
 	}
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return err
 	}
 	_, ok, err := v.r.Mailbox(v.a.id, id)
@@ -172,31 +172,31 @@ func (v *View) exists(id mailstore.MailboxID) error {
 // between the calls, and its Keywords are shared: they must not be changed,
 // but may be kept. A mailbox that is not there is mailstore.ErrNoMailbox.
 func (v *View) Messages(id mailstore.MailboxID, ranges mailstore.UIDSet, fn func(*mailstore.Message) error) error {
-	if err := v.exists(id); err != nil {
+	if err := v.checkMailboxExists(id); err != nil {
 		return err
 	}
 	return v.r.Messages(v.a.id, id, ranges, func(row *state.MessageRow) error {
-		if err := v.message(row); err != nil {
+		if err := v.decodeMessage(row); err != nil {
 			return err
 		}
 		return fn(&v.msg)
 	})
 }
 
-// message fills v.msg.
-func (v *View) message(row *state.MessageRow) error {
+// decodeMessage fills v.msg.
+func (v *View) decodeMessage(row *state.MessageRow) error {
 	m := &v.msg
 	m.UID, m.ModSeq, m.Flags, m.Size = row.UID, row.ModSeq, row.Flags, row.Size
 	m.Content, m.Thread = row.Content, row.Thread
 	if v.where == nil || row.Zone != v.zone {
-		v.zone, v.where = row.Zone, v.a.d.location(row.Zone)
+		v.zone, v.where = row.Zone, v.a.reader.timeZone(row.Zone)
 	}
 	m.InternalDate = time.Unix(row.InternalDate, 0).In(v.where)
 	m.SaveDate = time.Unix(row.SaveDate, 0).UTC()
 	m.Keywords = nil
 	if len(row.Keywords) > 0 {
 		var err error
-		if m.Keywords, err = v.a.keywords(v.r, v.key[:0], row.Keywords); err != nil {
+		if m.Keywords, err = v.a.keywordTexts(v.r, v.key[:0], row.Keywords); err != nil {
 			return err
 		}
 	}
@@ -207,7 +207,7 @@ func (v *View) message(row *state.MessageRow) error {
 // session that is current up to it.
 func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes, error) {
 	var c Changes
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return c, err
 	}
 	box, ok, err := v.r.Mailbox(v.a.id, id)
@@ -225,7 +225,7 @@ func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes,
 		return c, nil
 	}
 	err = v.r.Changed(v.a.id, id, since, func(row *state.MessageRow) error {
-		if err := v.message(row); err != nil {
+		if err := v.decodeMessage(row); err != nil {
 			return err
 		}
 		c.Messages = append(c.Messages, v.msg)
@@ -265,7 +265,7 @@ func (c *Content) open(k rowseal.Keys, id mailstore.ContentID, body cluster.Body
 
 // Content returns one content, or mailstore.ErrExpunged. It may be kept.
 func (v *View) Content(id mailstore.ContentID) (*Content, error) {
-	if _, err := v.account(); err != nil {
+	if _, err := v.accountRow(); err != nil {
 		return nil, err
 	}
 	row, ok, err := v.r.Content(v.a.id, id)
@@ -282,7 +282,7 @@ func (v *View) Content(id mailstore.ContentID) (*Content, error) {
 // List returns the account's mailbox-list counter: it grows with every change
 // of names, mailboxes or subscriptions.
 func (v *View) List() (uint64, error) {
-	row, err := v.account()
+	row, err := v.accountRow()
 	if err != nil {
 		return 0, err
 	}

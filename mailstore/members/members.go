@@ -48,13 +48,13 @@ const timeout = 5 * time.Second
 // New returns a Store over this node's directory.
 func New(g Groups, d *directory.Machine) *Store { return &Store{g, d} }
 
-func bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+func timeoutContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, timeout)
 }
 
 // Sync waits until reads reflect every change acknowledged before the call.
 func (r *Store) Sync(ctx context.Context) error {
-	ctx, cancel := bounded(ctx)
+	ctx, cancel := timeoutContext(ctx)
 	defer cancel()
 	g, ok := r.groups.Group(cluster.Directory)
 	if !ok {
@@ -72,7 +72,7 @@ func (r *Store) Propose(ctx context.Context, c *pb.Command) error {
 
 // propose commits a command to a group whose state has the time now.
 func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *pb.Command) error {
-	ctx, cancel := bounded(ctx)
+	ctx, cancel := timeoutContext(ctx)
 	defer cancel()
 	g, ok := r.groups.Group(id)
 	if !ok {

@@ -45,7 +45,7 @@ type Keeper struct {
 // New returns a Keeper and registers its calls. Run runs it.
 func New(c Config) *Keeper {
 	k := &Keeper{Config: c, kick: make(chan struct{}, 1)}
-	c.Peers.Handle(cluster.MethodKeys, k.serve)
+	c.Peers.Handle(cluster.MethodKeys, k.serveCall)
 	return k
 }
 
@@ -79,20 +79,20 @@ func (k *Keeper) Kick() {
 func (k *Keeper) Step(ctx context.Context) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	rows, err := k.roots()
+	rows, err := k.readRoots()
 	if err != nil {
 		return err
 	}
-	err = k.follow(ctx, rows)
+	err = k.syncKeyring(ctx, rows)
 	if !k.Leads() {
 		k.alone = 0
 		return err
 	}
 	// The leader must replace a key that no member supplies.
-	return errors.Join(err, k.lead(ctx, rows))
+	return errors.Join(err, k.advanceRotation(ctx, rows))
 }
 
-func (k *Keeper) roots() (rows []directory.RootRow, err error) {
+func (k *Keeper) readRoots() (rows []directory.RootRow, err error) {
 	err = k.Members.Read(func(r *directory.Reader) error {
 		rows, err = r.Roots()
 		return err
@@ -100,9 +100,9 @@ func (k *Keeper) roots() (rows []directory.RootRow, err error) {
 	return rows, err
 }
 
-// follow adds all keys that the directory names to this node's keyring and removes
+// syncKeyring adds all keys that the directory names to this node's keyring and removes
 // destroyed ones.
-func (k *Keeper) follow(ctx context.Context, rows []directory.RootRow) error {
+func (k *Keeper) syncKeyring(ctx context.Context, rows []directory.RootRow) error {
 	marks, err := k.Ring.RootMarks()
 	if err != nil {
 		return err
@@ -124,7 +124,7 @@ func (k *Keeper) follow(ctx context.Context, rows []directory.RootRow) error {
 			held = false
 		}
 		if !held {
-			if err := k.fetch(ctx, &row); err != nil {
+			if err := k.fetchRootKey(ctx, &row); err != nil {
 				errs = append(errs, err)
 				continue
 			}
@@ -148,8 +148,8 @@ func (k *Keeper) follow(ctx context.Context, rows []directory.RootRow) error {
 	return errors.Join(errs...)
 }
 
-// fetch asks the other members for a root key.
-func (k *Keeper) fetch(ctx context.Context, row *directory.RootRow) error {
+// fetchRootKey asks the other members for a root key.
+func (k *Keeper) fetchRootKey(ctx context.Context, row *directory.RootRow) error {
 	nodes, err := k.Members.Nodes()
 	if err != nil {
 		return err
@@ -160,7 +160,7 @@ func (k *Keeper) fetch(ctx context.Context, row *directory.RootRow) error {
 			continue
 		}
 		var key []byte
-		if err := k.call(ctx, n.ID, request{Op: opRoot, Epoch: row.Epoch}, &key); err != nil {
+		if err := k.callMember(ctx, n.ID, request{Op: opRoot, Epoch: row.Epoch}, &key); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", n.Name, err))
 			continue
 		}
@@ -191,7 +191,7 @@ func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	rows, err := k.roots()
+	rows, err := k.readRoots()
 	if err != nil {
 		return 0, err
 	}
@@ -203,12 +203,12 @@ func (k *Keeper) Rotate(ctx context.Context) (uint32, error) {
 	if len(rows) == 0 {
 		return 0, fmt.Errorf("%w: the cluster is still starting; try again", cluster.ErrUnavailable)
 	}
-	return k.begin(ctx, rows, &pb.BeginRoot{})
+	return k.beginRotation(ctx, rows, &pb.BeginRoot{})
 }
 
-// begin makes a key, keeps it, and proposes it as the cluster's next. When
+// beginRotation makes a key, keeps it, and proposes it as the cluster's next. When
 // another node is faster, follow puts that one's in its place.
-func (k *Keeper) begin(ctx context.Context, rows []directory.RootRow, c *pb.BeginRoot) (uint32, error) {
+func (k *Keeper) beginRotation(ctx context.Context, rows []directory.RootRow, c *pb.BeginRoot) (uint32, error) {
 	c.Epoch = rows[len(rows)-1].Epoch + 1
 	marks, err := k.Ring.RootMarks()
 	if err != nil {

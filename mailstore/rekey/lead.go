@@ -30,36 +30,36 @@ const (
 	aloneTimes = 5
 )
 
-// lead takes the next step of a change of keys.
-func (k *Keeper) lead(ctx context.Context, rows []directory.RootRow) error {
+// advanceRotation takes the next step of a change of keys.
+func (k *Keeper) advanceRotation(ctx context.Context, rows []directory.RootRow) error {
 	if len(rows) == 0 {
-		return k.record(ctx)
+		return k.recordInitialRoot(ctx)
 	}
 	if last := rows[len(rows)-1]; last.Stolen {
 		c := &pb.BeginRoot{}
 		if last.State == directory.RootSpreading {
 			c.Instead = last.Epoch
 		}
-		_, err := k.begin(ctx, rows, c)
+		_, err := k.beginRotation(ctx, rows, c)
 		return err
 	}
 	for i := range rows {
 		if rows[i].State == directory.RootSpreading {
-			return k.spread(ctx, rows, &rows[i])
+			return k.activateWhenShared(ctx, rows, &rows[i])
 		}
 	}
 	k.alone = 0
 	var errs []error
 	for _, row := range rows {
 		if row.State == directory.RootRetiring {
-			errs = append(errs, k.retire(ctx, &row))
+			errs = append(errs, k.retireOldKey(ctx, &row))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// record stores the cluster's initial root key mark in the directory.
-func (k *Keeper) record(ctx context.Context) error {
+// recordInitialRoot stores the cluster's initial root key mark in the directory.
+func (k *Keeper) recordInitialRoot(ctx context.Context) error {
 	if ca, err := k.Members.CA(); err != nil || ca == nil {
 		return err // it has not begun yet
 	}
@@ -74,21 +74,21 @@ func (k *Keeper) record(ctx context.Context) error {
 	}}})
 }
 
-// spread activates a new key once every member holds it. A node that joins meanwhile
+// activateWhenShared activates a new key once every member holds it. A node that joins meanwhile
 // receives all keys of a member.
-func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *directory.RootRow) error {
+func (k *Keeper) activateWhenShared(ctx context.Context, rows []directory.RootRow, row *directory.RootRow) error {
 	// The list must include every admitted node, or one would not be asked.
 	if err := k.Members.Sync(ctx); err != nil {
 		return err
 	}
-	nodes, err := k.nodes(ctx)
+	nodes, err := k.pollMembers(ctx)
 	if err != nil {
 		return err
 	}
 	holders, missing := 0, 0
 	for _, n := range nodes {
 		switch {
-		case n.Holds(row.Epoch, row.Mark):
+		case n.HasKey(row.Epoch, row.Mark):
 			holders++
 		case !n.Leaving:
 			missing++
@@ -100,7 +100,7 @@ func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *dire
 		}
 		k.alone = 0
 		k.Log.Warn("no node has the new root key any more; creating another", "epoch", row.Epoch)
-		_, err := k.begin(ctx, rows, &pb.BeginRoot{Instead: row.Epoch})
+		_, err := k.beginRotation(ctx, rows, &pb.BeginRoot{Instead: row.Epoch})
 		return err
 	}
 	k.alone = 0
@@ -115,14 +115,14 @@ func (k *Keeper) spread(ctx context.Context, rows []directory.RootRow, row *dire
 	return nil
 }
 
-// retire reseals the values under an old key and destroys the key once none remain.
-func (k *Keeper) retire(ctx context.Context, row *directory.RootRow) error {
+// retireOldKey reseals the values under an old key and destroys the key once none remain.
+func (k *Keeper) retireOldKey(ctx context.Context, row *directory.RootRow) error {
 	epoch := row.Epoch
 	if uint32(k.Ring.CurrentRoot()) <= epoch {
 		return fmt.Errorf("this node has no root key newer than %d", epoch)
 	}
 	for {
-		found, done, err := k.reseal(ctx, epoch, row.Stolen)
+		found, done, err := k.resealDirectory(ctx, epoch, row.Stolen)
 		if err != nil {
 			return err
 		}
@@ -144,9 +144,9 @@ func (k *Keeper) retire(ctx context.Context, row *directory.RootRow) error {
 	return err
 }
 
-// reseal scans the directory once. found counts the values under the key, and done
+// resealDirectory scans the directory once. found counts the values under the key, and done
 // those it resealed.
-func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, done int, err error) {
+func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) (found, done int, err error) {
 	var todo []directory.Sealed
 	if err := k.Members.Read(func(r *directory.Reader) error {
 		return r.Sealed(func(s directory.Sealed) (bool, error) {
@@ -170,7 +170,7 @@ func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, d
 		}
 		var items []*pb.Reseal_Item
 		for _, s := range todo[:n] {
-			sealed, err := k.anew(s, renew)
+			sealed, err := k.resealValue(s, renew)
 			if err != nil {
 				bad = fmt.Errorf("rekey: %s %x: %w", s.What, s.Key, err)
 				continue
@@ -192,9 +192,9 @@ func (k *Keeper) reseal(ctx context.Context, epoch uint32, renew bool) (found, d
 	return found, done, nil
 }
 
-// anew seals a value under the current root key. With renew an account gets a
+// resealValue seals a value under the current root key. With renew an account gets a
 // new key for new mail as well.
-func (k *Keeper) anew(s directory.Sealed, renew bool) ([]byte, error) {
+func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 	if renew && s.What == pb.Reseal_ACCOUNT {
 		id := binary.BigEndian.Uint64(s.Key)
 		a, err := k.Ring.UnwrapAccount(id, s.Value)

@@ -270,7 +270,7 @@ func (w *world) settle(epoch keyring.Epoch, each func()) {
 		}
 	}
 	for _, n := range w.nodes {
-		rows, err := n.keeper.roots()
+		rows, err := n.keeper.readRoots()
 		w.t.Logf("node %d: holds %d, current %d, rows %+v, %v", n.n, len(n.ring.Roots()), n.ring.CurrentRoot(), rows, err)
 	}
 	w.t.Fatal("the change of keys does not end")
@@ -408,11 +408,11 @@ func TestKeyLost(t *testing.T) {
 func TestGive(t *testing.T) {
 	w := newWorld(t, 3)
 	w.must(w.nodes[0].keeper.Members.RemoveNode(t.Context(), w.nodes[2].id, true))
-	if _, err := w.nodes[0].keeper.give(t.Context(), w.nodes[2].id, 1); !errors.Is(err, cluster.ErrNotMember) {
+	if _, err := w.nodes[0].keeper.sendRootKey(t.Context(), w.nodes[2].id, 1); !errors.Is(err, cluster.ErrNotMember) {
 		t.Errorf("an evicted node is given a root key: %v", err)
 	}
 	w.nodes[1].behind = true
-	if _, err := w.nodes[1].keeper.give(t.Context(), w.nodes[0].id, 1); !errors.Is(err, cluster.ErrUnavailable) {
+	if _, err := w.nodes[1].keeper.sendRootKey(t.Context(), w.nodes[0].id, 1); !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("a node without a majority gives a root key: %v", err)
 	}
 }

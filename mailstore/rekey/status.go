@@ -38,8 +38,8 @@ type Node struct {
 	Files   []uint32          `json:"files"`
 }
 
-// Holds reports whether the node has a certain root key.
-func (n *Node) Holds(epoch uint32, mark [16]byte) bool {
+// HasKey reports whether the node has a certain root key.
+func (n *Node) HasKey(epoch uint32, mark [16]byte) bool {
 	return string(n.Roots[epoch]) == string(mark[:])
 }
 
@@ -68,7 +68,7 @@ var stateNames = map[directory.RootState]string{
 
 // Status looks at the directory as this node has it, and asks all members.
 func (k *Keeper) Status(ctx context.Context) (*Status, error) {
-	nodes, err := k.nodes(ctx)
+	nodes, err := k.pollMembers(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 				root.Since = time.UnixMilli(int64(row.Since))
 			}
 			for _, n := range nodes {
-				if row.State == directory.RootSpreading && !n.Leaving && !n.Holds(row.Epoch, row.Mark) {
+				if row.State == directory.RootSpreading && !n.Leaving && !n.HasKey(row.Epoch, row.Mark) {
 					root.Waits = append(root.Waits, n.Name)
 				}
 			}
@@ -109,8 +109,8 @@ func (k *Keeper) Status(ctx context.Context) (*Status, error) {
 	return out, err
 }
 
-// nodes asks every member at once what it holds.
-func (k *Keeper) nodes(ctx context.Context) ([]Node, error) {
+// pollMembers asks every member at once what it holds.
+func (k *Keeper) pollMembers(ctx context.Context) ([]Node, error) {
 	members, err := k.Members.Nodes()
 	if err != nil {
 		return nil, err
@@ -121,7 +121,7 @@ func (k *Keeper) nodes(ctx context.Context) ([]Node, error) {
 		go func() {
 			defer func() { done <- struct{}{} }()
 			var n Node
-			err := k.call(ctx, m.ID, request{Op: opReport}, &n)
+			err := k.callMember(ctx, m.ID, request{Op: opReport}, &n)
 			n.ID, n.Name, n.Leaving, n.Silent = m.ID, m.Name, m.Leaving, err != nil
 			out[i] = n
 		}()
@@ -145,7 +145,7 @@ const (
 
 const callTimeout = 2 * time.Second
 
-func (k *Keeper) call(ctx context.Context, to cluster.NodeID, r request, out any) error {
+func (k *Keeper) callMember(ctx context.Context, to cluster.NodeID, r request, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	b, err := json.Marshal(r)
@@ -153,7 +153,7 @@ func (k *Keeper) call(ctx context.Context, to cluster.NodeID, r request, out any
 		return err
 	}
 	if to == k.Self {
-		b, err = k.serve(ctx, k.Self, b)
+		b, err = k.serveCall(ctx, k.Self, b)
 	} else {
 		b, err = k.Peers.Call(ctx, to, cluster.MethodKeys, b)
 	}
@@ -163,21 +163,21 @@ func (k *Keeper) call(ctx context.Context, to cluster.NodeID, r request, out any
 	return json.Unmarshal(b, out)
 }
 
-// serve answers the other members.
-func (k *Keeper) serve(ctx context.Context, from cluster.NodeID, b []byte) ([]byte, error) {
+// serveCall answers the other members.
+func (k *Keeper) serveCall(ctx context.Context, from cluster.NodeID, b []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(b, &r); err != nil {
 		return nil, fmt.Errorf("rekey: bad request: %w", err)
 	}
 	switch r.Op {
 	case opReport:
-		n, err := k.report()
+		n, err := k.localReport()
 		if err != nil {
 			return nil, err
 		}
 		return json.Marshal(n)
 	case opRoot:
-		key, err := k.give(ctx, from, r.Epoch)
+		key, err := k.sendRootKey(ctx, from, r.Epoch)
 		if err != nil {
 			return nil, err
 		}
@@ -186,7 +186,7 @@ func (k *Keeper) serve(ctx context.Context, from cluster.NodeID, b []byte) ([]by
 	return nil, errors.New("rekey: unknown operation")
 }
 
-func (k *Keeper) report() (*Node, error) {
+func (k *Keeper) localReport() (*Node, error) {
 	marks, err := k.Ring.RootMarks()
 	if err != nil {
 		return nil, err
@@ -204,9 +204,9 @@ func (k *Keeper) report() (*Node, error) {
 	return n, nil
 }
 
-// give hands a root key to a member. This node may not have heard yet that the
+// sendRootKey hands a root key to a member. This node may not have heard yet that the
 // member was evicted, so it asks a majority first (H6).
-func (k *Keeper) give(ctx context.Context, to cluster.NodeID, epoch uint32) (key [keyring.KeySize]byte, err error) {
+func (k *Keeper) sendRootKey(ctx context.Context, to cluster.NodeID, epoch uint32) (key [keyring.KeySize]byte, err error) {
 	if err := k.Members.Sync(ctx); err != nil {
 		return key, err
 	}

@@ -11,22 +11,22 @@ import (
 // The type of an access list identifier. Frozen.
 const identifierAccount = 1 // the id of an account, 8 bytes
 
-// identifier returns the bytes that stand for an account in an access list: its id, so
+// aclIdentifier returns the bytes that stand for an account in an access list: its id, so
 // that nobody takes over rights together with an address.
-func identifier(id mailstore.AccountID) []byte {
+func aclIdentifier(id mailstore.AccountID) []byte {
 	return binary.BigEndian.AppendUint64([]byte{identifierAccount}, uint64(id))
 }
 
 // IdentifierHash returns the hash by which the state matches an account in the
 // access lists of another.
 func (k Keys) IdentifierHash(id mailstore.AccountID) mailstore.Hash {
-	return k.Hash(keyring.KindIdentifier, identifier(id))
+	return k.Hash(keyring.KindIdentifier, aclIdentifier(id))
 }
 
 // SealIdentifier seals an account's id for the access lists of another.
 func (k Keys) SealIdentifier(id mailstore.AccountID) Sealed {
 	h := k.IdentifierHash(id)
-	return Sealed{h, k.Seal(nil, keyring.KindIdentifier, h[:], identifier(id))}
+	return Sealed{h, k.Seal(nil, keyring.KindIdentifier, h[:], aclIdentifier(id))}
 }
 
 // OpenIdentifier is the inverse of SealIdentifier.

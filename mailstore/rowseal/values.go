@@ -117,14 +117,14 @@ const MaxPrefix = 64 << 10
 // SealSummary seals a recipient's own header lines and the summary of the shared
 // bytes, bound to the content id.
 func (k Keys) SealSummary(id mailstore.ContentID, prefix, summary []byte) []byte {
-	room := scratch.Get().(*[]byte)
-	b := append((*room)[:0], summaryPlain)
+	buf := scratch.Get().(*[]byte)
+	b := append((*buf)[:0], summaryPlain)
 	b = binary.AppendUvarint(b, uint64(len(prefix)))
 	b = append(append(b, prefix...), summary...)
 	sealed := k.Seal(make([]byte, 0, len(b)+keyring.Overhead), keyring.KindSummary, id[:], b)
 	clear(b)
-	*room = b
-	scratch.Put(room)
+	*buf = b
+	scratch.Put(buf)
 	return sealed
 }
 
@@ -155,15 +155,15 @@ type Opened struct {
 
 // OpenSummary appends the plaintext to dst, unpacked if necessary.
 func (k Keys) OpenSummary(dst []byte, id mailstore.ContentID, sealed []byte) (Opened, error) {
-	room := scratch.Get().(*[]byte)
-	b, err := k.Account.Open((*room)[:0], keyring.KindSummary, id[:], sealed)
+	buf := scratch.Get().(*[]byte)
+	b, err := k.Account.Open((*buf)[:0], keyring.KindSummary, id[:], sealed)
 	o := Opened{Plain: dst}
 	if err == nil {
 		o, err = unpackSummary(dst, b)
 	}
 	clear(b)
-	*room = b[:0]
-	scratch.Put(room)
+	*buf = b[:0]
+	scratch.Put(buf)
 	if err != nil {
 		return Opened{Plain: dst}, Damaged("a summary", err)
 	}

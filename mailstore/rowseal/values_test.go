@@ -176,7 +176,7 @@ func BenchmarkSummary(b *testing.B) {
 
 // Identifiers are matched by a hash of these bytes and rest sealed: frozen.
 func TestIdentifier(t *testing.T) {
-	if got := hex.EncodeToString(identifier(0x0102030405060708)); got != "010102030405060708" {
+	if got := hex.EncodeToString(aclIdentifier(0x0102030405060708)); got != "010102030405060708" {
 		t.Error(got)
 	}
 	k, other := newKeys(t, 1), newKeys(t, 2)

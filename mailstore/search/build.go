@@ -37,10 +37,10 @@ type collected struct {
 	unknown bool
 }
 
-func (b *builder) full() bool { return len(b.text) >= segmentText || len(b.docs) >= segmentDocs }
+func (b *builder) isFull() bool { return len(b.text) >= segmentText || len(b.docs) >= segmentDocs }
 
-// add takes a document that was appended to b.text from off on.
-func (b *builder) add(id mailstore.ContentID, off, body int) {
+// addDocument takes a document that was appended to b.text from off on.
+func (b *builder) addDocument(id mailstore.ContentID, off, body int) {
 	b.docs = append(b.docs, collected{id: id, off: off, n: len(b.text) - off, body: body})
 }
 
@@ -52,9 +52,9 @@ func (b *builder) addUnknown(id mailstore.ContentID) {
 // grow makes room for a message's text. append alone would make a large buffer
 // longer by a quarter at a time, and copy each byte of it four times.
 func (b *builder) grow() {
-	const room = 64 << 10
-	if cap(b.text)-len(b.text) < room {
-		b.text = slices.Grow(b.text, max(len(b.text), 4*room))
+	const blockBuffers = 64 << 10
+	if cap(b.text)-len(b.text) < blockBuffers {
+		b.text = slices.Grow(b.text, max(len(b.text), 4*blockBuffers))
 	}
 }
 
@@ -74,8 +74,8 @@ func newSeeds() *seeds {
 	return s
 }
 
-// write writes the segment to a file.
-func (b *builder) write(f vfs.File, keys Keys, text uint32, replaces []uint64, sd *seeds) error {
+// writeSegment writes the segment to a file.
+func (b *builder) writeSegment(f vfs.File, keys Keys, text uint32, replaces []uint64, sd *seeds) error {
 	slices.SortFunc(b.docs, func(x, y collected) int { return bytes.Compare(x.id[:], y.id[:]) })
 	b.docs = slices.CompactFunc(b.docs, func(x, y collected) bool { return x.id == y.id })
 	w := &writer{f: f}
@@ -89,7 +89,7 @@ func (b *builder) write(f vfs.File, keys Keys, text uint32, replaces []uint64, s
 	words := newVocabulary()
 	block := make([]byte, 0, textBlock+textBlock/4)
 	flush := func() error {
-		k, err := w.block(kindText, len(ft.texts), block)
+		k, err := w.writeBlock(kindText, len(ft.texts), block)
 		ft.texts = append(ft.texts, k)
 		block = block[:0]
 		return err
@@ -108,8 +108,8 @@ func (b *builder) write(f vfs.File, keys Keys, text uint32, replaces []uint64, s
 		t := b.text[c.off : c.off+c.n]
 		d.block, d.off, d.n, d.body = uint32(len(ft.texts)), uint32(len(block)), uint32(c.n), uint32(c.body)
 		block = append(block, t...)
-		words.add(uint32(2*i), t[:c.body])
-		words.add(uint32(2*i+1), t[c.body:])
+		words.addText(uint32(2*i), t[:c.body])
+		words.addText(uint32(2*i+1), t[c.body:])
 	}
 	if err := flush(); err != nil {
 		return err
@@ -125,13 +125,13 @@ func (b *builder) write(f vfs.File, keys Keys, text uint32, replaces []uint64, s
 
 // write writes the words in their order.
 func (v *vocabulary) write(w *writer, ft *foot) error {
-	order := v.sorted()
+	order := v.sortedTerms()
 	var plain []byte
 	for len(order) > 0 {
 		var taken int
 		plain, taken = appendWords(plain[:0], v, order)
 		order = order[taken:]
-		k, err := w.block(kindWords, len(ft.words), plain)
+		k, err := w.writeBlock(kindWords, len(ft.words), plain)
 		if err != nil {
 			return err
 		}
@@ -142,17 +142,17 @@ func (v *vocabulary) write(w *writer, ft *foot) error {
 
 // writer writes a segment's file front to back.
 type writer struct {
-	f    vfs.File
-	box  box
-	at   int64 // offset of the next write
-	out  []byte
-	room []byte
+	f            vfs.File
+	box          box
+	at           int64 // offset of the next write
+	out          []byte
+	blockBuffers []byte
 }
 
-// block seals a block and writes it.
-func (w *writer) block(kind byte, n int, plain []byte) (block, error) {
+// writeBlock seals a block and writes it.
+func (w *writer) writeBlock(kind byte, n int, plain []byte) (block, error) {
 	was := len(w.out)
-	w.out, w.room = w.box.seal(w.out, w.room, kind, n, plain)
+	w.out, w.blockBuffers = w.box.seal(w.out, w.blockBuffers, kind, n, plain)
 	k := block{off: w.at, n: uint32(len(w.out) - was), plain: uint32(len(plain))}
 	w.at += int64(k.n)
 	if len(w.out) < 256<<10 {

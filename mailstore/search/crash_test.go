@@ -64,7 +64,7 @@ func play(t *testing.T, x *Index, w *world, rnd *rand.Rand, mayFail bool) {
 				w.expunge(l.id)
 			}
 		}
-		in.mark(w.id, true)
+		in.markDirty(w.id, true)
 		if err := in.Round(t.Context()); err != nil && !mayFail {
 			t.Fatal(err)
 		}
@@ -206,7 +206,7 @@ func TestErasedFromFullDisk(t *testing.T) {
 	fs.free = 1 << 20
 	w.expunge(contentID(1))
 	begun := time.Now()
-	in.mark(w.id, true)
+	in.markDirty(w.id, true)
 	for range 2 { // the second round would reindex the remaining messages
 		if err := in.Round(t.Context()); err != nil && !errors.Is(err, errFull) {
 			t.Error(err)
@@ -304,9 +304,9 @@ func TestErased(t *testing.T) {
 	for i := 10; i < 20; i++ {
 		w.expunge(contentID(i))
 	}
-	in.mark(1, true)
+	in.markDirty(1, true)
 	noErr(t, in.Round(t.Context()))
-	in.mark(1, true)
+	in.markDirty(1, true)
 	noErr(t, in.Round(t.Context()))
 	// Open all that is there by the account's keys, and look.
 	names := must[[]string](t)(fs.List(x.accounts[1].dir))
@@ -318,13 +318,13 @@ func TestErased(t *testing.T) {
 			t.Fatal("a text is on the disk as it is")
 		}
 		s := must[*segment](t)(openSegment(f, 1, w.keys, 1))
-		r := new(room)
+		r := new(blockBuffers)
 		for _, list := range []struct {
 			kind byte
 			n    int
 		}{{kindText, len(s.foot.texts)}, {kindWords, len(s.foot.words)}} {
 			for k := range list.n {
-				b := must[[]byte](t)(s.read(r, list.kind, k))
+				b := must[[]byte](t)(s.readBlock(r, list.kind, k))
 				for i := range 40 {
 					if bytes.Contains(append(b, ' '), []byte(fmt.Sprint("SECRET", i, " "))) || bytes.Contains(b, []byte(fmt.Sprint("SECRET", i, "\x00"))) {
 						found[i] = true
@@ -333,7 +333,7 @@ func TestErased(t *testing.T) {
 			}
 		}
 		for i := 10; i < 20; i++ {
-			if _, ok := s.find(contentID(i)); ok {
+			if _, ok := s.findDocument(contentID(i)); ok {
 				t.Fatalf("message %d has an entry", i)
 			}
 		}
@@ -367,7 +367,7 @@ func TestRenew(t *testing.T) {
 		for i := range 5 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", i)})
 		}
-		noErr(t, newIndexerOf(x, w).account(t.Context(), w.id, false))
+		noErr(t, newIndexerOf(x, w).updateAccount(t.Context(), w.id, false))
 	}
 	noErr(t, x.Close())
 	x = openIndex(t, fs)

@@ -49,7 +49,7 @@ func (f *Found) Verdict(id mailstore.ContentID) (hit, known bool) {
 // are so few that reading is cheaper, and on an account's first search, which starts
 // its indexing. The only error is the context's.
 func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, needle []byte, body bool, messages int) (*Found, error) {
-	a, err := x.acquire(id, keys, false)
+	a, err := x.acquireAccount(id, keys, false)
 	if a == nil {
 		if err == nil && messages >= worthwhile {
 			err = x.Want(id)
@@ -60,8 +60,8 @@ func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, n
 		}
 		return &Found{}, nil
 	}
-	defer x.release(a)
-	segs := a.snapshot()
+	defer x.releaseAccount(a)
+	segs := a.acquireSegments()
 	defer a.releaseAll(segs)
 	docs := 0
 	for _, s := range segs {
@@ -94,13 +94,13 @@ func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, n
 		if errs[i] != nil {
 			x.stats.failed.Add(1)
 			if isDamage(errs[i]) {
-				a.drop(s, errs[i])
+				a.dropDamaged(s, errs[i])
 			} else {
 				x.log.Warn("a search segment cannot be read", "err", errs[i])
 			}
 			continue
 		}
-		last := *s.last()
+		last := *s.lastID()
 		if n := len(f.segs); n > 0 && bytes.Compare(f.segs[n-1].last[:], last[:]) > 0 {
 			last = f.segs[n-1].last
 		}
@@ -112,9 +112,9 @@ func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, n
 
 // search returns the documents that have the needle.
 func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
-	r := rooms.Get().(*room)
+	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
-	places, err := s.candidates(ctx, q, r)
+	places, err := s.findCandidates(ctx, q, r)
 	if err != nil {
 		return nil, err
 	}
@@ -132,7 +132,7 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 				if err := ctx.Err(); err != nil {
 					return nil, err
 				}
-				if text, err = s.read(r, kindText, int(d.block)); err != nil {
+				if text, err = s.readBlock(r, kindText, int(d.block)); err != nil {
 					return nil, err
 				}
 				at = int(d.block)
@@ -147,9 +147,9 @@ func (s *segment) search(ctx context.Context, q *query) (bitset, error) {
 	return hits, nil
 }
 
-// candidates returns the places whose words match all patterns. They include every
+// findCandidates returns the places whose words match all patterns. They include every
 // occurrence of the needle.
-func (s *segment) candidates(ctx context.Context, q *query, r *room) (bitset, error) {
+func (s *segment) findCandidates(ctx context.Context, q *query, r *blockBuffers) (bitset, error) {
 	n := 2 * len(s.foot.docs)
 	if len(q.patterns) == 0 {
 		all := newBits(n)
@@ -166,7 +166,7 @@ func (s *segment) candidates(ctx context.Context, q *query, r *room) (bitset, er
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		b, err := s.read(r, kindWords, k)
+		b, err := s.readBlock(r, kindWords, k)
 		if err != nil {
 			return nil, err
 		}
@@ -175,7 +175,7 @@ func (s *segment) candidates(ctx context.Context, q *query, r *room) (bitset, er
 			return nil, err
 		}
 		for i, p := range q.patterns {
-			if err := mark(words, places, p, sets[i]); err != nil {
+			if err := markMatches(words, places, p, sets[i]); err != nil {
 				return nil, err
 			}
 		}
@@ -186,8 +186,8 @@ func (s *segment) candidates(ctx context.Context, q *query, r *room) (bitset, er
 	return sets[0], nil
 }
 
-// mark sets the places of the words of a block that have a pattern.
-func mark(words, places, pattern []byte, to bitset) error {
+// markMatches sets the places of the words of a block that have a pattern.
+func markMatches(words, places, pattern []byte, to bitset) error {
 	reader := placesReader{d: dec{b: places}}
 	at, word := 0, uint32(0) // words[at] is the 0 before the word of this number
 	for {
@@ -201,7 +201,7 @@ func mark(words, places, pattern []byte, to bitset) error {
 		} else {
 			word += uint32(bytes.Count(words[at:at+i], zero)) - 1
 		}
-		if err := reader.mark(word, to); err != nil {
+		if err := reader.markPlaces(word, to); err != nil {
 			return err
 		}
 		in := at + i

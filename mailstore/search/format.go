@@ -52,7 +52,7 @@ func isDamage(err error) bool {
 	return errors.Is(err, errDamaged) || errors.Is(err, cryptfs.ErrDamaged) || errors.Is(err, syscall.EIO)
 }
 
-func damaged(what string) error { return fmt.Errorf("%w: %s", errDamaged, what) }
+func damagedError(what string) error { return fmt.Errorf("%w: %s", errDamaged, what) }
 
 func appendUint(b []byte, n uint64) []byte { return binary.AppendUvarint(b, n) }
 
@@ -165,7 +165,7 @@ func (f *foot) decode(b []byte, start, end int64) error {
 		var doc document
 		copy(doc.id[:], d.take(uint64(len(doc.id))))
 		if k := len(f.docs); k > 0 && bytes.Compare(f.docs[k-1].id[:], doc.id[:]) >= 0 {
-			return damaged("documents are not in order")
+			return damagedError("documents are not in order")
 		}
 		step := d.uint(uint64(len(f.texts)))
 		if doc.unknown = step == 0; !doc.unknown {
@@ -176,13 +176,13 @@ func (f *foot) decode(b []byte, start, end int64) error {
 			doc.n, doc.body = uint32(d.uint(maxBlock)), uint32(d.uint(maxBlock))
 			off += doc.n
 			if int(in) >= len(f.texts) || off > f.texts[in].plain || doc.body > doc.n {
-				return damaged("a document is not in its block")
+				return damagedError("a document is not in its block")
 			}
 		}
 		f.docs = append(f.docs, doc)
 	}
 	if d.bad || len(d.b) > 0 || at != end {
-		return damaged("its foot")
+		return damagedError("its foot")
 	}
 	return nil
 }
@@ -215,8 +215,8 @@ func appendWords(dst []byte, v *vocabulary, order []uint32) (out []byte, taken i
 			dst = appendUint(dst, uint64(t.first)<<1|1)
 			continue
 		}
-		var room [binary.MaxVarintLen64]byte
-		first := appendUint(room[:0], uint64(t.first))
+		var blockBuffers [binary.MaxVarintLen64]byte
+		first := appendUint(blockBuffers[:0], uint64(t.first))
 		dst = appendUint(dst, uint64(len(first)+len(t.rest))<<1)
 		dst = append(append(dst, first...), t.rest...)
 	}
@@ -228,7 +228,7 @@ func cutWords(b []byte) (words, places []byte, err error) {
 	d := dec{b: b}
 	words = d.take(d.uint(uint64(len(b))))
 	if d.bad || len(words) == 0 || words[0] != 0 || words[len(words)-1] != 0 {
-		return nil, nil, damaged("a block of words")
+		return nil, nil, damagedError("a block of words")
 	}
 	return words, d.b, nil
 }
@@ -239,8 +239,8 @@ type placesReader struct {
 	next uint32 // word that the reader stands before
 }
 
-// mark sets the bits of the places of a word, which is not before next.
-func (r *placesReader) mark(word uint32, to bitset) error {
+// markPlaces sets the bits of the places of a word, which is not before next.
+func (r *placesReader) markPlaces(word uint32, to bitset) error {
 	for {
 		head := r.d.uint(1<<40 - 1)
 		at := r.next
@@ -262,7 +262,7 @@ func (r *placesReader) mark(word uint32, to bitset) error {
 			}
 		}
 		if r.d.bad {
-			return damaged("the places of a word")
+			return damagedError("the places of a word")
 		}
 		if at == word {
 			return nil
@@ -325,8 +325,8 @@ var (
 )
 
 // seal appends a block, compressed and sealed.
-func (x box) seal(dst, room []byte, kind byte, n int, plain []byte) (out, packed []byte) {
-	packed = encoder().EncodeAll(plain, room[:0])
+func (x box) seal(dst, blockBuffers []byte, kind byte, n int, plain []byte) (out, packed []byte) {
+	packed = encoder().EncodeAll(plain, blockBuffers[:0])
 	iv := nonce(kind, uint64(n))
 	return x.aead.Seal(dst, iv[:], packed, nil), packed
 }
@@ -336,14 +336,14 @@ func (x box) open(dst []byte, kind byte, n int, sealed []byte, plain uint32) ([]
 	iv := nonce(kind, uint64(n))
 	packed, err := x.aead.Open(sealed[:0], iv[:], sealed, nil)
 	if err != nil {
-		return dst, damaged("a block does not open")
+		return dst, damagedError("a block does not open")
 	}
 	if cap(dst) < int(plain) {
 		dst = make([]byte, 0, plain)
 	}
 	out, err := decoder().DecodeAll(packed, dst[:0:plain])
 	if err != nil || len(out) != int(plain) {
-		return dst, damaged("a block does not unpack")
+		return dst, damagedError("a block does not unpack")
 	}
 	return out, nil
 }
@@ -360,10 +360,10 @@ func appendTrailer(b []byte, foot, plain int) []byte {
 
 func parseTrailer(b []byte) (foot int64, plain uint32, err error) {
 	if len(b) != trailerSize || crc32.Checksum(b[:8], castagnoli) != binary.BigEndian.Uint32(b[8:]) {
-		return 0, 0, damaged("its end")
+		return 0, 0, damagedError("its end")
 	}
 	if plain = binary.BigEndian.Uint32(b[4:]); plain > maxBlock {
-		return 0, 0, damaged("its end")
+		return 0, 0, damagedError("its end")
 	}
 	return int64(binary.BigEndian.Uint32(b)), plain, nil
 }

@@ -68,16 +68,16 @@ func goldenFoot() *foot {
 
 func goldenVocabulary() *vocabulary {
 	v := newVocabulary()
-	v.add(0, []byte("SUBJECT: BANANA"))
-	v.add(1, []byte("A BANANA "+strings.Repeat("X", 70)))
-	v.add(300, []byte("BANANA SMO\u0308R"))
+	v.addText(0, []byte("SUBJECT: BANANA"))
+	v.addText(1, []byte("A BANANA "+strings.Repeat("X", 70)))
+	v.addText(300, []byte("BANANA SMO\u0308R"))
 	return v
 }
 
 // TestGoldenPlain: the plaintext of sealed blocks matches FORMAT.md.
 func TestGoldenPlain(t *testing.T) {
 	v := goldenVocabulary()
-	words, taken := appendWords(nil, v, v.sorted())
+	words, taken := appendWords(nil, v, v.sortedTerms())
 	if taken != len(v.terms) {
 		t.Fatalf("%d words of %d", taken, len(v.terms))
 	}
@@ -117,7 +117,7 @@ func goldenBuilder() *builder {
 		text, body := l.text()
 		off := len(b.text)
 		b.text = append(b.text, text...)
-		b.add(l.id, off, body)
+		b.addDocument(l.id, off, body)
 	}
 	return b
 }
@@ -134,7 +134,7 @@ func segmentOf(raw []byte) (*segment, error) { return openOther(raw, 3) }
 func goldenFile(t testing.TB) []byte {
 	fs := vfs.NewMem()
 	f := must[vfs.File](t)(fs.Create("s", category))
-	noErr(t, goldenBuilder().write(f, goldenKeys{}, 3, nil, &seeds{id: [16]byte{1}, key: [32]byte{2}}))
+	noErr(t, goldenBuilder().writeSegment(f, goldenKeys{}, 3, nil, &seeds{id: [16]byte{1}, key: [32]byte{2}}))
 	noErr(t, f.Close())
 	f = must[vfs.File](t)(fs.Open("s"))
 	info := must[vfs.FileInfo](t)(f.Stat())
@@ -249,14 +249,14 @@ func FuzzFoot(f *testing.F) {
 
 func FuzzWords(f *testing.F) {
 	v := goldenVocabulary()
-	words, _ := appendWords(nil, v, v.sorted())
+	words, _ := appendWords(nil, v, v.sortedTerms())
 	f.Add(words, []byte("BANANA"))
 	f.Add(words, []byte("\x00A\x00"))
 	f.Add(words, []byte("A\x00"))
 	f.Fuzz(func(t *testing.T, b, pattern []byte) {
 		text, places, err := cutWords(b)
 		if err == nil && len(pattern) > 0 && !bytes.Equal(pattern, zero) {
-			err = mark(text, places, pattern, newBits(700))
+			err = markMatches(text, places, pattern, newBits(700))
 		}
 		if err != nil && !errors.Is(err, errDamaged) {
 			t.Fatal(err)
@@ -294,10 +294,10 @@ func FuzzNeedle(f *testing.F) {
 		b := &builder{}
 		var body int
 		b.text, body = l.text()
-		b.add(l.id, 0, body)
+		b.addDocument(l.id, 0, body)
 		mem := vfs.NewMem()
 		file := must[vfs.File](t)(mem.Create("s", category))
-		noErr(t, b.write(file, goldenKeys{}, 3, nil, &seeds{}))
+		noErr(t, b.writeSegment(file, goldenKeys{}, 3, nil, &seeds{}))
 		noErr(t, file.Close())
 		s := must[*segment](t)(openSegment(must[vfs.File](t)(mem.Open("s")), 1, goldenKeys{}, 3))
 		for _, inBody := range []bool{false, true} {

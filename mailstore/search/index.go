@@ -140,7 +140,7 @@ func (x *Index) Close() error {
 	var errs []error
 	for _, a := range accounts {
 		a.change.Lock()
-		errs = append(errs, a.shut())
+		errs = append(errs, a.closeSegments())
 		a.change.Unlock()
 	}
 	return errors.Join(errs...)
@@ -161,9 +161,9 @@ func (x *Index) Accounts() []mailstore.AccountID {
 	return out
 }
 
-// acquire returns an account that stays open until release, or nil if it has no index
+// acquireAccount returns an account that stays open until release, or nil if it has no index
 // and create is false.
-func (x *Index) acquire(id mailstore.AccountID, keys Keys, create bool) (*account, error) {
+func (x *Index) acquireAccount(id mailstore.AccountID, keys Keys, create bool) (*account, error) {
 	x.mu.Lock()
 	if x.closed {
 		x.mu.Unlock()
@@ -180,9 +180,9 @@ func (x *Index) acquire(id mailstore.AccountID, keys Keys, create bool) (*accoun
 	}
 	a.users++
 	x.mu.Unlock()
-	n, err := a.open(keys)
+	n, err := a.openSegments(keys)
 	if err != nil {
-		x.release(a)
+		x.releaseAccount(a)
 		return nil, err
 	}
 	x.mu.Lock()
@@ -197,9 +197,9 @@ func (x *Index) acquire(id mailstore.AccountID, keys Keys, create bool) (*accoun
 	return a, nil
 }
 
-// release releases an account, and closes the least recently used ones if too many
+// releaseAccount releases an account, and closes the least recently used ones if too many
 // documents are open.
-func (x *Index) release(a *account) {
+func (x *Index) releaseAccount(a *account) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	a.users--
@@ -210,15 +210,15 @@ func (x *Index) release(a *account) {
 			continue
 		}
 		// Its next user reopens it.
-		x.forget(b)
-		if err := b.shut(); err != nil {
+		x.evictAccount(b)
+		if err := b.closeSegments(); err != nil {
 			x.log.Warn("a search index was not closed", "err", err)
 		}
 	}
 }
 
-// forget takes an account out of those that are open. x.mu is held.
-func (x *Index) forget(a *account) {
+// evictAccount takes an account out of those that are open. x.mu is held.
+func (x *Index) evictAccount(a *account) {
 	if a.place != nil {
 		x.open.Remove(a.place)
 		x.docs -= a.counted
@@ -242,12 +242,12 @@ func (x *Index) Want(id mailstore.AccountID) error {
 	if err := x.fs.MkdirAll(a.dir, 0o700); err != nil {
 		return fmt.Errorf("search: %w", err)
 	}
-	x.missing(id)
+	x.reportGaps(id)
 	return nil
 }
 
-// wanted reports whether an account is indexed.
-func (x *Index) wanted(id mailstore.AccountID) bool {
+// isIndexed reports whether an account is indexed.
+func (x *Index) isIndexed(id mailstore.AccountID) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.accounts[id] != nil
@@ -262,15 +262,15 @@ func (x *Index) Remove(id mailstore.AccountID) error {
 		return nil
 	}
 	delete(x.accounts, id)
-	x.forget(a)
+	x.evictAccount(a)
 	x.mu.Unlock()
 	a.change.Lock()
 	defer a.change.Unlock()
-	return a.remove()
+	return a.removeFiles()
 }
 
-// missing notifies the indexer that an account's index has gaps.
-func (x *Index) missing(id mailstore.AccountID) {
+// reportGaps notifies the indexer that an account's index has gaps.
+func (x *Index) reportGaps(id mailstore.AccountID) {
 	if fn := x.lost.Load(); fn != nil {
 		(*fn)(id)
 	}
@@ -305,13 +305,13 @@ func (a *account) path(num uint64, suffix string) string {
 	return a.x.fs.PathJoin(a.dir, fmt.Sprintf("%016x", num)+suffix)
 }
 
-// open opens the segments, unless they are open, and returns how many
+// openSegments opens the segments, unless they are open, and returns how many
 // documents they have.
-func (a *account) open(keys Keys) (docs int, err error) {
+func (a *account) openSegments(keys Keys) (docs int, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.opened {
-		if err := a.load(keys); err != nil {
+		if err := a.loadSegments(keys); err != nil {
 			return 0, fmt.Errorf("search: %w", err)
 		}
 	}
@@ -321,8 +321,8 @@ func (a *account) open(keys Keys) (docs int, err error) {
 	return docs, nil
 }
 
-// load opens the segments in the folder and removes invalid files.
-func (a *account) load(keys Keys) (err error) {
+// loadSegments opens the segments in the folder and removes invalid files.
+func (a *account) loadSegments(keys Keys) (err error) {
 	fs := a.x.fs
 	alone := a.change.TryLock() // else somebody is writing a file
 	if alone {
@@ -390,9 +390,9 @@ func (a *account) load(keys Keys) (err error) {
 		}
 	}
 	a.segs, a.next, a.opened = segs, next, true
-	a.sort()
+	a.sortSegments()
 	if gaps {
-		a.x.missing(a.id)
+		a.x.reportGaps(a.id)
 	}
 	return nil
 }
@@ -426,14 +426,14 @@ func (a *account) removeFile(path string) error {
 	return err
 }
 
-func (a *account) sort() {
+func (a *account) sortSegments() {
 	slices.SortFunc(a.segs, func(s, t *segment) int {
-		return cmp.Or(slices.Compare(s.first()[:], t.first()[:]), cmp.Compare(s.num, t.num))
+		return cmp.Or(slices.Compare(s.firstID()[:], t.firstID()[:]), cmp.Compare(s.num, t.num))
 	})
 }
 
-// snapshot returns the segments, which stay readable until they are released.
-func (a *account) snapshot() []*segment {
+// acquireSegments returns the segments, which stay readable until they are released.
+func (a *account) acquireSegments() []*segment {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	segs := slices.Clone(a.segs)
@@ -451,9 +451,9 @@ func (a *account) releaseAll(segs []*segment) {
 	}
 }
 
-// exchange takes segments out of the list and puts others in. The files of
+// replaceSegments takes segments out of the list and puts others in. The files of
 // those taken out are removed, unless keep is set.
-func (a *account) exchange(out, in []*segment, keep bool) error {
+func (a *account) replaceSegments(out, in []*segment, keep bool) error {
 	a.mu.Lock()
 	list := slices.DeleteFunc(slices.Clone(a.segs), func(s *segment) bool { return slices.Contains(out, s) })
 	gone := len(a.segs) - len(list)
@@ -464,7 +464,7 @@ func (a *account) exchange(out, in []*segment, keep bool) error {
 		}
 	}
 	a.segs = append(list, in...)
-	a.sort()
+	a.sortSegments()
 	docs := 0
 	for _, s := range a.segs {
 		docs += len(s.foot.docs)
@@ -486,18 +486,18 @@ func (a *account) exchange(out, in []*segment, keep bool) error {
 	return errors.Join(errs...)
 }
 
-// drop forgets a segment that turned out to be damaged.
-func (a *account) drop(s *segment, cause error) {
+// dropDamaged forgets a segment that turned out to be damaged.
+func (a *account) dropDamaged(s *segment, cause error) {
 	a.x.log.Warn("a search segment is damaged and is made again", "err", cause)
 	a.x.stats.dropped.Add(1)
-	if err := a.exchange([]*segment{s}, nil, false); err != nil {
+	if err := a.replaceSegments([]*segment{s}, nil, false); err != nil {
 		a.x.log.Warn("a damaged search segment was not removed", "err", err)
 	}
-	a.x.missing(a.id)
+	a.x.reportGaps(a.id)
 }
 
-// shut closes the segments.
-func (a *account) shut() error {
+// closeSegments closes the segments.
+func (a *account) closeSegments() error {
 	a.mu.Lock()
 	segs := a.segs
 	a.segs, a.opened = nil, false
@@ -509,9 +509,9 @@ func (a *account) shut() error {
 	return errors.Join(errs...)
 }
 
-// remove removes everything. change is held.
-func (a *account) remove() error {
-	err := a.shut()
+// removeFiles removes everything. change is held.
+func (a *account) removeFiles() error {
+	err := a.closeSegments()
 	fs := a.x.fs
 	names, lerr := fs.List(a.dir)
 	if errors.Is(lerr, os.ErrNotExist) {
@@ -529,8 +529,8 @@ func (a *account) remove() error {
 	return errors.Join(err, fs.Remove(a.dir))
 }
 
-// files returns the numbers of the segments in the folder.
-func (a *account) files() ([]uint64, error) {
+// listSegmentFiles returns the numbers of the segments in the folder.
+func (a *account) listSegmentFiles() ([]uint64, error) {
 	names, err := a.x.fs.List(a.dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil

@@ -107,24 +107,24 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 		dirty: map[mailstore.AccountID]bool{}, known: map[mailstore.AccountID]*progress{},
 	}
 	in.wake <- struct{}{}
-	lost := func(id mailstore.AccountID) { in.mark(id, true) }
+	lost := func(id mailstore.AccountID) { in.markDirty(id, true) }
 	x.lost.Store(&lost)
 	return in
 }
 
 // Changed notifies the indexer that an account changed. It never blocks.
-func (in *Indexer) Changed(id mailstore.AccountID) { in.mark(id, false) }
+func (in *Indexer) Changed(id mailstore.AccountID) { in.markDirty(id, false) }
 
 // ChangedAll notifies the indexer that any account may have changed.
 func (in *Indexer) ChangedAll() {
 	in.mu.Lock()
 	in.every = true
 	in.mu.Unlock()
-	in.kick()
+	in.wakeUp()
 }
 
-func (in *Indexer) mark(id mailstore.AccountID, all bool) {
-	wanted := all || in.x.wanted(id)
+func (in *Indexer) markDirty(id mailstore.AccountID, all bool) {
+	wanted := all || in.x.isIndexed(id)
 	in.mu.Lock()
 	if wanted {
 		in.dirty[id] = in.dirty[id] || all
@@ -134,11 +134,11 @@ func (in *Indexer) mark(id mailstore.AccountID, all bool) {
 	}
 	in.mu.Unlock()
 	if wanted {
-		in.kick()
+		in.wakeUp()
 	}
 }
 
-func (in *Indexer) kick() {
+func (in *Indexer) wakeUp() {
 	select {
 	case in.wake <- struct{}{}:
 	default:
@@ -198,11 +198,11 @@ func (in *Indexer) Round(ctx context.Context) error {
 	var errs []error
 	compared := true // all due accounts were compared
 	for id, all := range dirty {
-		if err := in.account(ctx, id, all); err != nil {
+		if err := in.updateAccount(ctx, id, all); err != nil {
 			errs = append(errs, err)
-			in.again(map[mailstore.AccountID]bool{id: all}, false)
+			in.retryAccounts(map[mailstore.AccountID]bool{id: all}, false)
 			if ctx.Err() != nil {
-				in.again(dirty, false)
+				in.retryAccounts(dirty, false)
 				compared = false
 				break
 			}
@@ -236,22 +236,22 @@ func (in *Indexer) Compared() (time.Time, bool) {
 	return in.stale, !in.stale.IsZero()
 }
 
-// again has accounts tried again.
-func (in *Indexer) again(ids map[mailstore.AccountID]bool, every bool) {
+// retryAccounts has accounts tried again.
+func (in *Indexer) retryAccounts(ids map[mailstore.AccountID]bool, every bool) {
 	in.mu.Lock()
 	for id, all := range ids {
 		in.dirty[id] = in.dirty[id] || all
 	}
 	in.every = in.every || every
 	in.mu.Unlock()
-	in.kick()
+	in.wakeUp()
 }
 
 // errFull is returned when the index would take the last of the disk.
 var errFull = errors.New("search: the disk is nearly full")
 
-// room fails when the disk is nearly full.
-func (in *Indexer) room() error {
+// checkDiskSpace fails when the disk is nearly full.
+func (in *Indexer) checkDiskSpace() error {
 	u, err := in.x.fs.GetDiskUsage(in.x.dir)
 	if err == nil && u.AvailBytes < in.o.MinFree {
 		return fmt.Errorf("%w: %d bytes are free", errFull, u.AvailBytes)
@@ -259,9 +259,9 @@ func (in *Indexer) room() error {
 	return nil // usage is unknown; writes will fail if the disk is full
 }
 
-// account brings one account up to date; with all, everything is compared.
-func (in *Indexer) account(ctx context.Context, id mailstore.AccountID, all bool) error {
-	if !in.x.wanted(id) {
+// updateAccount brings one account up to date; with all, everything is compared.
+func (in *Indexer) updateAccount(ctx context.Context, id mailstore.AccountID, all bool) error {
+	if !in.x.isIndexed(id) {
 		delete(in.known, id)
 		return nil
 	}
@@ -279,11 +279,11 @@ func (in *Indexer) account(ctx context.Context, id mailstore.AccountID, all bool
 		in.known[id], all = p, true
 	}
 	p.changed = true
-	a, err := in.x.acquire(id, m.Keys(), true)
+	a, err := in.x.acquireAccount(id, m.Keys(), true)
 	if err != nil {
 		return err
 	}
-	defer in.x.release(a)
+	defer in.x.releaseAccount(a)
 	a.change.Lock()
 	defer a.change.Unlock()
 	since := p.through
@@ -291,12 +291,12 @@ func (in *Indexer) account(ctx context.Context, id mailstore.AccountID, all bool
 		since = 0
 	}
 	begun := time.Now()
-	todo, dead, through, err := a.compare(m, since, p.waiting)
+	todo, dead, through, err := a.findUnindexed(m, since, p.waiting)
 	if err != nil {
 		return err
 	}
 	if all && dead.any() {
-		if err := in.erase(ctx, a, m.Keys(), dead); err != nil {
+		if err := in.eraseDeleted(ctx, a, m.Keys(), dead); err != nil {
 			return err
 		}
 	}
@@ -311,7 +311,7 @@ func (in *Indexer) account(ctx context.Context, id mailstore.AccountID, all bool
 		}
 		return nil
 	}
-	waiting, late, err := in.index(ctx, a, m, p, todo)
+	waiting, late, err := in.indexMessages(ctx, a, m, p, todo)
 	if err != nil {
 		return err
 	}
@@ -320,11 +320,11 @@ func (in *Indexer) account(ctx context.Context, id mailstore.AccountID, all bool
 		in.x.log.Info("some mail is indexed later", "err", late)
 		p.retry = time.Now().Add(in.o.Retry)
 	}
-	for list := a.due(); list != nil; list = a.due() {
-		if err := in.room(); err != nil {
+	for list := a.segmentsToMerge(); list != nil; list = a.segmentsToMerge() {
+		if err := in.checkDiskSpace(); err != nil {
 			return err
 		}
-		if err := a.merge(ctx, list, m.Keys(), &in.build, func(*segment, int) bool { return false }, in.pace); err != nil {
+		if err := a.mergeSegments(ctx, list, m.Keys(), &in.build, func(*segment, int) bool { return false }, in.limitCPU); err != nil {
 			return err
 		}
 		in.x.stats.merged.Add(1)
@@ -337,9 +337,9 @@ type dead map[*segment]bitset
 
 func (d dead) any() bool { return len(d) > 0 }
 
-// compare finds unindexed contents among the waiting messages and those changed after
+// findUnindexed finds unindexed contents among the waiting messages and those changed after
 // since. If since is 0, it also finds documents that have no message.
-func (a *account) compare(m MailAccount, since mailstore.ModSeq, waiting []mailstore.ContentID) (todo []mailstore.ContentID, gone dead, through mailstore.ModSeq, err error) {
+func (a *account) findUnindexed(m MailAccount, since mailstore.ModSeq, waiting []mailstore.ContentID) (todo []mailstore.ContentID, gone dead, through mailstore.ModSeq, err error) {
 	a.mu.Lock()
 	segs := a.segs // nobody else changes it but to drop a segment
 	a.mu.Unlock()
@@ -352,7 +352,7 @@ func (a *account) compare(m MailAccount, since mailstore.ModSeq, waiting []mails
 	look := func(id mailstore.ContentID) error {
 		for k := range segs {
 			i := (guess + k) % len(segs)
-			if n, ok := segs[i].find(id); ok {
+			if n, ok := segs[i].findDocument(id); ok {
 				live[i].set(uint64(n))
 				guess = i
 				return nil
@@ -384,20 +384,20 @@ func (a *account) compare(m MailAccount, since mailstore.ModSeq, waiting []mails
 	return todo, gone, through, nil
 }
 
-// erase rewrites the segments that hold documents of deleted messages. Erasure must
+// eraseDeleted rewrites the segments that hold documents of deleted messages. Erasure must
 // not wait for disk space, so without space it removes the segments; their other
 // messages are indexed again later.
-func (in *Indexer) erase(ctx context.Context, a *account, keys Keys, gone dead) error {
+func (in *Indexer) eraseDeleted(ctx context.Context, a *account, keys Keys, gone dead) error {
 	for s, live := range gone {
-		if in.room() != nil {
-			if err := a.exchange([]*segment{s}, nil, false); err != nil {
+		if in.checkDiskSpace() != nil {
+			if err := a.replaceSegments([]*segment{s}, nil, false); err != nil {
 				return err
 			}
-			a.x.missing(a.id)
+			a.x.reportGaps(a.id)
 			continue
 		}
 		drop := func(_ *segment, doc int) bool { return !live.has(doc) }
-		if err := a.merge(ctx, []*segment{s}, keys, &in.build, drop, in.pace); err != nil {
+		if err := a.mergeSegments(ctx, []*segment{s}, keys, &in.build, drop, in.limitCPU); err != nil {
 			return err
 		}
 		in.x.stats.rewritten.Add(1)
@@ -405,10 +405,10 @@ func (in *Indexer) erase(ctx context.Context, a *account, keys Keys, gone dead) 
 	return nil
 }
 
-// index writes segments of messages. late is why some could not be read; they
+// indexMessages writes segments of messages. late is why some could not be read; they
 // are tried again.
-func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *progress, todo []mailstore.ContentID) (waiting []mailstore.ContentID, late, err error) {
-	if err := in.room(); err != nil {
+func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount, p *progress, todo []mailstore.ContentID) (waiting []mailstore.ContentID, late, err error) {
+	if err := in.checkDiskSpace(); err != nil {
 		return nil, nil, err
 	}
 	b := &in.build
@@ -417,11 +417,11 @@ func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *prog
 		if len(b.docs) == 0 {
 			return nil
 		}
-		if err := in.room(); err != nil {
+		if err := in.checkDiskSpace(); err != nil {
 			return err
 		}
 		n := len(b.docs)
-		if err := a.write(b, m.Keys(), nil); err != nil {
+		if err := a.commitBuilder(b, m.Keys(), nil); err != nil {
 			return err
 		}
 		in.x.stats.indexed.Add(uint64(n))
@@ -430,7 +430,7 @@ func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *prog
 		return nil
 	}
 	for _, id := range todo {
-		if err := in.pace(ctx); err != nil {
+		if err := in.limitCPU(ctx); err != nil {
 			return nil, nil, err
 		}
 		b.grow()
@@ -439,7 +439,7 @@ func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *prog
 		switch {
 		case err == nil:
 			b.text = text
-			b.add(id, off, body)
+			b.addDocument(id, off, body)
 		case errors.Is(err, ErrTooLong):
 			b.addUnknown(id)
 		case errors.Is(err, mailstore.ErrExpunged):
@@ -449,7 +449,7 @@ func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *prog
 		default:
 			waiting, late = append(waiting, id), err
 		}
-		if b.full() {
+		if b.isFull() {
 			if err := flush(); err != nil {
 				return nil, nil, err
 			}
@@ -458,8 +458,8 @@ func (in *Indexer) index(ctx context.Context, a *account, m MailAccount, p *prog
 	return waiting, late, flush()
 }
 
-// pace rests so that no more than its share of a core is used.
-func (in *Indexer) pace(ctx context.Context) error {
+// limitCPU rests so that no more than its share of a core is used.
+func (in *Indexer) limitCPU(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}

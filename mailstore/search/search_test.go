@@ -39,7 +39,7 @@ func TestTwin(t *testing.T) {
 			}
 			in.Changed(w.id)
 			if rnd.IntN(4) == 0 {
-				in.mark(w.id, true)
+				in.markDirty(w.id, true)
 			}
 			noErr(t, in.Round(t.Context()))
 			want := 0
@@ -335,7 +335,7 @@ func TestShutsLRU(t *testing.T) {
 		for i := range 10 {
 			w.put(i, nil, []string{fmt.Sprint("TEXT ", id)})
 		}
-		noErr(t, newIndexerOf(x, w).account(t.Context(), w.id, false))
+		noErr(t, newIndexerOf(x, w).updateAccount(t.Context(), w.id, false))
 		worlds = append(worlds, w)
 	}
 	for range 3 {

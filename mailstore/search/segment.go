@@ -42,12 +42,12 @@ func (s *segment) release() error {
 	return nil
 }
 
-func (s *segment) first() *mailstore.ContentID { return &s.foot.docs[0].id }
-func (s *segment) last() *mailstore.ContentID  { return &s.foot.docs[len(s.foot.docs)-1].id }
+func (s *segment) firstID() *mailstore.ContentID { return &s.foot.docs[0].id }
+func (s *segment) lastID() *mailstore.ContentID  { return &s.foot.docs[len(s.foot.docs)-1].id }
 
-// find returns the number of a document.
-func (s *segment) find(id mailstore.ContentID) (int, bool) {
-	if bytes.Compare(id[:], s.first()[:]) < 0 || bytes.Compare(id[:], s.last()[:]) > 0 {
+// findDocument returns the number of a document.
+func (s *segment) findDocument(id mailstore.ContentID) (int, bool) {
+	if bytes.Compare(id[:], s.firstID()[:]) < 0 || bytes.Compare(id[:], s.lastID()[:]) > 0 {
 		return 0, false
 	}
 	return slices.BinarySearchFunc(s.foot.docs, id, func(d document, id mailstore.ContentID) int {
@@ -64,7 +64,7 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 	}
 	size := info.Size()
 	if size < int64(headFixed+trailerSize) {
-		return nil, damaged("it is too short")
+		return nil, damagedError("it is too short")
 	}
 	head := make([]byte, min(size, int64(headFixed+maxWrapped)))
 	if err := readAt(f, head, 0); err != nil {
@@ -81,7 +81,7 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 	n, plain, err := parseTrailer(trailer)
 	end := size - trailerSize - n
 	if err != nil || end < int64(start) {
-		return nil, damaged("its end")
+		return nil, damagedError("its end")
 	}
 	s := &segment{num: num, file: f, size: size}
 	if s.box, err = newBox(key); err != nil {
@@ -102,7 +102,7 @@ func openSegment(f vfs.File, num uint64, keys Keys, text uint32) (*segment, erro
 		return nil, fmt.Errorf("%w: its texts are of version %d", errDamaged, s.foot.text)
 	}
 	if len(s.foot.docs) == 0 {
-		return nil, damaged("no document is in it")
+		return nil, damagedError("no document is in it")
 	}
 	for _, k := range s.foot.texts {
 		s.text += int64(k.plain)
@@ -117,7 +117,7 @@ func readAt(f vfs.File, b []byte, off int64) error {
 		return nil
 	}
 	if err == io.EOF {
-		return damaged("it is too short")
+		return damagedError("it is too short")
 	}
 	return err
 }
@@ -133,37 +133,37 @@ func appendHead(b []byte, id *[segmentIDSize]byte, key *[keySize]byte, keys Keys
 
 func parseHead(b []byte, keys Keys) (*[keySize]byte, int, error) {
 	if len(b) < headFixed || string(b[:len(magic)]) != magic {
-		return nil, 0, damaged("its head")
+		return nil, 0, damagedError("its head")
 	}
 	id := b[len(magic) : len(magic)+segmentIDSize]
 	n := int(binary.BigEndian.Uint16(b[headFixed-2:]))
 	if n > maxWrapped || headFixed+n > len(b) {
-		return nil, 0, damaged("its head")
+		return nil, 0, damagedError("its head")
 	}
 	plain, err := keys.Open(nil, keyring.KindSearch, id, b[headFixed:headFixed+n])
 	if err != nil {
 		return nil, 0, fmt.Errorf("%w: its key: %w", errDamaged, err)
 	}
 	if len(plain) != keySize {
-		return nil, 0, damaged("its key")
+		return nil, 0, damagedError("its key")
 	}
 	return (*[keySize]byte)(plain), headFixed + n, nil
 }
 
-var rooms = sync.Pool{New: func() any { return new(room) }}
+var blockBufferPool = sync.Pool{New: func() any { return new(blockBuffers) }}
 
-// room is memory to open blocks in.
-type room struct{ sealed, plain []byte }
+// blockBuffers is memory to open blocks in.
+type blockBuffers struct{ sealed, plain []byte }
 
-func (r *room) put() {
+func (r *blockBuffers) put() {
 	if cap(r.plain) <= 1<<20 && cap(r.sealed) <= 1<<20 {
-		rooms.Put(r)
+		blockBufferPool.Put(r)
 	}
 }
 
-// read opens block n of a kind. What it returns is valid until r is used
+// readBlock opens block n of a kind. What it returns is valid until r is used
 // again.
-func (s *segment) read(r *room, kind byte, n int) ([]byte, error) {
+func (s *segment) readBlock(r *blockBuffers, kind byte, n int) ([]byte, error) {
 	list := s.foot.texts
 	if kind == kindWords {
 		list = s.foot.words

@@ -133,12 +133,12 @@ func newVocabulary() *vocabulary {
 
 func (v *vocabulary) word(t *term) []byte { return v.arena[t.off : t.off+uint32(t.n)] }
 
-// add adds the words of a text that stands at a place. Places ascend.
-func (v *vocabulary) add(place uint32, text []byte) {
-	eachWord(text, func(w []byte) { v.put(place, w) })
+// addText adds the words of a text that stands at a place. Places ascend.
+func (v *vocabulary) addText(place uint32, text []byte) {
+	eachWord(text, func(w []byte) { v.addWord(place, w) })
 }
 
-func (v *vocabulary) put(place uint32, w []byte) {
+func (v *vocabulary) addWord(place uint32, w []byte) {
 	mask := uint64(len(v.slots) - 1)
 	i := maphash.Bytes(v.seed, w) & mask
 	for ; v.slots[i] != 0; i = (i + 1) & mask {

@@ -16,12 +16,12 @@ import (
 // category is what the writes of the index are counted as.
 const category = vfs.WriteCategoryUnspecified
 
-// write turns a builder into a segment that replaces out. change is held. The new
+// commitBuilder turns a builder into a segment that replaces out. change is held. The new
 // segment is durable before the old ones are removed; if a crash leaves both, load
 // removes the old ones.
-func (a *account) write(b *builder, keys Keys, out []*segment) error {
+func (a *account) commitBuilder(b *builder, keys Keys, out []*segment) error {
 	if len(b.docs) == 0 {
-		return a.exchange(out, nil, false)
+		return a.replaceSegments(out, nil, false)
 	}
 	a.mu.Lock()
 	num := a.next
@@ -34,8 +34,8 @@ func (a *account) write(b *builder, keys Keys, out []*segment) error {
 	for i, s := range out {
 		nums[i] = s.num
 	}
-	err := a.put(num, func(f vfs.File) error {
-		return b.write(f, keys, a.x.opts.Text, nums, newSeeds())
+	err := a.writeSegmentFile(num, func(f vfs.File) error {
+		return b.writeSegment(f, keys, a.x.opts.Text, nums, newSeeds())
 	})
 	if err != nil {
 		return err
@@ -44,11 +44,11 @@ func (a *account) write(b *builder, keys Keys, out []*segment) error {
 	if err != nil {
 		return err
 	}
-	return a.exchange(out, []*segment{s}, false)
+	return a.replaceSegments(out, []*segment{s}, false)
 }
 
-// put writes a segment's file, durably or not at all.
-func (a *account) put(num uint64, fill func(vfs.File) error) (err error) {
+// writeSegmentFile writes a segment's file, durably or not at all.
+func (a *account) writeSegmentFile(num uint64, fill func(vfs.File) error) (err error) {
 	fs, tmp, path := a.x.fs, a.path(num, unfinished), a.path(num, segmentSuffix)
 	f, err := fs.Create(tmp, category)
 	if err != nil {
@@ -82,19 +82,19 @@ func (a *account) put(num uint64, fill func(vfs.File) error) (err error) {
 // fan is how many segments of about one size are merged.
 const fan = 8
 
-// tier is how big a segment is: each holds about fan times the text of the one
+// sizeTier is how big a segment is: each holds about fan times the text of the one
 // below.
-func tier(text int64) int {
+func sizeTier(text int64) int {
 	const smallest = segmentText >> 6
 	return bits.Len64(uint64(text/smallest)) / 3
 }
 
-// due returns segments to merge.
-func (a *account) due() []*segment {
+// segmentsToMerge returns segments to merge.
+func (a *account) segmentsToMerge() []*segment {
 	var tiers [3][]*segment
 	a.mu.Lock()
 	for _, s := range a.segs {
-		if t := tier(s.text); t < len(tiers)-1 {
+		if t := sizeTier(s.text); t < len(tiers)-1 {
 			tiers[t] = append(tiers[t], s)
 		}
 	}
@@ -117,11 +117,11 @@ func (a *account) due() []*segment {
 // is to end.
 type pacer func(ctx context.Context) error
 
-// merge makes one segment of some, without the documents that drop says. change
+// mergeSegments makes one segment of some, without the documents that drop says. change
 // is held.
-func (a *account) merge(ctx context.Context, list []*segment, keys Keys, b *builder, drop func(s *segment, doc int) bool, pace pacer) error {
+func (a *account) mergeSegments(ctx context.Context, list []*segment, keys Keys, b *builder, drop func(s *segment, doc int) bool, pace pacer) error {
 	b.reset()
-	r := rooms.Get().(*room)
+	r := blockBufferPool.Get().(*blockBuffers)
 	defer r.put()
 	for _, s := range list {
 		at := -1
@@ -140,9 +140,9 @@ func (a *account) merge(ctx context.Context, list []*segment, keys Keys, b *buil
 					return err
 				}
 				var err error
-				if text, err = s.read(r, kindText, int(d.block)); err != nil {
+				if text, err = s.readBlock(r, kindText, int(d.block)); err != nil {
 					if isDamage(err) {
-						a.drop(s, err)
+						a.dropDamaged(s, err)
 					}
 					return err
 				}
@@ -150,10 +150,10 @@ func (a *account) merge(ctx context.Context, list []*segment, keys Keys, b *buil
 			}
 			off := len(b.text)
 			b.text = append(b.text, text[d.off:d.off+d.n]...)
-			b.add(d.id, off, int(d.body))
+			b.addDocument(d.id, off, int(d.body))
 		}
 	}
-	return a.write(b, keys, list)
+	return a.commitBuilder(b, keys, list)
 }
 
 // Renew copies the files for which stale returns true, so that their file key can be
@@ -169,8 +169,8 @@ func (x *Index) Renew(ctx context.Context, stale func(path string) (bool, error)
 		if a == nil {
 			continue
 		}
-		err := a.renew(ctx, stale)
-		x.release(a)
+		err := a.rewriteStale(ctx, stale)
+		x.releaseAccount(a)
 		if err != nil {
 			return fmt.Errorf("search: %w", err)
 		}
@@ -178,10 +178,10 @@ func (x *Index) Renew(ctx context.Context, stale func(path string) (bool, error)
 	return nil
 }
 
-func (a *account) renew(ctx context.Context, stale func(path string) (bool, error)) error {
+func (a *account) rewriteStale(ctx context.Context, stale func(path string) (bool, error)) error {
 	a.change.Lock()
 	defer a.change.Unlock()
-	nums, err := a.files()
+	nums, err := a.listSegmentFiles()
 	if err != nil {
 		return err
 	}
@@ -195,7 +195,7 @@ func (a *account) renew(ctx context.Context, stale func(path string) (bool, erro
 			continue
 		}
 		if err == nil {
-			err = a.copy(num)
+			err = a.copySegment(num)
 		}
 		if isDamage(err) {
 			if err := a.dropFile(num, err); err != nil {
@@ -206,27 +206,27 @@ func (a *account) renew(ctx context.Context, stale func(path string) (bool, erro
 			return err
 		}
 		a.x.stats.rewritten.Add(1)
-		if err := a.reopen(num); err != nil {
+		if err := a.reopenSegment(num); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// copy writes a segment's file again, as it is.
-func (a *account) copy(num uint64) error {
+// copySegment writes a segment's file again, as it is.
+func (a *account) copySegment(num uint64) error {
 	from, err := a.x.fs.Open(a.path(num, segmentSuffix), vfs.SequentialReadsOption)
 	if err != nil {
 		return err
 	}
-	err = a.put(num, func(f vfs.File) error {
+	err = a.writeSegmentFile(num, func(f vfs.File) error {
 		_, err := io.Copy(f, io.NewSectionReader(from, 0, 1<<62))
 		return err
 	})
 	return errors.Join(err, from.Close())
 }
 
-// dropFile is drop for a segment that may not be open.
+// dropFile is dropDamaged for a segment that may not be open.
 func (a *account) dropFile(num uint64, cause error) error {
 	a.mu.Lock()
 	i := slices.IndexFunc(a.segs, func(s *segment) bool { return s.num == num })
@@ -236,17 +236,17 @@ func (a *account) dropFile(num uint64, cause error) error {
 	}
 	a.mu.Unlock()
 	if s != nil {
-		a.drop(s, cause)
+		a.dropDamaged(s, cause)
 		return nil
 	}
 	a.x.log.Warn("a search segment is damaged and is made again", "err", cause)
 	a.x.stats.dropped.Add(1)
-	a.x.missing(a.id)
+	a.x.reportGaps(a.id)
 	return a.removeFile(a.path(num, segmentSuffix))
 }
 
-// reopen lets a segment that is open go on with its new file.
-func (a *account) reopen(num uint64) error {
+// reopenSegment lets a segment that is open go on with its new file.
+func (a *account) reopenSegment(num uint64) error {
 	a.mu.Lock()
 	i := slices.IndexFunc(a.segs, func(s *segment) bool { return s.num == num })
 	var was *segment
@@ -263,5 +263,5 @@ func (a *account) reopen(num uint64) error {
 	}
 	s := &segment{num: num, file: f, size: was.size, box: was.box, foot: was.foot, text: was.text, close: f.Close}
 	s.refs.Store(1)
-	return a.exchange([]*segment{was}, []*segment{s}, true)
+	return a.replaceSegments([]*segment{was}, []*segment{s}, true)
 }

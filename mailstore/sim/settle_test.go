@@ -77,10 +77,10 @@ func (nobody) Referenced(cluster.GroupID, cluster.BodyID) (bool, error) { return
 func (nobody) Applied(cluster.GroupID) uint64                           { return 0 }
 func (nobody) DurableApplied(cluster.GroupID) uint64                    { return 0 }
 
-// patience is how long the cluster has to become whole again.
+// patience is how long the cluster has to become complete again.
 const patience = 2 * time.Minute
 
-// settle ends all faults, waits until the cluster is whole, and compares
+// settle ends all faults, waits until the cluster is complete, and compares
 // everything with the model.
 func (w *world) settle(clients []*client) {
 	w.note("settling")
@@ -137,7 +137,7 @@ func (w *world) settle(clients []*client) {
 	if !w.until(patience, func() bool {
 		for _, n := range w.alive() {
 			p := w.proc(n.i)
-			if at, _ := p.mail.Applied(); at < target || !p.bodies.Whole(mailGroup) {
+			if at, _ := p.mail.Applied(); at < target || !p.bodies.Complete(mailGroup) {
 				return false
 			}
 		}
@@ -163,7 +163,7 @@ func (w *world) states() {
 			w.note("node %d is down", n.i)
 			continue
 		}
-		w.note("node %d: %+v whole %v, bodies %+v", n.i, p.group.Status(), p.bodies.Whole(mailGroup), p.bodies.Stats())
+		w.note("node %d: %+v whole %v, bodies %+v", n.i, p.group.Status(), p.bodies.Complete(mailGroup), p.bodies.Stats())
 	}
 }
 

@@ -57,9 +57,9 @@ func aclKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.Mailbo
 	return append(mailboxKey(k, b, tabACL, a, m), h...)
 }
 
-// permitted reports whether the actor has the rights that the command needs on another
+// isPermitted reports whether the actor has the rights that the command needs on another
 // user's account. It does not distinguish a missing right from a missing mailbox.
-func (m *Mail) permitted(t *machine.Tx, account uint64, as *pb.Actor) (bool, error) {
+func (m *Mail) isPermitted(t *machine.Tx, account uint64, as *pb.Actor) (bool, error) {
 	for _, n := range as.Needs {
 		var row ACLRow
 		_, err := t.Get(aclKey(&m.Keys, nil, mailstore.AccountID(account), mailstore.MailboxID(n.Mailbox), as.Hash), row.decode)
@@ -99,7 +99,7 @@ func actedOn(c *pb.Command) uint64 {
 // setACL changes one identifier's rights. It removes an entry that has no rights left.
 func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if c.Mailbox == 0 {
-		return m.revoke(t, c)
+		return m.revokeRights(t, c)
 	}
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
@@ -151,15 +151,15 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 		return nil, err
 	}
 	seq := m.nextModSeq(a)
-	m.event(a.ID, b.ID, seq)
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, b.ID, seq)
+	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
-// revoke removes all rights of one identifier. It also works in a frozen account,
+// revokeRights removes all rights of one identifier. It also works in a frozen account,
 // because it is part of closing another account.
-func (m *Mail) revoke(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
-	a, err := m.acct(t, mailstore.AccountID(c.Account))
+func (m *Mail) revokeRights(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
+	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
@@ -184,9 +184,9 @@ func (m *Mail) revoke(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	}
 	seq := m.nextModSeq(a)
 	for _, box := range boxes {
-		m.event(a.ID, box, seq)
+		m.recordEvent(a.ID, box, seq)
 	}
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
@@ -225,9 +225,9 @@ func (m *Mail) dropACL(t *machine.Tx, a mailstore.AccountID, box mailstore.Mailb
 	return m.putACLSum(t, a, total, at)
 }
 
-// inherited returns the access list that a new mailbox begins with; ok is false
+// inheritedACL returns the access list that a new mailbox begins with; ok is false
 // when the account has no room for it.
-func (m *Mail) inherited(t *machine.Tx, a mailstore.AccountID, from mailstore.MailboxID) (rows []ACLRow, ok bool, err error) {
+func (m *Mail) inheritedACL(t *machine.Tx, a mailstore.AccountID, from mailstore.MailboxID) (rows []ACLRow, ok bool, err error) {
 	if from == 0 {
 		return nil, true, nil
 	}
@@ -245,8 +245,8 @@ func (m *Mail) inherited(t *machine.Tx, a mailstore.AccountID, from mailstore.Ma
 	return rows, total.entries+uint64(len(rows)) <= MaxACL, err
 }
 
-// inherit writes the access list of a new mailbox.
-func (m *Mail) inherit(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, rows []ACLRow) error {
+// inheritACL writes the access list of a new mailbox.
+func (m *Mail) inheritACL(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, rows []ACLRow) error {
 	if len(rows) == 0 {
 		return nil
 	}
@@ -323,8 +323,8 @@ func (r *Reader) Granted(a mailstore.AccountID, fn func(box mailstore.MailboxID,
 	})
 }
 
-// acls checks rule 16.
-func (a *account) acls() error {
+// checkACLs checks rule 16.
+func (a *account) checkACLs() error {
 	c, id := a.c, a.row.ID
 	var got, said aclSum
 	each := make(map[mailstore.MailboxID]int)

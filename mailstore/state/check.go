@@ -50,11 +50,11 @@ func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
 	r := m.Read()
 	c, bodies := &checker{m.Checker(ctx, &r.Snapshot)}, make(map[mailstore.BodyID]uint64)
 	return c.Run(
-		func() error { return c.accounts(r, bodies) },
-		func() error { return c.queue(r, bodies) },
-		func() error { return c.bodies(r, bodies) },
-		c.lessons,
-		c.memory,
+		func() error { return c.checkAccounts(r, bodies) },
+		func() error { return c.checkQueue(r, bodies) },
+		func() error { return c.checkBodies(r, bodies) },
+		c.checkLessons,
+		c.checkMarks,
 	)
 }
 
@@ -85,7 +85,7 @@ type sharing struct {
 	size     uint32
 }
 
-func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error {
+func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 	ids := make(map[mailstore.AccountID]bool)
 	err := r.Accounts(func(row *AccountRow) error {
 		ids[row.ID] = true
@@ -94,7 +94,7 @@ func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error 
 			contents: make(map[mailstore.ContentID]*sharing), keywords: make(map[uint16]bool),
 		}
 		for _, step := range []func() error{
-			a.mailboxes, a.keywordRows, a.messages, a.index, func() error { return a.contentRows(bodies) }, a.vanished, a.metadata, a.acls, a.imports, a.scripts, a.totals,
+			a.checkMailboxes, a.keywordRows, a.checkMessages, a.checkIndex, func() error { return a.contentRows(bodies) }, a.checkVanished, a.checkMetadata, a.checkACLs, a.checkImports, a.checkScripts, a.checkTotals,
 		} {
 			if err := step(); err != nil {
 				return err
@@ -120,7 +120,7 @@ func (c *checker) accounts(r *Reader, bodies map[mailstore.BodyID]uint64) error 
 	return nil
 }
 
-func (a *account) mailboxes() error {
+func (a *account) checkMailboxes() error {
 	c, id := a.c, a.row.ID
 	if err := c.Scan(c.AccountKey(nil, tabDying, id), func(k, _ []byte) error {
 		a.dying[mailstore.MailboxID(u32at(k))] = true
@@ -181,7 +181,7 @@ func (a *account) keywordRows() error {
 	return err
 }
 
-func (a *account) messages() error {
+func (a *account) checkMessages() error {
 	c, id := a.c, a.row.ID
 	var row MessageRow
 	return c.Scan(c.AccountKey(nil, tabMessage, id), func(k, v []byte) error {
@@ -215,13 +215,13 @@ func (a *account) messages() error {
 			a.boxes[boxID] = &box{}
 			b = a.boxes[boxID]
 		}
-		b.count(&row)
+		b.countMessage(&row)
 		return nil
 	})
 }
 
-// count adds a message to what a mailbox's counters should be.
-func (b *box) count(r *MessageRow) {
+// countMessage adds a message to what a mailbox's counters should be.
+func (b *box) countMessage(r *MessageRow) {
 	b.top, b.high = max(b.top, r.UID), max(b.high, r.ModSeq)
 	b.modseqs++
 	s := &b.sum
@@ -236,9 +236,9 @@ func (b *box) count(r *MessageRow) {
 	}
 }
 
-// index checks the other half of rule 5 by counting: every message was found
+// checkIndex checks the other half of rule 5 by counting: every message was found
 // in the index, so equal counts mean that there is nothing else.
-func (a *account) index() error {
+func (a *account) checkIndex() error {
 	c, id := a.c, a.row.ID
 	seen := make(map[mailstore.MailboxID]int)
 	err := c.Scan(c.AccountKey(nil, tabModSeq, id), func(k, _ []byte) error {
@@ -325,7 +325,7 @@ func (a *account) threadRows(want map[mailstore.Hash]uint64) error {
 	return err
 }
 
-func (a *account) vanished() error {
+func (a *account) checkVanished() error {
 	c, id := a.c, a.row.ID
 	return c.Scan(c.AccountKey(nil, tabVanished, id), func(k, v []byte) error {
 		if len(k) != 12 {
@@ -351,8 +351,8 @@ func (a *account) vanished() error {
 	})
 }
 
-// totals checks rules 3, 4, 8 and 12.
-func (a *account) totals() error {
+// checkTotals checks rules 3, 4, 8 and 12.
+func (a *account) checkTotals() error {
 	c, id, row := a.c, a.row.ID, &a.row
 	var bytes, messages uint64
 	boxes := uint32(0)
@@ -401,7 +401,7 @@ func (a *account) totals() error {
 	return err
 }
 
-func (c *checker) bodies(r *Reader, want map[mailstore.BodyID]uint64) error {
+func (c *checker) checkBodies(r *Reader, want map[mailstore.BodyID]uint64) error {
 	if err := r.Handoffs(func(h *HandoffRow) error { want[h.Body.ID]++; return nil }); err != nil {
 		return err
 	}

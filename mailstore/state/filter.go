@@ -8,17 +8,17 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// stale reports whether a recipient's script ran on a state that has changed since.
-func (m *Mail) stale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
+// isFilterStale reports whether a recipient's script ran on a state that has changed since.
+func (m *Mail) isFilterStale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 	if to.Scripts == nil && to.Filtered == nil {
 		return false, nil
 	}
-	a, err := m.acct(t, mailstore.AccountID(to.Account))
+	a, err := m.accountRow(t, mailstore.AccountID(to.Account))
 	if err != nil || a == nil || a.Closed {
 		return false, err
 	}
 	if a.scripts == nil {
-		row, _, err := m.scripts(t, a.ID)
+		row, _, err := m.scriptsRow(t, a.ID)
 		if err != nil {
 			return false, err
 		}
@@ -28,7 +28,7 @@ func (m *Mail) stale(t *machine.Tx, to *pb.Deliver_To) (bool, error) {
 		return true, nil
 	}
 	for _, c := range to.Filtered.GetChecks() {
-		expires, err := m.expiry(t, a.ID, c.Key)
+		expires, err := m.markExpiry(t, a.ID, c.Key)
 		if err != nil || c.Seen != nil && *c.Seen != (expires > m.EntryTime()) {
 			return true, err
 		}
@@ -50,7 +50,7 @@ type filtering struct {
 func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) error {
 	f := &filtering{Mail: m, t: t, a: a, to: to}
 	for _, c := range to.Filtered.Copies {
-		if err := f.store(c, true); err != nil {
+		if err := f.storeCopy(c, true); err != nil {
 			return err
 		}
 	}
@@ -62,42 +62,42 @@ func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) 
 		return err
 	}
 	for _, c := range to.Filtered.Checks {
-		if err := m.memorize(t, f.use, c, MaxDuplicateKeys); err != nil {
+		if err := m.writeMark(t, f.use, c, MaxDuplicateKeys); err != nil {
 			return err
 		}
 	}
 	for _, e := range to.Filtered.Effects {
-		if err := f.effect(e); err != nil {
+		if err := f.applyEffect(e); err != nil {
 			return err
 		}
 	}
 	return f.use.put(t)
 }
 
-// effect sends or stores a further message. A redirect that is not sent must not lose the
+// applyEffect sends or stores a further message. A redirect that is not sent must not lose the
 // message.
-func (f *filtering) effect(e *pb.Filtered_Effect) error {
+func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	redirect := e.Send != nil && !e.Send.Automatic
-	done, err := f.send(e, redirect)
+	done, err := f.enqueueEffect(e, redirect)
 	switch {
 	case err == nil && !done && redirect && len(f.boxes) == 0:
-		return f.store(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
+		return f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
 	case err != nil || !done:
 		return err
 	case e.Copy != nil:
-		if err := f.store(e.Copy, false); err != nil {
+		if err := f.storeCopy(e.Copy, false); err != nil {
 			return err
 		}
 	}
-	return f.memorize(f.t, f.use, e.Once, MaxMemoryKeys)
+	return f.writeMark(f.t, f.use, e.Once, MaxMemoryKeys)
 }
 
-// send queues an effect's message, if it has one. It returns false if the effect must be
+// enqueueEffect queues an effect's message, if it has one. It returns false if the effect must be
 // skipped, because its key is remembered or a limit is reached.
-func (f *filtering) send(e *pb.Filtered_Effect, redirect bool) (bool, error) {
+func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	if e.Once != nil {
 		// Without room for its key, a reply would be repeated for every message.
-		expires, err := f.expiry(f.t, f.a.ID, e.Once.Key)
+		expires, err := f.markExpiry(f.t, f.a.ID, e.Once.Key)
 		if err != nil || expires > f.EntryTime() || !redirect && f.use.keys >= MaxMemoryKeys {
 			return false, err
 		}
@@ -111,7 +111,7 @@ func (f *filtering) send(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	counted := true
 	if to := e.Send.Entries; redirect && len(to) > 0 && len(to[0].Recipients) > 0 {
 		target = &pb.Filtered_Mark{Key: to[0].Recipients[0], Seconds: targetMemory}
-		expires, err := f.expiry(f.t, f.a.ID, target.Key)
+		expires, err := f.markExpiry(f.t, f.a.ID, target.Key)
 		if err != nil {
 			return false, err
 		}
@@ -126,14 +126,14 @@ func (f *filtering) send(e *pb.Filtered_Effect, redirect bool) (bool, error) {
 	if counted {
 		f.use.sent++
 	}
-	return true, f.memorize(f.t, f.use, target, MaxMemoryKeys)
+	return true, f.writeMark(f.t, f.use, target, MaxMemoryKeys)
 }
 
-// create makes the missing mailboxes of a list. If one is refused, the rest stay missing.
-func (f *filtering) create(list []*pb.CreateMailbox) error {
+// createMailboxes makes the missing mailboxes of a list. If one is refused, the rest stay missing.
+func (f *filtering) createMailboxes(list []*pb.CreateMailbox) error {
 	var above mailstore.MailboxID
 	for _, c := range list {
-		id, found, err := f.named(f.t, f.a.ID, c.Name.Hash)
+		id, found, err := f.mailboxByName(f.t, f.a.ID, c.Name.Hash)
 		if err != nil {
 			return err
 		}
@@ -150,10 +150,10 @@ func (f *filtering) create(list []*pb.CreateMailbox) error {
 	return nil
 }
 
-// store adds a copy. incoming is set for the delivered message, of which a mailbox gets
+// storeCopy adds a copy. incoming is set for the delivered message, of which a mailbox gets
 // one copy even if several missing mailboxes fall back to it.
-func (f *filtering) store(c *pb.Filtered_Copy, incoming bool) error {
-	if err := f.create(c.Create); err != nil {
+func (f *filtering) storeCopy(c *pb.Filtered_Copy, incoming bool) error {
+	if err := f.createMailboxes(c.Create); err != nil {
 		return err
 	}
 	t, a := f.t, f.a
@@ -176,26 +176,26 @@ func (f *filtering) store(c *pb.Filtered_Copy, incoming bool) error {
 	}
 	seq := f.nextModSeq(a)
 	if !known {
-		_, err := f.place(t, a, b, p, seq)
+		_, err := f.addMessage(t, a, b, p, seq)
 		return err
 	}
 	row := MessageRow{
 		UID: b.UIDNext, ModSeq: seq, Flags: mailstore.Flags(p.Flags), InternalDate: p.InternalDate, Zone: p.Zone,
 		SaveDate: f.now(), Size: shared.Size, Content: shared.ID, Thread: shared.Thread,
 	}
-	if row.Keywords, err = f.register(t, a, p.Keywords); err != nil {
+	if row.Keywords, err = f.registerKeywords(t, a, p.Keywords); err != nil {
 		return err
 	}
 	if _, err := f.refContent(t, a.ID, row.Content, 1); err != nil {
 		return err
 	}
-	return f.insert(t, a, b, &row)
+	return f.insertMessageRow(t, a, b, &row)
 }
 
 // resumeForwarding lets redirects leave again after failures have ended them. A user does
 // this by correcting the script.
 func (m *Mail) resumeForwarding(t *machine.Tx, a mailstore.AccountID) error {
-	s, err := m.sender(t, a)
+	s, err := m.senderRow(t, a)
 	if err != nil || s.FailedForwards == 0 {
 		return err
 	}

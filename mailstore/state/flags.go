@@ -17,9 +17,9 @@ type row struct {
 	at machine.Sum
 }
 
-// rows returns the messages of a mailbox within ranges that keep accepts (nil:
+// selectMessages returns the messages of a mailbox within ranges that keep accepts (nil:
 // all), at most one over MaxAffected.
-func (m *Mail) rows(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool) ([]row, error) {
+func (m *Mail) selectMessages(t *machine.Tx, b *hotMailbox, ranges []*pb.UIDRange, keep func(*MessageRow) bool) ([]row, error) {
 	var out []row
 	take := func(k, v []byte) error {
 		r := row{at: t.Hash(k, v)}
@@ -78,7 +78,7 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	rs, err := m.rows(t, b, c.Uids, nil)
+	rs, err := m.selectMessages(t, b, c.Uids, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +109,7 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	seq := mailstore.ModSeq(0)
 	for i := range rs {
 		r := &rs[i]
-		flags, words := apply(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
+		flags, words := applyFlags(c.Mode, r.Flags, r.Keywords, mailstore.Flags(c.Flags), kw)
 		keep := mailstore.Flags(c.Keep)
 		if flags = flags&^keep | r.Flags&keep; c.KeepKeywords {
 			words = r.Keywords
@@ -120,7 +120,7 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 		if seq == 0 {
 			seq = m.nextModSeq(a)
 		}
-		if err := m.restamp(t, a.ID, b, r, seq, flags, words); err != nil {
+		if err := m.rewriteFlags(t, a.ID, b, r, seq, flags, words); err != nil {
 			return nil, err
 		}
 		res.Changed = append(res.Changed, &pb.Changed{Uid: uint32(r.UID)})
@@ -128,7 +128,7 @@ func (m *Mail) storeFlags(t *machine.Tx, c *pb.StoreFlags) (*pb.Result, error) {
 	if seq != 0 {
 		b.HighestModSeq = seq
 		m.touchBox(b)
-		m.event(a.ID, b.ID, seq)
+		m.recordEvent(a.ID, b.ID, seq)
 		res.Modseq = uint64(seq)
 	}
 	return res, nil
@@ -158,12 +158,12 @@ func (m *Mail) storeKeywords(t *machine.Tx, a *hotAccount, c *pb.StoreFlags) ([]
 	if err != nil || cd != pb.Code_OK {
 		return nil, cd, err
 	}
-	kw, err := m.register(t, a, c.Keywords)
+	kw, err := m.registerKeywords(t, a, c.Keywords)
 	return kw, pb.Code_OK, err
 }
 
-// apply returns the flags and keywords a message has after a STORE.
-func apply(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore.Flags, byKw []uint16) (mailstore.Flags, []uint16) {
+// applyFlags returns the flags and keywords a message has after a STORE.
+func applyFlags(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore.Flags, byKw []uint16) (mailstore.Flags, []uint16) {
 	switch mode {
 	case pb.StoreFlags_ADD:
 		if len(byKw) == 0 {
@@ -185,14 +185,14 @@ func apply(mode pb.StoreFlags_Mode, f mailstore.Flags, kw []uint16, by mailstore
 	}
 }
 
-// restamp rewrites a message row with new flags and modification sequence.
-func (m *Mail) restamp(t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags, kw []uint16) error {
+// rewriteFlags rewrites a message row with new flags and modification sequence.
+func (m *Mail) rewriteFlags(t *machine.Tx, a mailstore.AccountID, b *hotMailbox, r *row, seq mailstore.ModSeq, f mailstore.Flags, kw []uint16) error {
 	if err := m.dropModSeq(t, a, b.ID, r); err != nil {
 		return err
 	}
-	count(b, &r.MessageRow, -1)
+	adjustCounters(b, &r.MessageRow, -1)
 	r.Flags, r.Keywords, r.ModSeq = f, kw, seq
-	count(b, &r.MessageRow, 1)
+	adjustCounters(b, &r.MessageRow, 1)
 	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a, b.ID, r.UID), r.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, r.at, t.Value); err != nil {
 		return err
@@ -207,9 +207,9 @@ func (m *Mail) dropModSeq(t *machine.Tx, a mailstore.AccountID, b mailstore.Mail
 	return t.Delete(t.Key, t.Hash(t.Key, nil))
 }
 
-// expunge removes messages. Whether \Deleted is set is decided here, where the
+// expungeMessages removes messages. Whether \Deleted is set is decided here, where the
 // order of changes is known, never by the proposer (H16).
-func (m *Mail) expunge(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
+func (m *Mail) expungeMessages(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
@@ -218,7 +218,7 @@ func (m *Mail) expunge(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
 	if !c.Any && b.Deleted == 0 {
 		return res, nil
 	}
-	rs, err := m.rows(t, b, c.Uids, func(r *MessageRow) bool {
+	rs, err := m.selectMessages(t, b, c.Uids, func(r *MessageRow) bool {
 		return c.Any || r.Flags&mailstore.FlagDeleted != 0
 	})
 	if err != nil {
@@ -232,12 +232,12 @@ func (m *Mail) expunge(t *machine.Tx, c *pb.Expunge) (*pb.Result, error) {
 	}
 	seq := m.nextModSeq(a)
 	res.Modseq, res.Expunged = uint64(seq), command.EncodeUIDs(rangesOf(rs))
-	return res, m.remove(t, a, b, rs, seq, true)
+	return res, m.removeMessages(t, a, b, rs, seq, true)
 }
 
-// remove takes messages out of a mailbox under one modification sequence. With
+// removeMessages takes messages out of a mailbox under one modification sequence. With
 // drop their contents lose a reference; a move hands it on instead.
-func (m *Mail) remove(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, drop bool) error {
+func (m *Mail) removeMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, drop bool) error {
 	for i := range rs {
 		r := &rs[i]
 		t.Key = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, r.UID)
@@ -247,7 +247,7 @@ func (m *Mail) remove(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq
 		if err := m.dropModSeq(t, a.ID, b.ID, r); err != nil {
 			return err
 		}
-		count(b, &r.MessageRow, -1)
+		adjustCounters(b, &r.MessageRow, -1)
 		a.UsedBytes -= uint64(r.Size)
 		a.UsedMessages--
 		if drop {
@@ -257,18 +257,18 @@ func (m *Mail) remove(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq
 		}
 	}
 	b.HighestModSeq = seq
-	m.touch(a)
+	m.markDirty(a)
 	m.touchBox(b)
-	m.event(a.ID, b.ID, seq)
-	return m.vanish(t, b, rs, seq)
+	m.recordEvent(a.ID, b.ID, seq)
+	return m.recordExpunge(t, b, rs, seq)
 }
 
-// vanish logs the UIDs expunged at seq and merges old log rows (H23).
-func (m *Mail) vanish(t *machine.Tx, b *hotMailbox, rs []row, seq mailstore.ModSeq) error {
+// recordExpunge logs the UIDs expunged at seq and merges old log rows (H23).
+func (m *Mail) recordExpunge(t *machine.Tx, b *hotMailbox, rs []row, seq mailstore.ModSeq) error {
 	return m.logVanished(t, b, rangesOf(rs), seq)
 }
 
-// logVanished is vanish for UIDs that need not have had a message here.
+// logVanished is recordExpunge for UIDs that need not have had a message here.
 func (m *Mail) logVanished(t *machine.Tx, b *hotMailbox, uids []mailstore.Range, seq mailstore.ModSeq) error {
 	v := vanishedRow{time: m.now(), ranges: uids}
 	t.Key, t.Value = mailboxModSeqKey(&m.Keys, t.Key[:0], tabVanished, b.Account, b.ID, seq), v.encode(t.Value[:0])
@@ -335,25 +335,25 @@ func (m *Mail) mergeVanished(t *machine.Tx, b *hotMailbox) (bool, error) {
 	return true, nil
 }
 
-// copy atomically adds messages to another mailbox. With move it removes them from the
+// copyMessages atomically adds messages to another mailbox. With move it removes them from the
 // source in the same step (RFC 6851 section 3.3).
-func (m *Mail) copy(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
+func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	to, err := m.box(t, a.ID, mailstore.MailboxID(c.Target))
+	to, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Target))
 	if err != nil {
 		return nil, err
 	}
 	if to == nil {
 		return machine.Code(pb.Code_NO_MAILBOX), nil
 	}
-	rs, err := m.rows(t, b, c.Uids, nil)
+	rs, err := m.selectMessages(t, b, c.Uids, nil)
 	if err != nil {
 		return nil, err
 	}
-	if len(rs) > MaxAffected || !room(to, len(rs)) {
+	if len(rs) > MaxAffected || !canAddMessages(to, len(rs)) {
 		return machine.Code(pb.Code_LIMIT), nil
 	}
 	res := &pb.Result{Modseq: uint64(a.ModSeq), Mailbox: uint32(to.ID), UidValidity: to.UIDValidity}
@@ -379,7 +379,7 @@ func (m *Mail) copy(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 		if next.Flags &^= mailstore.Flags(c.Drop); c.DropKeywords {
 			next.Keywords = nil
 		}
-		if err := m.insert(t, a, to, &next); err != nil {
+		if err := m.insertMessageRow(t, a, to, &next); err != nil {
 			return nil, err
 		}
 		if !c.Move {
@@ -391,12 +391,12 @@ func (m *Mail) copy(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 		s.UidValidity, s.Uid, s.Mailbox, s.Source = to.UIDValidity, uint32(next.UID), uint32(to.ID), uint32(src)
 		res.Stored = append(res.Stored, s)
 	}
-	if err := m.teach(t, a.ID, b.SpecialUse, to.SpecialUse, len(rs), func(i int) mailstore.ContentID { return rs[i].Content }); err != nil {
+	if err := m.recordLessons(t, a.ID, b.SpecialUse, to.SpecialUse, len(rs), func(i int) mailstore.ContentID { return rs[i].Content }); err != nil {
 		return nil, err
 	}
 	if c.Move {
 		res.Expunged = command.EncodeUIDs(rangesOf(rs))
-		if err := m.remove(t, a, b, rs, seq, false); err != nil {
+		if err := m.removeMessages(t, a, b, rs, seq, false); err != nil {
 			return nil, fmt.Errorf("move: %w", err)
 		}
 	}

@@ -64,7 +64,7 @@ type imported struct {
 	at machine.Sum
 }
 
-func (m *Mail) imported(t *machine.Tx, b *hotMailbox) (imp imported, found bool, err error) {
+func (m *Mail) readImport(t *machine.Tx, b *hotMailbox) (imp imported, found bool, err error) {
 	imp.at, found, err = t.Fetch(mailboxKey(&m.Keys, nil, tabImport, b.Account, b.ID), imp.decode)
 	return imp, found, err
 }
@@ -72,7 +72,7 @@ func (m *Mail) imported(t *machine.Tx, b *hotMailbox) (imp imported, found bool,
 // beginImport allows an import into an account without mail, or one that resumes from
 // the same source. A different source resets the progress of every mailbox.
 func (m *Mail) beginImport(t *machine.Tx, c *pb.BeginImport) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
@@ -117,7 +117,7 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	if !found {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	imp, had, err := m.imported(t, b)
+	imp, had, err := m.readImport(t, b)
 	if err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (m *Mail) adoptMailbox(t *machine.Tx, c *pb.AdoptMailbox) (*pb.Result, erro
 	seq := m.nextModSeq(a)
 	b.HighestModSeq = seq
 	m.touchBox(b)
-	m.event(a.ID, b.ID, seq)
+	m.recordEvent(a.ID, b.ID, seq)
 	res.Modseq = uint64(seq)
 	if len(gone) == 0 {
 		return res, nil
@@ -178,7 +178,7 @@ func (m *Mail) validityUsed(t *machine.Tx, a *hotAccount, v uint32) (first first
 		return first, false, err
 	}
 	if !found {
-		in, err := m.box(t, a.ID, Inbox)
+		in, err := m.mailboxRow(t, a.ID, Inbox)
 		if err != nil {
 			return first, false, err
 		}
@@ -213,14 +213,14 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 		return false, false, err
 	}
 	for _, id := range ids {
-		o, err := m.box(t, a.ID, id)
+		o, err := m.mailboxRow(t, a.ID, id)
 		if err != nil {
 			return false, false, err
 		}
 		if o == nil || o.UIDValidity != v {
 			continue
 		}
-		imp, had, err := m.imported(t, o)
+		imp, had, err := m.readImport(t, o)
 		if err != nil {
 			return false, false, err
 		}
@@ -229,9 +229,9 @@ func (m *Mail) giveUp(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32) (us
 		}
 		o.UIDValidity = a.NextValidity
 		a.NextValidity++
-		m.touch(a)
+		m.markDirty(a)
 		m.touchBox(o)
-		m.event(a.ID, o.ID, a.ModSeq)
+		m.recordEvent(a.ID, o.ID, a.ModSeq)
 		return false, true, nil
 	}
 	return true, false, nil
@@ -260,7 +260,7 @@ func (m *Mail) adopt(t *machine.Tx, a *hotAccount, b *hotMailbox, v uint32, firs
 	if v >= a.NextValidity {
 		a.NextValidity = v + 1
 	}
-	m.touch(a)
+	m.markDirty(a)
 	m.touchBox(b)
 	return nil
 }
@@ -272,7 +272,7 @@ func (m *Mail) mayImport(t *machine.Tx, b *hotMailbox, c *pb.Append) (imported, 
 	if err != nil {
 		return imported{}, 0, err
 	}
-	imp, found, err := m.imported(t, b)
+	imp, found, err := m.readImport(t, b)
 	if err != nil {
 		return imp, 0, err
 	}
@@ -316,8 +316,8 @@ func (r *Reader) Imported(a mailstore.AccountID, box mailstore.MailboxID) (last 
 	return row.Last, row.Kept, ok, err
 }
 
-// imports checks rule 17.
-func (a *account) imports() error {
+// checkImports checks rule 17.
+func (a *account) checkImports() error {
 	c, id := a.c, a.row.ID
 	rows := 0
 	if err := c.Scan(c.AccountKey(nil, tabImport, id), func(k, v []byte) error {

@@ -26,9 +26,9 @@ func decodeLesson(number, v []byte) (l mailstore.Lesson, err error) {
 	return l, d.Done("lesson")
 }
 
-// teach records a lesson for each message that is copied or moved into Junk, or out of
+// recordLessons records a lesson for each message that is copied or moved into Junk, or out of
 // Junk to another mailbox than Trash.
-func (m *Mail) teach(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, n int, content func(int) mailstore.ContentID) error {
+func (m *Mail) recordLessons(t *machine.Tx, a mailstore.AccountID, from, to mailstore.SpecialUse, n int, content func(int) mailstore.ContentID) error {
 	junk := to&mailstore.UseJunk != 0
 	if m.EntryLevel() < command.LevelQueue || junk == (from&mailstore.UseJunk != 0) || !junk && to&mailstore.UseTrash != 0 {
 		return nil
@@ -88,8 +88,8 @@ func (r *Reader) Known(a mailstore.AccountID, recipient mailstore.Hash) (bool, e
 	return r.Get(r.HashKey(nil, tabKnown, a, recipient[:]), func([]byte) error { return nil })
 }
 
-// lessons checks rule 20.
-func (c *checker) lessons() error {
+// checkLessons checks rule 20.
+func (c *checker) checkLessons() error {
 	var last, n uint64
 	err := c.Scan(c.TableKey(nil, tabLesson), func(k, v []byte) error {
 		l, err := decodeLesson(k, v)

@@ -108,7 +108,7 @@ func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 		return nil, fmt.Errorf("state: group %s is the directory", g)
 	}
 	m := &Mail{db: db, fresh: make(map[mailstore.BodyID]uint64)}
-	m.clear()
+	m.clearCaches()
 	m.Cache(tabAccount, tabMailbox, tabMessage)
 	if err := m.Init(db, g, m, tables); err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 	return m, nil
 }
 
-func (m *Mail) clear() {
+func (m *Mail) clearCaches() {
 	m.accounts = make(map[mailstore.AccountID]*hotAccount)
 	m.boxes = make(map[boxKey]*hotMailbox)
 	m.dirtyAcc, m.dirtyBox, m.events, m.dead, m.queued = nil, nil, nil, nil, nil
@@ -124,7 +124,7 @@ func (m *Mail) clear() {
 
 // Reset implements machine.Executor.
 func (m *Mail) Reset() {
-	m.clear()
+	m.clearCaches()
 	m.deadMu.Lock()
 	clear(m.fresh)
 	m.deadMu.Unlock()
@@ -215,9 +215,9 @@ func (m *Mail) Sync() (index, term uint64, err error) {
 	return index, term, nil
 }
 
-// event notes that a mailbox (0: the list or the account) changed. A run of
+// recordEvent notes that a mailbox (0: the list or the account) changed. A run of
 // changes to the same one is one event.
-func (m *Mail) event(a mailstore.AccountID, box mailstore.MailboxID, seq mailstore.ModSeq) {
+func (m *Mail) recordEvent(a mailstore.AccountID, box mailstore.MailboxID, seq mailstore.ModSeq) {
 	if n := len(m.events); n > 0 {
 		if last := &m.events[n-1]; last.Account == a && last.Mailbox == box {
 			last.ModSeq = seq
@@ -230,8 +230,8 @@ func (m *Mail) event(a mailstore.AccountID, box mailstore.MailboxID, seq mailsto
 // now is the machine time in seconds.
 func (m *Mail) now() int64 { return int64(m.EntryTime() / 1000) }
 
-// acct returns an account's row, or nil. A caller that changes it must call touch.
-func (m *Mail) acct(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) {
+// accountRow returns an account's row, or nil. A caller that changes it must call touch.
+func (m *Mail) accountRow(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) {
 	if a := m.accounts[id]; a != nil {
 		return a, nil
 	}
@@ -248,10 +248,10 @@ func (m *Mail) acct(t *machine.Tx, id mailstore.AccountID) (*hotAccount, error) 
 	return a, nil
 }
 
-// open is acct for commands that need an account which is neither closed nor
+// activeAccount is accountRow for commands that need an account which is neither closed nor
 // frozen.
-func (m *Mail) open(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
-	a, err := m.acct(t, mailstore.AccountID(id))
+func (m *Mail) activeAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
+	a, err := m.accountRow(t, mailstore.AccountID(id))
 	switch {
 	case err != nil:
 		return nil, 0, err
@@ -267,11 +267,11 @@ func (m *Mail) open(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
 
 // openBox is open together with a mailbox of the account.
 func (m *Mail) openBox(t *machine.Tx, id uint64, box uint32) (*hotAccount, *hotMailbox, pb.Code, error) {
-	a, c, err := m.open(t, id)
+	a, c, err := m.activeAccount(t, id)
 	if err != nil || c != pb.Code_OK {
 		return nil, nil, c, err
 	}
-	b, err := m.box(t, a.ID, mailstore.MailboxID(box))
+	b, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(box))
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -281,7 +281,7 @@ func (m *Mail) openBox(t *machine.Tx, id uint64, box uint32) (*hotAccount, *hotM
 	return a, b, pb.Code_OK, nil
 }
 
-func (m *Mail) box(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
+func (m *Mail) mailboxRow(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID) (*hotMailbox, error) {
 	k := boxKey{a, id}
 	if b := m.boxes[k]; b != nil {
 		return b, nil
@@ -302,8 +302,8 @@ func (m *Mail) box(t *machine.Tx, a mailstore.AccountID, id mailstore.MailboxID)
 	return b, nil
 }
 
-// touch marks rows as changed; they are written once per Apply.
-func (m *Mail) touch(a *hotAccount) {
+// markDirty marks rows as changed; they are written once per Apply.
+func (m *Mail) markDirty(a *hotAccount) {
 	if !a.dirty {
 		a.dirty = true
 		m.dirtyAcc = append(m.dirtyAcc, a)
@@ -321,14 +321,14 @@ func (m *Mail) touchBox(b *hotMailbox) {
 // sequence: one per account and command (RFC 7162 section 3.1.2.1).
 func (m *Mail) nextModSeq(a *hotAccount) mailstore.ModSeq {
 	a.ModSeq++
-	m.touch(a)
+	m.markDirty(a)
 	return a.ModSeq
 }
 
 // Execute implements machine.Executor.
 func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	if c.As != nil {
-		if ok, err := m.permitted(t, actedOn(c), c.As); err != nil || !ok {
+		if ok, err := m.isPermitted(t, actedOn(c), c.As); err != nil || !ok {
 			return machine.Code(pb.Code_NOT_PERMITTED), err
 		}
 	}
@@ -336,13 +336,13 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_Deliver:
 		return m.deliver(t, o.Deliver)
 	case *pb.Command_Append:
-		return m.append(t, o.Append)
+		return m.appendMessages(t, o.Append)
 	case *pb.Command_StoreFlags:
 		return m.storeFlags(t, o.StoreFlags)
 	case *pb.Command_Expunge:
-		return m.expunge(t, o.Expunge)
+		return m.expungeMessages(t, o.Expunge)
 	case *pb.Command_Copy:
-		return m.copy(t, o.Copy)
+		return m.copyMessages(t, o.Copy)
 	case *pb.Command_OpenAccount:
 		return m.openAccount(t, o.OpenAccount)
 	case *pb.Command_UpdateAccount:
@@ -360,7 +360,7 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_TouchRecent:
 		return m.touchRecent(t, o.TouchRecent)
 	case *pb.Command_Purge:
-		return m.purge(t, o.Purge)
+		return m.purgeDeleted(t, o.Purge)
 	case *pb.Command_OpenHandoff:
 		return m.openHandoff(t, o.OpenHandoff)
 	case *pb.Command_CloseHandoff:
@@ -368,7 +368,7 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_BodyLost:
 		return m.bodyLost(t, o.BodyLost)
 	case *pb.Command_Jump:
-		return m.jump(t, o.Jump)
+		return m.jumpCounters(t, o.Jump)
 	case *pb.Command_SetMetadata:
 		return m.setMetadata(t, o.SetMetadata)
 	case *pb.Command_SetAcl:
@@ -386,11 +386,11 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_Enqueue:
 		return m.enqueue(t, o.Enqueue)
 	case *pb.Command_Begin:
-		return m.begin(t, o.Begin)
+		return m.beginAttempt(t, o.Begin)
 	case *pb.Command_Claim:
-		return m.claim(t, o.Claim)
+		return m.claimAttempt(t, o.Claim)
 	case *pb.Command_Finish:
-		return m.finish(t, o.Finish)
+		return m.finishAttempt(t, o.Finish)
 	case *pb.Command_ChangeQueue:
 		return m.changeQueue(t, o.ChangeQueue)
 	case *pb.Command_SetSending:

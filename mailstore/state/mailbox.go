@@ -13,7 +13,7 @@ import (
 // nothing; a closed account stays closed, for ids are never reused.
 func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
-	a, err := m.acct(t, id)
+	a, err := m.accountRow(t, id)
 	if err != nil {
 		return nil, err
 	}
@@ -21,7 +21,7 @@ func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error)
 		if a.Closed {
 			return machine.Code(pb.Code_GONE), nil
 		}
-		in, err := m.box(t, id, Inbox)
+		in, err := m.mailboxRow(t, id, Inbox)
 		if err != nil || in == nil {
 			return machine.Code(pb.Code_NO_MAILBOX), err
 		}
@@ -40,7 +40,7 @@ func (m *Mail) openAccount(t *machine.Tx, c *pb.OpenAccount) (*pb.Result, error)
 			return nil, err
 		}
 	}
-	m.event(id, 0, seq)
+	m.recordEvent(id, 0, seq)
 	in := m.boxes[boxKey{id, Inbox}]
 	return &pb.Result{Modseq: uint64(seq), Mailbox: uint32(Inbox), UidValidity: in.UIDValidity}, nil
 }
@@ -55,7 +55,7 @@ func (m *Mail) addMailbox(t *machine.Tx, a *hotAccount, c *pb.CreateMailbox, seq
 	a.NextValidity++
 	a.Mailboxes++
 	a.List++
-	m.touch(a)
+	m.markDirty(a)
 	m.boxes[boxKey{a.ID, b.ID}] = b
 	m.touchBox(b)
 	if err := m.putName(t, b); err != nil {
@@ -89,13 +89,13 @@ func (m *Mail) putSub(t *machine.Tx, a *hotAccount, n *pb.Name) error {
 		return nil
 	}
 	a.Subscriptions++
-	m.touch(a)
+	m.markDirty(a)
 	_, err = t.Put(key, machine.Absent, n.Sealed)
 	return err
 }
 
 func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, error) {
-	a, err := m.acct(t, mailstore.AccountID(c.Account))
+	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
@@ -113,7 +113,7 @@ func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, er
 	if c.Frozen != nil {
 		a.Frozen = *c.Frozen
 	}
-	m.touch(a)
+	m.markDirty(a)
 	return &pb.Result{Modseq: uint64(a.ModSeq)}, nil
 }
 
@@ -122,7 +122,7 @@ func (m *Mail) updateAccount(t *machine.Tx, c *pb.UpdateAccount) (*pb.Result, er
 // because its OpenAccount may be in flight.
 func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, error) {
 	id := mailstore.AccountID(c.Account)
-	a, err := m.acct(t, id)
+	a, err := m.accountRow(t, id)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, erro
 	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return nil, err
 	}
-	m.event(id, 0, seq)
+	m.recordEvent(id, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, m.closeSender(t, id)
 }
 
@@ -147,14 +147,14 @@ func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, erro
 func listChanged(a *hotAccount, list *uint64) bool { return list != nil && *list != a.List }
 
 func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
 	if listChanged(a, c.List) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	_, taken, err := m.named(t, a.ID, c.Name.Hash)
+	_, taken, err := m.mailboxByName(t, a.ID, c.Name.Hash)
 	if err != nil {
 		return nil, err
 	}
@@ -164,7 +164,7 @@ func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, er
 	if a.Mailboxes >= MaxMailboxes || a.NextMailbox == 1<<32-1 || a.NextValidity == 1<<32-1 {
 		return machine.Code(pb.Code_LIMIT), nil
 	}
-	rows, room, err := m.inherited(t, a.ID, mailstore.MailboxID(c.Inherit))
+	rows, room, err := m.inheritedACL(t, a.ID, mailstore.MailboxID(c.Inherit))
 	if err != nil {
 		return nil, err
 	}
@@ -176,10 +176,10 @@ func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, er
 	if err != nil {
 		return nil, err
 	}
-	if err := m.inherit(t, a.ID, b.ID, rows); err != nil {
+	if err := m.inheritACL(t, a.ID, b.ID, rows); err != nil {
 		return nil, err
 	}
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq), Mailbox: uint32(b.ID), UidValidity: b.UIDValidity}, nil
 }
 
@@ -225,15 +225,15 @@ func (m *Mail) deleteMailbox(t *machine.Tx, c *pb.DeleteMailbox) (*pb.Result, er
 	a.UsedMessages -= uint64(b.Exists)
 	a.Mailboxes--
 	a.List++
-	m.event(a.ID, b.ID, seq)
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, b.ID, seq)
+	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
 // renameMailboxes gives several mailboxes new names at once; they may swap
 // names. UIDVALIDITY and MODSEQ stay (H23).
 func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
@@ -243,7 +243,7 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	boxes := make([]*hotMailbox, len(c.Items))
 	moving := make(map[mailstore.MailboxID]bool, len(c.Items))
 	for i, it := range c.Items {
-		if boxes[i], err = m.box(t, a.ID, mailstore.MailboxID(it.Mailbox)); err != nil {
+		if boxes[i], err = m.mailboxRow(t, a.ID, mailstore.MailboxID(it.Mailbox)); err != nil {
 			return nil, err
 		}
 		if boxes[i] == nil {
@@ -255,7 +255,7 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 		moving[boxes[i].ID] = true
 	}
 	for _, it := range c.Items {
-		holder, taken, err := m.named(t, a.ID, it.Name.Hash)
+		holder, taken, err := m.mailboxByName(t, a.ID, it.Name.Hash)
 		if err != nil {
 			return nil, err
 		}
@@ -277,12 +277,12 @@ func (m *Mail) renameMailboxes(t *machine.Tx, c *pb.RenameMailboxes) (*pb.Result
 	}
 	seq := m.nextModSeq(a)
 	a.List++
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
 func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
@@ -310,7 +310,7 @@ func (m *Mail) subscribe(t *machine.Tx, c *pb.Subscribe) (*pb.Result, error) {
 	}
 	seq := m.nextModSeq(a)
 	a.List++
-	m.event(a.ID, 0, seq)
+	m.recordEvent(a.ID, 0, seq)
 	res.Modseq = uint64(seq)
 	return res, nil
 }

@@ -61,7 +61,7 @@ func metadataKey(k *machine.Keys, b []byte, a mailstore.AccountID, m mailstore.M
 // setMetadata changes annotations of a mailbox or, with mailbox 0, of the
 // account.
 func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err == nil && cd == pb.Code_OK && c.Mailbox != 0 {
 		a, _, cd, err = m.openBox(t, c.Account, c.Mailbox)
 	}
@@ -130,7 +130,7 @@ func (m *Mail) setMetadata(t *machine.Tx, c *pb.SetMetadata) (*pb.Result, error)
 	if err := m.putMetadataSum(t, a.ID, after, totalAt); err != nil {
 		return nil, err
 	}
-	m.event(a.ID, box, seq)
+	m.recordEvent(a.ID, box, seq)
 	return &pb.Result{Modseq: uint64(seq)}, nil
 }
 
@@ -201,8 +201,8 @@ func (r *Reader) Metadata(a mailstore.AccountID, box mailstore.MailboxID) ([]Met
 	return out, err
 }
 
-// metadata checks rule 15.
-func (a *account) metadata() error {
+// checkMetadata checks rule 15.
+func (a *account) checkMetadata() error {
 	c, id := a.c, a.row.ID
 	var got, said metadataSum
 	each := make(map[mailstore.MailboxID]int)

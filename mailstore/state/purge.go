@@ -10,9 +10,9 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// purge removes the rows of deleted mailboxes and closed accounts, expired queue
+// purgeDeleted removes the rows of deleted mailboxes and closed accounts, expired queue
 // history and old operations, up to a number of records, oldest ids first.
-func (m *Mail) purge(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
+func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 	left := int(c.Limit)
 	more := false
 	for left > 0 {
@@ -229,9 +229,9 @@ func (m *Mail) bodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), err
 }
 
-// jump raises every counter that clients remember, in one step (R23, H18): it
+// jumpCounters raises every counter that clients remember, in one step (R23, H18): it
 // is the first command after a loss, and its cost does not matter.
-func (m *Mail) jump(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
+func (m *Mail) jumpCounters(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
 	if err := m.Flush(t); err != nil {
 		return nil, err
 	}
@@ -256,13 +256,13 @@ func (m *Mail) jump(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {
 }
 
 func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) error {
-	a, err := m.acct(t, id)
+	a, err := m.accountRow(t, id)
 	if err != nil || a == nil || a.Closed {
 		return err
 	}
 	a.ModSeq += mailstore.ModSeq(c.Modseqs)
-	a.NextMailbox = saturate(a.NextMailbox, c.Uids)
-	a.NextValidity = saturate(a.NextValidity, c.Uids/validityShare)
+	a.NextMailbox = saturatingAdd(a.NextMailbox, c.Uids)
+	a.NextValidity = saturatingAdd(a.NextValidity, c.Uids/validityShare)
 	a.List += c.Modseqs
 	seq := m.nextModSeq(a)
 	var boxes []mailstore.MailboxID
@@ -274,18 +274,18 @@ func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) er
 		return err
 	}
 	for _, mb := range boxes {
-		b, err := m.box(t, id, mb)
+		b, err := m.mailboxRow(t, id, mb)
 		if err != nil {
 			return err
 		}
-		b.UIDNext = mailstore.UID(saturate(uint32(b.UIDNext), c.Uids))
+		b.UIDNext = mailstore.UID(saturatingAdd(uint32(b.UIDNext), c.Uids))
 		b.HighestModSeq = seq
 		m.touchBox(b)
-		m.event(id, mb, seq)
+		m.recordEvent(id, mb, seq)
 	}
 	return nil
 }
 
-// saturate adds without wrapping around: a counter at its end refuses further
+// saturatingAdd adds without wrapping around: a counter at its end refuses further
 // use, it never begins again.
-func saturate(n, by uint32) uint32 { return uint32(min(uint64(n)+uint64(by), 1<<32-1)) }
+func saturatingAdd(n, by uint32) uint32 { return uint32(min(uint64(n)+uint64(by), 1<<32-1)) }

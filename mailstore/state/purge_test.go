@@ -127,7 +127,7 @@ func TestVanishedMerges(t *testing.T) {
 		full.ranges = append(full.ranges, mailstore.Range{First: 100_000 + i*1000, Last: 100_000 + i*1000})
 	}
 	r.inApply(func(tx *machine.Tx) {
-		b, err := r.m.box(tx, alice, Inbox)
+		b, err := r.m.mailboxRow(tx, alice, Inbox)
 		statetest.NoError(t, err)
 		key := mailboxModSeqKey(&r.m.Keys, nil, tabVanished, alice, Inbox, 1)
 		at, err := tx.Put(key, machine.Absent, full.encode(nil))
@@ -356,7 +356,7 @@ func (h hooked) Execute(t *machine.Tx, _ *cluster.Entry, _ *pb.Command) (*pb.Res
 func (r *rig) inApply(fn func(*machine.Tx)) {
 	err := r.m.Close()
 	r.m = &Mail{db: r.db}
-	r.m.clear()
+	r.m.clearCaches()
 	if err := errors.Join(err, r.m.Init(r.db, 1, hooked{r.m, fn}, tables)); err != nil {
 		r.tb.Fatal(err)
 	}

@@ -38,8 +38,8 @@ type sender struct {
 	at  machine.Sum
 }
 
-// entry returns an entry of the queue, or nil.
-func (m *Mail) entry(t *machine.Tx, id []byte) (e *entry, err error) {
+// queueEntry returns an entry of the queue, or nil.
+func (m *Mail) queueEntry(t *machine.Tx, id []byte) (e *entry, err error) {
 	key := m.IDKey(nil, tabQueue, id)
 	_, err = t.Get(key, func(v []byte) (err error) {
 		e = &entry{at: t.Hash(key, v)}
@@ -49,8 +49,8 @@ func (m *Mail) entry(t *machine.Tx, id []byte) (e *entry, err error) {
 	return e, err
 }
 
-// sender returns an account's row with the counters of the current day.
-func (m *Mail) sender(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
+// senderRow returns an account's row with the counters of the current day.
+func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) {
 	s := &sender{key: m.AccountKey(nil, tabSender, a)}
 	_, err := t.Get(s.key, func(v []byte) error { s.at = t.Hash(s.key, v); return s.decode(v) })
 	if day := uint32(m.EntryTime() / dayMillis); s.Day != day {
@@ -69,8 +69,8 @@ func (s *sender) put(t *machine.Tx) (err error) {
 // history, which destroys its key and releases its body.
 func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 	key := m.IDKey(nil, tabQueue, e.ID[:])
-	if !e.pending() {
-		s, err := m.sender(t, e.Account)
+	if !e.hasPending() {
+		s, err := m.senderRow(t, e.Account)
 		if err != nil {
 			return err
 		}
@@ -113,7 +113,7 @@ func (m *Mail) countKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Hash
 }
 
 func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
-	a, cd, err := m.open(t, c.Account)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
@@ -125,14 +125,14 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 			}
 		}
 	}
-	s, err := m.sender(t, a.ID)
+	s, err := m.senderRow(t, a.ID)
 	if err != nil {
 		return nil, err
 	}
-	if cd := s.admit(c); cd != pb.Code_OK {
+	if cd := s.chargeQuota(c); cd != pb.Code_OK {
 		return machine.Code(cd), nil
 	}
-	wasOver := s.over(c.Limits)
+	wasOver := s.isOverLimit(c.Limits)
 	schedule := mailstore.Schedule{Account: a.ID, Created: m.EntryTime(), Due: m.EntryTime(), Node: cluster.NodeID(c.Node)}
 	if c.Pass {
 		schedule.Passes = 1
@@ -152,9 +152,9 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 			if err != nil {
 				return nil, err
 			}
-			s.Recipients = saturate(s.Recipients, 1)
+			s.Recipients = saturatingAdd(s.Recipients, 1)
 			if before == 0 {
-				s.New = saturate(s.New, 1)
+				s.New = saturatingAdd(s.New, 1)
 			}
 		}
 	}
@@ -162,11 +162,11 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if !c.Forward {
 		schedule.Due += uint64(s.Delay) * 1000
 		if limit := c.Limits.GetNewRecipients(); s.Frozen == mailstore.NotHeld && limit > 0 && uint64(s.New) > 2*uint64(limit) {
-			if res.Alert, err = true, m.freeze(t, a.ID, s, mailstore.HoldStolen); err != nil {
+			if res.Alert, err = true, m.freezeSender(t, a.ID, s, mailstore.HoldStolen); err != nil {
 				return nil, err
 			}
 		}
-		if s.over(c.Limits) {
+		if s.isOverLimit(c.Limits) {
 			schedule.Hold, res.Alert = mailstore.HoldLimit, res.Alert || !wasOver && s.Frozen == mailstore.NotHeld
 		}
 	}
@@ -187,8 +187,8 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	return res, s.put(t)
 }
 
-// admit charges a message to the account's queue quota, or returns a refusal.
-func (s *sender) admit(c *pb.Enqueue) pb.Code {
+// chargeQuota charges a message to the account's queue quota, or returns a refusal.
+func (s *sender) chargeQuota(c *pb.Enqueue) pb.Code {
 	maxEntries, maxBytes := uint64(c.Limits.GetEntries()), c.Limits.GetBytes()
 	if c.Forward {
 		if s.ForwardingOff() && !c.Automatic {
@@ -208,13 +208,13 @@ func (s *sender) admit(c *pb.Enqueue) pb.Code {
 	return pb.Code_OK
 }
 
-// over reports whether the account has exceeded a daily limit.
-func (s *sender) over(l *pb.Enqueue_Limits) bool {
+// isOverLimit reports whether the account has exceeded a daily limit.
+func (s *sender) isOverLimit(l *pb.Enqueue_Limits) bool {
 	return l.GetRecipients() > 0 && s.Recipients > l.Recipients || l.GetNewRecipients() > 0 && s.New > l.NewRecipients
 }
 
-// freeze holds an account's present and future entries. The caller writes s.
-func (m *Mail) freeze(t *machine.Tx, a mailstore.AccountID, s *sender, why mailstore.Hold) error {
+// freezeSender holds an account's present and future entries. The caller writes s.
+func (m *Mail) freezeSender(t *machine.Tx, a mailstore.AccountID, s *sender, why mailstore.Hold) error {
 	s.Frozen = why
 	return m.holdAll(t, a, why)
 }
@@ -247,21 +247,21 @@ func (m *Mail) holdAll(t *machine.Tx, a mailstore.AccountID, why mailstore.Hold)
 
 // closeSender drops the entries of a closed account, whose keys are about to go.
 func (m *Mail) closeSender(t *machine.Tx, a mailstore.AccountID) error {
-	s, err := m.sender(t, a)
+	s, err := m.senderRow(t, a)
 	if err != nil || s.at == machine.Absent {
 		return err
 	}
-	if err := m.eachEntry(t, a, (*entry).drop); err != nil {
+	if err := m.eachEntry(t, a, (*entry).failPending); err != nil {
 		return err
 	}
-	if s, err = m.sender(t, a); err != nil {
+	if s, err = m.senderRow(t, a); err != nil {
 		return err
 	}
 	return t.Delete(s.key, s.at)
 }
 
-// drop fails the pending recipients without a reply.
-func (e *entry) drop() {
+// failPending fails the pending recipients without a reply.
+func (e *entry) failPending() {
 	for i := range e.Recipients {
 		if r := &e.Recipients[i]; r.Status == mailstore.Pending {
 			r.Status, r.Reply = mailstore.Failed, nil
@@ -269,8 +269,8 @@ func (e *entry) drop() {
 	}
 }
 
-func (m *Mail) begin(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
-	e, err := m.entry(t, c.Id)
+func (m *Mail) beginAttempt(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
+	e, err := m.queueEntry(t, c.Id)
 	if err != nil || e == nil {
 		return machine.Code(pb.Code_NO_SUCH), err
 	}
@@ -293,10 +293,10 @@ func (m *Mail) begin(t *machine.Tx, c *pb.Begin) (*pb.Result, error) {
 	return res, m.putEntry(t, e)
 }
 
-// claim is the only guard against a second delivery (P10). Begin refuses an entry
+// claimAttempt is the only guard against a second delivery (P10). Begin refuses an entry
 // that is not due, so no other attempt starts while the claim lasts.
-func (m *Mail) claim(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
-	e, err := m.entry(t, c.Id)
+func (m *Mail) claimAttempt(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
+	e, err := m.queueEntry(t, c.Id)
 	if err != nil || e == nil {
 		return machine.Code(pb.Code_NO_SUCH), err
 	}
@@ -307,17 +307,17 @@ func (m *Mail) claim(t *machine.Tx, c *pb.Claim) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), m.putEntry(t, e)
 }
 
-// sending reports whether the final dot may be on its way.
-func (m *Mail) sending(e *entry) bool { return e.Claimed && e.Due > m.EntryTime() }
+// mayBeSending reports whether the final dot may be on its way.
+func (m *Mail) mayBeSending(e *entry) bool { return e.Claimed && e.Due > m.EntryTime() }
 
-func (m *Mail) finish(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
-	e, err := m.entry(t, c.Id)
+func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
+	e, err := m.queueEntry(t, c.Id)
 	switch {
 	case err != nil || e == nil:
 		return machine.Code(pb.Code_NO_SUCH), err
 	case slices.ContainsFunc(c.Recipients, func(r *pb.Finish_Recipient) bool { return int(r.Index) >= len(e.Recipients) }):
 		return machine.Code(pb.Code_INVALID), nil
-	case c.Attempt > e.Attempts, c.Attempt == 0 && m.sending(e):
+	case c.Attempt > e.Attempts, c.Attempt == 0 && m.mayBeSending(e):
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	current := c.Attempt == 0 || c.Attempt == e.Attempts && e.Open
@@ -355,23 +355,23 @@ func (m *Mail) finish(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	if c.Attempt == 0 || c.Neutral || !e.Forward && c.Unknown == 0 {
 		return machine.Code(pb.Code_OK), nil
 	}
-	return m.judge(t, e, c.Unknown, changed[mailstore.Delivered] > 0, changed[mailstore.Failed] > 0)
+	return m.countFailures(t, e, c.Unknown, changed[mailstore.Delivered] > 0, changed[mailstore.Failed] > 0)
 }
 
-// judge counts failures against the entry's account. Too many freeze the account or
+// countFailures counts failures against the entry's account. Too many freeze the account or
 // end its forwarding.
-func (m *Mail) judge(t *machine.Tx, e *entry, unknown uint32, delivered, failed bool) (res *pb.Result, err error) {
-	s, err := m.sender(t, e.Account)
+func (m *Mail) countFailures(t *machine.Tx, e *entry, unknown uint32, delivered, failed bool) (res *pb.Result, err error) {
+	s, err := m.senderRow(t, e.Account)
 	if err != nil {
 		return nil, err
 	}
 	res = &pb.Result{}
 	switch {
 	case !e.Forward:
-		s.Unknowns = saturate(s.Unknowns, unknown)
+		s.Unknowns = saturatingAdd(s.Unknowns, unknown)
 		if s.Frozen == mailstore.NotHeld && s.Unknowns >= minUnknowns && s.Unknowns >= s.Recipients/unknownShare {
 			res.Alert, res.Hold = true, uint32(mailstore.HoldStolen)
-			if err := m.freeze(t, e.Account, s, mailstore.HoldStolen); err != nil {
+			if err := m.freezeSender(t, e.Account, s, mailstore.HoldStolen); err != nil {
 				return nil, err
 			}
 		}
@@ -388,7 +388,7 @@ func (m *Mail) judge(t *machine.Tx, e *entry, unknown uint32, delivered, failed 
 func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error) {
 	res := &pb.Result{}
 	for _, id := range c.Ids {
-		e, err := m.entry(t, id)
+		e, err := m.queueEntry(t, id)
 		if err != nil {
 			return nil, err
 		}
@@ -404,8 +404,8 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 			if !e.Open {
 				e.Due = m.EntryTime()
 			}
-		case c.Action == pb.ChangeQueue_DROP && !m.sending(e):
-			e.drop()
+		case c.Action == pb.ChangeQueue_DROP && !m.mayBeSending(e):
+			e.failPending()
 		default:
 			continue
 		}
@@ -418,11 +418,11 @@ func (m *Mail) changeQueue(t *machine.Tx, c *pb.ChangeQueue) (*pb.Result, error)
 }
 
 func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
-	a, err := m.acct(t, mailstore.AccountID(c.Account))
+	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
 	if err != nil || a == nil || a.Closed {
 		return machine.Code(pb.Code_NO_ACCOUNT), err
 	}
-	s, err := m.sender(t, a.ID)
+	s, err := m.senderRow(t, a.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -433,7 +433,7 @@ func (m *Mail) setSending(t *machine.Tx, c *pb.SetSending) (*pb.Result, error) {
 		s.FailedForwards = 0
 	}
 	if c.GetFrozen() {
-		if err := m.freeze(t, a.ID, s, mailstore.HoldOperator); err != nil {
+		if err := m.freezeSender(t, a.ID, s, mailstore.HoldOperator); err != nil {
 			return nil, err
 		}
 	} else if c.Frozen != nil {

@@ -34,7 +34,7 @@ type EntryRecipient struct {
 	Reply  []byte // sealed; empty before the first result
 }
 
-func (e *EntryRow) pending() bool {
+func (e *EntryRow) hasPending() bool {
 	return slices.ContainsFunc(e.Recipients, func(r EntryRecipient) bool { return r.Status == mailstore.Pending })
 }
 
@@ -183,13 +183,13 @@ func (r *Reader) historyExpired() (old bool, err error) {
 	return old, err
 }
 
-// queue checks rule 18, and adds the entries' references to bodies.
-func (c *checker) queue(r *Reader, bodies map[mailstore.BodyID]uint64) error {
+// checkQueue checks rule 18, and adds the entries' references to bodies.
+func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 	senders := map[mailstore.AccountID]SenderRow{}
 	known := map[string]uint64{}
 	for _, history := range []bool{false, true} {
 		if err := r.Queue(history, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
-			c.Want(18, e.Done == history && e.pending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
+			c.Want(18, e.Done == history && e.hasPending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
 			for _, to := range e.Recipients {
 				if !e.Forward {
 					known[string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])]++

@@ -12,7 +12,7 @@ import (
 // resealMail replaces sealed keys and summaries. The messages do not change, so it
 // assigns no MODSEQ and also works in a frozen account.
 func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
-	a, err := m.acct(t, mailstore.AccountID(c.Account))
+	a, err := m.accountRow(t, mailstore.AccountID(c.Account))
 	switch {
 	case err != nil:
 		return nil, err
@@ -44,7 +44,7 @@ func (m *Mail) resealMail(t *machine.Tx, c *pb.ResealMail) (*pb.Result, error) {
 	if n > 0 {
 		// Make holders of derived data, such as the full-text index, recheck the account's
 		// keys.
-		m.event(a.ID, 0, a.ModSeq)
+		m.recordEvent(a.ID, 0, a.ModSeq)
 	}
 	return &pb.Result{Version: n}, nil
 }

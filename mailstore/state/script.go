@@ -88,8 +88,8 @@ func (r *ScriptsRow) decode(v []byte) error {
 	return d.Done("scripts")
 }
 
-// scripts returns an account's row and its hash. A missing row is an empty one.
-func (m *Mail) scripts(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at machine.Sum, err error) {
+// scriptsRow returns an account's row and its hash. A missing row is an empty one.
+func (m *Mail) scriptsRow(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at machine.Sum, err error) {
 	key := m.AccountKey(nil, tabScripts, a)
 	_, err = t.Get(key, func(v []byte) error {
 		at = t.Hash(key, v)
@@ -101,11 +101,11 @@ func (m *Mail) scripts(t *machine.Tx, a mailstore.AccountID) (row ScriptsRow, at
 // editScripts lets edit change an account's row, and stores the row if edit succeeds.
 // An edit that refuses must not have written anything.
 func (m *Mail) editScripts(t *machine.Tx, e *cluster.Entry, account uint64, edit func(*ScriptsRow) (pb.Code, error)) (*pb.Result, error) {
-	a, cd, err := m.open(t, account)
+	a, cd, err := m.activeAccount(t, account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	row, at, err := m.scripts(t, a.ID)
+	row, at, err := m.scriptsRow(t, a.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func (m *Mail) putScript(t *machine.Tx, row *ScriptsRow, c *pb.PutScript) (pb.Co
 			if _, all := row.sizes(); all <= MaxScriptBytes {
 				break
 			}
-			s = row.oldest()
+			s = row.oldestVersion()
 		}
 		if err := m.dropTexts(t, a, s.Versions[:1]); err != nil {
 			return 0, err
@@ -165,8 +165,8 @@ func (m *Mail) putScript(t *machine.Tx, row *ScriptsRow, c *pb.PutScript) (pb.Co
 	return pb.Code_OK, err
 }
 
-// oldest returns the script with the oldest version that is not current, or nil.
-func (r *ScriptsRow) oldest() (oldest *ScriptRow) {
+// oldestVersion returns the script with the oldest version that is not current, or nil.
+func (r *ScriptsRow) oldestVersion() (oldest *ScriptRow) {
 	for i := range r.Scripts {
 		if s := &r.Scripts[i]; len(s.Versions) > 1 && (oldest == nil || s.Versions[0].Time < oldest.Versions[0].Time) {
 			oldest = s
@@ -230,8 +230,8 @@ func (r *Reader) ScriptText(a mailstore.AccountID, id mailstore.Hash) (sealed []
 	return sealed, err
 }
 
-// scripts checks rule 19.
-func (a *account) scripts() error {
+// checkScripts checks rule 19.
+func (a *account) checkScripts() error {
 	c, id := a.c, a.row.ID
 	row, err := a.r.Scripts(id)
 	if err != nil {

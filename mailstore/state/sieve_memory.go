@@ -67,8 +67,8 @@ func memoryAgeKey(k *machine.Keys, expires uint64, a mailstore.AccountID, hash [
 	return append(binary.BigEndian.AppendUint64(k.NumberKey(nil, tabMemoryAge, expires), uint64(a)), hash...)
 }
 
-// expiry returns the state time at which a key expires, or 0 for an unknown key.
-func (m *Mail) expiry(t *machine.Tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
+// markExpiry returns the state time at which a key expires, or 0 for an unknown key.
+func (m *Mail) markExpiry(t *machine.Tx, a mailstore.AccountID, hash []byte) (expires uint64, err error) {
 	_, err = t.Get(m.HashKey(nil, tabMemory, a, hash), decodeExpiry(&expires))
 	return expires, err
 }
@@ -79,13 +79,13 @@ func (r *Reader) Expiry(a mailstore.AccountID, hash mailstore.Hash) (expires uin
 	return expires, err
 }
 
-// memorize writes a mark, which may be nil, unless the account has limit other keys. The
+// writeMark writes a mark, which may be nil, unless the account has limit other keys. The
 // caller writes u.
-func (m *Mail) memorize(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, limit uint64) error {
+func (m *Mail) writeMark(t *machine.Tx, u *memoryUse, mark *pb.Filtered_Mark, limit uint64) error {
 	if mark.GetSeconds() == 0 {
 		return nil
 	}
-	old, err := m.expiry(t, u.account, mark.Key)
+	old, err := m.markExpiry(t, u.account, mark.Key)
 	if err != nil || old == 0 && u.keys >= limit {
 		return err
 	}
@@ -174,8 +174,8 @@ func (r *Reader) memoryExpired() (bool, error) {
 	return found, machine.CloseIter(it, nil)
 }
 
-// memory checks rule 21.
-func (c *checker) memory() error {
+// checkMarks checks rule 21.
+func (c *checker) checkMarks() error {
 	counts, unindexed := map[mailstore.AccountID]uint64{}, 0
 	if err := c.Scan(c.TableKey(nil, tabMemory), func(_, _ []byte) error { unindexed++; return nil }); err != nil {
 		return err

@@ -16,7 +16,7 @@ const maxUID = 1<<32 - 1
 // each (H14). It does not check quotas.
 func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 	for _, to := range c.To {
-		if stale, err := m.stale(t, to); err != nil || stale {
+		if stale, err := m.isFilterStale(t, to); err != nil || stale {
 			return machine.Code(pb.Code_STALE), err
 		}
 	}
@@ -32,7 +32,7 @@ func (m *Mail) deliver(t *machine.Tx, c *pb.Deliver) (*pb.Result, error) {
 }
 
 func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error {
-	a, err := m.acct(t, mailstore.AccountID(to.Account))
+	a, err := m.accountRow(t, mailstore.AccountID(to.Account))
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 		return m.deliverFiltered(t, a, to)
 	}
 	seq := m.nextModSeq(a)
-	uid, err := m.place(t, a, b, to.Message, seq)
+	uid, err := m.addMessage(t, a, b, to.Message, seq)
 	out.Mailbox, out.UidValidity, out.Uid = uint32(b.ID), b.UIDValidity, uint32(uid)
 	return err
 }
@@ -74,7 +74,7 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 func (m *Mail) boxOrInbox(t *machine.Tx, a *hotAccount, hash []byte) (*hotMailbox, error) {
 	b, err := m.boxByHash(t, a.ID, hash)
 	if err == nil && (b == nil || b.UIDNext == maxUID) {
-		b, err = m.box(t, a.ID, Inbox)
+		b, err = m.mailboxRow(t, a.ID, Inbox)
 	}
 	if err != nil || b == nil || b.UIDNext == maxUID || b.Exists == maxUID {
 		return nil, err
@@ -90,15 +90,15 @@ func (m *Mail) boxByHash(t *machine.Tx, a mailstore.AccountID, hash []byte) (*ho
 	if in := m.boxes[boxKey{a, Inbox}]; in != nil && string(in.Hash[:]) == string(hash) {
 		return in, nil
 	}
-	id, found, err := m.named(t, a, hash)
+	id, found, err := m.mailboxByName(t, a, hash)
 	if err != nil || !found {
 		return nil, err
 	}
-	return m.box(t, a, id)
+	return m.mailboxRow(t, a, id)
 }
 
-// named looks a mailbox up in the name index.
-func (m *Mail) named(t *machine.Tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
+// mailboxByName looks a mailbox up in the name index.
+func (m *Mail) mailboxByName(t *machine.Tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
 	t.Key = m.HashKey(t.Key[:0], tabName, a, hash)
 	found, err = t.Get(t.Key, func(v []byte) error {
 		d := machine.Decoder{Rest: v}
@@ -116,8 +116,8 @@ func (m *Mail) contentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, erro
 	return t.Get(t.Key, nil)
 }
 
-// append adds messages to a mailbox, all or none.
-func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
+// appendMessages adds messages to a mailbox, all or none.
+func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
@@ -126,7 +126,7 @@ func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 	from := b
 	if c.Replace != 0 {
 		if c.ReplaceMailbox != 0 {
-			if from, err = m.box(t, a.ID, mailstore.MailboxID(c.ReplaceMailbox)); err != nil {
+			if from, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.ReplaceMailbox)); err != nil {
 				return nil, err
 			}
 			if from == nil {
@@ -134,7 +134,7 @@ func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 			}
 		}
 		// RFC 8508 section 3.5: a message that is gone is not replaced.
-		if old, err = m.rows(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil); err != nil {
+		if old, err = m.selectMessages(t, from, []*pb.UIDRange{{First: c.Replace, Last: c.Replace}}, nil); err != nil {
 			return nil, err
 		}
 		if len(old) == 0 {
@@ -163,7 +163,7 @@ func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 			}
 			b.UIDNext = next
 		}
-		uid, err := m.place(t, a, b, p, seq)
+		uid, err := m.addMessage(t, a, b, p, seq)
 		if err != nil {
 			return nil, err
 		}
@@ -180,7 +180,7 @@ func (m *Mail) append(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 		}
 	}
 	if len(old) > 0 {
-		if err := m.remove(t, a, from, old, seq, true); err != nil {
+		if err := m.removeMessages(t, a, from, old, seq, true); err != nil {
 			return nil, err
 		}
 		res.Expunged = command.EncodeUIDs(rangesOf(old))
@@ -204,7 +204,7 @@ func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.P
 		}
 		seen[string(p.Content.Id)] = true
 	}
-	if !room(b, len(ps)) {
+	if !canAddMessages(b, len(ps)) {
 		return pb.Code_LIMIT, nil
 	}
 	var freed uint64
@@ -223,7 +223,7 @@ func (m *Mail) mayAppend(t *machine.Tx, a *hotAccount, b *hotMailbox, ps []*pb.P
 	})
 }
 
-func room(b *hotMailbox, n int) bool {
+func canAddMessages(b *hotMailbox, n int) bool {
 	return uint64(b.UIDNext)+uint64(n) <= maxUID && uint64(b.Exists)+uint64(n) <= maxUID
 }
 
@@ -232,17 +232,17 @@ func overQuota(a *hotAccount, addBytes, addMessages, freeBytes, freeMessages uin
 		a.QuotaMessages != 0 && addMessages > freeMessages && a.UsedMessages+addMessages-freeMessages > a.QuotaMessages
 }
 
-// place adds a new message with its content to a mailbox.
-func (m *Mail) place(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq) (mailstore.UID, error) {
+// addMessage adds a new message with its content to a mailbox.
+func (m *Mail) addMessage(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, seq mailstore.ModSeq) (mailstore.UID, error) {
 	c := p.Content
 	id := mailstore.ContentID(c.Id)
-	thread, err := m.thread(t, a.ID, id, c.Threads)
+	thread, err := m.findThread(t, a.ID, id, c.Threads)
 	if err != nil {
 		return 0, err
 	}
 	if string(id[:]) > string(a.Newest[:]) {
 		a.Newest = id
-		m.touch(a)
+		m.markDirty(a)
 	}
 	if err := m.putContent(t, a.ID, c, thread); err != nil {
 		return 0, err
@@ -250,7 +250,7 @@ func (m *Mail) place(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, 
 	if err := m.refBody(t, mailstore.BodyID(c.Body), c.BodySize); err != nil {
 		return 0, err
 	}
-	kw, err := m.register(t, a, p.Keywords)
+	kw, err := m.registerKeywords(t, a, p.Keywords)
 	if err != nil {
 		return 0, err
 	}
@@ -259,18 +259,18 @@ func (m *Mail) place(t *machine.Tx, a *hotAccount, b *hotMailbox, p *pb.Placed, 
 		InternalDate: p.InternalDate, Zone: p.Zone, SaveDate: m.now(), Size: c.Size,
 		Content: id, Thread: thread,
 	}
-	return row.UID, m.insert(t, a, b, &row)
+	return row.UID, m.insertMessageRow(t, a, b, &row)
 }
 
-// insert adds a message row under the mailbox's next UID.
-func (m *Mail) insert(t *machine.Tx, a *hotAccount, b *hotMailbox, row *MessageRow) error {
+// insertMessageRow adds a message row under the mailbox's next UID.
+func (m *Mail) insertMessageRow(t *machine.Tx, a *hotAccount, b *hotMailbox, row *MessageRow) error {
 	b.UIDNext++
 	b.HighestModSeq = row.ModSeq
-	count(b, row, 1)
+	adjustCounters(b, row, 1)
 	m.touchBox(b)
 	a.UsedBytes += uint64(row.Size)
 	a.UsedMessages++
-	m.touch(a)
+	m.markDirty(a)
 	t.Key, t.Value = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, row.UID), row.encode(t.Value[:0])
 	if _, err := t.Put(t.Key, machine.Absent, t.Value); err != nil {
 		return err
@@ -279,12 +279,12 @@ func (m *Mail) insert(t *machine.Tx, a *hotAccount, b *hotMailbox, row *MessageR
 	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return err
 	}
-	m.event(a.ID, b.ID, row.ModSeq)
+	m.recordEvent(a.ID, b.ID, row.ModSeq)
 	return nil
 }
 
-// count adds a message to (sign 1) or takes it from (-1) a mailbox's counters.
-func count(b *hotMailbox, row *MessageRow, sign int) {
+// adjustCounters adds a message to (sign 1) or takes it from (-1) a mailbox's counters.
+func adjustCounters(b *hotMailbox, row *MessageRow, sign int) {
 	n := uint32(sign)
 	size := uint64(int64(sign) * int64(row.Size))
 	b.Exists += n
@@ -304,7 +304,7 @@ func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, t
 		Size: c.Size, Thread: thread, WrappedKey: c.WrappedKey, Summary: c.Summary,
 	}
 	row.Own = len(c.Threads) > 0 && len(c.Threads[0]) > 0
-	for _, h := range distinct(c.Threads) {
+	for _, h := range distinctHashes(c.Threads) {
 		row.Threads = append(row.Threads, mailstore.Hash(h))
 	}
 	if len(c.Subject) > 0 {
@@ -315,8 +315,8 @@ func (m *Mail) putContent(t *machine.Tx, a mailstore.AccountID, c *pb.Content, t
 	return err
 }
 
-// distinct drops the empty first hash and repetitions, keeping the order.
-func distinct(hs [][]byte) [][]byte {
+// distinctHashes drops the empty first hash and repetitions, keeping the order.
+func distinctHashes(hs [][]byte) [][]byte {
 	out := make([][]byte, 0, len(hs))
 	for _, h := range hs {
 		if len(h) > 0 && !slices.ContainsFunc(out, func(o []byte) bool { return string(o) == string(h) }) {
@@ -326,13 +326,13 @@ func distinct(hs [][]byte) [][]byte {
 	return out
 }
 
-// thread finds the thread of a new message, like the REFERENCES algorithm of
+// findThread finds the thread of a new message, like the REFERENCES algorithm of
 // RFC 5256 without the subject: the thread of the first of its hashes that is
 // known (its own id first: an answer may have come before it), or a new one
 // named after itself. All its hashes then lead to that thread, unless they
 // lead elsewhere already.
-func (m *Mail) thread(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
-	hashes = distinct(hashes)
+func (m *Mail) findThread(t *machine.Tx, a mailstore.AccountID, id mailstore.ContentID, hashes [][]byte) (mailstore.ContentID, error) {
+	hashes = distinctHashes(hashes)
 	rows := make([]threadRow, len(hashes))
 	sums := make([]machine.Sum, len(hashes))
 	thread, known := id, false
@@ -503,10 +503,10 @@ func (m *Mail) mayRegister(t *machine.Tx, a *hotAccount, lists func(func([]*pb.K
 	return pb.Code_OK, nil
 }
 
-// register returns the ids of keywords, ascending, and registers new ones
+// registerKeywords returns the ids of keywords, ascending, and registers new ones
 // while there is room: a delivery goes without the rest. The result is valid
 // until the next call.
-func (m *Mail) register(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error) {
+func (m *Mail) registerKeywords(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) ([]uint16, error) {
 	m.kw = m.kw[:0]
 	for _, k := range ks {
 		id, found, err := m.keywordID(t, a.ID, k.Hash)
@@ -519,7 +519,7 @@ func (m *Mail) register(t *machine.Tx, a *hotAccount, ks []*pb.Keyword) ([]uint1
 			}
 			id = a.Keywords
 			a.Keywords++
-			m.touch(a)
+			m.markDirty(a)
 			t.Key = m.HashKey(t.Key[:0], tabKeywordHash, a.ID, k.Hash)
 			if _, err := t.Put(t.Key, machine.Absent, machine.PutUint(nil, uint64(id))); err != nil {
 				return nil, err

@@ -96,8 +96,8 @@ func (g *Group) Counts() (proposals, reads uint64) {
 	return g.proposals, g.reads
 }
 
-// ready waits for a majority.
-func (g *Group) ready(ctx context.Context) error {
+// waitMajority waits for a majority.
+func (g *Group) waitMajority(ctx context.Context) error {
 	for {
 		g.mu.Lock()
 		down, delay, giveUp := g.down, g.delay, g.giveUp
@@ -140,12 +140,12 @@ func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcom
 			return none, err
 		}
 	}
-	if err := g.ready(ctx); err != nil {
+	if err := g.waitMajority(ctx); err != nil {
 		return none, err
 	}
 	if len(p.Bodies) > 0 && g.gate != nil {
-		if !g.gate.Room(g.id) {
-			return none, cluster.ErrNoRoom
+		if !g.gate.HasSpace(g.id) {
+			return none, cluster.ErrNoSpace
 		}
 		release := g.gate.Pin(g.id, p.Bodies)
 		defer release()
@@ -212,7 +212,7 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 	g.reads++
 	onRead := g.onRead
 	g.mu.Unlock()
-	if err := g.ready(ctx); err != nil {
+	if err := g.waitMajority(ctx); err != nil {
 		return err
 	}
 	if onRead != nil {

@@ -225,22 +225,22 @@ func (s *Stack) close() {
 	s.Commit.Close()
 	s.Check()
 	if s.Search != nil {
-		s.closed(s.Search.Index.Close())
+		s.checkClose(s.Search.Index.Close())
 	}
 	for _, m := range s.mails {
-		s.closed(m.Close())
+		s.checkClose(m.Close())
 	}
-	s.closed(s.dir.Close())
-	s.closed(s.Bodies.Close())
-	s.closed(s.journal.Close())
-	s.closed(s.State.Close())
+	s.checkClose(s.dir.Close())
+	s.checkClose(s.Bodies.Close())
+	s.checkClose(s.journal.Close())
+	s.checkClose(s.State.Close())
 	s.Ring.Close()
 	if n := s.Lookup.Stats().FailedCloses; n > 0 {
 		s.t.Errorf("%d snapshots were not released", n)
 	}
 }
 
-func (s *Stack) closed(err error) {
+func (s *Stack) checkClose(err error) {
 	if err != nil {
 		s.t.Errorf("closing the stack: %v", err)
 	}
@@ -252,13 +252,13 @@ func (s *Stack) Check() {
 	s.t.Helper()
 	for id, m := range s.mails {
 		problems, err := m.Check(context.Background())
-		s.report(id, problems, err)
+		s.reportProblems(id, problems, err)
 	}
 	problems, err := s.dir.Check(context.Background())
-	s.report(cluster.Directory, problems, err)
+	s.reportProblems(cluster.Directory, problems, err)
 }
 
-func (s *Stack) report(id cluster.GroupID, problems []machine.Problem, err error) {
+func (s *Stack) reportProblems(id cluster.GroupID, problems []machine.Problem, err error) {
 	s.t.Helper()
 	if err != nil {
 		s.t.Errorf("checking group %v: %v", id, err)

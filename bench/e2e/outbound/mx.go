@@ -102,7 +102,7 @@ func (m *MX) Count(verb string) int {
 func (m *MX) serve(conn net.Conn, s *Session) error {
 	r := bufio.NewReader(conn)
 	for verb, arg := "CONNECT", ""; ; {
-		reply := m.answer(s, verb, arg)
+		reply := m.replyTo(s, verb, arg)
 		if reply == Silence {
 			_, err := io.Copy(io.Discard, r)
 			return err
@@ -140,8 +140,8 @@ func readData(r *bufio.Reader) (string, error) {
 	}
 }
 
-// answer returns the reply to a command, and applies the command if the reply is positive.
-func (m *MX) answer(s *Session, verb, arg string) string {
+// replyTo returns the reply to a command, and applies the command if the reply is positive.
+func (m *MX) replyTo(s *Session, verb, arg string) string {
 	if _, path, ok := strings.Cut(arg, "<"); ok {
 		arg, _, _ = strings.Cut(path, ">")
 	}
@@ -153,7 +153,7 @@ func (m *MX) answer(s *Session, verb, arg string) string {
 		reply = m.script(s, verb, arg)
 	}
 	if reply == "" {
-		reply = m.normal(s, verb)
+		reply = m.defaultReply(s, verb)
 	}
 	if reply[0] != '2' {
 		return reply
@@ -177,7 +177,7 @@ func (m *MX) answer(s *Session, verb, arg string) string {
 	return reply
 }
 
-func (m *MX) normal(s *Session, verb string) string {
+func (m *MX) defaultReply(s *Session, verb string) string {
 	offersTLS := m.cert != nil && !s.TLS
 	switch {
 	case verb == "CONNECT":

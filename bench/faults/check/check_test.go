@@ -64,8 +64,8 @@ func flagged(uid uint32, msg string, f Flags, modseq uint64) Row {
 // TestRules gives each rule histories that break it and histories that look
 // alike and don't.
 func TestRules(t *testing.T) {
-	told := func(f Flags, modseq uint64) Op {
-		return Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: f, Told: &Row{UID: 1, Flags: f, ModSeq: modseq}}
+	reported := func(f Flags, modseq uint64) Op {
+		return Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: f, Reported: &Row{UID: 1, Flags: f, ModSeq: modseq}}
 	}
 	for _, c := range []struct {
 		name, rule string // no rule: nothing is broken
@@ -93,7 +93,7 @@ func TestRules(t *testing.T) {
 		{"handed over and lost", "presence", new(story).op(1, Op{Kind: Deliver, Msg: "m", To: []Place{box, other}, Later: true}).lookIn(2, box, View{Rest: true})},
 		{"twice", "once", new(story).put(1, "m", 1, Answered).look(2, row(1, "m"), row(2, "m"))},
 		{"other bytes", "octets", new(story).put(1, "m", 1, Answered).look(2, Row{UID: 1, Msg: "m", Bad: "x"})},
-		{"other bytes read alone", "octets", new(story).put(1, "m", 1, Answered).op(2, Op{Kind: Fetch, From: box, Told: &Row{UID: 1, Msg: "m", Bad: "x"}})},
+		{"other bytes read alone", "octets", new(story).put(1, "m", 1, Answered).op(2, Op{Kind: Fetch, From: box, Reported: &Row{UID: 1, Msg: "m", Bad: "x"}})},
 		{"reused", "uids", new(story).put(1, "m", 1, Answered).drop(2, "m", 1, Answered).put(3, "l", 1, Answered)},
 		{"moved UID", "uids", new(story).put(1, "m", 1, Answered).look(2, row(2, "m"))},
 		{"sequence against UIDs", "uids", new(story).put(1, "m", 1, Unknown).put(1, "l", 2, Unknown).look(2, row(2, "l"), row(1, "m"))},
@@ -115,8 +115,8 @@ func TestRules(t *testing.T) {
 		{"two orders", "", new(story).put(1, "m", 1, Answered).store(2, "m", Set, Seen, Answered).store(2, "m", Set, Draft, Answered).look(4, flagged(1, "m", Seen, 0))},
 		{"no order", "flags", new(story).put(1, "m", 1, Answered).store(2, "m", Set, Seen, Answered).store(3, "m", Set, Draft, Answered).look(4, flagged(1, "m", Seen, 0))},
 		{"condition held", "", new(story).put(1, "m", 1, Answered).look(2, flagged(1, "m", 0, 5)).op(3, Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: Seen, Since: 5}).look(4, flagged(1, "m", Seen, 6))},
-		{"condition ignored", "flags", new(story).put(1, "m", 1, Answered).op(2, told(Seen, 7)).look(3, flagged(1, "m", Seen, 7)).op(4, Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: Draft, Since: 6})},
-		{"condition on one that is gone", "", new(story).put(1, "m", 1, Answered).op(2, told(Seen, 7)).look(3, flagged(1, "m", Seen, 7)).drop(4, "m", 1, Answered).
+		{"condition ignored", "flags", new(story).put(1, "m", 1, Answered).op(2, reported(Seen, 7)).look(3, flagged(1, "m", Seen, 7)).op(4, Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: Draft, Since: 6})},
+		{"condition on one that is gone", "", new(story).put(1, "m", 1, Answered).op(2, reported(Seen, 7)).look(3, flagged(1, "m", Seen, 7)).drop(4, "m", 1, Answered).
 			op(5, Op{Kind: Store, Msg: "m", From: box, Mode: Add, Flags: Draft, Since: 6})},
 		{"refused for nothing", "flags", new(story).put(1, "m", 1, Answered).look(2, flagged(1, "m", 0, 5)).op(3, Op{Kind: Modified, Msg: "m", From: box, Mode: Add, Flags: Seen, Since: 5}).look(4, flagged(1, "m", 0, 5))},
 		{"stored with flags", "flags", new(story).op(1, Op{Kind: Append, Msg: "m", To: []Place{box}, Flags: Seen}).look(2, row(1, "m"))},

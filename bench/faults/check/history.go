@@ -135,8 +135,8 @@ type Op struct {
 	Mode  Mode  `json:"mode,omitempty"`
 	// Since is the condition UNCHANGEDSINCE of Store and Modified, 0 is none.
 	Since uint64 `json:"since,omitempty"`
-	// Told is the message's state in the response to a STORE.
-	Told *Row `json:"told,omitempty"`
+	// Reported is the message's state in the response to a STORE.
+	Reported *Row `json:"told,omitempty"`
 	// View is the result of a Look. Its SELECT was sent after Start.
 	View *View `json:"view,omitempty"`
 }
@@ -214,25 +214,25 @@ type copyOf struct {
 
 // index holds lookup tables for a History.
 type index struct {
-	h      *History
-	create map[copyOf]*Op
-	remove map[copyOf][]*Op
-	stores map[copyOf][]*Op
-	looks  map[Place][]*Op // by Start
-	told   map[Place][]*Op // creates with a reported UID
+	h        *History
+	create   map[copyOf]*Op
+	remove   map[copyOf][]*Op
+	stores   map[copyOf][]*Op
+	looks    map[Place][]*Op // by Start
+	reported map[Place][]*Op // creates with a reported UID
 }
 
 func newIndex(h *History) *index {
 	x := &index{
 		h: h, create: map[copyOf]*Op{}, remove: map[copyOf][]*Op{}, stores: map[copyOf][]*Op{},
-		looks: map[Place][]*Op{}, told: map[Place][]*Op{},
+		looks: map[Place][]*Op{}, reported: map[Place][]*Op{},
 	}
 	for i := range h.Ops {
 		op := &h.Ops[i]
 		for _, to := range op.To {
 			x.create[copyOf{to, op.Msg}] = op
 			if op.ToUID != 0 {
-				x.told[to] = append(x.told[to], op)
+				x.reported[to] = append(x.reported[to], op)
 			}
 		}
 		from := copyOf{op.From, op.Msg}
@@ -258,7 +258,7 @@ func All(h *History) []Violation {
 	x := newIndex(h)
 	var out []Violation
 	for _, rule := range []func(*index) []Violation{
-		presence, once, octets, uids, order, counters, flags, modseqs, caughtUp, silence, halves, denials,
+		checkPresence, checkNoDuplicates, checkBytes, checkUIDs, checkOrder, checkCounters, checkFlags, checkModSeqs, caughtUp, checkSilence, checkMovesAtomic, checkDenials,
 	} {
 		out = append(out, rule(x)...)
 	}

@@ -112,7 +112,7 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 			case b > 1, b == 1 && (c > 0 || !h.Rejected[to]):
 				report("bounce", s.Msg, 0, "%s has %d bounces and %d copies; rejected by the sink: %t", to, b, c, h.Rejected[to])
 			case c > 1:
-				faulty, slow := h.explain(copies[to], sent[to])
+				faulty, slow := h.explainDuplicates(copies[to], sent[to])
 				if faulty+slow < c-1 {
 					report("duplicate", s.Msg, copies[to][c-1].At, "%s has %d copies, and faults explain %d", to, c, faulty)
 				}
@@ -131,9 +131,9 @@ func (h *Outbound) Check() (n OutboundCounts, out []Violation) {
 	return n, out
 }
 
-// explain counts the copies whose node had a fault between the claim and the recorded
+// explainDuplicates counts the copies whose node had a fault between the claim and the recorded
 // result, and those whose node had none but recorded the result late.
-func (h *Outbound) explain(copies []Dot, sent []LogLine) (faulty, slow int) {
+func (h *Outbound) explainDuplicates(copies []Dot, sent []LogLine) (faulty, slow int) {
 	for _, d := range copies {
 		end := d.At + h.ClaimLife
 		i := slices.IndexFunc(sent, func(l LogLine) bool { return l.Node == d.Node && l.At+skew >= d.At })

@@ -71,9 +71,9 @@ var model = porcupine.Model{
 // is not a violation.
 const registerTime = 3 * time.Second
 
-// flags checks that each message's flags and mod-sequence are linearizable: some order
+// checkFlags checks that each message's flags and mod-sequence are linearizable: some order
 // of the STOREs, each between its start and its reply, must explain all reads.
-func flags(x *index) (out []Violation) {
+func checkFlags(x *index) (out []Violation) {
 	x.eachCopy(func(c copyOf, seen []sighting) {
 		op := x.create[c]
 		if op == nil {
@@ -95,10 +95,10 @@ func flags(x *index) (out []Violation) {
 				end = math.MaxInt64
 			}
 			add(access{op: s, void: void}, s.Start, end)
-			if s.Told != nil {
+			if s.Reported != nil {
 				// The answer shows the message at some moment from the
 				// change to the answer.
-				add(access{op: s, read: s.Told}, s.Start, s.End)
+				add(access{op: s, read: s.Reported}, s.Start, s.End)
 			}
 		}
 		for _, s := range seen {
@@ -112,7 +112,7 @@ func flags(x *index) (out []Violation) {
 		// The shortest non-linearizable prefix ends with the operation to report.
 		slices.SortFunc(ops, func(a, b porcupine.Operation) int { return int(a.Return/2 - b.Return/2) })
 		n := len(ops)
-		for n > 1 && porcupine.CheckOperationsTimeout(m, begun(ops, n-1), registerTime) == porcupine.Illegal {
+		for n > 1 && porcupine.CheckOperationsTimeout(m, begunOperations(ops, n-1), registerTime) == porcupine.Illegal {
 			n--
 		}
 		last := ops[n-1].Input.(access)
@@ -124,9 +124,9 @@ func flags(x *index) (out []Violation) {
 	return out
 }
 
-// begun returns the first n operations by return time, plus later writes that may have
+// begunOperations returns the first n operations by return time, plus later writes that may have
 // taken effect by then.
-func begun(ops []porcupine.Operation, n int) []porcupine.Operation {
+func begunOperations(ops []porcupine.Operation, n int) []porcupine.Operation {
 	out := slices.Clone(ops[:n])
 	for _, o := range ops[n:] {
 		if o.Input.(access).read == nil {
@@ -137,9 +137,9 @@ func begun(ops []porcupine.Operation, n int) []porcupine.Operation {
 	return out
 }
 
-// modseqs checks that a message's mod-sequence never decreases and never exceeds the
+// checkModSeqs checks that a message's mod-sequence never decreases and never exceeds the
 // HIGHESTMODSEQ of a later look.
-func modseqs(x *index) (out []Violation) {
+func checkModSeqs(x *index) (out []Violation) {
 	x.eachCopy(func(c copyOf, seen []sighting) {
 		for i, s := range seen {
 			if s.row == nil || s.row.ModSeq == 0 {

@@ -42,10 +42,10 @@ func (x *index) eachCopy(f func(c copyOf, s []sighting)) {
 	}
 }
 
-// presence checks that an acknowledged message exists until it is removed and never
+// checkPresence checks that an acknowledged message exists until it is removed and never
 // reappears, and that refused or unsent messages never appear. Once a client has seen
 // a change, every later SELECT on any node must show it.
-func presence(x *index) (out []Violation) {
+func checkPresence(x *index) (out []Violation) {
 	x.eachCopy(func(c copyOf, seen []sighting) {
 		bad := func(l *Op, uid uint32, format string, a ...any) {
 			out = append(out, Violation{
@@ -108,8 +108,8 @@ func presence(x *index) (out []Violation) {
 	return out
 }
 
-// once checks that no message occurs twice in a mailbox.
-func once(x *index) (out []Violation) {
+// checkNoDuplicates checks that no message occurs twice in a mailbox.
+func checkNoDuplicates(x *index) (out []Violation) {
 	for place, looks := range x.looks {
 		for _, l := range looks {
 			first := map[string]uint32{}
@@ -127,8 +127,8 @@ func once(x *index) (out []Violation) {
 	return out
 }
 
-// octets checks that fetched messages equal the stored bytes.
-func octets(x *index) (out []Violation) {
+// checkBytes checks that fetched messages equal the stored bytes.
+func checkBytes(x *index) (out []Violation) {
 	judge := func(op *Op, r *Row) {
 		if r.Bad != "" {
 			out = append(out, Violation{
@@ -139,8 +139,8 @@ func octets(x *index) (out []Violation) {
 	}
 	for i := range x.h.Ops {
 		op := &x.h.Ops[i]
-		if op.Kind == Fetch && op.Told != nil {
-			judge(op, op.Told)
+		if op.Kind == Fetch && op.Reported != nil {
+			judge(op, op.Reported)
 		}
 		if op.View != nil {
 			for j := range op.View.Rows {
@@ -151,9 +151,9 @@ func octets(x *index) (out []Violation) {
 	return out
 }
 
-// uids checks that UIDVALIDITY is constant, that sequence numbers follow UID order,
+// checkUIDs checks that UIDVALIDITY is constant, that sequence numbers follow UID order,
 // and that a mailbox's UIDs and messages map one to one permanently.
-func uids(x *index) (out []Violation) {
+func checkUIDs(x *index) (out []Violation) {
 	places := maps.Clone(x.h.Validity)
 	if places == nil {
 		places = map[Place]uint32{}
@@ -218,9 +218,9 @@ func uids(x *index) (out []Violation) {
 	return out
 }
 
-// order checks that a message gets a higher UID than every message acknowledged before
+// checkOrder checks that a message gets a higher UID than every message acknowledged before
 // its operation began, and at least every UIDNEXT reported by then.
-func order(x *index) (out []Violation) {
+func checkOrder(x *index) (out []Violation) {
 	type born struct {
 		op  *Op
 		uid uint32
@@ -234,7 +234,7 @@ func order(x *index) (out []Violation) {
 			}
 		}
 	}
-	for place, ops := range x.told {
+	for place, ops := range x.reported {
 		for _, op := range ops {
 			number[copyOf{place, op.Msg}] = op.ToUID
 		}
@@ -280,8 +280,8 @@ func order(x *index) (out []Violation) {
 	return out
 }
 
-// counters checks that UIDNEXT and HIGHESTMODSEQ never decrease between looks.
-func counters(x *index) (out []Violation) {
+// checkCounters checks that UIDNEXT and HIGHESTMODSEQ never decrease between looks.
+func checkCounters(x *index) (out []Violation) {
 	for place, looks := range x.looks {
 		byEnd := slices.SortedFunc(slices.Values(looks), func(a, b *Op) int { return int(a.End - b.End) })
 		var next uint32
@@ -340,8 +340,8 @@ func caughtUp(x *index) (out []Violation) {
 	return out
 }
 
-// silence checks that a node without a majority acknowledges nothing.
-func silence(x *index) (out []Violation) {
+// checkSilence checks that a node without a majority acknowledges nothing.
+func checkSilence(x *index) (out []Violation) {
 	for _, f := range x.h.Faults {
 		if len(f.Silent) == 0 {
 			continue
@@ -363,9 +363,9 @@ func silence(x *index) (out []Violation) {
 	return out
 }
 
-// denials checks that no fault makes an account, its password or a mailbox look invalid
+// checkDenials checks that no fault makes an account, its password or a mailbox look invalid
 // (H8). A sender would bounce the message, and a client would drop its copies.
-func denials(x *index) (out []Violation) {
+func checkDenials(x *index) (out []Violation) {
 	for i := range x.h.Ops {
 		if op := &x.h.Ops[i]; op.Kind == Denial {
 			out = append(out, Violation{
@@ -377,9 +377,9 @@ func denials(x *index) (out []Violation) {
 	return out
 }
 
-// halves checks that, at rest, the message of an unanswered MOVE is in one of the two
+// checkMovesAtomic checks that, at rest, the message of an unanswered MOVE is in one of the two
 // mailboxes.
-func halves(x *index) (out []Violation) {
+func checkMovesAtomic(x *index) (out []Violation) {
 	rest := func(p Place) *Op {
 		for _, l := range slices.Backward(x.looks[p]) {
 			if l.View.Rest {

@@ -20,7 +20,7 @@ type dice struct {
 	p float64 // probability of keeping a change
 }
 
-func roll(seed uint64) chance {
+func newChance(seed uint64) chance {
 	if seed == 0 {
 		return nothing{}
 	}

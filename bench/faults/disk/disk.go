@@ -46,7 +46,7 @@ type Options struct {
 	Log *slog.Logger
 }
 
-func (o Options) filled() Options {
+func (o Options) withDefaults() Options {
 	o.Block = cmp.Or(o.Block, 4096)
 	o.MaxUndo = cmp.Or(o.MaxUndo, 256<<20)
 	if o.Log == nil {

@@ -51,8 +51,8 @@ func (f *faults) set(list []Fault) error {
 	return nil
 }
 
-// hit returns the effect of faults on an operation on path; n is the size of a write.
-func (f *faults) hit(op Op, path string, n int) (h harm, hurt bool) {
+// effectOn returns the effect of faults on an operation on path; n is the size of a write.
+func (f *faults) effectOn(op Op, path string, n int) (h harm, hurt bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range f.list {

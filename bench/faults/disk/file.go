@@ -19,7 +19,7 @@ func (o *object) file() (int, error) {
 		if o.mode != unix.S_IFREG {
 			return -1, syscall.EINVAL
 		}
-		fd, err := unix.Open(o.proc(), unix.O_RDWR|unix.O_CLOEXEC, 0)
+		fd, err := unix.Open(o.procPath(), unix.O_RDWR|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return -1, err
 		}
@@ -57,7 +57,7 @@ func (v *volume) release(id uint64) {
 		}
 		o.mu.Unlock()
 	}
-	v.collect(o)
+	v.freeIfUnused(o)
 }
 
 func (v *volume) read(o *object, buf []byte, off int64) (int, error) {
@@ -111,8 +111,8 @@ func writeFull(fd int, buf []byte, off int64) error {
 	return nil
 }
 
-// save records the contents of a range before it changes. Callers hold o.mu.
-func (v *volume) save(o *object, fd int, from, to int64) error {
+// saveUndo records the contents of a range before it changes. Callers hold o.mu.
+func (v *volume) saveUndo(o *object, fd int, from, to int64) error {
 	bs := int64(v.o.Block)
 	l := o.u.top(o.size)
 	var w weight
@@ -138,8 +138,8 @@ func (v *volume) save(o *object, fd int, from, to int64) error {
 	return nil
 }
 
-// room charges a file's growth to the capacity, or fails if it does not fit.
-func (v *volume) room(o *object, to int64) error {
+// chargeGrowth charges a file's growth to the capacity, or fails if it does not fit.
+func (v *volume) chargeGrowth(o *object, to int64) error {
 	grow := max(0, to-o.size)
 	if limit := v.capacity.Load(); limit > 0 && grow > 0 && v.used.Load()+grow > limit {
 		return syscall.ENOSPC
@@ -163,10 +163,10 @@ func (v *volume) write(o *object, data []byte, off int64) error {
 		return err
 	}
 	end := off + int64(len(data))
-	if err := v.room(o, end); err != nil {
+	if err := v.chargeGrowth(o, end); err != nil {
 		return err
 	}
-	if err := v.save(o, fd, off, end); err != nil {
+	if err := v.saveUndo(o, fd, off, end); err != nil {
 		return err
 	}
 	if err := writeFull(fd, data, off); err != nil {
@@ -175,14 +175,14 @@ func (v *volume) write(o *object, data []byte, off int64) error {
 	v.resize(o, max(o.size, end))
 	v.stat.writes.Add(1)
 	v.stat.writtenBytes.Add(uint64(len(data)))
-	v.bound(o)
+	v.limitUndoMemory(o)
 	return nil
 }
 
-// bound writes a file back when too much memory is held. Callers hold o.mu.
-func (v *volume) bound(o *object) {
+// limitUndoMemory writes a file back when too much memory is held. Callers hold o.mu.
+func (v *volume) limitUndoMemory(o *object) {
 	if v.stat.undo.Load() > v.o.MaxUndo && len(o.u.layers) > 0 {
-		v.stat.free(o.u.commit(o.u.next))
+		v.stat.free(o.u.endSync(o.u.next))
 		v.stat.writebacks.Add(1)
 	}
 }
@@ -198,10 +198,10 @@ func (v *volume) truncate(o *object, size int64) error {
 	if size == o.size {
 		return nil
 	}
-	if err := v.room(o, size); err != nil {
+	if err := v.chargeGrowth(o, size); err != nil {
 		return err
 	}
-	if err := v.save(o, fd, size, o.size); err != nil {
+	if err := v.saveUndo(o, fd, size, o.size); err != nil {
 		return err
 	}
 	if err := unix.Ftruncate(fd, size); err != nil {
@@ -210,7 +210,7 @@ func (v *volume) truncate(o *object, size int64) error {
 	l := o.u.top(o.size)
 	l.low = min(l.low, size)
 	v.resize(o, size)
-	v.bound(o)
+	v.limitUndoMemory(o)
 	return nil
 }
 
@@ -230,11 +230,11 @@ func (v *volume) allocate(o *object, mode uint32, off, n int64) error {
 	if mode&unix.FALLOC_FL_KEEP_SIZE != 0 {
 		end = min(end, o.size)
 	}
-	if err := v.room(o, end); err != nil {
+	if err := v.chargeGrowth(o, end); err != nil {
 		return err
 	}
 	if mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
-		err = v.save(o, fd, off, end)
+		err = v.saveUndo(o, fd, off, end)
 	} else {
 		o.u.top(o.size)
 	}
@@ -248,15 +248,15 @@ func (v *volume) allocate(o *object, mode uint32, off, n int64) error {
 	return nil
 }
 
-// begin starts an fsync. Data written between begin and end stays volatile.
-func (v *volume) begin(o *object) uint64 {
+// beginSync starts an fsync. Data written between begin and end stays volatile.
+func (v *volume) beginSync(o *object) uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.u.seal()
+	return o.u.beginSync()
 }
 
-// end makes the data written before begin durable.
-func (v *volume) end(o *object, seq uint64) error {
+// endSync makes the data written before begin durable.
+func (v *volume) endSync(o *object, seq uint64) error {
 	o.mu.Lock()
 	if v.o.Sync {
 		if fd, err := o.file(); err != nil || unix.Fdatasync(fd) != nil {
@@ -264,7 +264,7 @@ func (v *volume) end(o *object, seq uint64) error {
 			return errors.Join(syscall.EIO, err)
 		}
 	}
-	v.stat.free(o.u.commit(seq))
+	v.stat.free(o.u.endSync(seq))
 	o.mu.Unlock()
 	if v.o.Rules == Ext4 {
 		v.mu.Lock()
@@ -274,9 +274,9 @@ func (v *volume) end(o *object, seq uint64) error {
 	return nil
 }
 
-// fail ends an fsync that wrote nothing.
-func (v *volume) fail(o *object, seq uint64) {
+// failSync ends an fsync that wrote nothing.
+func (v *volume) failSync(o *object, seq uint64) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	v.stat.free(o.u.fail(seq))
+	v.stat.free(o.u.failSync(seq))
 }

@@ -16,20 +16,20 @@ import (
 // changes them.
 const cacheFor = 3600
 
-// do runs an operation while the power is on, after the faults meant for it.
+// runWhilePowered runs an operation while the power is on, after the faults meant for it.
 // Without power it waits for the end, or until its caller is killed.
-func (s *session) do(cancel <-chan struct{}, work func() error) fuse.Status {
+func (s *session) runWhilePowered(cancel <-chan struct{}, work func() error) fuse.Status {
 	s.gate.RLock()
 	if !s.off {
 		defer s.gate.RUnlock()
-		return status(work())
+		return fuseStatus(work())
 	}
 	s.gate.RUnlock()
-	return s.dark(cancel)
+	return s.blockWhileOff(cancel)
 }
 
-// dark blocks an operation while the power is off.
-func (s *session) dark(cancel <-chan struct{}) fuse.Status {
+// blockWhileOff blocks an operation while the power is off.
+func (s *session) blockWhileOff(cancel <-chan struct{}) fuse.Status {
 	select {
 	case <-cancel:
 		// Return EINTR, not EIO: a machine without power reports no errors.
@@ -39,7 +39,7 @@ func (s *session) dark(cancel <-chan struct{}) fuse.Status {
 	}
 }
 
-func status(err error) fuse.Status {
+func fuseStatus(err error) fuse.Status {
 	if err == nil {
 		return fuse.OK
 	}
@@ -50,13 +50,13 @@ func status(err error) fuse.Status {
 	return fuse.EIO
 }
 
-// hurt applies the matching faults, waits for their delay and returns their effect. ok
+// injectFaults applies the matching faults, waits for their delay and returns their effect. ok
 // is false if the power was cut meanwhile.
-func (s *session) hurt(cancel <-chan struct{}, op Op, path func() string, n int) (h harm, st fuse.Status, ok bool) {
+func (s *session) injectFaults(cancel <-chan struct{}, op Op, path func() string, n int) (h harm, st fuse.Status, ok bool) {
 	if !s.faults.any.Load() {
 		return h, fuse.OK, true
 	}
-	h, hit := s.faults.hit(op, path(), n)
+	h, hit := s.faults.effectOn(op, path(), n)
 	if !hit {
 		return h, fuse.OK, true
 	}
@@ -67,29 +67,29 @@ func (s *session) hurt(cancel <-chan struct{}, op Op, path func() string, n int)
 		select {
 		case <-t.C:
 		case <-s.cut:
-			return h, s.dark(cancel), false
+			return h, s.blockWhileOff(cancel), false
 		}
 	}
 	return h, fuse.Status(h.err), true
 }
 
-// run is an operation on one object with its faults.
-func (s *session) run(cancel <-chan struct{}, op Op, id uint64, work func(*object) error) fuse.Status {
+// runOnObject is an operation on one object with its faults.
+func (s *session) runOnObject(cancel <-chan struct{}, op Op, id uint64, work func(*object) error) fuse.Status {
 	o, err := s.v.get(id)
 	if err != nil {
-		return status(err)
+		return fuseStatus(err)
 	}
-	if _, st, ok := s.hurt(cancel, op, func() string { return s.v.path(o) }, 0); !ok || st != fuse.OK {
+	if _, st, ok := s.injectFaults(cancel, op, func() string { return s.v.path(o) }, 0); !ok || st != fuse.OK {
 		return st
 	}
-	return s.do(cancel, func() error { return work(o) })
+	return s.runWhilePowered(cancel, func() error { return work(o) })
 }
 
-// named is an operation on a name in a directory with its faults.
-func (s *session) named(cancel <-chan struct{}, op Op, id uint64, name string, work func(*object) error) fuse.Status {
+// runOnName is an operation on a name in a directory with its faults.
+func (s *session) runOnName(cancel <-chan struct{}, op Op, id uint64, name string, work func(*object) error) fuse.Status {
 	d, err := s.v.get(id)
 	if err != nil {
-		return status(err)
+		return fuseStatus(err)
 	}
 	path := func() string {
 		p := s.v.path(d)
@@ -98,25 +98,25 @@ func (s *session) named(cancel <-chan struct{}, op Op, id uint64, name string, w
 		}
 		return p + "/" + name
 	}
-	if _, st, ok := s.hurt(cancel, op, path, 0); !ok || st != fuse.OK {
+	if _, st, ok := s.injectFaults(cancel, op, path, 0); !ok || st != fuse.OK {
 		return st
 	}
-	return s.do(cancel, func() error { return work(d) })
+	return s.runWhilePowered(cancel, func() error { return work(d) })
 }
 
 func (s *session) String() string { return "altmail-disk" }
 
 func (s *session) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	return s.named(cancel, 0, in.NodeId, name, func(d *object) error {
+	return s.runOnName(cancel, 0, in.NodeId, name, func(d *object) error {
 		o, err := s.v.lookup(d, name)
 		if err != nil {
 			return err
 		}
-		return s.entry(o, out)
+		return s.fillEntry(o, out)
 	})
 }
 
-func (s *session) entry(o *object, out *fuse.EntryOut) error {
+func (s *session) fillEntry(o *object, out *fuse.EntryOut) error {
 	st, err := s.v.attr(o)
 	if err != nil {
 		return err
@@ -136,10 +136,10 @@ func (s *session) Forget(id, n uint64) {
 }
 
 func (s *session) GetAttr(cancel <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	return s.run(cancel, 0, in.NodeId, func(o *object) error { return s.attrs(o, out) })
+	return s.runOnObject(cancel, 0, in.NodeId, func(o *object) error { return s.fillAttrs(o, out) })
 }
 
-func (s *session) attrs(o *object, out *fuse.AttrOut) error {
+func (s *session) fillAttrs(o *object, out *fuse.AttrOut) error {
 	st, err := s.v.attr(o)
 	if err != nil {
 		return err
@@ -155,9 +155,9 @@ func (s *session) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.
 	if resize {
 		op = Truncate
 	}
-	return s.run(cancel, op, in.NodeId, func(o *object) error {
+	return s.runOnObject(cancel, op, in.NodeId, func(o *object) error {
 		if mode, ok := in.GetMode(); ok {
-			if err := unix.Fchmodat(unix.AT_FDCWD, o.proc(), mode&0o7777, 0); err != nil {
+			if err := unix.Fchmodat(unix.AT_FDCWD, o.procPath(), mode&0o7777, 0); err != nil {
 				return err
 			}
 		}
@@ -190,46 +190,46 @@ func (s *session) SetAttr(cancel <-chan struct{}, in *fuse.SetAttrIn, out *fuse.
 			if hasM {
 				ts[1] = unix.NsecToTimespec(mt.UnixNano())
 			}
-			if err := unix.UtimesNanoAt(unix.AT_FDCWD, o.proc(), ts, 0); err != nil {
+			if err := unix.UtimesNanoAt(unix.AT_FDCWD, o.procPath(), ts, 0); err != nil {
 				return err
 			}
 		}
-		return s.attrs(o, out)
+		return s.fillAttrs(o, out)
 	})
 }
 
-func by(h *fuse.InHeader) owner { return owner{h.Uid, h.Gid} }
+func ownerOf(h *fuse.InHeader) owner { return owner{h.Uid, h.Gid} }
 
-func (s *session) made(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut, make func(d *object) (*object, error)) fuse.Status {
-	return s.named(cancel, Create, in.NodeId, name, func(d *object) error {
+func (s *session) createEntry(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut, make func(d *object) (*object, error)) fuse.Status {
+	return s.runOnName(cancel, Create, in.NodeId, name, func(d *object) error {
 		o, err := make(d)
 		if err != nil {
 			return err
 		}
-		return s.entry(o, out)
+		return s.fillEntry(o, out)
 	})
 }
 
 func (s *session) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
-	return s.made(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
-		return s.v.mknod(d, name, in.Mode, in.Rdev, by(&in.InHeader))
+	return s.createEntry(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
+		return s.v.mknod(d, name, in.Mode, in.Rdev, ownerOf(&in.InHeader))
 	})
 }
 
 func (s *session) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	return s.made(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
-		return s.v.mkdir(d, name, in.Mode, by(&in.InHeader))
+	return s.createEntry(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
+		return s.v.mkdir(d, name, in.Mode, ownerOf(&in.InHeader))
 	})
 }
 
 func (s *session) Symlink(cancel <-chan struct{}, in *fuse.InHeader, target, name string, out *fuse.EntryOut) fuse.Status {
-	return s.made(cancel, in, name, out, func(d *object) (*object, error) {
-		return s.v.symlink(d, name, target, by(in))
+	return s.createEntry(cancel, in, name, out, func(d *object) (*object, error) {
+		return s.v.symlink(d, name, target, ownerOf(in))
 	})
 }
 
 func (s *session) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	return s.made(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
+	return s.createEntry(cancel, &in.InHeader, name, out, func(d *object) (*object, error) {
 		o, err := s.v.get(in.Oldnodeid)
 		if err != nil {
 			return nil, err
@@ -239,7 +239,7 @@ func (s *session) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out
 }
 
 func (s *session) Readlink(cancel <-chan struct{}, in *fuse.InHeader) (out []byte, st fuse.Status) {
-	st = s.run(cancel, 0, in.NodeId, func(o *object) error {
+	st = s.runOnObject(cancel, 0, in.NodeId, func(o *object) error {
 		buf := make([]byte, unix.PathMax)
 		n, err := unix.Readlinkat(o.fd, "", buf)
 		out = buf[:max(0, n)]
@@ -249,15 +249,15 @@ func (s *session) Readlink(cancel <-chan struct{}, in *fuse.InHeader) (out []byt
 }
 
 func (s *session) Unlink(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return s.named(cancel, Remove, in.NodeId, name, func(d *object) error { return s.v.unlink(d, name) })
+	return s.runOnName(cancel, Remove, in.NodeId, name, func(d *object) error { return s.v.unlink(d, name) })
 }
 
 func (s *session) Rmdir(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return s.named(cancel, Remove, in.NodeId, name, func(d *object) error { return s.v.rmdir(d, name) })
+	return s.runOnName(cancel, Remove, in.NodeId, name, func(d *object) error { return s.v.rmdir(d, name) })
 }
 
 func (s *session) Rename(cancel <-chan struct{}, in *fuse.RenameIn, from, to string) fuse.Status {
-	return s.named(cancel, Rename, in.NodeId, from, func(d *object) error {
+	return s.runOnName(cancel, Rename, in.NodeId, from, func(d *object) error {
 		d2, err := s.v.get(in.Newdir)
 		if err != nil {
 			return err
@@ -269,8 +269,8 @@ func (s *session) Rename(cancel <-chan struct{}, in *fuse.RenameIn, from, to str
 func (s *session) Access(cancel <-chan struct{}, in *fuse.AccessIn) fuse.Status { return fuse.ENOSYS }
 
 func (s *session) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	return s.named(cancel, Create, in.NodeId, name, func(d *object) error {
-		o, err := s.v.mknod(d, name, in.Mode&0o7777|unix.S_IFREG, 0, by(&in.InHeader))
+	return s.runOnName(cancel, Create, in.NodeId, name, func(d *object) error {
+		o, err := s.v.mknod(d, name, in.Mode&0o7777|unix.S_IFREG, 0, ownerOf(&in.InHeader))
 		if errors.Is(err, syscall.EEXIST) && in.Flags&unix.O_EXCL == 0 {
 			o, err = s.v.lookup(d, name)
 		}
@@ -280,12 +280,12 @@ func (s *session) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string,
 		if err := s.v.open(o); err != nil {
 			return err
 		}
-		return s.entry(o, &out.EntryOut)
+		return s.fillEntry(o, &out.EntryOut)
 	})
 }
 
 func (s *session) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	return s.run(cancel, Open, in.NodeId, func(o *object) error {
+	return s.runOnObject(cancel, Open, in.NodeId, func(o *object) error {
 		if err := s.v.open(o); err != nil {
 			return err
 		}
@@ -308,7 +308,7 @@ func (s *session) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 
 func (s *session) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	n := 0
-	st := s.run(cancel, Read, in.NodeId, func(o *object) (err error) {
+	st := s.runOnObject(cancel, Read, in.NodeId, func(o *object) (err error) {
 		n, err = s.v.read(o, buf[:min(len(buf), int(in.Size))], int64(in.Offset))
 		return err
 	})
@@ -323,22 +323,22 @@ func (s *session) Read(cancel <-chan struct{}, in *fuse.ReadIn, buf []byte) (fus
 func (s *session) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	o, err := s.v.get(in.NodeId)
 	if err != nil {
-		return 0, status(err)
+		return 0, fuseStatus(err)
 	}
-	h, st, ok := s.hurt(cancel, Write, func() string { return s.v.path(o) }, len(data))
+	h, st, ok := s.injectFaults(cancel, Write, func() string { return s.v.path(o) }, len(data))
 	if !ok {
 		return 0, st
 	}
 	if st != fuse.OK {
 		if h.torn > 0 {
 			part := data[:min(len(data), h.torn)]
-			if st := s.do(cancel, func() error { return s.v.write(o, part, int64(in.Offset)) }); st != fuse.OK {
+			if st := s.runWhilePowered(cancel, func() error { return s.v.write(o, part, int64(in.Offset)) }); st != fuse.OK {
 				return 0, st
 			}
 		}
 		return 0, st
 	}
-	if st := s.do(cancel, func() error { return s.v.write(o, data, int64(in.Offset)) }); st != fuse.OK {
+	if st := s.runWhilePowered(cancel, func() error { return s.v.write(o, data, int64(in.Offset)) }); st != fuse.OK {
 		return 0, st
 	}
 	return uint32(len(data)), fuse.OK
@@ -349,25 +349,25 @@ func (s *session) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fus
 func (s *session) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	o, err := s.v.get(in.NodeId)
 	if err != nil {
-		return status(err)
+		return fuseStatus(err)
 	}
 	var seq uint64
-	if st := s.do(cancel, func() error { seq = s.v.begin(o); return nil }); st != fuse.OK {
+	if st := s.runWhilePowered(cancel, func() error { seq = s.v.beginSync(o); return nil }); st != fuse.OK {
 		return st
 	}
-	h, st, ok := s.hurt(cancel, Fsync, func() string { return s.v.path(o) }, 0)
+	h, st, ok := s.injectFaults(cancel, Fsync, func() string { return s.v.path(o) }, 0)
 	if !ok {
 		return st
 	}
-	return s.do(cancel, func() error {
+	return s.runWhilePowered(cancel, func() error {
 		switch {
 		case st != fuse.OK:
-			s.v.fail(o, seq)
+			s.v.failSync(o, seq)
 			return syscall.Errno(st)
 		case h.lie:
 			return nil
 		}
-		err := s.v.end(o, seq)
+		err := s.v.endSync(o, seq)
 		if err == nil {
 			s.v.stat.fsyncs.Add(1)
 		}
@@ -378,17 +378,17 @@ func (s *session) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 func (s *session) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	d, err := s.v.get(in.NodeId)
 	if err != nil {
-		return status(err)
+		return fuseStatus(err)
 	}
 	var seq uint64
-	if st := s.do(cancel, func() error { seq = s.v.beginDir(); return nil }); st != fuse.OK {
+	if st := s.runWhilePowered(cancel, func() error { seq = s.v.beginDir(); return nil }); st != fuse.OK {
 		return st
 	}
-	h, st, ok := s.hurt(cancel, FsyncDir, func() string { return s.v.path(d) }, 0)
+	h, st, ok := s.injectFaults(cancel, FsyncDir, func() string { return s.v.path(d) }, 0)
 	if !ok || st != fuse.OK || h.lie {
 		return st
 	}
-	return s.do(cancel, func() error {
+	return s.runWhilePowered(cancel, func() error {
 		s.v.endDir(d, seq)
 		s.v.stat.dirFsyncs.Add(1)
 		return nil
@@ -396,7 +396,7 @@ func (s *session) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status
 }
 
 func (s *session) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	return s.run(cancel, Write, in.NodeId, func(o *object) error {
+	return s.runOnObject(cancel, Write, in.NodeId, func(o *object) error {
 		return s.v.allocate(o, in.Mode, int64(in.Offset), int64(in.Length))
 	})
 }
@@ -409,7 +409,7 @@ type dirHandles struct {
 }
 
 func (s *session) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	return s.run(cancel, Open, in.NodeId, func(*object) error {
+	return s.runOnObject(cancel, Open, in.NodeId, func(*object) error {
 		h := &s.dirs
 		h.mu.Lock()
 		defer h.mu.Unlock()
@@ -424,12 +424,12 @@ func (s *session) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Ope
 }
 
 func (s *session) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return s.run(cancel, Read, in.NodeId, func(d *object) error {
+	return s.runOnObject(cancel, Read, in.NodeId, func(d *object) error {
 		h := &s.dirs
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if in.Offset == 0 {
-			list, err := entries(d)
+			list, err := readEntries(d)
 			if err != nil {
 				return err
 			}
@@ -452,7 +452,7 @@ func (s *session) ReleaseDir(in *fuse.ReleaseIn) {
 }
 
 func (s *session) StatFs(cancel <-chan struct{}, in *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	return s.run(cancel, 0, rootID, func(o *object) error {
+	return s.runOnObject(cancel, 0, rootID, func(o *object) error {
 		var st unix.Statfs_t
 		if err := unix.Fstatfs(o.fd, &st); err != nil {
 			return err

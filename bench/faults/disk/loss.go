@@ -12,20 +12,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lose applies a power loss to the backing tree and treats the result as durable.
+// applyPowerLoss applies a power loss to the backing tree and treats the result as durable.
 // Nothing may use the volume meanwhile.
-func (v *volume) lose(seed uint64) (Report, error) {
+func (v *volume) applyPowerLoss(seed uint64) (Report, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	c := roll(seed)
+	c := newChance(seed)
 	r := Report{Seed: seed}
-	all := v.all()
+	all := v.sortedObjects()
 	for _, o := range all {
-		if err := v.revert(o, c, &r); err != nil {
+		if err := v.revertFile(o, c, &r); err != nil {
 			return r, fmt.Errorf("disk: power loss: %s: %w", o.path(), err)
 		}
 	}
-	if err := v.undoNames(all, v.survivors(all, c), &r); err != nil {
+	if err := v.undoNames(all, v.survivingOps(all, c), &r); err != nil {
 		return r, fmt.Errorf("disk: power loss: %w", err)
 	}
 	v.stat.losses.Add(1)
@@ -42,8 +42,8 @@ func (r *Report) note(what string) {
 	}
 }
 
-// revert undoes a file's unsynced changes.
-func (v *volume) revert(o *object, c chance, r *Report) error {
+// revertFile undoes a file's unsynced changes.
+func (v *volume) revertFile(o *object, c chance, r *Report) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.u.empty() {
@@ -79,8 +79,8 @@ func (v *volume) revert(o *object, c chance, r *Report) error {
 	return nil
 }
 
-// survivors chooses the pending operations that survive the power loss.
-func (v *volume) survivors(all []*object, c chance) map[*dirOp]bool {
+// survivingOps chooses the pending operations that survive the power loss.
+func (v *volume) survivingOps(all []*object, c chance) map[*dirOp]bool {
 	kept := map[*dirOp]bool{}
 	switch v.o.Rules {
 	case Ext4:
@@ -156,7 +156,7 @@ func (v *volume) undoNames(all []*object, kept map[*dirOp]bool, r *Report) error
 		for _, name := range slices.Sorted(maps.Keys(want)) {
 			if now[name] != want[name] {
 				fixes = append(fixes, fix{place{d, name}, now[name], want[name]})
-				r.note(fmt.Sprintf("%s/%s: %s, was %s", d.path(), name, tell(want[name]), tell(now[name])))
+				r.note(fmt.Sprintf("%s/%s: %s, was %s", d.path(), name, describeObject(want[name]), describeObject(now[name])))
 			}
 		}
 	}
@@ -189,13 +189,13 @@ func (v *volume) undoNames(all []*object, kept map[*dirOp]bool, r *Report) error
 		}
 		var err error
 		switch from, ok := held[f.want]; {
-		case !ok && f.want.dir():
+		case !ok && f.want.isDir():
 			// A directory has only one name, and this one is already placed.
-		case f.want.dir():
+		case f.want.isDir():
 			delete(held, f.want)
 			err = unix.Renameat(v.limboFD, from, f.dir.fd, f.name)
 		default:
-			err = unix.Linkat(unix.AT_FDCWD, f.want.proc(), f.dir.fd, f.name, unix.AT_SYMLINK_FOLLOW)
+			err = unix.Linkat(unix.AT_FDCWD, f.want.procPath(), f.dir.fd, f.name, unix.AT_SYMLINK_FOLLOW)
 		}
 		if err != nil {
 			return fmt.Errorf("bring back %s: %w", f.name, err)
@@ -204,7 +204,7 @@ func (v *volume) undoNames(all []*object, kept map[*dirOp]bool, r *Report) error
 	return nil
 }
 
-func tell(o *object) string {
+func describeObject(o *object) string {
 	if o == nil {
 		return "nothing"
 	}

@@ -164,7 +164,7 @@ func (f *FS) PowerLoss(seed uint64) (Report, error) {
 	if err != nil {
 		return Report{}, err
 	}
-	r, err := f.v.lose(seed)
+	r, err := f.v.applyPowerLoss(seed)
 	r.Busy = busy
 	if err != nil {
 		return r, err
@@ -197,7 +197,7 @@ func (f *FS) unmount() (busy bool, err error) {
 		return false, errors.New("disk: not mounted")
 	}
 	s.turnOff()
-	dev := connection(f.mnt)
+	dev := fuseConnection(f.mnt)
 	close(s.down)
 	deadline := time.Now().Add(busyFor)
 	for wait := time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {
@@ -237,8 +237,8 @@ func (f *FS) unmount() (busy bool, err error) {
 	return false, nil
 }
 
-// connection returns the number of a mount's FUSE connection, "" if unknown.
-func connection(mnt string) string {
+// fuseConnection returns the number of a mount's FUSE connection, "" if unknown.
+func fuseConnection(mnt string) string {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
 		return ""

@@ -13,8 +13,8 @@ import (
 // owner of a new entry.
 type owner struct{ uid, gid uint32 }
 
-// full reports whether there is no room even for a new entry.
-func (v *volume) full() bool {
+// isFull reports whether there is no room even for a new entry.
+func (v *volume) isFull() bool {
 	limit := v.capacity.Load()
 	return limit > 0 && v.used.Load() >= limit
 }
@@ -40,12 +40,12 @@ func (v *volume) forget(id, n uint64) {
 		return
 	}
 	o.lookups -= min(n, o.lookups)
-	v.collect(o)
+	v.freeIfUnused(o)
 }
 
 // create makes an entry by make, which gets the directory's descriptor.
 func (v *volume) create(d *object, name string, mode uint32, by owner, make func(dirfd int) error) (*object, error) {
-	if v.full() {
+	if v.isFull() {
 		return nil, syscall.ENOSPC
 	}
 	v.mu.Lock()
@@ -58,12 +58,12 @@ func (v *volume) create(d *object, name string, mode uint32, by owner, make func
 		return nil, err
 	}
 	o.lookups++
-	v.log(d, change{name, nil, o})
+	v.logPending(d, change{name, nil, o})
 	if o.mode == unix.S_IFLNK {
 		return o, nil
 	}
 	// The caller's umask is already applied; do not apply ours too.
-	if err := unix.Fchmodat(unix.AT_FDCWD, o.proc(), mode&0o7777, 0); err != nil {
+	if err := unix.Fchmodat(unix.AT_FDCWD, o.procPath(), mode&0o7777, 0); err != nil {
 		return nil, err
 	}
 	if int(by.uid) != unix.Geteuid() {
@@ -87,7 +87,7 @@ func (v *volume) symlink(d *object, name, target string, by owner) (*object, err
 }
 
 func (v *volume) link(o, d *object, name string) (*object, error) {
-	if v.full() {
+	if v.isFull() {
 		return nil, syscall.ENOSPC
 	}
 	v.mu.Lock()
@@ -95,11 +95,11 @@ func (v *volume) link(o, d *object, name string) (*object, error) {
 	if o.gone {
 		return nil, syscall.ENOENT
 	}
-	if err := unix.Linkat(unix.AT_FDCWD, o.proc(), d.fd, name, unix.AT_SYMLINK_FOLLOW); err != nil {
+	if err := unix.Linkat(unix.AT_FDCWD, o.procPath(), d.fd, name, unix.AT_SYMLINK_FOLLOW); err != nil {
 		return nil, err
 	}
 	o.lookups++
-	v.log(d, change{name, nil, o})
+	v.logPending(d, change{name, nil, o})
 	return o, nil
 }
 
@@ -110,13 +110,13 @@ func (v *volume) unlink(d *object, name string) error {
 	if err != nil {
 		return err
 	}
-	if o.dir() {
+	if o.isDir() {
 		return syscall.EISDIR
 	}
-	if err := v.bury(d, name, o); err != nil {
+	if err := v.moveToLimbo(d, name, o); err != nil {
 		return err
 	}
-	v.log(d, change{name, o, nil})
+	v.logPending(d, change{name, o, nil})
 	return nil
 }
 
@@ -127,22 +127,22 @@ func (v *volume) rmdir(d *object, name string) error {
 	if err != nil {
 		return err
 	}
-	if !o.dir() {
+	if !o.isDir() {
 		return syscall.ENOTDIR
 	}
-	if err := empty(o); err != nil {
+	if err := checkEmptyDir(o); err != nil {
 		return err
 	}
-	if err := v.bury(d, name, o); err != nil {
+	if err := v.moveToLimbo(d, name, o); err != nil {
 		return err
 	}
-	v.log(d, change{name, o, nil})
+	v.logPending(d, change{name, o, nil})
 	return nil
 }
 
-// empty returns ENOTEMPTY for a directory with entries.
-func empty(d *object) error {
-	list, err := entries(d)
+// checkEmptyDir returns ENOTEMPTY for a directory with entries.
+func checkEmptyDir(d *object) error {
+	list, err := readEntries(d)
 	if err == nil && len(list) > 0 {
 		err = syscall.ENOTEMPTY
 	}
@@ -169,24 +169,24 @@ func (v *volume) rename(d1 *object, n1 string, d2 *object, n2 string, flags uint
 		return syscall.EEXIST
 	case p == o:
 		return nil
-	case p.dir() && !o.dir():
+	case p.isDir() && !o.isDir():
 		return syscall.EISDIR
-	case !p.dir() && o.dir():
+	case !p.isDir() && o.isDir():
 		return syscall.ENOTDIR
 	}
 	if p != nil {
-		if p.dir() {
-			if err := empty(p); err != nil {
+		if p.isDir() {
+			if err := checkEmptyDir(p); err != nil {
 				return err
 			}
 		}
 		// A power loss may restore the replaced entry.
-		if err := v.cover(d2, n2, p); err != nil {
+		if err := v.keepReplaced(d2, n2, p); err != nil {
 			return err
 		}
 	}
 	if err := unix.Renameat(d1.fd, n1, d2.fd, n2); err != nil {
-		if p != nil && p.dir() {
+		if p != nil && p.isDir() {
 			err = errors.Join(err, unix.Renameat(v.limboFD, p.limbo, d2.fd, n2))
 			p.limbo = ""
 		}
@@ -197,31 +197,31 @@ func (v *volume) rename(d1 *object, n1 string, d2 *object, n2 string, flags uint
 		v.checkGone(p)
 	}
 	if d1 == d2 {
-		v.log(d1, change{n1, o, nil}, change{n2, p, o})
+		v.logPending(d1, change{n1, o, nil}, change{n2, p, o})
 		return nil
 	}
-	to := v.log(d2, change{n2, p, o})
-	from := v.log(d1, change{n1, o, nil})
+	to := v.logPending(d2, change{n2, p, o})
+	from := v.logPending(d1, change{n1, o, nil})
 	to.twin, from.twin = from, to
-	if o.dir() {
+	if o.isDir() {
 		// A directory must have exactly one parent. Commit its move immediately, so that
 		// undo need not resolve cycles.
-		v.commit(d2, to.seq)
+		v.commitDirOps(d2, to.seq)
 	}
 	return nil
 }
 
-// cover keeps an object whose name is about to be replaced.
-func (v *volume) cover(d *object, name string, p *object) error {
+// keepReplaced keeps an object whose name is about to be replaced.
+func (v *volume) keepReplaced(d *object, name string, p *object) error {
 	if p.limbo != "" {
 		return nil
 	}
 	to := v.limboName()
 	var err error
-	if p.dir() {
+	if p.isDir() {
 		err = unix.Renameat(d.fd, name, v.limboFD, to)
 	} else {
-		err = unix.Linkat(unix.AT_FDCWD, p.proc(), v.limboFD, to, unix.AT_SYMLINK_FOLLOW)
+		err = unix.Linkat(unix.AT_FDCWD, p.procPath(), v.limboFD, to, unix.AT_SYMLINK_FOLLOW)
 	}
 	if err == nil {
 		p.limbo = to
@@ -236,8 +236,8 @@ type entry struct {
 	mode uint32
 }
 
-// entries reads a directory without . and ..
-func entries(d *object) (out []entry, err error) {
+// readEntries reads a directory without . and ..
+func readEntries(d *object) (out []entry, err error) {
 	fd, err := unix.Openat(d.fd, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -275,7 +275,7 @@ func (v *volume) endDir(d *object, seq uint64) {
 	if v.o.Rules == Ext4 {
 		v.commitAll(seq)
 	} else {
-		v.commit(d, seq)
+		v.commitDirOps(d, seq)
 	}
 }
 
@@ -286,7 +286,7 @@ func (v *volume) attr(o *object) (st syscall.Stat_t, err error) {
 	}
 	v.mu.RLock()
 	defer v.mu.RUnlock()
-	if o.limbo != "" && !o.dir() {
+	if o.limbo != "" && !o.isDir() {
 		st.Nlink--
 	}
 	return st, nil

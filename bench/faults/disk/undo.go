@@ -45,14 +45,14 @@ func (u *undo) top(size int64) *layer {
 	return l
 }
 
-// seal begins an fsync that covers all writes so far.
-func (u *undo) seal() uint64 {
+// beginSync begins an fsync that covers all writes so far.
+func (u *undo) beginSync() uint64 {
 	u.sealed = u.next
 	return u.sealed
 }
 
-// commit ends an fsync: its layers can't be taken back any more.
-func (u *undo) commit(seq uint64) (freed weight) {
+// endSync ends an fsync: its layers can't be taken back any more.
+func (u *undo) endSync(seq uint64) (freed weight) {
 	keep := u.layers[:0]
 	for _, l := range u.layers {
 		if l.seq > seq {
@@ -72,8 +72,8 @@ func (u *undo) commit(seq uint64) (freed weight) {
 	return freed
 }
 
-// fail ends a failed fsync. Its blocks count as clean but are not durable.
-func (u *undo) fail(seq uint64) (freed weight) {
+// failSync ends a failed fsync. Its blocks count as clean but are not durable.
+func (u *undo) failSync(seq uint64) (freed weight) {
 	var rest *layer
 	var keep []*layer
 	for _, l := range u.layers {

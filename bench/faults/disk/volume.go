@@ -64,10 +64,10 @@ type object struct {
 	u    undo
 }
 
-func (o *object) dir() bool { return o.mode == unix.S_IFDIR }
+func (o *object) isDir() bool { return o.mode == unix.S_IFDIR }
 
-// proc names the object for calls that want a path.
-func (o *object) proc() string { return "/proc/self/fd/" + strconv.Itoa(o.fd) }
+// procPath names the object for calls that want a path.
+func (o *object) procPath() string { return "/proc/self/fd/" + strconv.Itoa(o.fd) }
 
 // change of one name in a directory.
 type change struct {
@@ -91,7 +91,7 @@ func openVolume(backing string, o Options) (*volume, error) {
 		return nil, fmt.Errorf("disk: %w", err)
 	}
 	v := &volume{
-		o: o.filled(), backing: backing, limbo: backing + ".limbo",
+		o: o.withDefaults(), backing: backing, limbo: backing + ".limbo",
 		objects: map[uint64]*object{}, inodes: map[uint64]*object{}, dirty: map[*object]bool{}, nextID: rootID,
 	}
 	v.capacity.Store(v.o.Capacity)
@@ -206,8 +206,8 @@ func (v *volume) child(d *object, name string) (*object, error) {
 	return v.intern(fd, d, name)
 }
 
-// collect frees an object nobody needs. Callers hold v.mu.
-func (v *volume) collect(o *object) {
+// freeIfUnused frees an object nobody needs. Callers hold v.mu.
+func (v *volume) freeIfUnused(o *object) {
 	if o.lookups > 0 || o.opens > 0 || o.pins > 0 || len(o.pending) > 0 || v.objects[o.id] != o {
 		return
 	}
@@ -254,8 +254,8 @@ func (o *object) path() string {
 	return filepath.Join(parts...)
 }
 
-// log makes an operation pending. Callers hold v.mu.
-func (v *volume) log(d *object, changes ...change) *dirOp {
+// logPending makes an operation pending. Callers hold v.mu.
+func (v *volume) logPending(d *object, changes ...change) *dirOp {
 	v.nextOp++
 	op := &dirOp{seq: v.nextOp, dir: d, changes: changes}
 	for _, c := range changes {
@@ -271,8 +271,8 @@ func (v *volume) log(d *object, changes ...change) *dirOp {
 	return op
 }
 
-// commit makes a directory's operations up to seq durable. Callers hold v.mu.
-func (v *volume) commit(d *object, seq uint64) {
+// commitDirOps makes a directory's operations up to seq durable. Callers hold v.mu.
+func (v *volume) commitDirOps(d *object, seq uint64) {
 	n := 0
 	for n < len(d.pending) && d.pending[n].seq <= seq {
 		n++
@@ -286,7 +286,7 @@ func (v *volume) commit(d *object, seq uint64) {
 	for _, op := range ops {
 		op.done = true
 		if t := op.twin; t != nil && !t.done {
-			v.commit(t.dir, t.seq)
+			v.commitDirOps(t.dir, t.seq)
 		}
 		for _, c := range op.changes {
 			for _, o := range []*object{c.before, c.after} {
@@ -296,7 +296,7 @@ func (v *volume) commit(d *object, seq uint64) {
 			}
 		}
 	}
-	v.collect(d)
+	v.freeIfUnused(d)
 }
 
 // commitAll makes all directory operations up to seq durable. Callers hold
@@ -307,7 +307,7 @@ func (v *volume) commitAll(seq uint64) {
 		dirs = append(dirs, d)
 	}
 	for _, d := range dirs {
-		v.commit(d, seq)
+		v.commitDirOps(d, seq)
 	}
 }
 
@@ -318,18 +318,18 @@ func (v *volume) unpin(o *object) {
 	}
 	if o.limbo != "" {
 		flags := 0
-		if o.dir() {
+		if o.isDir() {
 			flags = unix.AT_REMOVEDIR
 		}
 		v.must(unix.Unlinkat(v.limboFD, o.limbo, flags))
 		o.limbo = ""
-		if o.dir() {
+		if o.isDir() {
 			// The directory is permanently gone, so its operations can no longer be undone.
-			v.commit(o, v.nextOp)
+			v.commitDirOps(o, v.nextOp)
 			return
 		}
 	}
-	v.collect(o)
+	v.freeIfUnused(o)
 }
 
 // limboName returns a fresh name.
@@ -338,8 +338,8 @@ func (v *volume) limboName() string {
 	return strconv.FormatUint(v.nextTmp, 10)
 }
 
-// bury takes a name away and keeps the object. Callers hold v.mu.
-func (v *volume) bury(d *object, name string, o *object) error {
+// moveToLimbo takes a name away and keeps the object. Callers hold v.mu.
+func (v *volume) moveToLimbo(d *object, name string, o *object) error {
 	if o.limbo != "" {
 		// It has another name, so this one is not needed to keep it.
 		if err := unix.Unlinkat(d.fd, name, 0); err != nil {
@@ -367,7 +367,7 @@ func (v *volume) checkGone(o *object) {
 	if o.limbo != "" {
 		n--
 	}
-	if !o.dir() && n == 0 && !o.gone {
+	if !o.isDir() && n == 0 && !o.gone {
 		o.mu.Lock()
 		o.gone = true
 		v.used.Add(-o.size)
@@ -380,17 +380,17 @@ func (v *volume) sync() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.commitAll(v.nextOp)
-	for _, o := range v.all() {
+	for _, o := range v.sortedObjects() {
 		o.mu.Lock()
 		v.stat.free(o.u.weight())
 		o.u = undo{}
 		o.mu.Unlock()
-		v.collect(o)
+		v.freeIfUnused(o)
 	}
 }
 
-// all returns the objects in order. Callers hold v.mu.
-func (v *volume) all() []*object {
+// sortedObjects returns the objects in order. Callers hold v.mu.
+func (v *volume) sortedObjects() []*object {
 	out := make([]*object, 0, len(v.objects))
 	for _, o := range v.objects {
 		out = append(out, o)

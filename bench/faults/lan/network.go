@@ -123,19 +123,19 @@ func (n *Network) add(name string, own bool) (*Host, error) {
 	a[3] = byte(i + 1)
 	h := &Host{Name: name, Addr: netip.AddrFrom4(a), net: n, index: i, wake: make(chan struct{}, 1)}
 	dev := fmt.Sprintf("lan%d.%d", a[1], a[2])
-	if err := h.settle(own, dev); err != nil {
+	if err := h.startThread(own, dev); err != nil {
 		return nil, errors.Join(err, h.close())
 	}
 	n.hosts[i].Store(h)
 	n.count++
-	n.bg.Go(func() { n.read(h) })
-	n.bg.Go(func() { n.deliver(h) })
+	n.bg.Go(func() { n.forwardPackets(h) })
+	n.bg.Go(func() { n.deliverQueued(h) })
 	return h, nil
 }
 
-// settle starts the host's thread, in a new namespace if own is set, and opens the TUN
+// startThread starts the host's thread, in a new namespace if own is set, and opens the TUN
 // device there.
-func (h *Host) settle(own bool, dev string) error {
+func (h *Host) startThread(own bool, dev string) error {
 	h.jobs = make(chan func())
 	ready := make(chan error)
 	go func() {
@@ -157,23 +157,23 @@ func (h *Host) settle(own bool, dev string) error {
 		h.jobs = nil
 		return err
 	}
-	return h.do(func() error {
+	return h.runInNamespace(func() error {
 		tun, err := openTUN(dev)
 		if err != nil {
 			return err
 		}
 		h.tun = tun
 		if own {
-			if err := up("lo"); err != nil {
+			if err := setLinkUp("lo"); err != nil {
 				return err
 			}
 		}
-		return address(dev, h.Addr, mtu)
+		return assignAddress(dev, h.Addr, mtu)
 	})
 }
 
-// do runs f in the host's namespace.
-func (h *Host) do(f func() error) error {
+// runInNamespace runs f in the host's namespace.
+func (h *Host) runInNamespace(f func() error) error {
 	done := make(chan error)
 	h.jobs <- func() { done <- f() }
 	return <-done
@@ -181,7 +181,7 @@ func (h *Host) do(f func() error) error {
 
 // Dial opens a TCP connection from the host to a numeric address.
 func (h *Host) Dial(addr string, timeout time.Duration) (conn net.Conn, err error) {
-	err = h.do(func() (err error) {
+	err = h.runInNamespace(func() (err error) {
 		conn, err = net.DialTimeout("tcp", addr, timeout)
 		return err
 	})
@@ -196,7 +196,7 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 	}
 	// The kernel sends this signal when the forking thread exits.
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	return h.do(cmd.Start)
+	return h.runInNamespace(cmd.Start)
 }
 
 // Here is the machine itself, from where clients connect.
@@ -204,7 +204,7 @@ func (n *Network) Here() *Host { return n.hosts[0].Load() }
 
 // Set sets the rule of the wire from one host to another.
 func (n *Network) Set(from, to *Host, r Rule) {
-	if r.plain() {
+	if r.isPassThrough() {
 		n.rules[from.index][to.index].Store(nil)
 		return
 	}
@@ -272,8 +272,8 @@ func (p *packets) Pop() any {
 	return x
 }
 
-// read forwards the packets that a host sends.
-func (n *Network) read(h *Host) {
+// forwardPackets forwards the packets that a host sends.
+func (n *Network) forwardPackets(h *Host) {
 	var wires [maxHosts]wire
 	for i := range wires {
 		wires[i].rng = rand.New(rand.NewPCG(n.seed, uint64(h.index*maxHosts+i)))
@@ -288,7 +288,7 @@ func (n *Network) read(h *Host) {
 			return
 		}
 		p.n = size
-		to := n.target(p.b[:size])
+		to := n.destinationHost(p.b[:size])
 		if to == nil || to == h {
 			continue
 		}
@@ -297,7 +297,7 @@ func (n *Network) read(h *Host) {
 			n.write(to, p)
 			continue
 		}
-		at, times := wires[to.index].pass(r, time.Now(), size)
+		at, times := wires[to.index].arrivalTime(r, time.Now(), size)
 		if times == 0 || r.blocks(p.b[:size]) {
 			n.dropped.Add(1)
 			continue
@@ -314,8 +314,8 @@ func (n *Network) read(h *Host) {
 	}
 }
 
-// target finds the host an IPv4 packet is for.
-func (n *Network) target(b []byte) *Host {
+// destinationHost finds the host an IPv4 packet is for.
+func (n *Network) destinationHost(b []byte) *Host {
 	if len(b) < 20 || b[0]>>4 != 4 {
 		return nil
 	}
@@ -354,8 +354,8 @@ func (n *Network) enqueue(to *Host, p *packet) {
 	}
 }
 
-// deliver writes queued packets to a host when they are due.
-func (n *Network) deliver(h *Host) {
+// deliverQueued writes queued packets to a host when they are due.
+func (n *Network) deliverQueued(h *Host) {
 	t := time.NewTimer(time.Hour)
 	defer t.Stop()
 	for {

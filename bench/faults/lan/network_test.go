@@ -47,7 +47,7 @@ func host(t *testing.T, n *Network, name string) *Host {
 func listen(t *testing.T, h *Host) net.Listener {
 	t.Helper()
 	var l net.Listener
-	if err := h.do(func() error {
+	if err := h.runInNamespace(func() error {
 		var err error
 		l, err = net.ListenTCP("tcp4", net.TCPAddrFromAddrPort(netip.AddrPortFrom(h.Addr, 0)))
 		return err
@@ -178,7 +178,7 @@ func BenchmarkThroughput(b *testing.B) {
 			n.Set(n.Here(), h, r)
 			n.Set(h, n.Here(), r)
 			var l net.Listener
-			if err := h.do(func() error {
+			if err := h.runInNamespace(func() error {
 				var err error
 				l, err = net.Listen("tcp4", netip.AddrPortFrom(h.Addr, 0).String())
 				return err

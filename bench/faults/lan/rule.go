@@ -34,26 +34,26 @@ const (
 // String names what a rule does, for logs.
 func (r Rule) String() string {
 	var w []string
-	say := func(is bool, format string, a ...any) {
+	describe := func(is bool, format string, a ...any) {
 		if is {
 			w = append(w, fmt.Sprintf(format, a...))
 		}
 	}
-	say(r.Cut, "cut")
-	say(r.ClosedPort != 0, "port %d closed", r.ClosedPort)
-	say(r.Delay > 0 || r.Jitter > 0, "%s+%s", r.Delay, r.Jitter)
-	say(r.Loss > 0, "loss %.3g", r.Loss)
-	say(r.Duplicate > 0, "dup %.3g", r.Duplicate)
-	say(r.Reorder > 0, "reorder %.3g", r.Reorder)
-	say(r.Bandwidth > 0, "%d B/s", r.Bandwidth)
+	describe(r.Cut, "cut")
+	describe(r.ClosedPort != 0, "port %d closed", r.ClosedPort)
+	describe(r.Delay > 0 || r.Jitter > 0, "%s+%s", r.Delay, r.Jitter)
+	describe(r.Loss > 0, "loss %.3g", r.Loss)
+	describe(r.Duplicate > 0, "dup %.3g", r.Duplicate)
+	describe(r.Reorder > 0, "reorder %.3g", r.Reorder)
+	describe(r.Bandwidth > 0, "%d B/s", r.Bandwidth)
 	if w == nil {
 		return "clear"
 	}
 	return strings.Join(w, " ")
 }
 
-// plain reports whether packets may pass without any treatment.
-func (r *Rule) plain() bool { return *r == Rule{} }
+// isPassThrough reports whether packets may pass without any treatment.
+func (r *Rule) isPassThrough() bool { return *r == Rule{} }
 
 // blocks reports whether an IPv4 packet is for the closed port.
 func (r *Rule) blocks(packet []byte) bool {
@@ -70,9 +70,9 @@ type wire struct {
 	free time.Time // when the link finishes sending its queue
 }
 
-// pass decides when a packet of n bytes that is sent now arrives: not at all,
+// arrivalTime decides when a packet of n bytes that is sent now arrives: not at all,
 // once or twice. A zero time means at once.
-func (w *wire) pass(r *Rule, now time.Time, n int) (at [2]time.Time, times int) {
+func (w *wire) arrivalTime(r *Rule, now time.Time, n int) (at [2]time.Time, times int) {
 	if r.Cut || r.Loss > 0 && w.rng.Float64() < r.Loss {
 		return at, 0
 	}

@@ -11,7 +11,7 @@ func TestPass(t *testing.T) {
 	send := func(r Rule, n int) (arrivals []time.Duration, times int) {
 		w := wire{rng: rand.New(rand.NewPCG(1, 1))}
 		for range n {
-			at, k := w.pass(&r, now, 1000)
+			at, k := w.arrivalTime(&r, now, 1000)
 			times += k
 			if k > 0 {
 				arrivals = append(arrivals, at[0].Sub(now))

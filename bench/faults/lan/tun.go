@@ -35,8 +35,8 @@ func joinClose(fd int, err error) error {
 	return err
 }
 
-// control runs requests about an interface of the calling thread's namespace.
-func control(dev string, f func(fd int, ifr *unix.Ifreq) error) error {
+// controlInterface runs requests about an interface of the calling thread's namespace.
+func controlInterface(dev string, f func(fd int, ifr *unix.Ifreq) error) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -51,8 +51,8 @@ func control(dev string, f func(fd int, ifr *unix.Ifreq) error) error {
 	return unix.Close(fd)
 }
 
-func up(dev string) error {
-	return control(dev, func(fd int, ifr *unix.Ifreq) error {
+func setLinkUp(dev string) error {
+	return controlInterface(dev, func(fd int, ifr *unix.Ifreq) error {
 		if err := unix.IoctlIfreq(fd, unix.SIOCGIFFLAGS, ifr); err != nil {
 			return err
 		}
@@ -61,9 +61,9 @@ func up(dev string) error {
 	})
 }
 
-// address gives a device an address in a /24 and turns it on.
-func address(dev string, a netip.Addr, mtu uint32) error {
-	err := control(dev, func(fd int, ifr *unix.Ifreq) error {
+// assignAddress gives a device an address in a /24 and turns it on.
+func assignAddress(dev string, a netip.Addr, mtu uint32) error {
+	err := controlInterface(dev, func(fd int, ifr *unix.Ifreq) error {
 		ifr.SetUint32(mtu)
 		return unix.IoctlIfreq(fd, unix.SIOCSIFMTU, ifr)
 	})
@@ -74,7 +74,7 @@ func address(dev string, a netip.Addr, mtu uint32) error {
 		if err != nil {
 			return err
 		}
-		err = control(dev, func(fd int, ifr *unix.Ifreq) error {
+		err = controlInterface(dev, func(fd int, ifr *unix.Ifreq) error {
 			if err := ifr.SetInet4Addr(set.addr); err != nil {
 				return err
 			}
@@ -84,7 +84,7 @@ func address(dev string, a netip.Addr, mtu uint32) error {
 	if err != nil {
 		return err
 	}
-	return up(dev)
+	return setLinkUp(dev)
 }
 
 // localPrefixes are the networks of the machine's interfaces.

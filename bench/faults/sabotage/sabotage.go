@@ -31,7 +31,7 @@ func Overlay(ctx context.Context, dir, name string) (string, error) {
 		return "", fmt.Errorf("go env GOMOD: %w", err)
 	}
 	root := filepath.Dir(strings.TrimSpace(string(mod)))
-	files, err := patched(os.DirFS(root), name)
+	files, err := patchedFiles(os.DirFS(root), name)
 	if err != nil {
 		return "", err
 	}
@@ -51,21 +51,21 @@ func Overlay(ctx context.Context, dir, name string) (string, error) {
 	return overlay, os.WriteFile(overlay, b, 0o600)
 }
 
-// patched returns the new contents of the files that the named bug changes.
-func patched(root fs.FS, name string) (map[string]string, error) {
+// patchedFiles returns the new contents of the files that the named bug changes.
+func patchedFiles(root fs.FS, name string) (map[string]string, error) {
 	patch, err := patches.ReadFile(name + ".patch")
 	if err != nil {
 		return nil, err
 	}
-	files, err := apply(root, string(patch))
+	files, err := applyDiff(root, string(patch))
 	if err != nil {
 		return nil, fmt.Errorf("update bench/faults/sabotage/%s.patch: %w", name, err)
 	}
 	return files, nil
 }
 
-// apply applies a unified diff in memory and returns the changed files by path.
-func apply(root fs.FS, patch string) (map[string]string, error) {
+// applyDiff applies a unified diff in memory and returns the changed files by path.
+func applyDiff(root fs.FS, patch string) (map[string]string, error) {
 	files := map[string]string{}
 	for _, section := range strings.Split("\n"+patch, "\n--- ")[1:] {
 		hunks := strings.Split(section, "\n@@")
@@ -82,7 +82,7 @@ func apply(root fs.FS, patch string) (map[string]string, error) {
 			text += string(b)
 		}
 		for _, hunk := range hunks[1:] {
-			before, after := sides(hunk)
+			before, after := hunkSides(hunk)
 			if n := strings.Count(text, before); n != 1 {
 				return nil, fmt.Errorf("%s has these lines %d times, not once:%s", path, n, before)
 			}
@@ -96,8 +96,8 @@ func apply(root fs.FS, patch string) (map[string]string, error) {
 	return files, nil
 }
 
-// sides returns the old and the new lines of a hunk, each after a newline.
-func sides(hunk string) (before, after string) {
+// hunkSides returns the old and the new lines of a hunk, each after a newline.
+func hunkSides(hunk string) (before, after string) {
 	before, after = "\n", "\n"
 	for _, line := range strings.Split(hunk, "\n")[1:] {
 		if strings.IndexAny(line, " -") == 0 {

@@ -25,7 +25,7 @@ func eachBug(t *testing.T, f func(t *testing.T, name string, files map[string]st
 	for _, e := range entries {
 		name := strings.TrimSuffix(e.Name(), ".patch")
 		t.Run(name, func(t *testing.T) {
-			files, err := patched(os.DirFS(root), name)
+			files, err := patchedFiles(os.DirFS(root), name)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -83,7 +83,7 @@ func FuzzApply(f *testing.F) {
 		f.Add(patch)
 	}
 	f.Fuzz(func(t *testing.T, patch string) {
-		files, err := apply(fstest.MapFS{"f": {Data: []byte("one\ntwo\nthree\ntwo\n")}}, patch)
+		files, err := applyDiff(fstest.MapFS{"f": {Data: []byte("one\ntwo\nthree\ntwo\n")}}, patch)
 		if want, ok := cases[patch]; ok && (files["f"] != want || (err != nil) != (want == "")) {
 			t.Errorf("%q: got %q, %v; want %q", patch, files, err, want)
 		}

@@ -49,7 +49,7 @@ func (d Dialer) Dial(ctx context.Context, addr string) (*Conn, error) {
 	c.stop = context.AfterFunc(ctx, func() { raw.Close() })
 	err = c.renewDeadline("connect")
 	if err == nil && d.TLS != nil && !d.StartTLS {
-		err = c.encrypt(d.TLS)
+		err = c.handshakeTLS(d.TLS)
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
@@ -63,9 +63,9 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
-// encrypt runs the TLS handshake. It discards buffered plaintext to prevent response
+// handshakeTLS runs the TLS handshake. It discards buffered plaintext to prevent response
 // injection.
-func (c *Conn) encrypt(cfg *tls.Config) error {
+func (c *Conn) handshakeTLS(cfg *tls.Config) error {
 	secure := tls.Client(c.Conn, cfg)
 	if err := secure.Handshake(); err != nil {
 		return &ConnError{"TLS", err}

@@ -72,7 +72,7 @@ func (c *IMAP) greet(d Dialer) error {
 	if _, err := c.Do("STARTTLS"); err != nil {
 		return err
 	}
-	return c.encrypt(d.TLS)
+	return c.handshakeTLS(d.TLS)
 }
 
 // DialIMAP connects without TLS, logs in and learns the server's capabilities.

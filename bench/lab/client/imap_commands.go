@@ -71,11 +71,11 @@ func (c *IMAP) Fetch(set, items, modifier string) ([]Fetched, error) {
 		cmd += " (" + modifier + ")"
 	}
 	_, err := c.Do(cmd)
-	return c.fetches(), err
+	return c.fetchResponses(), err
 }
 
-// fetches are the FETCH responses of the last command.
-func (c *IMAP) fetches() []Fetched {
+// fetchResponses are the FETCH responses of the last command.
+func (c *IMAP) fetchResponses() []Fetched {
 	var out []Fetched
 	for _, l := range c.responses {
 		if u, ok, err := parseUpdate(l); ok && err == nil && u.Fetch != nil {
@@ -176,7 +176,7 @@ func (c *IMAP) Store(uid uint32, op string, flags []string, since uint64) (shown
 	if err != nil {
 		return nil, false, err
 	}
-	for _, f := range c.fetches() {
+	for _, f := range c.fetchResponses() {
 		if f.UID == uid && f.HasFlags {
 			shown = &f
 		}

@@ -46,7 +46,7 @@ func (c *SMTP) greet(d Dialer, hello string) error {
 	if err := c.Do("STARTTLS"); err != nil {
 		return err
 	}
-	if err := c.encrypt(d.TLS); err != nil {
+	if err := c.handshakeTLS(d.TLS); err != nil {
 		return err
 	}
 	c.extensions = nil

@@ -99,7 +99,7 @@ func Reap(ctx context.Context, pidFile string) error {
 	if n, err := fmt.Sscan(string(b), &old.PID, &old.start); err != nil || n != 2 || !old.Alive() {
 		return os.Remove(pidFile) // the process has already exited
 	}
-	if err := end(ctx, Tree(old.PID), old.Terminate); err != nil {
+	if err := endProcesses(ctx, Tree(old.PID), old.Terminate); err != nil {
 		return fmt.Errorf("left from an earlier run: %w", err)
 	}
 	return os.Remove(pidFile)
@@ -118,7 +118,7 @@ func (p *Process) Ended() error {
 // Stop asks the process to end and waits until it and all its descendants are
 // gone.
 func (p *Process) Stop(ctx context.Context) error {
-	err := end(ctx, Tree(p.Pid), func() error {
+	err := endProcesses(ctx, Tree(p.Pid), func() error {
 		if err := p.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 			return err
 		}
@@ -131,9 +131,9 @@ func (p *Process) Stop(ctx context.Context) error {
 	return err
 }
 
-// end asks processes to exit and kills the remaining ones when ctx ends or after a
+// endProcesses asks processes to exit and kills the remaining ones when ctx ends or after a
 // minute.
-func end(ctx context.Context, all []Stat, ask func() error) error {
+func endProcesses(ctx context.Context, all []Stat, ask func() error) error {
 	gone := func() (bool, error) {
 		return !slices.ContainsFunc(all, Stat.Alive), nil
 	}

@@ -13,8 +13,8 @@ import (
 var epoch = time.Date(2026, 1, 5, 7, 0, 0, 0, time.UTC)
 
 func sentAt(seed uint64, i int) time.Time {
-	jitter := mix(seed^mix(uint64(i)+7)) % 90
-	zone := time.FixedZone("", int(1+mix(uint64(i))%2)*3600)
+	jitter := mixBits(seed^mixBits(uint64(i)+7)) % 90
+	zone := time.FixedZone("", int(1+mixBits(uint64(i))%2)*3600)
 	return epoch.Add(time.Duration(i)*90*time.Second + time.Duration(jitter)*time.Second).In(zone)
 }
 
@@ -44,14 +44,14 @@ type person struct{ name, address string }
 
 func (v *vocab) person(r *rng) person {
 	first, last := pick(r, v.firsts), pick(r, v.lasts)
-	return person{first + " " + last, ascii(first) + "." + ascii(last) + "@" + pick(r, v.asciiHosts())}
+	return person{first + " " + last, toASCII(first) + "." + toASCII(last) + "@" + pick(r, v.asciiHosts())}
 }
 
 // foldings are how names are spelled in addresses.
 var foldings = strings.NewReplacer("å", "a", "ä", "a", "ö", "o", "ø", "o", "æ", "ae", "é", "e", "ü", "u",
 	"á", "a", "í", "i", "ó", "o", "ú", "u", "ý", "y", "ð", "d", "þ", "th", "è", "e", "ë", "e", "ç", "c", "ô", "o", "ï", "i")
 
-func ascii(s string) string {
+func toASCII(s string) string {
 	s = foldings.Replace(strings.ToLower(s))
 	var b strings.Builder
 	for _, c := range s {
@@ -119,8 +119,8 @@ type envelope struct {
 	bulk          bool
 }
 
-// head appends the headers up to MIME-Version, including those added by relays.
-func (e *envelope) head(b []byte, r *rng, v *vocab, f form) []byte {
+// appendHeaders appends the headers up to MIME-Version, including those added by relays.
+func (e *envelope) appendHeaders(b []byte, r *rng, v *vocab, f form) []byte {
 	line := func(format string, a ...any) { b = fmt.Appendf(b, format+"\r\n", a...) }
 	_, fromHost, _ := strings.Cut(e.from.address, "@")
 	hosts := []string{"mx1.altmail.example", "relay." + pick(r, v.asciiHosts()), "out-" + hexToken(r, 3) + "." + fromHost, "client." + fromHost}
@@ -128,20 +128,20 @@ func (e *envelope) head(b []byte, r *rng, v *vocab, f form) []byte {
 	for i := range hops {
 		at := e.date.Add(time.Duration(hops-i) * time.Second * time.Duration(1+r.n(3))).UTC()
 		line("Received: from %s (%s [%s])\r\n\tby %s with ESMTPS id %s\r\n\t(version=TLS1.3 cipher=TLS_AES_256_GCM_SHA384 bits=256)\r\n\tfor <%s>; %s",
-			hosts[(i+1)%len(hosts)], hosts[(i+1)%len(hosts)], ip(r), hosts[i%len(hosts)], token(r, 16),
+			hosts[(i+1)%len(hosts)], hosts[(i+1)%len(hosts)], documentationIP(r), hosts[i%len(hosts)], token(r, 16),
 			e.to[0].address, at.Format(dateLayout))
 	}
 	line("Authentication-Results: mx1.altmail.example;\r\n\tdkim=pass header.d=%s header.s=s%d header.b=%s;\r\n\tspf=pass smtp.mailfrom=%s; dmarc=pass header.from=%s",
 		fromHost, 2020+r.n(7), token(r, 8), e.from.address, fromHost)
-	b = dkim(b, r, fromHost, e.date)
+	b = appendSignature(b, r, fromHost, e.date)
 	if r.n(3) == 0 {
-		b = dkim(b, r, "sender."+pick(r, v.asciiHosts()), e.date)
+		b = appendSignature(b, r, "sender."+pick(r, v.asciiHosts()), e.date)
 	}
 	line("Date: %s", e.date.Format(dateLayout))
 	line("From: %s", e.from.header(f))
-	line("To: %s", people(e.to, f))
+	line("To: %s", formatAddresses(e.to, f))
 	if len(e.cc) > 0 {
-		line("Cc: %s", people(e.cc, f))
+		line("Cc: %s", formatAddresses(e.cc, f))
 	}
 	line("Subject: %s", encodedWords(e.subject, f))
 	line("Message-ID: %s", e.id)
@@ -173,7 +173,7 @@ func (e *envelope) head(b []byte, r *rng, v *vocab, f form) []byte {
 	return b
 }
 
-func people(list []person, f form) string {
+func formatAddresses(list []person, f form) string {
 	all := make([]string, len(list))
 	for i, p := range list {
 		all[i] = p.header(f)
@@ -181,8 +181,8 @@ func people(list []person, f form) string {
 	return strings.Join(all, ",\r\n\t")
 }
 
-// ip is an address set apart for documentation, RFC 5737 and RFC 3849.
-func ip(r *rng) string {
+// documentationIP is an address set apart for documentation, RFC 5737 and RFC 3849.
+func documentationIP(r *rng) string {
 	switch r.n(4) {
 	case 0:
 		return fmt.Sprintf("192.0.2.%d", r.n(256))
@@ -194,11 +194,11 @@ func ip(r *rng) string {
 	return fmt.Sprintf("IPv6:2001:db8:%x::%x", r.n(1<<16), r.n(1<<16))
 }
 
-// dkim appends a signature of the size that 2048-bit RSA keys make.
-func dkim(b []byte, r *rng, domain string, at time.Time) []byte {
+// appendSignature appends a signature of the size that 2048-bit RSA keys make.
+func appendSignature(b []byte, r *rng, domain string, at time.Time) []byte {
 	b = fmt.Appendf(b, "DKIM-Signature: v=1; a=rsa-sha256; c=relaxed/relaxed; d=%s; s=s%d;\r\n\tt=%d; h=from:to:subject:date:message-id:mime-version;\r\n\tbh=%s;\r\n\tb=",
-		domain, 2020+r.n(7), at.Unix(), sum64(r, 32))
-	sig := sum64(r, 256)
+		domain, 2020+r.n(7), at.Unix(), randomBase64(r, 32))
+	sig := randomBase64(r, 256)
 	for len(sig) > 70 {
 		b = append(append(b, sig[:70]...), "\r\n\t "...)
 		sig = sig[70:]
@@ -206,8 +206,8 @@ func dkim(b []byte, r *rng, domain string, at time.Time) []byte {
 	return append(append(b, sig...), "\r\n"...)
 }
 
-// sum64 is n random bytes in base64, as a digest or a signature is written.
-func sum64(r *rng, n int) string {
+// randomBase64 is n random bytes in base64, as a digest or a signature is written.
+func randomBase64(r *rng, n int) string {
 	raw := make([]byte, 0, 264)
 	for len(raw) < n {
 		x := r.next()

@@ -23,7 +23,7 @@ const (
 // snippet is markup as tokens in plain and in quoted-printable.
 type snippet [2][]string
 
-func cut(s string) snippet {
+func newSnippet(s string) snippet {
 	plain := strings.Fields(s)
 	qp := make([]string, len(plain))
 	for i, t := range plain {
@@ -33,14 +33,14 @@ func cut(s string) snippet {
 }
 
 var (
-	snipOpen, snipRow, snipRowEnd = cut(htmlOpen), cut(htmlRow), cut(htmlRowEnd)
-	snipPara, snipSpan            = cut(htmlPara), cut(htmlSpan)
-	snipLink, snipImage           = cut(htmlLink), cut(htmlImage)
-	snipClose                     = cut(htmlClose)
+	snipOpen, snipRow, snipRowEnd = newSnippet(htmlOpen), newSnippet(htmlRow), newSnippet(htmlRowEnd)
+	snipPara, snipSpan            = newSnippet(htmlPara), newSnippet(htmlSpan)
+	snipLink, snipImage           = newSnippet(htmlLink), newSnippet(htmlImage)
+	snipClose                     = newSnippet(htmlClose)
 )
 
-// tag writes a snippet; in plain text lines break between its tokens too.
-func (p *pen) tag(s snippet) {
+// writeSnippet writes a snippet; in plain text lines break between its tokens too.
+func (p *pen) writeSnippet(s snippet) {
 	tokens := s[0]
 	if p.form != utf8Plain {
 		tokens = s[1]
@@ -49,7 +49,7 @@ func (p *pen) tag(s snippet) {
 		if i > 0 {
 			p.space()
 		}
-		p.raw(t)
+		p.writeRaw(t)
 	}
 }
 
@@ -58,55 +58,55 @@ func (p *pen) space() {
 		p.newline()
 		return
 	}
-	p.fit(2) // never the last byte of a line, RFC 2045 section 6.7 rule 3
+	p.breakLineIfFull(2) // never the last byte of a line, RFC 2045 section 6.7 rule 3
 	p.b = append(p.b, ' ')
 	p.col++
 }
 
-// html writes a page of about size bytes, with rows of text, links with long
+// writeHTML writes a page of about size bytes, with rows of text, links with long
 // identifiers, and remote images.
-func (p *pen) html(size int) {
-	p.tag(snipOpen)
+func (p *pen) writeHTML(size int) {
+	p.writeSnippet(snipOpen)
 	p.newline()
 	for len(p.b)+700 < size {
-		p.tag(snipRow)
+		p.writeSnippet(snipRow)
 		for range p.r.between(1, 3) {
-			p.tag(snipPara)
+			p.writeSnippet(snipPara)
 			if p.r.n(2) == 0 {
-				p.tag(snipSpan)
-				p.sentence()
-				p.raw("</span>")
+				p.writeSnippet(snipSpan)
+				p.writeSentence()
+				p.writeRaw("</span>")
 			}
-			p.sentence()
-			p.raw("</p>")
+			p.writeSentence()
+			p.writeRaw("</p>")
 			p.newline()
 		}
 		switch p.r.n(4) {
 		case 0, 1:
-			p.tag(snipLink)
-			p.raw(pick(&p.r, p.v.asciiHosts()))
-			p.raw("/c/")
+			p.writeSnippet(snipLink)
+			p.writeRaw(pick(&p.r, p.v.asciiHosts()))
+			p.writeRaw("/c/")
 			for range p.r.between(1, 2) {
-				p.raw(p.token(32))
+				p.writeRaw(p.token(32))
 			}
-			p.raw(`">`)
-			p.put(p.v.caps[p.form].get(p.topic[0]))
-			p.raw("</a>")
+			p.writeRaw(`">`)
+			p.writeWord(p.v.caps[p.form].get(p.topic[0]))
+			p.writeRaw("</a>")
 		case 2:
-			p.tag(snipImage)
-			p.raw(`600" src`)
+			p.writeSnippet(snipImage)
+			p.writeRaw(`600" src`)
 			if p.form == utf8Plain {
-				p.raw("=")
+				p.writeRaw("=")
 			} else {
-				p.raw("=3D")
+				p.writeRaw("=3D")
 			}
-			p.raw(`"https://`)
-			p.raw(pick(&p.r, p.v.asciiHosts()))
-			p.raw("/i/" + p.token(28) + `.png">`)
+			p.writeRaw(`"https://`)
+			p.writeRaw(pick(&p.r, p.v.asciiHosts()))
+			p.writeRaw("/i/" + p.token(28) + `.png">`)
 		}
-		p.tag(snipRowEnd)
+		p.writeSnippet(snipRowEnd)
 		p.newline()
 	}
-	p.tag(snipClose)
+	p.writeSnippet(snipClose)
 	p.newline()
 }

@@ -113,7 +113,7 @@ func (m *Mbox) Message(i int) []byte {
 	} else if t, ok := bytes.CutSuffix(b, []byte("\n\n")); ok {
 		b = append(t, '\n')
 	}
-	return wire(b, true)
+	return toWireForm(b, true)
 }
 
 // Close closes the file.
@@ -173,14 +173,14 @@ func (m *Maildir) Message(i int) []byte {
 	if err != nil || len(b) > maxImport {
 		return nil
 	}
-	return wire(b, false)
+	return toWireForm(b, false)
 }
 
 // Close does nothing: files are opened one at a time.
 func (m *Maildir) Close() error { return nil }
 
-// wire converts line ends to CRLF and undoes mboxrd quoting.
-func wire(b []byte, mboxrd bool) []byte {
+// toWireForm converts line ends to CRLF and undoes mboxrd quoting.
+func toWireForm(b []byte, mboxrd bool) []byte {
 	out := make([]byte, 0, len(b)+len(b)/32+2)
 	for len(b) > 0 {
 		i := bytes.IndexAny(b, "\r\n")

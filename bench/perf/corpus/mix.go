@@ -55,7 +55,7 @@ func (c *Corpus) Len() int { return 0 }
 // Message makes message i. It takes about a millisecond for each 300 KB.
 func (c *Corpus) Message(i int) []byte {
 	if c.mix == List {
-		return c.post(i)
+		return c.listMessage(i)
 	}
 	r := c.rng(i, 0)
 	kind := 0
@@ -64,22 +64,22 @@ func (c *Corpus) Message(i int) []byte {
 	}
 	switch {
 	case c.mix == Text:
-		return c.letter(i, &r, r.between(2400, 12000))
+		return c.plainMessage(i, &r, r.between(2400, 12000))
 	case kind < 6:
-		return c.letter(i, &r, r.between(4300, 10000))
+		return c.plainMessage(i, &r, r.between(4300, 10000))
 	case kind < 9:
-		return c.newsletter(i, &r, r.logBetween(20_500, 99_000))
+		return c.alternativeMessage(i, &r, r.logBetween(20_500, 99_000))
 	default:
 		// Most attachments are near the lower limit. The exponent gives the mix its
 		// documented mean size.
 		size := 210_000 * math.Exp(math.Pow(r.unit(), 1.3)*math.Log(1_990_000.0/210_000))
-		return c.attachment(i, &r, int(size))
+		return c.mixedMessage(i, &r, int(size))
 	}
 }
 
 // rng is the generator of one aspect of one message.
 func (c *Corpus) rng(i int, aspect uint64) rng {
-	return rng(mix(c.seed ^ mix(uint64(i)^mix(aspect+1))))
+	return rng(mixBits(c.seed ^ mixBits(uint64(i)^mixBits(aspect+1))))
 }
 
 func (c *Corpus) messageID(i int, v *vocab) string {
@@ -87,8 +87,8 @@ func (c *Corpus) messageID(i int, v *vocab) string {
 	return "<" + hexToken(&r, 16) + "." + hexToken(&r, 8) + "@" + pick(&r, v.asciiHosts()) + ">"
 }
 
-// language picks by weight.
-func language(r *rng) *vocab {
+// pickLanguage picks by weight.
+func pickLanguage(r *rng) *vocab {
 	x := r.n(100)
 	for i, t := range tongues {
 		if x -= t.weight; x < 0 {
@@ -105,8 +105,8 @@ type body struct {
 	cte     string
 }
 
-// dress picks a charset and transfer encoding for a language, as real clients do.
-func dress(r *rng, v *vocab) body {
+// pickEncoding picks a charset and transfer encoding for a language, as real clients do.
+func pickEncoding(r *rng, v *vocab) body {
 	x := r.n(10)
 	switch {
 	case v.ascii && x < 5:
@@ -148,12 +148,12 @@ func subject(r *rng, v *vocab) string {
 	if r.n(40) == 0 {
 		words[r.n(n)] = Word
 	}
-	words[0] = capital(words[0])
+	words[0] = capitalize(words[0])
 	return strings.Join(words, " ")
 }
 
-// part appends a text part's headers and calls write for its content.
-func part(b []byte, r rng, v *vocab, d body, subtype string, size int, write func(*pen, int)) []byte {
+// appendTextPart appends a text part's headers and calls write for its content.
+func appendTextPart(b []byte, r rng, v *vocab, d body, subtype string, size int, write func(*pen, int)) []byte {
 	b = fmt.Appendf(b, "Content-Type: text/%s; charset=%s\r\nContent-Transfer-Encoding: %s\r\n\r\n", subtype, d.charset, d.cte)
 	if d.cte == "base64" {
 		p := newPen(r, v, utf8Plain, make([]byte, 0, size))
@@ -165,30 +165,30 @@ func part(b []byte, r rng, v *vocab, d body, subtype string, size int, write fun
 	return p.b
 }
 
-// letter is plain text of about size bytes, headers included.
-func (c *Corpus) letter(i int, r *rng, size int) []byte {
-	v := language(r)
-	d := dress(r, v)
+// plainMessage is plain text of about size bytes, headers included.
+func (c *Corpus) plainMessage(i int, r *rng, size int) []byte {
+	v := pickLanguage(r)
+	d := pickEncoding(r, v)
 	e := c.envelope(i, r, v)
-	b := e.head(make([]byte, 0, size+1024), r, v, d.form)
-	return part(b, c.rng(i, 3), v, d, "plain", size, (*pen).prose)
+	b := e.appendHeaders(make([]byte, 0, size+1024), r, v, d.form)
+	return appendTextPart(b, c.rng(i, 3), v, d, "plain", size, (*pen).writeProse)
 }
 
-// newsletter is multipart/alternative.
-func (c *Corpus) newsletter(i int, r *rng, size int) []byte {
-	v := language(r)
-	d := dress(r, v)
+// alternativeMessage is multipart/alternative.
+func (c *Corpus) alternativeMessage(i int, r *rng, size int) []byte {
+	v := pickLanguage(r)
+	d := pickEncoding(r, v)
 	e := c.envelope(i, r, v)
 	e.bulk = r.n(2) == 0
-	b := e.head(make([]byte, 0, size+4096), r, v, d.form)
+	b := e.appendHeaders(make([]byte, 0, size+4096), r, v, d.form)
 	sep := "=_" + hexToken(r, 30)
 	b = fmt.Appendf(b, "Content-Type: multipart/alternative;\r\n\tboundary=\"%s\"\r\n\r\nThis is a message with several parts.\r\n\r\n--%s\r\n", sep, sep)
-	b = part(b, c.rng(i, 3), v, d, "plain", len(b)+size/8, (*pen).prose)
+	b = appendTextPart(b, c.rng(i, 3), v, d, "plain", len(b)+size/8, (*pen).writeProse)
 	b = fmt.Appendf(b, "\r\n--%s\r\n", sep)
 	if d.cte == "base64" {
 		d = body{utf8QP, "UTF-8", "quoted-printable"}
 	}
-	b = part(b, c.rng(i, 4), v, d, "html", size, (*pen).html)
+	b = appendTextPart(b, c.rng(i, 4), v, d, "html", size, (*pen).writeHTML)
 	return fmt.Appendf(b, "\r\n--%s--\r\n", sep)
 }
 
@@ -203,20 +203,20 @@ var files = []struct{ typ, ext, magic string }{
 	{"application/vnd.openxmlformats-officedocument.wordprocessingml.document", "docx", "PK\x03\x04\x14\x00\x06\x00\x08\x00"},
 }
 
-// attachment is multipart/mixed: a letter and one to three files.
-func (c *Corpus) attachment(i int, r *rng, size int) []byte {
-	v := language(r)
-	d := dress(r, v)
+// mixedMessage is multipart/mixed: a letter and one to three files.
+func (c *Corpus) mixedMessage(i int, r *rng, size int) []byte {
+	v := pickLanguage(r)
+	d := pickEncoding(r, v)
 	e := c.envelope(i, r, v)
-	b := e.head(make([]byte, 0, size+8192), r, v, d.form)
+	b := e.appendHeaders(make([]byte, 0, size+8192), r, v, d.form)
 	sep := "=_" + hexToken(r, 30)
 	b = fmt.Appendf(b, "Content-Type: multipart/mixed; boundary=\"%s\"\r\n\r\n--%s\r\n", sep, sep)
-	b = part(b, c.rng(i, 3), v, d, "plain", len(b)+r.between(600, 3000), (*pen).prose)
+	b = appendTextPart(b, c.rng(i, 3), v, d, "plain", len(b)+r.between(600, 3000), (*pen).writeProse)
 	n := 1 + r.n(2)*r.n(3)
 	noise := c.rng(i, 5)
 	for k := range n {
 		f := files[r.n(len(files))]
-		name := ascii(v.words[v.zipf[r.n(slots)]]) + "-" + hexToken(r, 6) + "." + f.ext
+		name := toASCII(v.words[v.zipf[r.n(slots)]]) + "-" + hexToken(r, 6) + "." + f.ext
 		b = fmt.Appendf(b, "\r\n--%s\r\nContent-Type: %s; name=\"%s\"\r\nContent-Disposition: attachment; filename=\"%s\"\r\nContent-Transfer-Encoding: base64\r\n\r\n",
 			sep, f.typ, name, name)
 		b = noiseLines(b, &noise, f.magic, (size-len(b))/(n-k))

@@ -31,8 +31,8 @@ func newPen(r rng, v *vocab, f form, b []byte) *pen {
 	return p
 }
 
-// put writes a word that is already encoded in the pen's form.
-func (p *pen) put(w []byte) {
+// writeWord writes a word that is already encoded in the pen's form.
+func (p *pen) writeWord(w []byte) {
 	if p.form == utf8Plain {
 		if p.col > 0 && p.col+1+len(w) > plainWidth {
 			p.newline()
@@ -46,7 +46,7 @@ func (p *pen) put(w []byte) {
 			p.col = len(p.prefix)
 		}
 	} else if p.col > 0 {
-		p.fit(1 + len(w))
+		p.breakLineIfFull(1 + len(w))
 		p.b = append(p.b, ' ')
 		p.col++
 	}
@@ -54,18 +54,18 @@ func (p *pen) put(w []byte) {
 	p.col += len(w)
 }
 
-// fit breaks a quoted-printable line softly when n more bytes would not fit.
-func (p *pen) fit(n int) {
+// breakLineIfFull breaks a quoted-printable line softly when n more bytes would not fit.
+func (p *pen) breakLineIfFull(n int) {
 	if p.form != utf8Plain && p.col+n > qpWidth {
 		p.b = append(p.b, "=\r\n"...)
 		p.col = 0
 	}
 }
 
-// raw writes bytes without a space before them; they hold no line break and, in
+// writeRaw writes bytes without a space before them; they hold no line break and, in
 // quoted-printable, are short enough for a line and encoded already.
-func (p *pen) raw(s string) {
-	p.fit(len(s))
+func (p *pen) writeRaw(s string) {
+	p.breakLineIfFull(len(s))
 	p.b = append(p.b, s...)
 	p.col += len(s)
 }
@@ -75,9 +75,9 @@ func (p *pen) newline() {
 	p.col = 0
 }
 
-// sentence writes words and a full stop. About one word in four is of the
+// writeSentence writes words and a full stop. About one word in four is of the
 // message's topic, as text repeats itself; one in fifty is a number.
-func (p *pen) sentence() {
+func (p *pen) writeSentence() {
 	words, caps := &p.v.packed[p.form], &p.v.caps[p.form]
 	n := 4 + p.r.n(16)
 	for i := range n {
@@ -90,54 +90,54 @@ func (p *pen) sentence() {
 		x >>= 16
 		switch {
 		case i == 0:
-			p.put(caps.get(w))
+			p.writeWord(caps.get(w))
 			continue
 		case x&0xff < 5:
 			var num [12]byte
-			p.put(strconv.AppendUint(num[:0], x>>8&0xffff>>(x>>24&0xf), 10))
+			p.writeWord(strconv.AppendUint(num[:0], x>>8&0xffff>>(x>>24&0xf), 10))
 		default:
-			p.put(words.get(w))
+			p.writeWord(words.get(w))
 		}
 		if x>>28&15 == 0 && i < n-1 {
-			p.raw(",")
+			p.writeRaw(",")
 		}
 	}
 	switch x := p.r.n(16); x {
 	case 0:
-		p.raw("?")
+		p.writeRaw("?")
 	case 1:
-		p.raw("!")
+		p.writeRaw("!")
 	default:
-		p.raw(".")
+		p.writeRaw(".")
 	}
 }
 
-// paragraph writes sentences, a break and an empty line.
-func (p *pen) paragraph() {
+// writeParagraph writes sentences, a break and an empty line.
+func (p *pen) writeParagraph() {
 	for range p.r.between(1, 6) {
-		p.sentence()
+		p.writeSentence()
 	}
 	if p.r.n(8) == 0 {
-		p.put([]byte("https"))
-		p.raw("://")
-		p.raw(pick(&p.r, p.v.asciiHosts()))
-		p.raw("/")
-		p.raw(p.token(22))
+		p.writeWord([]byte("https"))
+		p.writeRaw("://")
+		p.writeRaw(pick(&p.r, p.v.asciiHosts()))
+		p.writeRaw("/")
+		p.writeRaw(p.token(22))
 	}
 	p.newline()
 	p.b = append(p.b, p.prefix...)
 	p.newline()
 }
 
-// prose writes paragraphs until the buffer is about size long, and at least a
+// writeProse writes paragraphs until the buffer is about size long, and at least a
 // sentence.
-func (p *pen) prose(size int) {
+func (p *pen) writeProse(size int) {
 	begun := len(p.b)
 	for len(p.b)+200 < size {
-		p.paragraph()
+		p.writeParagraph()
 	}
 	if len(p.b)+30 < size || len(p.b) == begun {
-		p.sentence()
+		p.writeSentence()
 		p.newline()
 	}
 }

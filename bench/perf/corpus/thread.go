@@ -41,19 +41,19 @@ func (c *Corpus) parent(i int) int {
 
 // listOf gives a thread its list, its language and its subject.
 func (c *Corpus) listOf(t int) (address string, v *vocab, subj string) {
-	r := rng(mix(c.seed ^ mix(uint64(t)+0x7468)))
+	r := rng(mixBits(c.seed ^ mixBits(uint64(t)+0x7468)))
 	l := r.n(24) // the number of lists
-	lr := rng(mix(c.seed ^ mix(uint64(l)+0x6c69)))
-	v = language(&lr)
-	word := ascii(v.words[100+lr.n(1000)])
+	lr := rng(mixBits(c.seed ^ mixBits(uint64(l)+0x6c69)))
+	v = pickLanguage(&lr)
+	word := toASCII(v.words[100+lr.n(1000)])
 	return word + "@lists." + v.asciiHosts()[0], v, "[" + word + "] " + subject(&r, v)
 }
 
-// post is a message of the list mix.
-func (c *Corpus) post(i int) []byte {
+// listMessage is a message of the list mix.
+func (c *Corpus) listMessage(i int) []byte {
 	list, v, subj := c.listOf(c.thread(i))
 	r := c.rng(i, 0)
-	d := dress(&r, v)
+	d := pickEncoding(&r, v)
 	if d.cte != "8bit" && d.cte != "7bit" {
 		// Quotations are of plain text.
 		d = body{utf8Plain, "UTF-8", "8bit"}
@@ -71,18 +71,18 @@ func (c *Corpus) post(i int) []byte {
 		e.subject = "Re: " + subj
 		e.cc = []person{c.author(parent, v)}
 	}
-	b := e.head(make([]byte, 0, 12<<10), &r, v, d.form)
+	b := e.appendHeaders(make([]byte, 0, 12<<10), &r, v, d.form)
 	b = fmt.Appendf(b, "Content-Type: text/plain; charset=%s; format=flowed\r\nContent-Transfer-Encoding: %s\r\n\r\n", d.charset, d.cte)
 	if parent >= 0 {
 		who := c.author(parent, v)
 		b = fmt.Appendf(b, "%s, %s %s:\r\n", sentAt(c.seed, parent).Format("2006-01-02 15:04"), who.address, v.re)
 		if grand := c.parent(parent); grand >= 0 && r.n(2) == 0 {
-			b = quote(b, c.own(grand, v), "> > ", 1+r.n(8))
+			b = appendQuote(b, c.ownText(grand, v), "> > ", 1+r.n(8))
 		}
-		b = quote(b, c.own(parent, v), "> ", 2+r.n(30))
+		b = appendQuote(b, c.ownText(parent, v), "> ", 2+r.n(30))
 		b = append(b, "\r\n"...)
 	}
-	b = append(b, c.own(i, v)...)
+	b = append(b, c.ownText(i, v)...)
 	b = fmt.Appendf(b, "\r\n-- \r\n%s\r\n", e.from.address)
 	return b
 }
@@ -98,16 +98,16 @@ func (c *Corpus) author(i int, v *vocab) person {
 	return v.person(&r)
 }
 
-// own is the text that message i adds to its thread.
-func (c *Corpus) own(i int, v *vocab) []byte {
+// ownText is the text that message i adds to its thread.
+func (c *Corpus) ownText(i int, v *vocab) []byte {
 	r := c.rng(i, 13)
 	p := newPen(r, v, utf8Plain, nil)
-	p.prose(r.logBetween(500, 5000))
+	p.writeProse(r.logBetween(500, 5000))
 	return p.b
 }
 
-// quote appends the first lines of text, each after a mark.
-func quote(b, text []byte, mark string, lines int) []byte {
+// appendQuote appends the first lines of text, each after a mark.
+func appendQuote(b, text []byte, mark string, lines int) []byte {
 	for range lines {
 		line, rest, ok := bytes.Cut(text, []byte("\r\n"))
 		if !ok {

@@ -14,11 +14,11 @@ type rng uint64
 
 func (r *rng) next() uint64 {
 	*r += 0x9e3779b97f4a7c15
-	return mix(uint64(*r))
+	return mixBits(uint64(*r))
 }
 
-// mix scrambles the bits of x.
-func mix(x uint64) uint64 {
+// mixBits scrambles the bits of x.
+func mixBits(x uint64) uint64 {
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return x ^ x>>31
@@ -90,14 +90,14 @@ func (p *pack) get(i uint16) []byte { return p.bytes[p.at[i]:p.at[i+1]] }
 var vocabs = func() []func() *vocab {
 	out := make([]func() *vocab, len(tongues))
 	for i := range tongues {
-		out[i] = sync.OnceValue(func() *vocab { return learn(&tongues[i]) })
+		out[i] = sync.OnceValue(func() *vocab { return buildVocabulary(&tongues[i]) })
 	}
 	return out
 }()
 
-// learn builds a language's vocabulary: its common words, then words composed from its
+// buildVocabulary builds a language's vocabulary: its common words, then words composed from its
 // syllables, with Zipf-Mandelbrot frequencies.
-func learn(t *tongue) *vocab {
+func buildVocabulary(t *tongue) *vocab {
 	v := &vocab{tongue: *t, latin1: true, ascii: true}
 	v.firsts, v.lasts, v.hosts = strings.Fields(t.first), strings.Fields(t.last), strings.Fields(t.domains)
 	seen := map[string]bool{}
@@ -113,7 +113,7 @@ func learn(t *tongue) *vocab {
 	}
 	var r rng
 	for _, c := range t.code {
-		r = rng(mix(uint64(r)*31 + uint64(c)))
+		r = rng(mixBits(uint64(r)*31 + uint64(c)))
 	}
 	on, vo, co, en := strings.Fields(t.onsets), strings.Fields(t.vowels), strings.Fields(t.codas), strings.Fields(t.endings)
 	part := func(b *strings.Builder, list []string) {
@@ -158,7 +158,7 @@ func learn(t *tongue) *vocab {
 		}
 	}
 	for _, w := range v.words {
-		c := capital(w)
+		c := capitalize(w)
 		for f := range forms {
 			v.packed[f].add(encode(w, f))
 			v.caps[f].add(encode(c, f))
@@ -167,7 +167,7 @@ func learn(t *tongue) *vocab {
 	return v
 }
 
-func capital(w string) string {
+func capitalize(w string) string {
 	c, n := utf8.DecodeRuneInString(w)
 	return string(unicode.ToUpper(c)) + w[n:]
 }

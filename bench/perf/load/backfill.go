@@ -17,23 +17,23 @@ type Absences interface {
 	Stop(ctx context.Context, node int) error
 	// Start starts the process of a node that was stopped and returns at once.
 	Start(ctx context.Context, node int) error
-	// Holding returns a node's own report, or an error if the node does not answer.
-	Holding(ctx context.Context, node int) (Holding, error)
+	// Replica returns a node's own report, or an error if the node does not answer.
+	Replica(ctx context.Context, node int) (Replica, error)
 	// Verify makes a node check that it has every body that its state references.
 	Verify(ctx context.Context, node int) error
 }
 
-// Holding describes the data that a node has.
-type Holding struct {
+// Replica describes the data that a node has.
+type Replica struct {
 	Bodies, Bytes int64 // stored bodies and their size on disk
-	Whole         bool  // none is known to be missing
+	Complete      bool  // none is known to be missing
 	// Applied is how far each group's log has been applied here, Commit how
 	// far it is known to be committed.
 	Applied, Commit map[uint32]uint64
 }
 
-// behind returns the number of entries that the node must still apply to reach commit.
-func (h Holding) behind(commit map[uint32]uint64) (n uint64) {
+// entriesBehind returns the number of entries that the node must still apply to reach commit.
+func (h Replica) entriesBehind(commit map[uint32]uint64) (n uint64) {
 	for g, index := range commit {
 		n += index - min(index, h.Applied[g])
 	}
@@ -64,14 +64,14 @@ type Backfilled struct {
 	Raw      int64 `json:"raw_bytes"`    // of these
 	Bodies   int64 `json:"bodies"`       // that it lacked when it was started
 	Stored   int64 `json:"stored_bytes"` // size of these bodies on disk
-	// Answers and Whole are the seconds from process start until the node first
+	// Answers and Complete are the seconds from process start until the node first
 	// answered, and until it had all data that existed at its start.
-	Answers float64 `json:"answers_seconds"`
-	Whole   float64 `json:"whole_seconds"`
-	// Moving is the part of Whole in which bodies were transferred.
+	Answers  float64 `json:"answers_seconds"`
+	Complete float64 `json:"whole_seconds"`
+	// Moving is the part of Complete in which bodies were transferred.
 	Moving     float64 `json:"moving_seconds"`
-	StoredMBps float64 `json:"stored_mbps"` // averaged over Whole
-	RawMBps    float64 `json:"raw_mbps"`    // averaged over Whole
+	StoredMBps float64 `json:"stored_mbps"` // averaged over Complete
+	RawMBps    float64 `json:"raw_mbps"`    // averaged over Complete
 	MovingMBps float64 `json:"moving_mbps"` // stored bytes over Moving
 	// Steady has the steady delivery's results by phase: before, away, backfill, after.
 	Steady []Phase `json:"steady"`
@@ -85,11 +85,11 @@ type Backfilled struct {
 
 // BackfillLook is one sample of a node's progress after its start.
 type BackfillLook struct {
-	Seconds float64 `json:"seconds"`
-	Bodies  int64   `json:"bodies"`
-	Bytes   int64   `json:"bytes"`
-	Behind  uint64  `json:"entries_behind"` // unapplied entries committed before the node started
-	Whole   bool    `json:"whole"`
+	Seconds  float64 `json:"seconds"`
+	Bodies   int64   `json:"bodies"`
+	Bytes    int64   `json:"bytes"`
+	Behind   uint64  `json:"entries_behind"` // unapplied entries committed before the node started
+	Complete bool    `json:"whole"`
 }
 
 // The phases of a backfill.
@@ -141,12 +141,12 @@ func Backfill(ctx context.Context, t *Target, o BackfillOptions) (*Result, error
 	b := &backfill{o: &o, r: &Result{Work: "backfill", Target: t.Name, Start: time.Now(), Connections: o.SteadyConnections, OfferedRate: o.Rate}}
 	others := *t
 	others.Delivery.Addrs = slices.Delete(slices.Clone(t.Delivery.Addrs), o.Node, o.Node+1)
-	b.say(phaseBefore, 0)
+	b.reportProgress(phaseBefore, 0)
 	s, err := startSteady(ctx, &others, f, others.Delivery.Addrs, o.SteadyConnections, o.Rate, phaseBefore)
 	if err != nil {
 		return nil, err
 	}
-	sum, err := b.story(ctx, &others, s)
+	sum, err := b.runPhases(ctx, &others, s)
 	phases := s.stop()
 	if err != nil {
 		return nil, err
@@ -156,12 +156,12 @@ func Backfill(ctx context.Context, t *Target, o BackfillOptions) (*Result, error
 	}
 	sum.Steady = phases
 	before, during := phaseNamed(phases, phaseBefore), phaseNamed(phases, phaseBackfill)
-	sum.P50 = over(during.Latency.P50, before.Latency.P50)
-	sum.P99 = over(during.Latency.P99, before.Latency.P99)
-	sum.Max = over(during.Latency.Max, before.Latency.Max)
+	sum.P50 = ratioOrZero(during.Latency.P50, before.Latency.P50)
+	sum.P99 = ratioOrZero(during.Latency.P99, before.Latency.P99)
+	sum.Max = ratioOrZero(during.Latency.Max, before.Latency.Max)
 	b.r.Backfill, b.r.Latency = sum, during.Latency
-	b.r.Ops, b.r.Bytes, b.r.Seconds = sum.Messages, sum.Raw, sum.Whole
-	b.r.Rate, b.r.MBps = over(float64(sum.Messages), sum.Whole), sum.RawMBps
+	b.r.Ops, b.r.Bytes, b.r.Seconds = sum.Messages, sum.Raw, sum.Complete
+	b.r.Rate, b.r.MBps = ratioOrZero(float64(sum.Messages), sum.Complete), sum.RawMBps
 	for _, p := range phases {
 		for k, n := range p.Errors {
 			if b.r.Errors == nil {
@@ -176,8 +176,8 @@ func Backfill(ctx context.Context, t *Target, o BackfillOptions) (*Result, error
 	return b.r, nil
 }
 
-// over returns a/b, or 0 if b is 0.
-func over(a, b float64) float64 {
+// ratioOrZero returns a/b, or 0 if b is 0.
+func ratioOrZero(a, b float64) float64 {
 	if b == 0 {
 		return 0
 	}
@@ -189,23 +189,23 @@ type backfill struct {
 	r *Result
 }
 
-func (b *backfill) say(phase string, done int64) {
+func (b *backfill) reportProgress(phase string, done int64) {
 	if b.o.Progress != nil {
 		b.o.Progress(Progress{Work: "backfill: " + phase, Done: done, Seconds: time.Since(b.r.Start).Seconds()})
 	}
 }
 
-func (b *backfill) story(ctx context.Context, others *Target, s *steady) (*Backfilled, error) {
+func (b *backfill) runPhases(ctx context.Context, others *Target, s *steady) (*Backfilled, error) {
 	o := b.o
 	if !sleep(ctx, o.Quiet) {
 		return nil, ctx.Err()
 	}
-	had, err := o.Nodes.Holding(ctx, o.Node)
+	had, err := o.Nodes.Replica(ctx, o.Node)
 	if err != nil {
 		return nil, err
 	}
-	s.phase(phaseFill)
-	b.say(phaseFill, 0)
+	s.nextPhase(phaseFill)
+	b.reportProgress(phaseFill, 0)
 	if err := o.Nodes.Stop(ctx, o.Node); err != nil {
 		return nil, fmt.Errorf("load: stopping the node: %w", err)
 	}
@@ -217,8 +217,8 @@ func (b *backfill) story(ctx context.Context, others *Target, s *steady) (*Backf
 	if n := fill.Failed(); n > 0 {
 		return nil, fmt.Errorf("load: %d of %d messages were refused while a node was away: %v", n, o.Messages, fill.Errors)
 	}
-	s.phase(phaseAway)
-	b.say(phaseAway, 0)
+	s.nextPhase(phaseAway)
+	b.reportProgress(phaseAway, 0)
 	if !sleep(ctx, o.Quiet) {
 		return nil, ctx.Err()
 	}
@@ -226,20 +226,20 @@ func (b *backfill) story(ctx context.Context, others *Target, s *steady) (*Backf
 	if other >= o.Node {
 		other++
 	}
-	there, err := o.Nodes.Holding(ctx, other)
+	there, err := o.Nodes.Replica(ctx, other)
 	if err != nil {
 		return nil, err
 	}
-	s.phase(phaseBackfill)
+	s.nextPhase(phaseBackfill)
 	sum := &Backfilled{
 		Node: o.Node, Messages: fill.Ops, Raw: fill.Bytes,
 		Bodies: there.Bodies - had.Bodies, Stored: there.Bytes - had.Bytes,
 	}
-	if err := b.wait(ctx, there, had.Bytes, sum); err != nil {
+	if err := b.waitCaughtUp(ctx, there, had.Bytes, sum); err != nil {
 		return nil, err
 	}
-	s.phase(phaseAfter)
-	b.say(phaseAfter, sum.Messages)
+	s.nextPhase(phaseAfter)
+	b.reportProgress(phaseAfter, sum.Messages)
 	if !sleep(ctx, o.Quiet/2) {
 		return nil, ctx.Err()
 	}
@@ -248,9 +248,9 @@ func (b *backfill) story(ctx context.Context, others *Target, s *steady) (*Backf
 
 const maxCourse = 1000
 
-// wait starts the node and waits until it reaches there, a peer's state just before
+// waitCaughtUp starts the node and waits until it reaches there, a peer's state just before
 // the start.
-func (b *backfill) wait(ctx context.Context, there Holding, had int64, sum *Backfilled) error {
+func (b *backfill) waitCaughtUp(ctx context.Context, there Replica, had int64, sum *Backfilled) error {
 	o := b.o
 	began := time.Now()
 	if err := o.Nodes.Start(ctx, o.Node); err != nil {
@@ -262,7 +262,7 @@ func (b *backfill) wait(ctx context.Context, there Holding, had int64, sum *Back
 	first := began // time of the last sample without progress
 	for {
 		looked := time.Now()
-		h, err := o.Nodes.Holding(ctx, o.Node)
+		h, err := o.Nodes.Replica(ctx, o.Node)
 		if err == nil {
 			if sum.Answers == 0 {
 				sum.Answers = looked.Sub(began).Seconds()
@@ -271,14 +271,14 @@ func (b *backfill) wait(ctx context.Context, there Holding, had int64, sum *Back
 				first = looked
 			}
 			last = h.Bytes
-			b.say(phaseBackfill, h.Bodies)
-			behind := h.behind(there.Commit)
+			b.reportProgress(phaseBackfill, h.Bodies)
+			behind := h.entriesBehind(there.Commit)
 			if len(sum.Course) < maxCourse {
-				sum.Course = append(sum.Course, BackfillLook{looked.Sub(began).Seconds(), h.Bodies, h.Bytes, behind, h.Whole})
+				sum.Course = append(sum.Course, BackfillLook{looked.Sub(began).Seconds(), h.Bodies, h.Bytes, behind, h.Complete})
 			}
-			if h.Whole && behind == 0 {
+			if h.Complete && behind == 0 {
 				now := time.Now()
-				sum.Whole = now.Sub(began).Seconds()
+				sum.Complete = now.Sub(began).Seconds()
 				sum.Moving = now.Sub(first).Seconds()
 				break
 			}
@@ -290,8 +290,8 @@ func (b *backfill) wait(ctx context.Context, there Holding, had int64, sum *Back
 			return fmt.Errorf("load: the node is not whole again: %w: %w", ctx.Err(), err)
 		}
 	}
-	sum.StoredMBps = over(float64(sum.Stored)/1e6, sum.Whole)
-	sum.MovingMBps = over(float64(sum.Stored)/1e6, sum.Moving)
-	sum.RawMBps = over(float64(sum.Raw)/1e6, sum.Whole)
+	sum.StoredMBps = ratioOrZero(float64(sum.Stored)/1e6, sum.Complete)
+	sum.MovingMBps = ratioOrZero(float64(sum.Stored)/1e6, sum.Moving)
+	sum.RawMBps = ratioOrZero(float64(sum.Raw)/1e6, sum.Complete)
 	return nil
 }

@@ -52,17 +52,17 @@ func (a *absent) Start(context.Context, int) error {
 	return nil
 }
 
-func (a *absent) Holding(_ context.Context, node int) (Holding, error) {
+func (a *absent) Replica(_ context.Context, node int) (Replica, error) {
 	all := a.bodies()
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := Holding{Bodies: all, Bytes: 1000 * all, Whole: true, Commit: map[uint32]uint64{0: 5, 1: uint64(all)}}
+	h := Replica{Bodies: all, Bytes: 1000 * all, Complete: true, Commit: map[uint32]uint64{0: 5, 1: uint64(all)}}
 	h.Applied = h.Commit
 	if node != 2 || !a.filling {
 		return h, nil
 	}
 	if a.looks++; a.looks <= int64(a.silent) {
-		return Holding{}, errors.New("connection refused")
+		return Replica{}, errors.New("connection refused")
 	}
 	done := a.looks - int64(a.silent) - 1
 	if a.pieces < 0 || done < a.pieces {
@@ -128,10 +128,10 @@ func TestBackfill(t *testing.T) {
 	}
 	// Two looks unanswered and five pieces, 20 ms apart. The first answer may
 	// show a piece already: then they may have come from the start on.
-	if b.Answers < 0.04 || b.Whole < 0.1 || b.Moving > b.Whole || b.Moving <= 0 || b.StoredMBps <= 0 || b.MovingMBps < b.StoredMBps {
-		t.Errorf("answers %g, whole %g, moving %g, %g and %g MB/s", b.Answers, b.Whole, b.Moving, b.StoredMBps, b.MovingMBps)
+	if b.Answers < 0.04 || b.Complete < 0.1 || b.Moving > b.Complete || b.Moving <= 0 || b.StoredMBps <= 0 || b.MovingMBps < b.StoredMBps {
+		t.Errorf("answers %g, whole %g, moving %g, %g and %g MB/s", b.Answers, b.Complete, b.Moving, b.StoredMBps, b.MovingMBps)
 	}
-	if n := len(b.Course); n < 4 || n > 6 || b.Course[0].Behind == 0 || !b.Course[0].Whole || b.Course[n-1].Behind != 0 {
+	if n := len(b.Course); n < 4 || n > 6 || b.Course[0].Behind == 0 || !b.Course[0].Complete || b.Course[n-1].Behind != 0 {
 		t.Errorf("%+v", b.Course)
 	}
 	var names []string
@@ -208,7 +208,7 @@ func TestSteadyOmission(t *testing.T) {
 		t.Fatal(err)
 	}
 	time.Sleep(100 * time.Millisecond)
-	s.phase("slow")
+	s.nextPhase("slow")
 	close(stop)
 	time.Sleep(100 * time.Millisecond)
 	ps := s.stop()

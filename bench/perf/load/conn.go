@@ -73,9 +73,9 @@ func awaitExists(c *client.IMAP, n int) error {
 	return err
 }
 
-// kind returns the label under which an error is counted. Labels are bounded and
+// errorLabel returns the label under which an error is counted. Labels are bounded and
 // contain no addresses.
-func kind(err error) string {
+func errorLabel(err error) string {
 	if reply, ok := errors.AsType[*client.ReplyError](err); ok {
 		return reply.Label()
 	}

@@ -26,7 +26,7 @@ func Deliver(ctx context.Context, t *Target, o DeliverOptions) (*Result, error) 
 	}
 	workers := make([]worker, o.Connections)
 	for c := range workers {
-		workers[c] = &deliverer{t: t, o: &o, feed: f, addr: turn(t.Delivery.Addrs, c), account: c}
+		workers[c] = &deliverer{t: t, o: &o, feed: f, addr: addressInTurn(t.Delivery.Addrs, c), account: c}
 	}
 	return measure(ctx, "deliver", t, o.Options, workers)
 }
@@ -39,7 +39,7 @@ func poolCount(o Options) int {
 	return 0
 }
 
-func turn(addrs []string, i int) string { return addrs[i%len(addrs)] }
+func addressInTurn(addrs []string, i int) string { return addrs[i%len(addrs)] }
 
 func (t *Target) canDeliver() error {
 	switch {
@@ -100,7 +100,7 @@ func (d *deliverer) do(_ context.Context, i int64) (done, error) {
 	to := d.t.Accounts[d.o.FirstAccount+d.account%d.o.Accounts].Address
 	d.account += d.o.Connections
 	s := d.feed.get(i)
-	sent, err := d.c.Send(s.mail(cmp.Or(d.o.From, defaultFrom), to, d.o.BDAT))
+	sent, err := d.c.Send(s.withEnvelope(cmp.Or(d.o.From, defaultFrom), to, d.o.BDAT))
 	if err != nil {
 		return done{}, err
 	}

@@ -43,7 +43,7 @@ func Failover(ctx context.Context, t *Target, o FailoverOptions) (*Result, error
 		if o.Progress != nil {
 			o.Progress(Progress{Work: "failover", Done: int64(n), Total: int64(o.Kills), Errors: sums.allErrors, Seconds: time.Since(r.Start).Seconds()})
 		}
-		kill, err := k.once(ctx, t.Accounts[n%len(t.Accounts)], sums)
+		kill, err := k.killAndRecover(ctx, t.Accounts[n%len(t.Accounts)], sums)
 		if err != nil {
 			if len(r.Kills) == 0 || ctx.Err() != nil {
 				return nil, err
@@ -54,7 +54,7 @@ func Failover(ctx context.Context, t *Target, o FailoverOptions) (*Result, error
 		}
 		r.Kills = append(r.Kills, *kill)
 		r.Ops++
-		record(sums.latency, time.Duration(kill.Worst*float64(time.Millisecond)))
+		recordLatency(sums.latency, time.Duration(kill.Worst*float64(time.Millisecond)))
 	}
 	r.Seconds = time.Since(r.Start).Seconds()
 	r.Latency = latencyOf(sums.latency)
@@ -108,15 +108,15 @@ func (w *writer) send(ctx context.Context, i int64) error {
 		return err
 	}
 	s := w.feed.get(i)
-	_, err := w.c.Send(s.mail(defaultFrom, w.to, false))
+	_, err := w.c.Send(s.withEnvelope(defaultFrom, w.to, false))
 	if err != nil && !client.Usable(err) {
 		w.close()
 	}
 	return err
 }
 
-// first retries until one write is acknowledged.
-func (w *writer) first(ctx context.Context, within time.Duration) error {
+// retryUntilAcknowledged retries until one write is acknowledged.
+func (w *writer) retryUntilAcknowledged(ctx context.Context, within time.Duration) error {
 	deadline := time.Now().Add(within)
 	for {
 		err := w.write(ctx)
@@ -126,8 +126,8 @@ func (w *writer) first(ctx context.Context, within time.Duration) error {
 	}
 }
 
-// once performs one kill and waits until the cluster has recovered.
-func (k *killer) once(ctx context.Context, a Account, sums *tally) (*Kill, error) {
+// killAndRecover performs one kill and waits until the cluster has recovered.
+func (k *killer) killAndRecover(ctx context.Context, a Account, sums *tally) (*Kill, error) {
 	victim, err := k.t.Nodes.Leader(ctx, a)
 	if err != nil {
 		return nil, err
@@ -159,7 +159,7 @@ func (k *killer) once(ctx context.Context, a Account, sums *tally) (*Kill, error
 			continue
 		}
 		w := k.writer(addr, a)
-		if err := w.first(warmCtx, k.o.Timeout); err != nil {
+		if err := w.retryUntilAcknowledged(warmCtx, k.o.Timeout); err != nil {
 			return nil, err // the cluster was unhealthy before the kill
 		}
 		warm.Go(func() {
@@ -206,7 +206,7 @@ func (k *killer) once(ctx context.Context, a Account, sums *tally) (*Kill, error
 	if err := k.t.Nodes.Restart(ctx, victim); err != nil {
 		return nil, err
 	}
-	kill.Whole = ms(time.Since(began))
+	kill.Complete = ms(time.Since(began))
 	return kill, nil
 }
 
@@ -244,6 +244,6 @@ func (s *survivor) await(killed time.Time, sums *tally) time.Duration {
 	}
 	sums.mu.Lock()
 	defer sums.mu.Unlock()
-	sums.fail("no answer in time")
+	sums.countFailure("no answer in time")
 	return time.Since(killed)
 }

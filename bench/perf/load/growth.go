@@ -120,7 +120,7 @@ func Growth(ctx context.Context, t *Target, o GrowthOptions) ([]*Result, error) 
 		p, ok := hadPoint(o.Had, st)
 		if !ok {
 			var err error
-			if p, err = g.stage(ctx, st); err != nil {
+			if p, err = g.measureStage(ctx, st); err != nil {
 				return out, fmt.Errorf("load: at %d messages and %d accounts: %w", st.Messages, st.Accounts, err)
 			}
 			if o.Keep != nil {
@@ -157,7 +157,7 @@ func (g *growth) result(p GrowthPoint) *Result {
 	}
 }
 
-func (g *growth) stage(ctx context.Context, st GrowthStage) (GrowthPoint, error) {
+func (g *growth) measureStage(ctx context.Context, st GrowthStage) (GrowthPoint, error) {
 	p := GrowthPoint{Stage: st, Time: time.Now()}
 	had := len(g.t.Accounts)
 	if g.o.Grow != nil {
@@ -174,7 +174,7 @@ func (g *growth) stage(ctx context.Context, st GrowthStage) (GrowthPoint, error)
 	if len(g.t.Accounts) < st.Accounts {
 		return p, badTarget("%d accounts of %d", len(g.t.Accounts), st.Accounts)
 	}
-	n, err := g.count(ctx)
+	n, err := g.countMessages(ctx)
 	if err != nil {
 		return p, err
 	}
@@ -186,19 +186,19 @@ func (g *growth) stage(ctx context.Context, st GrowthStage) (GrowthPoint, error)
 		}
 		p.FillRate = r.Rate
 	}
-	if err := g.deliveries(ctx, st, &p); err != nil {
+	if err := g.measureDeliveries(ctx, st, &p); err != nil {
 		return p, err
 	}
-	if err := g.selects(ctx, &p); err != nil {
+	if err := g.measureSelects(ctx, &p); err != nil {
 		return p, err
 	}
 	p.BytesTotal = g.raw
-	if err := g.sizes(&p); err != nil || g.t.Nodes == nil {
+	if err := g.recordSizes(&p); err != nil || g.t.Nodes == nil {
 		return p, err
 	}
 	var took []float64
 	for i := range g.o.Rounds {
-		t, err := g.restart(ctx, i%len(g.t.IMAP.Addrs))
+		t, err := g.measureRestart(ctx, i%len(g.t.IMAP.Addrs))
 		if err != nil {
 			return p, fmt.Errorf("restart: %w", err)
 		}
@@ -208,9 +208,9 @@ func (g *growth) stage(ctx context.Context, st GrowthStage) (GrowthPoint, error)
 	return p, nil
 }
 
-// restart kills a node, starts it again and returns the milliseconds from the kill until
+// measureRestart kills a node, starts it again and returns the milliseconds from the kill until
 // the node has answered a login and a SELECT of the large mailbox.
-func (g *growth) restart(ctx context.Context, node int) (took float64, err error) {
+func (g *growth) measureRestart(ctx context.Context, node int) (took float64, err error) {
 	began := time.Now()
 	if err := g.t.Nodes.Kill(node); err != nil {
 		return 0, err
@@ -236,8 +236,8 @@ func (g *growth) restart(ctx context.Context, node int) (took float64, err error
 	return took, err
 }
 
-// count returns how many messages the large mailbox has.
-func (g *growth) count(ctx context.Context) (int, error) {
+// countMessages returns how many messages the large mailbox has.
+func (g *growth) countMessages(ctx context.Context) (int, error) {
 	c, err := g.t.openIMAP(ctx, g.t.IMAP.Addrs[0], g.t.Accounts[0], false, smallReads)
 	if err != nil {
 		return 0, err
@@ -267,9 +267,9 @@ func (g *growth) deliver(ctx context.Context, connections, n, accounts int) (*Re
 	return r, nil
 }
 
-// deliveries alternates between the kinds of delivery, so that background load affects
+// measureDeliveries alternates between the kinds of delivery, so that background load affects
 // all equally.
-func (g *growth) deliveries(ctx context.Context, st GrowthStage, p *GrowthPoint) error {
+func (g *growth) measureDeliveries(ctx context.Context, st GrowthStage, p *GrowthPoint) error {
 	few := g.o.Stages[0].Accounts
 	kinds := []int{1, st.Accounts}
 	if few < st.Accounts {
@@ -309,8 +309,8 @@ func deliveryOf(rs []*Result) GrowthDelivery {
 	}
 }
 
-// selects times SELECT on new connections, at every address.
-func (g *growth) selects(ctx context.Context, p *GrowthPoint) error {
+// measureSelects times SELECT on new connections, at every address.
+func (g *growth) measureSelects(ctx context.Context, p *GrowthPoint) error {
 	var first, again []float64
 	for _, addr := range g.t.IMAP.Addrs {
 		for n := range g.o.Selects {
@@ -343,10 +343,10 @@ func (g *growth) selectOnce(ctx context.Context, addr string) (float64, error) {
 	return ms(time.Since(began)), nil
 }
 
-// sizes notes memory and disk.
-func (g *growth) sizes(p *GrowthPoint) error {
-	for _, pid := range g.t.tree() {
-		pss, rss, err := memory([]int{pid})
+// recordSizes notes memory and disk.
+func (g *growth) recordSizes(p *GrowthPoint) error {
+	for _, pid := range g.t.processTree() {
+		pss, rss, err := memoryOf([]int{pid})
 		if err != nil {
 			return err
 		}
@@ -367,19 +367,19 @@ func (g *growth) sizes(p *GrowthPoint) error {
 func GrowthStages(from, to GrowthStage) []GrowthStage {
 	out := []GrowthStage{from}
 	at := from
-	for _, m := range steps(from.Messages, to.Messages) {
+	for _, m := range powersOfTen(from.Messages, to.Messages) {
 		at.Messages = m
 		out = append(out, at)
 	}
-	for _, a := range steps(from.Accounts, to.Accounts) {
+	for _, a := range powersOfTen(from.Accounts, to.Accounts) {
 		at.Accounts = a
 		out = append(out, at)
 	}
 	return out
 }
 
-// steps are the sizes after from, up to to, each ten times the one before.
-func steps(from, to int) []int {
+// powersOfTen are the sizes after from, up to to, each ten times the one before.
+func powersOfTen(from, to int) []int {
 	var out []int
 	for n := from; n < to && n <= math.MaxInt/10; {
 		n = min(10*n, to)

@@ -27,7 +27,7 @@ func WriteGrowthTable(w io.Writer, rs ...*Result) error {
 		if p.DataDirs > 0 {
 			disk = float64(p.Disk) / float64(p.DataDirs) / 1e6
 		}
-		f := func(v, b float64) string { return fmt.Sprintf("%.2f (%.2f ×)", v, over(v, b)) }
+		f := func(v, b float64) string { return fmt.Sprintf("%.2f (%.2f ×)", v, ratioOrZero(v, b)) }
 		fmt.Fprintf(tw, "%d\t%d\t%s\t%s\t%.1f\t%s\t%s\t%.1f\t%s\t%s\t%.0f\t%.0f\t%.0f\t%.0f\n",
 			p.Stage.Messages, p.Stage.Accounts,
 			f(p.One.Rate, base.One.Rate), f(p.One.CPU, base.One.CPU), p.One.P99,

@@ -129,11 +129,11 @@ func TestGrowthStages(t *testing.T) {
 
 func TestShort(t *testing.T) {
 	for i := range 50 {
-		whole := text.Message(i)
+		complete := text.Message(i)
 		got := Short{text, 1500}.Message(i)
 		head, body, ok := bytes.Cut(got, []byte("\r\n\r\n"))
-		if !ok || !bytes.HasPrefix(whole, got) || !bytes.HasSuffix(got, []byte("\r\n")) || len(got) > max(1500, len(head)+4) {
-			t.Fatalf("message %d: %d of %d octets", i, len(got), len(whole))
+		if !ok || !bytes.HasPrefix(complete, got) || !bytes.HasSuffix(got, []byte("\r\n")) || len(got) > max(1500, len(head)+4) {
+			t.Fatalf("message %d: %d of %d octets", i, len(got), len(complete))
 		}
 		if len(head) < 1000 && len(body) == 0 {
 			t.Errorf("message %d has no text", i)

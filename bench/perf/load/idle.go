@@ -89,7 +89,7 @@ func (w *waiter) do(_ context.Context, i int64) (done, error) {
 	}
 	want := w.c.Exists + 1
 	s := w.feed.get(i)
-	if _, err := w.smtp.Send(s.mail(defaultFrom, w.a.Address, false)); err != nil {
+	if _, err := w.smtp.Send(s.withEnvelope(defaultFrom, w.a.Address, false)); err != nil {
 		return done{}, err
 	}
 	answered := time.Now()
@@ -133,7 +133,7 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 	conns := make([]*waitingOnly, o.Connections)
 	for i := range conns {
 		// Spread each account over all addresses, even if one count divides the other.
-		addr := turn(t.IMAP.Addrs, i%len(t.Accounts)+i/len(t.Accounts))
+		addr := addressInTurn(t.IMAP.Addrs, i%len(t.Accounts)+i/len(t.Accounts))
 		conns[i] = &waitingOnly{session: session{t: t, addr: addr, a: t.Accounts[i%len(t.Accounts)]}, mailbox: o.Mailbox}
 	}
 	// First connect once per account and node, so that per-account memory is not
@@ -149,7 +149,7 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 		if !sleep(ctx, o.Settle) {
 			return nil, nil, ctx.Err()
 		}
-		if m.PSSBefore, m.RSSBefore, err = memory(t.tree()); err != nil {
+		if m.PSSBefore, m.RSSBefore, err = memoryOf(t.processTree()); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -163,7 +163,7 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 	if t.PIDs == nil {
 		return conns, r, nil
 	}
-	if err := m.after(ctx, t, o.Settle); err != nil {
+	if err := m.measureAfter(ctx, t, o.Settle); err != nil {
 		endAll(conns)
 		return nil, nil, err
 	}
@@ -171,20 +171,20 @@ func (o *IdleMemoryOptions) open(ctx context.Context, t *Target, work string) ([
 	return conns, r, nil
 }
 
-// after measures once all connections are there.
-func (m *Memory) after(ctx context.Context, t *Target, settle time.Duration) (err error) {
+// measureAfter measures once all connections are there.
+func (m *Memory) measureAfter(ctx context.Context, t *Target, settle time.Duration) (err error) {
 	if !sleep(ctx, settle) {
 		return ctx.Err()
 	}
-	pids := t.tree()
-	if m.PSSAfter, m.RSSAfter, err = memory(pids); err != nil {
+	pids := t.processTree()
+	if m.PSSAfter, m.RSSAfter, err = memoryOf(pids); err != nil {
 		return err
 	}
 	m.Processes = len(pids)
 	m.PSS = float64(m.PSSAfter-m.PSSBefore) / float64(m.Connections)
 	m.RSS = float64(m.RSSAfter-m.RSSBefore) / float64(m.Connections)
 	for _, pid := range pids {
-		_, rss, err := memory([]int{pid})
+		_, rss, err := memoryOf([]int{pid})
 		if err != nil {
 			return err
 		}

@@ -19,7 +19,7 @@ func IdleCPU(ctx context.Context, t *Target, settle, d time.Duration) (all, busi
 			return 0, 0, ctx.Err()
 		case <-time.After(wait):
 		}
-		if marks[i], at[i] = threadTimes(t.tree()), time.Now(); len(marks[i]) == 0 {
+		if marks[i], at[i] = threadTimes(t.processTree()), time.Now(); len(marks[i]) == 0 {
 			return 0, 0, fmt.Errorf("%w: the CPU time of its processes is unknown", ErrTarget)
 		}
 	}

@@ -48,7 +48,7 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 	cpu := markCPU(t)
 	began := time.Now()
 	for round := range o.Rounds {
-		if err := crowd.round(ctx, t, round, sums); err != nil {
+		if err := crowd.runRound(ctx, t, round, sums); err != nil {
 			return nil, err
 		}
 		if o.Progress != nil {
@@ -62,9 +62,9 @@ func IdleCrowd(ctx context.Context, t *Target, o IdleCrowdOptions) (*Result, err
 		r.Errors = maps.Clone(sums.errors)
 	}
 	r.CPU = cpu.since(t)
-	r.CPU.per(r.Ops, r.Seconds)
+	r.CPU.computeRates(r.Ops, r.Seconds)
 	if r.Memory != nil {
-		if _, r.Memory.RSSTold, err = memory(t.tree()); err != nil {
+		if _, r.Memory.RSSNotified, err = memoryOf(t.processTree()); err != nil {
 			return nil, err
 		}
 	}
@@ -81,10 +81,10 @@ type crowd struct {
 	answered []time.Time // by account: reply time of this round's delivery
 }
 
-// round delivers a message to every account and waits until all connections are
+// runRound delivers a message to every account and waits until all connections are
 // notified or time out.
-func (w *crowd) round(ctx context.Context, t *Target, round int, sums *tally) error {
-	told := make([]time.Time, len(w.conns))
+func (w *crowd) runRound(ctx context.Context, t *Target, round int, sums *tally) error {
+	notified := make([]time.Time, len(w.conns))
 	errs := make([]error, len(w.conns))
 	var ready, heard sync.WaitGroup
 	ready.Add(len(w.conns))
@@ -94,7 +94,7 @@ func (w *crowd) round(ctx context.Context, t *Target, round int, sums *tally) er
 				want := c.c.Exists + 1
 				ready.Done()
 				errs[i] = awaitExists(c.c, want)
-				told[i] = time.Now()
+				notified[i] = time.Now()
 			} else {
 				ready.Done()
 			}
@@ -120,12 +120,12 @@ func (w *crowd) round(ctx context.Context, t *Target, round int, sums *tally) er
 	for i := range w.conns {
 		answered := w.answered[i%len(w.answered)]
 		if errs[i] != nil {
-			sums.fail(kind(errs[i]))
+			sums.countFailure(errorLabel(errs[i]))
 			continue
 		}
-		took := max(told[i].Sub(answered), time.Microsecond)
+		took := max(notified[i].Sub(answered), time.Microsecond)
 		sums.ops++
-		record(sums.latency, took)
+		recordLatency(sums.latency, took)
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func (w *crowd) deliver(t *Target, round int) error {
 					continue
 				}
 				s := w.feed.get(int64(round*len(w.answered) + a))
-				if _, errs[k] = c.Send(s.mail(defaultFrom, t.Accounts[a].Address, false)); errs[k] != nil {
+				if _, errs[k] = c.Send(s.withEnvelope(defaultFrom, t.Accounts[a].Address, false)); errs[k] != nil {
 					return
 				}
 				w.answered[a] = time.Now()

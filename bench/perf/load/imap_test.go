@@ -185,7 +185,7 @@ func TestIdleCrowd(t *testing.T) {
 	if r.Ops != 36 || r.Latency.Count != 36 || r.Failed() != 0 || r.Latency.Max <= 0 {
 		t.Errorf("%+v", r)
 	}
-	if m := r.Memory; m == nil || len(m.Each) != 1 || m.Each[0] <= 0 || m.RSSTold <= 0 {
+	if m := r.Memory; m == nil || len(m.Each) != 1 || m.Each[0] <= 0 || m.RSSNotified <= 0 {
 		t.Errorf("%+v", r.Memory)
 	}
 	for _, a := range list {
@@ -314,8 +314,8 @@ func TestBadAnswers(t *testing.T) {
 		s := talker{`SELECT "INBOX"`: "* 3 EXISTS\r\nT OK done\r\n", flags: answer}
 		target := &Target{Accounts: accounts(1), IMAP: IMAP{Addrs: []string{s.listen(t)}}}
 		_, err := Read(t.Context(), target, ReadOptions{Works: []string{"flags"}})
-		if err == nil || kind(err) != want {
-			t.Errorf("%q: %v, kind %q, want %q", answer, err, kind(err), want)
+		if err == nil || errorLabel(err) != want {
+			t.Errorf("%q: %v, kind %q, want %q", answer, err, errorLabel(err), want)
 		}
 	}
 }

@@ -113,8 +113,8 @@ func (s *sending) parts(dots bool) [3][]byte {
 	return [3][]byte{b[:at], s.prefix, b[at:]}
 }
 
-// mail returns the message with its envelope.
-func (s *sending) mail(from, to string, bdat bool) client.Mail {
+// withEnvelope returns the message with its envelope.
+func (s *sending) withEnvelope(from, to string, bdat bool) client.Mail {
 	return client.Mail{From: from, To: to, Parts: s.parts(!bdat), Size: s.size(), EightBit: s.m.eight, BDAT: bdat}
 }
 

@@ -14,8 +14,8 @@ import (
 	"altmail.se/altmail/bench/lab/process"
 )
 
-// tree is the target's processes; none when they are not known.
-func (t *Target) tree() (pids []int) {
+// processTree is the target's processes; none when they are not known.
+func (t *Target) processTree() (pids []int) {
 	if t.PIDs == nil {
 		return nil
 	}
@@ -44,7 +44,7 @@ func markCPU(t *Target) *cpuMark {
 // included in that of the parent that reaped it.
 func (m *cpuMark) since(t *Target) *CPU {
 	now := markCPU(t)
-	c := &CPU{Client: (now.self - m.self).Seconds(), Processes: len(t.tree())}
+	c := &CPU{Client: (now.self - m.self).Seconds(), Processes: len(t.processTree())}
 	if now.server > m.server {
 		c.Server = (now.server - m.server).Seconds()
 	}
@@ -54,8 +54,8 @@ func (m *cpuMark) since(t *Target) *CPU {
 	return c
 }
 
-// per computes the figures per operation and per second.
-func (c *CPU) per(ops int64, seconds float64) {
+// computeRates computes the figures per operation and per second.
+func (c *CPU) computeRates(ops int64, seconds float64) {
 	if ops > 0 {
 		c.ServerPerOp = c.Server / float64(ops)
 	}
@@ -64,9 +64,9 @@ func (c *CPU) per(ops int64, seconds float64) {
 	}
 }
 
-// memory returns the total PSS (shared pages counted proportionally) and RSS of
+// memoryOf returns the total PSS (shared pages counted proportionally) and RSS of
 // processes in bytes.
-func memory(pids []int) (pss, rss int64, err error) {
+func memoryOf(pids []int) (pss, rss int64, err error) {
 	for _, pid := range pids {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
 		if errors.Is(err, os.ErrNotExist) || errors.Is(err, syscall.ESRCH) {

@@ -48,7 +48,7 @@ func Read(ctx context.Context, t *Target, o ReadOptions) ([]*Result, error) {
 		if o.Progress != nil {
 			o.Progress(Progress{Work: "read." + w, Done: int64(n), Total: int64(len(works))})
 		}
-		r, err := rd.work(ctx, w)
+		r, err := rd.runWorkload(ctx, w)
 		if err != nil {
 			return out, fmt.Errorf("load: %s: %w", w, err)
 		}
@@ -69,8 +69,8 @@ func (r *reader) close() {
 	}
 }
 
-// grow opens connections with the mailbox selected, up to n.
-func (r *reader) grow(ctx context.Context, n int) error {
+// openConnections opens connections with the mailbox selected, up to n.
+func (r *reader) openConnections(ctx context.Context, n int) error {
 	for len(r.conns) < n {
 		c, err := r.t.openIMAP(ctx, r.t.IMAP.Addrs[r.o.Node], r.t.Accounts[r.o.Account], false, bulkReads)
 		if err != nil {
@@ -113,12 +113,12 @@ func (r *reader) command(work string) string {
 	return "FETCH 1:* (BODY.PEEK[])"
 }
 
-func (r *reader) work(ctx context.Context, work string) (*Result, error) {
+func (r *reader) runWorkload(ctx context.Context, work string) (*Result, error) {
 	n := 1
 	if work == "body-all" {
 		n = r.o.Connections
 	}
-	if err := r.grow(ctx, n); err != nil {
+	if err := r.openConnections(ctx, n); err != nil {
 		return nil, err
 	}
 	res := &Result{Work: "read." + work, Target: r.t.Name, Start: time.Now(), Connections: n}
@@ -135,16 +135,16 @@ func (r *reader) work(ctx context.Context, work string) (*Result, error) {
 		var got client.Result
 		var err error
 		if work == "body-random" {
-			got, err = r.random(h)
+			got, err = r.fetchRandom(h)
 		} else {
-			got, err = r.all(r.conns[:n], r.command(work))
+			got, err = r.runOnAll(r.conns[:n], r.command(work))
 		}
 		if err != nil {
 			return nil, err
 		}
 		took := time.Since(began)
 		if work != "body-random" {
-			record(h, took)
+			recordLatency(h, took)
 		}
 		ops := int64(got.Untagged)
 		if work == "select" || work == "search-subject" || work == "search-from" || work == "search-text" || work == "search-body" {
@@ -164,7 +164,7 @@ func (r *reader) work(ctx context.Context, work string) (*Result, error) {
 		res.Runs = append(res.Runs, ms(took))
 	}
 	cpu := mark.since(r.t)
-	cpu.per(res.Ops*int64(len(res.Runs)), 0)
+	cpu.computeRates(res.Ops*int64(len(res.Runs)), 0)
 	res.CPU = cpu
 	first := res.Runs[0]
 	res.First = &first
@@ -195,8 +195,8 @@ func median(v []float64) float64 {
 	return s[len(s)/2]
 }
 
-// all runs a command on every connection at once and adds up the answers.
-func (r *reader) all(conns []*client.IMAP, cmd string) (client.Result, error) {
+// runOnAll runs a command on every connection at once and adds up the answers.
+func (r *reader) runOnAll(conns []*client.IMAP, cmd string) (client.Result, error) {
 	answers := make([]client.Result, len(conns))
 	errs := make([]error, len(conns))
 	var wg sync.WaitGroup
@@ -216,9 +216,9 @@ func (r *reader) all(conns []*client.IMAP, cmd string) (client.Result, error) {
 	return sum, nil
 }
 
-// random fetches single messages across the mailbox in an order that defeats
+// fetchRandom fetches single messages across the mailbox in an order that defeats
 // read-ahead.
-func (r *reader) random(h *hdrhistogram.Histogram) (client.Result, error) {
+func (r *reader) fetchRandom(h *hdrhistogram.Histogram) (client.Result, error) {
 	var sum client.Result
 	c := r.conns[0]
 	x := uint64(88172645463325252)
@@ -227,11 +227,11 @@ func (r *reader) random(h *hdrhistogram.Histogram) (client.Result, error) {
 		x ^= x >> 7
 		x ^= x << 17
 		began := time.Now()
-		a, err := r.all(r.conns[:1], "FETCH "+strconv.Itoa(1+int(x%uint64(c.Exists)))+" (BODY.PEEK[])")
+		a, err := r.runOnAll(r.conns[:1], "FETCH "+strconv.Itoa(1+int(x%uint64(c.Exists)))+" (BODY.PEEK[])")
 		if err != nil {
 			return sum, err
 		}
-		record(h, time.Since(began))
+		recordLatency(h, time.Since(began))
 		sum.Untagged += a.Untagged
 		sum.Literal += a.Literal
 	}

@@ -77,7 +77,7 @@ func Submit(ctx context.Context, t *Target, o Options, src corpus.Source) (*Resu
 		if err != nil {
 			return nil, err
 		}
-		workers[c] = &submitter{deliverer: deliverer{t: t, feed: f, addr: turn(t.Delivery.Addrs, c)}, as: a}
+		workers[c] = &submitter{deliverer: deliverer{t: t, feed: f, addr: addressInTurn(t.Delivery.Addrs, c)}, as: a}
 	}
 	r, err := measure(ctx, "submit", t, o, workers)
 	if err == nil && r.Failed() > 0 {
@@ -136,7 +136,7 @@ func (r *Result) extend(work string, mark *cpuMark, t *Target) {
 	r.CPU.Server += rest.Server
 	r.CPU.Client += rest.Client
 	r.CPU.Busy = (r.CPU.Server + r.CPU.Client) / r.Seconds
-	r.CPU.per(r.Ops, r.Seconds)
+	r.CPU.computeRates(r.Ops, r.Seconds)
 }
 
 // authored is every step-th message of a source, with another From field.
@@ -174,6 +174,6 @@ func (s *submitter) open(ctx context.Context) (err error) {
 func (s *submitter) do(_ context.Context, i int64) (done, error) {
 	m := s.feed.get(s.sent)
 	s.sent++
-	_, err := s.c.Send(m.mail(s.as.Address, fmt.Sprintf("friend%d@outside%d.example", i%100, i%10), false))
+	_, err := s.c.Send(m.withEnvelope(s.as.Address, fmt.Sprintf("friend%d@outside%d.example", i%100, i%10), false))
 	return done{bytes: int64(m.size())}, err
 }

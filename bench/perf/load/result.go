@@ -108,8 +108,8 @@ type Memory struct {
 	Processes   int     `json:"processes"`
 	// Each is the RSS of each process afterwards, by process id.
 	Each []int64 `json:"rss_bytes_each,omitempty"`
-	// RSSTold is the total RSS after the connections were notified of mail.
-	RSSTold int64 `json:"rss_bytes_told,omitempty"`
+	// RSSNotified is the total RSS after the connections were notified of mail.
+	RSSNotified int64 `json:"rss_bytes_told,omitempty"`
 }
 
 // Kill is one failover: how long after the kill each survivor answered a write
@@ -118,7 +118,7 @@ type Kill struct {
 	Node      int       `json:"node"`
 	Survivors []float64 `json:"survivors_ms"` // by node, the killed one left out
 	Worst     float64   `json:"worst_ms"`
-	Whole     float64   `json:"restart_ms"` // from restart to whole
+	Complete  float64   `json:"restart_ms"` // from restart to whole
 }
 
 // Histograms cover one microsecond to ten minutes with 0.1 % precision.
@@ -132,8 +132,8 @@ func newHistogram() *hdrhistogram.Histogram {
 	return hdrhistogram.New(lowestMicros, highestMicros, digits)
 }
 
-// record adds a latency, clamped to the histogram's range.
-func record(h *hdrhistogram.Histogram, d time.Duration) {
+// recordLatency adds a latency, clamped to the histogram's range.
+func recordLatency(h *hdrhistogram.Histogram, d time.Duration) {
 	us := min(max(int64(d/time.Microsecond), lowestMicros), highestMicros)
 	if err := h.RecordValue(us); err != nil {
 		panic(err) // the value was clamped to the range
@@ -215,20 +215,20 @@ func (r *Result) notes() []string {
 			}
 			add("RSS of processes %s MB", strings.Join(each, ", "))
 		}
-		if m.RSSTold > 0 {
-			add("RSS %.0f MB, %.0f MB after the notices", float64(m.RSSAfter)/1e6, float64(m.RSSTold)/1e6)
+		if m.RSSNotified > 0 {
+			add("RSS %.0f MB, %.0f MB after the notices", float64(m.RSSAfter)/1e6, float64(m.RSSNotified)/1e6)
 		}
 	}
 	if len(r.Kills) > 0 {
-		whole := make([]float64, len(r.Kills))
+		complete := make([]float64, len(r.Kills))
 		for i, k := range r.Kills {
-			whole[i] = k.Whole
+			complete[i] = k.Complete
 		}
-		add("restarted node whole after %.0f ms", median(whole))
+		add("restarted node whole after %.0f ms", median(complete))
 	}
 	if b := r.Backfill; b != nil {
 		add("away for %d messages: whole after %.2f s (first answer %.2f s), %d bodies, %.1f MB/s stored, %.1f MB/s raw, %.1f MB/s while bodies came",
-			b.Messages, b.Whole, b.Answers, b.Bodies, b.StoredMBps, b.RawMBps, b.MovingMBps)
+			b.Messages, b.Complete, b.Answers, b.Bodies, b.StoredMBps, b.RawMBps, b.MovingMBps)
 		for _, p := range b.Steady {
 			out = append(out, p.String())
 		}

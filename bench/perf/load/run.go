@@ -71,7 +71,7 @@ func (t *tally) add(due, at time.Time, warming bool, d done, err error) {
 	}
 	if err != nil {
 		if !due.Before(t.begin) {
-			t.fail(kind(err))
+			t.countFailure(errorLabel(err))
 		}
 		return
 	}
@@ -89,13 +89,13 @@ func (t *tally) add(due, at time.Time, warming bool, d done, err error) {
 	if d.took > 0 {
 		took = d.took
 	}
-	record(t.latency, took)
+	recordLatency(t.latency, took)
 	if d.answer > 0 {
-		record(t.answer, d.answer)
+		recordLatency(t.answer, d.answer)
 	}
 }
 
-func (t *tally) fail(k string) {
+func (t *tally) countFailure(k string) {
 	if _, ok := t.errors[k]; !ok && len(t.errors) >= maxErrorKinds {
 		k = "other kinds"
 	}
@@ -117,8 +117,8 @@ type schedule struct {
 	count atomic.Int64 // operations that may still be begun; unlimited during warm-up
 }
 
-// due is when operation i is to begin.
-func (s *schedule) due(i int64) time.Time {
+// dueTime is when operation i is to begin.
+func (s *schedule) dueTime(i int64) time.Time {
 	return s.start.Add(time.Duration(float64(i) / s.rate * float64(time.Second)))
 }
 
@@ -190,7 +190,7 @@ func measure(ctx context.Context, work string, t *Target, o Options, workers []w
 	defer aux.Wait()
 	defer stop()
 	if o.Progress != nil {
-		aux.Go(func() { report(runCtx, work, o, sums, began) })
+		aux.Go(func() { reportPeriodically(runCtx, work, o, sums, began) })
 	}
 	if o.Warmup > 0 {
 		select {
@@ -226,7 +226,7 @@ func measure(ctx context.Context, work string, t *Target, o Options, workers []w
 	}
 	r := sums.result(work, t, o)
 	r.Start = sums.begin
-	cpuEnd.per(r.Ops, r.Seconds)
+	cpuEnd.computeRates(r.Ops, r.Seconds)
 	r.CPU = cpuEnd
 	if r.Disk, err = disk.growth(t, sums.allBytes); err != nil {
 		return nil, err
@@ -304,7 +304,7 @@ func (s *schedule) serve(ctx context.Context, w worker, sums *tally, end time.Ti
 		i := s.next.Add(1) - 1
 		due := time.Now()
 		if s.rate > 0 {
-			due = s.due(i)
+			due = s.dueTime(i)
 		}
 		if !end.IsZero() && !due.Before(end) {
 			return
@@ -337,23 +337,23 @@ func (s *schedule) serve(ctx context.Context, w worker, sums *tally, end time.Ti
 		}
 	}
 	if s.rate > 0 && !end.IsZero() {
-		s.abandon(sums, end)
+		s.countUnstarted(sums, end)
 	}
 }
 
-// abandon counts operations that were due but never started. Omitting them would favor
+// countUnstarted counts operations that were due but never started. Omitting them would favor
 // a stalled server.
-func (s *schedule) abandon(sums *tally, end time.Time) {
+func (s *schedule) countUnstarted(sums *tally, end time.Time) {
 	for {
 		i := s.next.Add(1) - 1
-		due := s.due(i)
+		due := s.dueTime(i)
 		if !due.Before(end) {
 			return
 		}
 		sums.mu.Lock()
 		if !sums.begin.IsZero() && !due.Before(sums.begin) {
-			sums.fail("not begun in time")
-			record(sums.latency, time.Since(due))
+			sums.countFailure("not begun in time")
+			recordLatency(sums.latency, time.Since(due))
 		}
 		sums.mu.Unlock()
 	}
@@ -370,8 +370,8 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// report calls o.Progress until the run ends.
-func report(ctx context.Context, work string, o Options, sums *tally, began time.Time) {
+// reportPeriodically calls o.Progress until the run ends.
+func reportPeriodically(ctx context.Context, work string, o Options, sums *tally, began time.Time) {
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
 	for {

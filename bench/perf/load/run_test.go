@@ -218,10 +218,10 @@ func TestProgress(t *testing.T) {
 func TestResultJSON(t *testing.T) {
 	h := newHistogram()
 	for i := range 1000 {
-		record(h, time.Duration(i)*time.Millisecond)
+		recordLatency(h, time.Duration(i)*time.Millisecond)
 	}
-	record(h, -time.Second)
-	record(h, 24*time.Hour)
+	recordLatency(h, -time.Second)
+	recordLatency(h, 24*time.Hour)
 	first := 1.5
 	r := &Result{
 		Work: "deliver", Target: "t", Start: time.Date(2026, 11, 23, 20, 0, 0, 0, time.UTC), Connections: 2, Seconds: 1, Ops: 3, Bytes: 4, Rate: 5, MBps: 6,
@@ -311,7 +311,7 @@ func TestCPU(t *testing.T) {
 		}
 	}
 	c := mark.since(target)
-	c.per(10, 1)
+	c.computeRates(10, 1)
 	if c.Client < 0.2 || c.Server < 0.1 || c.ServerPerOp != c.Server/10 || c.ClientShare <= 0 || c.ClientShare >= 1 || c.Processes < 1 || c.Busy <= 0 {
 		t.Errorf("%+v (%d)", c, x)
 	}

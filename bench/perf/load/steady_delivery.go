@@ -49,7 +49,7 @@ func startSteady(ctx context.Context, t *Target, f *feed, addrs []string, connec
 	s := &steady{t: t, feed: f, rate: rate, halt: make(chan struct{}), cancel: cancel}
 	workers := make([]*writer, connections)
 	for i := range workers {
-		workers[i] = &writer{t: t, feed: f, next: &s.next, addr: turn(addrs, i), to: t.Accounts[i%len(t.Accounts)].Address}
+		workers[i] = &writer{t: t, feed: f, next: &s.next, addr: addressInTurn(addrs, i), to: t.Accounts[i%len(t.Accounts)].Address}
 		if err := workers[i].open(ctx); err != nil {
 			cancel()
 			for _, w := range workers[:i] {
@@ -114,14 +114,14 @@ func (s *steady) count(due time.Time, took time.Duration, err error) {
 		}
 	}
 	if err != nil {
-		p.sums.fail(kind(err))
+		p.sums.countFailure(errorLabel(err))
 		return
 	}
-	record(p.sums.latency, took)
+	recordLatency(p.sums.latency, took)
 }
 
-// phase starts the next phase.
-func (s *steady) phase(name string) {
+// nextPhase starts the next phase.
+func (s *steady) nextPhase(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.phases = append(s.phases, &steadyPhase{name, time.Now(), newTally()})

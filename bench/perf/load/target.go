@@ -81,7 +81,7 @@ type Nodes interface {
 	Leader(ctx context.Context, a Account) (int, error)
 	// Kill ends a node at once, as kill -9 does.
 	Kill(node int) error
-	// Restart starts a node that was killed and returns once it is whole.
+	// Restart starts a node that was killed and returns once it is complete.
 	Restart(ctx context.Context, node int) error
 }
 

@@ -39,11 +39,11 @@ func (a *altmail) Version(ctx context.Context) (string, error) {
 	if a.cfg.Altmail == "" {
 		return "", ErrNotInstalled
 	}
-	v, err := output(ctx, a.cfg.Altmail, "version")
+	v, err := commandOutput(ctx, a.cfg.Altmail, "version")
 	if err != nil {
 		return "", err
 	}
-	rev, err := output(ctx, "go", "version", "-m", a.cfg.Altmail)
+	rev, err := commandOutput(ctx, "go", "version", "-m", a.cfg.Altmail)
 	if err != nil {
 		return v, nil // without a toolchain, report only the version
 	}

@@ -42,9 +42,9 @@ func busyNow(t *load.Target) busy {
 	return out
 }
 
-// others returns the number of cores that unrelated processes kept busy since b, or
+// otherCores returns the number of cores that unrelated processes kept busy since b, or
 // nil if unknown.
-func (b busy) others(t *load.Target, took time.Duration) *float64 {
+func (b busy) otherCores(t *load.Target, took time.Duration) *float64 {
 	now := busyNow(t)
 	if !b.known || !now.known || took < time.Second/2 {
 		return nil

@@ -45,9 +45,9 @@ type Options struct {
 	Progress func(load.Progress) `json:"-"`
 }
 
-// wants reports whether a workload was selected, by its name or by a prefix that ends
+// isSelected reports whether a workload was selected, by its name or by a prefix that ends
 // before a dot.
-func (o *Options) wants(work string) bool {
+func (o *Options) isSelected(work string) bool {
 	if len(o.Works) == 0 {
 		return true
 	}
@@ -73,7 +73,7 @@ func (o *Options) check() error {
 	names := Works()
 	for _, w := range o.Works {
 		one := Options{Works: []string{w}}
-		if !slices.ContainsFunc(names, one.wants) {
+		if !slices.ContainsFunc(names, one.isSelected) {
 			return fmt.Errorf("%w: no work is called %q", load.ErrTarget, w)
 		}
 	}
@@ -126,7 +126,7 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 		return nil, err
 	}
 	var err error
-	if c.kept.Machine, err = machine(ctx, o.Scratch); err != nil {
+	if c.kept.Machine, err = describeMachine(ctx, o.Scratch); err != nil {
 		return nil, err
 	}
 	all := All(o.Peer)
@@ -137,7 +137,7 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 		switch {
 		case errors.Is(err, ErrNotInstalled):
 			info.Skipped = err.Error()
-			c.say("%s is skipped: %v", name, err)
+			c.logLine("%s is skipped: %v", name, err)
 		case err != nil:
 			return nil, err
 		default:
@@ -181,7 +181,7 @@ func Resume(dir string, o Options) (*Comparison, error) {
 	return c, nil
 }
 
-func (c *Comparison) say(format string, a ...any) {
+func (c *Comparison) logLine(format string, a ...any) {
 	if c.opts.Log != nil {
 		c.opts.Log(fmt.Sprintf(format, a...))
 	}
@@ -191,27 +191,27 @@ func (c *Comparison) say(format string, a ...any) {
 // saved without figures, and a later Run retries it. Run returns only errors that stop
 // the whole comparison, including cancellation.
 func (c *Comparison) Run(ctx context.Context) error {
-	c.say("%s", c.opts.scope())
+	c.logLine("%s", c.opts.describeScope())
 	var seen progressed
 	for round := 1; round <= c.opts.Rounds; round++ {
-		if err := c.round(ctx, round, &seen); err != nil {
+		if err := c.runRound(ctx, round, &seen); err != nil {
 			return err
 		}
 	}
 	for _, p := range c.peers {
-		if err := wipe(ctx, filepath.Join(c.opts.Scratch, p.Name())); err != nil {
+		if err := stopLeftovers(ctx, filepath.Join(c.opts.Scratch, p.Name())); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (c *Comparison) path(round int, peer, job string) string {
+func (c *Comparison) resultPath(round int, peer, job string) string {
 	return filepath.Join(c.dir, "runs", fmt.Sprintf("r%02d-%s-%s.json", round, peer, job))
 }
 
-// todo returns the jobs of a stage that were asked for and have no figures.
-func (c *Comparison) todo(round int, p Peer, st stage) ([]job, error) {
+// remainingJobs returns the jobs of a stage that were asked for and have no figures.
+func (c *Comparison) remainingJobs(round int, p Peer, st stage) ([]job, error) {
 	var out []job
 	for _, j := range c.jobs {
 		if j.stage != st || j.once && round > 1 || p.DeliveryOnly() && !j.delivery {
@@ -220,7 +220,7 @@ func (c *Comparison) todo(round int, p Peer, st stage) ([]job, error) {
 		if j.works = c.opts.works(round, p.Name(), j); len(j.works) == 0 {
 			continue
 		}
-		runs, err := readRuns(c.path(round, p.Name(), j.name))
+		runs, err := readRuns(c.resultPath(round, p.Name(), j.name))
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return nil, err
 		}
@@ -235,29 +235,29 @@ func (c *Comparison) todo(round int, p Peer, st stage) ([]job, error) {
 // and reading, which have no fixed duration.
 const jobTime = 20 * time.Minute
 
-// stage starts a peer, does jobs and stops it.
-func (c *Comparison) stage(ctx context.Context, round int, p Peer, st stage, todo []job) (err error) {
+// runStage starts a peer, does jobs and stops it.
+func (c *Comparison) runStage(ctx context.Context, round int, p Peer, st stage, todo []job) (err error) {
 	base := filepath.Join(c.opts.Scratch, p.Name())
 	dir := filepath.Join(base, "f")
 	if st == filled {
-		if dir, err = c.pristine(ctx, round, p, todo); err != nil || ctx.Err() != nil {
+		if dir, err = c.pristineMailbox(ctx, round, p, todo); err != nil || ctx.Err() != nil {
 			return err
 		}
 		todo = slices.DeleteFunc(todo, func(j job) bool { return j.name != "read" })
 		if dir == "" || len(todo) == 0 {
 			return nil // the runs record the reason
 		}
-	} else if err := wipe(ctx, dir); err != nil {
+	} else if err := stopLeftovers(ctx, dir); err != nil {
 		return err
 	}
 	s, err := c.start(ctx, round, p, dir)
 	if err == nil && st == fresh {
-		err = s.warm(ctx)
+		err = s.warmUp(ctx)
 	}
 	if err != nil {
 		err = fmt.Errorf("start: %w", err)
 		for _, j := range todo {
-			if kerr := c.keep(ctx, round, p, j, nil, err, time.Now()); kerr != nil {
+			if kerr := c.saveRuns(ctx, round, p, j, nil, err, time.Now()); kerr != nil {
 				c.stop(ctx, s)
 				return kerr
 			}
@@ -266,31 +266,31 @@ func (c *Comparison) stage(ctx context.Context, round int, p Peer, st stage, tod
 		return nil
 	}
 	for _, j := range todo {
-		if kerr := c.do(ctx, s, round, j); kerr != nil {
+		if kerr := c.runJob(ctx, s, round, j); kerr != nil {
 			c.stop(ctx, s)
 			return kerr
 		}
 	}
 	c.stop(ctx, s)
-	return wipe(context.WithoutCancel(ctx), dir)
+	return stopLeftovers(context.WithoutCancel(ctx), dir)
 }
 
-// do runs one job and saves its results.
-func (c *Comparison) do(ctx context.Context, s *server, round int, j job) error {
+// runJob runs one job and saves its results.
+func (c *Comparison) runJob(ctx context.Context, s *server, round int, j job) error {
 	began, before := time.Now(), busyNow(s.target)
 	s.works = j.works
 	jctx, cancel := context.WithTimeout(ctx, c.opts.Duration+jobTime)
 	defer cancel()
 	runs, err := j.run(jctx, s)
-	others := before.others(s.target, time.Since(began))
+	others := before.otherCores(s.target, time.Since(began))
 	for i := range runs {
 		runs[i].Others = others
 	}
-	return c.keep(ctx, round, s.peer, j, runs, err, began)
+	return c.saveRuns(ctx, round, s.peer, j, runs, err, began)
 }
 
-// keep saves the runs of a job, or its error. It does not save canceled jobs.
-func (c *Comparison) keep(ctx context.Context, round int, p Peer, j job, runs []report.Run, err error, began time.Time) error {
+// saveRuns saves the runs of a job, or its error. It does not save canceled jobs.
+func (c *Comparison) saveRuns(ctx context.Context, round int, p Peer, j job, runs []report.Run, err error, began time.Time) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -300,7 +300,7 @@ func (c *Comparison) keep(ctx context.Context, round int, p Peer, j job, runs []
 		for _, w := range j.works {
 			runs = append(runs, report.Run{Work: w.Name, Start: began, Error: err.Error()})
 		}
-		c.say("round %d, %s, %s: failed: %v", round, p.Name(), j.name, err)
+		c.logLine("round %d, %s, %s: failed: %v", round, p.Name(), j.name, err)
 	}
 	for i := range runs {
 		r := &runs[i]
@@ -313,11 +313,11 @@ func (c *Comparison) keep(ctx context.Context, round int, p Peer, j job, runs []
 		}
 		for _, w := range j.works {
 			if w.Name == r.Work {
-				c.say("round %d, %s, %s: %s", round, p.Name(), r.Work, w.Line(*r))
+				c.logLine("round %d, %s, %s: %s", round, p.Name(), r.Work, w.Line(*r))
 			}
 		}
 	}
-	return writeJSON(c.path(round, p.Name(), j.name), runs)
+	return writeJSON(c.resultPath(round, p.Name(), j.name), runs)
 }
 
 // start starts a peer. The server is never nil, so that it can be stopped.
@@ -337,12 +337,12 @@ func (c *Comparison) start(ctx context.Context, round int, p Peer, dir string) (
 // measurements, so it only logs them.
 func (c *Comparison) stop(ctx context.Context, s *server) {
 	if err := s.peer.Stop(context.WithoutCancel(ctx)); err != nil {
-		c.say("round %d, %s: stop: %v", s.round, s.peer.Name(), err)
+		c.logLine("round %d, %s: stop: %v", s.round, s.peer.Name(), err)
 	}
 }
 
-// warm delivers to every mailbox, so that initial file creation is not measured.
-func (s *server) warm(ctx context.Context) error {
+// warmUp delivers to every mailbox, so that initial file creation is not measured.
+func (s *server) warmUp(ctx context.Context) error {
 	n := 20 * len(s.target.Accounts)
 	r, err := load.Deliver(ctx, s.target, load.DeliverOptions{
 		Options: load.Options{Connections: 8, Count: n, Progress: s.opts.Progress},
@@ -357,12 +357,12 @@ func (s *server) warm(ctx context.Context) error {
 	return s.peer.Settle(ctx)
 }
 
-// pristine builds the large mailbox once for all rounds and returns the path of an
+// pristineMailbox builds the large mailbox once for all rounds and returns the path of an
 // unread copy. It returns "" after a failure that it has recorded.
-func (c *Comparison) pristine(ctx context.Context, round int, p Peer, todo []job) (string, error) {
+func (c *Comparison) pristineMailbox(ctx context.Context, round int, p Peer, todo []job) (string, error) {
 	base := filepath.Join(c.opts.Scratch, p.Name())
 	keepDir, dir := filepath.Join(base, "p"), filepath.Join(base, "m")
-	if err := wipe(ctx, dir); err != nil {
+	if err := stopLeftovers(ctx, dir); err != nil {
 		return "", err
 	}
 	fill := slices.IndexFunc(todo, func(j job) bool { return j.name != "read" })
@@ -375,7 +375,7 @@ func (c *Comparison) pristine(ctx context.Context, round int, p Peer, todo []job
 		if err := os.RemoveAll(keepDir); err != nil {
 			return "", err
 		}
-		ok, err := c.fill(ctx, round, p, dir, todo, fill)
+		ok, err := c.fillMailbox(ctx, round, p, dir, todo, fill)
 		if err != nil || !ok {
 			return "", err
 		}
@@ -397,9 +397,9 @@ func (c *Comparison) pristine(ctx context.Context, round int, p Peer, todo []job
 	return dir, nil
 }
 
-// fill builds the large mailbox in dir. It records a failure for all jobs that need
+// fillMailbox builds the large mailbox in dir. It records a failure for all jobs that need
 // the mailbox.
-func (c *Comparison) fill(ctx context.Context, round int, p Peer, dir string, todo []job, at int) (bool, error) {
+func (c *Comparison) fillMailbox(ctx context.Context, round int, p Peer, dir string, todo []job, at int) (bool, error) {
 	j := diskJob(corpus.Mixed, c.opts.Messages)
 	if at >= 0 {
 		j = todo[at]
@@ -414,7 +414,7 @@ func (c *Comparison) fill(ctx context.Context, round int, p Peer, dir string, to
 	}
 	c.stop(ctx, s)
 	if at >= 0 || err != nil {
-		if kerr := c.keep(ctx, round, p, j, runs, err, began); kerr != nil {
+		if kerr := c.saveRuns(ctx, round, p, j, runs, err, began); kerr != nil {
 			return false, kerr
 		}
 	}
@@ -425,16 +425,16 @@ func (c *Comparison) fill(ctx context.Context, round int, p Peer, dir string, to
 		if other.name == j.name {
 			continue
 		}
-		if kerr := c.keep(ctx, round, p, other, nil, fmt.Errorf("no mailbox to read: %w", err), began); kerr != nil {
+		if kerr := c.saveRuns(ctx, round, p, other, nil, fmt.Errorf("no mailbox to read: %w", err), began); kerr != nil {
 			return false, kerr
 		}
 	}
 	return false, nil
 }
 
-// wipe stops processes left by a killed comparison in a scratch directory, then
+// stopLeftovers stops processes left by a killed comparison in a scratch directory, then
 // removes the directory.
-func wipe(ctx context.Context, dir string) error {
+func stopLeftovers(ctx context.Context, dir string) error {
 	for _, pattern := range []string{"pid", "idled.pid", "dovecot/pid", "node*/pid"} {
 		files, err := filepath.Glob(filepath.Join(dir, pattern))
 		if err != nil {
@@ -457,7 +457,7 @@ func (c *Comparison) Report() (*report.Report, error) {
 	}
 	for _, j := range c.jobs {
 		for _, w := range j.works {
-			if c.opts.wants(w.Name) {
+			if c.opts.isSelected(w.Name) {
 				r.Works = append(r.Works, w)
 			}
 		}

@@ -183,7 +183,7 @@ func TestWipe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := wipe(t.Context(), dir); err != nil {
+	if err := stopLeftovers(t.Context(), dir); err != nil {
 		t.Error(err)
 	}
 	<-p.Done
@@ -231,7 +231,7 @@ func TestOptions(t *testing.T) {
 		t.Error(err)
 	}
 	for work, want := range map[string]bool{"deliver.text.c16": true, "deliver.mixed.c16": false, "read.flags": true, "store.c1": true, "store.c16": false} {
-		if ok.wants(work) != want {
+		if ok.isSelected(work) != want {
 			t.Errorf("%s: %v", work, !want)
 		}
 	}
@@ -250,7 +250,7 @@ func TestOptions(t *testing.T) {
 // TestMachine: the probe answers, and leaves nothing.
 func TestMachine(t *testing.T) {
 	dir := t.TempDir()
-	m, err := machine(t.Context(), dir)
+	m, err := describeMachine(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}

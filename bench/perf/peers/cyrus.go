@@ -48,7 +48,7 @@ func (c *cyrus) bins() (b cyrusBins, err error) {
 		{&b.ctl, []string{"/usr/lib/cyrus/bin/ctl_cyrusdb"}},
 		{&b.saslpasswd, []string{"/usr/sbin/saslpasswd2"}},
 	} {
-		if *p.to, err = c.cfg.find(p.from...); err != nil {
+		if *p.to, err = c.cfg.findProgram(p.from...); err != nil {
 			return b, err
 		}
 	}
@@ -60,7 +60,7 @@ func (c *cyrus) Version(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	v, err := output(ctx, b.master, "-V")
+	v, err := commandOutput(ctx, b.master, "-V")
 	if err != nil {
 		return "", err
 	}
@@ -123,11 +123,11 @@ func (c *cyrus) prepare(ctx context.Context, dir string, addrs []string, b cyrus
 		if err := os.MkdirAll(sub, 0o755); err != nil {
 			return nil, err
 		}
-		if err := who.own(sub); err != nil {
+		if err := who.chownFile(sub); err != nil {
 			return nil, err
 		}
 	}
-	if err := who.own(dir); err != nil { // for master.pid
+	if err := who.chownFile(dir); err != nil { // for master.pid
 		return nil, err
 	}
 	accts, err := accounts(dir, c.cfg.Accounts)
@@ -145,14 +145,14 @@ func (c *cyrus) prepare(ctx context.Context, dir string, addrs []string, b cyrus
 			}
 		}
 	}
-	if err := who.own(db); err != nil {
+	if err := who.chownFile(db); err != nil {
 		return nil, err
 	}
 	cert, key, err := lab.WriteSelfSigned(dir)
 	if err != nil {
 		return nil, err
 	}
-	if err := who.own(key); err != nil {
+	if err := who.chownFile(key); err != nil {
 		return nil, err
 	}
 	imapd := fmt.Sprintf(`configdirectory: %[1]s/data/conf

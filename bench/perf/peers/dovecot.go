@@ -59,16 +59,16 @@ func (d *dovecot) Note() string {
 }
 
 func (d *dovecot) Version(ctx context.Context) (string, error) {
-	bin, err := d.cfg.find("/usr/sbin/dovecot")
+	bin, err := d.cfg.findProgram("/usr/sbin/dovecot")
 	if err != nil {
 		return "", err
 	}
 	for _, p := range []string{"/usr/lib/dovecot/imap", "/usr/lib/dovecot/lmtp"} {
-		if _, err := d.cfg.find(p); err != nil {
+		if _, err := d.cfg.findProgram(p); err != nil {
 			return "", err
 		}
 	}
-	v, err := output(ctx, bin, "--version")
+	v, err := commandOutput(ctx, bin, "--version")
 	if err != nil {
 		return "", err
 	}
@@ -84,7 +84,7 @@ func (d *dovecot) Start(ctx context.Context, dir string) (*load.Target, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.name, err)
 	}
-	bin, err := d.cfg.find("/usr/sbin/dovecot")
+	bin, err := d.cfg.findProgram("/usr/sbin/dovecot")
 	if err != nil {
 		return nil, err
 	}
@@ -134,14 +134,14 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 	if err != nil {
 		return nil, err
 	}
-	if err := who.own(mail); err != nil {
+	if err := who.chownFile(mail); err != nil {
 		return nil, err
 	}
 	accts, err := accounts(dir, d.cfg.Accounts)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.users(ctx, filepath.Join(dir, "users"), accts); err != nil {
+	if err := d.writeUsers(ctx, filepath.Join(dir, "users"), accts); err != nil {
 		return nil, err
 	}
 	cert, key, err := lab.WriteSelfSigned(dir)
@@ -150,7 +150,7 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 	}
 	conf := d.config(dir, addrs, cert, key, who)
 	if d.cfg.Filter {
-		sieve, err := pigeonhole(mail, who)
+		sieve, err := configurePigeonhole(mail, who)
 		if err != nil {
 			return nil, err
 		}
@@ -164,12 +164,12 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 	return accts, os.WriteFile(filepath.Join(dir, "dovecot.conf"), []byte(conf), 0o644)
 }
 
-// users writes the passwd-file, hashed as doveadm does by itself.
-func (d *dovecot) users(ctx context.Context, path string, accts []load.Account) error {
+// writeUsers writes the passwd-file, hashed as doveadm does by itself.
+func (d *dovecot) writeUsers(ctx context.Context, path string, accts []load.Account) error {
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
-	doveadm, err := d.cfg.find("/usr/bin/doveadm")
+	doveadm, err := d.cfg.findProgram("/usr/bin/doveadm")
 	if err != nil {
 		return err
 	}
@@ -177,7 +177,7 @@ func (d *dovecot) users(ctx context.Context, path string, accts []load.Account) 
 	for _, a := range accts {
 		// The password protects only temporary mail on loopback, so it may appear in the
 		// process list.
-		h, err := output(ctx, doveadm, "pw", "-s", "SHA512-CRYPT", "-p", a.Password)
+		h, err := commandOutput(ctx, doveadm, "pw", "-s", "SHA512-CRYPT", "-p", a.Password)
 		if err != nil {
 			return err
 		}
@@ -206,7 +206,7 @@ func cryptKeys(dir string, who identity) error {
 	if err := writeKey(private, k); err != nil {
 		return err
 	}
-	return who.own(private)
+	return who.chownFile(private)
 }
 
 func (d *dovecot) config(dir string, addrs []string, cert, key string, who identity) string {
@@ -320,8 +320,8 @@ func runAs(name string) (identity, error) {
 	return id, nil
 }
 
-// own makes the user the owner of a file.
-func (i identity) own(path string) error {
+// chownFile makes the user the owner of a file.
+func (i identity) chownFile(path string) error {
 	if os.Geteuid() != 0 {
 		return nil
 	}

@@ -137,12 +137,12 @@ func CountChecked(t *load.Target) (n int, err error) {
 	return n, nil
 }
 
-// pigeonhole stores the script and returns the settings that make Dovecot run it. Dovecot
+// configurePigeonhole stores the script and returns the settings that make Dovecot run it. Dovecot
 // compiles it once, because the directory is writable.
-func pigeonhole(dir string, who identity) (string, error) {
+func configurePigeonhole(dir string, who identity) (string, error) {
 	path := filepath.Join(dir, "rules.sieve")
 	conf := fmt.Sprintf("protocol lmtp {\n  mail_plugins = $mail_plugins sieve\n}\nplugin {\n  sieve_default = %s\n}\n", path)
-	return conf, errors.Join(os.WriteFile(path, []byte(rules), 0o644), who.own(path))
+	return conf, errors.Join(os.WriteFile(path, []byte(rules), 0o644), who.chownFile(path))
 }
 
 // startMilters starts OpenDKIM, and OpenDMARC with its SPF check. It returns the lines for main.cf.
@@ -164,7 +164,7 @@ func (p *postfix) startMilters(ctx context.Context, dir string) (string, error) 
 		}
 	}
 	for i, m := range []struct{ name, flag string }{{"opendkim", "-x"}, {"opendmarc", "-c"}} {
-		bin, err := p.cfg.find("/usr/sbin/" + m.name)
+		bin, err := p.cfg.findProgram("/usr/sbin/" + m.name)
 		if err != nil {
 			return "", err
 		}

@@ -16,18 +16,18 @@ import (
 	"altmail.se/altmail/bench/perf/report"
 )
 
-// machine describes the host. Unavailable details are "unknown"; only a failed disk
+// describeMachine describes the host. Unavailable details are "unknown"; only a failed disk
 // measurement is an error.
-func machine(ctx context.Context, dir string) (report.Machine, error) {
+func describeMachine(ctx context.Context, dir string) (report.Machine, error) {
 	m := report.Machine{
-		CPU:        field("/proc/cpuinfo", "model name", ":"),
+		CPU:        fieldOfFile("/proc/cpuinfo", "model name", ":"),
 		Cores:      runtime.NumCPU(),
-		System:     strings.Trim(field("/etc/os-release", "PRETTY_NAME", "="), `"`),
+		System:     strings.Trim(fieldOfFile("/etc/os-release", "PRETTY_NAME", "="), `"`),
 		Kernel:     "unknown",
 		FileSystem: fileSystem(dir),
 	}
 	var kb int64
-	if _, err := fmt.Sscan(field("/proc/meminfo", "MemTotal", ":"), &kb); err == nil {
+	if _, err := fmt.Sscan(fieldOfFile("/proc/meminfo", "MemTotal", ":"), &kb); err == nil {
 		m.Memory = kb << 10
 	}
 	if b, err := os.ReadFile("/proc/sys/kernel/osrelease"); err == nil {
@@ -41,8 +41,8 @@ func machine(ctx context.Context, dir string) (report.Machine, error) {
 	return m, err
 }
 
-// field returns the value of the first line of a file that has the key.
-func field(path, key, sep string) string {
+// fieldOfFile returns the value of the first line of a file that has the key.
+func fieldOfFile(path, key, sep string) string {
 	f, err := os.Open(path)
 	if err != nil {
 		return "unknown"

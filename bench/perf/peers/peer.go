@@ -114,9 +114,9 @@ func IMAPS(p Peer) []string {
 	return nil
 }
 
-// find returns the path of a program or file given by its absolute path in a
+// findProgram returns the path of a program or file given by its absolute path in a
 // Debian system, looked for in the roots first.
-func (c Config) find(paths ...string) (string, error) {
+func (c Config) findProgram(paths ...string) (string, error) {
 	for _, root := range append(slices.Clone(c.Roots), "/") {
 		for _, p := range paths {
 			full := filepath.Join(root, p)
@@ -193,8 +193,8 @@ func password() string {
 	return strings.ToLower(base32.StdEncoding.EncodeToString(raw[:]))
 }
 
-// output runs a program and returns its trimmed output.
-func output(ctx context.Context, name string, args ...string) (string, error) {
+// commandOutput runs a program and returns its trimmed output.
+func commandOutput(ctx context.Context, name string, args ...string) (string, error) {
 	b, err := exec.CommandContext(ctx, name, args...).Output()
 	var ee *exec.ExitError
 	if errors.As(err, &ee) {

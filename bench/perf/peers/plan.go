@@ -22,26 +22,26 @@ func (o *Options) works(round int, peer string, j job) []report.Work {
 	all := o.Full || len(o.Works) > 0
 	for _, w := range j.works {
 		switch {
-		case !o.wants(w.Name):
-		case all, round == 1 && !dear(peer, w.Name), needed(peer, w.Name):
+		case !o.isSelected(w.Name):
+		case all, round == 1 && !isTooSlow(peer, w.Name), hasTarget(peer, w.Name):
 			out = append(out, w)
 		}
 	}
 	return out
 }
 
-// needed reports whether a target compares a peer's figure.
-func needed(peer, work string) bool {
+// hasTarget reports whether a target compares a peer's figure.
+func hasTarget(peer, work string) bool {
 	return slices.ContainsFunc(report.Targets(), func(t report.Target) bool {
 		return t.Work == work && (t.Peer == peer || t.Against == peer ||
-			t.Against == report.BestPeer && !strings.HasPrefix(peer, "altmail") && !dear(peer, work))
+			t.Against == report.BestPeer && !strings.HasPrefix(peer, "altmail") && !isTooSlow(peer, work))
 	})
 }
 
-// dear reports whether a measurement is too slow to be worthwhile. mail_crypt reopens
+// isTooSlow reports whether a measurement is too slow to be worthwhile. mail_crypt reopens
 // each message for every ENVELOPE, and disk use for text is compared for only two
 // peers. The CPU use at rest has a target only for three altmail nodes.
-func dear(peer, work string) bool {
+func isTooSlow(peer, work string) bool {
 	if work == "disk.text" {
 		return peer != "altmail-3" && peer != "dovecot-sdbox-zstd"
 	}
@@ -75,8 +75,8 @@ func readTime(work string) time.Duration {
 	return time.Second / 2
 }
 
-// guess estimates the duration of a job that has not run yet.
-func (o *Options) guess(j job, only bool) time.Duration {
+// estimateDuration estimates the duration of a job that has not run yet.
+func (o *Options) estimateDuration(j job, only bool) time.Duration {
 	work := o.Duration + min(time.Second, o.Duration/2) + time.Second
 	switch {
 	case j.name == "read":
@@ -117,7 +117,7 @@ func (o *Options) stageTime(p Peer, st stage, todo []job, took map[string]time.D
 			d += known
 			continue
 		}
-		d += o.guess(j, p.DeliveryOnly())
+		d += o.estimateDuration(j, p.DeliveryOnly())
 	}
 	return d
 }
@@ -135,9 +135,9 @@ func (p progressed) factor() float64 {
 	return p.took.Seconds() / p.thought.Seconds()
 }
 
-// left estimates the remaining time, starting at a round.
-func (c *Comparison) left(from int, p progressed) (time.Duration, error) {
-	took, err := c.known()
+// estimateRemaining estimates the remaining time, starting at a round.
+func (c *Comparison) estimateRemaining(from int, p progressed) (time.Duration, error) {
+	took, err := c.knownDurations()
 	if err != nil {
 		return 0, err
 	}
@@ -145,7 +145,7 @@ func (c *Comparison) left(from int, p progressed) (time.Duration, error) {
 	for round := from; round <= c.opts.Rounds; round++ {
 		for _, p := range c.peers {
 			for st := empty; st <= filled; st++ {
-				todo, err := c.todo(round, p, st)
+				todo, err := c.remainingJobs(round, p, st)
 				if err != nil {
 					return 0, err
 				}
@@ -158,14 +158,14 @@ func (c *Comparison) left(from int, p progressed) (time.Duration, error) {
 	return time.Duration(float64(sum) * p.factor()), nil
 }
 
-// known returns how long jobs took in this comparison, by peer and job, the
+// knownDurations returns how long jobs took in this comparison, by peer and job, the
 // last round's. A later round may do less of a job than the first one did.
-func (c *Comparison) known() (map[string]time.Duration, error) {
+func (c *Comparison) knownDurations() (map[string]time.Duration, error) {
 	out := map[string]time.Duration{}
 	for round := 1; round <= c.opts.Rounds; round++ {
 		for _, p := range c.peers {
 			for _, j := range c.jobs {
-				runs, err := readRuns(c.path(round, p.Name(), j.name))
+				runs, err := readRuns(c.resultPath(round, p.Name(), j.name))
 				if errors.Is(err, os.ErrNotExist) {
 					continue
 				}
@@ -187,30 +187,30 @@ func (c *Comparison) known() (map[string]time.Duration, error) {
 	return out, nil
 }
 
-// round runs the remaining jobs of one round.
-func (c *Comparison) round(ctx context.Context, round int, seen *progressed) error {
-	left, err := c.left(round, *seen)
+// runRound runs the remaining jobs of one round.
+func (c *Comparison) runRound(ctx context.Context, round int, seen *progressed) error {
+	left, err := c.estimateRemaining(round, *seen)
 	if err != nil {
 		return err
 	}
 	if left > 0 {
-		c.say("round %d of %d; about %s left", round, c.opts.Rounds, left.Round(time.Minute/2))
+		c.logLine("round %d of %d; about %s left", round, c.opts.Rounds, left.Round(time.Minute/2))
 	}
 	for _, p := range c.peers {
 		for st := empty; st <= filled; st++ {
-			todo, err := c.todo(round, p, st)
+			todo, err := c.remainingJobs(round, p, st)
 			if err != nil {
 				return err
 			}
 			if len(todo) == 0 {
 				continue
 			}
-			took, err := c.known()
+			took, err := c.knownDurations()
 			if err != nil {
 				return err
 			}
 			thought, began := c.opts.stageTime(p, st, todo, took), time.Now()
-			if err := c.stage(ctx, round, p, st, todo); err != nil {
+			if err := c.runStage(ctx, round, p, st, todo); err != nil {
 				return err
 			}
 			if err := ctx.Err(); err != nil {
@@ -223,8 +223,8 @@ func (c *Comparison) round(ctx context.Context, round int, seen *progressed) err
 	return nil
 }
 
-// scope says what the rounds after the first leave out.
-func (o *Options) scope() string {
+// describeScope says what the rounds after the first leave out.
+func (o *Options) describeScope() string {
 	if o.Full || len(o.Works) > 0 || o.Rounds == 1 {
 		return fmt.Sprintf("%d rounds", o.Rounds)
 	}

@@ -84,7 +84,7 @@ func TestEstimate(t *testing.T) {
 	for _, n := range Names {
 		c.peers = append(c.peers, All(Config{})[n])
 	}
-	whole, err := c.left(1, progressed{})
+	whole, err := c.estimateRemaining(1, progressed{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,15 +92,15 @@ func TestEstimate(t *testing.T) {
 	if whole < 25*time.Minute || whole > 55*time.Minute {
 		t.Errorf("%s", whole)
 	}
-	if slow, err := c.left(1, progressed{time.Minute, 2 * time.Minute}); err != nil || slow != 2*whole {
+	if slow, err := c.estimateRemaining(1, progressed{time.Minute, 2 * time.Minute}); err != nil || slow != 2*whole {
 		t.Errorf("twice as slow: %s, %v", slow, err)
 	}
 	c.opts.Full = true
-	if full, err := c.left(1, progressed{}); err != nil || full < 2*whole {
+	if full, err := c.estimateRemaining(1, progressed{}); err != nil || full < 2*whole {
 		t.Errorf("full: %s, %v", full, err)
 	}
 	c.opts.Full = false
-	if later, err := c.left(2, progressed{}); err != nil || later >= whole || later < whole/2 {
+	if later, err := c.estimateRemaining(2, progressed{}); err != nil || later >= whole || later < whole/2 {
 		t.Errorf("after the first round: %s, %v", later, err)
 	}
 }

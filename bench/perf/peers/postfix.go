@@ -68,17 +68,17 @@ scache unix - - n - 1 scache
 `
 
 func (p *postfix) Version(ctx context.Context) (string, error) {
-	if _, err := p.cfg.find(postfixBin); err != nil {
+	if _, err := p.cfg.findProgram(postfixBin); err != nil {
 		return "", err
 	}
 	if os.Geteuid() != 0 {
 		return "", fmt.Errorf("%w: Postfix runs as root only", ErrNotInstalled)
 	}
-	conf, err := p.cfg.find("/usr/sbin/postconf")
+	conf, err := p.cfg.findProgram("/usr/sbin/postconf")
 	if err != nil {
 		return "", err
 	}
-	v, err := output(ctx, conf, "-d", "-h", "mail_version")
+	v, err := commandOutput(ctx, conf, "-d", "-h", "mail_version")
 	if err != nil {
 		return "", err
 	}
@@ -150,7 +150,7 @@ func (p *postfix) startMTA(ctx context.Context, dir, routing string) (string, er
 	if err != nil {
 		return "", err
 	}
-	bin, err := p.cfg.find(postfixBin)
+	bin, err := p.cfg.findProgram(postfixBin)
 	if err != nil {
 		return "", err
 	}
@@ -166,7 +166,7 @@ func (p *postfix) startMTA(ctx context.Context, dir, routing string) (string, er
 			return "", err
 		}
 	}
-	if err := who.own(data); err != nil {
+	if err := who.chownFile(data); err != nil {
 		return "", err
 	}
 	main := fmt.Sprintf(`compatibility_level = 3.6

@@ -33,7 +33,7 @@ type Receiver struct {
 
 // StartPostfix starts the receiver as Postfix with Cyrus SASL.
 func (r *Receiver) StartPostfix(ctx context.Context) error {
-	bin, err := r.find(postfixBin)
+	bin, err := r.findProgram(postfixBin)
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ virtual_gid_maps = static:%[5]d
 	if out, err := add.CombinedOutput(); err != nil {
 		return fmt.Errorf("saslpasswd2: %w: %s", err, out)
 	}
-	if err := who.own(r.Dir + "/sasldb"); err != nil {
+	if err := who.chownFile(r.Dir + "/sasldb"); err != nil {
 		return err
 	}
 	r.stop = stopPostfix
@@ -92,7 +92,7 @@ virtual_gid_maps = static:%[5]d
 // StartExim starts the receiver as Exim. It offers only LOGIN, whereas Postfix also
 // offers PLAIN.
 func (r *Receiver) StartExim(ctx context.Context) error {
-	bin, err := r.find("/usr/sbin/exim4")
+	bin, err := r.findProgram("/usr/sbin/exim4")
 	if err != nil {
 		return err
 	}
@@ -163,7 +163,7 @@ func (r *Receiver) prepare(user string) (identity, error) {
 	if err := makeDir(r.Dir + "/data"); err != nil {
 		return who, err
 	}
-	return who, errors.Join(who.own(r.Dir+"/data"), copyFile(r.Dir+"/cert.pem", r.CertFile), copyFile(r.Dir+"/key.pem", r.KeyFile))
+	return who, errors.Join(who.chownFile(r.Dir+"/data"), copyFile(r.Dir+"/cert.pem", r.CertFile), copyFile(r.Dir+"/key.pem", r.KeyFile))
 }
 
 func (r *Receiver) write(files map[string]string) error {

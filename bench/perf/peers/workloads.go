@@ -110,7 +110,7 @@ func deliverJob(mix corpus.Mix, c int) job {
 		if err != nil {
 			return nil, err
 		}
-		run := measured(w, r)
+		run := toRun(w, r)
 		if s.peer.DeliveryOnly() {
 			// Acknowledged mail is still queued. The sustainable rate includes the time to
 			// reach the mailboxes.
@@ -131,7 +131,7 @@ func appendJob(mix corpus.Mix, c int) job {
 		Name: fmt.Sprintf("append.%s.c%d", mix, c), Title: fmt.Sprintf("APPEND, %s, %s", mix, connections(c)),
 		Metrics: []report.Metric{report.Rate, report.MBps, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
-	return single(w, func(ctx context.Context, s *server) (*load.Result, error) {
+	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.Append(ctx, s.target, load.AppendOptions{Options: s.options(c), Source: s.mail(mix, w.Name)})
 	})
 }
@@ -141,7 +141,7 @@ func storeJob(c int) job {
 		Name: fmt.Sprintf("store.c%d", c), Title: "STORE of single messages, " + connections(c),
 		Metrics: []report.Metric{report.Rate, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
-	return single(w, func(ctx context.Context, s *server) (*load.Result, error) {
+	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.Store(ctx, s.target, load.StoreOptions{Options: s.options(c)})
 	})
 }
@@ -151,7 +151,7 @@ func loginJob(c int) job {
 		Name: fmt.Sprintf("login.c%d", c), Title: "logins, TLS, " + connections(c),
 		Metrics: []report.Metric{report.Rate, report.P50, report.P99, report.CPU, report.ClientShare},
 	}
-	return single(w, func(ctx context.Context, s *server) (*load.Result, error) {
+	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.Login(ctx, s.tls, load.LoginOptions{Options: s.options(c)})
 	})
 }
@@ -161,7 +161,7 @@ func idleJob() job {
 		Name: "idle.exists", Title: "delivery answered at the first node → EXISTS on an IDLE at the last",
 		Metrics: []report.Metric{report.P50, report.P99},
 	}
-	return single(w, func(ctx context.Context, s *server) (*load.Result, error) {
+	return singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.Idle(ctx, s.target, load.IdleOptions{
 			Options: s.options(1), Source: s.mail(corpus.Text, w.Name), IMAPNode: len(s.target.IMAP.Addrs) - 1,
 		})
@@ -190,21 +190,21 @@ func memoryJob() job {
 	w := report.Work{Name: "idle.memory", Title: "memory per idle TLS connection", Metrics: []report.Metric{report.PSS}}
 	// Use an unused server. Otherwise connections would reuse memory from earlier
 	// workloads and appear to cost nothing.
-	j := single(w, func(ctx context.Context, s *server) (*load.Result, error) {
+	j := singleJob(w, func(ctx context.Context, s *server) (*load.Result, error) {
 		return load.IdleMemory(ctx, s.tls, load.IdleMemoryOptions{Connections: s.opts.Idle, Progress: s.opts.Progress})
 	})
 	j.stage = empty
 	return j
 }
 
-// single makes a job of one workload on a fresh server.
-func single(w report.Work, do func(context.Context, *server) (*load.Result, error)) job {
+// singleJob makes a job of one workload on a fresh server.
+func singleJob(w report.Work, do func(context.Context, *server) (*load.Result, error)) job {
 	return job{name: w.Name, stage: fresh, works: []report.Work{w}, run: func(ctx context.Context, s *server) ([]report.Run, error) {
 		r, err := do(ctx, s)
 		if err != nil {
 			return nil, err
 		}
-		return []report.Run{measured(w, r)}, nil
+		return []report.Run{toRun(w, r)}, nil
 	}}
 }
 
@@ -257,7 +257,7 @@ func (s *server) fill(ctx context.Context, w report.Work, mix corpus.Mix, messag
 	if err != nil {
 		return nil, err
 	}
-	run := measured(w, r)
+	run := toRun(w, r)
 	raw := float64(r.Bytes) * float64(len(s.target.DataDirs))
 	run.Values = map[string]float64{
 		report.DiskPerRaw.Name: float64(after) / raw,
@@ -302,7 +302,7 @@ func readJob(messages int) job {
 			if i < 0 {
 				return nil, fmt.Errorf("peers: a result of %q was not asked for", r.Work)
 			}
-			run := measured(j.works[i], r)
+			run := toRun(j.works[i], r)
 			run.Curve = nil // it would cover only a few commands
 			out = append(out, run)
 		}
@@ -314,9 +314,9 @@ func readJob(messages int) job {
 // quantiles are the points of the curves that are kept.
 var quantiles = []float64{0.01, 0.05, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 0.95, 0.98, 0.99, 0.995, 0.998, 0.999, 0.9999}
 
-// measured converts a driver's result to a run, with those of the workload's metrics
+// toRun converts a driver's result to a run, with those of the workload's metrics
 // that the driver provided.
-func measured(w report.Work, r *load.Result) report.Run {
+func toRun(w report.Work, r *load.Result) report.Run {
 	run := report.Run{Work: w.Name, Start: r.Start, Took: r.Seconds, Errors: r.Errors, Values: map[string]float64{}}
 	all := map[string]float64{}
 	if r.Rate > 0 {

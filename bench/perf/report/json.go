@@ -34,7 +34,7 @@ func (r *Report) JSON(w io.Writer) error {
 	}{r.Title, r.Date, r.Command, r.Baseline, r.Machine, r.Peers, []verdict{}, r.Runs}
 	for _, v := range r.Verdicts() {
 		out.Verdicts = append(out.Verdicts, verdict{
-			v.Text, v.Peer, v.Work, v.Metric.Name, v.limit(), v.Value.Median, v.Other, v.OtherAt,
+			v.Text, v.Peer, v.Work, v.Metric.Name, v.formatBound(), v.Value.Median, v.Other, v.OtherAt,
 			v.Ratio.OfMedians, v.Ratio.Median, v.State,
 		})
 	}

@@ -29,7 +29,7 @@ func (r *Report) Markdown(w io.Writer, plots []string) error {
 	}
 	m := r.Machine
 	put("Machine: %s, %d cores, %.0f GiB, %s, Linux %s, %s. 4 KB overwrite and fdatasync: %s a second with 1 writer, %s with 16.\n\n",
-		m.CPU, m.Cores, float64(m.Memory)/(1<<30), m.System, m.Kernel, m.FileSystem, number(m.Syncs, 0), number(m.Syncs16, 0))
+		m.CPU, m.Cores, float64(m.Memory)/(1<<30), m.System, m.Kernel, m.FileSystem, formatNumber(m.Syncs, 0), formatNumber(m.Syncs16, 0))
 	if q := r.Quiet(); q != "" {
 		put("%s\n\n", q)
 	}

@@ -62,7 +62,7 @@ func (r *Report) Plots() ([]Figure, error) {
 		{"store", "Single-message STORE", "store."},
 		{"login", "Logins with TLS", "login."},
 	} {
-		if err := add(r.bars(g.name, g.title, g.prefix, Rate)); err != nil {
+		if err := add(r.barPlot(g.name, g.title, g.prefix, Rate)); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +71,7 @@ func (r *Report) Plots() ([]Figure, error) {
 	}
 	for _, w := range r.Works {
 		if strings.HasPrefix(w.Name, "deliver.") {
-			if err := add(r.curves(w)); err != nil {
+			if err := add(r.latencyPlot(w)); err != nil {
 				return nil, err
 			}
 		}
@@ -148,8 +148,8 @@ func (r *Report) barChart(name, title, y string, groups []group) (*Figure, error
 	return &Figure{name, p}, nil
 }
 
-// bars shows a metric of all workloads whose name has a prefix.
-func (r *Report) bars(name, title, prefix string, m Metric) (*Figure, error) {
+// barPlot shows a metric of all workloads whose name has a prefix.
+func (r *Report) barPlot(name, title, prefix string, m Metric) (*Figure, error) {
 	var groups []group
 	for _, w := range r.Works {
 		if !strings.HasPrefix(w.Name, prefix) {
@@ -227,9 +227,9 @@ func nines(q float64) float64 { return -math.Log10(1 - q) }
 // operations.
 const lastQuantile = 0.999
 
-// curves shows the distributions of latency of a workload, from the run with the
+// latencyPlot shows the distributions of latency of a workload, from the run with the
 // median rate of each peer.
-func (r *Report) curves(w Work) (*Figure, error) {
+func (r *Report) latencyPlot(w Work) (*Figure, error) {
 	p := newPlot("Latency: "+w.Title, "ms")
 	p.Legend.Left = true
 	p.Legend.XOffs = vg.Points(6)
@@ -239,7 +239,7 @@ func (r *Report) curves(w Work) (*Figure, error) {
 	p.X.Min, p.X.Max = 0, nines(lastQuantile)
 	some := false
 	for i, peer := range r.Peers {
-		run, ok := r.typical(peer.Name, w)
+		run, ok := r.typicalRun(peer.Name, w)
 		if !ok {
 			continue
 		}
@@ -271,9 +271,9 @@ func (r *Report) curves(w Work) (*Figure, error) {
 	return &Figure{"latency-" + strings.ReplaceAll(w.Name, ".", "-"), p}, nil
 }
 
-// typical returns a peer's run with a curve whose first metric is nearest to
+// typicalRun returns a peer's run with a curve whose first metric is nearest to
 // the median.
-func (r *Report) typical(peer string, w Work) (Run, bool) {
+func (r *Report) typicalRun(peer string, w Work) (Run, bool) {
 	mid := r.medianOf(peer, w.Name, w.Metrics[0])
 	var best Run
 	at := math.Inf(1)

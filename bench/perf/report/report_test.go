@@ -225,7 +225,7 @@ func TestNumber(t *testing.T) {
 		digits int
 		want   string
 	}{{0.5614, 3, "0.561"}, {12.345, 1, "12.3"}, {123.46, 2, "123.5"}, {1234.5, 2, "1235"}, {12345.6, 1, "12,346"}, {-1234567, 0, "-1,234,567"}, {0, 2, "0.00"}} {
-		if got := number(c.v, c.digits); got != c.want {
+		if got := formatNumber(c.v, c.digits); got != c.want {
 			t.Errorf("%v: %s, want %s", c.v, got, c.want)
 		}
 	}

@@ -83,7 +83,7 @@ func (w Work) Line(r Run) string {
 	var out []string
 	for _, m := range w.Metrics {
 		if v, ok := r.Values[m.Name]; ok {
-			out = append(out, number(v, m.Digits)+" "+m.Title)
+			out = append(out, formatNumber(v, m.Digits)+" "+m.Title)
 		}
 	}
 	for _, k := range sortedKeys(r.Errors) {
@@ -143,9 +143,9 @@ func (r *Report) Quiet() string {
 	if len(all) == 0 {
 		return ""
 	}
-	s := fmt.Sprintf("Other processes kept %s cores busy in the median run, %s at most", number(median(all), 2), number(slices.Max(all), 2))
+	s := fmt.Sprintf("Other processes kept %s cores busy in the median run, %s at most", formatNumber(median(all), 2), formatNumber(slices.Max(all), 2))
 	if loud > 0 {
-		s += fmt.Sprintf("; in %d of %d runs more than %s, and their figures are of a disturbed machine", loud, len(all), number(disturbed, 1))
+		s += fmt.Sprintf("; in %d of %d runs more than %s, and their figures are of a disturbed machine", loud, len(all), formatNumber(disturbed, 1))
 	}
 	return s + "."
 }
@@ -224,8 +224,8 @@ func ratio(a, b map[int]float64) Ratio {
 	return Ratio{OfMedians: median(as) / mb, Median: median(each), N: len(each)}
 }
 
-// ours reports whether a peer is altmail itself.
-func ours(peer string) bool { return strings.HasPrefix(peer, "altmail") }
+// isAltmail reports whether a peer is altmail itself.
+func isAltmail(peer string) bool { return strings.HasPrefix(peer, "altmail") }
 
 // round rounds v to digits decimals, so that equal text means equal figures.
 func round(v float64, digits int) float64 {

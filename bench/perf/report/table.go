@@ -69,8 +69,8 @@ func (t Table) Text(w io.Writer) error {
 	return err
 }
 
-// number formats v with the given number of decimals, or fewer if v is large.
-func number(v float64, digits int) string {
+// formatNumber formats v with the given number of decimals, or fewer if v is large.
+func formatNumber(v float64, digits int) string {
 	switch a := max(v, -v); {
 	case a >= 1000:
 		digits = 0
@@ -79,14 +79,14 @@ func number(v float64, digits int) string {
 	}
 	v = round(v, digits)
 	if digits == 0 && (v >= 10000 || v <= -10000) {
-		return thousands(int64(v))
+		return groupThousands(int64(v))
 	}
 	return strconv.FormatFloat(v, 'f', digits, 64)
 }
 
-func thousands(n int64) string {
+func groupThousands(n int64) string {
 	if n < 0 {
-		return "-" + thousands(-n)
+		return "-" + groupThousands(-n)
 	}
 	s := strconv.FormatInt(n, 10)
 	for i := len(s) - 3; i > 0; i -= 3 {
@@ -100,9 +100,9 @@ func (s Stat) text(m Metric) string {
 	case 0:
 		return "–"
 	case 1:
-		return number(s.Median, m.Digits)
+		return formatNumber(s.Median, m.Digits)
 	}
-	return fmt.Sprintf("%s [%s–%s]", number(s.Median, m.Digits), number(s.Min, m.Digits), number(s.Max, m.Digits))
+	return fmt.Sprintf("%s [%s–%s]", formatNumber(s.Median, m.Digits), formatNumber(s.Min, m.Digits), formatNumber(s.Max, m.Digits))
 }
 
 // Figures returns the table of one workload: one row per peer, one column per metric
@@ -136,9 +136,9 @@ func (r *Report) ratioText(peer, work string, m Metric) string {
 	case x.N == 0:
 		return "–"
 	case x.N == 1:
-		return number(x.OfMedians, 2)
+		return formatNumber(x.OfMedians, 2)
 	}
-	return fmt.Sprintf("%s (%s)", number(x.OfMedians, 2), number(x.Median, 2))
+	return fmt.Sprintf("%s (%s)", formatNumber(x.OfMedians, 2), formatNumber(x.Median, 2))
 }
 
 // Summary returns a table with one row per workload and one column per peer. Cells
@@ -153,7 +153,7 @@ func (r *Report) Summary() Table {
 		}
 	}
 	for _, w := range r.Works {
-		for _, m := range w.shown() {
+		for _, m := range w.summaryMetrics() {
 			row := []string{w.Title + ", " + m.Title}
 			some := false
 			for _, p := range peers {
@@ -161,9 +161,9 @@ func (r *Report) Summary() Table {
 				cell := "–"
 				if s.N > 0 {
 					some = true
-					cell = number(s.Median, m.Digits)
+					cell = formatNumber(s.Median, m.Digits)
 					if x := ratio(r.values(p, w.Name, m.Name), r.values(r.Baseline, w.Name, m.Name)); x.N > 0 && p != r.Baseline {
-						cell += " (" + number(x.OfMedians, 2) + "×)"
+						cell += " (" + formatNumber(x.OfMedians, 2) + "×)"
 					}
 				}
 				row = append(row, cell)
@@ -176,10 +176,10 @@ func (r *Report) Summary() Table {
 	return t
 }
 
-// shown returns a workload's metrics for the summary: the first metric (for reads,
+// summaryMetrics returns a workload's metrics for the summary: the first metric (for reads,
 // both first and repeated runs) and the server's cost per operation, which background
 // load affects least.
-func (w Work) shown() []Metric {
+func (w Work) summaryMetrics() []Metric {
 	out := slices.Clone(w.Metrics[:1])
 	if len(w.Metrics) > 1 && (w.Metrics[0] == First || w.Metrics[0] == FirstMBps) {
 		out = append(out, w.Metrics[1])
@@ -198,17 +198,17 @@ func (r *Report) Judged() (t Table, missing int) {
 			missing++
 			continue
 		}
-		row := []string{v.Text, v.Peer, v.limit(), v.Value.text(v.Metric) + " " + v.Metric.Title, "–", "–", "–", v.State}
+		row := []string{v.Text, v.Peer, v.formatBound(), v.Value.text(v.Metric) + " " + v.Metric.Title, "–", "–", "–", v.State}
 		if v.Ratio.N > 0 {
 			m := v.AgainstMetric
 			if m.Name == "" {
 				m = v.Metric
 			}
-			row[4] = number(v.OtherAt, m.Digits)
+			row[4] = formatNumber(v.OtherAt, m.Digits)
 			if v.Against == BestPeer {
 				row[4] += " (" + v.Other + ")"
 			}
-			row[5], row[6] = number(v.Ratio.OfMedians, 2), number(v.Ratio.Median, 2)
+			row[5], row[6] = formatNumber(v.Ratio.OfMedians, 2), formatNumber(v.Ratio.Median, 2)
 		}
 		if v.State == "missed" {
 			row[7] = "**missed**"

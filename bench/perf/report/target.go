@@ -41,12 +41,12 @@ const notMeasured = "not measured"
 func (r *Report) Verdicts() []Verdict {
 	var out []Verdict
 	for _, t := range r.Targets {
-		out = append(out, r.judge(t))
+		out = append(out, r.judgeTarget(t))
 	}
 	return out
 }
 
-func (r *Report) judge(t Target) Verdict {
+func (r *Report) judgeTarget(t Target) Verdict {
 	v := Verdict{Target: t, State: notMeasured, Value: r.Stat(t.Peer, t.Work, t.Metric.Name)}
 	if v.Value.N == 0 {
 		return v
@@ -59,7 +59,7 @@ func (r *Report) judge(t Target) Verdict {
 		}
 		v.Other = t.Against
 		if t.Against == BestPeer {
-			v.Other = r.best(t.Work, m)
+			v.Other = r.bestPeer(t.Work, m)
 		}
 		other := r.values(v.Other, t.Work, m.Name)
 		v.Ratio = ratio(r.values(t.Peer, t.Work, t.Metric.Name), other)
@@ -76,11 +76,11 @@ func (r *Report) judge(t Target) Verdict {
 	return v
 }
 
-// best returns the peer, not altmail, with the best median of a metric.
-func (r *Report) best(work string, m Metric) string {
+// bestPeer returns the peer, not altmail, with the best median of a metric.
+func (r *Report) bestPeer(work string, m Metric) string {
 	name, at := "", math.NaN()
 	for _, p := range r.Peers {
-		if ours(p.Name) {
+		if isAltmail(p.Name) {
 			continue
 		}
 		s := r.Stat(p.Name, work, m.Name)
@@ -94,20 +94,20 @@ func (r *Report) best(work string, m Metric) string {
 	return name
 }
 
-// limit formats the target's bound.
-func (t Target) limit() string {
+// formatBound formats the target's bound.
+func (t Target) formatBound() string {
 	sign := "≤"
 	if t.Metric.Higher {
 		sign = "≥"
 	}
 	if t.Against == "" {
-		return fmt.Sprintf("%s %s %s", sign, number(t.Limit, t.Metric.Digits), t.Metric.Title)
+		return fmt.Sprintf("%s %s %s", sign, formatNumber(t.Limit, t.Metric.Digits), t.Metric.Title)
 	}
 	who := t.Against
 	if t.AgainstMetric.Name != "" {
 		who += " " + t.AgainstMetric.Title
 	}
-	return fmt.Sprintf("%s %s × %s", sign, number(t.Limit, 2), who)
+	return fmt.Sprintf("%s %s × %s", sign, formatNumber(t.Limit, 2), who)
 }
 
 // The targets are those of a three-node cluster and of one node on one

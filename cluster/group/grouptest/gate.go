@@ -10,13 +10,13 @@ import (
 
 // Gate is a cluster.Gate over a set of bodies.
 type Gate struct {
-	mu       sync.Mutex
-	have     map[cluster.BodyID]bool
-	changed  chan struct{}
-	pins     map[cluster.BodyID]int
-	missing  map[cluster.BodyID]bool
-	full     bool
-	notWhole bool
+	mu         sync.Mutex
+	have       map[cluster.BodyID]bool
+	changed    chan struct{}
+	pins       map[cluster.BodyID]int
+	missing    map[cluster.BodyID]bool
+	full       bool
+	incomplete bool
 }
 
 // NewGate returns a gate that has nothing.
@@ -34,11 +34,11 @@ func (g *Gate) Put(id cluster.BodyID) {
 	g.changed = make(chan struct{})
 }
 
-// SetFull and SetWhole set what Room and Whole answer.
+// SetFull and SetComplete set what HasSpace and Complete answer.
 func (g *Gate) SetFull(full bool) { g.mu.Lock(); g.full = full; g.mu.Unlock() }
 
-// SetWhole sets what Whole answers while nothing is missing.
-func (g *Gate) SetWhole(w bool) { g.mu.Lock(); g.notWhole = !w; g.mu.Unlock() }
+// SetComplete sets what Complete answers while nothing is missing.
+func (g *Gate) SetComplete(w bool) { g.mu.Lock(); g.incomplete = !w; g.mu.Unlock() }
 
 // Missing returns how many bodies wait to be fetched.
 func (g *Gate) Missing() int { g.mu.Lock(); defer g.mu.Unlock(); return len(g.missing) }
@@ -116,15 +116,15 @@ func (g *Gate) Pin(_ cluster.GroupID, refs []cluster.BodyRef) func() {
 	}
 }
 
-// Whole implements cluster.Gate.
-func (g *Gate) Whole(cluster.GroupID) bool {
+// Complete implements cluster.Gate.
+func (g *Gate) Complete(cluster.GroupID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.missing) == 0 && !g.notWhole
+	return len(g.missing) == 0 && !g.incomplete
 }
 
-// Room implements cluster.Gate.
-func (g *Gate) Room(cluster.GroupID) bool {
+// HasSpace implements cluster.Gate.
+func (g *Gate) HasSpace(cluster.GroupID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return !g.full

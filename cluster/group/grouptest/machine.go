@@ -106,7 +106,7 @@ func (m *Machine) Apply(es []cluster.Entry) ([]cluster.Result, error) {
 		m.cur.time = max(m.cur.time, e.Time)
 		switch e.Kind {
 		case cluster.KindCommand:
-			rs[i].Value = m.command(e)
+			rs[i].Value = m.applyCommand(e)
 		case cluster.KindCheck:
 			rs[i].Value = bytes.Clone(m.cur.sum[:])
 		}
@@ -114,7 +114,7 @@ func (m *Machine) Apply(es []cluster.Entry) ([]cluster.Result, error) {
 	return rs, nil
 }
 
-func (m *Machine) command(e cluster.Entry) []byte {
+func (m *Machine) applyCommand(e cluster.Entry) []byte {
 	op := "o/" + string(e.Op[:])
 	if v, ok := m.cur.rec[op]; ok {
 		return []byte(v)

@@ -133,7 +133,7 @@ func (n *Net) ids() (ids []cluster.NodeID) {
 	return ids
 }
 
-func (n *Net) reach(a, b cluster.NodeID) *Node {
+func (n *Net) reachableNode(a, b cluster.NodeID) *Node {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.cut[pair(a, b)] {
@@ -183,7 +183,7 @@ func (x *Node) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, re
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	y := x.n.reach(x.id, to)
+	y := x.n.reachableNode(x.id, to)
 	x.mu.Lock()
 	down := x.down
 	x.mu.Unlock()
@@ -214,7 +214,7 @@ func (x *Node) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, re
 	}()
 	select {
 	case r := <-ch:
-		if x.n.reach(to, x.id) == nil {
+		if x.n.reachableNode(to, x.id) == nil {
 			return nil, errCut // it happened, but the answer is lost
 		}
 		return r.b, r.err
@@ -272,8 +272,8 @@ func (s *stream) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn,
 	if err != nil {
 		return nil, err
 	}
-	y := s.x.n.reach(s.x.id, id)
-	if y == nil || s.x.n.reach(id, s.x.id) == nil || s.x.n.portClosed(s.x.id, id) {
+	y := s.x.n.reachableNode(s.x.id, id)
+	if y == nil || s.x.n.reachableNode(id, s.x.id) == nil || s.x.n.portClosed(s.x.id, id) {
 		return nil, errCut
 	}
 	y.mu.Lock()

@@ -103,11 +103,11 @@ type Proxy struct {
 
 // Prefixes returns the networks of the proxies.
 func (p Proxy) Prefixes() ([]netip.Prefix, error) {
-	return prefixes(p.From, "with it any client could choose its address")
+	return parsePrefixes(p.From, "with it any client could choose its address")
 }
 
-// prefixes parses addresses and networks. It refuses a /0 with the given reason.
-func prefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
+// parsePrefixes parses addresses and networks. It refuses a /0 with the given reason.
+func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 	var out []netip.Prefix
 	for _, f := range list {
 		if a, err := netip.ParseAddr(f); err == nil && a.Zone() == "" {
@@ -262,7 +262,7 @@ func Load(path string) (*Config, error) {
 		var de *toml.DecodeError
 		if errors.As(err, &de) {
 			row, col := de.Position()
-			return nil, fmt.Errorf("%s:%d:%d: %s", path, row, col, explain(string(b), de))
+			return nil, fmt.Errorf("%s:%d:%d: %s", path, row, col, explainDecodeError(string(b), de))
 		}
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}

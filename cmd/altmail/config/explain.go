@@ -7,8 +7,8 @@ import (
 	"github.com/pelletier/go-toml/v2"
 )
 
-// explain describes a decoding error in terms of the file, not of Go types.
-func explain(text string, err *toml.DecodeError) string {
+// explainDecodeError describes a decoding error in terms of the file, not of Go types.
+func explainDecodeError(text string, err *toml.DecodeError) string {
 	reason := strings.TrimPrefix(err.Error(), "toml: ")
 	lines := strings.Split(text, "\n")
 	row, _ := err.Position()

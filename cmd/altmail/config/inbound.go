@@ -35,12 +35,12 @@ func defaultInbound() Inbound {
 
 // ExemptPrefixes returns the networks of Exempt.
 func (in Inbound) ExemptPrefixes() ([]netip.Prefix, error) {
-	return prefixes(in.Exempt, "to exempt all clients, set the limits to 0")
+	return parsePrefixes(in.Exempt, "to exempt all clients, set the limits to 0")
 }
 
 // TrustedPrefixes returns the networks of Trusted.
 func (in Inbound) TrustedPrefixes() ([]netip.Prefix, error) {
-	return prefixes(in.Trusted, "to trust all clients, set authenticate = false")
+	return parsePrefixes(in.Trusted, "to trust all clients, set authenticate = false")
 }
 
 // ServiceName returns the cluster's name in Authentication-Results. The default is the

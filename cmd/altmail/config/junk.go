@@ -66,7 +66,7 @@ func (j Junk) Password() (string, error) {
 
 var zoneName = regexp.MustCompile(`^([A-Za-z0-9_-]{1,63}\.)+[A-Za-z0-9-]{1,63}$`)
 
-func repeats(list []string) bool {
+func hasDuplicates(list []string) bool {
 	return len(slices.Compact(slices.Sorted(slices.Values(list)))) < len(list)
 }
 
@@ -85,9 +85,9 @@ func (j Junk) check() error {
 		}
 	}
 	switch {
-	case len(j.Milters) > 8 || repeats(j.Milters):
+	case len(j.Milters) > 8 || hasDuplicates(j.Milters):
 		return errors.New("junk.milters: must list at most 8 different milters")
-	case len(j.Blocklists) > 16 || repeats(j.Blocklists):
+	case len(j.Blocklists) > 16 || hasDuplicates(j.Blocklists):
 		return errors.New("junk.blocklists: must list at most 16 different zones")
 	case j.RspamdPasswordFile != "" && (j.RspamdController == "" || !filepath.IsAbs(j.RspamdPasswordFile)):
 		return errors.New("junk.rspamd_password_file: must be an absolute path, and needs rspamd_controller")

@@ -72,8 +72,8 @@ func (o Outbound) Relays() []Route {
 	return all
 }
 
-// key returns the name of one of the route's settings for error messages.
-func (r Route) key(name string) string {
+// settingName returns the name of one of the route's settings for error messages.
+func (r Route) settingName(name string) string {
 	if r.Domain != "" {
 		return fmt.Sprintf("outbound.route.%s of %s", name, r.Domain)
 	}
@@ -87,11 +87,11 @@ func (r Route) Password() (string, error) {
 	}
 	b, err := os.ReadFile(r.PasswordFile)
 	if err != nil {
-		return "", fmt.Errorf("%s: %w", r.key("password_file"), err)
+		return "", fmt.Errorf("%s: %w", r.settingName("password_file"), err)
 	}
 	line, _, _ := strings.Cut(string(b), "\n")
 	if line = strings.TrimSuffix(line, "\r"); line == "" {
-		return "", fmt.Errorf("%s: the first line of %s is empty", r.key("password_file"), r.PasswordFile)
+		return "", fmt.Errorf("%s: the first line of %s is empty", r.settingName("password_file"), r.PasswordFile)
 	}
 	return line, nil
 }
@@ -132,20 +132,20 @@ func notASCIIName(s string) bool {
 }
 
 func (r Route) check() error {
-	if err := hostPort(r.key("host"), r.Host); err != nil {
+	if err := hostPort(r.settingName("host"), r.Host); err != nil {
 		return err
 	}
 	switch {
 	case strings.HasPrefix(r.Host, ":"):
-		return fmt.Errorf("%s: %q names no host", r.key("host"), r.Host)
+		return fmt.Errorf("%s: %q names no host", r.settingName("host"), r.Host)
 	case r.TLS != "" && r.TLS != "starttls" && r.TLS != "implicit" && r.TLS != "none":
-		return fmt.Errorf("%s: %q is not one of starttls, implicit, none", r.key("tls"), r.TLS)
+		return fmt.Errorf("%s: %q is not one of starttls, implicit, none", r.settingName("tls"), r.TLS)
 	case r.User != "" && r.TLS == "none":
-		return fmt.Errorf("%s: a login requires TLS", r.key("tls"))
+		return fmt.Errorf("%s: a login requires TLS", r.settingName("tls"))
 	case r.User == "" && r.PasswordFile != "":
-		return fmt.Errorf("%s: a password needs a user name", r.key("user"))
+		return fmt.Errorf("%s: a password needs a user name", r.settingName("user"))
 	case r.User != "" && !filepath.IsAbs(r.PasswordFile):
-		return fmt.Errorf("%s: must be an absolute path", r.key("password_file"))
+		return fmt.Errorf("%s: must be an absolute path", r.settingName("password_file"))
 	}
 	return nil
 }

@@ -75,8 +75,8 @@ func CheckOwner(dir string) error {
 // processes lock two files of one name.
 func (l *Lock) Close() error { return l.f.Close() }
 
-// Holder returns the process that runs on a data directory.
-func Holder(dir string) (pid int, ok bool) {
+// LockOwner returns the process that runs on a data directory.
+func LockOwner(dir string) (pid int, ok bool) {
 	f, err := os.Open(lockPath(dir))
 	if err != nil {
 		return 0, false

@@ -33,19 +33,19 @@ type story struct {
 func (d *Cluster) Check(w io.Writer) error {
 	s := &story{d: d}
 	steps := []struct {
-		says string
-		do   func(context.Context) error
+		description string
+		do          func(context.Context) error
 	}{
-		{"one node leads the account's group; it will be killed", s.cast},
+		{"one node leads the account's group; it will be killed", s.chooseNodes},
 		{"delivered at that node: answered 250 only when a majority has it on disk", s.deliver},
-		{"killed it (kill -9)", s.kill},
-		{"another node answers mail again and gives the message back byte for byte", s.read},
-		{"flagged it and appended a second message there, with a node missing", s.change},
-		{"a third node shows both at once", s.see},
+		{"killed it (kill -9)", s.killLeader},
+		{"another node answers mail again and gives the message back byte for byte", s.readFromSurvivor},
+		{"flagged it and appended a second message there, with a node missing", s.changeMailbox},
+		{"a third node shows both at once", s.checkThirdNode},
 		{"started the killed node again; it has caught up", s.restart},
-		{"the restarted node itself gives both messages and the flag back", s.verify},
-		{"every replica of every group has the same digest at one index", s.compare},
-		{"every node's stores are consistent", s.consistent},
+		{"the restarted node itself gives both messages and the flag back", s.checkRestartedNode},
+		{"every replica of every group has the same digest at one index", s.compareDigests},
+		{"every node's stores are consistent", s.checkStores},
 	}
 	for i, st := range steps {
 		ctx, cancel := context.WithTimeout(d.Context, 60*time.Second)
@@ -53,9 +53,9 @@ func (d *Cluster) Check(w io.Writer) error {
 		err := st.do(ctx)
 		cancel()
 		if err != nil {
-			return fmt.Errorf("step %d (%s): %w", i+1, st.says, err)
+			return fmt.Errorf("step %d (%s): %w", i+1, st.description, err)
 		}
-		fmt.Fprintf(w, "%2d. %s (%s)\n", i+1, st.says, time.Since(start).Round(time.Millisecond))
+		fmt.Fprintf(w, "%2d. %s (%s)\n", i+1, st.description, time.Since(start).Round(time.Millisecond))
 	}
 	fmt.Fprintln(w, "all checks passed")
 	return nil
@@ -66,7 +66,7 @@ const (
 	storyTwo = "From: you@example.org\r\nSubject: second\r\nMessage-ID: <second@example.org>\r\nDate: Mon, 23 Nov 2026 20:00:01 +0100\r\n\r\nAppended while a node was missing.\r\n"
 )
 
-func (s *story) cast(ctx context.Context) error {
+func (s *story) chooseNodes(ctx context.Context) error {
 	a, err := adminclient.Dial(s.d.Info.Nodes[0].Socket)
 	if err != nil {
 		return err
@@ -117,7 +117,7 @@ func (s *story) deliver(context.Context) error {
 	return c.Quit()
 }
 
-func (s *story) kill(ctx context.Context) error {
+func (s *story) killLeader(ctx context.Context) error {
 	if err := syscall.Kill(s.victim.PID, syscall.SIGKILL); err != nil {
 		return err
 	}
@@ -129,11 +129,11 @@ func (s *story) kill(ctx context.Context) error {
 	}
 }
 
-// session logs in at a node and selects INBOX, retrying while no majority is
+// selectInbox logs in at a node and selects INBOX, retrying while no majority is
 // available.
-func (s *story) session(ctx context.Context, n *Node) (*imapclient.Client, *imap.SelectData, error) {
+func (s *story) selectInbox(ctx context.Context, n *Node) (*imapclient.Client, *imap.SelectData, error) {
 	for {
-		c, sel, err := s.open(n)
+		c, sel, err := s.openInbox(n)
 		if err == nil {
 			return c, sel, nil
 		}
@@ -145,7 +145,7 @@ func (s *story) session(ctx context.Context, n *Node) (*imapclient.Client, *imap
 	}
 }
 
-func (s *story) open(n *Node) (*imapclient.Client, *imap.SelectData, error) {
+func (s *story) openInbox(n *Node) (*imapclient.Client, *imap.SelectData, error) {
 	// The demo's certificate is self-signed and the connection is loopback.
 	c, err := imapclient.DialTLS(n.IMAPS, &imapclient.Options{TLSConfig: &tls.Config{InsecureSkipVerify: true}})
 	if err != nil {
@@ -161,8 +161,8 @@ func (s *story) open(n *Node) (*imapclient.Client, *imap.SelectData, error) {
 	return c, sel, nil
 }
 
-// messages fetches the bodies and flags of INBOX in UID order.
-func messages(c *imapclient.Client) ([]*imapclient.FetchMessageBuffer, error) {
+// fetchMessages fetches the bodies and flags of INBOX in UID order.
+func fetchMessages(c *imapclient.Client) ([]*imapclient.FetchMessageBuffer, error) {
 	all := imap.SeqSet{}
 	all.AddRange(1, 0)
 	return c.Fetch(all, &imap.FetchOptions{
@@ -171,22 +171,22 @@ func messages(c *imapclient.Client) ([]*imapclient.FetchMessageBuffer, error) {
 	}).Collect()
 }
 
-func (s *story) read(ctx context.Context) error {
-	c, _, err := s.session(ctx, s.reader)
+func (s *story) readFromSurvivor(ctx context.Context) error {
+	c, _, err := s.selectInbox(ctx, s.reader)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	ms, err := messages(c)
+	ms, err := fetchMessages(c)
 	if err != nil {
 		return err
 	}
-	return expect(ms, []string{storyOne}, nil)
+	return compareMessages(ms, []string{storyOne}, nil)
 }
 
-// expect compares messages with those sent. A delivered message has additional trace
+// compareMessages compares messages with those sent. A delivered message has additional trace
 // headers in front.
-func expect(ms []*imapclient.FetchMessageBuffer, want []string, flagged []bool) error {
+func compareMessages(ms []*imapclient.FetchMessageBuffer, want []string, flagged []bool) error {
 	if len(ms) != len(want) {
 		return fmt.Errorf("%d messages, not %d", len(ms), len(want))
 	}
@@ -210,8 +210,8 @@ func expect(ms []*imapclient.FetchMessageBuffer, want []string, flagged []bool) 
 	return nil
 }
 
-func (s *story) change(ctx context.Context) error {
-	c, _, err := s.session(ctx, s.reader)
+func (s *story) changeMailbox(ctx context.Context) error {
+	c, _, err := s.selectInbox(ctx, s.reader)
 	if err != nil {
 		return err
 	}
@@ -231,20 +231,20 @@ func (s *story) change(ctx context.Context) error {
 	return err
 }
 
-func (s *story) look(ctx context.Context, n *Node) error {
-	c, _, err := s.session(ctx, n)
+func (s *story) checkMailboxAt(ctx context.Context, n *Node) error {
+	c, _, err := s.selectInbox(ctx, n)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	ms, err := messages(c)
+	ms, err := fetchMessages(c)
 	if err != nil {
 		return err
 	}
-	return expect(ms, []string{storyOne, storyTwo}, []bool{true, false})
+	return compareMessages(ms, []string{storyOne, storyTwo}, []bool{true, false})
 }
 
-func (s *story) see(ctx context.Context) error { return s.look(ctx, s.writer) }
+func (s *story) checkThirdNode(ctx context.Context) error { return s.checkMailboxAt(ctx, s.writer) }
 
 func (s *story) restart(context.Context) error {
 	if err := s.d.Serve(s.victim); err != nil {
@@ -253,9 +253,9 @@ func (s *story) restart(context.Context) error {
 	return s.d.WaitHealthy(len(s.d.Info.Nodes), 50*time.Second)
 }
 
-func (s *story) verify(ctx context.Context) error { return s.look(ctx, s.victim) }
+func (s *story) checkRestartedNode(ctx context.Context) error { return s.checkMailboxAt(ctx, s.victim) }
 
-func (s *story) compare(ctx context.Context) error {
+func (s *story) compareDigests(ctx context.Context) error {
 	a, err := adminclient.Dial(s.reader.Socket)
 	if err != nil {
 		return err
@@ -270,7 +270,7 @@ func (s *story) compare(ctx context.Context) error {
 	return nil
 }
 
-func (s *story) consistent(ctx context.Context) error {
+func (s *story) checkStores(ctx context.Context) error {
 	for _, n := range s.d.Info.Nodes {
 		a, err := adminclient.Dial(n.Socket)
 		if err != nil {

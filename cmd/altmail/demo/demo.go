@@ -304,7 +304,7 @@ func (d *Cluster) setUpAccount() error {
 func (d *Cluster) Stop() {
 	var wg sync.WaitGroup
 	for _, n := range d.Info.Nodes {
-		pid, ok := datadir.Holder(n.DataDir)
+		pid, ok := datadir.LockOwner(n.DataDir)
 		if !ok {
 			continue
 		}
@@ -314,7 +314,7 @@ func (d *Cluster) Stop() {
 			}
 			deadline := time.Now().Add(20 * time.Second)
 			for {
-				if p, ok := datadir.Holder(n.DataDir); !ok || p != pid {
+				if p, ok := datadir.LockOwner(n.DataDir); !ok || p != pid {
 					break
 				}
 				if time.Now().After(deadline) {

@@ -25,7 +25,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			m, ok := n.states.Mail(g)
 			return m, ok
 		},
-		Referenced: n.states.Referenced, Whole: n.bodies.Whole, Entries: n.node.Entries, Directory: dir, Log: n.log, Now: n.clusterTime,
+		Referenced: n.states.Referenced, Complete: n.bodies.Complete, Entries: n.node.Entries, Directory: dir, Log: n.log, Now: n.clusterTime,
 		Audit: func(ctx context.Context, name string, begins bool) error {
 			e := audit.Event{Who: audit.Who{Grant: name}, Verb: "backup pull"}
 			if begins {

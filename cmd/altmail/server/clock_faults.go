@@ -25,7 +25,7 @@ type clock struct {
 	drift  float64
 }
 
-func (c *clock) off(at time.Time) time.Duration {
+func (c *clock) offsetAt(at time.Time) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.offset + time.Duration(c.drift*float64(at.Sub(c.set)))
@@ -33,7 +33,7 @@ func (c *clock) off(at time.Time) time.Duration {
 
 func (c *clock) now() time.Time {
 	at := time.Now()
-	return at.Add(c.off(at))
+	return at.Add(c.offsetAt(at))
 }
 
 // maxOffset and maxDrift keep times in a range that all packages can represent.
@@ -45,18 +45,18 @@ const (
 func (c *clock) routes(h http.Handler) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", h)
-	mux.HandleFunc("GET /faults/clock", func(w http.ResponseWriter, _ *http.Request) { c.tell(w) })
+	mux.HandleFunc("GET /faults/clock", func(w http.ResponseWriter, _ *http.Request) { c.writeState(w) })
 	mux.HandleFunc("POST /faults/clock", func(w http.ResponseWriter, r *http.Request) {
-		if err := c.wrong(r.URL.Query().Get("offset"), r.URL.Query().Get("drift")); err != nil {
+		if err := c.setError(r.URL.Query().Get("offset"), r.URL.Query().Get("drift")); err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		c.tell(w)
+		c.writeState(w)
 	})
 	return mux
 }
 
-func (c *clock) wrong(offset, drift string) error {
+func (c *clock) setError(offset, drift string) error {
 	var o time.Duration
 	var d float64
 	var err error
@@ -76,7 +76,7 @@ func (c *clock) wrong(offset, drift string) error {
 	return nil
 }
 
-func (c *clock) tell(w http.ResponseWriter) {
+func (c *clock) writeState(w http.ResponseWriter) {
 	// An error means that the client is gone.
-	fmt.Fprintln(w, c.off(time.Now()).Round(time.Millisecond))
+	fmt.Fprintln(w, c.offsetAt(time.Now()).Round(time.Millisecond))
 }

@@ -17,8 +17,8 @@ import (
 	"altmail.se/altmail/mailstore/members"
 )
 
-// renewals replaces this node's certificate between nodes when it is due.
-func (n *Node) renewals() {
+// renewCertificate replaces this node's certificate between nodes when it is due.
+func (n *Node) renewCertificate() {
 	t := time.NewTicker(time.Hour)
 	defer t.Stop()
 	for {
@@ -59,7 +59,7 @@ func (n *Node) openPort(id member.Identity) (*transport.Transport, error) {
 			if err != nil {
 				return nil, err
 			}
-			chain, err := n.succession()
+			chain, err := n.successionProofs()
 			return &tls.Certificate{Certificate: append([][]byte{cert, id.CA}, chain...), PrivateKey: key}, err
 		},
 		CAs:      func() []*x509.Certificate { return []*x509.Certificate{ca} },
@@ -70,13 +70,13 @@ func (n *Node) openPort(id member.Identity) (*transport.Transport, error) {
 			}
 			return n.members.Admit(node, spki)
 		},
-		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.escrowGuest()}, Superseded: n.superseded,
+		Join: n.serveJoin, Guests: []*transport.Guest{n.backupGuest(), n.escrowGuest()}, Superseded: n.stopSuperseded,
 	})
 }
 
-// succession returns the proofs that this incarnation of the cluster took over
+// successionProofs returns the proofs that this incarnation of the cluster took over
 // from others, for their nodes to see.
-func (n *Node) succession() (proofs [][]byte, err error) {
+func (n *Node) successionProofs() (proofs [][]byte, err error) {
 	if !n.wired.Load() {
 		return nil, nil
 	}
@@ -91,9 +91,9 @@ func (n *Node) succession() (proofs [][]byte, err error) {
 	return proofs, err
 }
 
-// superseded ends the node because a later incarnation has taken over. It acts at
+// stopSuperseded ends the node because a later incarnation has taken over. It acts at
 // once, because any change that the node still acknowledged would be lost.
-func (n *Node) superseded(by string) {
+func (n *Node) stopSuperseded(by string) {
 	if err := n.local.Update(func(i *member.Identity) { i.Superseded = by }); err != nil {
 		n.log.Error("could not record that another cluster has taken over", "err", err)
 	}

@@ -13,18 +13,18 @@ import (
 	"altmail.se/altmail/frontend/admin"
 )
 
-// degraded returns this node's problems outside its groups.
-func (n *Node) degraded() (out []string) {
+// localProblems returns this node's problems outside its groups.
+func (n *Node) localProblems() (out []string) {
 	out = append(n.intakeWarnings(), n.senderWarnings()...)
 	out = append(out, n.junkWarnings()...)
 	out = append(out, n.audit.Floods()...)
-	room, reads := n.bodies.Disk()
+	hasSpace, reads := n.bodies.Disk()
 	if !reads {
 		out = append(out, "its disk fails reads; mail is read from other nodes")
 	}
 	if n.space.Waited() > 0 || n.bodies.Full() {
 		out = append(out, "its disk is full; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
-	} else if !room {
+	} else if !hasSpace {
 		out = append(out, "its disk is nearly full; it takes no new mail")
 	}
 	if time.Now().After(n.cert.leaf("").NotAfter) {
@@ -49,8 +49,8 @@ func (n *Node) intakeWarnings() (out []string) {
 	return out
 }
 
-// probes are the lines of /readyz.
-func (n *Node) probes() []admin.Probe {
+// readinessProbes are the lines of /readyz.
+func (n *Node) readinessProbes() []admin.Probe {
 	return []admin.Probe{
 		{Name: "leader", Ask: func(context.Context) error {
 			for _, r := range n.node.Replicas() {
@@ -87,8 +87,8 @@ func (n *Node) probes() []admin.Probe {
 				return cluster.ErrDiskFull
 			}
 			for _, g := range n.node.Mail() {
-				if !n.bodies.Room(g) {
-					return cluster.ErrNoRoom
+				if !n.bodies.HasSpace(g) {
+					return cluster.ErrNoSpace
 				}
 			}
 			return nil

@@ -31,7 +31,7 @@ func (n *Node) openJunk(mx *smtp.Config, secret []byte) error {
 	cfg := junk.Config{
 		Lookup: n.lookup, Log: n.log, Host: n.cfg.Host(), Rspamd: c.Rspamd, Milters: c.Milters, Timeout: time.Duration(c.Timeout),
 		DNS: n.sender.resolver, Blocklists: c.Blocklists, OnListed: junk.Junk, Trusted: trusted,
-		Greylist: time.Duration(c.Greylist), Secret: secret, Peers: n.port, Others: func() []cluster.NodeID { return n.others(cluster.Directory) },
+		Greylist: time.Duration(c.Greylist), Secret: secret, Peers: n.port, Others: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 		Builtin: c.Builtin, Bounces: c.Bounces,
 	}
 	if c.OnFailure == "defer" {
@@ -128,14 +128,14 @@ func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
 		count("altmail_junk_messages_total", "Messages judged as junk, deferred or refused.", v, "action", o.Action.String(), "reason", string(o.Reason))
 	}
 	for _, h := range slices.Concat(s.Filters, s.Blocklists) {
-		gauge("altmail_junk_check_up", "0 if the last use of a filter or blocklist failed.", truth(!h.Failing), "check", h.Name)
+		gauge("altmail_junk_check_up", "0 if the last use of a filter or blocklist failed.", boolToFloat(!h.Failing), "check", h.Name)
 		count("altmail_junk_check_failures_total", "Uses of a filter or blocklist that gave no verdict.", h.Failures, "check", h.Name)
 	}
 	if n.junk.trainer == nil {
 		return
 	}
 	t := n.junk.trainer.Stats()
-	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", truth(t.Err == nil))
+	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", boolToFloat(t.Err == nil))
 	for result, v := range map[string]uint64{"junk": t.Junk, "wanted": t.Wanted, "skipped": t.Skipped} {
 		count("altmail_junk_lessons_total", "Moves into and out of Junk that this node has processed.", v, "result", result)
 	}

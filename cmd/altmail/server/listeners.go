@@ -70,7 +70,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	}
 	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.cfg.Log.Addresses), index[:])
 	saslOptions := &sasl.Options{Auth: n.auth, FakeSecret: sha256.Sum256(append([]byte("altmail unknown logins"), index[:]...))}
-	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.others(cluster.Directory) })
+	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.otherMembers(cluster.Directory) })
 	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
 	n.imap = imap.New(imap.Config{
 		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
@@ -116,7 +116,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 			}
 		}
 		if r.role == smtp.Submission {
-			c.Auth, c.Holds, c.Throttle, c.Logins = saslOptions, n.auth.Holds, n.throttle, &n.logins
+			c.Auth, c.StillValid, c.Throttle, c.Logins = saslOptions, n.auth.StillValid, n.throttle, &n.logins
 		}
 		if r.role == smtp.LMTP {
 			c.TLS = nil
@@ -207,7 +207,7 @@ func (n *Node) serveListeners() error {
 		}
 	}
 	if !n.cfg.StaleReads {
-		n.bg.Go(func() { n.ports.follow(n.ctx, n.log, ports, n.confirmMajority) })
+		n.bg.Go(func() { n.ports.watchMajority(n.ctx, n.log, ports, n.confirmMajority) })
 	}
 	for _, serve := range servers {
 		n.bg.Go(serve)

@@ -56,12 +56,12 @@ func (c *mailCert) config() *tls.Config {
 		// A client that resumes a session binds its login to the session's original
 		// certificate, so that must still be the current one.
 		WrapSession: func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
-			s.Extra = append(s.Extra, c.mark())
+			s.Extra = append(s.Extra, c.sessionTag())
 			return tickets.EncryptTicket(cs, s)
 		},
 		UnwrapSession: func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
 			s, err := tickets.DecryptTicket(ticket, cs)
-			if err != nil || s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, c.mark()) }) {
+			if err != nil || s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, c.sessionTag()) }) {
 				return nil, err // forces a full handshake
 			}
 			return s, nil
@@ -69,8 +69,8 @@ func (c *mailCert) config() *tls.Config {
 	}
 }
 
-// mark returns the tag that identifies the current certificate in a session.
-func (c *mailCert) mark() []byte {
+// sessionTag returns the tag that identifies the current certificate in a session.
+func (c *mailCert) sessionTag() []byte {
 	h := sha256.Sum256(c.leaf("").Raw)
 	return h[:]
 }
@@ -78,9 +78,9 @@ func (c *mailCert) mark() []byte {
 // leaf is the certificate that is served under any name.
 func (c *mailCert) leaf(string) *x509.Certificate { return c.now.Load().Leaf }
 
-// follow reloads the certificate periodically, and on each signal from now, until ctx
+// reloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
 // ends.
-func (c *mailCert) follow(ctx context.Context, now <-chan os.Signal) {
+func (c *mailCert) reloadPeriodically(ctx context.Context, now <-chan os.Signal) {
 	t := time.NewTicker(certEvery)
 	defer t.Stop()
 	for {

@@ -48,7 +48,7 @@ func TestCertificateRenewed(t *testing.T) {
 			t.Fatal(err)
 		}
 		hup := make(chan os.Signal)
-		go c.follow(t.Context(), hup)
+		go c.reloadPeriodically(t.Context(), hup)
 		want := func(when string, der []byte) {
 			t.Helper()
 			time.Sleep(certEvery + time.Second)

@@ -103,9 +103,9 @@ type mailPorts struct {
 	lost error // why the ports are closed; nil while they are open
 }
 
-// follow closes the ports when confirm has not succeeded for closeAfter, and opens them
+// watchMajority closes the ports when confirm has not succeeded for closeAfter, and opens them
 // when it succeeds again. It returns when ctx ends.
-func (m *mailPorts) follow(ctx context.Context, log *slog.Logger, ports []*mailPort, confirm func(context.Context) error) {
+func (m *mailPorts) watchMajority(ctx context.Context, log *slog.Logger, ports []*mailPort, confirm func(context.Context) error) {
 	m.mu.Lock()
 	m.all = ports
 	m.mu.Unlock()

@@ -83,7 +83,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 		}
 	}()
 	m := new(mailPorts)
-	go m.follow(t.Context(), slog.New(slog.DiscardHandler), []*mailPort{p}, func(ctx context.Context) error {
+	go m.watchMajority(t.Context(), slog.New(slog.DiscardHandler), []*mailPort{p}, func(ctx context.Context) error {
 		if majority.Load() {
 			return nil
 		}

@@ -13,9 +13,9 @@ import (
 	"altmail.se/altmail/frontend/smtp"
 )
 
-// metrics gathers the counters of all packages on demand. Names are
+// metricsCollector gathers the counters of all packages on demand. Names are
 // altmail_<part>_<thing>_<unit>; no label names an account.
-func (n *Node) metrics() prometheus.Gatherer {
+func (n *Node) metricsCollector() prometheus.Gatherer {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), &collector{n})
 	return r
@@ -44,15 +44,15 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for _, r := range c.n.node.Replicas() {
 		g := r.ID().String()
 		rep := r.Report()
-		gauge("altmail_raft_has_leader", "1 when this node knows the group's leader.", truth(rep.Leader != ""), "group", g)
-		gauge("altmail_raft_alarm", "1 while cluster status reports a problem with this replica, such as a restored data directory.", truth(rep.Alarm != ""), "group", g)
-		gauge("altmail_raft_leads", "1 when this node leads the group.", truth(rep.Leads), "group", g)
+		gauge("altmail_raft_has_leader", "1 when this node knows the group's leader.", boolToFloat(rep.Leader != ""), "group", g)
+		gauge("altmail_raft_alarm", "1 while cluster status reports a problem with this replica, such as a restored data directory.", boolToFloat(rep.Alarm != ""), "group", g)
+		gauge("altmail_raft_leads", "1 when this node leads the group.", boolToFloat(rep.Leads), "group", g)
 		gauge("altmail_raft_clock_lag_seconds", "How far the group's time is behind the clock of this node, if it leads; in whole minutes.", rep.ClockLag.Seconds(), "group", g)
 		gauge("altmail_raft_term", "The group's term.", float64(rep.Term), "group", g)
 		gauge("altmail_raft_commit_index", "Newest committed entry known here.", float64(rep.Commit), "group", g)
 		gauge("altmail_raft_applied_index", "Newest entry applied here.", float64(rep.Applied), "group", g)
-		gauge("altmail_raft_log_entries", "Entries in the log.", float64(entries(rep.First, rep.Last)), "group", g)
-		gauge("altmail_body_whole", "1 when this node holds every body of the group.", truth(rep.Whole), "group", g)
+		gauge("altmail_raft_log_entries", "Entries in the log.", float64(logLength(rep.First, rep.Last)), "group", g)
+		gauge("altmail_body_whole", "1 when this node holds every body of the group.", boolToFloat(rep.Complete), "group", g)
 	}
 	c.n.queueMetrics(gauge, count)
 	b := c.n.bodies.Stats()
@@ -144,15 +144,15 @@ func (c *collector) send(ch chan<- prometheus.Metric, t prometheus.ValueType, na
 	ch <- m
 }
 
-// entries returns the length of a log. first is 0 for an empty log.
-func entries(first, last uint64) uint64 {
+// logLength returns the length of a log. first is 0 for an empty log.
+func logLength(first, last uint64) uint64 {
 	if first == 0 || last < first {
 		return 0
 	}
 	return last - first + 1
 }
 
-func truth(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
@@ -162,7 +162,7 @@ func truth(b bool) float64 {
 // intakeMetrics reports the limits on incoming messages.
 func (n *Node) intakeMetrics(gauge gaugeFunc, count countFunc) {
 	n.policyMetrics(count)
-	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", truth(n.ports.listWarnings() != nil))
+	gauge("altmail_mail_ports_closed", "1 while a mail port is closed for lack of a majority or cannot be reopened.", boolToFloat(n.ports.listWarnings() != nil))
 	mx, uploads := n.mx.Stats(), n.imap.AppendMemory()
 	count("altmail_smtp_rate_limited_total", "Recipients and messages deferred by the limits in [inbound].", mx.RateLimited)
 	count("altmail_smtp_delayed_recipients_total", "Recipients delayed after many unknown ones.", mx.DelayedRecipients)

@@ -109,7 +109,7 @@ var errNotWired = fmt.Errorf("%w: the node is starting", cluster.ErrUnavailable)
 // openNode opens the stores and connects the packages. Nothing runs until Start.
 func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Config, ring *keyring.Ring, local *member.Local, log *slog.Logger, mailLog io.Writer) (_ *Node, err error) {
 	n := &Node{ctx: ctx, end: end, cfg: cfg, log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
-	die := upkeep.MarkDamage(cfg, fatal(log))
+	die := upkeep.MarkDamage(cfg, exitFatally(log))
 	id := local.Identity()
 
 	n.space = diskfull.NewWaiter(ctx, log, die)
@@ -141,7 +141,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	erase := time.Duration(cfg.Store.EraseWithin)
 	if err = n.openBodies(body.Options{
-		Fatal: die, Live: n.states, Peers: n.port, Members: n.others, Logger: log,
+		Fatal: die, Live: n.states, Peers: n.port, Members: n.otherMembers, Logger: log,
 		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8),
 		Healed: n.damage.HandleHeal, VerifyState: n.verifyState,
 	}); err != nil {
@@ -157,8 +157,8 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	opened = append(opened, n.search.Close)
 	n.node = node.New(node.Config{
 		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
-		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: tuning(cfg), Journal: n.journal,
-		Machine: n.machine, Started: n.started, Fatal: die, Alarm: n.damage.HandleAlarm,
+		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: groupTuning(cfg), Journal: n.journal,
+		Machine: n.openMachine, Started: n.onGroupStarted, Fatal: die, Alarm: n.damage.HandleAlarm,
 		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
 	})
 	opened = append(opened, n.node.Close)
@@ -171,12 +171,12 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: cfg.StaleReads,
 	})
 	n.commit = commit.New(commit.Config{
-		Groups: n.node, Members: n.others, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
+		Groups: n.node, Members: n.otherMembers, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
 		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
 		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
 	})
 	n.audit = n.commit.NewAudit(audit.Config{
-		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
+		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
 	store := members.New(n.node, dir)
 	public, err := publicNames(cfg)
@@ -187,7 +187,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
 		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
 		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
-		Degraded: n.degraded, Public: public,
+		Degraded: n.localProblems, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
 		Trust: func(ctx context.Context, name string, refused bool) error {
@@ -202,7 +202,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if n.keys, err = n.newKeeper(id, store); err != nil {
 		return nil, err
 	}
-	if n.auth, err = auth.New(n.lookup, cores(), n.commit.UpgradeCredential, log); err != nil {
+	if n.auth, err = auth.New(n.lookup, maxPasswordChecks(), n.commit.UpgradeCredential, log); err != nil {
 		return nil, err
 	}
 	n.backup = n.newBackup(id, dir)
@@ -211,14 +211,14 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		return nil, err
 	}
 	n.clients = session.NewCluster(session.ClusterConfig{
-		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.others(cluster.Directory) },
+		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
 	n.wired.Store(true)
 	return n, nil
 }
 
-// tuning derives the groups' settings from the configuration.
-func tuning(cfg *config.Config) group.Tuning {
+// groupTuning derives the groups' settings from the configuration.
+func groupTuning(cfg *config.Config) group.Tuning {
 	keep := uint64(cfg.Store.LogEntries)
 	return group.Tuning{
 		EraseWithin: time.Duration(cfg.Store.EraseWithin),
@@ -236,13 +236,13 @@ func (n *Node) clusterTime() time.Time {
 	return n.clock.now()
 }
 
-// others lists the other members of a group.
-func (n *Node) others(g cluster.GroupID) []cluster.NodeID {
+// otherMembers lists the other members of a group.
+func (n *Node) otherMembers(g cluster.GroupID) []cluster.NodeID {
 	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
 }
 
-// machine opens a group's state.
-func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
+// openMachine opens a group's state.
+func (n *Node) openMachine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
 	if reset {
 		if err := n.db.Drop(g); err != nil {
 			return nil, err
@@ -261,7 +261,7 @@ func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
 			n.feed.Publish(evs)
 			for _, e := range evs {
 				if e.Reset { // which of its bodies are here?
-					n.reconcile(e.Group)
+					n.reconcileBodies(e.Group)
 				}
 			}
 		},
@@ -282,13 +282,13 @@ func (n *Node) machine(g cluster.GroupID, reset bool) (cluster.Machine, error) {
 	})
 }
 
-// started is called when a group has started. Open has pinned the bodies of unapplied
+// onGroupStarted is called when a group has started. Open has pinned the bodies of unapplied
 // entries, so reconciling is safe.
-func (n *Node) started(g cluster.Group) { n.reconcile(g.ID()) }
+func (n *Node) onGroupStarted(g cluster.Group) { n.reconcileBodies(g.ID()) }
 
-// reconcile compares a group's bodies with its state in the background and fetches the
-// missing ones. The node is not whole until they have arrived.
-func (n *Node) reconcile(g cluster.GroupID) {
+// reconcileBodies compares a group's bodies with its state in the background and fetches the
+// missing ones. The node is not complete until they have arrived.
+func (n *Node) reconcileBodies(g cluster.GroupID) {
 	n.bg.Go(func() {
 		if err := n.bodies.Reconcile(n.ctx, g, n.states.Live(g)); err != nil && n.ctx.Err() == nil {
 			n.log.Error("could not check for missing message bodies", "group", g, "err", err)

@@ -118,8 +118,8 @@ func (n *Node) senderWarnings() []string {
 // queueProblems returns the lines of cluster status about the outbound queue.
 func (n *Node) queueProblems() (out []string) {
 	s := n.sender.runner.Stats()
-	for hold, entries := range s.Held {
-		if why := mailstore.Hold(hold); entries > 0 && why != mailstore.NotHeld {
+	for reason, entries := range s.Held {
+		if why := mailstore.Hold(reason); entries > 0 && why != mailstore.NotHeld {
 			out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
 		}
 	}
@@ -135,7 +135,7 @@ func (n *Node) queueMetrics(gauge gaugeFunc, count countFunc) {
 	gauge("altmail_queue_entries", "Unfinished entries of the cluster's outbound queue.", float64(s.Entries))
 	gauge("altmail_queue_held_entries", "Entries that wait for the operator.", float64(s.Entries-s.Held[mailstore.NotHeld]))
 	gauge("altmail_queue_oldest_seconds", "Age of the oldest entry that is not held.", s.Oldest.Seconds())
-	gauge("altmail_outbound_can_send", "0 while this node leaves outgoing mail to the others.", truth(s.Health.CanSend))
+	gauge("altmail_outbound_can_send", "0 while this node leaves outgoing mail to the others.", boolToFloat(s.Health.CanSend))
 	gauge("altmail_outbound_dead_destinations", "Destinations that this node cannot reach.", float64(s.Down))
 	for status, result := range []string{"deferred", "delivered", "bounced"} {
 		count("altmail_outbound_attempts_total", "Recipients of this node's attempts, by result.", s.Results[status], "result", result)

@@ -45,7 +45,7 @@ func Open(ctx context.Context, cfg *config.Config, key keyring.Source, log *slog
 		return nil, removedError(cfg)
 	}
 	if cfg.Key.Source == config.SourcePeers {
-		key = unlock.WaitSource{Context: ctx, Config: cfg, Log: log, Notify: notify, Removed: removedError(cfg)}
+		key = unlock.WaitSource{Context: ctx, Config: cfg, Log: log, Notify: notifySystemd, Removed: removedError(cfg)}
 	}
 	d, err := OpenData(cfg, key)
 	if err != nil {
@@ -77,10 +77,10 @@ func Open(ctx context.Context, cfg *config.Config, key keyring.Source, log *slog
 // Wait reports the started node as ready and blocks until the context of Open
 // ends or the node cannot continue. It returns nil for an orderly end.
 func (n *Node) Wait() error {
-	notify("READY=1")
+	notifySystemd("READY=1")
 	n.log.Info("serving", "node", n.cfg.Name, "id", n.local.Identity().Node, "version", Release())
 	<-n.ctx.Done()
-	notify("STOPPING=1")
+	notifySystemd("STOPPING=1")
 	cause := context.Cause(n.ctx)
 	n.log.Info("stopping", "cause", cause)
 	if errors.Is(cause, context.Canceled) || errors.Is(cause, errLeft) {
@@ -92,9 +92,9 @@ func (n *Node) Wait() error {
 // errLeft ends a node that left its cluster in good order.
 var errLeft = errors.New("left the cluster")
 
-// fatal ends the process at once: a write or sync failed, or the log can't be
+// exitFatally ends the process at once: a write or sync failed, or the log can't be
 // trusted, and nothing may be answered after that. The log line says why.
-func fatal(log *slog.Logger) func(error) {
+func exitFatally(log *slog.Logger) func(error) {
 	var once sync.Once
 	return func(err error) {
 		once.Do(func() {
@@ -133,8 +133,8 @@ func (n *Node) serveHTTP(l net.Listener, s *http.Server) {
 	})
 }
 
-// notify sends a status to systemd (sd_notify(3)), if systemd started the process.
-func notify(state string) {
+// notifySystemd sends a status to systemd (sd_notify(3)), if systemd started the process.
+func notifySystemd(state string) {
 	path := os.Getenv("NOTIFY_SOCKET")
 	if path == "" {
 		return
@@ -153,11 +153,11 @@ func notify(state string) {
 	}
 }
 
-// cores returns the limit on concurrent password derivations.
-func cores() int { return max(runtime.GOMAXPROCS(0)/2, 1) }
+// maxPasswordChecks returns the limit on concurrent password derivations.
+func maxPasswordChecks() int { return max(runtime.GOMAXPROCS(0)/2, 1) }
 
-// wait waits for background work, but not for ever.
-func wait(d time.Duration, f func()) error {
+// waitBounded waits for background work, but not for ever.
+func waitBounded(d time.Duration, f func()) error {
 	done := make(chan struct{})
 	go func() { f(); close(done) }()
 	select {
@@ -195,14 +195,14 @@ func (n *Node) Start() error {
 	n.members.Start()
 	n.bg.Go(func() { n.bodies.Run(n.ctx) })
 	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
-	n.bg.Go(n.renewals)
+	n.bg.Go(n.renewCertificate)
 	n.bg.Go(func() {
 		// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
 		// would end the node.
 		hup := make(chan os.Signal, 1)
 		signal.Notify(hup, syscall.SIGHUP)
 		defer signal.Stop(hup)
-		n.cert.follow(n.ctx, hup)
+		n.cert.reloadPeriodically(n.ctx, hup)
 	})
 	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
@@ -228,9 +228,9 @@ func (n *Node) Start() error {
 	}
 	return n.serveAdmin(n.cfg, admin.New(admin.Config{
 		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
-		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metrics(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
+		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
-		Ready: n.probes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
+		Ready: n.readinessProbes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
 		Sieve: n.sender.sieve, Bounce: n.bounce,
 		Provision: &provision.Service{Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log},
 	}))
@@ -261,7 +261,7 @@ func (n *Node) Stop() error {
 		errs = append(errs, err)
 	}
 	errs = append(errs, n.bodies.Close(), n.journal.Close())
-	errs = append(errs, wait(closeTime, n.bg.Wait))
+	errs = append(errs, waitBounded(closeTime, n.bg.Wait))
 	errs = append(errs, n.search.Close(), n.db.Close(), n.data.Close())
 	return errors.Join(errs...)
 }

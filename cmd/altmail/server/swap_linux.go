@@ -24,14 +24,14 @@ func clearSwap(root fs.FS) (out []string, err error) {
 			out = append(out, name)
 		}
 	}
-	if len(out) == 0 || swapless(root) {
+	if len(out) == 0 || isSwapDisabled(root) {
 		return nil, nil
 	}
 	return out, nil
 }
 
-// swapless reports whether a control group that the process is in has no swap.
-func swapless(root fs.FS) bool {
+// isSwapDisabled reports whether a control group that the process is in has no swap.
+func isSwapDisabled(root fs.FS) bool {
 	groups, err := fs.ReadFile(root, "proc/self/cgroup")
 	if err != nil {
 		return false // without control groups, swap is not restricted

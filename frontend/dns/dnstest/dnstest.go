@@ -33,7 +33,7 @@ func Start(t testing.TB, zone string) *Server {
 	t.Helper()
 	s := &Server{t: t, secure: map[string]bool{}, failing: map[string]bool{}}
 	s.Add(zone)
-	tcp, udp, err := listen()
+	tcp, udp, err := listenUDPAndTCP()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -57,8 +57,8 @@ func Start(t testing.TB, zone string) *Server {
 	return s
 }
 
-// listen finds a port that is free for both protocols.
-func listen() (tcp net.Listener, udp net.PacketConn, err error) {
+// listenUDPAndTCP finds a port that is free for both protocols.
+func listenUDPAndTCP() (tcp net.Listener, udp net.PacketConn, err error) {
 	for range 100 {
 		if tcp, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
 			break
@@ -74,7 +74,7 @@ func listen() (tcp net.Listener, udp net.PacketConn, err error) {
 // Add adds the records of zone.
 func (s *Server) Add(zone string) {
 	s.t.Helper()
-	records := s.parse(zone)
+	records := s.parseZone(zone)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.records = append(s.records, records...)
@@ -83,7 +83,7 @@ func (s *Server) Add(zone string) {
 // Set replaces all records with those of zone.
 func (s *Server) Set(zone string) {
 	s.t.Helper()
-	records := s.parse(zone)
+	records := s.parseZone(zone)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.records = records
@@ -118,7 +118,7 @@ func (s *Server) Queries() int {
 	return s.queries
 }
 
-func (s *Server) parse(zone string) (records []dns.RR) {
+func (s *Server) parseZone(zone string) (records []dns.RR) {
 	s.t.Helper()
 	var text strings.Builder
 	for line := range strings.Lines(zone) { // indentation would mean "the previous name"
@@ -136,7 +136,7 @@ func (s *Server) parse(zone string) (records []dns.RR) {
 	return records
 }
 
-func marked(marks map[string]bool, name string) bool {
+func isMarked(marks map[string]bool, name string) bool {
 	for _, i := range dns.Split(name) {
 		if on, ok := marks[name[i:]]; ok {
 			return on
@@ -146,7 +146,7 @@ func marked(marks map[string]bool, name string) bool {
 }
 
 func (s *Server) serve(w dns.ResponseWriter, query *dns.Msg) {
-	reply := s.answer(query)
+	reply := s.answerQuery(query)
 	if w.LocalAddr().Network() == "udp" {
 		size := dns.MinMsgSize
 		if opt := query.IsEdns0(); opt != nil {
@@ -159,7 +159,7 @@ func (s *Server) serve(w dns.ResponseWriter, query *dns.Msg) {
 	}
 }
 
-func (s *Server) answer(query *dns.Msg) *dns.Msg {
+func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.queries++
@@ -167,10 +167,10 @@ func (s *Server) answer(query *dns.Msg) *dns.Msg {
 	reply.RecursionAvailable, reply.AuthenticatedData = true, true
 	name, kind := dns.CanonicalName(query.Question[0].Name), query.Question[0].Qtype
 	for range 20 {
-		if marked(s.failing, name) {
+		if isMarked(s.failing, name) {
 			break
 		}
-		reply.AuthenticatedData = reply.AuthenticatedData && marked(s.secure, name)
+		reply.AuthenticatedData = reply.AuthenticatedData && isMarked(s.secure, name)
 		exists, found, next := false, false, ""
 		var soa []dns.RR
 		for _, rr := range s.records {

@@ -80,9 +80,9 @@ func (c *Conn) receive() error {
 		buffers.Put(c.pooled)
 		c.pooled = nil
 	}
-	c.rest(true)
+	c.releaseCompressor(true)
 	n, err := c.Conn.Read(buf)
-	c.rest(false)
+	c.releaseCompressor(false)
 	c.src, c.full = buf[:n], n == len(buf)
 	if n > 0 {
 		return nil
@@ -93,8 +93,8 @@ func (c *Conn) receive() error {
 	return err
 }
 
-// rest releases the compressor while the connection waits for the peer.
-func (c *Conn) rest(waiting bool) {
+// releaseCompressor releases the compressor while the connection waits for the peer.
+func (c *Conn) releaseCompressor(waiting bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.waiting = waiting

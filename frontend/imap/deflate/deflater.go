@@ -62,22 +62,22 @@ func (d *Deflater) Deflate(p []byte) ([]byte, error) {
 		d.c = compressors.Get().(*compressor)
 		d.c.w.ResetDict(d.c, d.tail)
 	}
-	if err := d.c.piece(d.c.w, p); err != nil {
+	if err := d.c.compressPiece(d.c.w, p); err != nil {
 		return nil, err
 	}
 	if n := len(p); n >= hopeless && len(d.c.out) > n-n/16 {
 		// Pieces end at byte boundaries, so another compressor can continue the stream.
 		d.c.codes.Reset(d.c)
-		if err := d.c.piece(d.c.codes, p); err != nil {
+		if err := d.c.compressPiece(d.c.codes, p); err != nil {
 			return nil, err
 		}
 	}
-	d.remember(p)
+	d.addToHistory(p)
 	return d.c.out, nil
 }
 
-// piece compresses p into out.
-func (c *compressor) piece(w *flate.Writer, p []byte) error {
+// compressPiece compresses p into out.
+func (c *compressor) compressPiece(w *flate.Writer, p []byte) error {
 	c.out = c.out[:0]
 	if _, err := w.Write(p); err != nil {
 		return fmt.Errorf("deflate: %w", err)
@@ -88,7 +88,7 @@ func (c *compressor) piece(w *flate.Writer, p []byte) error {
 	return nil
 }
 
-func (d *Deflater) remember(p []byte) {
+func (d *Deflater) addToHistory(p []byte) {
 	if len(p) >= history {
 		d.tail = append(d.tail[:0], p[len(p)-history:]...)
 		return

@@ -105,18 +105,18 @@ var fixed = sync.OnceValue(func() *tables {
 			lens[i] = 8
 		}
 	}
-	t.lit, _ = build(nil, lens[:], litMeaning[:], litRoot)
+	t.lit, _ = buildTables(nil, lens[:], litMeaning[:], litRoot)
 	for i := range 32 {
 		lens[i] = 5
 	}
-	t.dst, _ = build(nil, lens[:32], dstMeaning[:], dstRoot)
+	t.dst, _ = buildTables(nil, lens[:32], dstMeaning[:], dstRoot)
 	return t
 })
 
-// build makes the decoding tables for the given code lengths, reusing dst. It returns
+// buildTables makes the decoding tables for the given code lengths, reusing dst. It returns
 // false unless the lengths form a complete prefix code, a single one-bit code or an
 // empty code.
-func build(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry, bool) {
+func buildTables(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry, bool) {
 	var count [maxCode + 1]int
 	for _, n := range lens {
 		count[n]++
@@ -165,28 +165,28 @@ func build(dst []entry, lens []uint8, meaning []entry, root uint) ([]entry, bool
 		next[n]++
 		e := meaning[sym] | entry(n)
 		if uint(n) <= root {
-			for i := reverse(c, uint(n)); i < 1<<root; i += 1 << n {
+			for i := reverseBits(c, uint(n)); i < 1<<root; i += 1 << n {
 				dst[i] = e
 			}
 			continue
 		}
 		first := c >> (uint(n) - root)
 		more := uint(long[first]) - root
-		link := &dst[reverse(first, root)]
+		link := &dst[reverseBits(first, root)]
 		if link.kind() != kindLink {
 			*link = entry(len(dst))<<16 | entry(more)<<5 | kindLink | entry(root)
 			for range 1 << more {
 				dst = append(dst, kindInvalid|1)
 			}
-			link = &dst[reverse(first, root)]
+			link = &dst[reverseBits(first, root)]
 		}
 		second := dst[link.value():][:1<<more]
-		for i := reverse(c&(1<<(uint(n)-root)-1), uint(n)-root); i < 1<<more; i += 1 << (uint(n) - root) {
+		for i := reverseBits(c&(1<<(uint(n)-root)-1), uint(n)-root); i < 1<<more; i += 1 << (uint(n) - root) {
 			second[i] = e
 		}
 	}
 	return dst, true
 }
 
-// reverse turns the first bit of a code into the lowest, as codes are packed.
-func reverse(c, n uint) uint { return uint(bits.Reverse16(uint16(c)) >> (16 - n)) }
+// reverseBits turns the first bit of a code into the lowest, as codes are packed.
+func reverseBits(c, n uint) uint { return uint(bits.Reverse16(uint16(c)) >> (16 - n)) }

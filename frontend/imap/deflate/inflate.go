@@ -30,8 +30,8 @@ const (
 // to use. It holds up to 32 KiB of recent output, plus 8 KiB of tables while inside a
 // block with dynamic codes. It is not safe for concurrent use.
 type Inflater struct {
-	hold  uint64 // bits that are taken from the input and not used yet
-	nbits uint
+	bitBuffer uint64 // bits that are taken from the input and not used yet
+	nbits     uint
 
 	step  step
 	final bool
@@ -73,24 +73,26 @@ func (z *Inflater) release() {
 	z.lit, z.dst = nil, nil
 }
 
-func corrupt(format string, args ...any) error { return &CorruptError{fmt.Sprintf(format, args...)} }
+func corruptError(format string, args ...any) error {
+	return &CorruptError{fmt.Sprintf(format, args...)}
+}
 
-// need reads input until the given number of bits is available, and reports success.
-func (z *Inflater) need(bits uint, src []byte, m *int) bool {
+// needBits reads input until the given number of bits is available, and reports success.
+func (z *Inflater) needBits(bits uint, src []byte, m *int) bool {
 	for z.nbits < bits {
 		if *m == len(src) {
 			return false
 		}
-		z.hold |= uint64(src[*m]) << z.nbits
+		z.bitBuffer |= uint64(src[*m]) << z.nbits
 		z.nbits += 8
 		*m++
 	}
 	return true
 }
 
-func (z *Inflater) take(bits uint) int {
-	v := z.hold & (1<<bits - 1)
-	z.hold >>= bits
+func (z *Inflater) takeBits(bits uint) int {
+	v := z.bitBuffer & (1<<bits - 1)
+	z.bitBuffer >>= bits
 	z.nbits -= bits
 	return int(v)
 }
@@ -106,13 +108,13 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				z.step = stepEnd
 				continue
 			}
-			if !z.need(3, src, &m) {
+			if !z.needBits(3, src, &m) {
 				return n, m, nil
 			}
-			z.final = z.take(1) == 1
-			switch z.take(2) {
+			z.final = z.takeBits(1) == 1
+			switch z.takeBits(2) {
 			case 0:
-				z.take(z.nbits & 7)
+				z.takeBits(z.nbits & 7)
 				z.step = stepStoredLen
 			case 1:
 				t := fixed()
@@ -121,20 +123,20 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				z.own = tablePool.Get().(*tables)
 				z.step = stepTable
 			default:
-				return n, m, corrupt("no such block type")
+				return n, m, corruptError("no such block type")
 			}
 		case stepStoredLen:
-			if !z.need(32, src, &m) {
+			if !z.needBits(32, src, &m) {
 				return n, m, nil
 			}
-			z.left = z.take(16)
-			if z.take(16) != z.left^0xffff {
-				return n, m, corrupt("length of a stored block")
+			z.left = z.takeBits(16)
+			if z.takeBits(16) != z.left^0xffff {
+				return n, m, corruptError("length of a stored block")
 			}
 			z.step = stepStored
 		case stepStored:
 			for z.left > 0 && z.nbits > 0 && n < len(dst) {
-				dst[n] = byte(z.take(8))
+				dst[n] = byte(z.takeBits(8))
 				n++
 				z.left--
 			}
@@ -147,41 +149,41 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 			}
 			z.step = stepHeader
 		case stepTable:
-			if !z.need(14, src, &m) {
+			if !z.needBits(14, src, &m) {
 				return n, m, nil
 			}
-			z.nlit, z.ndst, z.nlen, z.at = z.take(5)+257, z.take(5)+1, z.take(4)+4, 0
+			z.nlit, z.ndst, z.nlen, z.at = z.takeBits(5)+257, z.takeBits(5)+1, z.takeBits(4)+4, 0
 			if z.nlit > maxLit || z.ndst > maxDst {
-				return n, m, corrupt("too many codes")
+				return n, m, corruptError("too many codes")
 			}
 			clear(z.clens[:])
 			z.step = stepCodeLens
 		case stepCodeLens:
 			for z.at < z.nlen {
-				if !z.need(3, src, &m) {
+				if !z.needBits(3, src, &m) {
 					return n, m, nil
 				}
-				z.clens[clenOrder[z.at]] = uint8(z.take(3))
+				z.clens[clenOrder[z.at]] = uint8(z.takeBits(3))
 				z.at++
 			}
 			// The code-length table temporarily uses the memory of the literal table.
 			var ok bool
-			if z.own.lit, ok = build(z.own.lit, z.clens[:], lenMeaning[:], lenRoot); !ok {
-				return n, m, corrupt("code of the code lengths")
+			if z.own.lit, ok = buildTables(z.own.lit, z.clens[:], lenMeaning[:], lenRoot); !ok {
+				return n, m, corruptError("code of the code lengths")
 			}
 			z.at, z.step = 0, stepLens
 		case stepLens:
-			whole, err := z.lengths(src, &m)
+			whole, err := z.readCodeLengths(src, &m)
 			if err != nil || !whole {
 				return n, m, err
 			}
-			if err := z.codes(); err != nil {
+			if err := z.buildCodeTables(); err != nil {
 				return n, m, err
 			}
 			z.step = stepSymbols
 		case stepSymbols:
 			if len(src)-m >= 8 && len(dst)-n > maxMatch {
-				if n, m, err = z.fast(dst, src, n, m); err != nil {
+				if n, m, err = z.decodeFast(dst, src, n, m); err != nil {
 					return n, m, err
 				}
 				if z.step != stepSymbols {
@@ -189,7 +191,7 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				}
 			}
 			var more bool
-			if n, more, err = z.symbol(dst, n, src, &m); err != nil || !more {
+			if n, more, err = z.decodeSymbol(dst, n, src, &m); err != nil || !more {
 				return n, m, err
 			}
 		case stepMatch:
@@ -197,7 +199,7 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 				return n, m, nil
 			}
 			c := min(z.left, len(dst)-n)
-			z.match(dst, n, z.dist, c)
+			z.copyMatch(dst, n, z.dist, c)
 			n += c
 			if z.left -= c; z.left == 0 {
 				z.step = stepSymbols
@@ -208,21 +210,21 @@ func (z *Inflater) inflate(dst, src []byte) (n, m int, err error) {
 	}
 }
 
-// lengths reads the code lengths of a block.
-func (z *Inflater) lengths(src []byte, m *int) (whole bool, err error) {
+// readCodeLengths reads the code lengths of a block.
+func (z *Inflater) readCodeLengths(src []byte, m *int) (whole bool, err error) {
 	all := z.nlit + z.ndst
 	lens := &z.own.lens
 	for z.at < all {
-		e, ok := z.peek(z.own.lit, lenRoot, 0, src, m)
+		e, ok := z.peekCode(z.own.lit, lenRoot, 0, src, m)
 		if !ok {
 			return false, nil
 		}
 		if e.kind() == kindInvalid {
-			return false, corrupt("a code length without a meaning")
+			return false, corruptError("a code length without a meaning")
 		}
 		sym := e.value()
 		if sym < 16 {
-			z.take(e.len())
+			z.takeBits(e.len())
 			lens[z.at] = uint8(sym)
 			z.at++
 			continue
@@ -238,19 +240,19 @@ func (z *Inflater) lengths(src []byte, m *int) (whole bool, err error) {
 		default:
 			extra, times = 7, 11
 		}
-		if !z.need(e.len()+extra, src, m) {
+		if !z.needBits(e.len()+extra, src, m) {
 			return false, nil
 		}
-		z.take(e.len())
-		times += z.take(extra)
+		z.takeBits(e.len())
+		times += z.takeBits(extra)
 		if sym == 16 {
 			if z.at == 0 {
-				return false, corrupt("nothing to repeat")
+				return false, corruptError("nothing to repeat")
 			}
 			what = lens[z.at-1]
 		}
 		if z.at+times > all {
-			return false, corrupt("too many code lengths")
+			return false, corruptError("too many code lengths")
 		}
 		for range times {
 			lens[z.at] = what
@@ -260,52 +262,52 @@ func (z *Inflater) lengths(src []byte, m *int) (whole bool, err error) {
 	return true, nil
 }
 
-// codes builds the tables of a block from its code lengths.
-func (z *Inflater) codes() error {
+// buildCodeTables builds the tables of a block from its code lengths.
+func (z *Inflater) buildCodeTables() error {
 	t := z.own
 	if t.lens[endOfBlock] == 0 {
-		return corrupt("a block without an end")
+		return corruptError("a block without an end")
 	}
 	var ok bool
-	if t.lit, ok = build(t.lit, t.lens[:z.nlit], litMeaning[:], litRoot); !ok {
-		return corrupt("code of the literals and lengths")
+	if t.lit, ok = buildTables(t.lit, t.lens[:z.nlit], litMeaning[:], litRoot); !ok {
+		return corruptError("code of the literals and lengths")
 	}
-	if t.dst, ok = build(t.dst, t.lens[z.nlit:z.nlit+z.ndst], dstMeaning[:], dstRoot); !ok {
-		return corrupt("code of the distances")
+	if t.dst, ok = buildTables(t.dst, t.lens[z.nlit:z.nlit+z.ndst], dstMeaning[:], dstRoot); !ok {
+		return corruptError("code of the distances")
 	}
 	z.lit, z.dst = t.lit, t.dst
 	return nil
 }
 
-// lookup decodes the lowest bits. Missing bits count as zero, so the result is valid
+// lookUpCode decodes the lowest bits. Missing bits count as zero, so the result is valid
 // only if its length does not exceed the available bits.
-func lookup(t []entry, root uint, hold uint64) entry {
-	e := t[hold&(1<<root-1)]
+func lookUpCode(t []entry, root uint, bitBuffer uint64) entry {
+	e := t[bitBuffer&(1<<root-1)]
 	if e.kind() == kindLink {
-		e = t[uint64(e.value())+hold>>root&(1<<e.extra()-1)]
+		e = t[uint64(e.value())+bitBuffer>>root&(1<<e.extra()-1)]
 	}
 	return e
 }
 
-// peek decodes the code at bit offset behind without consuming it. It returns false if
+// peekCode decodes the code at bit offset behind without consuming it. It returns false if
 // the code is incomplete.
-func (z *Inflater) peek(t []entry, root, behind uint, src []byte, m *int) (entry, bool) {
+func (z *Inflater) peekCode(t []entry, root, behind uint, src []byte, m *int) (entry, bool) {
 	for {
 		if behind <= z.nbits {
-			if e := lookup(t, root, z.hold>>behind); behind+e.len() <= z.nbits {
+			if e := lookUpCode(t, root, z.bitBuffer>>behind); behind+e.len() <= z.nbits {
 				return e, true
 			}
 		}
-		if !z.need(z.nbits+1, src, m) {
+		if !z.needBits(z.nbits+1, src, m) {
 			return 0, false
 		}
 	}
 }
 
-// symbol decodes one symbol, including the distance of a match. If the symbol is
+// decodeSymbol decodes one symbol, including the distance of a match. If the symbol is
 // incomplete or dst is full, it consumes nothing and returns false.
-func (z *Inflater) symbol(dst []byte, n int, src []byte, m *int) (_ int, more bool, err error) {
-	e, ok := z.peek(z.lit, litRoot, 0, src, m)
+func (z *Inflater) decodeSymbol(dst []byte, n int, src []byte, m *int) (_ int, more bool, err error) {
+	e, ok := z.peekCode(z.lit, litRoot, 0, src, m)
 	if !ok {
 		return n, false, nil
 	}
@@ -314,33 +316,33 @@ func (z *Inflater) symbol(dst []byte, n int, src []byte, m *int) (_ int, more bo
 		if n == len(dst) {
 			return n, false, nil
 		}
-		z.take(e.len())
+		z.takeBits(e.len())
 		dst[n] = byte(e.value())
 		return n + 1, true, nil
 	case kindEnd:
-		z.take(e.len())
+		z.takeBits(e.len())
 		z.endBlock()
 		return n, true, nil
 	case kindInvalid:
-		return n, false, corrupt("a symbol without a meaning")
+		return n, false, corruptError("a symbol without a meaning")
 	}
 	bits := e.len() + e.extra() // in all at most 48
-	d, ok := z.peek(z.dst, dstRoot, bits, src, m)
+	d, ok := z.peekCode(z.dst, dstRoot, bits, src, m)
 	if !ok {
 		return n, false, nil
 	}
 	if d.kind() == kindInvalid {
-		return n, false, corrupt("a distance without a meaning")
+		return n, false, corruptError("a distance without a meaning")
 	}
-	if !z.need(bits+d.len()+d.extra(), src, m) {
+	if !z.needBits(bits+d.len()+d.extra(), src, m) {
 		return n, false, nil
 	}
-	z.take(e.len())
-	z.left = e.value() + z.take(e.extra())
-	z.take(d.len())
-	z.dist = d.value() + z.take(d.extra())
+	z.takeBits(e.len())
+	z.left = e.value() + z.takeBits(e.extra())
+	z.takeBits(d.len())
+	z.dist = d.value() + z.takeBits(d.extra())
 	if z.dist > n+z.win.n {
-		return n, false, corrupt("a distance before the beginning")
+		return n, false, corruptError("a distance before the beginning")
 	}
 	z.step = stepMatch
 	return n, true, nil
@@ -351,8 +353,8 @@ func (z *Inflater) endBlock() {
 	z.step = stepHeader
 }
 
-// match copies output from dist bytes back. Source and destination may overlap.
-func (z *Inflater) match(dst []byte, n, dist, length int) {
+// copyMatch copies output from dist bytes back. Source and destination may overlap.
+func (z *Inflater) copyMatch(dst []byte, n, dist, length int) {
 	if dist > n {
 		c := z.win.copy(dst[n:n+length], dist-n)
 		n, length = n+c, length-c
@@ -363,33 +365,33 @@ func (z *Inflater) match(dst []byte, n, dist, length int) {
 	}
 }
 
-// fast decodes symbols while there are eight bytes of input and space for the longest
+// decodeFast decodes symbols while there are eight bytes of input and space for the longest
 // match, so it needs no such checks within a symbol.
-func (z *Inflater) fast(dst, src []byte, n, m int) (int, int, error) {
-	hold, nbits := z.hold, z.nbits
+func (z *Inflater) decodeFast(dst, src []byte, n, m int) (int, int, error) {
+	bitBuffer, nbits := z.bitBuffer, z.nbits
 	lit, dt := z.lit, z.dst
 	var err error
 	for len(src)-m >= 8 && len(dst)-n > maxMatch {
-		hold |= binary.LittleEndian.Uint64(src[m:]) << nbits
+		bitBuffer |= binary.LittleEndian.Uint64(src[m:]) << nbits
 		m += int(63-nbits) >> 3
 		nbits |= 56
-		e := lit[hold&(1<<litRoot-1)]
+		e := lit[bitBuffer&(1<<litRoot-1)]
 		// Three literals of the first table use at most 30 of the 56 bits. The next
 		// iteration refills the bits for a following match.
 		if e.kind() == kindLiteral {
-			hold >>= e.len()
+			bitBuffer >>= e.len()
 			nbits -= e.len()
 			dst[n] = byte(e.value())
 			n++
-			e = lit[hold&(1<<litRoot-1)]
+			e = lit[bitBuffer&(1<<litRoot-1)]
 			if e.kind() == kindLiteral {
-				hold >>= e.len()
+				bitBuffer >>= e.len()
 				nbits -= e.len()
 				dst[n] = byte(e.value())
 				n++
-				e = lit[hold&(1<<litRoot-1)]
+				e = lit[bitBuffer&(1<<litRoot-1)]
 				if e.kind() == kindLiteral {
-					hold >>= e.len()
+					bitBuffer >>= e.len()
 					nbits -= e.len()
 					dst[n] = byte(e.value())
 					n++
@@ -401,10 +403,10 @@ func (z *Inflater) fast(dst, src []byte, n, m int) (int, int, error) {
 			}
 		}
 		if e.kind() == kindLink {
-			e = lit[uint64(e.value())+hold>>litRoot&(1<<e.extra()-1)]
+			e = lit[uint64(e.value())+bitBuffer>>litRoot&(1<<e.extra()-1)]
 		}
 		if e.kind() != kindBase {
-			hold >>= e.len()
+			bitBuffer >>= e.len()
 			nbits -= e.len()
 			if e.kind() == kindLiteral {
 				dst[n] = byte(e.value())
@@ -414,35 +416,35 @@ func (z *Inflater) fast(dst, src []byte, n, m int) (int, int, error) {
 			if e.kind() == kindEnd {
 				z.endBlock()
 			} else {
-				err = corrupt("a symbol without a meaning")
+				err = corruptError("a symbol without a meaning")
 			}
 			break
 		}
-		hold >>= e.len()
-		length := e.value() + int(hold&(1<<e.extra()-1))
-		hold >>= e.extra()
-		d := lookup(dt, dstRoot, hold)
+		bitBuffer >>= e.len()
+		length := e.value() + int(bitBuffer&(1<<e.extra()-1))
+		bitBuffer >>= e.extra()
+		d := lookUpCode(dt, dstRoot, bitBuffer)
 		if d.kind() == kindInvalid {
-			err = corrupt("a distance without a meaning")
+			err = corruptError("a distance without a meaning")
 			break
 		}
-		hold >>= d.len()
-		dist := d.value() + int(hold&(1<<d.extra()-1))
-		hold >>= d.extra()
+		bitBuffer >>= d.len()
+		dist := d.value() + int(bitBuffer&(1<<d.extra()-1))
+		bitBuffer >>= d.extra()
 		nbits -= e.len() + e.extra() + d.len() + d.extra()
 		if dist > n {
 			if dist > n+z.win.n {
-				err = corrupt("a distance before the beginning")
+				err = corruptError("a distance before the beginning")
 				break
 			}
-			z.match(dst, n, dist, length)
+			z.copyMatch(dst, n, dist, length)
 		} else if dist >= length {
 			copy(dst[n:n+length], dst[n-dist:])
 		} else {
-			z.match(dst, n, dist, length)
+			z.copyMatch(dst, n, dist, length)
 		}
 		n += length
 	}
-	z.hold, z.nbits = hold&(1<<nbits-1), nbits
+	z.bitBuffer, z.nbits = bitBuffer&(1<<nbits-1), nbits
 	return n, m, err
 }

@@ -19,9 +19,9 @@ type SetACL struct {
 // maxIdentifier exceeds the length of any identifier, in bytes.
 const maxIdentifier = 1000
 
-// identifier reads an identifier. It rejects one that is empty or fails string
+// readIdentifier reads an identifier. It rejects one that is empty or fails string
 // preparation (section 3).
-func (s *Scanner) identifier() string {
+func (s *Scanner) readIdentifier() string {
 	id := string(s.Astring())
 	switch {
 	case !s.ok():
@@ -38,7 +38,7 @@ func (s *Scanner) ACLName() (mailbox, identifier string) {
 	s.SP()
 	mailbox = s.Mailbox()
 	s.SP()
-	return mailbox, s.identifier()
+	return mailbox, s.readIdentifier()
 }
 
 // SetACL reads the arguments of SETACL. It does not check which rights exist.

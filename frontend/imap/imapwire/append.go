@@ -41,7 +41,7 @@ func (s *Scanner) Append() (a Append) {
 			break
 		}
 		r := appendReader{s: s}
-		a.Messages = append(a.Messages, r.message())
+		a.Messages = append(a.Messages, r.readMessage())
 		if len(a.Messages) > maxAppend {
 			s.Fail("too many messages")
 		}
@@ -58,7 +58,7 @@ func (s *Scanner) Replace() (what NumSet, a Append) {
 	a.Mailbox = s.Mailbox()
 	s.SP()
 	r := appendReader{s: s}
-	a.Messages = []AppendMessage{r.message()}
+	a.Messages = []AppendMessage{r.readMessage()}
 	return what, a
 }
 
@@ -69,7 +69,7 @@ func (s *Scanner) oneNumber() NumSet {
 }
 
 // AppendSoFar reads the arguments of an incomplete APPEND, up to the literal that the
-// Gate must decide on. message is the 1-based number of the message that this literal
+// LiteralPolicy must decide on. message is the 1-based number of the message that this literal
 // belongs to, or 0 if it is not message data.
 func (s *Scanner) AppendSoFar() (mailbox string, message int, err error) {
 	s.SP()
@@ -93,7 +93,7 @@ func (s *Scanner) appendSoFar() (mailbox string, message int, err error) {
 	r := appendReader{s: s, soFar: true}
 	for s.ok() && !r.stopped {
 		s.SP()
-		r.message()
+		r.readMessage()
 		if message++; message > maxAppend {
 			s.Fail("too many messages")
 		}
@@ -112,10 +112,10 @@ type appendReader struct {
 	url            bool // stopped at a literal that is a URL
 }
 
-// going reports whether to go on.
-func (r *appendReader) going() bool { return r.s.ok() && !r.stopped }
+// shouldContinue reports whether to go on.
+func (r *appendReader) shouldContinue() bool { return r.s.ok() && !r.stopped }
 
-func (r *appendReader) message() (m AppendMessage) {
+func (r *appendReader) readMessage() (m AppendMessage) {
 	s := r.s
 	if s.Peek('(') {
 		m.Flags = s.Flags(false)
@@ -128,18 +128,18 @@ func (r *appendReader) message() (m AppendMessage) {
 	switch s.PeekWord() {
 	case "UTF8":
 		m.UTF8 = true
-		m.Literal = r.utf8()
+		m.Literal = r.readUTF8Data()
 	case "CATENATE":
 		s.Atom()
 		s.SP()
-		m.Parts = r.parts()
+		m.Parts = r.readCatenateParts()
 	default:
-		m.Literal = r.literal()
+		m.Literal = r.readLiteral()
 	}
 	return m
 }
 
-func (r *appendReader) literal() *Literal {
+func (r *appendReader) readLiteral() *Literal {
 	s := r.s
 	if r.soFar && s.lit == len(s.f.Literals) {
 		if !s.AtLiteral() {
@@ -151,33 +151,33 @@ func (r *appendReader) literal() *Literal {
 	return s.Literal()
 }
 
-// utf8 reads the UTF8 data extension of RFC 6855 section 4.
-func (r *appendReader) utf8() *Literal {
+// readUTF8Data reads the UTF8 data extension of RFC 6855 section 4.
+func (r *appendReader) readUTF8Data() *Literal {
 	s := r.s
 	s.Atom()
 	s.SP()
 	s.Need('(')
-	l := r.literal()
-	if r.going() {
+	l := r.readLiteral()
+	if r.shouldContinue() {
 		s.Need(')')
 	}
 	return l
 }
 
-// parts reads the parts of CATENATE (RFC 4469 section 5).
-func (r *appendReader) parts() []CatPart {
+// readCatenateParts reads the parts of CATENATE (RFC 4469 section 5).
+func (r *appendReader) readCatenateParts() []CatPart {
 	s := r.s
 	parts := []CatPart{}
 	s.Need('(')
-	for r.going() {
+	for r.shouldContinue() {
 		var p CatPart
 		switch s.PeekWord() {
 		case "TEXT":
 			s.Atom()
 			s.SP()
-			p.Literal = r.literal()
+			p.Literal = r.readLiteral()
 		case "UTF8":
-			p.Literal = r.utf8()
+			p.Literal = r.readUTF8Data()
 		case "URL":
 			s.Atom()
 			s.SP()
@@ -194,7 +194,7 @@ func (r *appendReader) parts() []CatPart {
 		if parts = append(parts, p); len(parts) > maxParts {
 			s.Fail("too many parts")
 		}
-		if !r.going() || s.Take(')') {
+		if !r.shouldContinue() || s.Take(')') {
 			break
 		}
 		s.SP()

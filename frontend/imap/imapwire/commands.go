@@ -134,7 +134,7 @@ func (s *Scanner) ListArgs() (l List) {
 			l.Rights = true
 		case "METADATA":
 			s.SP()
-			l.Metadata = s.entries()
+			l.Metadata = s.readEntries()
 		default:
 			s.Fail("unknown list return option")
 		}

@@ -3,7 +3,7 @@
 // mailboxes.
 //
 // A command is framed completely before it runs. A Reader collects its lines and
-// literals within limits and consults a Gate before each literal; a refused literal is
+// literals within limits and consults a LiteralPolicy before each literal; a refused literal is
 // either never sent or discarded. No byte of a command, however malformed, is ever
 // parsed as the start of another. A Scanner then parses the arguments. A Writer builds
 // responses from valid elements and sends them in batches.

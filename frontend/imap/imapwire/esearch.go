@@ -26,17 +26,17 @@ func (s *Scanner) MultiSearch() (q MultiSearch) {
 	if s.PeekWord() == "IN" {
 		s.Atom()
 		s.SP()
-		q.sources(s)
+		q.readSources(s)
 		s.SP()
 	}
-	q.arguments(s)
+	q.readArguments(s)
 	if !q.Extended {
 		q.Extended, q.Return = true, ReturnAll
 	}
 	return q
 }
 
-func (q *MultiSearch) sources(s *Scanner) {
+func (q *MultiSearch) readSources(s *Scanner) {
 	names := 0
 	s.List(func() {
 		if s.Peek('(') {

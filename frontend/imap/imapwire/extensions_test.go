@@ -160,8 +160,8 @@ func TestAppendSoFar(t *testing.T) {
 		"a REPLACE 7 {1+}\r\nx {1+}\r\nc":                                             {{"", 0}, {"x", 1}},
 	} {
 		var got []asked
-		gate := &testGate{lim: Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 1 << 20}}
-		gate.refuse = func(f *Frame, l *Literal) error {
+		policy := &testGate{lim: Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 1 << 20}}
+		policy.refuse = func(f *Frame, l *Literal) error {
 			s := NewScanner(f, false)
 			var a asked
 			var err error
@@ -174,7 +174,7 @@ func TestAppendSoFar(t *testing.T) {
 			return err
 		}
 		rd := NewReader(&pipe{in: bytes.NewReader([]byte(in + "\r\n"))}, func() error { return nil })
-		if err := rd.ReadFrame(new(Frame), gate); err != nil || !slices.Equal(got, want) {
+		if err := rd.ReadFrame(new(Frame), policy); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%q: %v %v", in, got, err)
 		}
 	}

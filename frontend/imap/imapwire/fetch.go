@@ -95,7 +95,7 @@ func (s *Scanner) Fetch() (f Fetch) {
 	f.Set = s.NumSet()
 	s.SP()
 	if s.Peek('(') {
-		s.List(func() { f.att(s) })
+		s.List(func() { f.readItem(s) })
 		if len(f.Atts) == 0 {
 			s.Fail("expected fetch items")
 		}
@@ -105,7 +105,7 @@ func (s *Scanner) Fetch() (f Fetch) {
 			f.Atts = append(f.Atts, FetchAtt{Item: it})
 		}
 	} else {
-		f.att(s)
+		f.readItem(s)
 	}
 	if s.ok() && s.Peek(' ') {
 		s.SP()
@@ -138,7 +138,7 @@ func (s *Scanner) Fetch() (f Fetch) {
 	return f
 }
 
-func (f *Fetch) att(s *Scanner) {
+func (f *Fetch) readItem(s *Scanner) {
 	if len(f.Atts) >= maxAtts {
 		s.Fail("too many fetch items")
 		return
@@ -154,17 +154,17 @@ func (f *Fetch) att(s *Scanner) {
 			f.Atts = append(f.Atts, FetchAtt{Item: FetchBody})
 			return
 		}
-		f.section(s, FetchSection, false)
+		f.readSection(s, FetchSection, false)
 	case "BODY.PEEK":
-		f.section(s, FetchSection, true)
+		f.readSection(s, FetchSection, true)
 	case "BINARY":
-		f.section(s, FetchBinary, false)
+		f.readSection(s, FetchBinary, false)
 	case "BINARY.PEEK":
-		f.section(s, FetchBinary, true)
+		f.readSection(s, FetchBinary, true)
 	case "BINARY.SIZE":
-		f.section(s, FetchBinarySize, true)
+		f.readSection(s, FetchBinarySize, true)
 	case "PREVIEW":
-		f.Atts = append(f.Atts, FetchAtt{Item: s.preview()})
+		f.Atts = append(f.Atts, FetchAtt{Item: s.readPreviewModifiers()})
 	// RFC 3501 section 6.4.5. RFC 9051 removed it, but clients still send it.
 	case "RFC822":
 		f.Atts = append(f.Atts, FetchAtt{FetchSection, &Section{Name: "RFC822"}})
@@ -177,9 +177,9 @@ func (f *Fetch) att(s *Scanner) {
 	}
 }
 
-// preview reads the modifiers of PREVIEW (RFC 8970 section 6). Any other list that
+// readPreviewModifiers reads the modifiers of PREVIEW (RFC 8970 section 6). Any other list that
 // follows holds modifiers of FETCH.
-func (s *Scanner) preview() FetchItem {
+func (s *Scanner) readPreviewModifiers() FetchItem {
 	at := s.pos
 	if !s.Take(' ') || !s.Take('(') || s.PeekWord() != "LAZY" {
 		if s.ok() {
@@ -202,7 +202,7 @@ const (
 	maxFields = 200
 )
 
-func (f *Fetch) section(s *Scanner, item FetchItem, peek bool) {
+func (f *Fetch) readSection(s *Scanner, item FetchItem, peek bool) {
 	sec := &Section{Peek: peek}
 	s.Need('[')
 	for c := s.peek(); c >= '1' && c <= '9'; c = s.peek() {
@@ -222,7 +222,7 @@ func (f *Fetch) section(s *Scanner, item FetchItem, peek bool) {
 		if n := len(sec.Path); n > 0 && s.b[s.pos-1] != '.' {
 			s.Fail("malformed section")
 		}
-		sec.text(s)
+		sec.readSpecifier(s)
 	}
 	s.Need(']')
 	if item != FetchBinarySize && s.Take('<') {
@@ -238,11 +238,11 @@ func (f *Fetch) section(s *Scanner, item FetchItem, peek bool) {
 	if !s.ok() {
 		return
 	}
-	sec.Name = sec.name(item)
+	sec.Name = sec.responseName(item)
 	f.Atts = append(f.Atts, FetchAtt{item, sec})
 }
 
-func (sec *Section) text(s *Scanner) {
+func (sec *Section) readSpecifier(s *Scanner) {
 	switch sec.Text = goimap.PartSpecifier(s.Letters()); sec.Text {
 	case goimap.PartSpecifierHeader, goimap.PartSpecifierText:
 	case goimap.PartSpecifierMIME:
@@ -265,8 +265,8 @@ func (sec *Section) text(s *Scanner) {
 	}
 }
 
-// name formats the section for the response (RFC 9051 section 7.5.2).
-func (sec *Section) name(item FetchItem) string {
+// responseName formats the section for the response (RFC 9051 section 7.5.2).
+func (sec *Section) responseName(item FetchItem) string {
 	var b []byte
 	switch item {
 	case FetchSection:

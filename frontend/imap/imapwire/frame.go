@@ -15,7 +15,7 @@ import (
 // Limits bound one command.
 type Limits struct {
 	// Command is how many bytes the lines and literals of a command may have together.
-	// Literals that the Gate placed elsewhere do not count.
+	// Literals that the LiteralPolicy placed elsewhere do not count.
 	Command int
 	// Literal is how many bytes one literal may have.
 	Literal int
@@ -46,7 +46,7 @@ type SyntaxError struct {
 
 func (e *SyntaxError) Error() string { return e.Text }
 
-func syntax(format string, args ...any) error {
+func syntaxError(format string, args ...any) error {
 	return &SyntaxError{Text: fmt.Sprintf(format, args...)}
 }
 
@@ -59,7 +59,7 @@ type Literal struct {
 	Data      []byte
 	Binary    bool // literal8 (RFC 3516 section 4.4)
 	NonSync   bool // RFC 7888
-	// Grow is set by a Gate that makes Data shorter than Size. It is called when
+	// Grow is set by a LiteralPolicy that makes Data shorter than Size. It is called when
 	// Data is full and returns a longer copy. An error refuses the command.
 	Grow func(data []byte) ([]byte, error)
 }
@@ -93,8 +93,8 @@ func (f *Frame) Reset() {
 	*f = Frame{Text: text, Literals: lits}
 }
 
-// Gate decides about literals before they are read.
-type Gate interface {
+// LiteralPolicy decides about literals before they are read.
+type LiteralPolicy interface {
 	// Limits are those of the next command.
 	Limits() Limits
 	// Literal is called before l is read and before the continuation request. It may set
@@ -170,8 +170,8 @@ func (rd *Reader) release() {
 	}
 }
 
-// room makes space to read into.
-func (rd *Reader) room() {
+// growBuffer makes space to read into.
+func (rd *Reader) growBuffer() {
 	if rd.r == rd.w {
 		rd.r, rd.w = 0, 0
 		return
@@ -196,7 +196,7 @@ func (rd *Reader) fill() error {
 	if err := rd.before(); err != nil {
 		return err
 	}
-	rd.room()
+	rd.growBuffer()
 	n, err := rd.conn.Read(rd.buf[rd.w:])
 	rd.w += n
 	rd.received += int64(n)
@@ -219,7 +219,7 @@ func (rd *Reader) Watch(many bool) <-chan struct{} {
 		close(done)
 		return done
 	}
-	rd.room()
+	rd.growBuffer()
 	go func() {
 		defer close(done)
 		for rd.w < len(rd.buf) {
@@ -263,9 +263,9 @@ func (rd *Reader) Unwatch() error {
 // called once the channel of Watch is closed.
 func (rd *Reader) Broken() bool { return rd.err != nil }
 
-// line appends one line, with its line end, to dst. If the line exceeds limit, whole
+// appendLine appends one line, with its line end, to dst. If the line exceeds limit, whole
 // is false and the caller must skip the rest with skipLine.
-func (rd *Reader) line(dst []byte, limit int) (_ []byte, whole bool, err error) {
+func (rd *Reader) appendLine(dst []byte, limit int) (_ []byte, whole bool, err error) {
 	for {
 		if rd.r == rd.w {
 			if err := rd.fill(); err != nil {
@@ -294,7 +294,7 @@ func (rd *Reader) line(dst []byte, limit int) (_ []byte, whole bool, err error) 
 // line end. It refuses a line longer than limit.
 func (rd *Reader) ReadLine(dst []byte, limit int) ([]byte, error) {
 	start := len(dst)
-	dst, whole, err := rd.line(dst, start+limit)
+	dst, whole, err := rd.appendLine(dst, start+limit)
 	if err != nil {
 		return dst, err
 	}
@@ -391,11 +391,11 @@ func (rd *Reader) readFull(p []byte) error {
 
 // ReadFrame reads the next command into f. An error of type *Refused leaves the
 // connection at the next command.
-func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
+func (rd *Reader) ReadFrame(f *Frame, policy LiteralPolicy) error {
 	rd.release()
 	rd.begun = false
 	f.Reset()
-	lim := gate.Limits()
+	lim := policy.Limits()
 	drain := lim.Drain
 	var refused error
 	var tail []byte // of the last line, once the command is refused
@@ -404,16 +404,16 @@ func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
 		if refused == nil {
 			var whole bool
 			var err error
-			f.Text, whole, err = rd.line(f.Text, lim.Command-f.used)
+			f.Text, whole, err = rd.appendLine(f.Text, lim.Command-f.used)
 			if err != nil {
 				return err
 			}
 			if !whole {
-				refused = syntax("command line too long")
+				refused = syntaxError("command line too long")
 				tail = append(tail[:0], f.Text[max(start, len(f.Text)-32):]...)
 			}
 			if first {
-				f.head()
+				f.parseHead()
 			}
 		} else {
 			tail = tail[:0]
@@ -426,7 +426,7 @@ func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
 			}
 			line = tail
 		}
-		l, ok := announced(line)
+		l, ok := trailingLiteral(line)
 		if !ok {
 			if refused != nil {
 				return &Refused{refused}
@@ -436,7 +436,7 @@ func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
 		l.Pos += start
 		l.Next = len(f.Text)
 		if refused == nil {
-			refused = f.admit(&l, &lim, gate)
+			refused = f.admitLiteral(&l, &lim, policy)
 		}
 		if refused != nil {
 			if !l.NonSync {
@@ -450,7 +450,7 @@ func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
 			continue
 		}
 		if !l.NonSync {
-			if err := gate.Continue(); err != nil {
+			if err := policy.Continue(); err != nil {
 				return err
 			}
 		}
@@ -476,32 +476,32 @@ func (rd *Reader) ReadFrame(f *Frame, gate Gate) error {
 // maxLiterals bounds how many literals a command has.
 const maxLiterals = 1000
 
-func (f *Frame) admit(l *Literal, lim *Limits, gate Gate) error {
+func (f *Frame) admitLiteral(l *Literal, lim *Limits, policy LiteralPolicy) error {
 	if f.Tag == "" || f.Name == "" {
-		return syntax("expected a tag and a command")
+		return syntaxError("expected a tag and a command")
 	}
 	if len(f.Literals) >= maxLiterals {
-		return syntax("too many literals")
+		return syntaxError("too many literals")
 	}
-	if err := gate.Literal(f, l); err != nil {
+	if err := policy.Literal(f, l); err != nil {
 		return err
 	}
 	if l.Data != nil {
 		return nil
 	}
 	if l.Size > int64(lim.Literal) {
-		return syntax("literal too long")
+		return syntaxError("literal too long")
 	}
 	if int64(len(f.Text)+f.used)+l.Size > int64(lim.Command) {
-		return syntax("command too long")
+		return syntaxError("command too long")
 	}
 	f.used += int(l.Size)
 	l.Data = make([]byte, l.Size)
 	return nil
 }
 
-// announced finds the literal a line ends with.
-func announced(line []byte) (Literal, bool) {
+// trailingLiteral finds the literal a line ends with.
+func trailingLiteral(line []byte) (Literal, bool) {
 	b := trimEOL(line)
 	if len(b) < 3 || b[len(b)-1] != '}' {
 		return Literal{}, false
@@ -544,8 +544,8 @@ func trimEOL(b []byte) []byte {
 	return b
 }
 
-// head finds tag and name on the first line.
-func (f *Frame) head() {
+// parseHead finds tag and name on the first line.
+func (f *Frame) parseHead() {
 	b := trimEOL(f.Text)
 	i := 0
 	for i < len(b) && isTagChar(b[i]) {

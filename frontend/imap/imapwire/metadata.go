@@ -38,7 +38,7 @@ func (s *Scanner) GetMetadata() (g GetMetadata) {
 			s.SP()
 		}
 	}
-	g.Entries = s.entries()
+	g.Entries = s.readEntries()
 	return g
 }
 
@@ -74,8 +74,8 @@ func (s *Scanner) metadataOptions(g *GetMetadata) {
 	}
 }
 
-// entries reads the names of annotations.
-func (s *Scanner) entries() (names []string) {
+// readEntries reads the names of annotations.
+func (s *Scanner) readEntries() (names []string) {
 	if !s.Peek('(') {
 		return []string{string(s.Astring())}
 	}

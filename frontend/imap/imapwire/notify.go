@@ -194,7 +194,7 @@ func (s *Scanner) newAtts() []FetchAtt {
 		return nil
 	}
 	f := Fetch{}
-	s.List(func() { f.att(s) })
+	s.List(func() { f.readItem(s) })
 	if len(f.Atts) == 0 {
 		s.Fail("expected fetch items")
 	}

@@ -75,10 +75,10 @@ func (n NumSet) Resolve(most uint32) []NumRange {
 		}
 		out = append(out, r)
 	}
-	return merge(out)
+	return mergeRanges(out)
 }
 
-func merge(rs []NumRange) []NumRange {
+func mergeRanges(rs []NumRange) []NumRange {
 	slices.SortFunc(rs, func(a, b NumRange) int {
 		if a.First < b.First {
 			return -1

@@ -38,7 +38,7 @@ func (s *Scanner) Err() error { return s.err }
 // Fail records a syntax error, unless an error is already recorded.
 func (s *Scanner) Fail(format string, args ...any) {
 	if s.err == nil {
-		s.err = syntax(format, args...)
+		s.err = syntaxError(format, args...)
 	}
 }
 
@@ -101,7 +101,7 @@ func (s *Scanner) End() error {
 	return s.err
 }
 
-func (s *Scanner) enter() bool {
+func (s *Scanner) enterNesting() bool {
 	if s.depth++; s.depth > MaxDepth {
 		s.Fail("nested too deeply")
 		return false
@@ -109,16 +109,16 @@ func (s *Scanner) enter() bool {
 	return s.ok()
 }
 
-func (s *Scanner) leave() { s.depth-- }
+func (s *Scanner) leaveNesting() { s.depth-- }
 
 // List reads a parenthesized list and calls item for each element. An empty
 // list is allowed.
 func (s *Scanner) List(item func()) {
 	s.Need('(')
-	if !s.enter() {
+	if !s.enterNesting() {
 		return
 	}
-	defer s.leave()
+	defer s.leaveNesting()
 	if s.Take(')') {
 		return
 	}
@@ -138,7 +138,7 @@ func (s *Scanner) List(item func()) {
 	}
 }
 
-func (s *Scanner) run(class uint8) []byte {
+func (s *Scanner) readRun(class uint8) []byte {
 	if s.err != nil {
 		return nil
 	}
@@ -151,7 +151,7 @@ func (s *Scanner) run(class uint8) []byte {
 
 // Atom reads an atom.
 func (s *Scanner) Atom() string {
-	a := s.run(classAtom)
+	a := s.readRun(classAtom)
 	if len(a) == 0 {
 		s.Fail("expected an atom")
 	}
@@ -184,7 +184,7 @@ func (s *Scanner) Letters() string {
 // PeekWord returns the next atom in upper case without consuming it.
 func (s *Scanner) PeekWord() string {
 	at := s.pos
-	w := strings.ToUpper(string(s.run(classAtom)))
+	w := strings.ToUpper(string(s.readRun(classAtom)))
 	s.pos = at
 	return w
 }
@@ -230,7 +230,7 @@ func (s *Scanner) Number64() uint64 {
 	return n
 }
 
-func (s *Scanner) literal() (*Literal, bool) {
+func (s *Scanner) readLiteral() (*Literal, bool) {
 	if s.err == nil && s.lit < len(s.f.Literals) && s.f.Literals[s.lit].Pos == s.pos {
 		l := &s.f.Literals[s.lit]
 		s.lit++
@@ -242,7 +242,7 @@ func (s *Scanner) literal() (*Literal, bool) {
 
 // Literal reads a literal or a binary literal, as APPEND accepts.
 func (s *Scanner) Literal() *Literal {
-	l, ok := s.literal()
+	l, ok := s.readLiteral()
 	if !ok {
 		s.Fail("expected a literal")
 		return nil
@@ -251,7 +251,7 @@ func (s *Scanner) Literal() *Literal {
 }
 
 // AtLiteral reports whether a literal announcement comes next. In a frame passed to a
-// Gate, it is the pending literal. An atom may also begin with "~".
+// LiteralPolicy, it is the pending literal. An atom may also begin with "~".
 func (s *Scanner) AtLiteral() bool {
 	return s.Peek('{') || s.Peek('~') && s.pos+1 < len(s.b) && s.b[s.pos+1] == '{'
 }
@@ -261,9 +261,9 @@ func (s *Scanner) AtLiteral() bool {
 func (s *Scanner) Octets() []byte {
 	switch s.peek() {
 	case '"':
-		return s.quoted()
+		return s.readQuoted()
 	case '{', '~':
-		l, ok := s.literal()
+		l, ok := s.readLiteral()
 		if !ok {
 			s.Fail("malformed literal")
 			return nil
@@ -283,7 +283,7 @@ func (s *Scanner) Octets() []byte {
 	return nil
 }
 
-func (s *Scanner) quoted() []byte {
+func (s *Scanner) readQuoted() []byte {
 	s.pos++
 	start := s.pos
 	escaped := false
@@ -332,7 +332,7 @@ func (s *Scanner) astring(class uint8) []byte {
 		return s.Octets()
 	}
 	at := s.pos
-	a := s.run(class)
+	a := s.readRun(class)
 	// 8-bit atoms are invalid, but clients use them for names from a UTF-8 LIST.
 	for s.ok() && s.pos < len(s.b) && (classes[s.b[s.pos]]&class != 0 || s.b[s.pos] >= 0x80 && s.UTF8) {
 		s.pos++
@@ -346,7 +346,7 @@ func (s *Scanner) astring(class uint8) []byte {
 
 // Mailbox reads the name of a mailbox and returns it in UTF-8, INBOX in upper case.
 func (s *Scanner) Mailbox() string {
-	return s.mailbox(s.Astring())
+	return s.decodeMailbox(s.Astring())
 }
 
 // Given returns the client's spelling of the last mailbox name if it was not in NFC.
@@ -355,10 +355,10 @@ func (s *Scanner) Given() string { return s.given }
 
 // ListMailbox reads a mailbox name with wildcards (RFC 9051 section 6.3.9).
 func (s *Scanner) ListMailbox() string {
-	return s.mailbox(s.astring(classList))
+	return s.decodeMailbox(s.astring(classList))
 }
 
-func (s *Scanner) mailbox(raw []byte) string {
+func (s *Scanner) decodeMailbox(raw []byte) string {
 	if s.err != nil {
 		return ""
 	}
@@ -420,7 +420,7 @@ func (s *Scanner) Flags(bare bool) []string {
 // Date reads a date (RFC 9051 section 9), quoted or not. Only its day counts.
 func (s *Scanner) Date() time.Time {
 	q := s.Take('"')
-	a := s.run(classAtom)
+	a := s.readRun(classAtom)
 	if q {
 		s.Need('"')
 	}
@@ -440,7 +440,7 @@ func (s *Scanner) DateTime() time.Time {
 		s.Fail("expected a date and time")
 		return time.Time{}
 	}
-	q := string(s.quoted())
+	q := string(s.readQuoted())
 	if !s.ok() {
 		return time.Time{}
 	}

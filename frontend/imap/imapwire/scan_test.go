@@ -309,7 +309,7 @@ func TestNumSetTwin(t *testing.T) {
 			t.Fatalf("%v of %d: %v, want %v", parts, most, got, want)
 		}
 	}
-	if got := merge([]NumRange{{1, 1<<32 - 1}, {5, 6}}); len(got) != 1 {
+	if got := mergeRanges([]NumRange{{1, 1<<32 - 1}, {5, 6}}); len(got) != 1 {
 		t.Error(got)
 	}
 }
@@ -386,7 +386,7 @@ func TestWriter(t *testing.T) {
 	if out.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
 	}
-	if w.held != nil || w.buf != nil {
+	if w.borrowed != nil || w.buf != nil {
 		t.Error("holds a buffer after Flush")
 	}
 }

@@ -168,39 +168,39 @@ var searchArg = map[string]struct {
 	op  SearchOp
 	arg func(s *Scanner, k *SearchKey)
 }{
-	"BCC":         {SearchHeader, header},
-	"CC":          {SearchHeader, header},
-	"FROM":        {SearchHeader, header},
-	"SUBJECT":     {SearchHeader, header},
-	"TO":          {SearchHeader, header},
-	"BODY":        {SearchBody, text},
-	"TEXT":        {SearchText, text},
-	"BEFORE":      {SearchBefore, date},
-	"ON":          {SearchOn, date},
-	"SINCE":       {SearchSince, date},
-	"SENTBEFORE":  {SearchSentBefore, date},
-	"SENTON":      {SearchSentOn, date},
-	"SENTSINCE":   {SearchSentSince, date},
-	"SAVEDBEFORE": {SearchSavedBefore, date},
-	"SAVEDON":     {SearchSavedOn, date},
-	"SAVEDSINCE":  {SearchSavedSince, date},
-	"LARGER":      {SearchLarger, number},
-	"SMALLER":     {SearchSmaller, number},
-	"YOUNGER":     {SearchYounger, nznumber},
-	"OLDER":       {SearchOlder, nznumber},
+	"BCC":         {SearchHeader, readHeaderKey},
+	"CC":          {SearchHeader, readHeaderKey},
+	"FROM":        {SearchHeader, readHeaderKey},
+	"SUBJECT":     {SearchHeader, readHeaderKey},
+	"TO":          {SearchHeader, readHeaderKey},
+	"BODY":        {SearchBody, readTextKey},
+	"TEXT":        {SearchText, readTextKey},
+	"BEFORE":      {SearchBefore, readDateKey},
+	"ON":          {SearchOn, readDateKey},
+	"SINCE":       {SearchSince, readDateKey},
+	"SENTBEFORE":  {SearchSentBefore, readDateKey},
+	"SENTON":      {SearchSentOn, readDateKey},
+	"SENTSINCE":   {SearchSentSince, readDateKey},
+	"SAVEDBEFORE": {SearchSavedBefore, readDateKey},
+	"SAVEDON":     {SearchSavedOn, readDateKey},
+	"SAVEDSINCE":  {SearchSavedSince, readDateKey},
+	"LARGER":      {SearchLarger, readNumberKey},
+	"SMALLER":     {SearchSmaller, readNumberKey},
+	"YOUNGER":     {SearchYounger, readNonzeroKey},
+	"OLDER":       {SearchOlder, readNonzeroKey},
 	"KEYWORD":     {SearchFlag, func(s *Scanner, k *SearchKey) { k.Text = s.Atom() }},
 	"UID":         {SearchUID, func(s *Scanner, k *SearchKey) { k.Set = s.NumSet() }},
 	"UIDAFTER":    {SearchUID, uidAfter}, // RFC 9738 section 3.2
 	"UIDBEFORE":   {SearchUID, uidBefore},
-	"EMAILID":     {SearchEmailID, text},
-	"THREADID":    {SearchThreadID, text},
+	"EMAILID":     {SearchEmailID, readTextKey},
+	"THREADID":    {SearchThreadID, readTextKey},
 }
 
-func header(s *Scanner, k *SearchKey)   { k.Text = string(s.Astring()) }
-func text(s *Scanner, k *SearchKey)     { k.Text = string(s.Astring()) }
-func date(s *Scanner, k *SearchKey)     { k.Time = s.Date() }
-func number(s *Scanner, k *SearchKey)   { k.Number = s.Number64() }
-func nznumber(s *Scanner, k *SearchKey) { k.Number = uint64(s.NZNumber()) }
+func readHeaderKey(s *Scanner, k *SearchKey)  { k.Text = string(s.Astring()) }
+func readTextKey(s *Scanner, k *SearchKey)    { k.Text = string(s.Astring()) }
+func readDateKey(s *Scanner, k *SearchKey)    { k.Time = s.Date() }
+func readNumberKey(s *Scanner, k *SearchKey)  { k.Number = s.Number64() }
+func readNonzeroKey(s *Scanner, k *SearchKey) { k.Number = uint64(s.NZNumber()) }
 
 // uidAfter reads the UID above which messages match. The range avoids "*", which would
 // match the last message even if its UID is lower.
@@ -259,11 +259,11 @@ var searchReturns = map[string]SearchReturn{
 // Search reads the arguments of SEARCH.
 func (s *Scanner) Search() (q Search) {
 	s.SP()
-	q.arguments(s)
+	q.readArguments(s)
 	return q
 }
 
-func (q *Search) arguments(s *Scanner) {
+func (q *Search) readArguments(s *Scanner) {
 	q.returnOptions(s)
 	if s.PeekWord() == "CHARSET" {
 		s.Atom()
@@ -271,11 +271,11 @@ func (q *Search) arguments(s *Scanner) {
 		q.Charset = strings.ToUpper(string(s.Astring()))
 		s.SP()
 	}
-	q.program(s)
+	q.readKeys(s)
 }
 
-// program reads the search keys to the end of the command.
-func (q *Search) program(s *Scanner) {
+// readKeys reads the search keys to the end of the command.
+func (q *Search) readKeys(s *Scanner) {
 	q.Key = s.searchKeys(q, func() bool {
 		// A trailing space is harmless.
 		if !s.Peek(' ') {
@@ -307,10 +307,10 @@ func (s *Scanner) searchKeys(q *Search, more func() bool) SearchKey {
 }
 
 func (s *Scanner) searchKey(q *Search) SearchKey {
-	if !s.enter() {
+	if !s.enterNesting() {
 		return SearchKey{}
 	}
-	defer s.leave()
+	defer s.leaveNesting()
 	if q.keys++; q.keys > maxKeys {
 		s.Fail("too many search keys")
 		return SearchKey{}

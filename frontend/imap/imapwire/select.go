@@ -40,7 +40,7 @@ func (s *Scanner) Select() (sel Select) {
 				s.Fail("QRESYNC is given twice")
 			}
 			s.SP()
-			sel.QResync = s.qresync()
+			sel.QResync = s.readQResync()
 		default:
 			s.Fail("unknown select parameter")
 		}
@@ -48,7 +48,7 @@ func (s *Scanner) Select() (sel Select) {
 	return sel
 }
 
-func (s *Scanner) qresync() *QResync {
+func (s *Scanner) readQResync() *QResync {
 	q := new(QResync)
 	s.Need('(')
 	q.UIDValidity = s.NZNumber()
@@ -62,25 +62,25 @@ func (s *Scanner) qresync() *QResync {
 			q.Known = NumSet{Ranges: s.plainSet()}.Resolve(0)
 			if s.Peek(' ') {
 				s.SP()
-				s.match(q)
+				s.readSequenceMatch(q)
 			}
 		} else {
-			s.match(q)
+			s.readSequenceMatch(q)
 		}
 	}
 	s.Need(')')
 	return q
 }
 
-// match reads message sequence match data (RFC 7162 section 3.2.5.2).
-func (s *Scanner) match(q *QResync) {
+// readSequenceMatch reads message sequence match data (RFC 7162 section 3.2.5.2).
+func (s *Scanner) readSequenceMatch(q *QResync) {
 	s.Need('(')
 	q.MatchSeqs = s.plainSet()
 	s.SP()
 	q.MatchUIDs = s.plainSet()
 	s.Need(')')
-	a, ok := ascending(q.MatchSeqs)
-	b, ok2 := ascending(q.MatchUIDs)
+	a, ok := isAscending(q.MatchSeqs)
+	b, ok2 := isAscending(q.MatchUIDs)
 	if !ok || !ok2 {
 		s.Fail("match data must ascend")
 	} else if a != b {
@@ -103,9 +103,9 @@ func (s *Scanner) plainSet() []NumRange {
 	return set.Ranges
 }
 
-// ascending reports whether a set ascends as it was written, and how many
+// isAscending reports whether a set ascends as it was written, and how many
 // numbers are in it.
-func ascending(rs []NumRange) (n uint64, ok bool) {
+func isAscending(rs []NumRange) (n uint64, ok bool) {
 	last := uint32(0)
 	for _, r := range rs {
 		if r.First <= last || r.Last < r.First {

@@ -62,19 +62,19 @@ func (s *Scanner) Sort() (q Sort) {
 	if len(q.Keys) == 0 {
 		s.Fail("expected a sort key")
 	}
-	q.criteria(s)
+	q.readCriteria(s)
 	return q
 }
 
-// criteria reads what SORT and THREAD search for: the charset comes first
+// readCriteria reads what SORT and THREAD search for: the charset comes first
 // always.
-func (q *Search) criteria(s *Scanner) {
+func (q *Search) readCriteria(s *Scanner) {
 	s.SP()
 	if q.Charset = strings.ToUpper(string(s.Astring())); q.Charset == "" {
 		s.Fail("expected a charset")
 	}
 	s.SP()
-	q.program(s)
+	q.readKeys(s)
 }
 
 // Thread holds the arguments of THREAD.
@@ -87,6 +87,6 @@ type Thread struct {
 func (s *Scanner) Thread() (q Thread) {
 	s.SP()
 	q.Algorithm = s.Word()
-	q.criteria(s)
+	q.readCriteria(s)
 	return q
 }

@@ -73,7 +73,7 @@ func urlSection(section, partial string) (*Section, bool) {
 	}
 	var f Fetch
 	s := &Scanner{f: &Frame{}, b: []byte("[" + text + "]")}
-	f.section(s, FetchSection, true)
+	f.readSection(s, FetchSection, true)
 	if s.End() != nil {
 		return nil, false
 	}

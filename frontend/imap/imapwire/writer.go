@@ -19,11 +19,11 @@ var outBuffers = sync.Pool{New: func() any { b := make([]byte, 0, writeBuffer+4<
 // After an error it sends nothing more, and Err returns the error. A writer without
 // unsent output holds no buffer.
 type Writer struct {
-	w     io.Writer
-	held  *[]byte
-	buf   []byte
-	err   error
-	first bool // nothing was written inside the innermost parenthesis yet
+	w        io.Writer
+	borrowed *[]byte
+	buf      []byte
+	err      error
+	first    bool // nothing was written inside the innermost parenthesis yet
 
 	// UTF8 is set once the client enabled IMAP4rev2 or UTF8=ACCEPT: quoted
 	// strings may hold UTF-8 then, and mailbox names do.
@@ -41,9 +41,9 @@ func (w *Writer) Err() error { return w.err }
 // Buf returns the unsent output for appending to it; SetBuf takes it back.
 // Between the two nothing else of the writer may be called.
 func (w *Writer) Buf() []byte {
-	if w.held == nil {
-		w.held = outBuffers.Get().(*[]byte)
-		w.buf = (*w.held)[:0]
+	if w.borrowed == nil {
+		w.borrowed = outBuffers.Get().(*[]byte)
+		w.buf = (*w.borrowed)[:0]
 	}
 	return w.buf
 }
@@ -64,20 +64,20 @@ func (w *Writer) send() {
 		w.Sent += int64(n)
 	}
 	if cap(w.buf) > 4*writeBuffer { // one large response must not pin its memory
-		w.buf = *w.held
+		w.buf = *w.borrowed
 	}
 	w.buf = w.buf[:0]
 }
 
 // Flush sends everything and gives up the buffer.
 func (w *Writer) Flush() error {
-	if w.held == nil {
+	if w.borrowed == nil {
 		return w.err
 	}
 	w.send()
-	*w.held = w.buf
-	outBuffers.Put(w.held)
-	w.held, w.buf = nil, nil
+	*w.borrowed = w.buf
+	outBuffers.Put(w.borrowed)
+	w.borrowed, w.buf = nil, nil
 	return w.err
 }
 

@@ -19,8 +19,8 @@ type Forest struct {
 	byID map[uint64]int32
 	// steps bounds the total work of cycle detection.
 	steps int
-	// room is scratch space for sorting siblings.
-	room []int32
+	// buf is scratch space for sorting siblings.
+	buf []int32
 }
 
 type threadNode struct {
@@ -48,7 +48,7 @@ type Message struct {
 	Subject []byte // the collated base subject
 }
 
-func (f *Forest) node(m Message) int32 {
+func (f *Forest) addNode(m Message) int32 {
 	f.nodes = append(f.nodes, threadNode{
 		parent: none, child: none, next: none, last: none,
 		uid: m.UID, date: m.Date, reply: m.Reply, subject: m.Subject,
@@ -62,7 +62,7 @@ func (f *Forest) Add(m Message, refs []uint64) {
 	n := none
 	if m.ID != 0 {
 		if at, ok := f.byID[m.ID]; !ok {
-			n = f.node(m)
+			n = f.addNode(m)
 			f.byID[m.ID] = n
 		} else if f.nodes[at].uid == 0 {
 			n = at
@@ -70,18 +70,18 @@ func (f *Forest) Add(m Message, refs []uint64) {
 		}
 	}
 	if n == none {
-		n = f.node(m) // no id, or one that another message has already
+		n = f.addNode(m) // no id, or one that another message has already
 	}
 	// (A) Chain the references, without changing existing links.
 	last := none
 	for _, id := range refs {
 		at, ok := f.byID[id]
 		if !ok {
-			at = f.node(Message{})
+			at = f.addNode(Message{})
 			f.byID[id] = at
 		}
-		if last != none && f.nodes[at].parent == none && !f.above(at, last) {
-			f.link(at, last)
+		if last != none && f.nodes[at].parent == none && !f.isAncestor(at, last) {
+			f.linkChild(at, last)
 		}
 		last = at
 	}
@@ -93,17 +93,17 @@ func (f *Forest) Add(m Message, refs []uint64) {
 	if f.nodes[n].parent == last || f.nodes[n].parent != none && f.steps < 0 {
 		return
 	}
-	if f.above(n, last) {
+	if f.isAncestor(n, last) {
 		f.unlink(n)
 		return
 	}
 	f.unlink(n)
-	f.link(n, last)
+	f.linkChild(n, last)
 }
 
-// above reports whether n is m or an ancestor of m. Once the step budget is spent it
+// isAncestor reports whether n is m or an ancestor of m. Once the step budget is spent it
 // returns true, so no link is made.
-func (f *Forest) above(n, m int32) bool {
+func (f *Forest) isAncestor(n, m int32) bool {
 	if n == m {
 		return true
 	}
@@ -121,8 +121,8 @@ func (f *Forest) above(n, m int32) bool {
 	return false
 }
 
-// link makes n, which has no parent, the last child of another.
-func (f *Forest) link(n, parent int32) {
+// linkChild makes n, which has no parent, the last child of another.
+func (f *Forest) linkChild(n, parent int32) {
 	f.nodes[n].parent, f.nodes[n].next = parent, none
 	p := &f.nodes[parent]
 	if p.last == none {
@@ -155,56 +155,56 @@ func (f *Forest) unlink(n int32) {
 	f.nodes[n].parent, f.nodes[n].next = none, none
 }
 
-// kids returns the children of a node. The result is valid until the next call.
-func (f *Forest) kids(n int32) []int32 {
-	f.room = f.room[:0]
+// children returns the children of a node. The result is valid until the next call.
+func (f *Forest) children(n int32) []int32 {
+	f.buf = f.buf[:0]
 	for k := f.nodes[n].child; k != none; k = f.nodes[k].next {
-		f.room = append(f.room, k)
+		f.buf = append(f.buf, k)
 	}
-	return f.room
+	return f.buf
 }
 
 // setKids makes kids the children of a node, in this order.
 func (f *Forest) setKids(n int32, kids []int32) {
 	f.nodes[n].child, f.nodes[n].last = none, none
 	for _, k := range kids {
-		f.link(k, n)
+		f.linkChild(k, n)
 	}
 }
 
-// references is steps 2 to 6 of REFERENCES in RFC 5256 section 3.
-func (f *Forest) references() {
-	f.gather()
-	f.prune()
+// threadByReferences is steps 2 to 6 of REFERENCES in RFC 5256 section 3.
+func (f *Forest) threadByReferences() {
+	f.gatherRoots()
+	f.pruneDummies()
 	f.sortRoots()
 	f.bySubject()
 	f.sortBelow()
 	f.sortRoots()
 }
 
-// refs implements REFS: REFERENCES without merging by subject, and with the most
+// threadByRefs implements REFS: REFERENCES without merging by subject, and with the most
 // recently active thread last.
-func (f *Forest) refs() {
-	f.gather()
-	f.prune()
+func (f *Forest) threadByRefs() {
+	f.gatherRoots()
+	f.pruneDummies()
 	f.sortBelow()
 	f.sortRoots()
 }
 
-// gather is step 2: nodes without a parent become children of the root.
-func (f *Forest) gather() {
+// gatherRoots is step 2: nodes without a parent become children of the root.
+func (f *Forest) gatherRoots() {
 	for n := int32(1); n < int32(len(f.nodes)); n++ {
 		if f.nodes[n].parent == none {
-			f.link(n, root)
+			f.linkChild(n, root)
 		}
 	}
 	f.byID = nil
 }
 
-// prune is step 3: it replaces dummies with their children. A top-level dummy with
+// pruneDummies is step 3: it replaces dummies with their children. A top-level dummy with
 // several children stays.
-func (f *Forest) prune() {
-	for _, n := range f.downward() {
+func (f *Forest) pruneDummies() {
+	for _, n := range f.postOrder() {
 		if f.nodes[n].child == none {
 			continue
 		}
@@ -231,8 +231,8 @@ func (f *Forest) prune() {
 	}
 }
 
-// downward returns the root and all its descendants, children before parents.
-func (f *Forest) downward() []int32 {
+// postOrder returns the root and all its descendants, children before parents.
+func (f *Forest) postOrder() []int32 {
 	order := make([]int32, 0, len(f.nodes))
 	order = append(order, root)
 	for i := 0; i < len(order); i++ {
@@ -244,18 +244,18 @@ func (f *Forest) downward() []int32 {
 	return order
 }
 
-// dated returns the message by which a node is sorted: the node itself, or the first
+// sortMessage returns the message by which a node is sorted: the node itself, or the first
 // child of a dummy.
-func (f *Forest) dated(n int32) *threadNode {
+func (f *Forest) sortMessage(n int32) *threadNode {
 	for f.nodes[n].uid == 0 && f.nodes[n].child != none {
 		n = f.nodes[n].child
 	}
 	return &f.nodes[n]
 }
 
-// compare orders by sent date and then by place in the mailbox.
-func (f *Forest) compare(a, b int32) int {
-	x, y := f.dated(a), f.dated(b)
+// compareByDate orders by sent date and then by place in the mailbox.
+func (f *Forest) compareByDate(a, b int32) int {
+	x, y := f.sortMessage(a), f.sortMessage(b)
 	if x.date != y.date {
 		return cmp.Compare(x.date, y.date)
 	}
@@ -267,8 +267,8 @@ func (f *Forest) sortKids(n int32) {
 	if c := f.nodes[n].child; c == none || f.nodes[c].next == none {
 		return
 	}
-	kids := f.kids(n)
-	slices.SortFunc(kids, f.compare)
+	kids := f.children(n)
+	slices.SortFunc(kids, f.compareByDate)
 	f.setKids(n, kids)
 }
 
@@ -285,9 +285,9 @@ func (f *Forest) sortRoots() {
 	}
 	latest := make(map[int32]uint64)
 	for n := f.nodes[root].child; n != none; n = f.nodes[n].next {
-		latest[n] = f.latest(n)
+		latest[n] = f.latestDate(n)
 	}
-	kids := f.kids(root)
+	kids := f.children(root)
 	slices.SortFunc(kids, func(a, b int32) int {
 		if latest[a] != latest[b] {
 			return cmp.Compare(latest[a], latest[b])
@@ -297,8 +297,8 @@ func (f *Forest) sortRoots() {
 	f.setKids(root, kids)
 }
 
-// latest returns the latest date at or below a node.
-func (f *Forest) latest(n int32) uint64 {
+// latestDate returns the latest date at or below a node.
+func (f *Forest) latestDate(n int32) uint64 {
 	latest := uint64(0)
 	below := []int32{n}
 	for len(below) > 0 {
@@ -316,7 +316,7 @@ func (f *Forest) latest(n int32) uint64 {
 
 // sortBelow is step 6: siblings by sent date, the deepest first.
 func (f *Forest) sortBelow() {
-	for _, n := range f.downward() {
+	for _, n := range f.postOrder() {
 		if n != root {
 			f.sortKids(n)
 		}
@@ -325,7 +325,7 @@ func (f *Forest) sortBelow() {
 
 // subjectOf returns the base subject of a thread. A dummy uses that of its first
 // child.
-func (f *Forest) subjectOf(n int32) []byte { return f.dated(n).subject }
+func (f *Forest) subjectOf(n int32) []byte { return f.sortMessage(n).subject }
 
 // bySubject is step 5: threads with one base subject become one.
 func (f *Forest) bySubject() {
@@ -335,7 +335,7 @@ func (f *Forest) bySubject() {
 		s := f.subjectOf(n)
 		return maphash.Bytes(seed, s), len(s) > 0
 	}
-	tops := slices.Clone(f.kids(root))
+	tops := slices.Clone(f.children(root))
 	// (B) Choose the thread that absorbs the others. Prefer a dummy to a message, and a
 	// non-reply to a reply.
 	for _, n := range tops {
@@ -363,23 +363,23 @@ func (f *Forest) bySubject() {
 		here, there := f.nodes[n].uid != 0, f.nodes[into].uid != 0
 		switch {
 		case !here && !there:
-			kids := slices.Clone(f.kids(n))
+			kids := slices.Clone(f.children(n))
 			f.nodes[n].child, f.nodes[n].last = none, none
 			for _, kid := range kids {
-				f.link(kid, into)
+				f.linkChild(kid, into)
 			}
 			gone[n] = true
 		case !there, f.nodes[n].reply && !f.nodes[into].reply:
 			gone[n] = true
 			f.nodes[n].parent = none
-			f.link(n, into)
+			f.linkChild(n, into)
 		default:
-			d := f.node(Message{})
+			d := f.addNode(Message{})
 			moved[into] = d
 			gone[n] = true
 			f.nodes[into].parent, f.nodes[n].parent = none, none
-			f.link(into, d)
-			f.link(n, d)
+			f.linkChild(into, d)
+			f.linkChild(n, d)
 			table[k] = d
 		}
 	}
@@ -406,12 +406,12 @@ func (f *Forest) orderedSubject() {
 		if n := bytes.Compare(f.nodes[a].subject, f.nodes[b].subject); n != 0 {
 			return n
 		}
-		return f.compare(a, b)
+		return f.compareByDate(a, b)
 	})
 	var tops []int32
 	for i, n := range order {
 		if i > 0 && bytes.Equal(f.nodes[n].subject, f.nodes[tops[len(tops)-1]].subject) {
-			f.link(n, tops[len(tops)-1])
+			f.linkChild(n, tops[len(tops)-1])
 			continue
 		}
 		tops = append(tops, n)

@@ -21,8 +21,8 @@ type Algorithm struct {
 
 var threadings = map[string]Algorithm{
 	"ORDEREDSUBJECT": {false, byFirst, (*Forest).orderedSubject},
-	"REFERENCES":     {true, byFirst, (*Forest).references},
-	"REFS":           {true, byLatest, (*Forest).refs},
+	"REFERENCES":     {true, byFirst, (*Forest).threadByReferences},
+	"REFS":           {true, byLatest, (*Forest).threadByRefs},
 }
 
 // Lookup returns the algorithm with the given upper-case name.
@@ -35,7 +35,7 @@ func Lookup(name string) (Algorithm, bool) {
 // then Build once, then Append.
 func New(a Algorithm, n int) *Forest {
 	f := &Forest{how: a, nodes: make([]threadNode, 0, n+1), byID: map[uint64]int32{}, steps: 64*n + 1<<20}
-	f.node(Message{})
+	f.addNode(Message{})
 	return f
 }
 

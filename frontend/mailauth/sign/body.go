@@ -18,15 +18,15 @@ type shortener struct {
 	text  headerText
 }
 
-// shorten breaks every long line that can be broken without changing the decoded message.
-func shorten(raw []byte) []byte {
+// shortenLines breaks every long line that can be broken without changing the decoded message.
+func shortenLines(raw []byte) []byte {
 	s := shortener{editor{raw: raw}, message.Parse(raw).Parts, newHeaderText(raw)}
-	s.part(&s.parts[0], true)
+	s.shortenPart(&s.parts[0], true)
 	return s.result()
 }
 
-// part shortens a part and its children. whole is set if the part is a message.
-func (s *shortener) part(p *message.Part, whole bool) {
+// shortenPart shortens a part and its children. whole is set if the part is a message.
+func (s *shortener) shortenPart(p *message.Part, whole bool) {
 	var body []byte
 	var encoding string // the new one, if it changes
 	if old := p.Body.Of(s.raw); (p.Kind == message.Leaf || p.Kind == message.Message && s.parts[p.Child].Made) && hasLongLine(old) {
@@ -36,8 +36,8 @@ func (s *shortener) part(p *message.Part, whole bool) {
 	for f := range message.Fields(p.Header.Of(s.raw)) {
 		r := message.Range{Off: at, Len: len(f.Raw)}
 		at = r.End()
-		version = version || is(f.Name, "mime-version")
-		if encoding != "" && is(f.Name, "content-transfer-encoding") {
+		version = version || equalsASCII(f.Name, "mime-version")
+		if encoding != "" && equalsASCII(f.Name, "content-transfer-encoding") {
 			s.replace(r, nil)
 		} else if hasLongLine(f.Raw) {
 			s.replace(r, shortenField(f, s.text))
@@ -60,7 +60,7 @@ func (s *shortener) part(p *message.Part, whole bool) {
 		return // any change would break the author's signature (RFC 1847 section 2.1)
 	}
 	for c := p.Child; c >= 0 && !s.parts[c].Made; c = s.parts[c].Next {
-		s.part(&s.parts[c], p.Kind == message.Message)
+		s.shortenPart(&s.parts[c], p.Kind == message.Message)
 	}
 }
 
@@ -68,13 +68,13 @@ func (s *shortener) part(p *message.Part, whole bool) {
 // one. It returns nil for an unknown encoding.
 func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 	switch e := p.Encoding; {
-	case is(e, "base64"):
+	case equalsASCII(e, "base64"):
 		for line := range bytes.Lines(body) {
 			// Decoders skip hyphens, but a line that begins with two can be a delimiter.
 			out = appendBroken(out, bytes.ReplaceAll(bytes.TrimSuffix(line, crlf), []byte("-"), nil))
 		}
 		return out, ""
-	case is(e, "quoted-printable"):
+	case equalsASCII(e, "quoted-printable"):
 		for line := range bytes.Lines(body) {
 			text, ended := bytes.CutSuffix(line, crlf)
 			if out = appendSoftBroken(out, bytes.TrimRight(text, " \t")); ended {
@@ -82,9 +82,9 @@ func encodeBody(p *message.Part, body []byte) (out []byte, encoding string) {
 			}
 		}
 		return out, ""
-	case len(e) > 0 && !is(e, "7bit") && !is(e, "8bit") && !is(e, "binary") || p.Kind != message.Leaf:
+	case len(e) > 0 && !equalsASCII(e, "7bit") && !equalsASCII(e, "8bit") && !equalsASCII(e, "binary") || p.Kind != message.Leaf:
 		return nil, ""
-	case !is(p.Type, "text"):
+	case !equalsASCII(p.Type, "text"):
 		return appendBroken(nil, base64.StdEncoding.AppendEncode(nil, body)), "base64"
 	}
 	var quoted []byte
@@ -118,14 +118,14 @@ func appendBroken(dst, text []byte) []byte {
 // mime/quotedprintable, it starts no piece with two hyphens, which could form a delimiter.
 func appendSoftBroken(dst, line []byte) []byte {
 	for {
-		room := encodedLine
+		available := encodedLine
 		if bytes.HasPrefix(line, []byte("--")) {
-			dst, line, room = append(dst, "=2D"...), line[1:], room-3
+			dst, line, available = append(dst, "=2D"...), line[1:], available-3
 		}
-		if len(line) <= room {
+		if len(line) <= available {
 			return append(dst, line...)
 		}
-		n := room - 1
+		n := available - 1
 		if i := bytes.IndexByte(line[n-2:n], '='); i >= 0 {
 			n += i - 2
 		}

@@ -86,12 +86,12 @@ func encodeField(name, value []byte, text headerText) []byte {
 		v = appendWords(nil, text(v))
 	case addresses:
 		// The caller has checked the sender's addresses, so they must stay the same.
-		if encoded := encodeNames(v, text); slices.Equal(mailboxes(encoded), mailboxes(v)) {
+		if encoded := encodeNames(v, text); slices.Equal(splitMailboxes(encoded), splitMailboxes(v)) {
 			v = encoded
 		}
 	case parameters:
 		// RFC 2231 section 4.
-		if kind, params, err := mime.ParseMediaType(string(v)); err == nil && utf8.Valid(v) && ascii([]byte(params["boundary"])) {
+		if kind, params, err := mime.ParseMediaType(string(v)); err == nil && utf8.Valid(v) && isASCII([]byte(params["boundary"])) {
 			if s := mime.FormatMediaType(kind, params); s != "" {
 				v = []byte(s)
 			}
@@ -100,7 +100,7 @@ func encodeField(name, value []byte, text headerText) []byte {
 	return fmt.Appendf(nil, "%s: %s\r\n", name, v)
 }
 
-func mailboxes(v []byte) (list []string) {
+func splitMailboxes(v []byte) (list []string) {
 	for _, a := range message.ParseAddresses(v) {
 		if a.Host != nil {
 			list = append(list, string(a.Mailbox)+"@"+string(a.Host))
@@ -126,9 +126,9 @@ func appendWords(dst, text []byte) []byte {
 	return dst
 }
 
-// token returns the length of the quoted string, comment, angle address or single byte
+// tokenLength returns the length of the quoted string, comment, angle address or single byte
 // that v begins with. One that does not end takes all of v.
-func token(v []byte) int {
+func tokenLength(v []byte) int {
 	kind := strings.IndexByte(`"(<`, v[0])
 	if kind < 0 {
 		return 1
@@ -167,11 +167,11 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 	// delimiter shows whether they are a name or an address.
 	var run, phrase []byte
 	for len(v) > 0 {
-		t := v[:token(v)]
+		t := v[:tokenLength(v)]
 		v = v[len(t):]
 		switch t[0] {
 		case '<', ':', ',', ';':
-			if (t[0] == '<' || t[0] == ':') && !ascii(run) {
+			if (t[0] == '<' || t[0] == ':') && !isASCII(run) {
 				if len(out) > 0 {
 					out = append(out, ' ')
 				}
@@ -183,7 +183,7 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 			run, phrase = append(run, t...), append(phrase, unquote(t)...)
 		case '(':
 			phrase = append(phrase, t...)
-			if !ascii(t) {
+			if !isASCII(t) {
 				t = append(appendWords([]byte("("), text(unquote(t))), ')')
 			}
 			run = append(run, t...)
@@ -194,9 +194,9 @@ func encodeNames(v []byte, text headerText) (out []byte) {
 	return append(out, run...)
 }
 
-// fold breaks the lines of a field that are longer than limit before white space (RFC 5322
+// foldField breaks the lines of a field that are longer than limit before white space (RFC 5322
 // section 2.2.3). No new line consists of white space only.
-func fold(field []byte, limit int) (out []byte) {
+func foldField(field []byte, limit int) (out []byte) {
 	const space = " \t"
 	// A fold directly after the colon adds a space to the value for some readers.
 	keep := bytes.IndexByte(field, ':') + 2
@@ -224,7 +224,7 @@ func fold(field []byte, limit int) (out []byte) {
 // shortenField folds a field with a long line. If that is not enough, it adds white space
 // where the grammar ignores it, or encodes the text.
 func shortenField(f message.Field, text headerText) []byte {
-	if out := fold(f.Raw, maxLine); !hasLongLine(out) || len(f.Name) == 0 {
+	if out := foldField(f.Raw, maxLine); !hasLongLine(out) || len(f.Name) == 0 {
 		return out
 	}
 	var spaced []byte
@@ -236,7 +236,7 @@ func shortenField(f message.Field, text headerText) []byte {
 		spaced = appendWords(nil, text(v))
 	default:
 		for len(v) > 0 {
-			t := v[:token(v)]
+			t := v[:tokenLength(v)]
 			spaced, v = append(spaced, t...), v[len(t):]
 			if s == addresses && t[0] == ',' || s == parameters && t[0] == ';' || s == identifiers && t[0] == '<' {
 				spaced = append(spaced, ' ')
@@ -244,5 +244,5 @@ func shortenField(f message.Field, text headerText) []byte {
 		}
 	}
 	end := f.Raw[len(bytes.TrimSuffix(f.Raw, crlf)):] // the last field of a part may lack it
-	return fold(fmt.Appendf(nil, "%s: %s%s", f.Name, bytes.TrimRight(spaced, " "), end), foldAt)
+	return foldField(fmt.Appendf(nil, "%s: %s%s", f.Name, bytes.TrimRight(spaced, " "), end), foldAt)
 }

@@ -126,12 +126,12 @@ func (r Record) Matches(txt []string) bool {
 	if len(txt) != 1 {
 		return false
 	}
-	want, got := tags(r.Value), tags(txt[0])
+	want, got := parseKeyRecord(r.Value), parseKeyRecord(txt[0])
 	return got["p"] == want["p"] && got["k"] == want["k"] && got["v"] == want["v"]
 }
 
-// tags parses a key record and fills in the defaults.
-func tags(record string) map[string]string {
+// parseKeyRecord parses a key record and fills in the defaults.
+func parseKeyRecord(record string) map[string]string {
 	m := map[string]string{"v": "DKIM1", "k": "rsa"}
 	for tag := range strings.SplitSeq(strings.Join(strings.Fields(record), ""), ";") {
 		name, value, _ := strings.Cut(tag, "=")

@@ -47,16 +47,16 @@ type Facts struct {
 // Inspect returns the facts of a message. Forwarded mail needs it, because Prepare must
 // not change such mail.
 func Inspect(raw []byte) Facts {
-	facts := Facts{EightBit: !ascii(raw)}
+	facts := Facts{EightBit: !isASCII(raw)}
 	from := false
 	for f := range message.Fields(raw) {
-		if facts.EightBit && !ascii(f.Raw) && utf8.Valid(f.Raw) {
+		if facts.EightBit && !isASCII(f.Raw) && utf8.Valid(f.Raw) {
 			facts.UTF8 = true
 		}
 		switch {
-		case is(f.Name, "tls-required"):
-			facts.TLSOptional = is(message.Unfold(f.Value), "no")
-		case is(f.Name, "from") && !from:
+		case equalsASCII(f.Name, "tls-required"):
+			facts.TLSOptional = equalsASCII(message.Unfold(f.Value), "no")
+		case equalsASCII(f.Name, "from") && !from:
 			from = true
 			facts.Domain = firstDomain(f.Value)
 		}
@@ -94,7 +94,7 @@ func Prepare(raw []byte, o Options) ([]byte, Facts, error) {
 		return nil, Facts{}, err
 	}
 	if hasLongLine(raw) {
-		if raw = shorten(raw); hasLongLine(raw) {
+		if raw = shortenLines(raw); hasLongLine(raw) {
 			return nil, Facts{}, ErrLongLine
 		}
 	}
@@ -110,15 +110,15 @@ func prepareHeader(raw []byte, o Options) ([]byte, error) {
 	for f := range message.Fields(raw) {
 		r := message.Range{Off: at, Len: len(f.Raw)}
 		at = r.End()
-		field := repair(f)
+		field := repairFieldName(f)
 		name, value, _ := bytes.Cut(field, []byte(":"))
 		switch lower := strings.ToLower(string(name)); lower {
 		case "bcc", "resent-bcc", "return-path", "authentication-results", "received-spf":
 			field = nil
 		default:
 			date, id, from = date || lower == "date", id || lower == "message-id", from || lower == "from"
-			if !ascii(value) {
-				field = fold(encodeField(name, value, text), foldAt)
+			if !isASCII(value) {
+				field = foldField(encodeField(name, value, text), foldAt)
 			}
 		}
 		if !bytes.Equal(field, f.Raw) {
@@ -148,9 +148,9 @@ func prepareHeader(raw []byte, o Options) ([]byte, error) {
 	return e.result(), nil
 }
 
-// repair returns a field with the colon directly after its name. A line that is no field
+// repairFieldName returns a field with the colon directly after its name. A line that is no field
 // gets a name, because other servers would end the header before it.
-func repair(f message.Field) []byte {
+func repairFieldName(f message.Field) []byte {
 	if len(f.Name) > 0 && f.Raw[len(f.Name)] == ':' {
 		return f.Raw
 	}
@@ -195,7 +195,7 @@ func hasLongLine(b []byte) bool {
 	return false
 }
 
-func ascii(b []byte) bool {
+func isASCII(b []byte) bool {
 	for ; len(b) >= 8; b = b[8:] {
 		if b[0]|b[1]|b[2]|b[3]|b[4]|b[5]|b[6]|b[7] >= utf8.RuneSelf {
 			return false
@@ -209,7 +209,7 @@ func ascii(b []byte) bool {
 	return true
 }
 
-// is compares a name with an ASCII word, without case.
-func is(name []byte, word string) bool {
+// equalsASCII compares a name with an ASCII word, without case.
+func equalsASCII(name []byte, word string) bool {
 	return len(name) == len(word) && strings.EqualFold(string(name), word)
 }

@@ -148,7 +148,7 @@ func TestPrepareHeader(t *testing.T) {
 		if want := head + want + "\r\n\r\nBcc: text\r\n"; err != nil || string(out) != want {
 			t.Errorf("%q: got %q, %v; want %q", in, out, err, want)
 		}
-		if facts.UTF8 == ascii([]byte(want)) {
+		if facts.UTF8 == isASCII([]byte(want)) {
 			t.Errorf("%q: UTF8 is %v", in, facts.UTF8)
 		}
 	}
@@ -231,7 +231,7 @@ func FuzzPrepare(f *testing.F) {
 			t.Errorf("wrong fields in %q", out)
 		}
 		if from := message.Lookup([]byte(in), "From"); from != nil && len(message.LookupAll(out, "From")) == 1 {
-			if got, want := mailboxes(message.Lookup(out, "From")), mailboxes(from); len(from) < 900 && !slices.Equal(got, want) {
+			if got, want := splitMailboxes(message.Lookup(out, "From")), splitMailboxes(from); len(from) < 900 && !slices.Equal(got, want) {
 				t.Errorf("From is %q, want %q", got, want)
 			}
 		}

@@ -84,7 +84,7 @@ func headerKeys(raw []byte) []string {
 	var counts [len(signed)]int
 	for f := range message.Fields(raw) {
 		for i, name := range signed {
-			if is(f.Name, name) {
+			if equalsASCII(f.Name, name) {
 				counts[i]++
 			}
 		}

@@ -26,7 +26,7 @@ var table = sync.OnceValue(func() *[common][]byte {
 func Append(dst, text []byte) []byte {
 	var t *[common][]byte
 	for i := 0; i < len(text); {
-		if n := ascii(text[i:]); n > 0 {
+		if n := asciiPrefixLength(text[i:]); n > 0 {
 			at := len(dst)
 			dst = append(dst, text[i:i+n]...)
 			toUpper(dst[at:])
@@ -49,8 +49,8 @@ func Append(dst, text []byte) []byte {
 
 const ones = 0x0101010101010101 // multiplying a byte by this repeats it eight times
 
-// ascii returns how many bytes of ASCII a text begins with.
-func ascii(text []byte) int {
+// asciiPrefixLength returns how many bytes of ASCII a text begins with.
+func asciiPrefixLength(text []byte) int {
 	n := 0
 	for len(text)-n >= 8 && binary.LittleEndian.Uint64(text[n:])&(0x80*ones) == 0 {
 		n += 8
@@ -80,8 +80,8 @@ func toUpper(b []byte) {
 // character, decomposed as far as it goes. Marks are left in their order.
 func appendRune(dst []byte, r rune) []byte {
 	r = unicode.ToTitle(r)
-	var room [utf8.UTFMax]byte
-	text := room[:utf8.EncodeRune(room[:], r)]
+	var buf [utf8.UTFMax]byte
+	text := buf[:utf8.EncodeRune(buf[:], r)]
 	if r >= hangul && r < hangulEnd {
 		return append(dst, text...) // UnicodeData.txt does not decompose them
 	}

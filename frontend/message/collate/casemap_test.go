@@ -111,10 +111,10 @@ func BenchmarkAppend(b *testing.B) {
 	for name, s := range map[string]string{"ascii": "the quick brown fox jumps over it", "nordic": "flygande bäckasiner söka hwila på mjuka tuvor", "han": "敏捷的棕色狐狸"} {
 		b.Run(name, func(b *testing.B) {
 			text := []byte(strings.Repeat(s, 30))
-			var room []byte
+			var buf []byte
 			b.SetBytes(int64(len(text)))
 			for b.Loop() {
-				room = Append(room[:0], text)
+				buf = Append(buf[:0], text)
 			}
 		})
 	}

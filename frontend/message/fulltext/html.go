@@ -71,7 +71,7 @@ func (h *htmlReader) Read(p []byte) (int, error) {
 		h.out, h.o = h.out[:0], 0
 		h.feed(h.in[:n])
 		if err != nil {
-			h.end()
+			h.endDocument()
 			h.err = err
 		}
 	}
@@ -80,8 +80,8 @@ func (h *htmlReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// put writes text.
-func (h *htmlReader) put(text ...byte) {
+// writeText writes text.
+func (h *htmlReader) writeText(text ...byte) {
 	if h.space != 0 {
 		if h.any {
 			h.out = append(h.out, h.space)
@@ -92,8 +92,8 @@ func (h *htmlReader) put(text ...byte) {
 	h.out = append(h.out, text...)
 }
 
-// part queues white space before the next text. A line end overrides a space.
-func (h *htmlReader) part(c byte) {
+// queueSpace queues white space before the next text. A line end overrides a space.
+func (h *htmlReader) queueSpace(c byte) {
 	if h.space != '\n' {
 		h.space = c
 	}
@@ -102,7 +102,7 @@ func (h *htmlReader) part(c byte) {
 // special marks the bytes that cannot be copied as plain text.
 var special = [256]bool{'<': true, '&': true, ' ': true, '\t': true, '\n': true, '\r': true, '\f': true}
 
-func letter(c byte) bool { return c|0x20 >= 'a' && c|0x20 <= 'z' }
+func isLetter(c byte) bool { return c|0x20 >= 'a' && c|0x20 <= 'z' }
 
 func (h *htmlReader) feed(b []byte) {
 	for i := 0; i < len(b); {
@@ -114,7 +114,7 @@ func (h *htmlReader) feed(b []byte) {
 				n++
 			}
 			if n > i {
-				h.put(b[i:n]...)
+				h.writeText(b[i:n]...)
 				i = n
 				continue
 			}
@@ -124,10 +124,10 @@ func (h *htmlReader) feed(b []byte) {
 			case '&':
 				h.state, h.ref = htmlReference, append(h.ref[:0], c)
 			default:
-				h.part(' ')
+				h.queueSpace(' ')
 			}
 		case htmlReference:
-			if (letter(c) || c >= '0' && c <= '9' || c == '#' && len(h.ref) == 1) && len(h.ref) < maxRef {
+			if (isLetter(c) || c >= '0' && c <= '9' || c == '#' && len(h.ref) == 1) && len(h.ref) < maxRef {
 				h.ref = append(h.ref, c)
 				break
 			}
@@ -135,11 +135,11 @@ func (h *htmlReader) feed(b []byte) {
 				h.ref = append(h.ref, c)
 				i++
 			}
-			h.reference()
+			h.writeCharReference()
 			continue
 		case htmlOpen:
 			switch {
-			case letter(c):
+			case isLetter(c):
 				h.state, h.closing, h.name = htmlName, false, h.name[:0]
 				continue
 			case c == '/':
@@ -149,12 +149,12 @@ func (h *htmlReader) feed(b []byte) {
 			case c == '?':
 				h.state = htmlBogus
 			default:
-				h.put('<')
+				h.writeText('<')
 				h.state = htmlText
 				continue
 			}
 		case htmlOpenEnd:
-			if letter(c) {
+			if isLetter(c) {
 				h.state, h.closing, h.name = htmlName, true, h.name[:0]
 				continue
 			}
@@ -192,7 +192,7 @@ func (h *htmlReader) feed(b []byte) {
 			case ' ', '\t', '\n', '\r', '\f', '/':
 				h.state, h.afterEq = htmlAttrs, false
 			case '>':
-				h.tag()
+				h.endTag()
 			default:
 				if len(h.name) < maxName {
 					if c >= 'A' && c <= 'Z' {
@@ -204,7 +204,7 @@ func (h *htmlReader) feed(b []byte) {
 		case htmlAttrs:
 			switch c {
 			case '>':
-				h.tag()
+				h.endTag()
 			case '=':
 				h.afterEq = true
 			case ' ', '\t', '\n', '\r', '\f':
@@ -233,11 +233,11 @@ func (h *htmlReader) feed(b []byte) {
 				h.state = htmlRawOpen
 			}
 		case htmlRawName:
-			if letter(c) && len(h.name) < len(h.raw) {
+			if isLetter(c) && len(h.name) < len(h.raw) {
 				h.name = append(h.name, c|0x20)
 				break
 			}
-			if string(h.name) == h.raw && !letter(c) {
+			if string(h.name) == h.raw && !isLetter(c) {
 				h.state, h.closing, h.afterEq = htmlAttrs, true, false
 			} else {
 				h.state = htmlRaw
@@ -248,19 +248,19 @@ func (h *htmlReader) feed(b []byte) {
 	}
 }
 
-// reference writes what a character reference stands for.
-func (h *htmlReader) reference() {
+// writeCharReference writes what a character reference stands for.
+func (h *htmlReader) writeCharReference() {
 	h.state = htmlText
 	text := html.UnescapeString(string(h.ref))
 	if strings.TrimLeft(text, " \t\r\n\f\u00a0") == "" {
-		h.part(' ')
+		h.queueSpace(' ')
 		return
 	}
-	h.put([]byte(text)...)
+	h.writeText([]byte(text)...)
 }
 
-// tag is called at the end of a tag.
-func (h *htmlReader) tag() {
+// endTag is called at the end of a tag.
+func (h *htmlReader) endTag() {
 	h.state = htmlText
 	name := string(h.name)
 	switch {
@@ -268,21 +268,21 @@ func (h *htmlReader) tag() {
 		if !h.closing {
 			h.state, h.raw = htmlRaw, name
 		}
-		h.part('\n')
+		h.queueSpace('\n')
 	case name == "td" || name == "th":
-		h.part(' ')
+		h.queueSpace(' ')
 	case !inlineHTML[name] && !strings.Contains(name, ":"):
-		h.part('\n')
+		h.queueSpace('\n')
 	}
 }
 
-// end is called at the end of the HTML.
-func (h *htmlReader) end() {
+// endDocument is called at the end of the HTML.
+func (h *htmlReader) endDocument() {
 	switch h.state {
 	case htmlReference:
-		h.reference()
+		h.writeCharReference()
 	case htmlOpen:
-		h.put('<')
+		h.writeText('<')
 	}
 }
 

@@ -24,9 +24,9 @@ func (n *Needle) Folded() []byte { return n.folded }
 
 // In reports whether a text contains the needle.
 func (n *Needle) In(text []byte) bool {
-	room := buffers.Get().(*[]byte)
-	defer buffers.Put(room)
-	folded := collate.Append((*room)[:0], text)
+	buf := buffers.Get().(*[]byte)
+	defer buffers.Put(buf)
+	folded := collate.Append((*buf)[:0], text)
 	return bytes.Contains(folded, n.folded)
 }
 
@@ -76,15 +76,15 @@ func hasSplitAddress(v []byte) bool {
 
 // InMessage searches the texts of a message, or only its body if z is Body.
 func (n *Needle) InMessage(ctx context.Context, src Source, z Zone) (bool, error) {
-	f := n.finder()
+	f := n.newFinder()
 	err := Walk(ctx, src, z, f.text)
 	return f.found, err
 }
 
 func (n *Needle) inStream(ctx context.Context, r io.Reader) (bool, error) {
-	f := n.finder()
+	f := n.newFinder()
 	w := walker{ctx: ctx, to: f.text}
-	_, err := w.stream(r)
+	_, err := w.walkStream(r)
 	return f.found, err
 }
 
@@ -95,7 +95,7 @@ type finder struct {
 	found  bool
 }
 
-func (n *Needle) finder() *finder { return &finder{needle: n.folded} }
+func (n *Needle) newFinder() *finder { return &finder{needle: n.folded} }
 
 func (f *finder) text(_ Zone, piece []byte, last bool) (stop bool) {
 	if f.found = bytes.Contains(piece, f.needle); f.found {

@@ -60,7 +60,7 @@ func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 		if err != nil {
 			return err
 		}
-		if w.fields(Header, src.Prefix()) || w.fields(Header, h) {
+		if w.walkFields(Header, src.Prefix()) || w.walkFields(Header, h) {
 			return nil
 		}
 	}
@@ -73,7 +73,7 @@ func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 		return err
 	}
 	if z == Header {
-		if stop, err := w.mime(in, x); stop || err != nil {
+		if stop, err := w.walkPartHeaders(in, x); stop || err != nil {
 			return err
 		}
 	}
@@ -83,9 +83,9 @@ func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 		stop := false
 		switch {
 		case p.Kind == message.Message && p.Child >= 0:
-			stop, err = w.block(Body, in, x.Parts[p.Child].Header)
+			stop, err = w.walkHeaderBlock(Body, in, x.Parts[p.Child].Header)
 		case p.Kind == message.Leaf && strings.EqualFold(string(p.Type), "text"):
-			stop, err = w.part(in, p)
+			stop, err = w.walkPart(in, p)
 		}
 		if stop || err != nil {
 			return err
@@ -97,26 +97,26 @@ func Walk(ctx context.Context, src Source, z Zone, to Text) error {
 // maxHeader is how much of the header of a contained message is looked at.
 const maxHeader = 1 << 20
 
-// block gives a header block within the message.
-func (w *walker) block(z Zone, in io.ReaderAt, at message.Range) (stop bool, err error) {
+// walkHeaderBlock gives a header block within the message.
+func (w *walker) walkHeaderBlock(z Zone, in io.ReaderAt, at message.Range) (stop bool, err error) {
 	b := make([]byte, min(at.Len, maxHeader))
 	n, err := in.ReadAt(b, int64(len(w.src.Prefix()))+int64(at.Off))
 	if n < len(b) {
 		return false, errors.Join(mailstore.ErrDamaged, err)
 	}
-	return w.fields(z, b), nil
+	return w.walkFields(z, b), nil
 }
 
-// mime gives the header fields of parts (RFC 9051 section 6.4.4: TEXT is about
+// walkPartHeaders gives the header fields of parts (RFC 9051 section 6.4.4: TEXT is about
 // MIME header fields, too) and the names of attachments, decoded.
-func (w *walker) mime(in io.ReaderAt, x *message.Index) (stop bool, err error) {
+func (w *walker) walkPartHeaders(in io.ReaderAt, x *message.Index) (stop bool, err error) {
 	for i := range x.Parts {
 		p := &x.Parts[i]
 		if p.Made {
 			continue
 		}
-		if i > 0 && !contained(x, i) {
-			if stop, err = w.block(Header, in, p.Header); stop || err != nil {
+		if i > 0 && !isEmbeddedMessage(x, i) {
+			if stop, err = w.walkHeaderBlock(Header, in, p.Header); stop || err != nil {
 				return stop, err
 			}
 		}
@@ -127,9 +127,9 @@ func (w *walker) mime(in io.ReaderAt, x *message.Index) (stop bool, err error) {
 	return false, nil
 }
 
-// contained reports whether a part is an embedded message, whose header counts as body
+// isEmbeddedMessage reports whether a part is an embedded message, whose header counts as body
 // text.
-func contained(x *message.Index, i int) bool {
+func isEmbeddedMessage(x *message.Index, i int) bool {
 	// A child follows its parent at once.
 	p := &x.Parts[i-1]
 	return p.Kind == message.Message && p.Child == i
@@ -137,14 +137,14 @@ func contained(x *message.Index, i int) bool {
 
 var buffers = sync.Pool{New: func() any { b := make([]byte, 64<<10); return &b }}
 
-// fields gives the fields of a header block, names and decoded values.
-func (w *walker) fields(z Zone, block []byte) (stop bool) {
-	room := buffers.Get().(*[]byte)
-	defer buffers.Put(room)
+// walkFields gives the fields of a header block, names and decoded values.
+func (w *walker) walkFields(z Zone, block []byte) (stop bool) {
+	buf := buffers.Get().(*[]byte)
+	defer buffers.Put(buf)
 	for f := range message.Fields(block) {
-		folded := collate.Append((*room)[:0], message.DecodeWords(message.Unfold(f.Raw)))
-		if cap(folded) > cap(*room) && cap(folded) <= maxHeader {
-			*room = folded
+		folded := collate.Append((*buf)[:0], message.DecodeWords(message.Unfold(f.Raw)))
+		if cap(folded) > cap(*buf) && cap(folded) <= maxHeader {
+			*buf = folded
 		}
 		if w.to(z, folded, true) {
 			return true
@@ -155,8 +155,8 @@ func (w *walker) fields(z Zone, block []byte) (stop bool) {
 
 var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 64<<10) }}
 
-// part gives the text of a part.
-func (w *walker) part(octets io.ReaderAt, p *message.Part) (stop bool, err error) {
+// walkPart gives the text of a part.
+func (w *walker) walkPart(octets io.ReaderAt, p *message.Part) (stop bool, err error) {
 	var r io.Reader = io.NewSectionReader(octets, int64(len(w.src.Prefix()))+int64(p.Body.Off), int64(p.Body.Len))
 	in := readers.Get().(*bufio.Reader)
 	in.Reset(r)
@@ -175,7 +175,7 @@ func (w *walker) part(octets io.ReaderAt, p *message.Part) (stop bool, err error
 	if p.Is("text", "html") {
 		r = newHTMLReader(r)
 	}
-	stop, err = w.stream(r)
+	stop, err = w.walkStream(r)
 	if errors.Is(err, message.ErrBadEncoding) {
 		err = nil
 	}
@@ -192,12 +192,12 @@ func isUTF8(p *message.Part) bool {
 	return false
 }
 
-// stream yields a UTF-8 stream as one text, using bounded memory.
-func (w *walker) stream(r io.Reader) (stop bool, err error) {
-	room, room2 := buffers.Get().(*[]byte), buffers.Get().(*[]byte)
-	defer buffers.Put(room)
-	defer buffers.Put(room2)
-	in := *room
+// walkStream yields a UTF-8 stream as one text, using bounded memory.
+func (w *walker) walkStream(r io.Reader) (stop bool, err error) {
+	buf, buf2 := buffers.Get().(*[]byte), buffers.Get().(*[]byte)
+	defer buffers.Put(buf)
+	defer buffers.Put(buf2)
+	in := *buf
 	rest := 0 // bytes of an incomplete rune left in the buffer
 	for {
 		m, err := r.Read(in[rest:])
@@ -209,8 +209,8 @@ func (w *walker) stream(r io.Reader) (stop bool, err error) {
 		if err == nil {
 			keep = Incomplete(chunk)
 		}
-		folded := collate.Append((*room2)[:0], chunk[:len(chunk)-keep])
-		*room2 = folded[:cap(folded)]
+		folded := collate.Append((*buf2)[:0], chunk[:len(chunk)-keep])
+		*buf2 = folded[:cap(folded)]
 		rest = copy(in, chunk[len(chunk)-keep:])
 		// Bytes read before an error still count as text.
 		if w.to(Body, folded, err != nil) {

@@ -100,13 +100,13 @@ func (s *Sink) Open(ctx context.Context, m migrate.Mailbox, modSeq uint64) (migr
 		Address: s.Address, Mailbox: m.Name, UidValidity: m.UIDValidity, ModSeq: modSeq, SpecialUse: uint32(m.SpecialUse), Back: s.Back,
 	})
 	if err != nil {
-		return migrate.Place{}, rejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
+		return migrate.Place{}, markRejected(err, connect.CodeInvalidArgument, connect.CodeResourceExhausted)
 	}
 	return migrate.Place{UIDValidity: p.UidValidity, UIDNext: p.UidNext, Last: p.Last, Kept: p.Kept}, nil
 }
 
-// rejected adds migrate.ErrRejected to an error that the node sent with one of the codes.
-func rejected(err error, codes ...connect.Code) error {
+// markRejected adds migrate.ErrRejected to an error that the node sent with one of the codes.
+func markRejected(err error, codes ...connect.Code) error {
 	if connect.IsWireError(err) && slices.Contains(codes, connect.CodeOf(err)) {
 		return fmt.Errorf("%w: %w", migrate.ErrRejected, err)
 	}
@@ -138,7 +138,7 @@ func (s *Sink) Append(ctx context.Context, mailbox string, kept bool, msgs []*mi
 	}
 	r, err := st.CloseAndReceive()
 	if err != nil {
-		return 0, rejected(err, connect.CodeOutOfRange, connect.CodeInvalidArgument)
+		return 0, markRejected(err, connect.CodeOutOfRange, connect.CodeInvalidArgument)
 	}
 	if int(r.Msg.Stored) != len(msgs) {
 		return 0, connect.NewError(connect.CodeAborted, errors.New("the node received only part of a batch"))

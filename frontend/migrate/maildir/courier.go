@@ -52,14 +52,14 @@ func (s *Source) courierKeywords() (map[string][]string, error) {
 // "base:0 2" that refer to the keywords by position.
 func parseCourierList(r io.Reader, out map[string][]string) error {
 	var words []string
-	sc := lines(r)
+	sc := newLineScanner(r)
 	for sc.Scan() && sc.Text() != "" {
 		words = append(words, sc.Text())
 	}
 	for sc.Scan() {
 		base, list, _ := strings.Cut(sc.Text(), ":")
 		for field := range strings.FieldsSeq(list) {
-			n, ok := number(field)
+			n, ok := parseNumber(field)
 			if !ok || int64(n) >= int64(len(words)) {
 				return ErrFormat
 			}

@@ -102,7 +102,7 @@ func TestRenamedAfterListing(t *testing.T) {
 	if err := errors.Join(err, os.Rename(dir+"/new/a", dir+"/cur/a:2,S"), os.Remove(dir+"/new/b")); err != nil {
 		t.Fatal(err)
 	}
-	if a, b := s.read(&s.files[0]), s.read(&s.files[1]); a.Err != nil || b.Err == nil {
+	if a, b := s.readMessage(&s.files[0]), s.readMessage(&s.files[1]); a.Err != nil || b.Err == nil {
 		t.Errorf("renamed: %v; removed: %v", a.Err, b.Err)
 	}
 }

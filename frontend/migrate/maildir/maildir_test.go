@@ -179,7 +179,7 @@ func FuzzUnpack(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		if _, _, err := unpack(b, limit); !errors.Is(err, migrate.ErrTooLong) {
+		if _, _, err := decompress(b, limit); !errors.Is(err, migrate.ErrTooLong) {
 			f.Errorf("%s is not bounded: %v", name, err)
 		}
 		f.Add(b)
@@ -187,7 +187,7 @@ func FuzzUnpack(f *testing.F) {
 	}
 	f.Add([]byte(lz4Magic + "\x00\x01\x00\x00\x00\x00\x00\x05\x10a\x00\x00\x00"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if text, packed, _ := unpack(b, limit); packed && len(text) > limit {
+		if text, packed, _ := decompress(b, limit); packed && len(text) > limit {
 			t.Fatalf("%d bytes", len(text))
 		}
 	})

@@ -34,7 +34,7 @@ type UIDList struct {
 //	3 V1275660208 N25022 G3085f01b7f11094c501100008c4a11c1
 //	25006 :1276528487.M364837P9451.kurkku,S=1355,W=1394:2,
 func ParseUIDList(r io.Reader) (*UIDList, error) {
-	sc := lines(r)
+	sc := newLineScanner(r)
 	if !sc.Scan() {
 		return nil, listError(sc, "no header")
 	}
@@ -47,15 +47,15 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 	var okV, okN bool
 	switch head[0] {
 	case "1":
-		l.UIDValidity, okV = number(head[1])
-		l.NextUID, okN = number(head[2])
+		l.UIDValidity, okV = parseNumber(head[1])
+		l.NextUID, okN = parseNumber(head[2])
 	case "3":
 		for _, f := range head[1:] {
 			switch f[0] {
 			case 'V':
-				l.UIDValidity, okV = number(f[1:])
+				l.UIDValidity, okV = parseNumber(f[1:])
 			case 'N':
-				l.NextUID, okN = number(f[1:])
+				l.NextUID, okN = parseNumber(f[1:])
 			}
 		}
 	default:
@@ -67,7 +67,7 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 	for sc.Scan() {
 		line := sc.Text()
 		num, rest, ok := strings.Cut(line, " ")
-		uid, isNumber := number(num)
+		uid, isNumber := parseNumber(num)
 		if !ok || !isNumber || uid == 0 {
 			return bad("entry")
 		}
@@ -104,13 +104,13 @@ func listError(sc *bufio.Scanner, what string) error {
 	return fmt.Errorf("%w: %s", ErrFormat, what)
 }
 
-func lines(r io.Reader) *bufio.Scanner {
+func newLineScanner(r io.Reader) *bufio.Scanner {
 	sc := bufio.NewScanner(r)
 	sc.Buffer(make([]byte, 4096), maxLine)
 	return sc
 }
 
-func number(s string) (uint32, bool) {
+func parseNumber(s string) (uint32, bool) {
 	n, err := strconv.ParseUint(s, 10, 32)
 	return uint32(n), err == nil && n < 1<<32-1
 }
@@ -118,13 +118,13 @@ func number(s string) (uint32, bool) {
 // ParseKeywords reads dovecot-keywords, which has a number and a keyword on each line.
 // File names refer to the first 26 by letter.
 func ParseKeywords(r io.Reader) (words [26]string, err error) {
-	sc := lines(r)
+	sc := newLineScanner(r)
 	for sc.Scan() {
 		if strings.TrimSpace(sc.Text()) == "" {
 			continue
 		}
 		num, word, ok := strings.Cut(sc.Text(), " ")
-		n, isNumber := number(num)
+		n, isNumber := parseNumber(num)
 		if !ok || !isNumber || word == "" {
 			return words, fmt.Errorf("%w: dovecot-keywords", ErrFormat)
 		}
@@ -143,7 +143,7 @@ func ParseKeywords(r io.Reader) (words [26]string, err error) {
 // ParseSubscriptions reads a subscriptions file and returns names with "/"
 // between levels: version 2 has tabs between them, before it there were dots.
 func ParseSubscriptions(r io.Reader) ([]string, error) {
-	sc := lines(r)
+	sc := newLineScanner(r)
 	var out []string
 	sep := "."
 	for n := 0; sc.Scan(); n++ {

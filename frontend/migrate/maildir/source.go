@@ -51,7 +51,7 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	}
 	s := &Source{tree: t, readDir: t.ReadDir, failed: map[string]error{}}
 	if t.File == "" {
-		err = s.discover(ctx)
+		err = s.discoverFolders(ctx)
 	}
 	if err == nil && len(s.boxes) == len(s.failed) {
 		err = fmt.Errorf("%s: %w", dir, ErrNoMaildir)
@@ -65,7 +65,7 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 // subs are in the order in which files move, so a moving file is seen at least once.
 var subs = []string{"new", "cur"}
 
-func (s *Source) discover(ctx context.Context) error {
+func (s *Source) discoverFolders(ctx context.Context) error {
 	var notes []string
 	err := s.tree.Walk(ctx, func(dir string) bool {
 		switch name := filepath.Base(dir); name {
@@ -189,7 +189,7 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 		return nil, err // importing now would lose the UIDs for good
 	}
 	s.dir = m.Path
-	byKey, scanErr := s.scan(l.UIDs)
+	byKey, scanErr := s.scanFolder(l.UIDs)
 	if _, err := s.tree.Lstat(m.Path + "/cur"); err != nil && len(byKey) < len(l.UIDs) {
 		return nil, fmt.Errorf("the folder has a list of UIDs but no directory cur: %w", err)
 	}
@@ -221,9 +221,9 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 	return out, cmp.Or(scanErr, err)
 }
 
-// scan returns the files of the current folder by key. A directory listing can miss a
+// scanFolder returns the files of the current folder by key. A directory listing can miss a
 // file that is being renamed, so scan looks twice if an expected name is absent.
-func (s *Source) scan(expected map[string]uint32) (out map[string]file, failed error) {
+func (s *Source) scanFolder(expected map[string]uint32) (out map[string]file, failed error) {
 	out = map[string]file{}
 	seen := map[string]bool{}
 	for range 2 {
@@ -283,8 +283,8 @@ func compareNames(a, b string) int {
 	if secA != secB {
 		return cmp.Compare(secA, secB)
 	}
-	microA, okA := microseconds(restA)
-	microB, okB := microseconds(restB)
+	microA, okA := parseMicroseconds(restA)
+	microB, okB := parseMicroseconds(restB)
 	if okA && okB && microA != microB {
 		return cmp.Compare(microA, microB)
 	}
@@ -299,7 +299,7 @@ func leadingNumber(s string) (n uint64, rest string) {
 	return 0, rest
 }
 
-func microseconds(s string) (uint64, bool) {
+func parseMicroseconds(s string) (uint64, bool) {
 	s, dot := strings.CutPrefix(s, ".")
 	s, _, _ = strings.Cut(s, ".")
 	_, s, found := strings.Cut(s, "M")
@@ -310,20 +310,20 @@ func microseconds(s string) (uint64, bool) {
 // Read implements migrate.Source.
 func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Content) error) error {
 	for _, i := range want {
-		if err := fn(i, s.read(&s.files[i])); err != nil {
+		if err := fn(i, s.readMessage(&s.files[i])); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Source) read(f *file) (c migrate.Content) {
+func (s *Source) readMessage(f *file) (c migrate.Content) {
 	for renamed := false; f.path != ""; renamed = true {
 		raw, st, err := s.tree.ReadFile(f.path)
 		if errors.Is(err, fs.ErrNotExist) && !renamed {
 			// A flag change renames the file. One scan finds all renamed files.
 			var now map[string]file
-			if now, err = s.scan(map[string]uint32{f.name.Base: f.uid}); err == nil {
+			if now, err = s.scanFolder(map[string]uint32{f.name.Base: f.uid}); err == nil {
 				for i := range s.files {
 					s.files[i].path = now[s.files[i].key].path
 				}
@@ -333,16 +333,16 @@ func (s *Source) read(f *file) (c migrate.Content) {
 		if err != nil {
 			return migrate.Content{Err: err}
 		}
-		c = s.decode(raw, f.name.Size)
+		c = s.decodeFile(raw, f.name.Size)
 		c.Date = st.ModTime().UTC()
 		return c
 	}
 	return migrate.Content{Err: errors.New("the file was moved or deleted during the import; run it again")}
 }
 
-// decode unpacks a file and checks it against the size in its name.
-func (s *Source) decode(raw []byte, size int64) migrate.Content {
-	text, packed, err := unpack(raw, migrate.MaxMessage)
+// decodeFile unpacks a file and checks it against the size in its name.
+func (s *Source) decodeFile(raw []byte, size int64) migrate.Content {
+	text, packed, err := decompress(raw, migrate.MaxMessage)
 	if err != nil {
 		return migrate.Content{Err: err}
 	}

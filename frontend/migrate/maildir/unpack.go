@@ -18,9 +18,9 @@ const lz4Magic = "Dovecot-LZ4\r\x2a\x9b\xc5"
 
 var errPacked = errors.New("the compressed file is damaged or cut off")
 
-// unpack undoes Dovecot's compression. It returns migrate.ErrTooLong as soon as the
+// decompress undoes Dovecot's compression. It returns migrate.ErrTooLong as soon as the
 // text exceeds limit.
-func unpack(raw []byte, limit int) (text []byte, packed bool, err error) {
+func decompress(raw []byte, limit int) (text []byte, packed bool, err error) {
 	has := func(magic string) bool { return bytes.HasPrefix(raw, []byte(magic)) }
 	var r io.Reader = bytes.NewReader(raw)
 	switch {

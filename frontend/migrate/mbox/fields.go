@@ -26,11 +26,11 @@ const maxField = 32 << 10
 // takeState parses the fields that hold state and removes them, in place.
 func takeState(raw []byte) (st state, rest []byte) {
 	at, kept := 0, 0
-	for at < len(raw) && newline(raw[at:]) == 0 {
+	for at < len(raw) && newlineLength(raw[at:]) == 0 {
 		field := raw[at:fieldEnd(raw, at)]
 		at += len(field)
 		name, value, ok := bytes.Cut(field, []byte(":"))
-		if !ok || !st.take(name, value[:min(len(value), maxField)]) {
+		if !ok || !st.takeField(name, value[:min(len(value), maxField)]) {
 			kept += copy(raw[kept:], field)
 		}
 	}
@@ -49,22 +49,22 @@ func fieldEnd(b []byte, at int) int {
 	}
 }
 
-// number returns 0 for anything but a 32-bit number.
-func number(b []byte, base int) uint32 {
+// parseNumber returns 0 for anything but a 32-bit number.
+func parseNumber(b []byte, base int) uint32 {
 	if n, err := strconv.ParseUint(string(bytes.TrimSpace(b)), base, 32); err == nil {
 		return uint32(n)
 	}
 	return 0
 }
 
-func (st *state) set(flag mailstore.Flags, on bool) {
+func (st *state) setFlag(flag mailstore.Flags, on bool) {
 	if on {
 		st.flags |= flag
 	}
 }
 
-// take interprets one field and reports whether it belongs to the mbox format.
-func (st *state) take(name, value []byte) bool {
+// takeField interprets one field and reports whether it belongs to the mbox format.
+func (st *state) takeField(name, value []byte) bool {
 	has := func(c byte) bool { return bytes.IndexByte(value, c) >= 0 }
 	lower := bytes.ToLower(bytes.TrimRight(name, " \t"))
 	if st.uid != 0 && (bytes.HasPrefix(lower, []byte("x-mozilla-")) || string(lower) == "x-gmail-labels") {
@@ -72,28 +72,28 @@ func (st *state) take(name, value []byte) bool {
 	}
 	switch string(lower) {
 	case "status":
-		st.set(mailstore.FlagSeen, has('R'))
+		st.setFlag(mailstore.FlagSeen, has('R'))
 	case "x-status":
-		st.set(mailstore.FlagAnswered, has('A'))
-		st.set(mailstore.FlagFlagged, has('F'))
-		st.set(mailstore.FlagDeleted, has('D'))
-		st.set(mailstore.FlagDraft, has('T'))
+		st.setFlag(mailstore.FlagAnswered, has('A'))
+		st.setFlag(mailstore.FlagFlagged, has('F'))
+		st.setFlag(mailstore.FlagDeleted, has('D'))
+		st.setFlag(mailstore.FlagDraft, has('T'))
 	case "x-keywords", "x-mozilla-keys":
 		st.keywords = append(st.keywords, splitKeywords(string(value))...)
 	case "x-uid":
-		st.uid = number(value, 10)
+		st.uid = parseNumber(value, 10)
 	case "x-imap", "x-imapbase":
 		if words := bytes.Fields(value); len(words) >= 2 {
-			st.validity, st.lastUID = number(words[0], 10), number(words[1], 10)
+			st.validity, st.lastUID = parseNumber(words[0], 10), parseNumber(words[1], 10)
 		}
 		st.folderData = st.folderData || string(lower) == "x-imap"
 	case "x-mozilla-status":
 		// Thunderbird writes its field first. A later one came with the message.
 		if !st.mozilla {
-			st.takeMozilla(number(value, 16))
+			st.takeMozilla(parseNumber(value, 16))
 		}
 	case "x-mozilla-status2":
-		st.set(mailstore.FlagDeleted, st.mozilla && number(value, 16)&0x200000 != 0)
+		st.setFlag(mailstore.FlagDeleted, st.mozilla && parseNumber(value, 16)&0x200000 != 0)
 	case "x-gmail-labels":
 		st.takeLabels(string(value))
 	case "content-length":
@@ -116,9 +116,9 @@ func splitKeywords(s string) []string {
 
 func (st *state) takeMozilla(bits uint32) {
 	st.mozilla, st.expunged = true, bits&8 != 0
-	st.set(mailstore.FlagSeen, bits&1 != 0)
-	st.set(mailstore.FlagAnswered, bits&2 != 0)
-	st.set(mailstore.FlagFlagged, bits&4 != 0)
+	st.setFlag(mailstore.FlagSeen, bits&1 != 0)
+	st.setFlag(mailstore.FlagAnswered, bits&2 != 0)
+	st.setFlag(mailstore.FlagFlagged, bits&4 != 0)
 	if bits&0x1000 != 0 {
 		st.keywords = append(st.keywords, "$Forwarded")
 	}
@@ -148,5 +148,5 @@ func (st *state) takeLabels(list string) {
 			st.keywords = append(st.keywords, label)
 		}
 	}
-	st.set(mailstore.FlagSeen, !unread)
+	st.setFlag(mailstore.FlagSeen, !unread)
 }

@@ -218,7 +218,7 @@ func FuzzRead(f *testing.F) {
 	f.Add([]byte("From \nFrom "))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := bytes.NewReader(b)
-		spans, err := scan(r, r.Size())
+		spans, err := scanMessages(r, r.Size())
 		if err != nil && !errors.Is(err, ErrFormat) {
 			t.Fatal(err)
 		}
@@ -226,7 +226,7 @@ func FuzzRead(f *testing.F) {
 		for _, x := range spans {
 			// Only empty lines and one "From " line lie between messages.
 			gap := bytes.Trim(b[end:x.start], "\r\n\ufeff")
-			if _, _, err := load(r, x, new([]byte)); err != nil || !bytes.HasPrefix(gap, fromLine) || bytes.Contains(gap, []byte("\n")) {
+			if _, _, err := loadMessage(r, x, new([]byte)); err != nil || !bytes.HasPrefix(gap, fromLine) || bytes.Contains(gap, []byte("\n")) {
 				t.Fatalf("%+v after %q: %v", x, gap, err)
 			}
 			end = x.end

@@ -45,13 +45,13 @@ type scanner struct {
 	err     error
 }
 
-// scan returns the messages of a file. After an error it returns those before it.
-func scan(f io.ReaderAt, size int64) (spans []span, err error) {
+// scanMessages returns the messages of a file. After an error it returns those before it.
+func scanMessages(f io.ReaderAt, size int64) (spans []span, err error) {
 	s := &scanner{f: f, size: size, r: bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 64<<10)}
 	if bytes.HasPrefix(s.peek(), []byte("\ufeff")) {
 		s.skip(3)
 	}
-	for newline(s.peek()) > 0 {
+	for newlineLength(s.peek()) > 0 {
 		s.skipLine()
 	}
 	if first := s.peek(); len(first) > 0 && !bytes.HasPrefix(first, fromLine) {
@@ -62,14 +62,14 @@ func scan(f io.ReaderAt, size int64) (spans []span, err error) {
 		if len(spans) == migrate.MaxEntries {
 			return spans, migrate.ErrTooMany
 		}
-		if x := s.message(); s.err == nil {
+		if x := s.readMessage(); s.err == nil {
 			spans = append(spans, x)
 		}
 	}
 	return spans, s.err
 }
 
-// peek returns enough of the next bytes for begins, or none at the end or after an error.
+// peek returns enough of the next bytes for startsMessage, or none at the end or after an error.
 func (s *scanner) peek() (b []byte) {
 	if s.err == nil {
 		b, s.err = s.r.Peek(int(min(2*maxFromLine, s.size-s.at)))
@@ -95,8 +95,8 @@ func (s *scanner) skipLine() {
 	}
 }
 
-// newline returns the length of the line end that b begins with, or 0.
-func newline(b []byte) int {
+// newlineLength returns the length of the line end that b begins with, or 0.
+func newlineLength(b []byte) int {
 	switch {
 	case len(b) > 0 && b[0] == '\n':
 		return 1
@@ -111,8 +111,8 @@ func cutLine(b []byte) (line, rest []byte) {
 	return line, rest
 }
 
-// message reads from one "From " line to the next.
-func (s *scanner) message() span {
+// readMessage reads from one "From " line to the next.
+func (s *scanner) readMessage() span {
 	line, _ := cutLine(s.peek())
 	x := span{date: fromDate(line), mozilla: mozillaLine.Match(line)}
 	s.skipLine()
@@ -120,7 +120,7 @@ func (s *scanner) message() span {
 	header, length, blank := true, int64(-1), 0
 	for {
 		next := s.peek()
-		if len(next) == 0 || s.begins(next, blank > 0) {
+		if len(next) == 0 || s.startsMessage(next, blank > 0) {
 			x.end = s.at - int64(blank) // the last empty line is a separator
 			return x
 		}
@@ -131,7 +131,7 @@ func (s *scanner) message() span {
 				length = n
 			}
 		}
-		blank = newline(next)
+		blank = newlineLength(next)
 		if s.skipLine(); !header || blank == 0 {
 			continue
 		}
@@ -156,13 +156,13 @@ func (s *scanner) endsAfter(length int64) (gap int64, ok bool) {
 		s.err = err
 		return 0, false
 	}
-	n := newline(b[1:])
-	return int64(n), len(b) == 1+n || b[n] == '\n' && s.begins(b[1+n:], true)
+	n := newlineLength(b[1:])
+	return int64(n), len(b) == 1+n || b[n] == '\n' && s.startsMessage(b[1+n:], true)
 }
 
-// begins reports whether b starts a message. Not all programs quote "From " in
+// startsMessage reports whether b starts a message. Not all programs quote "From " in
 // bodies, and procmail does not always write an empty line before it.
-func (s *scanner) begins(b []byte, afterBlank bool) bool {
+func (s *scanner) startsMessage(b []byte, afterBlank bool) bool {
 	if !bytes.HasPrefix(b, fromLine) || !s.patches && patchLine.Match(b) {
 		return false
 	}
@@ -222,8 +222,8 @@ func fromDate(line []byte) time.Time {
 	return time.Time{}
 }
 
-// unquote removes one ">" from each line that matches ">+From ", in place.
-func unquote(b []byte) []byte {
+// unquoteFromLines removes one ">" from each line that matches ">+From ", in place.
+func unquoteFromLines(b []byte) []byte {
 	if !bytes.Contains(b, []byte(">From ")) {
 		return b
 	}

@@ -46,14 +46,14 @@ func Open(ctx context.Context, path, name string) (*Source, error) {
 	switch {
 	case t.File != "":
 		m := migrate.Mailbox{Name: cmp.Or(name, mailboxName(filepath.Base(t.Path))), Path: t.File}
-		err = s.probe(&m)
+		err = s.probeFile(&m)
 		s.boxes = append(s.boxes, m)
 	case name != "":
 		err = errors.New("--mailbox applies to a single file, not to a directory")
 	default:
 		err = t.Walk(ctx, func(dir string) bool {
 			return !strings.HasSuffix(dir, ".mozmsgs") && (filepath.Base(dir)[0] != '.' || strings.HasSuffix(dir, ".directory"))
-		}, s.visit)
+		}, s.visitDir)
 		if err == nil && len(s.boxes) == len(s.failed) {
 			err = errors.New("the directory contains no readable mbox file")
 		}
@@ -64,7 +64,7 @@ func Open(ctx context.Context, path, name string) (*Source, error) {
 	return s, nil
 }
 
-func (s *Source) visit(dir string, files []fs.FileInfo, err error) {
+func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 	add := func(m migrate.Mailbox, err error) {
 		if s.failed[m.Path] != nil {
 			return // a link is seen both as a file and as a directory
@@ -82,7 +82,7 @@ func (s *Source) visit(dir string, files []fs.FileInfo, err error) {
 			continue // a link within the tree is an alias
 		}
 		m := migrate.Mailbox{Name: mailboxName(path), Path: path}
-		err := s.probe(&m)
+		err := s.probeFile(&m)
 		companion := f.Name()[0] == '.' || slices.Contains(companions, cmp.Or(filepath.Ext(path), f.Name()))
 		if !companion || m.Messages > 0 {
 			add(m, err)
@@ -90,18 +90,18 @@ func (s *Source) visit(dir string, files []fs.FileInfo, err error) {
 	}
 }
 
-// probe counts the messages of a file and reads its UIDVALIDITY.
-func (s *Source) probe(m *migrate.Mailbox) error {
+// probeFile counts the messages of a file and reads its UIDVALIDITY.
+func (s *Source) probeFile(m *migrate.Mailbox) error {
 	f, info, err := s.tree.Open(m.Path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	spans, err := scan(f, info.Size())
+	spans, err := scanMessages(f, info.Size())
 	if m.Messages = len(spans); len(spans) == 0 {
 		return err
 	}
-	if st, _, err := load(f, spans[0], new([]byte)); err == nil { // List and Read report errors
+	if st, _, err := loadMessage(f, spans[0], new([]byte)); err == nil { // List and Read report errors
 		m.UIDValidity = st.validity
 	}
 	return nil
@@ -152,8 +152,8 @@ func (s *Source) Subscriptions(context.Context) (names []string, err error) {
 	return names, nil
 }
 
-// load reads a message into *buf and undoes the changes of the mbox format.
-func load(f io.ReaderAt, x span, buf *[]byte) (st state, text []byte, err error) {
+// loadMessage reads a message into *buf and undoes the changes of the mbox format.
+func loadMessage(f io.ReaderAt, x span, buf *[]byte) (st state, text []byte, err error) {
 	if x.end-x.start > migrate.MaxMessage {
 		return st, nil, migrate.ErrTooLong
 	}
@@ -163,13 +163,15 @@ func load(f io.ReaderAt, x span, buf *[]byte) (st state, text []byte, err error)
 		return st, nil, fmt.Errorf("could not read the file: %w", err)
 	}
 	if st, text = takeState(*buf); !x.counted {
-		text = unquote(text)
+		text = unquoteFromLines(text)
 	}
 	return st, text, nil
 }
 
-// key does not depend on the message's flags or position.
-func key(x span, text []byte) string { return fmt.Sprint(x.date.Unix(), len(text), xxhash.Sum64(text)) }
+// messageKey does not depend on the message's flags or position.
+func messageKey(x span, text []byte) string {
+	return fmt.Sprint(x.date.Unix(), len(text), xxhash.Sum64(text))
+}
 
 // List implements migrate.Source.
 func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.Entry, err error) {
@@ -181,7 +183,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		return nil, err
 	}
 	defer f.Close()
-	spans, err := scan(f, info.Size())
+	spans, err := scanMessages(f, info.Size())
 	s.path, s.spans, s.keys = m.Path, nil, nil
 	var buf []byte
 	uid, expunged, doubtful := uint32(0), 0, 0
@@ -189,7 +191,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		st, text, err := load(f, x, &buf)
+		st, text, err := loadMessage(f, x, &buf)
 		if i == 0 {
 			m.UIDValidity, m.UIDNext = st.validity, st.lastUID+1
 		}
@@ -211,7 +213,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		}
 		e := migrate.Entry{Name: fmt.Sprintf("message %d at byte %d", i+1, x.start), UID: uid, Flags: st.flags, Keywords: st.keywords}
 		if err == nil { // otherwise Read reports the error
-			e.Key = key(x, text)
+			e.Key = messageKey(x, text)
 		}
 		out, s.spans, s.keys = append(out, e), append(s.spans, x), append(s.keys, e.Key)
 	}
@@ -233,7 +235,7 @@ func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Conten
 	for _, i := range want {
 		c := migrate.Content{Err: err}
 		if err == nil {
-			c = s.read(f, i)
+			c = s.readMessage(f, i)
 		}
 		if err := fn(i, c); err != nil {
 			return err
@@ -242,9 +244,9 @@ func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Conten
 	return nil
 }
 
-func (s *Source) read(f io.ReaderAt, i int) migrate.Content {
-	_, text, err := load(f, s.spans[i], new([]byte))
-	if err == nil && key(s.spans[i], text) != s.keys[i] {
+func (s *Source) readMessage(f io.ReaderAt, i int) migrate.Content {
+	_, text, err := loadMessage(f, s.spans[i], new([]byte))
+	if err == nil && messageKey(s.spans[i], text) != s.keys[i] {
 		err = errors.New("the file changed during the import; run it again")
 	}
 	if err != nil {

@@ -36,7 +36,7 @@ type listed struct {
 // the server does not report it.
 func (s *Source) examine(ctx context.Context, m *migrate.Mailbox) (exists int, err error) {
 	exists = -1
-	err = s.do(ctx, func(r response) error {
+	err = s.runCommand(ctx, func(r response) error {
 		if r.data.at(1).is("EXISTS") {
 			exists = int(r.data.at(0).number(31))
 		} else if r.status == "OK" {
@@ -60,7 +60,7 @@ func (s *Source) fetch(ctx context.Context, set, items string, fn func(uid uint3
 			return errors.New("the mailbox was replaced during the import; run it again")
 		}
 	}
-	return s.do(ctx, func(r response) error {
+	return s.runCommand(ctx, func(r response) error {
 		if !r.data.at(1).is("FETCH") {
 			return nil
 		}
@@ -91,7 +91,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) ([]migrate.Entry,
 			i, index[uid] = len(s.msgs), len(s.msgs)
 			s.msgs = append(s.msgs, listed{Entry: migrate.Entry{UID: uid, Name: fmt.Sprint("UID ", uid)}})
 		}
-		s.msgs[i].take(v)
+		s.msgs[i].recordItems(v)
 		for _, k := range s.msgs[i].Keywords {
 			total += 16 + len(k)
 		}
@@ -101,11 +101,11 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) ([]migrate.Entry,
 		return nil
 	}
 	items := "FLAGS RFC822.SIZE INTERNALDATE"
-	if s.s.has("X-GM-EXT-1") {
+	if s.s.hasCapability("X-GM-EXT-1") {
 		items += " X-GM-MSGID"
 	}
 	err = s.fetch(ctx, "1:*", items, collect)
-	if !fatal(ctx, err) && (err != nil || len(s.msgs) < exists || slices.ContainsFunc(s.msgs, func(x listed) bool { return !x.hasFlags })) {
+	if !isFatal(ctx, err) && (err != nil || len(s.msgs) < exists || slices.ContainsFunc(s.msgs, func(x listed) bool { return !x.hasFlags })) {
 		// Servers can list the flags of a damaged message, but often not its size.
 		err = s.fetch(ctx, "1:*", "FLAGS", collect)
 	}
@@ -128,8 +128,8 @@ var flags = map[string]mailstore.Flags{
 	`\deleted`: mailstore.FlagDeleted, `\draft`: mailstore.FlagDraft, `\recent`: 0, "": 0,
 }
 
-// take records the items that are present in a FETCH response.
-func (x *listed) take(v value) {
+// recordItems records the items that are present in a FETCH response.
+func (x *listed) recordItems(v value) {
 	x.size, x.date = cmp.Or(v.getUint32("RFC822.SIZE"), x.size), cmp.Or(internalDate(v), x.date)
 	if id, ok := v.get("X-GM-MSGID"); ok && id.number(64) != 0 {
 		x.ID = fmt.Sprint(id.number(64))
@@ -170,8 +170,8 @@ func (s *Source) Read(ctx context.Context, want []int, fn func(int, migrate.Cont
 		r.queue, want = want[:n], want[n:]
 		for first := true; len(r.queue) > 0; first, n = false, 1 {
 			head := r.queue[0]
-			err := r.request(ctx, r.queue[:n])
-			if r.failed != nil || fatal(ctx, err) {
+			err := r.requestBatch(ctx, r.queue[:n])
+			if r.failed != nil || isFatal(ctx, err) {
 				return cmp.Or(r.failed, err)
 			}
 			if !first && len(r.queue) > 0 && r.queue[0] == head {
@@ -200,7 +200,7 @@ type reader struct {
 	drops   int
 }
 
-func (r *reader) request(ctx context.Context, batch []int) error {
+func (r *reader) requestBatch(ctx context.Context, batch []int) error {
 	if r.drops >= maxDrops {
 		return errors.New("not fetched because the server keeps closing the connection")
 	}

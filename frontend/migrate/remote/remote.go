@@ -87,14 +87,14 @@ func (s *Source) Close() error {
 	defer s.s.close()
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	if err := s.s.do(ctx, nil, "LOGOUT"); !errors.Is(err, errDropped) {
+	if err := s.s.runCommand(ctx, nil, "LOGOUT"); !errors.Is(err, errDropped) {
 		return err
 	}
 	return nil
 }
 
-// do runs a command, on a new connection if the last one was lost.
-func (s *Source) do(ctx context.Context, fn func(response) error, command string, args ...string) error {
+// runCommand runs a command, on a new connection if the last one was lost.
+func (s *Source) runCommand(ctx context.Context, fn func(response) error, command string, args ...string) error {
 	if s.s.closed {
 		next, err := connect(ctx, &s.cfg)
 		if err != nil {
@@ -102,11 +102,11 @@ func (s *Source) do(ctx context.Context, fn func(response) error, command string
 		}
 		s.s = next
 	}
-	return s.s.do(ctx, fn, command, args...)
+	return s.s.runCommand(ctx, fn, command, args...)
 }
 
-// fatal reports whether an error affects more than one mailbox or message.
-func fatal(ctx context.Context, err error) bool {
+// isFatal reports whether an error affects more than one mailbox or message.
+func isFatal(ctx context.Context, err error) bool {
 	return err != nil && (ctx.Err() != nil || errors.Is(err, migrate.ErrUnreachable))
 }
 
@@ -123,7 +123,7 @@ var (
 
 // Mailboxes implements migrate.Source.
 func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
-	boxes, err := s.discover(ctx)
+	boxes, err := s.discoverMailboxes(ctx)
 	if errors.Is(err, errDropped) {
 		err = fmt.Errorf("%w: %w", migrate.ErrUnreachable, err)
 	}
@@ -131,21 +131,21 @@ func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
 		return nil, err
 	}
 	items := "MESSAGES UIDNEXT UIDVALIDITY"
-	if s.s.has("CONDSTORE") {
+	if s.s.hasCapability("CONDSTORE") {
 		items += " HIGHESTMODSEQ"
 	}
 	for i := range boxes {
 		m := &boxes[i]
 		s.names = append(s.names, m.Name)
 		// STATUS only provides estimates. List reports a mailbox that cannot be opened.
-		if err := s.do(ctx, func(r response) error {
+		if err := s.runCommand(ctx, func(r response) error {
 			if r.data.at(0).is("STATUS") {
 				v := r.data.at(len(r.data.list) - 1)
 				m.Messages = int(v.getUint32("MESSAGES"))
 				takeCounters(m, v)
 			}
 			return nil
-		}, "STATUS ? ("+items+")", m.Path); fatal(ctx, err) {
+		}, "STATUS ? ("+items+")", m.Path); isFatal(ctx, err) {
 			return nil, err
 		}
 	}
@@ -158,10 +158,10 @@ func takeCounters(m *migrate.Mailbox, v value) {
 	m.UIDValidity, m.UIDNext = cmp.Or(v.getUint32("UIDVALIDITY"), m.UIDValidity), cmp.Or(v.getUint32("UIDNEXT"), m.UIDNext)
 }
 
-// discover returns the selectable mailboxes, with INBOX first.
-func (s *Source) discover(ctx context.Context) (boxes []migrate.Mailbox, err error) {
-	if s.s.has("NAMESPACE") || s.s.has("IMAP4rev2") {
-		if err := s.do(ctx, func(r response) error {
+// discoverMailboxes returns the selectable mailboxes, with INBOX first.
+func (s *Source) discoverMailboxes(ctx context.Context) (boxes []migrate.Mailbox, err error) {
+	if s.s.hasCapability("NAMESPACE") || s.s.hasCapability("IMAP4rev2") {
+		if err := s.runCommand(ctx, func(r response) error {
 			if r.data.at(0).is("NAMESPACE") {
 				personal := r.data.at(1).at(0)
 				if prefix, separator := personal.at(0).String(), personal.at(1).String(); prefix != "" {
@@ -169,11 +169,11 @@ func (s *Source) discover(ctx context.Context) (boxes []migrate.Mailbox, err err
 				}
 			}
 			return nil
-		}, "NAMESPACE"); err != nil && !refused(err) {
+		}, "NAMESPACE"); err != nil && !isRefusal(err) {
 			return nil, err
 		}
 	}
-	if s.s.has("SPECIAL-USE") && s.s.has("LIST-EXTENDED") {
+	if s.s.hasCapability("SPECIAL-USE") && s.s.hasCapability("LIST-EXTENDED") {
 		boxes, err = s.list(ctx, "LIST", " RETURN (SPECIAL-USE)")
 	}
 	if err != nil || len(boxes) == 0 {
@@ -198,7 +198,7 @@ var listLine = regexp.MustCompile(`(?i)\) *(?:"\\?(.?)"|NIL) +(?:"(.*)"|(.*))$`)
 
 // list runs LIST or LSUB.
 func (s *Source) list(ctx context.Context, command, options string) (boxes []migrate.Mailbox, err error) {
-	err = s.do(ctx, func(r response) error {
+	err = s.runCommand(ctx, func(r response) error {
 		if !r.data.at(0).is(command) {
 			return nil
 		}
@@ -213,7 +213,7 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 			}
 		}
 		path = strings.Clone(path[:min(len(path), maxPath)])
-		m := migrate.Mailbox{Name: s.name(path, separator), Path: path}
+		m := migrate.Mailbox{Name: s.decodeName(path, separator), Path: path}
 		for _, v := range r.data.at(1).list {
 			attr := strings.ToLower(v.String())
 			if attr == `\noselect` || attr == `\nonexistent` {
@@ -236,8 +236,8 @@ func (s *Source) list(ctx context.Context, command, options string) (boxes []mig
 	return slices.CompactFunc(boxes, func(a, b migrate.Mailbox) bool { return a.Path == b.Path }), err
 }
 
-// name removes the personal prefix from a name on the wire and decodes it.
-func (s *Source) name(path, separator string) string {
+// decodeName removes the personal prefix from a name on the wire and decodes it.
+func (s *Source) decodeName(path, separator string) string {
 	levels := []string{cmp.Or(strings.TrimPrefix(path, s.prefix), path)}
 	if len(separator) == 1 {
 		levels = strings.Split(levels[0], separator)
@@ -273,7 +273,7 @@ func decodeRun(run string) string {
 // is subscribed.
 func (s *Source) Subscriptions(ctx context.Context) (names []string, err error) {
 	boxes, err := s.list(ctx, "LSUB", "")
-	if refused(err) || err == nil && len(boxes) == 0 {
+	if isRefusal(err) || err == nil && len(boxes) == 0 {
 		return s.names, nil
 	}
 	for _, m := range boxes {

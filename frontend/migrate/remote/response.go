@@ -93,13 +93,13 @@ func readResponse(r *bufio.Reader) (out response, err error) {
 	switch word = strings.ToUpper(word); word {
 	case "OK", "NO", "BAD", "BYE", "PREAUTH":
 		if code, _, _ := strings.Cut(text, "]"); strings.HasPrefix(code, "[") {
-			p.words([]byte(code[1:]))
+			p.parseWords([]byte(code[1:]))
 		}
 		out.status, out.line, line = word, text, nil
 	}
 	for {
 		before, size := cutLiteral(line)
-		if p.words(before); size < 0 {
+		if p.parseWords(before); size < 0 {
 			break
 		}
 		v := value{isString: true, tooLong: size > literalLeft}
@@ -161,7 +161,7 @@ func (p *parser) closeList() {
 	}
 }
 
-func (p *parser) words(b []byte) {
+func (p *parser) parseWords(b []byte) {
 	for len(b) > 0 {
 		n := 1
 		switch b[0] {
@@ -174,7 +174,7 @@ func (p *parser) words(b []byte) {
 			p.closeList()
 		case '"':
 			v := value{isString: true}
-			if v.text, n = quoted(b); n == 0 { // a stray quote in an atom
+			if v.text, n = decodeQuoted(b); n == 0 { // a stray quote in an atom
 				n = atomLength(b)
 				v = value{text: b[:n]}
 			}
@@ -187,8 +187,8 @@ func (p *parser) words(b []byte) {
 	}
 }
 
-// quoted decodes the string at the start of b. The length is 0 if it does not end properly.
-func quoted(b []byte) (text []byte, length int) {
+// decodeQuoted decodes the string at the start of b. The length is 0 if it does not end properly.
+func decodeQuoted(b []byte) (text []byte, length int) {
 	for n := 1; n < len(b); n++ {
 		last := n+1 == len(b)
 		if b[n] == '"' {

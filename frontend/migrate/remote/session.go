@@ -27,7 +27,7 @@ type refusal struct{ text string }
 
 func (r refusal) Error() string { return fmt.Sprintf("the server answered %.200q", r.text) }
 
-func refused(err error) bool { return errors.As(err, new(refusal)) }
+func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 
 // idleConn fails a read or write that makes no progress.
 type idleConn struct{ net.Conn }
@@ -78,12 +78,12 @@ func (s *session) close() {
 	s.conn.Close()
 }
 
-// use discards buffered input, so that nothing sent before STARTTLS is trusted after it.
-func (s *session) use(c net.Conn) { s.r, s.w = bufio.NewReaderSize(c, 64<<10), c }
+// switchConn discards buffered input, so that nothing sent before STARTTLS is trusted after it.
+func (s *session) switchConn(c net.Conn) { s.r, s.w = bufio.NewReaderSize(c, 64<<10), c }
 
 func (s *session) start(ctx context.Context, cfg *Config) error {
-	if s.use(s.conn); cfg.TLS != None && cfg.TLS != StartTLS {
-		s.use(tls.Client(s.conn, cfg.Certificates))
+	if s.switchConn(s.conn); cfg.TLS != None && cfg.TLS != StartTLS {
+		s.switchConn(tls.Client(s.conn, cfg.Certificates))
 	}
 	greeting, err := readResponse(s.r)
 	if err != nil {
@@ -93,24 +93,24 @@ func (s *session) start(ctx context.Context, cfg *Config) error {
 		return refusal{greeting.line}
 	}
 	if cfg.TLS == StartTLS {
-		if err := s.do(ctx, nil, "STARTTLS"); err != nil {
+		if err := s.runCommand(ctx, nil, "STARTTLS"); err != nil {
 			return err
 		}
-		s.use(tls.Client(s.conn, cfg.Certificates))
+		s.switchConn(tls.Client(s.conn, cfg.Certificates))
 	}
 	if cfg.OAuth2 {
 		token := fmt.Appendf(nil, "user=%s\x01auth=Bearer %s\x01\x01", cfg.User, cfg.Password)
 		// After a failure the server sends a second challenge and expects an empty line.
-		err = s.exchange(ctx, nil, []string{"AUTHENTICATE XOAUTH2", base64.StdEncoding.EncodeToString(token), ""})
+		err = s.sendLines(ctx, nil, []string{"AUTHENTICATE XOAUTH2", base64.StdEncoding.EncodeToString(token), ""})
 	} else {
-		err = s.do(ctx, nil, "LOGIN ? ?", cfg.User, string(cfg.Password))
+		err = s.runCommand(ctx, nil, "LOGIN ? ?", cfg.User, string(cfg.Password))
 	}
-	if refused(err) {
+	if isRefusal(err) {
 		return LoginError{err}
 	} else if err != nil {
 		return err
 	}
-	return s.do(ctx, func(r response) error {
+	return s.runCommand(ctx, func(r response) error {
 		if r.data.at(0).is("CAPABILITY") {
 			s.caps = r.data
 		}
@@ -118,16 +118,16 @@ func (s *session) start(ctx context.Context, cfg *Config) error {
 	}, "CAPABILITY")
 }
 
-func (s *session) has(capability string) bool {
+func (s *session) hasCapability(capability string) bool {
 	_, ok := s.caps.get(capability)
 	return ok
 }
 
 var quoter = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
 
-// do runs a command in which each "?" stands for a string. It calls fn for each
+// runCommand runs a command in which each "?" stands for a string. It calls fn for each
 // untagged response.
-func (s *session) do(ctx context.Context, fn func(response) error, command string, args ...string) error {
+func (s *session) runCommand(ctx context.Context, fn func(response) error, command string, args ...string) error {
 	parts := strings.Split(command, "?")
 	lines := []string{parts[0]}
 	for i, arg := range args {
@@ -139,12 +139,12 @@ func (s *session) do(ctx context.Context, fn func(response) error, command strin
 			*last += `"` + quoter.Replace(arg) + `"` + parts[i+1]
 		}
 	}
-	return s.exchange(ctx, fn, lines)
+	return s.sendLines(ctx, fn, lines)
 }
 
-// exchange sends the first line, and one more for each continuation request. Any error
+// sendLines sends the first line, and one more for each continuation request. Any error
 // but a refusal closes the session.
-func (s *session) exchange(ctx context.Context, fn func(response) error, lines []string) error {
+func (s *session) sendLines(ctx context.Context, fn func(response) error, lines []string) error {
 	defer context.AfterFunc(ctx, func() { s.conn.Close() })()
 	s.tag++
 	tag, bye := fmt.Sprint("a", s.tag), ""

@@ -81,7 +81,7 @@ func Read(dir string) (all []mailstore.Script, left []migrate.Finding, err error
 		left = append(left, migrate.Finding{Kind: migrate.Missing, Reason: fmt.Sprintf("Sieve script %s: %v", path, err)})
 	}
 	add := func(path, name string, active bool) {
-		text, err := read(t, path)
+		text, err := readScript(t, path)
 		switch {
 		case err != nil:
 		case len(all) >= lookup.MaxScripts:
@@ -105,7 +105,7 @@ func Read(dir string) (all []mailstore.Script, left []migrate.Finding, err error
 		add(activeLink, original, true)
 	}
 	names := map[string]string{}
-	if b, err := read(t, namesFile); err == nil && json.Unmarshal(b, &names) != nil {
+	if b, err := readScript(t, namesFile); err == nil && json.Unmarshal(b, &names) != nil {
 		leave(namesFile, errors.New("it is not valid"))
 	}
 	files, err := t.ReadDir(folder)
@@ -130,7 +130,7 @@ func Read(dir string) (all []mailstore.Script, left []migrate.Finding, err error
 	return all, left, nil
 }
 
-func read(t *tree.Tree, path string) ([]byte, error) {
+func readScript(t *tree.Tree, path string) ([]byte, error) {
 	f, _, err := t.Open(path)
 	if err != nil {
 		return nil, err

@@ -39,7 +39,7 @@ func parseSequences(text string, files []file) error {
 		name, list, _ := strings.Cut(line, ":")
 		for span := range strings.FieldsSeq(list) {
 			from, to, _ := strings.Cut(span, "-")
-			first, last := number(from), max(number(from), number(to))
+			first, last := messageNumber(from), max(messageNumber(from), messageNumber(to))
 			i := sort.Search(len(files), func(i int) bool { return files[i].UID >= first })
 			for ; i < len(files) && files[i].UID <= last; i++ {
 				switch f := &files[i]; name {

@@ -39,8 +39,8 @@ type file struct {
 	size int       // 0 if unknown
 }
 
-// number returns the number in the name of a message file, or 0.
-func number(name string) uint32 {
+// messageNumber returns the number in the name of a message file, or 0.
+func messageNumber(name string) uint32 {
 	if n, err := strconv.ParseUint(strings.TrimSuffix(name, "."), 10, 32); err == nil {
 		return uint32(n)
 	}
@@ -55,7 +55,7 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	}
 	s := &Source{tree: t, cyrus: map[string]bool{}, failed: map[string]error{}}
 	if t.File == "" {
-		err = t.Walk(ctx, func(string) bool { return true }, s.visit)
+		err = t.Walk(ctx, func(string) bool { return true }, s.visitDir)
 	}
 	if err == nil && len(s.boxes) == len(s.failed) {
 		err = fmt.Errorf("%s: %w", dir, ErrNoSpool)
@@ -66,14 +66,14 @@ func Open(ctx context.Context, dir string) (*Source, error) {
 	return s, nil
 }
 
-func (s *Source) visit(dir string, files []fs.FileInfo, err error) {
+func (s *Source) visitDir(dir string, files []fs.FileInfo, err error) {
 	m, folder := migrate.Mailbox{Name: dir, Path: dir}, err != nil
 	if err != nil {
 		s.failed[dir] = err
 	}
 	for _, f := range files {
 		name := f.Name()
-		message := !f.IsDir() && number(name) != 0
+		message := !f.IsDir() && messageNumber(name) != 0
 		if message {
 			m.Messages++
 		}
@@ -126,7 +126,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 	}
 	s.files = nil
 	for _, f := range files {
-		if n := number(f.Name()); n != 0 && !f.IsDir() {
+		if n := messageNumber(f.Name()); n != 0 && !f.IsDir() {
 			s.files = append(s.files, file{Entry: migrate.Entry{UID: n, Name: filepath.Join(m.Path, f.Name())}})
 		}
 	}
@@ -141,7 +141,7 @@ func (s *Source) List(ctx context.Context, m *migrate.Mailbox) (out []migrate.En
 		// the files that cannot be read.
 		f := &s.files[i]
 		if raw, _, err := s.tree.ReadFile(f.Name); err == nil {
-			f.Key = key(raw)
+			f.Key = messageKey(raw)
 		}
 		out = append(out, f.Entry)
 	}
@@ -152,7 +152,7 @@ func (s *Source) sort() {
 	slices.SortStableFunc(s.files, func(a, b file) int { return cmp.Compare(a.UID, b.UID) })
 }
 
-func key(raw []byte) string { return fmt.Sprint(len(raw), xxhash.Sum64(raw)) }
+func messageKey(raw []byte) string { return fmt.Sprint(len(raw), xxhash.Sum64(raw)) }
 
 // Read implements migrate.Source.
 func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Content) error) error {
@@ -162,7 +162,7 @@ func (s *Source) Read(_ context.Context, want []int, fn func(int, migrate.Conten
 		c := migrate.Content{Err: err}
 		switch {
 		case err != nil:
-		case key(raw) != f.Key:
+		case messageKey(raw) != f.Key:
 			c.Err = errors.New("the file changed during the import; run it again")
 		case len(raw) < f.size:
 			c.Err = fmt.Errorf("the file has %d bytes, but cyrus.index says %d", len(raw), f.size)

@@ -34,7 +34,7 @@ func Open(path string) (*Tree, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, st, err := resolve(abs)
+	dir, st, err := resolveSymlinks(abs)
 	if err != nil {
 		return nil, err
 	}
@@ -51,9 +51,9 @@ func Open(path string) (*Tree, error) {
 	return t, nil
 }
 
-// resolve follows the symbolic links in an absolute path. It refuses a link that a
+// resolveSymlinks follows the symbolic links in an absolute path. It refuses a link that a
 // user made to another user's files.
-func resolve(path string) (string, fs.FileInfo, error) {
+func resolveSymlinks(path string) (string, fs.FileInfo, error) {
 	owner := func(st fs.FileInfo) int { return int(st.Sys().(*syscall.Stat_t).Uid) }
 	links := map[int]string{} // by owner
 	var st fs.FileInfo

@@ -53,33 +53,33 @@ func (t *Table[T]) Of(domain string) (int, error) {
 	return int(h[0]) % Count, err
 }
 
-func (t *Table[T]) setting(i int) string {
+func (t *Table[T]) settingName(i int) string {
 	return fmt.Sprintf("%s%s/%02x", lookup.SettingsRemote, t.name, i)
 }
 
 // Read returns a shard as this node knows it. The caller must not modify the value.
 func (t *Table[T]) Read(i int) (value T, err error) {
-	sealed, err := t.store.Lookup.Setting(t.setting(i))
+	sealed, err := t.store.Lookup.Setting(t.settingName(i))
 	if err != nil {
 		return value, err
 	}
 	if last := t.last[i].Load(); last != nil && bytes.Equal(last.sealed, sealed) {
 		return last.value, nil
 	}
-	if value, _, err = t.open(i, sealed); err == nil {
+	if value, _, err = t.openBucket(i, sealed); err == nil {
 		t.last[i].Store(&decoded[T]{sealed, value})
 	}
 	return value, err
 }
 
-func (t *Table[T]) open(i int, sealed []byte) (value T, plain []byte, err error) {
+func (t *Table[T]) openBucket(i int, sealed []byte) (value T, plain []byte, err error) {
 	if len(sealed) == 0 {
 		plain, err = json.Marshal(value)
-	} else if plain, err = t.store.Ring.OpenRoot(keyring.KindRemote, []byte(t.setting(i)), sealed); err == nil {
+	} else if plain, err = t.store.Ring.OpenRoot(keyring.KindRemote, []byte(t.settingName(i)), sealed); err == nil {
 		err = json.Unmarshal(plain, &value)
 	}
 	if err != nil {
-		err = fmt.Errorf("setting %s: %w", t.setting(i), err)
+		err = fmt.Errorf("setting %s: %w", t.settingName(i), err)
 	}
 	return value, plain, err
 }
@@ -90,8 +90,8 @@ var errUnchanged = errors.New("the shard is unchanged")
 // the result exceeds MaxBytes it calls evict, which must remove something. If the value
 // stays the same, Change writes nothing.
 func (t *Table[T]) Change(ctx context.Context, i int, edit, evict func(*T)) error {
-	err := t.store.Commit.ChangeSetting(ctx, t.setting(i), func(sealed []byte) ([]byte, error) {
-		value, old, err := t.open(i, sealed)
+	err := t.store.Commit.ChangeSetting(ctx, t.settingName(i), func(sealed []byte) ([]byte, error) {
+		value, old, err := t.openBucket(i, sealed)
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +102,7 @@ func (t *Table[T]) Change(ctx context.Context, i int, edit, evict func(*T)) erro
 			case bytes.Equal(plain, old):
 				return nil, errUnchanged
 			case len(plain) <= MaxBytes:
-				return t.store.Ring.SealRoot(keyring.KindRemote, []byte(t.setting(i)), plain)
+				return t.store.Ring.SealRoot(keyring.KindRemote, []byte(t.settingName(i)), plain)
 			}
 		}
 	})

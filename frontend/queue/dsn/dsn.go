@@ -83,46 +83,46 @@ type Report struct {
 func Compose(r Report) []byte {
 	header := headerOf(r.Original)
 	fields := parseHeader(header)
-	status, global := r.status()
+	status, global := r.statusFields()
 	reportType := "delivery-status"
 	if global {
 		reportType = "global-delivery-status"
 	}
 	parts := [][]byte{
-		part("text/plain; charset=utf-8", r.explain(fields.Get("Subject"))),
-		part("message/"+reportType, status),
+		mimePart("text/plain; charset=utf-8", r.explain(fields.Get("Subject"))),
+		mimePart("message/"+reportType, status),
 	}
 	utf8Header := !isASCII(header) && utf8.Valid(header)
 	switch whole := r.Full && len(r.Original) <= MaxOriginal && wellFormed(r.Original); {
 	case len(header) == 0:
 	case whole && isASCII(header):
-		parts = append(parts, part("message/rfc822", r.Original))
+		parts = append(parts, mimePart("message/rfc822", r.Original))
 	case whole && utf8Header:
-		parts = append(parts, part("message/global", r.Original))
+		parts = append(parts, mimePart("message/global", r.Original))
 	case utf8Header:
-		parts = append(parts, part("message/global-headers", header))
+		parts = append(parts, mimePart("message/global-headers", header))
 	default:
-		parts = append(parts, part("text/rfc822-headers", header))
+		parts = append(parts, mimePart("text/rfc822-headers", header))
 	}
 	content := bytes.Join(parts, nil)
 	sum := sha256.Sum256(append(r.Now.UTC().AppendFormat([]byte(r.To), time.RFC3339Nano), content...))
 	boundary := fmt.Sprintf("=_%x", sum[:20])
 
 	var b bytes.Buffer
-	field(&b, "Date", r.Now.Format(time.RFC1123Z))
-	field(&b, "From", "Mail Delivery System <MAILER-DAEMON@"+line(r.Domain)+">")
-	field(&b, "To", "<"+line(r.To)+">")
-	field(&b, "Subject", r.subject())
-	field(&b, "Message-ID", fmt.Sprintf("<dsn.%x@%s>", sum[20:], ascii(r.Host)))
+	writeField(&b, "Date", r.Now.Format(time.RFC1123Z))
+	writeField(&b, "From", "Mail Delivery System <MAILER-DAEMON@"+sanitizeLine(r.Domain)+">")
+	writeField(&b, "To", "<"+sanitizeLine(r.To)+">")
+	writeField(&b, "Subject", r.subject())
+	writeField(&b, "Message-ID", fmt.Sprintf("<dsn.%x@%s>", sum[20:], asciiLine(r.Host)))
 	if id := fields.Get("Message-Id"); len(id) <= maxValue && messageID.MatchString(id) {
-		field(&b, "In-Reply-To", id)
-		field(&b, "References", id)
+		writeField(&b, "In-Reply-To", id)
+		writeField(&b, "References", id)
 	}
-	field(&b, "Auto-Submitted", "auto-replied")
-	field(&b, "MIME-Version", "1.0")
-	field(&b, "Content-Type", fmt.Sprintf("multipart/report; report-type=%s; boundary=%q", reportType, boundary))
+	writeField(&b, "Auto-Submitted", "auto-replied")
+	writeField(&b, "MIME-Version", "1.0")
+	writeField(&b, "Content-Type", fmt.Sprintf("multipart/report; report-type=%s; boundary=%q", reportType, boundary))
 	if !isASCII(content) {
-		field(&b, "Content-Transfer-Encoding", "8bit")
+		writeField(&b, "Content-Transfer-Encoding", "8bit")
 	}
 	for _, p := range parts {
 		fmt.Fprintf(&b, "\r\n--%s\r\n%s", boundary, p)
@@ -137,49 +137,49 @@ var (
 	addressType = regexp.MustCompile(`^[A-Za-z0-9-]{1,32};`)
 )
 
-// status returns the fields of RFC 3464 section 2, and whether they need the
+// statusFields returns the fields of RFC 3464 section 2, and whether they need the
 // global form.
-func (r *Report) status() (fields []byte, global bool) {
+func (r *Report) statusFields() (fields []byte, global bool) {
 	var b bytes.Buffer
-	if id := ascii(r.EnvID); id != "" {
-		field(&b, "Original-Envelope-Id", id)
+	if id := asciiLine(r.EnvID); id != "" {
+		writeField(&b, "Original-Envelope-Id", id)
 	}
-	field(&b, "Reporting-MTA", "dns; "+ascii(r.Host))
-	field(&b, "X-Altmail-Queue-ID", ascii(r.QueueID))
-	field(&b, "Arrival-Date", r.Arrived.Format(time.RFC1123Z))
+	writeField(&b, "Reporting-MTA", "dns; "+asciiLine(r.Host))
+	writeField(&b, "X-Altmail-Queue-ID", asciiLine(r.QueueID))
+	writeField(&b, "Arrival-Date", r.Arrived.Format(time.RFC1123Z))
 	for _, to := range r.Recipients {
 		b.WriteString("\r\n")
-		if kind, address := to.original(); address != "" {
-			field(&b, "Original-Recipient", typed(kind, address))
+		if kind, address := to.splitORCPT(); address != "" {
+			writeField(&b, "Original-Recipient", typedAddress(kind, address))
 		}
-		field(&b, "Final-Recipient", typed("", line(to.Address)))
-		field(&b, "Action", ascii(string(to.Action)))
-		field(&b, "Status", to.code())
-		if remote := ascii(to.Remote); remote != "" {
-			field(&b, "Remote-MTA", "dns; "+remote)
+		writeField(&b, "Final-Recipient", typedAddress("", sanitizeLine(to.Address)))
+		writeField(&b, "Action", asciiLine(string(to.Action)))
+		writeField(&b, "Status", to.statusCode())
+		if remote := asciiLine(to.Remote); remote != "" {
+			writeField(&b, "Remote-MTA", "dns; "+remote)
 		}
-		if reply := ascii(to.Reply); reply != "" && to.FromRemote {
-			field(&b, "Diagnostic-Code", "smtp; "+reply)
+		if reply := asciiLine(to.Reply); reply != "" && to.FromRemote {
+			writeField(&b, "Diagnostic-Code", "smtp; "+reply)
 		} else if reply != "" {
-			field(&b, "Diagnostic-Code", "X-Altmail; "+reply)
+			writeField(&b, "Diagnostic-Code", "X-Altmail; "+reply)
 		}
 		if to.Action == Delayed && !r.Until.IsZero() {
-			field(&b, "Will-Retry-Until", r.Until.Format(time.RFC1123Z))
+			writeField(&b, "Will-Retry-Until", r.Until.Format(time.RFC1123Z))
 		}
 	}
 	return b.Bytes(), !isASCII(b.Bytes())
 }
 
-// original splits the ORCPT parameter into its type, which may be empty, and
+// splitORCPT splits the ORCPT parameter into its type, which may be empty, and
 // its address.
-func (to *Recipient) original() (kind, address string) {
+func (to *Recipient) splitORCPT() (kind, address string) {
 	prefix := addressType.FindString(to.Original)
-	return strings.TrimSuffix(prefix, ";"), line(to.Original[len(prefix):])
+	return strings.TrimSuffix(prefix, ";"), sanitizeLine(to.Original[len(prefix):])
 }
 
-// code returns the recipient's status code, or the general code of its action
+// statusCode returns the recipient's status code, or the general code of its action
 // if it has no valid one.
-func (to *Recipient) code() string {
+func (to *Recipient) statusCode() string {
 	switch {
 	case statusCode.MatchString(to.Code):
 		return to.Code
@@ -191,19 +191,19 @@ func (to *Recipient) code() string {
 	return "5.0.0"
 }
 
-// typed returns an address with its type (RFC 6533 section 3).
-func typed(kind, address string) string {
+// typedAddress returns an address with its type (RFC 6533 section 3).
+func typedAddress(kind, address string) string {
 	if !isASCII([]byte(address)) {
 		kind = "utf-8"
 	}
 	return cmp.Or(kind, "rfc822") + "; " + address
 }
 
-// part returns a MIME part. Only a returned header can be malformed, and both
+// mimePart returns a MIME part. Only a returned header can be malformed, and both
 // of its media types permit quoted-printable.
-func part(mediaType string, content []byte) []byte {
+func mimePart(mediaType string, content []byte) []byte {
 	var b bytes.Buffer
-	field(&b, "Content-Type", mediaType)
+	writeField(&b, "Content-Type", mediaType)
 	if !wellFormed(content) || mediaType == "text/rfc822-headers" && !isASCII(content) {
 		b.WriteString("Content-Transfer-Encoding: quoted-printable\r\n\r\n")
 		w := quotedprintable.NewWriter(&b)
@@ -212,7 +212,7 @@ func part(mediaType string, content []byte) []byte {
 		return b.Bytes()
 	}
 	if !isASCII(content) {
-		field(&b, "Content-Transfer-Encoding", "8bit")
+		writeField(&b, "Content-Transfer-Encoding", "8bit")
 	}
 	b.WriteString("\r\n")
 	b.Write(content)
@@ -246,9 +246,9 @@ func isASCII(b []byte) bool {
 	return !slices.ContainsFunc(b, func(c byte) bool { return c >= utf8.RuneSelf })
 }
 
-// line reduces s to one line of at most maxValue bytes of printable UTF-8.
+// sanitizeLine reduces s to one line of at most maxValue bytes of printable UTF-8.
 // Direction marks and other invisible characters become question marks.
-func line(s string) string {
+func sanitizeLine(s string) string {
 	s = strings.Map(func(r rune) rune {
 		switch {
 		case unicode.IsSpace(r):
@@ -261,22 +261,22 @@ func line(s string) string {
 	return strings.Join(strings.Fields(s), " ")
 }
 
-// ascii is like line, but also replaces the characters outside ASCII.
-func ascii(s string) string {
+// asciiLine is like sanitizeLine, but also replaces the characters outside ASCII.
+func asciiLine(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r >= utf8.RuneSelf {
 			return '?'
 		}
 		return r
-	}, line(s))
+	}, sanitizeLine(s))
 }
 
-// field writes a folded header field.
-func field(b *bytes.Buffer, name, value string) { wrap(b, name+": ", " ", value) }
+// writeField writes a folded header field.
+func writeField(b *bytes.Buffer, name, value string) { wrapText(b, name+": ", " ", value) }
 
-// wrap writes text in lines that break between words. The first line begins
+// wrapText writes text in lines that break between words. The first line begins
 // with first and the others with rest.
-func wrap(b *bytes.Buffer, first, rest, text string) {
+func wrapText(b *bytes.Buffer, first, rest, text string) {
 	b.WriteString(first)
 	column := len(first)
 	for i, word := range strings.Fields(text) {

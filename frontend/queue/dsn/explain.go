@@ -42,7 +42,7 @@ var causes = map[string]string{
 	"7":    "A security or spam rule stopped the message.",
 }
 
-func (r *Report) has(a Action) bool {
+func (r *Report) hasAction(a Action) bool {
 	return slices.ContainsFunc(r.Recipients, func(to Recipient) bool { return to.Action == a })
 }
 
@@ -52,11 +52,11 @@ func (r *Report) subject() string {
 		noun = "A forwarded message"
 	}
 	switch {
-	case r.has(Failed):
+	case r.hasAction(Failed):
 		return noun + " could not be delivered"
-	case r.has(Delayed):
+	case r.hasAction(Delayed):
 		return noun + " is delayed"
-	case r.has(Delivered):
+	case r.hasAction(Delivered):
 		return noun + " was delivered"
 	}
 	return noun + " was passed on"
@@ -70,11 +70,11 @@ func (r *Report) explain(subject string) []byte {
 		if b.Len() > 0 {
 			b.WriteString("\r\n")
 		}
-		wrap(&b, indent, indent, text)
+		wrapText(&b, indent, indent, text)
 	}
 	noun := "Your message"
 	if r.Forwarded {
-		paragraph("", "Mail for "+line(r.To)+" is forwarded to another address. "+
+		paragraph("", "Mail for "+sanitizeLine(r.To)+" is forwarded to another address. "+
 			"This notice concerns one forwarded message. Its author has not been notified.")
 		noun = "The message"
 	}
@@ -91,15 +91,15 @@ func (r *Report) explain(subject string) []byte {
 		{Relayed, " was passed on to the mail server of the following recipients. That server will not confirm the delivery."},
 		{Delivered, " was stored in the mailboxes of the following recipients."},
 	} {
-		if !r.has(section.action) {
+		if !r.hasAction(section.action) {
 			continue
 		}
 		paragraph("", noun+section.text)
 		for _, to := range r.Recipients {
 			if to.Action == section.action {
 				// The user knows the recipient by the address that they wrote.
-				_, written := to.original()
-				paragraph("  ", cmp.Or(written, line(to.Address)))
+				_, written := to.splitORCPT()
+				paragraph("  ", cmp.Or(written, sanitizeLine(to.Address)))
 				to.explain(&b)
 			}
 		}
@@ -109,11 +109,11 @@ func (r *Report) explain(subject string) []byte {
 	if decoded, err := new(mime.WordDecoder).DecodeHeader(subject); err == nil {
 		subject = decoded
 	}
-	if subject = line(subject); subject != "" {
-		wrap(&b, "Subject:  ", "          ", subject)
+	if subject = sanitizeLine(subject); subject != "" {
+		wrapText(&b, "Subject:  ", "          ", subject)
 	}
-	wrap(&b, "Accepted: ", "", r.Arrived.Format(dateForUsers))
-	wrap(&b, "Queue ID: ", "          ", ascii(r.QueueID))
+	wrapText(&b, "Accepted: ", "", r.Arrived.Format(dateForUsers))
+	wrapText(&b, "Queue ID: ", "          ", asciiLine(r.QueueID))
 	return b.Bytes()
 }
 
@@ -121,21 +121,21 @@ func (r *Report) explain(subject string) []byte {
 // that a remote server cannot pass its text off as ours.
 func (to *Recipient) explain(b *bytes.Buffer) {
 	const indent = "    "
-	detail := to.code()[2:]
+	detail := to.statusCode()[2:]
 	subject, _, _ := strings.Cut(detail, ".")
 	if cause := cmp.Or(causes[detail], causes[subject]); cause != "" && (to.Action == Failed || to.Action == Delayed) {
-		wrap(b, indent, indent, cause)
+		wrapText(b, indent, indent, cause)
 	}
-	reply := line(to.Reply)
+	reply := sanitizeLine(to.Reply)
 	if reply == "" {
 		return
 	}
 	if to.FromRemote {
-		wrap(b, indent, indent, "The server "+ascii(to.Remote)+" replied:")
+		wrapText(b, indent, indent, "The server "+asciiLine(to.Remote)+" replied:")
 	} else {
-		wrap(b, indent, indent, "Details:")
+		wrapText(b, indent, indent, "Details:")
 	}
-	wrap(b, indent+"> ", indent+"> ", reply)
+	wrapText(b, indent+"> ", indent+"> ", reply)
 }
 
 // parseHeader returns the unfolded fields of header. Unlike net/textproto, it

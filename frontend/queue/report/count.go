@@ -111,9 +111,11 @@ func New[R Row](cfg Config, kind Kind[R]) *Reporter[R] {
 func dayOf(t time.Time) int64 { return t.Unix() / 86400 }
 
 // Count adds a row to a domain's report for today, in memory.
-func (r *Reporter[R]) Count(domain string, one R) { r.count(Subject{domain, dayOf(r.cfg.Now())}, one) }
+func (r *Reporter[R]) Count(domain string, one R) {
+	r.addCounts(Subject{domain, dayOf(r.cfg.Now())}, one)
+}
 
-func (r *Reporter[R]) count(of Subject, more ...R) {
+func (r *Reporter[R]) addCounts(of Subject, more ...R) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, one := range more {
@@ -148,15 +150,15 @@ func (r *Reporter[R]) Run(ctx context.Context) {
 func (r *Reporter[R]) Step(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 45*time.Minute)
 	defer cancel()
-	return errors.Join(r.merge(ctx, true), r.report(ctx))
+	return errors.Join(r.mergeCounts(ctx, true), r.sendReports(ctx))
 }
 
 // Flush stores this node's counts without waiting for DNS.
-func (r *Reporter[R]) Flush(ctx context.Context) error { return r.merge(ctx, false) }
+func (r *Reporter[R]) Flush(ctx context.Context) error { return r.mergeCounts(ctx, false) }
 
-// merge moves this node's counts into the directory. With filter, it omits the domains
+// mergeCounts moves this node's counts into the directory. With filter, it omits the domains
 // that ask for no reports.
-func (r *Reporter[R]) merge(ctx context.Context, filter bool) error {
+func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 	r.mu.Lock()
 	counts, lost := r.counts, r.lost
 	r.counts, r.rows, r.lost = map[Subject][]R{}, 0, 0
@@ -198,15 +200,15 @@ func (r *Reporter[R]) merge(ctx context.Context, filter bool) error {
 			var excluded int64
 			err = r.table.Change(ctx, i, func(s *sums[R]) {
 				proposed = true
-				r.expire(s)
+				r.expireCounts(s)
 				excluded = s.add(tallies, r.kind.Add)
-			}, func(s *sums[R]) { excluded += s.evict() })
+			}, func(s *sums[R]) { excluded += s.evictNewest() })
 			lost += excluded
 		}
 		// A failed proposal may still commit. Losing its counts is better than doubling them.
 		if !proposed {
 			for _, t := range tallies {
-				r.count(t.Subject, t.Rows...)
+				r.addCounts(t.Subject, t.Rows...)
 			}
 		}
 	}
@@ -216,10 +218,10 @@ func (r *Reporter[R]) merge(ctx context.Context, filter bool) error {
 	return err
 }
 
-// expire removes the counts that must never be reported: those of a former incarnation,
+// expireCounts removes the counts that must never be reported: those of a former incarnation,
 // which may have reported them, and those from before yesterday, whose operation ids the
 // queue may have forgotten.
-func (r *Reporter[R]) expire(s *sums[R]) {
+func (r *Reporter[R]) expireCounts(s *sums[R]) {
 	if s.Cluster != r.cfg.Cluster {
 		*s = sums[R]{Cluster: r.cfg.Cluster}
 	}
@@ -247,8 +249,8 @@ func (s *sums[R]) add(tallies []Tally[R], add func([]R, R, bool) ([]R, bool)) (e
 	return excluded
 }
 
-// evict removes the newest Tally[R] and returns the number of its events.
-func (s *sums[R]) evict() (events int64) {
+// evictNewest removes the newest Tally[R] and returns the number of its events.
+func (s *sums[R]) evictNewest() (events int64) {
 	last := len(s.Tallies) - 1
 	for _, one := range s.Tallies[last].Rows {
 		events += one.Events()

@@ -21,8 +21,8 @@ import (
 // chances to merge its counts by then.
 const reportHour = 2
 
-// report sends yesterday's reports if this node is the leader.
-func (r *Reporter[R]) report(ctx context.Context) error {
+// sendReports sends yesterday's reports if this node is the leader.
+func (r *Reporter[R]) sendReports(ctx context.Context) error {
 	var first error
 	for i := 0; i < domaintable.Count && r.cfg.Leader() && ctx.Err() == nil; i++ {
 		first = cmp.Or(first, r.reportShard(ctx, i))
@@ -39,9 +39,9 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	}
 	// Closing the day first fixes the content of its reports for every later leader.
 	var due []Tally[R]
-	evict := func(s *sums[R]) { s.evict() }
+	evict := func(s *sums[R]) { s.evictNewest() }
 	if err := r.table.Change(ctx, i, func(s *sums[R]) {
-		r.expire(s)
+		r.expireCounts(s)
 		s.Closed = max(s.Closed, day)
 		due = slices.DeleteFunc(slices.Clone(s.Tallies), func(t Tally[R]) bool { return !isDue(t) })
 	}, evict); err != nil || len(due) == 0 {
@@ -54,7 +54,7 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	var first error
 	done := map[Subject][]*url.URL{} // with the destinations that await an upload
 	for _, t := range due {
-		uploads, err := r.mail(ctx, from, t)
+		uploads, err := r.mailReport(ctx, from, t)
 		if first = cmp.Or(first, err); err == nil {
 			done[t.Subject] = uploads
 		}
@@ -82,8 +82,8 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	return cmp.Or(first, uploads.Wait())
 }
 
-// mail queues a report for the domain's mailto destinations and returns the others.
-func (r *Reporter[R]) mail(ctx context.Context, from string, t Tally[R]) (uploads []*url.URL, err error) {
+// mailReport queues a report for the domain's mailto destinations and returns the others.
+func (r *Reporter[R]) mailReport(ctx context.Context, from string, t Tally[R]) (uploads []*url.URL, err error) {
 	req, incomplete := r.kind.Request(ctx, t.Domain)
 	for _, to := range req.To {
 		if to.Scheme != "mailto" {
@@ -94,7 +94,7 @@ func (r *Reporter[R]) mail(ctx context.Context, from string, t Tally[R]) (upload
 		op := cluster.OpID(sum[:16])
 		letter, err := req.Compose(from, t)
 		if err == nil {
-			err = r.cfg.Send(ctx, op, from, to.Opaque, r.message(letter, t.Subject, op, from, to.Opaque))
+			err = r.cfg.Send(ctx, op, from, to.Opaque, r.buildMessage(letter, t.Subject, op, from, to.Opaque))
 		}
 		if err != nil {
 			return nil, err
@@ -128,8 +128,8 @@ func (s Subject) ID(from string) string {
 	return start.Format("20060102") + "." + s.Domain + "@" + Submitter(from)
 }
 
-// message returns a report as mail (RFC 8460 section 5.3, RFC 9990).
-func (r *Reporter[R]) message(l Letter, s Subject, op cluster.OpID, from, to string) []byte {
+// buildMessage returns a report as mail (RFC 8460 section 5.3, RFC 9990).
+func (r *Reporter[R]) buildMessage(l Letter, s Subject, op cluster.OpID, from, to string) []byte {
 	start, end := s.Period()
 	sender := Submitter(from)
 	lines := slices.Concat([]string{

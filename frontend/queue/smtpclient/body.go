@@ -18,11 +18,11 @@ func (e *encoder) append(out, in []byte) []byte {
 		line, rest, complete := bytes.Cut(in, []byte("\n"))
 		for len(line) > 0 {
 			if e.cr {
-				out = e.text(out, []byte(" "))
+				out = e.appendText(out, []byte(" "))
 			}
 			var text []byte
 			text, line, e.cr = bytes.Cut(line, []byte("\r"))
-			out = e.text(out, text)
+			out = e.appendText(out, text)
 		}
 		if complete {
 			out, *e = append(out, "\r\n"...), encoder{}
@@ -32,8 +32,8 @@ func (e *encoder) append(out, in []byte) []byte {
 	return out
 }
 
-// text appends bytes that contain no line end.
-func (e *encoder) text(out, text []byte) []byte {
+// appendText appends bytes that contain no line end.
+func (e *encoder) appendText(out, text []byte) []byte {
 	if e.column == 0 && len(text) > 0 && text[0] == '.' {
 		out = append(out, '.')
 	}

@@ -37,18 +37,18 @@ func (c *conn) write(b []byte, deadline time.Time) error {
 	return err
 }
 
-func (c *conn) read(timeout time.Duration) (reply, error) {
+func (c *conn) readReply(timeout time.Duration) (reply, error) {
 	if err := c.stream.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return reply{}, err
 	}
 	return readReply(c.in)
 }
 
-func (c *conn) ask(command string, timeout time.Duration) (reply, error) {
+func (c *conn) sendCommand(command string, timeout time.Duration) (reply, error) {
 	if err := c.write([]byte(command+"\r\n"), time.Now().Add(timeout)); err != nil {
 		return reply{}, err
 	}
-	return c.read(timeout)
+	return c.readReply(timeout)
 }
 
 // abort resets the connection. The kernel drops unsent bytes, so a final dot cannot leave
@@ -60,7 +60,7 @@ func (c *conn) abort() {
 }
 
 func (c *conn) quit() {
-	if _, err := c.ask("QUIT", quitTimeout); err != nil {
+	if _, err := c.sendCommand("QUIT", quitTimeout); err != nil {
 		c.abort()
 		return
 	}
@@ -77,14 +77,14 @@ type setback struct {
 	retry    bool   // another kind of handshake may work
 }
 
-// trouble describes an error or an unexpected reply before the first transaction.
+// describeSetback describes an error or an unexpected reply before the first transaction.
 // A 5yz reply here concerns the host or our address, not the message, so it defers.
-func trouble(host, stage string, rep reply, err error) *setback {
+func describeSetback(host, stage string, rep reply, err error) *setback {
 	if err != nil {
-		return &setback{Result: reason("4.4.2", "connection to %s failed during %s: %v", host, stage, err)}
+		return &setback{Result: localResult("4.4.2", "connection to %s failed during %s: %v", host, stage, err)}
 	}
 	r := rep.result(host)
-	return &setback{Result: r.deferred(), local: rep.code >= 500 || blamesAddress(r), busy: rep.code == 421}
+	return &setback{Result: r.asDeferred(), local: rep.code >= 500 || blamesAddress(r), busy: rep.code == 421}
 }
 
 // handshake is a way to set up TLS, from best to worst.
@@ -101,7 +101,7 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 	report := t.demand.report
 	defer func() {
 		if report.ReceivingIP != "" && ctx.Err() == nil {
-			c.observe(report)
+			c.recordTLSSession(report)
 		}
 	}()
 	how := modern
@@ -109,12 +109,12 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 		how = cleartext
 	}
 	for {
-		cn, fail := c.open(ctx, t)
+		cn, fail := c.dialTCP(ctx, t)
 		if fail != nil {
 			return nil, fail
 		}
 		stop := context.AfterFunc(ctx, cn.abort)
-		flaw, fail := c.greet(cn, t, how)
+		flaw, fail := c.greetServer(cn, t, how)
 		stop()
 		if fail != nil {
 			flaw = fail.tls
@@ -137,41 +137,41 @@ func (c *Client) connect(ctx context.Context, t target) (*conn, *setback) {
 	}
 }
 
-// open makes the TCP connection.
-func (c *Client) open(ctx context.Context, t target) (*conn, *setback) {
+// dialTCP makes the TCP connection.
+func (c *Client) dialTCP(ctx context.Context, t target) (*conn, *setback) {
 	addrs, port := []netip.Addr{t.addr}, uint16(c.cfg.Port)
 	if t.relay != nil {
 		var err error
 		if addrs, err = c.cfg.Resolver.System().LookupNetIP(ctx, "ip", t.host); err != nil {
-			return nil, &setback{Result: reason("4.4.3", "%v", err)}
+			return nil, &setback{Result: localResult("4.4.3", "%v", err)}
 		}
 		port = t.relay.port
 	}
 	tcp, err := c.dial(ctx, port, addrs...)
 	if err != nil {
 		local := errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EADDRNOTAVAIL) || errors.Is(err, syscall.EPERM) || errors.Is(err, syscall.EACCES)
-		return nil, &setback{Result: reason("4.4.1", "cannot connect to %s: %v", t.host, err), local: local}
+		return nil, &setback{Result: localResult("4.4.1", "cannot connect to %s: %v", t.host, err), local: local}
 	}
 	ip := func(a net.Addr) netip.Addr { return a.(*net.TCPAddr).AddrPort().Addr().Unmap() }
 	return &conn{
 		tcp: tcp, stream: tcp, in: bufio.NewReaderSize(tcp, maxReplyLine), local: ip(tcp.LocalAddr()), remote: ip(tcp.RemoteAddr()),
-		key: t.key(), security: "none", opened: time.Now(),
+		key: t.poolKey(), security: "none", opened: time.Now(),
 	}, nil
 }
 
-// greet leads a new connection to the point where MAIL can follow. flaw is the result
+// greetServer leads a new connection to the point where MAIL can follow. flaw is the result
 // type of a TLS problem that the demand tolerates.
-func (c *Client) greet(cn *conn, t target, how handshake) (flaw string, fail *setback) {
+func (c *Client) greetServer(cn *conn, t target, how handshake) (flaw string, fail *setback) {
 	implicit := t.relay != nil && t.relay.TLS == "implicit"
 	if implicit {
-		if flaw, fail = c.secure(cn, t, how); fail != nil {
+		if flaw, fail = c.handshakeTLS(cn, t, how); fail != nil {
 			return "", fail
 		}
 	}
-	if rep, err := cn.read(c.limit.command); err != nil || !rep.ok() {
-		return "", trouble(t.host, "the greeting", rep, err)
+	if rep, err := cn.readReply(c.limit.command); err != nil || !rep.ok() {
+		return "", describeSetback(t.host, "the greeting", rep, err)
 	}
-	if fail = c.hello(cn, t.host); fail != nil {
+	if fail = c.sendHello(cn, t.host); fail != nil {
 		return "", fail
 	}
 	if !implicit && how != cleartext {
@@ -180,7 +180,7 @@ func (c *Client) greet(cn *conn, t target, how handshake) (flaw string, fail *se
 		}
 	}
 	if t.demand.encrypt && cn.security == "none" {
-		return "", t.unsafe("starttls-not-supported", "it does not offer STARTTLS")
+		return "", t.insecureSetback("starttls-not-supported", "it does not offer STARTTLS")
 	}
 	if t.relay != nil && t.relay.User != "" {
 		return flaw, c.login(cn, t.relay)
@@ -188,18 +188,18 @@ func (c *Client) greet(cn *conn, t target, how handshake) (flaw string, fail *se
 	return flaw, nil
 }
 
-func (c *Client) hello(cn *conn, host string) *setback {
-	name := c.family(cn.remote).Hello
-	rep, err := cn.ask("EHLO "+name, c.limit.command)
+func (c *Client) sendHello(cn *conn, host string) *setback {
+	name := c.addressFamily(cn.remote).Hello
+	rep, err := cn.sendCommand("EHLO "+name, c.limit.command)
 	cn.ext = parseExtensions(rep)
 	if err == nil && rep.code >= 500 { // RFC 5321 section 3.2
 		cn.ext = extensions{}
-		if old, err := cn.ask("HELO "+name, c.limit.command); err == nil && old.ok() {
+		if old, err := cn.sendCommand("HELO "+name, c.limit.command); err == nil && old.ok() {
 			return nil
 		}
 	}
 	if err != nil || !rep.ok() {
-		return trouble(host, "EHLO", rep, err)
+		return describeSetback(host, "EHLO", rep, err)
 	}
 	return nil
 }
@@ -208,27 +208,27 @@ func (c *Client) startTLS(cn *conn, t target, how handshake) (flaw string, fail 
 	if !cn.ext.startTLS {
 		return "starttls-not-supported", nil
 	}
-	rep, err := cn.ask("STARTTLS", c.limit.command)
+	rep, err := cn.sendCommand("STARTTLS", c.limit.command)
 	switch {
 	case err != nil:
-		return "", t.unsafe("validation-failure", "STARTTLS failed: "+err.Error())
+		return "", t.insecureSetback("validation-failure", "STARTTLS failed: "+err.Error())
 	case rep.code == 421:
-		return "", trouble(t.host, "STARTTLS", rep, nil)
+		return "", describeSetback(t.host, "STARTTLS", rep, nil)
 	case !rep.ok():
-		return "", t.unsafe("starttls-not-supported", "it refused STARTTLS: "+rep.String())
+		return "", t.insecureSetback("starttls-not-supported", "it refused STARTTLS: "+rep.String())
 	}
-	if flaw, fail = c.secure(cn, t, how); fail != nil {
+	if flaw, fail = c.handshakeTLS(cn, t, how); fail != nil {
 		return "", fail
 	}
 	// In TLS 1.3, the server's refusal of the handshake arrives with the first read.
-	if fail = c.hello(cn, t.host); fail != nil && !fail.FromRemote {
+	if fail = c.sendHello(cn, t.host); fail != nil && !fail.FromRemote {
 		fail.tls, fail.retry = "validation-failure", true
 	}
 	return flaw, fail
 }
 
-// secure performs the TLS handshake and checks the certificate.
-func (c *Client) secure(cn *conn, t target, how handshake) (flaw string, fail *setback) {
+// handshakeTLS performs the TLS handshake and checks the certificate.
+func (c *Client) handshakeTLS(cn *conn, t target, how handshake) (flaw string, fail *setback) {
 	d := t.demand
 	// The demand checks the certificate below, before any command is sent.
 	cfg := &tls.Config{ServerName: cmp.Or(d.serverName, t.host), InsecureSkipVerify: true}
@@ -252,18 +252,18 @@ func (c *Client) secure(cn *conn, t target, how handshake) (flaw string, fail *s
 	}
 	if err != nil {
 		cn.abort()
-		fail = t.unsafe("validation-failure", "the TLS handshake failed: "+err.Error())
-		fail.Result, fail.retry = fail.deferred(), true
+		fail = t.insecureSetback("validation-failure", "the TLS handshake failed: "+err.Error())
+		fail.Result, fail.retry = fail.asDeferred(), true
 		return "", fail
 	}
 	// Reset drops any clear text that an attacker has put behind the reply to STARTTLS.
 	cn.stream = stream
 	cn.in.Reset(stream)
 	cn.security = "opportunistic"
-	switch flaw, err = d.verify(stream.ConnectionState().PeerCertificates, t.host, c.cfg.Roots); {
+	switch flaw, err = d.verifyCertificates(stream.ConnectionState().PeerCertificates, t.host, c.cfg.Roots); {
 	case d.level == "": // the result is only reported
 	case err != nil:
-		return "", t.unsafe(flaw, err.Error())
+		return "", t.insecureSetback(flaw, err.Error())
 	default:
 		cn.security = d.level
 	}
@@ -276,21 +276,21 @@ func (c *Client) login(cn *conn, r *relay) *setback {
 	var steps []string
 	switch {
 	case cn.security != "verified":
-		return &setback{Result: reason("4.7.0", "the login at %s requires verified TLS", r.name)}
+		return &setback{Result: localResult("4.7.0", "the login at %s requires verified TLS", r.name)}
 	case cn.ext.authPlain:
 		steps = []string{"AUTH PLAIN " + encode("\x00"+r.User+"\x00"+r.Password)}
 	case cn.ext.authLogin:
 		steps = []string{"AUTH LOGIN", encode(r.User), encode(r.Password)}
 	default:
-		return &setback{Result: reason("4.7.0", "%s offers neither AUTH PLAIN nor AUTH LOGIN", r.name)}
+		return &setback{Result: localResult("4.7.0", "%s offers neither AUTH PLAIN nor AUTH LOGIN", r.name)}
 	}
 	for i, step := range steps {
 		want := 334
 		if i == len(steps)-1 {
 			want = 235
 		}
-		if rep, err := cn.ask(step, c.limit.command); err != nil || rep.code != want {
-			return trouble(r.name, "AUTH", rep, err)
+		if rep, err := cn.sendCommand(step, c.limit.command); err != nil || rep.code != want {
+			return describeSetback(r.name, "AUTH", rep, err)
 		}
 	}
 	return nil

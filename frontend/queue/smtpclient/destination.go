@@ -31,7 +31,7 @@ type Destination struct {
 // returns the result for all recipients.
 func (c *Client) Resolve(ctx context.Context, domain string) (*Destination, *Result) {
 	none := func(code, format string, a ...any) (*Destination, *Result) {
-		return nil, new(reason(code, format, a...))
+		return nil, new(localResult(code, format, a...))
 	}
 	name, err := asciiDomain(domain)
 	if r := cmp.Or(c.relays[name], c.relays[""]); r != nil {
@@ -82,8 +82,8 @@ func (c *Client) ownName(host string) bool {
 	return strings.EqualFold(host, c.cfg.Hostname) || strings.EqualFold(host, c.cfg.IPv4.Hello) || strings.EqualFold(host, c.cfg.IPv6.Hello)
 }
 
-// shuffled returns the hosts by preference, and those of equal preference in random order.
-func (d *Destination) shuffled() []dns.MX {
+// shuffledHosts returns the hosts by preference, and those of equal preference in random order.
+func (d *Destination) shuffledHosts() []dns.MX {
 	if len(d.hosts) == 1 {
 		return d.hosts
 	}
@@ -97,8 +97,8 @@ func shuffle[T any](s []T) {
 	rand.Shuffle(len(s), func(i, j int) { s[i], s[j] = s[j], s[i] })
 }
 
-// alternate shuffles addresses so that the two families take turns.
-func alternate(addrs []netip.Addr) {
+// interleaveFamilies shuffles addresses so that the two families take turns.
+func interleaveFamilies(addrs []netip.Addr) {
 	shuffle(addrs)
 	for i := 1; i < len(addrs); i++ {
 		if j := slices.IndexFunc(addrs[i:], func(a netip.Addr) bool { return a.Is4() != addrs[i-1].Is4() }); j > 0 {
@@ -140,7 +140,7 @@ var internal = []netip.Prefix{
 
 var nat64 = netip.MustParsePrefix("64:ff9b::/96")
 
-func public(addr netip.Addr) bool {
+func isPublicAddr(addr netip.Addr) bool {
 	if nat64.Contains(addr) {
 		addr = netip.AddrFrom4([4]byte(addr.AsSlice()[12:]))
 	}
@@ -156,12 +156,12 @@ func (c *Client) Forbidden(addr netip.Addr) bool {
 	case c.cfg.AllowPrivate:
 		return !addr.IsLoopback() && !addr.IsGlobalUnicast()
 	}
-	return !public(addr)
+	return !isPublicAddr(addr)
 }
 
-// source returns the local address of a connection to addr. It sends no packet.
-func (c *Client) source(addr netip.Addr) (netip.Addr, error) {
-	if s := c.family(addr).Source; s.IsValid() {
+// sourceAddr returns the local address of a connection to addr. It sends no packet.
+func (c *Client) sourceAddr(addr netip.Addr) (netip.Addr, error) {
+	if s := c.addressFamily(addr).Source; s.IsValid() {
 		return s, nil
 	}
 	probe, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, 25)))
@@ -175,11 +175,11 @@ func (c *Client) source(addr netip.Addr) (netip.Addr, error) {
 // dial connects to the first address that answers.
 func (c *Client) dial(ctx context.Context, port uint16, addrs ...netip.Addr) (*net.TCPConn, error) {
 	err := errors.New("the host has no usable address")
-	alternate(addrs)
+	interleaveFamilies(addrs)
 	for _, addr := range addrs[:min(len(addrs), maxAddresses)] {
 		addr = addr.Unmap()
 		dialer := net.Dialer{Timeout: c.limit.connect}
-		if s := c.family(addr).Source; s.IsValid() {
+		if s := c.addressFamily(addr).Source; s.IsValid() {
 			dialer.LocalAddr = &net.TCPAddr{IP: s.AsSlice(), Zone: s.Zone()}
 		}
 		var conn net.Conn

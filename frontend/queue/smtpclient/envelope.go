@@ -36,8 +36,8 @@ func wireAddress(address string) (string, bool) {
 	return local + "@" + domain, true
 }
 
-// xtext encodes a parameter value (RFC 3461 section 4).
-func xtext(s string) string {
+// encodeXtext encodes a parameter value (RFC 3461 section 4).
+func encodeXtext(s string) string {
 	var out []byte
 	for _, c := range []byte(s) {
 		if c <= ' ' || c > '~' || c == '+' || c == '=' {
@@ -49,14 +49,14 @@ func xtext(s string) string {
 	return string(out)
 }
 
-// orcpt encodes an original recipient. The form for other than ASCII is
+// encodeORCPT encodes an original recipient. The form for other than ASCII is
 // utf-8-addr-xtext (RFC 6533 section 3), which needs no SMTPUTF8.
-func orcpt(original string) string {
+func encodeORCPT(original string) string {
 	if kind, address, ok := strings.Cut(original, ";"); ok && (strings.EqualFold(kind, "rfc822") || strings.EqualFold(kind, "utf-8")) {
 		original = address
 	}
 	if isASCII(original) {
-		return "rfc822;" + xtext(original)
+		return "rfc822;" + encodeXtext(original)
 	}
 	out := []byte("utf-8;")
 	for _, r := range original {
@@ -89,7 +89,7 @@ func (a *attempt) mailCommand(e extensions) string {
 		b = append(b, " RET="+ret...)
 	}
 	if e.dsn && m.EnvID != "" && len(m.EnvID) <= 100 {
-		b = append(b, " ENVID="+xtext(m.EnvID)...)
+		b = append(b, " ENVID="+encodeXtext(m.EnvID)...)
 	}
 	return string(b)
 }
@@ -109,7 +109,7 @@ func (a *attempt) rcptCommand(e extensions, i int) string {
 		}
 	}
 	if r.Original != "" {
-		if value := orcpt(r.Original); len(value) <= 500 { // RFC 3461 section 4.2
+		if value := encodeORCPT(r.Original); len(value) <= 500 { // RFC 3461 section 4.2
 			command += " ORCPT=" + value
 		}
 	}

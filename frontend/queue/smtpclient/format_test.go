@@ -92,7 +92,7 @@ func TestReadReply(t *testing.T) {
 	for in, want := range replyCases {
 		got := ""
 		if rep, err := parseReply(in); err == nil {
-			got = rep.enhanced() + " " + rep.String()
+			got = rep.enhancedCode() + " " + rep.String()
 		}
 		if got != want {
 			t.Errorf("%.40q: got %q, want %q", in, got, want)

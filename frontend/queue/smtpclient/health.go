@@ -35,15 +35,15 @@ type signs struct {
 	blamedAt time.Time
 }
 
-func (s *signs) connected() {
+func (s *signs) recordConnected() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.failed = nil
 }
 
-// unreachable records a destination that accepted no connection. It reports whether the
+// recordUnreachable records a destination that accepted no connection. It reports whether the
 // port seems blocked.
-func (s *signs) unreachable(key string) bool {
+func (s *signs) recordUnreachable(key string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.failedAt) > blockedTime {
@@ -55,7 +55,7 @@ func (s *signs) unreachable(key string) bool {
 	return len(s.failed) == blockedAfter
 }
 
-func (s *signs) blamed(host, code string) {
+func (s *signs) recordBlame(host, code string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.blame, s.blamedAt = fmt.Sprintf("%s refused mail because of this node's address (%s); see altmail queue list", host, code), time.Now()
@@ -103,14 +103,14 @@ func (c *Client) Check(ctx context.Context) Health {
 
 // checkFamily reports whether the family of the address outside may be fit for sending.
 func (c *Client) checkFamily(ctx context.Context, h *Health, outside netip.Addr) bool {
-	source, err := c.source(outside)
+	source, err := c.sourceAddr(outside)
 	if err != nil { // no route
 		return false
 	}
-	if !public(source) { // behind NAT, the public address is unknown
+	if !isPublicAddr(source) { // behind NAT, the public address is unknown
 		return source.Is4()
 	}
-	hello := strings.ToLower(c.family(outside).Hello)
+	hello := strings.ToLower(c.addressFamily(outside).Hello)
 	switch names, err := c.reverseNames(ctx, source); {
 	case len(names) == 0 && err != nil:
 		h.warn("cannot check the reverse DNS of %s: %v", source, err)

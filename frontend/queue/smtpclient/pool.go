@@ -71,7 +71,7 @@ func (p *pool) put(c *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if worn || p.closed || p.count >= maxIdle || c.in.Buffered() > 0 {
-		p.leave(c)
+		p.quitLocked(c)
 		return
 	}
 	if p.idle == nil {
@@ -83,7 +83,7 @@ func (p *pool) put(c *conn) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.remove(c) {
-			p.leave(c)
+			p.quitLocked(c)
 		}
 	})
 }
@@ -92,11 +92,11 @@ func (p *pool) put(c *conn) {
 func (p *pool) quit(c *conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.leave(c)
+	p.quitLocked(c)
 }
 
-// leave is quit for a caller that holds mu.
-func (p *pool) leave(c *conn) {
+// quitLocked is quit for a caller that holds mu.
+func (p *pool) quitLocked(c *conn) {
 	if p.closed {
 		c.abort()
 	} else {
@@ -109,7 +109,7 @@ func (p *pool) close() {
 	for _, list := range p.idle {
 		for _, c := range list {
 			c.expiry.Stop()
-			p.leave(c)
+			p.quitLocked(c)
 		}
 	}
 	p.idle, p.count, p.closed = nil, 0, true

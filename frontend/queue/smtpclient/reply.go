@@ -47,34 +47,34 @@ func readReply(r *bufio.Reader) (reply, error) {
 	return reply{}, errors.New("a reply has too many lines")
 }
 
-func (r reply) ok() bool      { return r.code/100 == 2 }
-func (r reply) refusal() bool { return r.code >= 400 }
+func (r reply) ok() bool        { return r.code/100 == 2 }
+func (r reply) isRefusal() bool { return r.code >= 400 }
 
 // text returns a line without its code.
 func (r reply) text(i int) string { return r.lines[i][min(4, len(r.lines[i])):] }
 
-// enhanced returns the reply's enhanced status code (RFC 3463), or "X.0.0" if it has none.
+// enhancedCode returns the reply's enhanced status code (RFC 3463), or "X.0.0" if it has none.
 // The class always follows the basic code.
-func (r reply) enhanced() string {
+func (r reply) enhancedCode() string {
 	class := strconv.Itoa(r.code / 100)
 	word, _, _ := strings.Cut(r.text(0), " ")
 	if len(word) >= 5 && word[1] == '.' && strings.Contains("245", word[:1]) {
-		if subject, detail, _ := strings.Cut(word[2:], "."); digits(subject, 3) && digits(detail, 3) {
+		if subject, detail, _ := strings.Cut(word[2:], "."); isDigits(subject, 3) && isDigits(detail, 3) {
 			return class + word[1:]
 		}
 	}
 	return class + ".0.0"
 }
 
-// digits reports whether s consists of 1 to most digits.
-func digits(s string, most int) bool {
+// isDigits reports whether s consists of 1 to most digits.
+func isDigits(s string, most int) bool {
 	return s != "" && len(s) <= most && !strings.ContainsFunc(s, func(r rune) bool { return r < '0' || r > '9' })
 }
 
 func (r reply) String() string { return oneLine(strings.Join(r.lines, " ")) }
 
 func (r reply) result(host string) Result {
-	res := Result{Code: r.enhanced(), Remote: host, Reply: r.String(), FromRemote: true}
+	res := Result{Code: r.enhancedCode(), Remote: host, Reply: r.String(), FromRemote: true}
 	switch r.code / 100 {
 	case 2:
 		res.Status = Delivered

@@ -223,7 +223,7 @@ func TestPolicyHostMustBePublic(t *testing.T) {
 	w := newWorld(t)
 	requests := w.publishPolicy(trusted, file(enforce))
 	w.cfg.LoopbackOnly = false
-	if _, err := w.client().policy(t.Context(), "example.net"); err == nil || requests.Load() > 0 {
+	if _, err := w.client().lookUpPolicy(t.Context(), "example.net"); err == nil || requests.Load() > 0 {
 		t.Errorf("%d requests, %v", requests.Load(), err)
 	}
 }

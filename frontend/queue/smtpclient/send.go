@@ -50,12 +50,12 @@ type attempt struct {
 // for the reply, because a lost reply causes a duplicate.
 func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	a := &attempt{client: c, destination: d, message: m}
-	if a.prepare(); len(a.pending) == 0 {
+	if a.encodeAddresses(); len(a.pending) == 0 {
 		return a.Outcome
 	}
 	tried := 0
 	for t := range a.targets(ctx) {
-		if tried++; a.try(ctx, t) || tried == maxAddresses || a.sessions == maxSessions || ctx.Err() != nil {
+		if tried++; a.tryTarget(ctx, t) || tried == maxAddresses || a.sessions == maxSessions || ctx.Err() != nil {
 			break
 		}
 	}
@@ -66,23 +66,23 @@ func (c *Client) Send(ctx context.Context, d *Destination, m *Message) Outcome {
 	switch {
 	case len(a.pending) == 0:
 	case ctx.Err() != nil:
-		a.why = reason("4.3.2", "the attempt was interrupted: %v", context.Cause(ctx))
+		a.why = localResult("4.3.2", "the attempt was interrupted: %v", context.Cause(ctx))
 	case a.sessions == 0 && a.why.Status != Failed:
 		// A 421 for one connection too many does not mean that the host is down.
 		_, working := c.reached.get(d.Key)
 		a.Down = !a.answered && !(a.Throttled && working)
 		a.Pass = a.local && (!a.remote || a.why.FromRemote)
-		if a.Down && a.why.Code == "4.4.1" && d.relay == nil && c.signs.unreachable(d.Key) {
+		if a.Down && a.why.Code == "4.4.1" && d.relay == nil && c.signs.recordUnreachable(d.Key) {
 			a.Pass = true
 		}
 	}
-	a.settle(a.pending, a.why)
+	a.setResults(a.pending, a.why)
 	a.Again = a.Again && slices.ContainsFunc(a.Results, func(r Result) bool { return r.Status != Deferred })
 	return a.Outcome
 }
 
-// prepare encodes the addresses and fails those that cannot be sent.
-func (a *attempt) prepare() {
+// encodeAddresses encodes the addresses and fails those that cannot be sent.
+func (a *attempt) encodeAddresses() {
 	m := a.message
 	a.Results, a.to = make([]Result, len(m.To)), make([]string, len(m.To))
 	fromOK := m.From == ""
@@ -93,9 +93,9 @@ func (a *attempt) prepare() {
 		var ok bool
 		switch a.to[i], ok = wireAddress(r.Address); {
 		case !fromOK:
-			a.Results[i] = reason("5.1.7", "the sender's address is not valid")
+			a.Results[i] = localResult("5.1.7", "the sender's address is not valid")
 		case !ok:
-			a.Results[i] = reason("5.1.3", "the recipient's address is not valid")
+			a.Results[i] = localResult("5.1.3", "the recipient's address is not valid")
 		default:
 			a.pending = append(a.pending, i)
 			a.utf8 = a.utf8 || !isASCII(a.to[i])
@@ -104,17 +104,17 @@ func (a *attempt) prepare() {
 	a.utf8 = a.utf8 || m.UTF8 || !isASCII(a.from)
 }
 
-// settle gives recipients their result. Later errors do not change it.
-func (a *attempt) settle(recipients []int, r Result) {
+// setResults gives recipients their result. Later errors do not change it.
+func (a *attempt) setResults(recipients []int, r Result) {
 	for _, i := range recipients {
 		a.Results[i] = r
 	}
 	a.pending = slices.DeleteFunc(a.pending, func(i int) bool { return a.Results[i].Code != "" })
 }
 
-// note records why a host did not take the message. A temporary reason outranks a
+// recordSetback records why a host did not take the message. A temporary reason outranks a
 // permanent one, so mail fails only if it fails at every host. A reply outranks our own text.
-func (a *attempt) note(s *setback) {
+func (a *attempt) recordSetback(s *setback) {
 	rank := func(r Result) int {
 		switch {
 		case r.Code == "":
@@ -145,7 +145,7 @@ func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
 			case r.TLS != "none":
 				yield(target{host: r.name, relay: r, demand: &demand{encrypt: true, webPKI: true, level: "verified"}})
 			case a.message.RequireTLS:
-				a.note(&setback{Result: reason("5.7.10", "REQUIRETLS failed: the relay %s is used without TLS", r.name)})
+				a.recordSetback(&setback{Result: localResult("5.7.10", "REQUIRETLS failed: the relay %s is used without TLS", r.name)})
 			default:
 				yield(target{host: r.name, relay: r, demand: &demand{}})
 			}
@@ -154,7 +154,7 @@ func (a *attempt) targets(ctx context.Context) iter.Seq[target] {
 		refused6, refused := c.refused.get(d.Key)
 		var later []target
 	hosts:
-		for _, host := range d.shuffled() {
+		for _, host := range d.shuffledHosts() {
 			share := max(2, maxAddresses/len(d.hosts)) // leaves tries for the other hosts
 			for _, t := range a.hostTargets(ctx, host.Host) {
 				if _, silent := c.silent.get(t.addr); silent || share == 0 || refused && t.addr.Is6() == refused6 {
@@ -183,41 +183,41 @@ func (a *attempt) hostTargets(ctx context.Context, host string) []target {
 	addrs, signed, err := c.cfg.Resolver.Addrs(ctx, host)
 	var fail *setback
 	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
-		fail = &setback{Result: reason("4.4.3", "%v", err)}
+		fail = &setback{Result: localResult("4.4.3", "%v", err)}
 	} else if len(addrs) == 0 {
-		fail = &setback{Result: reason("4.4.4", "the mail server %s has no address", host)}
+		fail = &setback{Result: localResult("4.4.4", "the mail server %s has no address", host)}
 	} else if addrs = slices.DeleteFunc(addrs, c.Forbidden); len(addrs) == 0 {
-		fail = &setback{Result: reason("4.4.4", "this server may not connect to the addresses of %s", host)}
+		fail = &setback{Result: localResult("4.4.4", "this server may not connect to the addresses of %s", host)}
 	}
 	var demand *demand
 	if fail == nil {
 		demand, fail = a.demandFor(ctx, host, signed)
 	}
 	if fail != nil {
-		a.note(fail)
+		a.recordSetback(fail)
 		return nil
 	}
-	alternate(addrs)
+	interleaveFamilies(addrs)
 	targets := make([]target, min(len(addrs), 2*maxAddresses))
 	for i := range targets {
 		targets[i] = target{host: host, addr: addrs[i], demand: demand}
-		if i > 0 && c.pool.has(targets[i].key()) {
+		if i > 0 && c.pool.has(targets[i].poolKey()) {
 			targets[0], targets[i] = targets[i], targets[0]
 		}
 	}
 	return targets
 }
 
-// try offers the message to one target. It reports whether the attempt is over.
-func (a *attempt) try(ctx context.Context, t target) bool {
+// tryTarget offers the message to one target. It reports whether the attempt is over.
+func (a *attempt) tryTarget(ctx context.Context, t target) bool {
 	c := a.client
-	if cn := c.pool.take(t.key()); cn != nil {
-		if next := a.transact(ctx, cn, t); next != reconnect {
+	if cn := c.pool.take(t.poolKey()); cn != nil {
+		if next := a.runTransaction(ctx, cn, t); next != reconnect {
 			return next == done
 		}
 	}
 	if fail := a.checkSource(ctx, t.addr); fail != nil {
-		a.note(fail)
+		a.recordSetback(fail)
 		return false
 	}
 	cn, fail := c.connect(ctx, t)
@@ -226,37 +226,37 @@ func (a *attempt) try(ctx context.Context, t target) bool {
 			c.silent.put(t.addr, struct{}{}, silentTime)
 		}
 		if fail.FromRemote && blamesAddress(fail.Result) {
-			c.signs.blamed(t.host, fail.Code)
+			c.signs.recordBlame(t.host, fail.Code)
 		}
-		a.note(fail)
+		a.recordSetback(fail)
 		return false
 	}
 	c.reached.put(a.destination.Key, struct{}{}, maxAge)
 	if t.relay == nil {
-		c.signs.connected()
+		c.signs.recordConnected()
 	}
-	return a.transact(ctx, cn, t) == done
+	return a.runTransaction(ctx, cn, t) == done
 }
 
 // checkSource refuses a public address that is our own, and IPv6 without reverse DNS:
 // large providers reject such mail, but accept it over IPv4.
 func (a *attempt) checkSource(ctx context.Context, addr netip.Addr) *setback {
 	c := a.client
-	if !public(addr) {
+	if !isPublicAddr(addr) {
 		return nil
 	}
-	source, err := c.source(addr)
+	source, err := c.sourceAddr(addr)
 	if err != nil {
-		return &setback{Result: reason("4.4.1", "this server has no route to %s: %v", addr, err), local: true}
+		return &setback{Result: localResult("4.4.1", "this server has no route to %s: %v", addr, err), local: true}
 	}
 	if source == addr && !c.cfg.AllowPrivate {
 		a.loop = true
-		return &setback{Result: reason("5.4.6", "mail for %s loops back to this server", a.destination.Domain), answered: true}
+		return &setback{Result: localResult("5.4.6", "mail for %s loops back to this server", a.destination.Domain), answered: true}
 	}
-	if addr.Is6() && public(source) {
+	if addr.Is6() && isPublicAddr(source) {
 		if names, err := c.reverseNames(ctx, source); len(names) == 0 {
 			err = cmp.Or(err, errors.New("no PTR record resolves back to it"))
-			return &setback{Result: reason("4.7.25", "this server does not send from %s: %v", source, err), local: true}
+			return &setback{Result: localResult("4.7.25", "this server does not send from %s: %v", source, err), local: true}
 		}
 	}
 	return nil

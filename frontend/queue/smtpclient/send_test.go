@@ -411,10 +411,10 @@ func TestSourceAddress(t *testing.T) {
 	w.dns.Secure(".", true)
 	check(true, "2001:db8::5 has no PTR")
 	for i := range blockedAfter {
-		w.c.signs.unreachable(fmt.Sprint(i))
+		w.c.signs.recordUnreachable(fmt.Sprint(i))
 	}
 	check(false, "may be blocked", "no PTR")
-	w.c.signs.connected()
+	w.c.signs.recordConnected()
 	check(true, "no PTR")
 }
 

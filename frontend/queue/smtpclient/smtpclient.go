@@ -204,21 +204,21 @@ func (c *Client) Close() {
 	c.pool.close()
 }
 
-func (c *Client) family(addr netip.Addr) Family {
+func (c *Client) addressFamily(addr netip.Addr) Family {
 	if addr.Is4() {
 		return c.cfg.IPv4
 	}
 	return c.cfg.IPv6
 }
 
-func (c *Client) observe(s TLSSession) {
+func (c *Client) recordTLSSession(s TLSSession) {
 	if c.cfg.Observe != nil && s.PolicyType != "" {
 		c.cfg.Observe(s)
 	}
 }
 
-// reason returns a result of our own. The class of the code decides the status.
-func reason(code, format string, a ...any) Result {
+// localResult returns a result of our own. The class of the code decides the status.
+func localResult(code, format string, a ...any) Result {
 	r := Result{Code: code, Reply: oneLine(fmt.Sprintf(format, a...))}
 	if code[0] == '5' {
 		r.Status = Failed
@@ -226,8 +226,8 @@ func reason(code, format string, a ...any) Result {
 	return r
 }
 
-// deferred returns the result as a temporary failure.
-func (r Result) deferred() Result {
+// asDeferred returns the result as a temporary failure.
+func (r Result) asDeferred() Result {
 	r.Status, r.Code = Deferred, "4"+r.Code[1:]
 	return r
 }

@@ -86,9 +86,9 @@ func (c *Client) cachedPolicy(domain, id string) (Policy, knownPolicy) {
 	return p, known
 }
 
-// policy returns the policy that applies to a domain, or the zero Policy. A cached policy
+// lookUpPolicy returns the policy that applies to a domain, or the zero Policy. A cached policy
 // holds when DNS or HTTPS fails. An error means that a newer policy may exist.
-func (c *Client) policy(ctx context.Context, domain string) (Policy, error) {
+func (c *Client) lookUpPolicy(ctx context.Context, domain string) (Policy, error) {
 	txt, _, err := c.cfg.Resolver.TXT(ctx, "_mta-sts."+domain)
 	if errors.Is(err, dns.ErrNoDomain) {
 		err = nil
@@ -104,7 +104,7 @@ func (c *Client) policy(ctx context.Context, domain string) (Policy, error) {
 	case known.triedID == id && known.err != nil && since < fetchPause:
 		return p, known.err
 	}
-	flight := c.fetches.DoChan(domain, func() (any, error) { return c.refresh(domain, id) })
+	flight := c.fetches.DoChan(domain, func() (any, error) { return c.refreshPolicy(domain, id) })
 	select {
 	case <-ctx.Done():
 		return p, ctx.Err()
@@ -116,12 +116,12 @@ func (c *Client) policy(ctx context.Context, domain string) (Policy, error) {
 	}
 }
 
-// refresh fetches a policy and stores the result.
-func (c *Client) refresh(domain, id string) (Policy, error) {
+// refreshPolicy fetches a policy and stores the result.
+func (c *Client) refreshPolicy(domain, id string) (Policy, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, fetchTimeout)
 	defer cancel()
 	old, known := c.cachedPolicy(domain, id)
-	p, resultType, err := c.fetch(ctx, domain)
+	p, resultType, err := c.fetchPolicy(ctx, domain)
 	known.triedID, known.triedAt, known.err = id, time.Now(), err
 	if err == nil {
 		p.ID = id
@@ -133,14 +133,14 @@ func (c *Client) refresh(domain, id string) (Policy, error) {
 			}
 		}
 	} else if old.Mode != "none" && c.ctx.Err() == nil { // RFC 8461 section 6
-		c.observe(TLSSession{Domain: domain, PolicyType: "sts", Failure: resultType})
+		c.recordTLSSession(TLSSession{Domain: domain, PolicyType: "sts", Failure: resultType})
 	}
 	c.policies.put(domain, known, max(time.Until(known.policy.Expires), refreshPause))
 	return p, err
 }
 
-// fetch gets a policy by HTTPS. With an error it returns the result type for TLS reports.
-func (c *Client) fetch(ctx context.Context, domain string) (Policy, string, error) {
+// fetchPolicy gets a policy by HTTPS. With an error it returns the result type for TLS reports.
+func (c *Client) fetchPolicy(ctx context.Context, domain string) (Policy, string, error) {
 	const failed = "sts-policy-fetch-error"
 	host := "mta-sts." + domain
 	addrs, _, err := c.cfg.Resolver.Addrs(ctx, host)
@@ -153,7 +153,7 @@ func (c *Client) fetch(ctx context.Context, domain string) (Policy, string, erro
 		DialContext: func(context.Context, string, string) (net.Conn, error) {
 			// Each address gets a share of the time, so a dead family does not hide the policy.
 			err := errors.New("the policy host has no permitted address")
-			alternate(addrs)
+			interleaveFamilies(addrs)
 			for _, addr := range addrs[:min(len(addrs), maxAddresses)] {
 				share, cancel := context.WithTimeout(ctx, fetchTimeout/4)
 				conn, failure := c.dial(share, uint16(c.cfg.PolicyPort), addr)

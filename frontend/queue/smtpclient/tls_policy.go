@@ -40,10 +40,10 @@ type target struct {
 	demand *demand
 }
 
-func (t target) key() poolKey { return poolKey{t.host, t.addr, t.relay, t.demand.id} }
+func (t target) poolKey() poolKey { return poolKey{t.host, t.addr, t.relay, t.demand.id} }
 
-// unsafe returns the setback for a host that does not meet its demand.
-func (t target) unsafe(resultType, why string) *setback {
+// insecureSetback returns the setback for a host that does not meet its demand.
+func (t target) insecureSetback(resultType, why string) *setback {
 	code, rule := "4.7.5", "TLS"
 	switch {
 	case t.demand.level == "dane":
@@ -53,7 +53,7 @@ func (t target) unsafe(resultType, why string) *setback {
 	case t.demand.final:
 		code, rule = "5.7.10", "REQUIRETLS"
 	}
-	r := reason(code, "%s failed for %s: %s", rule, t.host, why)
+	r := localResult(code, "%s failed for %s: %s", rule, t.host, why)
 	r.Remote = t.host
 	return &setback{Result: r, answered: t.relay == nil, tls: resultType}
 }
@@ -69,7 +69,7 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 	d.report = TLSSession{Domain: domain, PolicyType: "no-policy-found", MXHost: host}
 	refuse := func(resultType string, r Result) (*demand, *setback) {
 		if d.report.Failure = resultType; ctx.Err() == nil {
-			c.observe(d.report)
+			c.recordTLSSession(d.report)
 		}
 		return nil, &setback{Result: r, answered: true}
 	}
@@ -77,12 +77,12 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 		records, base, err := c.lookupTLSA(ctx, host, signed)
 		if err != nil { // an attacker can cause this error, so it must not disable DANE
 			d.report.PolicyType = "tlsa"
-			return refuse("dnssec-invalid", reason("4.7.5", "DANE failed for %s: %v", host, err))
+			return refuse("dnssec-invalid", localResult("4.7.5", "DANE failed for %s: %v", host, err))
 		}
 		for _, r := range records {
 			d.encrypt, d.report.PolicyType = true, "tlsa" // even if none is usable (RFC 7672 section 2.2)
 			d.report.PolicyStrings = append(d.report.PolicyStrings, fmt.Sprintf("%d %d %d %X", r.Usage, r.Selector, r.Matching, r.Data))
-			if usable(r) {
+			if isUsableTLSA(r) {
 				d.tlsa = append(d.tlsa, r)
 			}
 		}
@@ -97,7 +97,7 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 		}
 	}
 	if !a.askedPolicy {
-		a.policy, a.policyErr = c.policy(ctx, domain)
+		a.policy, a.policyErr = c.lookUpPolicy(ctx, domain)
 		a.askedPolicy = true
 	}
 	listed := a.policy.matches(host)
@@ -106,20 +106,20 @@ func (a *attempt) demandFor(ctx context.Context, host string, signed bool) (*dem
 		d.webPKI = listed
 		switch {
 		case mode == "enforce" && !listed:
-			return refuse("validation-failure", reason("4.7.5", "the MTA-STS policy of %s does not list %s", domain, host))
+			return refuse("validation-failure", localResult("4.7.5", "the MTA-STS policy of %s does not list %s", domain, host))
 		case mode == "enforce":
 			d.encrypt, d.level = true, "mta-sts"
 		case !listed:
 			d.report.Failure = "validation-failure"
-			c.observe(d.report)
+			c.recordTLSSession(d.report)
 			d.report = TLSSession{}
 		}
 	}
 	if required && d.level == "" { // RFC 8689 section 4.2.1
 		if !a.destination.secure && !d.webPKI && host != domain {
-			r := reason("5.7.10", "REQUIRETLS failed: neither DNSSEC nor MTA-STS confirms that %s serves %s", host, domain)
+			r := localResult("5.7.10", "REQUIRETLS failed: neither DNSSEC nor MTA-STS confirms that %s serves %s", host, domain)
 			if a.policyErr != nil {
-				r = r.deferred()
+				r = r.asDeferred()
 			}
 			return nil, &setback{Result: r, answered: true}
 		}
@@ -163,12 +163,12 @@ const (
 	endEntity   = 3
 )
 
-func usable(r dns.TLSA) bool {
+func isUsableTLSA(r dns.TLSA) bool {
 	sized := r.Matching == 0 && len(r.Data) > 0 || r.Matching == 1 && len(r.Data) == sha256.Size || r.Matching == 2 && len(r.Data) == sha512.Size
 	return (r.Usage == trustAnchor || r.Usage == endEntity) && r.Selector <= 1 && sized
 }
 
-func associated(r dns.TLSA, cert *x509.Certificate) bool {
+func matchesTLSA(r dns.TLSA, cert *x509.Certificate) bool {
 	data := cert.Raw
 	if r.Selector == 1 {
 		data = cert.RawSubjectPublicKeyInfo
@@ -182,21 +182,21 @@ func associated(r dns.TLSA, cert *x509.Certificate) bool {
 	return bytes.Equal(data, r.Data)
 }
 
-// verify checks the server's certificates, of which a completed handshake has at least
+// verifyCertificates checks the server's certificates, of which a completed handshake has at least
 // one. With an error it returns the result type for TLS reports.
-func (d *demand) verify(chain []*x509.Certificate, host string, roots *x509.CertPool) (string, error) {
+func (d *demand) verifyCertificates(chain []*x509.Certificate, host string, roots *x509.CertPool) (string, error) {
 	names := []string{host}
 	if d.level == "dane" {
 		var anchors []*x509.Certificate
 		for _, r := range d.tlsa {
 			if r.Usage == endEntity {
-				if associated(r, chain[0]) { // names and dates do not matter
+				if matchesTLSA(r, chain[0]) { // names and dates do not matter
 					return "", nil
 				}
 				continue
 			}
 			for _, cert := range chain[1:] {
-				if associated(r, cert) {
+				if matchesTLSA(r, cert) {
 					anchors = append(anchors, cert)
 				}
 			}

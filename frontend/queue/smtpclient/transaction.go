@@ -45,11 +45,11 @@ type transaction struct {
 	complete bool // the connection is ready for MAIL
 }
 
-// transact runs a transaction and then pools or ends the connection.
-func (a *attempt) transact(ctx context.Context, cn *conn, t target) step {
-	if r, lacking := a.lacks(cn.ext, t.host); lacking {
+// runTransaction runs a transaction and then pools or ends the connection.
+func (a *attempt) runTransaction(ctx context.Context, cn *conn, t target) step {
+	if r, lacking := a.checkExtensions(cn.ext, t.host); lacking {
 		r.Remote = t.host
-		a.note(&setback{Result: r, answered: true})
+		a.recordSetback(&setback{Result: r, answered: true})
 		a.client.pool.put(cn)
 		return nextHost
 	}
@@ -73,24 +73,24 @@ func (a *attempt) transact(ctx context.Context, cn *conn, t target) step {
 	return next
 }
 
-// lacks returns the failure for a server that cannot take this message.
-func (a *attempt) lacks(e extensions, host string) (Result, bool) {
+// checkExtensions returns the failure for a server that cannot take this message.
+func (a *attempt) checkExtensions(e extensions, host string) (Result, bool) {
 	switch m := a.message; {
 	case m.RequireTLS && !e.requireTLS:
-		return reason("5.7.30", "%s does not support REQUIRETLS", host), true
+		return localResult("5.7.30", "%s does not support REQUIRETLS", host), true
 	case !e.utf8 && (m.UTF8 || !isASCII(a.from)):
-		return reason("5.6.7", "%s does not support SMTPUTF8, which the message needs", host), true
+		return localResult("5.6.7", "%s does not support SMTPUTF8, which the message needs", host), true
 	case !e.utf8 && !slices.ContainsFunc(a.pending, func(i int) bool { return isASCII(a.to[i]) }):
-		return reason("5.6.7", "%s does not support SMTPUTF8, which the address needs", host), true
+		return localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", host), true
 	case e.maxSize > 0 && m.Size > e.maxSize:
-		return reason("5.3.4", "the message has %d bytes, and %s accepts %d", m.Size, host, e.maxSize), true
+		return localResult("5.3.4", "the message has %d bytes, and %s accepts %d", m.Size, host, e.maxSize), true
 	}
 	return Result{}, false
 }
 
-// next returns the reply to the next command. It first writes that command, if necessary,
+// nextReply returns the reply to the next command. It first writes that command, if necessary,
 // and with PIPELINING those that follow.
-func (x *transaction) next(timeout time.Duration) (reply, error) {
+func (x *transaction) nextReply(timeout time.Duration) (reply, error) {
 	if x.received++; x.received > x.sent {
 		group := make([]byte, 0, 256)
 		for _, command := range x.commands[x.sent:] {
@@ -104,13 +104,13 @@ func (x *transaction) next(timeout time.Duration) (reply, error) {
 			return x.lastWords(err)
 		}
 	}
-	return x.conn.read(timeout)
+	return x.conn.readReply(timeout)
 }
 
 // lastWords returns the refusal that a server sent before a write failed, or else err.
 func (x *transaction) lastWords(err error) (reply, error) {
 	x.broken = true
-	if rep, readErr := x.conn.read(quitTimeout); readErr == nil && rep.refusal() {
+	if rep, readErr := x.conn.readReply(quitTimeout); readErr == nil && rep.isRefusal() {
 		return rep, nil
 	}
 	return reply{}, err
@@ -123,7 +123,7 @@ func (x *transaction) run(ctx context.Context) step {
 	for _, i := range slices.Clone(x.pending) {
 		switch {
 		case !ext.utf8 && !isASCII(x.to[i]):
-			x.settle([]int{i}, x.own("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host))
+			x.setResults([]int{i}, x.localResult("5.6.7", "%s does not support SMTPUTF8, which the address needs", x.host))
 		case ext.maxRecipients > 0 && int64(len(offered)) == ext.maxRecipients:
 			x.Again = true
 		default:
@@ -133,49 +133,49 @@ func (x *transaction) run(ctx context.Context) step {
 	}
 	x.commands = append(x.commands, "DATA")
 
-	rep, err := x.next(limit.command)
+	rep, err := x.nextReply(limit.command)
 	if x.reused && (err != nil || !rep.ok()) { // servers limit idle time and messages per connection
 		x.broken = true
 		return reconnect
 	}
 	if err != nil || !rep.ok() {
-		return x.stopped("MAIL", rep, err)
+		return x.handleEarlyEnd("MAIL", rep, err)
 	}
 	accepted := make([]int, 0, len(offered))
 	for _, i := range offered {
-		switch rep, err := x.next(limit.command); {
+		switch rep, err := x.nextReply(limit.command); {
 		case err != nil || rep.code == 421 || rep.code/100 == 3:
-			return x.stopped("RCPT", rep, err)
+			return x.handleEarlyEnd("RCPT", rep, err)
 		case rep.ok():
 			accepted = append(accepted, i)
-		case len(accepted) > 0 && (rep.code == 452 || rep.code == 552) && !strings.HasPrefix(rep.enhanced()[1:], ".2."):
+		case len(accepted) > 0 && (rep.code == 452 || rep.code == 552) && !strings.HasPrefix(rep.enhancedCode()[1:], ".2."):
 			// Too many recipients (RFC 5321 section 4.5.3.1.10), unless the code names the mailbox.
 			x.Again = true
-			x.settle([]int{i}, rep.result(x.host).deferred())
+			x.setResults([]int{i}, rep.result(x.host).asDeferred())
 		default:
-			x.settle([]int{i}, x.judge(rep))
+			x.setResults([]int{i}, x.classifyRefusal(rep))
 		}
 	}
 	if len(accepted) == 0 {
 		x.postponeRest(nil)
 		if x.sent > x.received { // DATA was pipelined
-			rep, err := x.next(limit.data)
+			rep, err := x.nextReply(limit.data)
 			if err == nil && rep.code == 354 { // RFC 2920 section 3.1
-				_, err = x.conn.ask(".", limit.data)
+				_, err = x.conn.sendCommand(".", limit.data)
 			}
 			x.broken = x.broken || err != nil
 		}
 		return done
 	}
-	if rep, err = x.next(limit.data); err != nil || rep.code != 354 {
-		return x.stopped("DATA", rep, err)
+	if rep, err = x.nextReply(limit.data); err != nil || rep.code != 354 {
+		return x.handleEarlyEnd("DATA", rep, err)
 	}
-	return x.data(ctx, accepted)
+	return x.sendData(ctx, accepted)
 }
 
-// own returns a result of our own that names the host.
-func (x *transaction) own(code, format string, a ...any) Result {
-	r := reason(code, format, a...)
+// localResult returns a result of our own that names the host.
+func (x *transaction) localResult(code, format string, a ...any) Result {
+	r := localResult(code, format, a...)
 	r.Remote = x.host
 	return r
 }
@@ -184,49 +184,49 @@ func (x *transaction) own(code, format string, a ...any) Result {
 func (x *transaction) postponeRest(accepted []int) {
 	if len(x.pending) > len(accepted) {
 		rest := slices.DeleteFunc(slices.Clone(x.pending), func(i int) bool { return slices.Contains(accepted, i) })
-		x.settle(rest, x.own("4.5.3", "%s accepts %d recipients in a transaction", x.host, x.conn.ext.maxRecipients))
+		x.setResults(rest, x.localResult("4.5.3", "%s accepts %d recipients in a transaction", x.host, x.conn.ext.maxRecipients))
 	}
 }
 
-// stopped handles an error or a refusal that ends the transaction before the final dot.
-func (x *transaction) stopped(stage string, rep reply, err error) step {
+// handleEarlyEnd handles an error or a refusal that ends the transaction before the final dot.
+func (x *transaction) handleEarlyEnd(stage string, rep reply, err error) step {
 	x.Again = false
-	if err == nil && !rep.refusal() {
+	if err == nil && !rep.isRefusal() {
 		err = fmt.Errorf("unexpected reply %s", rep)
 	}
 	if err != nil {
 		if x.broken = true; x.reused && len(x.pending) > 0 {
 			return reconnect
 		}
-		x.note(&setback{Result: x.own("4.4.2", "connection to %s failed during %s: %v", x.host, stage, err)})
+		x.recordSetback(&setback{Result: x.localResult("4.4.2", "connection to %s failed during %s: %v", x.host, stage, err)})
 		return nextHost
 	}
-	r := x.judge(rep)
+	r := x.classifyRefusal(rep)
 	if rep.code < 500 && rep.code != 421 && !x.Pass {
-		x.note(&setback{Result: r})
+		x.recordSetback(&setback{Result: r})
 		return nextHost
 	}
-	x.settle(x.pending, r)
+	x.setResults(x.pending, r)
 	return done
 }
 
-// judge converts a refusal to a result and records what it says about this node.
-func (x *transaction) judge(rep reply) Result {
+// classifyRefusal converts a refusal to a result and records what it says about this node.
+func (x *transaction) classifyRefusal(rep reply) Result {
 	r := rep.result(x.host)
 	switch {
 	case blamesAddress(r):
-		x.client.signs.blamed(x.host, r.Code)
+		x.client.signs.recordBlame(x.host, r.Code)
 		x.Throttled = true
 	case x.message.FirstTry && strings.HasPrefix(r.Code, "5.7.") && !blamesDomain(r):
 	case rep.code == 530 && x.destination.relay != nil: // the operator must configure a login
-		return r.deferred()
+		return r.asDeferred()
 	default:
 		x.Throttled = x.Throttled || rep.code == 421 || r.Code == "4.7.28" || r.Code == "4.4.5"
 		return r
 	}
 	x.Pass = true
 	x.client.refused.put(x.destination.Key, x.conn.remote.Is6(), refusedTime)
-	return r.deferred()
+	return r.asDeferred()
 }
 
 // claim is the call of Message.Claim.
@@ -267,13 +267,13 @@ type buffers struct {
 
 var bufferPool = sync.Pool{New: func() any { return new(buffers) }}
 
-// data sends the body and, with a claim, the final dot. The end of the body waits for the
+// sendData sends the body and, with a claim, the final dot. The end of the body waits for the
 // dot, so a small message takes one write.
-func (x *transaction) data(ctx context.Context, accepted []int) step {
+func (x *transaction) sendData(ctx context.Context, accepted []int) step {
 	limit := x.client.limit
 	giveUp := func(format string, err error) step {
 		x.broken, x.Again = true, false
-		x.why = reason("4.3.0", format, err)
+		x.why = localResult("4.3.0", format, err)
 		return done
 	}
 	body, err := x.message.Open()
@@ -306,7 +306,7 @@ func (x *transaction) data(ctx context.Context, accepted []int) step {
 	}
 	if writeErr != nil {
 		rep, err := x.lastWords(writeErr)
-		return x.stopped("the message", rep, err)
+		return x.handleEarlyEnd("the message", rep, err)
 	}
 	b.out = enc.finish(b.out)
 	x.startClaim(ctx)
@@ -322,19 +322,19 @@ func (x *transaction) data(ctx context.Context, accepted []int) step {
 	release()
 	if err != nil {
 		rep, err = x.lastWords(err)
-	} else if rep, err = x.conn.read(limit.dot); rep.code/100 == 3 {
+	} else if rep, err = x.conn.readReply(limit.dot); rep.code/100 == 3 {
 		err = fmt.Errorf("unexpected reply %s", rep)
 	}
 	x.postponeRest(accepted)
 	switch {
 	case err != nil:
 		x.broken, x.Unknown, x.Again = true, true, false
-		x.settle(accepted, x.own("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err))
+		x.setResults(accepted, x.localResult("4.4.2", "%s did not confirm the message, which may have arrived: %v", x.host, err))
 	case rep.ok():
 		x.complete = true
-		x.settle(accepted, rep.result(x.host))
+		x.setResults(accepted, rep.result(x.host))
 	default:
-		x.settle(accepted, x.judge(rep))
+		x.setResults(accepted, x.classifyRefusal(rep))
 		x.Again = x.Again && x.Results[accepted[0]].Status == Failed
 	}
 	return done

@@ -77,7 +77,7 @@ func (c *Cache) Put(ctx context.Context, domain string, p smtpclient.Policy) err
 	}
 	next := entry{domain, p.ID, p.Mode, p.MX, p.Expires.Unix()}
 	err = c.table.Change(ctx, i, func(entries *[]entry) {
-		if slices.ContainsFunc(*entries, next.repeats) {
+		if slices.ContainsFunc(*entries, next.isRedundant) {
 			return
 		}
 		// A jump of the clock must not remove other domains' policies (H21).
@@ -93,8 +93,8 @@ func (c *Cache) Put(ctx context.Context, domain string, p smtpclient.Policy) err
 	return err
 }
 
-// repeats reports whether e adds too little to old to be worth a log entry.
-func (e entry) repeats(old entry) bool {
+// isRedundant reports whether e adds too little to old to be worth a log entry.
+func (e entry) isRedundant(old entry) bool {
 	gain := e.Expires - old.Expires
 	return e.Domain == old.Domain && e.ID == old.ID && e.Mode == old.Mode && slices.Equal(e.MX, old.MX) &&
 		gain >= 0 && gain < min(3600, old.Expires-time.Now().Unix())

@@ -57,7 +57,7 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 	pw := []byte(password)
 	if errors.Is(lerr, mailstore.ErrNoAccount) {
 		// Do the same work as for a real account, so timing reveals nothing.
-		leave, err := a.work.enter(ctx)
+		leave, err := a.work.waitTurn(ctx)
 		if err != nil {
 			return sasl.Identity{}, err
 		}
@@ -68,14 +68,14 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 	if lerr != nil && !errors.Is(lerr, mailstore.ErrSuspended) {
 		return sasl.Identity{}, lerr
 	}
-	client, ok, err := a.check(ctx, login, pw)
+	client, ok, err := a.checkPassword(ctx, login, pw)
 	if err != nil {
 		return sasl.Identity{}, err
 	}
 	if !ok {
 		return sasl.Identity{}, sasl.ErrCredentials
 	}
-	id := identity(login)
+	id := loginIdentity(login)
 	if login.Lock != nil {
 		id.Key, err = login.Lock.Open(&client)
 		if clear(client[:]); err != nil {
@@ -85,9 +85,9 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 	return id, lerr
 }
 
-// check reports whether a password is correct. It also returns the ClientKey if that
+// checkPassword reports whether a password is correct. It also returns the ClientKey if that
 // opens the account's lock.
-func (a *Authenticator) check(ctx context.Context, l *lookup.Login, pw []byte) (client [32]byte, ok bool, err error) {
+func (a *Authenticator) checkPassword(ctx context.Context, l *lookup.Login, pw []byte) (client [32]byte, ok bool, err error) {
 	known := func() bool {
 		if l.Lock == nil {
 			return a.cache.Has(uint64(l.Account), l.Version, pw)
@@ -98,7 +98,7 @@ func (a *Authenticator) check(ctx context.Context, l *lookup.Login, pw []byte) (
 	if rankOf(ctx)&mustQueue == 0 && known() {
 		return client, true, nil
 	}
-	leave, err := a.work.enter(ctx)
+	leave, err := a.work.waitTurn(ctx)
 	if err != nil {
 		return client, false, err
 	}
@@ -124,7 +124,7 @@ func (a *Authenticator) check(ctx context.Context, l *lookup.Login, pw []byte) (
 		}
 		a.cache.Add(uint64(l.Account), l.Version, pw, keep)
 		if !ours && a.upgrade != nil {
-			a.exchange(ctx, l, l.Credentials[i], pw)
+			a.upgradeImportedHash(ctx, l, l.Credentials[i], pw)
 		}
 		return client, true, nil
 	}
@@ -134,9 +134,9 @@ func (a *Authenticator) check(ctx context.Context, l *lookup.Login, pw []byte) (
 // upgradeTime bounds how long a login waits for its password's new record.
 const upgradeTime = 5 * time.Second
 
-// exchange replaces an imported hash, now that the password is known, to enable SCRAM.
+// upgradeImportedHash replaces an imported hash, now that the password is known, to enable SCRAM.
 // A failure does not affect the login; the next login retries.
-func (a *Authenticator) exchange(ctx context.Context, l *lookup.Login, credential [16]byte, pw []byte) {
+func (a *Authenticator) upgradeImportedHash(ctx context.Context, l *lookup.Login, credential [16]byte, pw []byte) {
 	ctx, cancel := context.WithTimeout(ctx, upgradeTime)
 	defer cancel()
 	if err := a.upgrade(ctx, l.Account, credential, pw); err != nil {
@@ -159,18 +159,18 @@ func (a *Authenticator) Scram(ctx context.Context, user string) (*passwd.Verifie
 		}
 		return nil, nil, sasl.Identity{Address: address}, err
 	case login.Lock == nil:
-		return login.Verifiers[0], nil, identity(login), err
+		return login.Verifiers[0], nil, loginIdentity(login), err
 	}
-	return login.Verifiers[0], login.Lock, identity(login), err
+	return login.Verifiers[0], login.Lock, loginIdentity(login), err
 }
 
-func identity(l *lookup.Login) sasl.Identity {
+func loginIdentity(l *lookup.Login) sasl.Identity {
 	return sasl.Identity{Account: l.Account, Group: l.Group, Address: l.Address, Credentials: l.Credentials}
 }
 
-// Holds reports whether an earlier login is still valid, as of lookup.Reader.Refresh.
+// StillValid reports whether an earlier login is still valid, as of lookup.Reader.Refresh.
 // Changing the password or closing the account ends it.
-func (a *Authenticator) Holds(ctx context.Context, id sasl.Identity) (bool, error) {
+func (a *Authenticator) StillValid(ctx context.Context, id sasl.Identity) (bool, error) {
 	if err := a.lookup.Refresh(ctx, cluster.Directory); err != nil {
 		return false, err
 	}
@@ -185,10 +185,10 @@ func (a *Authenticator) Holds(ctx context.Context, id sasl.Identity) (bool, erro
 	if err != nil {
 		return false, err
 	}
-	return has(now, id), nil
+	return hasIdentity(now, id), nil
 }
 
-func has(l *lookup.Login, id sasl.Identity) bool {
+func hasIdentity(l *lookup.Login, id sasl.Identity) bool {
 	return !slices.ContainsFunc(id.Credentials, func(c [16]byte) bool { return !slices.Contains(l.Credentials, c) })
 }
 
@@ -197,7 +197,7 @@ func has(l *lookup.Login, id sasl.Identity) bool {
 // as Plain.
 func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity) error {
 	l, err := a.lookup.Login(ctx, id.Address)
-	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && (l.Account != id.Account || !has(l, id)) {
+	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && (l.Account != id.Account || !hasIdentity(l, id)) {
 		return sasl.ErrCredentials
 	}
 	return err

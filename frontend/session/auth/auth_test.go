@@ -99,7 +99,7 @@ func TestHolds(t *testing.T) {
 	}
 	holds := func(when string, in sasl.Identity, want bool) {
 		t.Helper()
-		if got, err := a.Holds(t.Context(), in); got != want || err != nil {
+		if got, err := a.StillValid(t.Context(), in); got != want || err != nil {
 			t.Errorf("%s: %v, %v", when, got, err)
 		}
 	}
@@ -211,7 +211,7 @@ func TestHoldsCatchesUp(t *testing.T) {
 		dir.OnRead(nil)
 		return s.Commit.SetVerifier(t.Context(), id, s.Verifier("second"))
 	})
-	if holds, err := a.Holds(t.Context(), in); holds || err != nil {
+	if holds, err := a.StillValid(t.Context(), in); holds || err != nil {
 		t.Errorf("%v, %v", holds, err)
 	}
 }

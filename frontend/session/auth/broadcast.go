@@ -52,19 +52,19 @@ type sharing struct {
 
 	mu      sync.Mutex
 	pending []event
-	told    chan struct{} // closed when pending was sent
+	sent    chan struct{} // closed when pending was sent
 	sending bool
 }
 
-// send queues an outcome for the other nodes. The returned channel closes when they
+// queueEvent queues an outcome for the other nodes. The returned channel closes when they
 // have it or the wait times out.
-func (s *sharing) send(e event) <-chan struct{} {
+func (s *sharing) queueEvent(e event) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.told == nil {
-		s.told = make(chan struct{})
+	if s.sent == nil {
+		s.sent = make(chan struct{})
 	}
-	told := s.told
+	sent := s.sent
 	if len(s.pending) >= maxPending {
 		done := make(chan struct{})
 		close(done)
@@ -75,15 +75,15 @@ func (s *sharing) send(e event) <-chan struct{} {
 		s.sending = true
 		go s.run()
 	}
-	return told
+	return sent
 }
 
 // run sends until nothing is pending.
 func (s *sharing) run() {
 	for {
 		s.mu.Lock()
-		batch, told := s.pending, s.told
-		s.pending, s.told = nil, nil
+		batch, sent := s.pending, s.sent
+		s.pending, s.sent = nil, nil
 		if len(batch) == 0 {
 			s.sending = false
 			s.mu.Unlock()
@@ -95,7 +95,7 @@ func (s *sharing) run() {
 			s.broadcast(batch[:n])
 			batch = batch[n:]
 		}
-		close(told)
+		close(sent)
 	}
 }
 
@@ -117,14 +117,14 @@ func (s *sharing) broadcast(events []event) {
 	wg.Wait()
 }
 
-// serve receives events from another node.
-func (t *Throttle) serve(_ context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
+// receiveEvents receives events from another node.
+func (t *Throttle) receiveEvents(_ context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
 	events, err := parseEvents(req)
 	if err != nil {
 		return nil, err
 	}
 	for _, e := range events {
-		t.note(e)
+		t.recordLocally(e)
 	}
 	return nil, nil
 }

@@ -101,7 +101,7 @@ func TestOlderPeer(t *testing.T) {
 			if req[0] != 1 {
 				return nil, errEvents
 			}
-			return ths[1].serve(ctx, from, req)
+			return ths[1].receiveEvents(ctx, from, req)
 		}
 		for i := range refuseAfter {
 			checked(t, ths[0], office, "anna", fmt.Sprint(i))
@@ -153,10 +153,10 @@ func TestShareCosts(t *testing.T) {
 		s.sending = true
 		s.mu.Unlock()
 		for range maxPending {
-			s.send(sampleEvents[0])
+			s.queueEvent(sampleEvents[0])
 		}
 		select {
-		case <-s.send(sampleEvents[0]):
+		case <-s.queueEvent(sampleEvents[0]):
 		default:
 			t.Error("waits without a bound")
 		}

@@ -40,7 +40,7 @@ func networksOf(source netip.Addr) []network {
 	return networks6
 }
 
-func (n network) around(source netip.Addr) netip.Prefix {
+func (n network) prefixOf(source netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(source, n.bits).Masked()
 }
 
@@ -80,21 +80,21 @@ func newHistory() history {
 	return history{map[netip.Addr][]failure{}, map[netip.Prefix]window{}, map[client]seconds{}}
 }
 
-// current returns the failures that have not expired.
-func current(list []failure, now seconds) []failure {
+// unexpiredFailures returns the failures that have not expired.
+func unexpiredFailures(list []failure, now seconds) []failure {
 	for len(list) > 0 && now >= list[0].until {
 		list = list[1:]
 	}
 	return list
 }
 
-// judge returns how many failures count against a client, and its rank.
-func (h *history) judge(c client, now seconds) (failures int, rank Rank) {
-	list := current(h.sources[c.source], now)
+// rankClient returns how many failures count against a client, and its rank.
+func (h *history) rankClient(c client, now seconds) (failures int, rank Rank) {
+	list := unexpiredFailures(h.sources[c.source], now)
 	if len(list) >= maxFailures {
 		return refuseAfter, Suspect
 	}
-	own, others := tally(list, c.user)
+	own, others := countFailures(list, c.user)
 	if now < h.known[c] {
 		if own > 0 {
 			return own, Stranger
@@ -106,7 +106,7 @@ func (h *history) judge(c client, now seconds) (failures int, rank Rank) {
 		rank = Suspect
 	}
 	for _, n := range networksOf(c.source) {
-		count := h.networks[n.around(c.source)].count(now)
+		count := h.networks[n.prefixOf(c.source)].count(now)
 		if count >= n.limit && (!n.shared || len(list) >= spareFailures) {
 			return refuseAfter, Suspect
 		}
@@ -117,10 +117,10 @@ func (h *history) judge(c client, now seconds) (failures int, rank Rank) {
 	return own + others, rank
 }
 
-// tally counts the failures against one user and against all others. SCRAM does not
+// countFailures counts the failures against one user and against all others. SCRAM does not
 // reveal whether a device repeats one old password, so such failures against
 // another user count only up to freeFailures.
-func tally(list []failure, user uint64) (own, others int) {
+func countFailures(list []failure, user uint64) (own, others int) {
 	scram := map[uint64]int{}
 	for _, f := range list {
 		switch {
@@ -136,32 +136,32 @@ func tally(list []failure, user uint64) (own, others int) {
 	return own, others
 }
 
-// failed counts a failure. It returns false for a password that is counted already.
-func (h *history) failed(c client, password uint32, now seconds) bool {
-	list := current(h.sources[c.source], now)
+// recordFailure counts a failure. It returns false for a password that is counted already.
+func (h *history) recordFailure(c client, password uint32, now seconds) bool {
+	list := unexpiredFailures(h.sources[c.source], now)
 	if password != 0 && slices.ContainsFunc(list, func(f failure) bool { return f.user == c.user && f.password == password }) {
 		return false
 	}
 	if len(list) < maxFailures {
-		put(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int { return len(current(l, now)) })
+		putBounded(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int { return len(unexpiredFailures(l, now)) })
 	}
 	for _, n := range networksOf(c.source) {
-		prefix := n.around(c.source)
+		prefix := n.prefixOf(c.source)
 		w := h.networks[prefix]
 		if now >= w.until {
 			w = window{until: now + forget}
 		}
 		w.failures++
-		put(h.networks, prefix, w, func(w window) int { return w.count(now) })
+		putBounded(h.networks, prefix, w, func(w window) int { return w.count(now) })
 	}
 	return true
 }
 
-// succeeded marks a client as known and forgets its own failures, but not those of
+// recordSuccess marks a client as known and forgets its own failures, but not those of
 // its source against other users. It reports whether anything changed.
-func (h *history) succeeded(c client, now seconds) (changed bool) {
+func (h *history) recordSuccess(c client, now seconds) (changed bool) {
 	if list, ok := h.sources[c.source]; ok {
-		list = current(list, now)
+		list = unexpiredFailures(list, now)
 		rest := slices.DeleteFunc(list, func(f failure) bool { return f.user == c.user })
 		changed = len(rest) < len(list)
 		if h.sources[c.source] = rest; len(rest) == 0 {
@@ -169,15 +169,15 @@ func (h *history) succeeded(c client, now seconds) (changed bool) {
 		}
 	}
 	if h.known[c] < now+knownFor-renewKnown {
-		put(h.known, c, now+knownFor, func(until seconds) int { return int(until) })
+		putBounded(h.known, c, now+knownFor, func(until seconds) int { return int(until) })
 		changed = true
 	}
 	return changed
 }
 
-// put stores a value in a map of at most maxRecords entries. If the map is full, it
+// putBounded stores a value in a map of at most maxRecords entries. If the map is full, it
 // evicts the entry with the least worth from a random sample.
-func put[K comparable, V any](m map[K]V, key K, value V, worth func(V) int) {
+func putBounded[K comparable, V any](m map[K]V, key K, value V, worth func(V) int) {
 	const sample = 16
 	if _, ok := m[key]; !ok && len(m) >= maxRecords {
 		var victim K

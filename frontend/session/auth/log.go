@@ -26,7 +26,7 @@ var reasons = []struct {
 	{errBusy, "busy"},
 	{sasl.ErrMalformed, "malformed"},
 	{mailstore.ErrSuspended, "suspended"},
-	{mailstore.ErrHeld, "logins-closed"},
+	{mailstore.ErrLoginsClosed, "logins-closed"},
 	{mailstore.ErrLimit, "too-many-sessions"},
 }
 

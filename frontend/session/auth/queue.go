@@ -48,8 +48,8 @@ func newQueue(parallel int) queue {
 	return queue{semaphore.NewWeighted(n), semaphore.NewWeighted(n), semaphore.NewWeighted(max(n/4, 1))}
 }
 
-// enter waits for the turn of the attempt in ctx.
-func (q *queue) enter(ctx context.Context) (leave func(), err error) {
+// waitTurn waits for the turn of the attempt in ctx.
+func (q *queue) waitTurn(ctx context.Context) (leave func(), err error) {
 	rank := rankOf(ctx) &^ mustQueue
 	release := func(from int) {
 		for _, s := range q[from : rank+1] {

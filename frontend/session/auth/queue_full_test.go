@@ -21,7 +21,7 @@ func TestFullQueue(t *testing.T) {
 				t.Fatal(err)
 			}
 			a.cache.Add(1, 0, []byte("right"), nil)
-			leave, err := a.work.enter(t.Context())
+			leave, err := a.work.waitTurn(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -31,7 +31,7 @@ func TestFullQueue(t *testing.T) {
 				return th.Try(t.Context(), addr(fmt.Sprintf("2001:db8:0:%x::1", i%c.sources)), claim, func(r Rank) error {
 					ctx, cancel := context.WithTimeout(WithRank(t.Context(), r), time.Second)
 					defer cancel()
-					_, ok, err := a.check(ctx, &lookup.Login{Account: 1}, claim.Password)
+					_, ok, err := a.checkPassword(ctx, &lookup.Login{Account: 1}, claim.Password)
 					if err == nil && !ok {
 						return sasl.ErrCredentials
 					}

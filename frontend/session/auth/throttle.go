@@ -87,7 +87,7 @@ func NewThrottle(secret []byte) *Throttle {
 func NewSharedThrottle(secret []byte, peers cluster.Peers, others func() []cluster.NodeID) *Throttle {
 	t := NewThrottle(secret)
 	t.share = &sharing{peers: peers, others: others}
-	peers.Handle(cluster.MethodThrottle, t.serve)
+	peers.Handle(cluster.MethodThrottle, t.receiveEvents)
 	return t
 }
 
@@ -99,11 +99,11 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	if !ok {
 		return check(Known)
 	}
-	e := event{client: client{source, t.tag(0, []byte(strings.ToLower(claim.User)))}}
-	attempts, leave := t.enter(source)
+	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(claim.User)))}}
+	attempts, leave := t.siteSemaphore(source)
 	defer leave()
-	part := t.part()
-	rank, err := t.admit(ctx, e.client, attempts, part)
+	part := t.attemptWeight()
+	rank, err := t.admitAttempt(ctx, e.client, attempts, part)
 	if err != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -116,15 +116,15 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	switch {
 	case err == nil:
 		e.how = right
-		t.record(e)
+		t.recordEverywhere(e)
 	case errors.Is(err, errBusy) && rank&mustQueue == 0:
 		t.timedOut(source)
 	case errors.Is(err, sasl.ErrCredentials):
 		e.how = wrong
 		if claim.Password != nil {
-			e.password = max(uint32(t.tag(e.user, claim.Password)), 1)
+			e.password = max(uint32(t.keyedHash(e.user, claim.Password)), 1)
 		}
-		if !t.record(e) {
+		if !t.recordEverywhere(e) {
 			t.repeated.Add(1)
 			return errRepeated
 		}
@@ -132,9 +132,9 @@ func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, c
 	return err
 }
 
-// tag returns a keyed hash. It is truncated, so a key prefix is not open to length
+// keyedHash returns a keyed hash. It is truncated, so a key prefix is not open to length
 // extension.
-func (t *Throttle) tag(scope uint64, text []byte) uint64 {
+func (t *Throttle) keyedHash(scope uint64, text []byte) uint64 {
 	b := append(make([]byte, 0, 128), t.key[:]...)
 	b = append(binary.BigEndian.AppendUint64(b, scope), text...)
 	sum := sha256.Sum256(b)
@@ -142,8 +142,8 @@ func (t *Throttle) tag(scope uint64, text []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// enter returns the semaphore of the source's site, valid until leave is called.
-func (t *Throttle) enter(source netip.Addr) (attempts *semaphore.Weighted, leave func()) {
+// siteSemaphore returns the semaphore of the source's site, valid until leave is called.
+func (t *Throttle) siteSemaphore(source netip.Addr) (attempts *semaphore.Weighted, leave func()) {
 	if source.Is6() {
 		source = netip.PrefixFrom(source, 48).Masked().Addr()
 	}
@@ -164,18 +164,18 @@ func (t *Throttle) enter(source netip.Addr) (attempts *semaphore.Weighted, leave
 	}
 }
 
-// part returns how much of maxAttempts one attempt takes: each node has an equal share.
-func (t *Throttle) part() int64 {
+// attemptWeight returns how much of maxAttempts one attempt takes: each node has an equal share.
+func (t *Throttle) attemptWeight() int64 {
 	if t.share == nil {
 		return 1
 	}
 	return min(int64(len(t.share.others()))+1, maxAttempts)
 }
 
-// admit pauses and then acquires part of attempts. The pause comes first so that
+// admitAttempt pauses and then acquires part of attempts. The pause comes first so that
 // it does not hold up other users at the same site.
-func (t *Throttle) admit(ctx context.Context, c client, attempts *semaphore.Weighted, part int64) (Rank, error) {
-	failures, _ := t.judge(c)
+func (t *Throttle) admitAttempt(ctx context.Context, c client, attempts *semaphore.Weighted, part int64) (Rank, error) {
+	failures, _ := t.rankClient(c)
 	if failures >= refuseAfter {
 		return 0, ErrThrottled
 	}
@@ -192,7 +192,7 @@ func (t *Throttle) admit(ctx context.Context, c client, attempts *semaphore.Weig
 	if err := attempts.Acquire(ctx, part); err != nil {
 		return 0, err
 	}
-	failures, rank := t.judge(c)
+	failures, rank := t.rankClient(c)
 	if failures >= refuseAfter { // other attempts failed meanwhile
 		attempts.Release(part)
 		return 0, ErrThrottled
@@ -202,12 +202,12 @@ func (t *Throttle) admit(ctx context.Context, c client, attempts *semaphore.Weig
 
 func (t *Throttle) now() seconds { return seconds(time.Since(t.start) / time.Second) }
 
-func (t *Throttle) judge(c client) (failures int, rank Rank) {
+func (t *Throttle) rankClient(c client) (failures int, rank Rank) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()
-	failures, rank = t.history.judge(c, now)
-	if n, _ := t.timeouts.judge(c, now); n >= freeFailures {
+	failures, rank = t.history.rankClient(c, now)
+	if n, _ := t.timeouts.rankClient(c, now); n >= freeFailures {
 		rank |= mustQueue
 	}
 	return failures, rank
@@ -219,24 +219,24 @@ func (t *Throttle) judge(c client) (failures int, rank Rank) {
 func (t *Throttle) timedOut(source netip.Addr) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.timeouts.failed(client{source: source}, 0, t.now())
+	t.timeouts.recordFailure(client{source: source}, 0, t.now())
 }
 
-// note records an event on this node and reports whether it was new.
-func (t *Throttle) note(e event) bool {
+// recordLocally records an event on this node and reports whether it was new.
+func (t *Throttle) recordLocally(e event) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if e.how == right {
-		return t.history.succeeded(e.client, t.now())
+		return t.history.recordSuccess(e.client, t.now())
 	}
-	return t.history.failed(e.client, e.password, t.now())
+	return t.history.recordFailure(e.client, e.password, t.now())
 }
 
-// record notes an event on all nodes and reports whether it was new.
-func (t *Throttle) record(e event) bool {
-	news := t.note(e)
+// recordEverywhere notes an event on all nodes and reports whether it was new.
+func (t *Throttle) recordEverywhere(e event) bool {
+	news := t.recordLocally(e)
 	if news && t.share != nil {
-		if sent := t.share.send(e); e.how == wrong {
+		if sent := t.share.queueEvent(e); e.how == wrong {
 			<-sent // the next guess may go to any node
 		}
 	}

@@ -194,7 +194,7 @@ func TestQueue(t *testing.T) {
 			hash := func(r Rank, limit time.Duration) error {
 				ctx, cancel := context.WithTimeout(WithRank(t.Context(), r), limit)
 				defer cancel()
-				leave, err := q.enter(ctx)
+				leave, err := q.waitTurn(ctx)
 				if err == nil {
 					time.Sleep(100 * time.Millisecond)
 					leave()
@@ -226,12 +226,12 @@ func TestThrottleMemory(t *testing.T) {
 	h := newHistory()
 	bad := client{netip.MustParseAddr(office), 1}
 	for range 2 * maxFailures {
-		h.failed(bad, 0, 0)
+		h.recordFailure(bad, 0, 0)
 	}
 	for i := range maxRecords * 3 / 2 {
 		source := netip.AddrFrom4([4]byte{byte(i >> 16), byte(i >> 8), byte(i), 1})
-		h.failed(client{source, 1}, 1, 0)
-		h.succeeded(client{source, 2}, 0)
+		h.recordFailure(client{source, 1}, 1, 0)
+		h.recordSuccess(client{source, 2}, 0)
 	}
 	if len(h.sources) != maxRecords || len(h.networks) != maxRecords || len(h.known) != maxRecords {
 		t.Errorf("%d sources, %d networks, %d known clients", len(h.sources), len(h.networks), len(h.known))

@@ -39,9 +39,9 @@ func (s *Scheduler) AdmitDelivery(ctx context.Context, id mailstore.AccountID, p
 	defer c.Leave()
 	if ok = wait <= patience; ok {
 		prepaid = usual
-		c.charge(prepaid)
+		c.chargeCost(prepaid)
 	}
-	c.wait(ctx, min(wait, patience))
+	c.delayCaller(ctx, min(wait, patience))
 	if ok {
 		// Only a run raises the usual cost again. Otherwise a client that never sends its
 		// message could keep the account in debt.
@@ -69,7 +69,7 @@ func (s *Scheduler) ChargeDelivery(id mailstore.AccountID, prepaid, cpu time.Dur
 	// It falls slowly, so that one cheap message does not admit a flood of expensive ones.
 	c.a.delivery = max(cost, c.a.delivery-c.a.delivery/4)
 	s.mu.Unlock()
-	c.charge(max(cost-prepaid, 0))
+	c.chargeCost(max(cost-prepaid, 0))
 }
 
 // Overdrawn reports whether deliveries that were admitted together have cost an account

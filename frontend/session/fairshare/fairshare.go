@@ -87,7 +87,7 @@ func (s *Scheduler) Active(id mailstore.AccountID) {
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a := s.accounts[id]; a != nil && a.heavy(now) {
+	if a := s.accounts[id]; a != nil && a.isOverBudget(now) {
 		return
 	}
 	if s.light[0].account != id {
@@ -96,8 +96,8 @@ func (s *Scheduler) Active(id mailstore.AccountID) {
 	s.light[0] = operation{id, now}
 }
 
-// heavy reports whether the account has spent its budget and not yet recovered.
-func (a *account) heavy(now time.Time) bool {
+// isOverBudget reports whether the account has spent its budget and not yet recovered.
+func (a *account) isOverBudget(now time.Time) bool {
 	return !a.since.IsZero() && a.paid.Sub(now) > burst-recovery
 }
 
@@ -143,12 +143,12 @@ func (c *Client) Leave() {
 	c.a.clients--
 }
 
-// charge books a cost. It returns how long the caller has to wait.
-func (c *Client) charge(cost time.Duration) (delay time.Duration) {
+// chargeCost books a cost. It returns how long the caller has to wait.
+func (c *Client) chargeCost(cost time.Duration) (delay time.Duration) {
 	s, a, now := c.s, c.a, time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !a.heavy(now) {
+	if !a.isOverBudget(now) {
 		a.since = time.Time{}
 	}
 	debt := max(a.paid.Sub(now), 0) + cost
@@ -167,11 +167,13 @@ func (c *Client) charge(cost time.Duration) (delay time.Duration) {
 	return delay
 }
 
-// pay books a cost and waits until the account has earned it, or ctx ends.
-func (c *Client) pay(ctx context.Context, cost time.Duration) { c.wait(ctx, c.charge(cost)) }
+// chargeAndWait books a cost and waits until the account has earned it, or ctx ends.
+func (c *Client) chargeAndWait(ctx context.Context, cost time.Duration) {
+	c.delayCaller(ctx, c.chargeCost(cost))
+}
 
-// wait delays the caller, and logs that once a minute.
-func (c *Client) wait(ctx context.Context, delay time.Duration) {
+// delayCaller delays the caller, and logs that once a minute.
+func (c *Client) delayCaller(ctx context.Context, delay time.Duration) {
 	if delay == 0 {
 		return
 	}
@@ -201,7 +203,7 @@ func (s *Scheduler) cpuCost(cpu time.Duration) time.Duration {
 // Work pays for CPU time.
 func (c *Client) Work(ctx context.Context, cpu time.Duration) {
 	if c != nil {
-		c.pay(ctx, c.s.cpuCost(cpu))
+		c.chargeAndWait(ctx, c.s.cpuCost(cpu))
 	}
 }
 
@@ -216,7 +218,7 @@ func (c *Client) Begin(ctx context.Context, cpu time.Duration, messages int) {
 		cost += parallelCost
 	}
 	c.s.Active(c.a.id)
-	c.pay(ctx, cost)
+	c.chargeAndWait(ctx, cost)
 }
 
 // End records the end of a command.
@@ -230,11 +232,11 @@ func (c *Client) Piece(ctx context.Context, want int) (n int, done func(), err e
 	n = min(want, maxInLog)
 	now := time.Now()
 	c.s.mu.Lock()
-	if other := c.s.lastOther(c.a); now.Sub(other) < memory && (other.After(c.joined) || c.a.heavy(now) && other.After(c.a.since)) {
+	if other := c.s.lastOther(c.a); now.Sub(other) < memory && (other.After(c.joined) || c.a.isOverBudget(now) && other.After(c.a.since)) {
 		n = min(n, smallPiece)
 	}
 	c.s.mu.Unlock()
-	c.pay(ctx, time.Duration(n)*messageCost)
+	c.chargeAndWait(ctx, time.Duration(n)*messageCost)
 	weight := int64(n)
 	if err := c.a.inLog.Acquire(ctx, weight); err != nil {
 		return 0, nil, err

@@ -83,7 +83,7 @@ func (b *Budget) Take(ctx context.Context, s Sender, held, n int64, wait time.Du
 		}
 		if !own || wait == 0 {
 			b.mu.Unlock()
-			b.refuse(own)
+			b.countRefusal(own)
 			return false
 		}
 		if b.freed == nil {
@@ -121,7 +121,7 @@ func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {
 	return within(sender, b.size/5*2), shared
 }
 
-func (b *Budget) refuse(short bool) {
+func (b *Budget) countRefusal(short bool) {
 	now := time.Now()
 	b.mu.Lock()
 	b.refused++

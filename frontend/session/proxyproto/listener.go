@@ -50,7 +50,7 @@ func Listen(l net.Listener, cfg Config) net.Listener {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	p := &Listener{Listener: l, cfg: cfg, ready: make(chan accepted), done: make(chan struct{}), reading: map[net.Conn]struct{}{}}
-	go p.run()
+	go p.acceptLoop()
 	return p
 }
 
@@ -73,45 +73,45 @@ func (l *Listener) Close() error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		for c := range l.reading {
-			l.drop(c)
+			l.dropConn(c)
 		}
 	})
 	return err
 }
 
-func (l *Listener) drop(c net.Conn) {
+func (l *Listener) dropConn(c net.Conn) {
 	if err := c.Close(); err != nil {
 		l.cfg.Logger.Debug("proxyproto: close", "err", err)
 	}
 }
 
-// run accepts connections in the background, so a slow header delays no other client.
-func (l *Listener) run() {
+// acceptLoop accepts connections in the background, so a slow header delays no other client.
+func (l *Listener) acceptLoop() {
 	for {
 		c, err := l.Listener.Accept()
 		switch {
 		case err != nil:
-			if !l.give(accepted{err: err}) {
+			if !l.passToAccept(accepted{err: err}) {
 				return
 			}
 		case !l.isProxy(c.RemoteAddr()):
-			l.give(accepted{conn: c})
-		case l.begin(c):
-			go l.read(c)
+			l.passToAccept(accepted{conn: c})
+		case l.trackConn(c):
+			go l.prepareConn(c)
 		default:
-			l.drop(c)
+			l.dropConn(c)
 		}
 	}
 }
 
-// give hands a connection to Accept; it reports false after Close.
-func (l *Listener) give(a accepted) bool {
+// passToAccept hands a connection to Accept; it reports false after Close.
+func (l *Listener) passToAccept(a accepted) bool {
 	select {
 	case l.ready <- a:
 		return true
 	case <-l.done:
 		if a.conn != nil {
-			l.drop(a.conn)
+			l.dropConn(a.conn)
 		}
 		return false
 	}
@@ -126,8 +126,8 @@ func (l *Listener) isProxy(a net.Addr) bool {
 	return slices.ContainsFunc(l.cfg.From, func(p netip.Prefix) bool { return p.Contains(ip) })
 }
 
-// begin makes a connection known to Close.
-func (l *Listener) begin(c net.Conn) bool {
+// trackConn makes a connection known to Close.
+func (l *Listener) trackConn(c net.Conn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	select {
@@ -142,25 +142,25 @@ func (l *Listener) begin(c net.Conn) bool {
 	return true
 }
 
-// read reads the header of one connection.
-func (l *Listener) read(c net.Conn) {
-	client, ahead, err := l.header(c)
+// prepareConn reads the header of one connection.
+func (l *Listener) prepareConn(c net.Conn) {
+	client, ahead, err := l.readHeader(c)
 	l.mu.Lock()
 	delete(l.reading, c)
 	l.mu.Unlock()
 	if err != nil {
 		l.cfg.Logger.Info("proxyproto: connection of a proxy without a header is refused", "proxy", c.RemoteAddr().String(), "err", err)
-		l.drop(c)
+		l.dropConn(c)
 		return
 	}
 	proxied := &conn{c, c.RemoteAddr(), ahead}
 	if client != nil {
 		proxied.client = client
 	}
-	l.give(accepted{conn: proxied})
+	l.passToAccept(accepted{conn: proxied})
 }
 
-func (l *Listener) header(c net.Conn) (client *net.TCPAddr, ahead []byte, err error) {
+func (l *Listener) readHeader(c net.Conn) (client *net.TCPAddr, ahead []byte, err error) {
 	if err := c.SetReadDeadline(time.Now().Add(l.cfg.Timeout)); err != nil {
 		return nil, nil, err
 	}

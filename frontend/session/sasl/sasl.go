@@ -149,16 +149,16 @@ func (o *Options) Start(mechanism string) (*Exchange, error) {
 	e := &Exchange{auth: o.Auth}
 	switch strings.ToUpper(mechanism) {
 	case Plain:
-		e.step, e.next = plain, nameAndPassword
+		e.step, e.next = stepPlain, nameAndPassword
 	case Login:
 		e.step = loginName
 	case ScramSHA256:
-		e.step = o.scram(false)
+		e.step = o.startSCRAM(false)
 	case ScramPlus:
 		if o.Binding == nil {
 			return nil, ErrMechanism
 		}
-		e.step = o.scram(true)
+		e.step = o.startSCRAM(true)
 	default:
 		return nil, ErrMechanism
 	}
@@ -189,10 +189,10 @@ func (e *Exchange) Next(ctx context.Context, msg []byte) (challenge []byte, done
 // Identity returns the authenticated user. ok is false until Next has reported done.
 func (e *Exchange) Identity() (id Identity, ok bool) { return e.id, e.done }
 
-// plain takes authzid NUL authcid NUL password (RFC 4616 section 2).
-func plain(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
+// stepPlain takes authzid NUL authcid NUL password (RFC 4616 section 2).
+func stepPlain(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
 	if msg == nil {
-		return []byte{}, plain, nil
+		return []byte{}, stepPlain, nil
 	}
 	f := bytes.Split(msg, []byte{0})
 	if len(f) != 3 || len(f[1]) == 0 || len(f[2]) == 0 {
@@ -203,10 +203,10 @@ func plain(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
 	if len(f[0]) != 0 && !bytes.Equal(f[0], f[1]) {
 		return nil, nil, ErrCredentials
 	}
-	return nil, nil, e.check(ctx, f[1], f[2])
+	return nil, nil, e.checkPassword(ctx, f[1], f[2])
 }
 
-func (e *Exchange) check(ctx context.Context, user, password []byte) (err error) {
+func (e *Exchange) checkPassword(ctx context.Context, user, password []byte) (err error) {
 	if len(user) > maxName || len(password) > maxName || !utf8.Valid(user) {
 		return ErrCredentials
 	}
@@ -229,6 +229,6 @@ func loginName(_ context.Context, e *Exchange, msg []byte) ([]byte, step, error)
 		if len(msg) == 0 || bytes.IndexByte(msg, 0) >= 0 || bytes.IndexByte(user, 0) >= 0 {
 			return nil, nil, ErrMalformed
 		}
-		return nil, nil, e.check(ctx, user, msg)
+		return nil, nil, e.checkPassword(ctx, user, msg)
 	}, nil
 }

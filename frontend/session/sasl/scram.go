@@ -15,10 +15,10 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// scram runs SCRAM-SHA-256 (RFC 7677), with its own last message as a
+// startSCRAM runs SCRAM-SHA-256 (RFC 7677), with its own last message as a
 // challenge that the client answers by an empty one, because neither SMTP nor
 // IMAP carries additional data with success (RFC 4422 section 3).
-func (o *Options) scram(plus bool) step {
+func (o *Options) startSCRAM(plus bool) step {
 	var id Identity
 	var lock Lock
 	var suspended error

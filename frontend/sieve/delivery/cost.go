@@ -64,8 +64,8 @@ type budgets struct {
 	spent map[mailstore.AccountID]int64
 }
 
-// left returns the limit for an account's next run.
-func (b *budgets) left(a mailstore.AccountID, now time.Time) int {
+// remainingBudget returns the limit for an account's next run.
+func (b *budgets) remainingBudget(a mailstore.AccountID, now time.Time) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.hour >= now.Unix()/3600 && b.spent[a] >= hourlyCost {

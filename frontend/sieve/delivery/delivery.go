@@ -108,8 +108,8 @@ type Rejection struct {
 
 func (*Rejection) Error() string { return "rejected by the recipient's Sieve script" }
 
-// rejection makes a reason fit into a reply (RFC 5429 section 2.1.1).
-func rejection(reason string) *Rejection {
+// rejectionText makes a reason fit into a reply (RFC 5429 section 2.1.1).
+func rejectionText(reason string) *Rejection {
 	reason = strings.Join(strings.Fields(reason[:min(len(reason), 400)]), " ")
 	if reason == "" {
 		reason = "the recipient does not accept this message"
@@ -131,9 +131,9 @@ type decision struct {
 	fault   *sieve.Error
 }
 
-// decide runs the active script. Apply never sees a rejection, so one is returned only
+// runActiveScript runs the active script. Apply never sees a rejection, so one is returned only
 // after the node has caught up (H8). applied is set if the actions will be carried out.
-func (f *Filter) decide(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
+func (f *Filter) runActiveScript(ctx context.Context, a *lookup.Account, current, applied bool) (d decision, err error) {
 	var src []byte
 	if d.name, src, d.version, err = a.ActiveScript(); err != nil || src == nil {
 		f.Runner.cfg.Fair.ChargeDelivery(a.ID(), f.Prepaid, 0, 0) // the usual cost falls
@@ -144,20 +144,20 @@ func (f *Filter) decide(ctx context.Context, a *lookup.Account, current, applied
 	}
 	now := f.Message.Now
 	d.host = &host{ctx: ctx, runner: f.Runner, account: a, now: now, current: current}
-	err = f.execute(&d, src, f.Runner.budgets.left(a.ID(), now))
+	err = f.executeScript(&d, src, f.Runner.budgets.remainingBudget(a.ID(), now))
 	f.Runner.budgets.charge(a.ID(), now, d.out.Cost+d.loadCost())
 	f.chargeRun(&d, applied)
 	if err == nil && d.out.Rejected && !current {
 		if err := a.Sync(ctx); err != nil {
 			return d, err
 		}
-		return f.decide(ctx, a, true, applied)
+		return f.runActiveScript(ctx, a, true, applied)
 	}
 	return d, err
 }
 
-// execute runs a script on d.host and sets d.out and d.fault.
-func (f *Filter) execute(d *decision, src []byte, budget int) error {
+// executeScript runs a script on d.host and sets d.out and d.fault.
+func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	a, m, cfg := d.account, f.Message, &f.Runner.cfg
 	d.loader = scriptcache.NewLoader(d.ctx, a.ID())
 	defer d.loader.Close()
@@ -208,7 +208,7 @@ func (f *Filter) execute(d *decision, src []byte, budget int) error {
 // Try runs the account's active script and changes nothing. It returns nil if no script is
 // active, and a *sieve.Error if the script fails.
 func (f *Filter) Try(ctx context.Context, a *lookup.Account) (*sieve.Outcome, error) {
-	d, err := f.decide(ctx, a, false, false)
+	d, err := f.runActiveScript(ctx, a, false, false)
 	if d.fault != nil {
 		return nil, d.fault
 	}
@@ -223,20 +223,20 @@ func (f *Filter) Rejects(ctx context.Context, id mailstore.AccountID) *Rejection
 		return nil
 	}
 	if out, err := f.Try(ctx, a); err == nil && out != nil && out.Rejected {
-		return rejection(out.Reason)
+		return rejectionText(out.Reason)
 	}
 	return nil
 }
 
 // Run implements commit.Filter.
 func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commit.Outcome, error) {
-	d, err := f.decide(ctx, run.Account, run.Again, true)
+	d, err := f.runActiveScript(ctx, run.Account, run.Again, true)
 	if err != nil || d.out == nil {
 		return d.version, nil, err
 	}
 	if d.out.Rejected {
 		if f.MayReject {
-			return d.version, nil, rejection(d.out.Reason)
+			return d.version, nil, rejectionText(d.out.Reason)
 		}
 		junk, err := d.MailboxesByUse(`\Junk`)
 		if err != nil {
@@ -246,7 +246,7 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	}
 	var o *commit.Outcome
 	if d.fault == nil {
-		switch o, err = f.outcome(ctx, run, d.out); {
+		switch o, err = f.convertOutcome(ctx, run, d.out); {
 		case errors.Is(err, mailstore.ErrTooBig):
 			d.fault = &sieve.Error{Line: 1, Text: "the message is too large for its header to be edited"}
 		case err != nil && !errors.Is(err, cluster.ErrUnavailable):
@@ -255,17 +255,17 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 		}
 	}
 	if d.fault != nil {
-		o, err = f.failed(&d)
+		o, err = f.keepAfterFailure(&d)
 	}
 	if err == nil {
-		f.log(&d)
+		f.logOutcome(&d)
 	}
 	return d.version, o, err
 }
 
-// log explains where a message went if it was not simply stored. The text of an error may
+// logOutcome explains where a message went if it was not simply stored. The text of an error may
 // quote the message, so only its line is logged.
-func (f *Filter) log(d *decision) {
+func (f *Filter) logOutcome(d *decision) {
 	var result string
 	switch o := d.out; {
 	case d.fault != nil:
@@ -283,8 +283,8 @@ func (f *Filter) log(d *decision) {
 	log.Line("mail filtered", slog.String("id", f.Message.ID), log.Account(d.account.ID()), slog.String("result", result))
 }
 
-// failed keeps the message, and notifies the user once a day.
-func (f *Filter) failed(d *decision) (*commit.Outcome, error) {
+// keepAfterFailure keeps the message, and notifies the user once a day.
+func (f *Filter) keepAfterFailure(d *decision) (*commit.Outcome, error) {
 	o := &commit.Outcome{Copies: []commit.Copy{{Mailbox: f.Mailbox, Keywords: []string{FailedKeyword}}}}
 	once := commit.Mark{Key: "error", For: 24 * time.Hour}
 	if notified, err := d.Remembered(once.Key); err != nil || notified {
@@ -319,7 +319,7 @@ func copyOf(s *sieve.Store, m *commit.Message) commit.Copy {
 	return c
 }
 
-func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.Outcome) (*commit.Outcome, error) {
+func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out *sieve.Outcome) (*commit.Outcome, error) {
 	o := &commit.Outcome{}
 	for _, c := range out.Checks {
 		o.Checks = append(o.Checks, commit.Check{Mark: commit.Mark(c.Mark), Seen: c.Seen})
@@ -345,7 +345,7 @@ func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.
 		mark += soleParameter
 	}
 	for _, r := range out.Redirects {
-		e, err := f.redirect(ctx, run.Account, r.To, f.loopField(out, mark))
+		e, err := f.redirectEnvelope(ctx, run.Account, r.To, f.loopField(out, mark))
 		if err != nil {
 			return nil, err
 		}
@@ -353,7 +353,7 @@ func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.
 		o.Effects = append(o.Effects, commit.Effect{Once: commit.Mark(r.Once), Send: f.Runner.cfg.Outgoing(run.Account.ID(), e)})
 	}
 	for i := range out.Mails {
-		e, err := f.automatic(run.Account, &out.Mails[i])
+		e, err := f.signAutomatic(run.Account, &out.Mails[i])
 		if err != nil {
 			return nil, err
 		}
@@ -368,9 +368,9 @@ func (f *Filter) outcome(ctx context.Context, run *commit.FilterRun, out *sieve.
 	return o, nil
 }
 
-// envelope returns an envelope for the recipients that have a valid domain, which it
+// buildEnvelope returns an envelope for the recipients that have a valid domain, which it
 // writes in ASCII.
-func envelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
+func buildEnvelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
 	e := mailstore.Envelope{From: from, EightBit: facts.EightBit, UTF8: facts.UTF8 || strings.ContainsFunc(from, func(c rune) bool { return c > unicode.MaxASCII })}
 	for _, address := range to {
 		if domain := lookup.RecipientDomain(address); domain != "" {
@@ -380,9 +380,9 @@ func envelope(from string, facts sign.Facts, to ...string) mailstore.Envelope {
 	return e
 }
 
-// redirect returns the envelope of a redirect. It has the return path and the loop mark of
+// redirectEnvelope returns the envelope of a redirect. It has the return path and the loop mark of
 // a forwarded address.
-func (f *Filter) redirect(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
+func (f *Filter) redirectEnvelope(ctx context.Context, a *lookup.Account, to string, loopField []byte) (e mailstore.Envelope, err error) {
 	m, from := f.Message, ""
 	if m.From != "" {
 		if from, err = a.ReturnPath(ctx, f.Address, m.Now); err != nil {
@@ -390,7 +390,7 @@ func (f *Filter) redirect(ctx context.Context, a *lookup.Account, to string, loo
 		}
 	}
 	facts := sign.Inspect(m.Raw)
-	if e = envelope(from, facts, to); e.To == nil {
+	if e = buildEnvelope(from, facts, to); e.To == nil {
 		e.To = []mailstore.Addressee{{Address: to}} // package commit refuses it and keeps the message
 	}
 	var signatures []byte
@@ -401,11 +401,11 @@ func (f *Filter) redirect(ctx context.Context, a *lookup.Account, to string, loo
 	return e, err
 }
 
-// automatic signs a reply or notification. Send is nil if it has no valid recipient.
-func (f *Filter) automatic(a *lookup.Account, mail *sieve.Mail) (commit.Effect, error) {
+// signAutomatic signs a reply or notification. Send is nil if it has no valid recipient.
+func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effect, error) {
 	effect := commit.Effect{Once: commit.Mark(mail.Once)}
 	facts := sign.Inspect(mail.Raw)
-	e := envelope("", facts, mail.To...)
+	e := buildEnvelope("", facts, mail.To...)
 	if e.To == nil {
 		return effect, nil
 	}

@@ -27,7 +27,7 @@ func (r *Runner) Explain(ctx context.Context, a *lookup.Account, src []byte, fro
 	}
 	f := &Filter{Runner: r, Message: &Message{Message: &m, From: from, Now: time.Now()}, To: to, Address: to}
 	d := decision{host: &host{ctx: ctx, runner: r, account: a, now: f.Message.Now, synced: true}}
-	if err := f.execute(&d, src, sieve.MaxCost); err != nil {
+	if err := f.executeScript(&d, src, sieve.MaxCost); err != nil {
 		return nil, nil, err
 	}
 	if d.fault != nil {

@@ -33,8 +33,8 @@ type host struct {
 	mailboxes []mailstore.Mailbox
 }
 
-// find returns a mailbox. It reports one as missing only after the node has caught up (H8).
-func (h *host) find(get func() (mailstore.Mailbox, error)) (name string, err error) {
+// findMailbox returns a mailbox. It reports one as missing only after the node has caught up (H8).
+func (h *host) findMailbox(get func() (mailstore.Mailbox, error)) (name string, err error) {
 	box, err := get()
 	if errors.Is(err, mailstore.ErrNoMailbox) && !h.current && !h.synced {
 		if err := h.account.Sync(h.ctx); err != nil {
@@ -54,7 +54,7 @@ func (h *host) Mailbox(name string) (sieve.Mailbox, error) {
 	if err != nil {
 		return sieve.Mailbox{}, nil
 	}
-	found, err := h.find(func() (mailstore.Mailbox, error) { return h.account.Mailbox(clean) })
+	found, err := h.findMailbox(func() (mailstore.Mailbox, error) { return h.account.Mailbox(clean) })
 	return sieve.Mailbox{Name: clean, Exists: found != ""}, err
 }
 
@@ -63,7 +63,7 @@ func (h *host) MailboxByID(id string) (string, error) {
 	if err != nil || mailstore.MailboxID(n).ObjectID() != id {
 		return "", nil
 	}
-	return h.find(func() (mailstore.Mailbox, error) { return h.account.MailboxByID(mailstore.MailboxID(n)) })
+	return h.findMailbox(func() (mailstore.Mailbox, error) { return h.account.MailboxByID(mailstore.MailboxID(n)) })
 }
 
 func (h *host) MailboxesByUse(use string) (names []string, err error) {

@@ -60,7 +60,7 @@ func newCache(limit, slots int) *cache {
 }
 
 // newEntry compiles a script, and keeps its tree if that takes at most room bytes.
-func newEntry(src []byte, room int) *entry {
+func newEntry(src []byte, limit int) *entry {
 	s, err := sieve.Compile(src)
 	e := &entry{Info: Info{Err: err}, size: 512}
 	if err != nil {
@@ -71,19 +71,19 @@ func newEntry(src []byte, room int) *entry {
 	for _, text := range slices.Concat(e.Includes, e.Warnings) {
 		e.size += 32 + len(text)
 	}
-	if e.weight <= room {
+	if e.weight <= limit {
 		e.script, e.size = s, e.size+e.weight
 	}
 	return e
 }
 
-// acquireEntry returns the entry for a caller with room bytes to spare, or nil. The caller
+// acquireEntry returns the entry for a caller with limit bytes to spare, or nil. The caller
 // must release it.
-func (c *cache) acquireEntry(key digest, room int) *entry {
+func (c *cache) acquireEntry(key digest, limit int) *entry {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := c.entries[key]
-	if e == nil || e.script == nil && e.Err == nil && e.weight <= room {
+	if e == nil || e.script == nil && e.Err == nil && e.weight <= limit {
 		return nil
 	}
 	e.users++
@@ -140,14 +140,14 @@ func NewLoader(ctx context.Context, account mailstore.AccountID) *Loader {
 // Load returns a compiled script. Its errors are a *sieve.Error, also if the scripts of the
 // run need too much memory together, and those of Reserve.
 func (l *Loader) Load(src []byte) (*sieve.Script, error) {
-	room := l.cache.limit - l.weight
-	e, err := l.findEntry(src, room)
+	limit := l.cache.limit - l.weight
+	e, err := l.findEntry(src, limit)
 	switch {
 	case err != nil:
 		return nil, err
 	case e.Err != nil:
 		return nil, e.Err
-	case e.weight > room:
+	case e.weight > limit:
 		return nil, &sieve.Error{Line: 1, Text: "the scripts together need too much memory"}
 	}
 	// Regular expressions make even a short script large.
@@ -158,14 +158,14 @@ func (l *Loader) Load(src []byte) (*sieve.Script, error) {
 }
 
 // findEntry returns a script's entry, which has the tree if that takes at most room bytes.
-func (l *Loader) findEntry(src []byte, room int) (*entry, error) {
+func (l *Loader) findEntry(src []byte, limit int) (*entry, error) {
 	c, key := l.cache, sha256.Sum256(src)
-	e := c.acquireEntry(key, room)
+	e := c.acquireEntry(key, limit)
 	if e == nil {
 		if err := l.awaitTurn(); err != nil {
 			return nil, err
 		}
-		e = c.acquireEntry(key, room) // the run before may have compiled it
+		e = c.acquireEntry(key, limit) // the run before may have compiled it
 	}
 	if e == nil {
 		if l.Compiled+len(src) > smallSource {
@@ -173,7 +173,7 @@ func (l *Loader) findEntry(src []byte, room int) (*entry, error) {
 				return nil, err
 			}
 		}
-		e = newEntry(src, room)
+		e = newEntry(src, limit)
 		c.addEntry(key, e)
 		l.Compiled += len(src)
 	}

@@ -37,7 +37,7 @@ func (b blocklist) name() string {
 }
 
 func (b blocklist) scan(ctx context.Context, m *Message) (finding, error) {
-	if listed, err := b.lists(ctx, m.Client.Addr()); !listed {
+	if listed, err := b.isListed(ctx, m.Client.Addr()); !listed {
 		return finding{}, err
 	}
 	return finding{text: b.name()}, nil
@@ -45,11 +45,11 @@ func (b blocklist) scan(ctx context.Context, m *Message) (finding, error) {
 
 // probe asks for the address that no list may contain (RFC 5782 section 5).
 func (b blocklist) probe(ctx context.Context) error {
-	_, err := b.lists(ctx, blockedCode)
+	_, err := b.isListed(ctx, blockedCode)
 	return err
 }
 
-func (b blocklist) lists(ctx context.Context, client netip.Addr) (bool, error) {
+func (b blocklist) isListed(ctx context.Context, client netip.Addr) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
 	codes, err := b.query(ctx, client)

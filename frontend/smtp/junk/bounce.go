@@ -85,9 +85,9 @@ func parseReport(raw []byte) *report {
 	return r
 }
 
-// concerns reports whether the original was sent by the owner of an address, or by an
+// concernsAddress reports whether the original was sent by the owner of an address, or by an
 // account that may send as that address.
-func (r *report) concerns(ctx context.Context, store *lookup.Reader, owner *lookup.Account, address string) (bool, error) {
+func (r *report) concernsAddress(ctx context.Context, store *lookup.Reader, owner *lookup.Account, address string) (bool, error) {
 	others, err := owner.Senders(address)
 	if err != nil {
 		return false, err
@@ -96,7 +96,7 @@ func (r *report) concerns(ctx context.Context, store *lookup.Reader, owner *look
 		if _, asked := r.sentBy[id]; !asked {
 			a, err := store.Open(ctx, id)
 			if err == nil {
-				r.sentBy[id], err = r.matches(ctx, a)
+				r.sentBy[id], err = r.matchesSentMail(ctx, a)
 			}
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
 				return false, err
@@ -109,10 +109,10 @@ func (r *report) concerns(ctx context.Context, store *lookup.Reader, owner *look
 	return false, nil
 }
 
-// matches reports whether the account sent the original: the outbound queue or its history
+// matchesSentMail reports whether the account sent the original: the outbound queue or its history
 // names one of the recipients, or the account holds a message with that Message-ID, as
 // the Sent mailbox does for mail that left through another server.
-func (r *report) matches(ctx context.Context, a *lookup.Account) (bool, error) {
+func (r *report) matchesSentMail(ctx context.Context, a *lookup.Account) (bool, error) {
 	look := func() (bool, error) {
 		for _, address := range r.recipients {
 			if found, err := a.WroteTo(address); found || err != nil {

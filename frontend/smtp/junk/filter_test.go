@@ -215,7 +215,7 @@ func FuzzFilterAnswers(f *testing.F) {
 			t.Fatalf("the reply is %q", found.text)
 		}
 		var found finding
-		found.field(name, value, true)
+		found.handleField(name, value, true)
 		for field := range message.Fields(found.fields) {
 			if string(field.Name) != name || len(field.Raw) != len(found.fields) {
 				t.Fatalf("added %q", found.fields)

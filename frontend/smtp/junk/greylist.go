@@ -41,13 +41,13 @@ type greylist struct {
 
 func newGreylist(cfg Config) *greylist {
 	g := &greylist{cfg: cfg, start: time.Now(), young: map[uint64]time.Duration{}}
-	cfg.Peers.Handle(cluster.MethodGreylist, g.serve)
+	cfg.Peers.Handle(cluster.MethodGreylist, g.serveCall)
 	return g
 }
 
-// key returns a keyed hash. It covers the client's /24 or /64, because large senders
+// keyedHash returns a keyed hash. It covers the client's /24 or /64, because large senders
 // retry from another host.
-func (g *greylist) key(client netip.Addr, from, to string) uint64 {
+func (g *greylist) keyedHash(client netip.Addr, from, to string) uint64 {
 	bits := 64
 	if client.Is4() {
 		bits = 24
@@ -63,9 +63,9 @@ type sighting struct {
 	age time.Duration
 }
 
-// merge records sightings and raises each age to the one known here. It reports whether
+// mergeSightings records sightings and raises each age to the one known here. It reports whether
 // all have waited long enough.
-func (g *greylist) merge(seen []sighting) (ripe bool) {
+func (g *greylist) mergeSightings(seen []sighting) (ripe bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Since(g.start)
@@ -92,14 +92,14 @@ func (g *greylist) merge(seen []sighting) (ripe bool) {
 	return ripe
 }
 
-// passes reports whether a sender has waited long enough for all recipients. If this
+// hasWaited reports whether a sender has waited long enough for all recipients. If this
 // node would defer the message, it first exchanges the sightings with the other nodes.
-func (g *greylist) passes(ctx context.Context, client netip.Addr, from string, to []string) bool {
+func (g *greylist) hasWaited(ctx context.Context, client netip.Addr, from string, to []string) bool {
 	seen := make([]sighting, len(to))
 	for i := range to {
-		seen[i].key = g.key(client, from, to[i])
+		seen[i].key = g.keyedHash(client, from, to[i])
 	}
-	if g.merge(seen) {
+	if g.mergeSightings(seen) {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerWait)
@@ -111,21 +111,21 @@ func (g *greylist) passes(ctx context.Context, client netip.Addr, from string, t
 			// A missing answer costs the sender at most one more delay.
 			if reply, err := g.cfg.Peers.Call(ctx, id, cluster.MethodGreylist, request); err == nil {
 				if theirs, err := parseSightings(reply); err == nil {
-					g.merge(theirs)
+					g.mergeSightings(theirs)
 				}
 			}
 		})
 	}
 	wg.Wait()
-	return g.merge(seen)
+	return g.mergeSightings(seen)
 }
 
-func (g *greylist) serve(_ context.Context, _ cluster.NodeID, request []byte) ([]byte, error) {
+func (g *greylist) serveCall(_ context.Context, _ cluster.NodeID, request []byte) ([]byte, error) {
 	seen, err := parseSightings(request)
 	if err != nil {
 		return nil, err
 	}
-	g.merge(seen)
+	g.mergeSightings(seen)
 	return encodeSightings(seen), nil
 }
 

@@ -42,7 +42,7 @@ func TestGreylist(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		try := func(what string, g *greylist, client string, want bool, to ...string) {
 			t.Helper()
-			if got := g.passes(t.Context(), netip.MustParseAddr(client), "x@example.net", to); got != want {
+			if got := g.hasWaited(t.Context(), netip.MustParseAddr(client), "x@example.net", to); got != want {
 				t.Errorf("%s: passes = %v", what, got)
 			}
 		}
@@ -68,7 +68,7 @@ func TestGreylist(t *testing.T) {
 		for i := range full {
 			full[i].key = uint64(i)
 		}
-		b.merge(full)
+		b.mergeSightings(full)
 		try("no room", b, "198.51.100.1", true, "anna")
 		if len(b.young) != maxSeen {
 			t.Errorf("%d sightings are kept", len(b.young))

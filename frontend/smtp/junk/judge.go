@@ -189,10 +189,10 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	client := m.Client.Addr().Unmap().WithZone("")
 	m.Client = netip.AddrPortFrom(client, m.Client.Port())
 	stranger := client.IsValid() && !slices.ContainsFunc(j.cfg.Trusted, func(p netip.Prefix) bool { return p.Contains(client) })
-	f, listed := j.ask(ctx, m, stranger)
+	f, listed := j.runFilters(ctx, m, stranger)
 	v := Verdict{Outcome: f.Outcome, Text: f.text, Fields: f.fields}
 	if v.Action < Defer {
-		if err := j.weigh(ctx, m, &v, f, listed, stranger); err != nil {
+		if err := j.addRecipientChecks(ctx, m, &v, f, listed, stranger); err != nil {
 			return Verdict{}, err
 		}
 	}
@@ -204,9 +204,9 @@ func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {
 	return v, nil
 }
 
-// ask runs the filters and blocklists at once. It returns the filters' combined finding,
+// runFilters runs the filters and blocklists at once. It returns the filters' combined finding,
 // and the name of a blocklist that lists the client.
-func (j *Judge) ask(ctx context.Context, m *Message, stranger bool) (all finding, listed string) {
+func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all finding, listed string) {
 	checks := j.filters
 	if stranger {
 		checks = slices.Concat(checks, j.lists)
@@ -222,7 +222,7 @@ func (j *Judge) ask(ctx context.Context, m *Message, stranger bool) (all finding
 		wg.Go(func() {
 			f, err := c.scan(limited, m)
 			if ctx.Err() == nil {
-				j.note(c, err)
+				j.recordCheck(c, err)
 			}
 			if err == nil {
 				found[i] = f
@@ -246,8 +246,8 @@ func (j *Judge) ask(ctx context.Context, m *Message, stranger bool) (all finding
 	return all, listed
 }
 
-// weigh adds the checks whose result depends on the recipient.
-func (j *Judge) weigh(ctx context.Context, m *Message, v *Verdict, f finding, listed string, stranger bool) error {
+// addRecipientChecks adds the checks whose result depends on the recipient.
+func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, f finding, listed string, stranger bool) error {
 	auth := m.Auth
 	unnamed := auth.ReverseDNS.Status == mailauth.Fail || auth.ReverseDNS.Status == mailauth.PermError
 	// A signature that could not be checked might have authenticated the message.
@@ -267,7 +267,7 @@ func (j *Judge) weigh(ctx context.Context, m *Message, v *Verdict, f finding, li
 	}
 
 	v.Junk = make([]Reason, len(m.To))
-	from := author(m.Raw)
+	from := authorAddress(m.Raw)
 	var waiting []string
 	refusals := 0
 	for i, to := range m.To {
@@ -300,7 +300,7 @@ func (j *Judge) weigh(ctx context.Context, m *Message, v *Verdict, f finding, li
 			o.raise(Outcome{Junk, BySPF})
 		}
 		if bounce != nil && !to.Returned && o.Action == Accept {
-			if sent, err := bounce.concerns(ctx, j.cfg.Lookup, a, to.Matched); err != nil {
+			if sent, err := bounce.concernsAddress(ctx, j.cfg.Lookup, a, to.Matched); err != nil {
 				return err
 			} else if !sent {
 				o = Outcome{Junk, ByBounce}
@@ -315,14 +315,14 @@ func (j *Judge) weigh(ctx context.Context, m *Message, v *Verdict, f finding, li
 	switch {
 	case refusals == len(m.To): // SMTP has one reply for all recipients
 		v.Outcome, v.Text = Outcome{Refuse, ByBlocklist}, "your address is listed at "+listed
-	case waiting != nil && !j.grey.passes(ctx, m.Client.Addr(), m.From, waiting):
+	case waiting != nil && !j.grey.hasWaited(ctx, m.Client.Addr(), m.From, waiting):
 		v.Outcome, v.Text = Outcome{Defer, ByGreylist}, "greylisted, try again later"
 	}
 	return nil
 }
 
-// author returns the address in the From field, or "" if there is not exactly one.
-func author(raw []byte) string {
+// authorAddress returns the address in the From field, or "" if there is not exactly one.
+func authorAddress(raw []byte) string {
 	all := message.FirstAddresses(message.Lookup(raw, "From"))
 	if len(all) != 1 {
 		return ""
@@ -349,8 +349,8 @@ func (j *Judge) Mailbox(ctx context.Context, id mailstore.AccountID) (string, er
 	return "Junk", err
 }
 
-// note records the result of a check and logs a change of its health.
-func (j *Judge) note(w *watched, err error) {
+// recordCheck records the result of a check and logs a change of its health.
+func (j *Judge) recordCheck(w *watched, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
@@ -377,7 +377,7 @@ func (j *Judge) Run(ctx context.Context) {
 				if due {
 					limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
 					if err := w.probe(limited); ctx.Err() == nil {
-						j.note(w, err)
+						j.recordCheck(w, err)
 					}
 					cancel()
 				}

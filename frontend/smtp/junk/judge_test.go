@@ -218,7 +218,7 @@ func TestBounces(t *testing.T) {
 func FuzzReport(f *testing.F) {
 	f.Add(notification("Final-Recipient: rfc822; a+2Bb@example.net", "To: a@b\r\nMessage-ID: <a@b>"))
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		author(raw)
+		authorAddress(raw)
 		if r := parseReport(raw); r != nil && len(r.recipients) > maxClues {
 			t.Fatalf("%d recipients", len(r.recipients))
 		}

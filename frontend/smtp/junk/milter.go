@@ -30,8 +30,8 @@ type connected struct {
 func (c connected) Dial(string, string) (net.Conn, error) { return c, nil }
 func (c connected) Read(p []byte) (int, error)            { return c.limited.Read(p) }
 
-// session runs fn on a new session that ends with ctx.
-func (mi milterAt) session(ctx context.Context, id string, size int, fn func(*milter.ClientSession) error) (err error) {
+// withSession runs fn on a new session that ends with ctx.
+func (mi milterAt) withSession(ctx context.Context, id string, size int, fn func(*milter.ClientSession) error) (err error) {
 	conn, err := Dial(ctx, mi.address)
 	if err != nil {
 		return err
@@ -61,22 +61,22 @@ func (mi milterAt) session(ctx context.Context, id string, size int, fn func(*mi
 }
 
 func (mi milterAt) probe(ctx context.Context) error {
-	return mi.session(ctx, "", 0, func(*milter.ClientSession) error { return nil })
+	return mi.withSession(ctx, "", 0, func(*milter.ClientSession) error { return nil })
 }
 
 func (mi milterAt) scan(ctx context.Context, m *Message) (f finding, err error) {
-	err = mi.session(ctx, m.ID, len(m.Raw), func(s *milter.ClientSession) error {
-		act, err := replay(s, m, &f)
+	err = mi.withSession(ctx, m.ID, len(m.Raw), func(s *milter.ClientSession) error {
+		act, err := replayTransaction(s, m, &f)
 		if err == nil {
-			f.conclude(act)
+			f.applyFinalAction(act)
 		}
 		return err
 	})
 	return f, err
 }
 
-// replay shows the finished transaction to a milter and returns its last action.
-func replay(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action, err error) {
+// replayTransaction shows the finished transaction to a milter and returns its last action.
+func replayTransaction(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action, err error) {
 	over := func() bool { return err != nil || act.Type != milter.ActionContinue }
 	client, family := m.Client.Addr(), milter.FamilyUnknown
 	if client.Is4() {
@@ -91,7 +91,7 @@ func replay(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action
 	if act, err = s.Conn(name, family, m.Client.Port(), client.String()); over() {
 		return act, err
 	}
-	if act, err = s.Helo(printable(m.Helo)); over() {
+	if act, err = s.Helo(sanitizeText(m.Helo)); over() {
 		return act, err
 	}
 	if act, err = s.Mail(m.From, ""); over() {
@@ -139,7 +139,7 @@ func replay(s *milter.ClientSession, m *Message, f *finding) (act *milter.Action
 		case milter.ActionQuarantine:
 			f.raise(Outcome{Junk, ByMilter})
 		case milter.ActionAddHeader, milter.ActionInsertHeader, milter.ActionChangeHeader:
-			f.field(c.HeaderName, c.HeaderValue, c.Type != milter.ActionChangeHeader)
+			f.handleField(c.HeaderName, c.HeaderValue, c.Type != milter.ActionChangeHeader)
 		}
 	}
 	return act, err
@@ -155,8 +155,8 @@ var (
 	replyCodes = regexp.MustCompile(`^\d{3}[ -](\d\.\d+\.\d+ )?`)
 )
 
-// field handles a header field that a milter adds or changes.
-func (f *finding) field(name, value string, add bool) {
+// handleField handles a header field that a milter adds or changes.
+func (f *finding) handleField(name, value string, add bool) {
 	value = strings.TrimSpace(strings.ReplaceAll(value, "\r\n", "\n"))
 	switch strings.ToLower(name) {
 	case "x-spam", "x-spam-flag", "x-spam-status":
@@ -171,8 +171,8 @@ func (f *finding) field(name, value string, add bool) {
 	}
 }
 
-// conclude applies a milter's last action.
-func (f *finding) conclude(act *milter.Action) {
+// applyFinalAction applies a milter's last action.
+func (f *finding) applyFinalAction(act *milter.Action) {
 	switch {
 	case act.Type == milter.ActionDiscard: // no mail is dropped silently
 		f.raise(Outcome{Junk, ByMilter})

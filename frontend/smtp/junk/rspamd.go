@@ -96,7 +96,7 @@ func (r rspamd) scan(ctx context.Context, m *Message) (finding, error) {
 	// There is no User field: rspamd would take the sender for one of ours and skip SPF,
 	// DKIM and DMARC. A control character would make the request invalid, which would
 	// let the sender bypass the filter.
-	h := http.Header{"Queue-Id": {m.ID}, "Helo": {printable(m.Helo)}, "From": {"<" + printable(m.From) + ">"}}
+	h := http.Header{"Queue-Id": {m.ID}, "Helo": {sanitizeText(m.Helo)}, "From": {"<" + sanitizeText(m.From) + ">"}}
 	if m.Client.IsValid() {
 		h.Set("Ip", m.Client.Addr().String())
 	}
@@ -104,7 +104,7 @@ func (r rspamd) scan(ctx context.Context, m *Message) (finding, error) {
 		h.Set("Hostname", name)
 	}
 	for _, to := range m.To {
-		h.Add("Rcpt", "<"+printable(to.Address)+">")
+		h.Add("Rcpt", "<"+sanitizeText(to.Address)+">")
 	}
 	status, reply, err := r.call(ctx, "/checkv2", h, bytes.NewReader(m.Raw), int64(len(m.Raw)))
 	if err != nil {
@@ -162,8 +162,8 @@ func replyText(a Action, text string) string {
 	return "the mail filter refused the message"
 }
 
-// printable removes control characters and cuts a text that no valid name or address exceeds.
-func printable(s string) string {
+// sanitizeText removes control characters and cuts a text that no valid name or address exceeds.
+func sanitizeText(s string) string {
 	return strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
 			return -1
@@ -175,8 +175,8 @@ func printable(s string) string {
 // learnTimeout bounds one lesson.
 const learnTimeout = time.Minute
 
-// learn teaches a message to the controller. learned is false if rspamd had no use for it.
-func (r rspamd) learn(ctx context.Context, password string, junk bool, body io.Reader, size int64) (learned bool, err error) {
+// learnMessage teaches a message to the controller. learned is false if rspamd had no use for it.
+func (r rspamd) learnMessage(ctx context.Context, password string, junk bool, body io.Reader, size int64) (learned bool, err error) {
 	path, h := "/learnham", http.Header{}
 	if junk {
 		path = "/learnspam"

@@ -82,7 +82,7 @@ func (t *Trainer) Run(ctx context.Context) {
 			return
 		case <-time.After(pause):
 		}
-		err := t.round(ctx)
+		err := t.teachLessons(ctx)
 		if pause = min(2*pause, maxPause); err == nil {
 			pause = trainEvery
 		}
@@ -95,17 +95,17 @@ func (t *Trainer) Run(ctx context.Context) {
 	}
 }
 
-// round teaches all new lessons and returns the first error.
-func (t *Trainer) round(ctx context.Context) (first error) {
+// teachLessons teaches all new lessons and returns the first error.
+func (t *Trainer) teachLessons(ctx context.Context) (first error) {
 	for _, g := range t.cfg.Groups() {
-		if err := t.group(ctx, g); first == nil {
+		if err := t.teachGroup(ctx, g); first == nil {
 			first = err
 		}
 	}
 	return first
 }
 
-func (t *Trainer) group(ctx context.Context, g cluster.GroupID) error {
+func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 	for {
 		if t.dirty {
 			if err := t.cfg.Save(t.cfg.Progress); err != nil {
@@ -117,9 +117,9 @@ func (t *Trainer) group(ctx context.Context, g cluster.GroupID) error {
 		if err != nil || !found || ctx.Err() != nil {
 			return err
 		}
-		learned, err := t.teach(ctx, l)
+		learned, err := t.teachMessage(ctx, l)
 		if err != nil {
-			if outage(err) || t.stuck[g].IsZero() {
+			if isOutage(err) || t.stuck[g].IsZero() {
 				t.stuck[g] = time.Now()
 			}
 			if time.Since(t.stuck[g]) < giveUpAfter {
@@ -142,15 +142,15 @@ func (t *Trainer) group(ctx context.Context, g cluster.GroupID) error {
 	}
 }
 
-// outage reports whether an error cannot be the fault of one message.
-func outage(err error) bool {
+// isOutage reports whether an error cannot be the fault of one message.
+func isOutage(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "dial" || errors.Is(err, cluster.ErrUnavailable) ||
 		errors.Is(err, statusError(http.StatusUnauthorized)) || errors.Is(err, statusError(http.StatusForbidden))
 }
 
-// teach sends one message to rspamd. It skips deleted mail and locked accounts.
-func (t *Trainer) teach(ctx context.Context, l mailstore.Lesson) (learned bool, err error) {
+// teachMessage sends one message to rspamd. It skips deleted mail and locked accounts.
+func (t *Trainer) teachMessage(ctx context.Context, l mailstore.Lesson) (learned bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, learnTimeout)
 	defer cancel()
 	defer func() {
@@ -175,5 +175,5 @@ func (t *Trainer) teach(ctx context.Context, l mailstore.Lesson) (learned bool, 
 	defer body.Close()
 	// The prefix is left out: it holds the earlier verdict and the account's address.
 	start := int64(len(c.Prefix))
-	return t.rspamd.learn(ctx, t.cfg.Password, l.Junk, io.NewSectionReader(body, start, body.Size()-start), body.Size()-start)
+	return t.rspamd.learnMessage(ctx, t.cfg.Password, l.Junk, io.NewSectionReader(body, start, body.Size()-start), body.Size()-start)
 }

@@ -97,8 +97,8 @@ func New(address string, keys Keys) (*Bucket, error) {
 
 func (b *Bucket) String() string { return b.name }
 
-// objects lists the direct children of a folder.
-func (b *Bucket) objects(ctx context.Context, folder string) ([]minio.ObjectInfo, error) {
+// listObjects lists the direct children of a folder.
+func (b *Bucket) listObjects(ctx context.Context, folder string) ([]minio.ObjectInfo, error) {
 	prefix := b.prefix
 	if folder != "" {
 		prefix += folder + "/"
@@ -118,7 +118,7 @@ func (b *Bucket) objects(ctx context.Context, folder string) ([]minio.ObjectInfo
 
 // List implements repo.Storage.
 func (b *Bucket) List(ctx context.Context, folder string) (out []repo.File, err error) {
-	os, err := b.objects(ctx, folder)
+	os, err := b.listObjects(ctx, folder)
 	for _, o := range os {
 		out = append(out, repo.File{Name: o.Key, Size: o.Size})
 	}
@@ -132,7 +132,7 @@ func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, e
 	const attempts = 3
 	var ends []int
 	for {
-		out, err := b.download(ctx, name, off, n)
+		out, err := b.downloadOnce(ctx, name, off, n)
 		if err == nil {
 			return out, nil
 		}
@@ -149,8 +149,8 @@ func (b *Bucket) Read(ctx context.Context, name string, off, n int64) ([]byte, e
 	}
 }
 
-// download is one attempt of Read. After an error it returns the bytes that did arrive.
-func (b *Bucket) download(ctx context.Context, name string, off, n int64) (_ []byte, err error) {
+// downloadOnce is one attempt of Read. After an error it returns the bytes that did arrive.
+func (b *Bucket) downloadOnce(ctx context.Context, name string, off, n int64) (_ []byte, err error) {
 	if n == 0 {
 		return nil, nil // a range of nothing can't be asked for
 	}
@@ -189,10 +189,10 @@ func readError(name string, err error) error {
 	return fmt.Errorf("bucket: read %s: %w", name, err)
 }
 
-// held returns repo.ErrLocked if another writer has removed this writer's lock as
+// checkOwnLock returns repo.ErrLocked if another writer has removed this writer's lock as
 // stale. This writer's view of the repository may then be outdated, and it must change
 // nothing.
-func (b *Bucket) held(ctx context.Context) error {
+func (b *Bucket) checkOwnLock(ctx context.Context) error {
 	name := b.lock.Load()
 	if name == nil {
 		return nil
@@ -209,7 +209,7 @@ func (b *Bucket) held(ctx context.Context) error {
 
 // Write implements repo.Storage.
 func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error {
-	if err := b.held(ctx); err != nil {
+	if err := b.checkOwnLock(ctx); err != nil {
 		return err
 	}
 	// Upload in one piece, so that no parts are left behind, and from a seekable reader,
@@ -226,7 +226,7 @@ func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error 
 
 // Remove implements repo.Storage.
 func (b *Bucket) Remove(ctx context.Context, name string) error {
-	if err := b.held(ctx); err != nil {
+	if err := b.checkOwnLock(ctx); err != nil {
 		return err
 	}
 	err := b.c.RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
@@ -245,7 +245,7 @@ func (b *Bucket) Lock(ctx context.Context) (release func() error, err error) {
 	if err := b.Write(ctx, name, []byte("x")); err != nil {
 		return nil, err
 	}
-	if err := b.alone(ctx, own); err != nil {
+	if err := b.checkNoOtherLock(ctx, own); err != nil {
 		return nil, errors.Join(err, b.Remove(context.WithoutCancel(ctx), name))
 	}
 	b.lock.Store(&name)
@@ -275,9 +275,9 @@ func (b *Bucket) Lock(ctx context.Context) (release func() error, err error) {
 	}, nil
 }
 
-// alone returns ErrLocked if another writer has a live lock. It removes stale locks.
-func (b *Bucket) alone(ctx context.Context, own string) error {
-	all, err := b.objects(ctx, lockFolder)
+// checkNoOtherLock returns ErrLocked if another writer has a live lock. It removes stale locks.
+func (b *Bucket) checkNoOtherLock(ctx context.Context, own string) error {
+	all, err := b.listObjects(ctx, lockFolder)
 	if err != nil {
 		return err
 	}

@@ -101,7 +101,7 @@ func (n *node) call(ctx context.Context, method, path string, q url.Values, body
 	return nil, errors.Join(fmt.Errorf("%s: %w", n.addr, err), rerr, resp.Body.Close())
 }
 
-func (n *node) ask(ctx context.Context, method, path string, q url.Values, out any) (err error) {
+func (n *node) callJSON(ctx context.Context, method, path string, q url.Values, out any) (err error) {
 	body, err := n.call(ctx, method, path, q, nil)
 	if err != nil {
 		return err
@@ -113,8 +113,8 @@ func (n *node) ask(ctx context.Context, method, path string, q url.Values, out a
 	return nil
 }
 
-// frames calls fn for each frame of an answer.
-func (n *node) frames(ctx context.Context, method, path string, q url.Values, body []byte, fn func(wire.Kind, []byte) error) (err error) {
+// readFrames calls fn for each frame of an answer.
+func (n *node) readFrames(ctx context.Context, method, path string, q url.Values, body []byte, fn func(wire.Kind, []byte) error) (err error) {
 	b, err := n.call(ctx, method, path, q, body)
 	if err != nil {
 		return err

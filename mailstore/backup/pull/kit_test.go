@@ -121,7 +121,7 @@ func newKit(t testing.TB) *kit {
 			}
 			return nil
 		},
-		Now: k.Now, Whole: func(cluster.GroupID) bool { return true }, Directory: k.Directory(), Log: slog.New(slog.DiscardHandler),
+		Now: k.Now, Complete: func(cluster.GroupID) bool { return true }, Directory: k.Directory(), Log: slog.New(slog.DiscardHandler),
 	})
 	t.Cleanup(func() {
 		if err := k.server.Close(); err != nil {
@@ -196,7 +196,7 @@ func (k *kit) pull(st repo.Storage) (*pull.Result, error) {
 
 func (k *kit) pullWith(st repo.Storage, change func(*pull.Options)) (*pull.Result, error) {
 	o := pull.Options{
-		Storage: st, Dial: k.dial, Nodes: []string{k.addr}, CA: k.ca, Tell: func(pull.Progress) {},
+		Storage: st, Dial: k.dial, Nodes: []string{k.addr}, CA: k.ca, OnProgress: func(pull.Progress) {},
 		Log: slog.New(slog.DiscardHandler), Attempts: 1, Pause: time.Millisecond,
 	}
 	change(&o)
@@ -207,7 +207,7 @@ func (k *kit) pullWith(st repo.Storage, change func(*pull.Options)) (*pull.Resul
 func (k *kit) pullMeanwhile(st repo.Storage, do func()) (*pull.Result, error) {
 	do = sync.OnceFunc(do)
 	return k.pullWith(st, func(o *pull.Options) {
-		o.Tell = func(p pull.Progress) {
+		o.OnProgress = func(p pull.Progress) {
 			if p.Stage == "bodies" {
 				do()
 			}

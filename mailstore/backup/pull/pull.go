@@ -39,9 +39,9 @@ type Options struct {
 	// in between can be restored.
 	Logs bool
 	// CA is the fingerprint of the CA that the snapshot must be signed under.
-	CA   [32]byte
-	Tell func(Progress)
-	Log  *slog.Logger
+	CA         [32]byte
+	OnProgress func(Progress)
+	Log        *slog.Logger
 	// Attempts is the number of consecutive failures without progress that end the pull;
 	// 2 per node, and at least 4.
 	Attempts int
@@ -94,14 +94,14 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	}
 	p := &puller{o: o, lacked: map[string]int{}}
 	for _, a := range o.Nodes {
-		p.nodes = append(p.nodes, newNode(a, o.Dial, p.opened))
+		p.nodes = append(p.nodes, newNode(a, o.Dial, p.trackConn))
 	}
 	defer func() {
 		for _, n := range p.nodes {
 			n.close()
 		}
 	}()
-	name, err := p.order(ctx)
+	name, err := p.rankNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -119,22 +119,22 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		o.Log.Warn("the repository is damaged; pulling the lost data again", "file", name, "err", err)
 	}
 	if o.Logs {
-		if p.since, err = p.newest(ctx, name); err != nil {
+		if p.since, err = p.newestSnapshot(ctx, name); err != nil {
 			return nil, err
 		}
 	}
 	s := &session{p: p}
-	if err := p.insist(ctx, func(n *node) error {
+	if err := p.retryOnNodes(ctx, func(n *node) error {
 		*s = session{p: p}
-		return s.metadata(ctx, n)
+		return s.fetchMetadata(ctx, n)
 	}); err != nil {
 		return nil, err
 	}
 	if err := s.fetchBodies(ctx); err != nil {
 		return nil, err
 	}
-	p.res.Moved = p.moved()
-	snap := s.snapshot()
+	p.res.Moved = p.bytesTransferred()
+	snap := s.buildSnapshot()
 	if fp := pki.Fingerprint(snap.CACert); fp != o.CA {
 		return nil, fmt.Errorf("%w: the snapshot's CA is not the one in the credential", repo.ErrSignature)
 	}
@@ -145,8 +145,8 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	return &p.res, nil
 }
 
-// newest returns the newest snapshot of a cluster in the repository.
-func (p *puller) newest(ctx context.Context, cluster string) (newest *repo.Snapshot, err error) {
+// newestSnapshot returns the newest snapshot of a cluster in the repository.
+func (p *puller) newestSnapshot(ctx context.Context, cluster string) (newest *repo.Snapshot, err error) {
 	all, _, err := p.w.Snapshots(ctx)
 	for _, s := range all {
 		if s.Core.Cluster == cluster {
@@ -156,13 +156,13 @@ func (p *puller) newest(ctx context.Context, cluster string) (newest *repo.Snaps
 	return newest, err
 }
 
-func (p *puller) opened(c Conn) {
+func (p *puller) trackConn(c Conn) {
 	p.mu.Lock()
 	p.conns = append(p.conns, c)
 	p.mu.Unlock()
 }
 
-func (p *puller) moved() (n int64) {
+func (p *puller) bytesTransferred() (n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, c := range p.conns {
@@ -171,9 +171,9 @@ func (p *puller) moved() (n int64) {
 	return n
 }
 
-// order asks the nodes how they are and puts the best one first: one that has
+// rankNodes asks the nodes how they are and puts the best one first: one that has
 // every body and leads the fewest groups. It returns the cluster's id.
-func (p *puller) order(ctx context.Context) (name string, err error) {
+func (p *puller) rankNodes(ctx context.Context) (name string, err error) {
 	type answer struct {
 		n   *node
 		st  wire.Status
@@ -185,7 +185,7 @@ func (p *puller) order(ctx context.Context) (name string, err error) {
 			a := answer{n: n}
 			c, cancel := context.WithTimeout(ctx, 10*time.Second)
 			defer cancel()
-			a.err = n.ask(c, "GET", "status", nil, &a.st)
+			a.err = n.callJSON(c, "GET", "status", nil, &a.st)
 			ch <- a
 		}()
 	}
@@ -211,8 +211,8 @@ func (p *puller) order(ctx context.Context) (name string, err error) {
 	}
 	if !p.o.Chosen {
 		slices.SortStableFunc(up, func(a, b answer) int {
-			if a.st.Whole != b.st.Whole {
-				if a.st.Whole {
+			if a.st.Complete != b.st.Complete {
+				if a.st.Complete {
 					return -1
 				}
 				return 1
@@ -231,9 +231,9 @@ func (p *puller) order(ctx context.Context) (name string, err error) {
 	return up[0].st.Cluster, nil
 }
 
-// insist calls f with each node in turn until a call succeeds, the attempts run out,
+// retryOnNodes calls f with each node in turn until a call succeeds, the attempts run out,
 // or an error occurs that another node cannot fix.
-func (p *puller) insist(ctx context.Context, f func(*node) error) error {
+func (p *puller) retryOnNodes(ctx context.Context, f func(*node) error) error {
 	for tries := 1; ; tries++ {
 		n := p.nodes[p.at%len(p.nodes)]
 		err := f(n)
@@ -274,8 +274,8 @@ func (p *puller) mayHelp(err error) bool {
 	return !errors.As(err, &l) && !errors.Is(err, grant.ErrRefused)
 }
 
-// put stores a received object.
-func (p *puller) put(ctx context.Context, k repo.Kind, id repo.ID, b []byte) error {
+// storeObject stores a received object.
+func (p *puller) storeObject(ctx context.Context, k repo.Kind, id repo.ID, b []byte) error {
 	had := p.w.Has(k, id)
 	err := p.w.Put(ctx, k, id, b)
 	if errors.Is(err, repo.ErrDamaged) {
@@ -290,9 +290,9 @@ func (p *puller) put(ctx context.Context, k repo.Kind, id repo.ID, b []byte) err
 	return nil
 }
 
-// lacks records how many chunks of a group's metadata are missing. A new minimum
+// recordMissingChunks records how many chunks of a group's metadata are missing. A new minimum
 // counts as progress.
-func (p *puller) lacks(group string, n int) {
+func (p *puller) recordMissingChunks(group string, n int) {
 	if least, ok := p.lacked[group]; !ok || n < least {
 		p.lacked[group], p.gained = n, true
 	}
@@ -309,22 +309,22 @@ type session struct {
 	since  *repo.Snapshot // the snapshot that the logs in parts follow
 }
 
-func query(session string, group uint32) url.Values {
+func sessionQuery(session string, group uint32) url.Values {
 	return url.Values{"session": {session}, "group": {strconv.FormatUint(uint64(group), 10)}}
 }
 
-// metadata fetches every group's rows and lists, and the node's signature.
-func (s *session) metadata(ctx context.Context, n *node) error {
+// fetchMetadata fetches every group's rows and lists, and the node's signature.
+func (s *session) fetchMetadata(ctx context.Context, n *node) error {
 	var open wire.Opened
-	if err := n.ask(ctx, "POST", "open", nil, &open); err != nil {
+	if err := n.callJSON(ctx, "POST", "open", nil, &open); err != nil {
 		return err
 	}
 	for _, g := range open.Groups {
 		var part repo.Parts
-		if err := s.rows(ctx, n, query(open.Session, g.Group), &part); err != nil {
+		if err := s.fetchRows(ctx, n, sessionQuery(open.Session, g.Group), &part); err != nil {
 			return fmt.Errorf("group %d: %w", g.Group, err)
 		}
-		list, err := s.list(ctx, n, query(open.Session, g.Group), &part)
+		list, err := s.fetchBodyList(ctx, n, sessionQuery(open.Session, g.Group), &part)
 		if err != nil {
 			return fmt.Errorf("group %d: %w", g.Group, err)
 		}
@@ -333,42 +333,42 @@ func (s *session) metadata(ctx context.Context, n *node) error {
 		s.bodies = append(s.bodies, list)
 	}
 	if s.p.since != nil {
-		if err := s.logs(ctx, n, open.Session); err != nil {
+		if err := s.fetchLogs(ctx, n, open.Session); err != nil {
 			return err
 		}
 	}
 	q := url.Values{"session": {open.Session}}
-	if err := n.frames(ctx, "GET", "head", q, nil, func(k wire.Kind, b []byte) error {
-		_, err := s.keep(ctx, k, b)
+	if err := n.readFrames(ctx, "GET", "head", q, nil, func(k wire.Kind, b []byte) error {
+		_, err := s.storeSealed(ctx, k, b)
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := n.ask(ctx, "POST", "finish", q, &s.fin); err != nil {
+	if err := n.callJSON(ctx, "POST", "finish", q, &s.fin); err != nil {
 		return err
 	}
 	return nil
 }
 
-// keep stores a sealed object and returns its number.
-func (s *session) keep(ctx context.Context, k wire.Kind, b []byte) (uint32, error) {
+// storeSealed stores a sealed object and returns its number.
+func (s *session) storeSealed(ctx context.Context, k wire.Kind, b []byte) (uint32, error) {
 	if k != wire.KindSealed || len(b) <= 36 {
 		return 0, wire.ErrStream
 	}
 	s.p.res.Sealed += int64(len(b))
 	s.newMD += int64(len(b))
-	s.p.o.Tell(Progress{Stage: "metadata", Done: s.newMD})
-	return binary.BigEndian.Uint32(b), s.p.put(ctx, repo.KindSealed, repo.ID(b[4:36]), b[36:])
+	s.p.o.OnProgress(Progress{Stage: "metadata", Done: s.newMD})
+	return binary.BigEndian.Uint32(b), s.p.storeObject(ctx, repo.KindSealed, repo.ID(b[4:36]), b[36:])
 }
 
 // sealedBatch is how many chunks are asked for at a time.
 const sealedBatch = 256
 
-func (s *session) rows(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {
+func (s *session) fetchRows(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {
 	var missing []uint32
 	asked := map[repo.ID]bool{}
 	var count uint32
-	if err := n.frames(ctx, "GET", "chunks", q, nil, func(k wire.Kind, b []byte) error {
+	if err := n.readFrames(ctx, "GET", "chunks", q, nil, func(k wire.Kind, b []byte) error {
 		if k != wire.KindChunk || len(b) != 36 {
 			return wire.ErrStream
 		}
@@ -384,7 +384,7 @@ func (s *session) rows(ctx context.Context, n *node, q url.Values, part *repo.Pa
 	}); err != nil {
 		return err
 	}
-	s.p.lacks(q.Get("group"), len(missing))
+	s.p.recordMissingChunks(q.Get("group"), len(missing))
 	for len(missing) > 0 {
 		batch := missing[:min(len(missing), sealedBatch)]
 		missing = missing[len(batch):]
@@ -393,8 +393,8 @@ func (s *session) rows(ctx context.Context, n *node, q url.Values, part *repo.Pa
 			req = binary.BigEndian.AppendUint32(req, m)
 		}
 		got := 0
-		if err := n.frames(ctx, "POST", "sealed", q, req, func(k wire.Kind, b []byte) error {
-			num, err := s.keep(ctx, k, b)
+		if err := n.readFrames(ctx, "POST", "sealed", q, req, func(k wire.Kind, b []byte) error {
+			num, err := s.storeSealed(ctx, k, b)
 			if err == nil && (got >= len(batch) || num != batch[got]) {
 				err = wire.ErrStream
 			}
@@ -413,22 +413,22 @@ func (s *session) rows(ctx context.Context, n *node, q url.Values, part *repo.Pa
 // errNoLog: a group's log does not reach back to the snapshot before.
 var errNoLog = errors.New("the log does not reach back to the previous snapshot, so --at cannot restore a time in between; pull more often")
 
-// logs fetches every group's log since the snapshot before, or none.
-func (s *session) logs(ctx context.Context, n *node, id string) error {
+// fetchLogs fetches every group's log since the snapshot before, or none.
+func (s *session) fetchLogs(ctx context.Context, n *node, id string) error {
 	logs := make([][]byte, len(s.groups))
 	for i, g := range s.groups {
 		at := slices.IndexFunc(s.p.since.Core.Groups, func(o repo.Group) bool { return o.Group == g })
 		if at < 0 {
 			return nil // there was no such group
 		}
-		q := query(id, g)
+		q := sessionQuery(id, g)
 		q.Set("after", strconv.FormatUint(s.p.since.Core.Groups[at].Index, 10))
 		next := uint32(0)
-		err := n.frames(ctx, "GET", "log", q, nil, func(k wire.Kind, b []byte) error {
+		err := n.readFrames(ctx, "GET", "log", q, nil, func(k wire.Kind, b []byte) error {
 			if k == wire.KindNotHere {
 				return errNoLog
 			}
-			num, err := s.keep(ctx, k, b)
+			num, err := s.storeSealed(ctx, k, b)
 			if err == nil && num != next {
 				err = wire.ErrStream
 			}
@@ -453,8 +453,8 @@ func (s *session) logs(ctx context.Context, n *node, id string) error {
 	return nil
 }
 
-func (s *session) list(ctx context.Context, n *node, q url.Values, part *repo.Parts) (list []repo.Body, err error) {
-	err = n.frames(ctx, "GET", "bodies", q, nil, func(k wire.Kind, b []byte) error {
+func (s *session) fetchBodyList(ctx context.Context, n *node, q url.Values, part *repo.Parts) (list []repo.Body, err error) {
+	err = n.readFrames(ctx, "GET", "bodies", q, nil, func(k wire.Kind, b []byte) error {
 		if k != wire.KindBodies {
 			return wire.ErrStream
 		}
@@ -466,7 +466,7 @@ func (s *session) list(ctx context.Context, n *node, q url.Values, part *repo.Pa
 		id := repo.ID(sha256.Sum256(b))
 		part.Lists = append(part.Lists, id[:]...)
 		list = append(list, piece...)
-		return s.p.put(ctx, repo.KindList, id, b)
+		return s.p.storeObject(ctx, repo.KindList, id, b)
 	})
 	return list, err
 }
@@ -492,7 +492,7 @@ func (s *session) fetchBodies(ctx context.Context) error {
 		}
 	}
 	counted = nil
-	p.o.Tell(pr)
+	p.o.OnProgress(pr)
 	for i, g := range s.groups {
 		// A message may be in several groups and expunged in only some, so ask each group
 		// for the bodies that are still missing.
@@ -501,9 +501,9 @@ func (s *session) fetchBodies(ctx context.Context) error {
 		gone := map[repo.ID]bool{}
 		for len(missing) > 0 {
 			var left []repo.Body // nobody had them this time
-			if err := p.insist(ctx, func(n *node) error {
+			if err := p.retryOnNodes(ctx, func(n *node) error {
 				for len(missing) > 0 {
-					rest, err := s.fetch(ctx, n, g, missing, gone, &pr)
+					rest, err := s.requestBodies(ctx, n, g, missing, gone, &pr)
 					left = append(left, rest.nowhere...)
 					missing = rest.todo
 					if err != nil {
@@ -539,8 +539,8 @@ func mapKeys(m map[repo.ID]bool) func(func(repo.ID) bool) {
 
 type rest struct{ todo, nowhere []repo.Body }
 
-// fetch asks for the first bodies of todo.
-func (s *session) fetch(ctx context.Context, n *node, g uint32, todo []repo.Body, gone map[repo.ID]bool, pr *Progress) (rest, error) {
+// requestBodies asks for the first bodies of todo.
+func (s *session) requestBodies(ctx context.Context, n *node, g uint32, todo []repo.Body, gone map[repo.ID]bool, pr *Progress) (rest, error) {
 	var req []byte
 	size, count := int64(0), 0
 	for count < len(todo) && count < fetchCount && (count == 0 || size+int64(todo[count].Size) <= fetchBytes) {
@@ -550,14 +550,14 @@ func (s *session) fetch(ctx context.Context, n *node, g uint32, todo []repo.Body
 	}
 	out := rest{}
 	got := 0
-	err := n.frames(ctx, "POST", "fetch", url.Values{"group": {strconv.FormatUint(uint64(g), 10)}}, req, func(k wire.Kind, b []byte) error {
+	err := n.readFrames(ctx, "POST", "fetch", url.Values{"group": {strconv.FormatUint(uint64(g), 10)}}, req, func(k wire.Kind, b []byte) error {
 		if got >= count || len(b) < 32 || repo.ID(b[:32]) != todo[got].ID {
 			return wire.ErrStream
 		}
 		want := todo[got]
 		switch {
 		case k == wire.KindBody && len(b)-32 == int(want.Size):
-			if err := s.p.put(ctx, repo.KindBody, want.ID, b[32:]); err != nil {
+			if err := s.p.storeObject(ctx, repo.KindBody, want.ID, b[32:]); err != nil {
 				return err
 			}
 			s.p.res.Bodies++
@@ -574,7 +574,7 @@ func (s *session) fetch(ctx context.Context, n *node, g uint32, todo []repo.Body
 		got++
 		pr.Done += int64(want.Size)
 		pr.Objects++
-		s.p.o.Tell(*pr)
+		s.p.o.OnProgress(*pr)
 		return nil
 	})
 	out.todo = todo[got:]
@@ -584,7 +584,7 @@ func (s *session) fetch(ctx context.Context, n *node, g uint32, todo []repo.Body
 	return out, err
 }
 
-func (s *session) snapshot() *repo.Snapshot {
+func (s *session) buildSnapshot() *repo.Snapshot {
 	out := &repo.Snapshot{
 		CoreBytes: s.fin.Core, Signature: s.fin.Signature, NodeCert: s.fin.NodeCert, CACert: s.fin.CACert,
 		Parts: s.parts, Moved: s.p.res.Moved, New: s.p.res.New,

@@ -184,7 +184,7 @@ func TestRevoked(t *testing.T) {
 	}
 	st := repo.NewDir(vfs.NewMem(), "r")
 	if _, err := k.pullWith(st, func(o *pull.Options) {
-		o.Tell = func(p pull.Progress) {
+		o.OnProgress = func(p pull.Progress) {
 			if p.Stage == "bodies" {
 				k.grants()
 			}

@@ -67,7 +67,7 @@ func TestRotatedWhilePulled(t *testing.T) {
 	k.deliver(300, anna)
 	st := repo.NewDir(vfs.NewMem(), "r")
 	once := sync.OnceFunc(func() { k.rotate(anna) })
-	_, err := k.pullWith(st, func(o *pull.Options) { o.Tell = func(pull.Progress) { once() } })
+	_, err := k.pullWith(st, func(o *pull.Options) { o.OnProgress = func(pull.Progress) { once() } })
 	k.must(err)
 	if n := k.readable(k.source(st, "latest")); n != 1 {
 		t.Errorf("%d messages", n)

@@ -97,7 +97,7 @@ func TestRepairSame(t *testing.T) {
 	}
 	b := noise(rand.New(rand.NewPCG(15, 16)), 5000)
 	id := ID(sha256.Sum256(b))
-	if err := errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx), w.index(ctx)); err != nil {
+	if err := errors.Join(w.Put(ctx, KindBody, id, b), w.Flush(ctx), w.updateIndex(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, packFolder, w.packs[0].String())

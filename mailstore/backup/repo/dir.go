@@ -36,13 +36,13 @@ func NewDir(fs vfs.FS, path string) *Dir { return &Dir{fs: fs, path: path} }
 
 func (d *Dir) String() string { return d.path }
 
-func (d *Dir) join(name string) string {
+func (d *Dir) fullPath(name string) string {
 	return d.fs.PathJoin(append([]string{d.path}, strings.Split(name, "/")...)...)
 }
 
 // List implements Storage.
 func (d *Dir) List(ctx context.Context, folder string) ([]File, error) {
-	names, err := d.fs.List(d.join(folder))
+	names, err := d.fs.List(d.fullPath(folder))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
@@ -57,7 +57,7 @@ func (d *Dir) List(ctx context.Context, folder string) ([]File, error) {
 		if Hidden(n) {
 			continue
 		}
-		st, err := d.fs.Stat(d.fs.PathJoin(d.join(folder), n))
+		st, err := d.fs.Stat(d.fs.PathJoin(d.fullPath(folder), n))
 		if errors.Is(err, os.ErrNotExist) {
 			continue
 		}
@@ -76,7 +76,7 @@ func (d *Dir) Read(ctx context.Context, name string, off, n int64) (_ []byte, er
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	f, err := d.fs.Open(d.join(name))
+	f, err := d.fs.Open(d.fullPath(name))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("%w: %s", ErrMissing, name)
 	}
@@ -109,7 +109,7 @@ func (d *Dir) Write(ctx context.Context, name string, parts ...[]byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := disk.ReplaceFile(d.fs, d.join(name), d.join(tempFolder+"/"+d.fs.PathBase(name)), parts...); err != nil {
+	if err := disk.ReplaceFile(d.fs, d.fullPath(name), d.fullPath(tempFolder+"/"+d.fs.PathBase(name)), parts...); err != nil {
 		// The next Lock removes the temporary file.
 		return fmt.Errorf("repo: write %s: %w", name, err)
 	}
@@ -121,7 +121,7 @@ func (d *Dir) Remove(ctx context.Context, name string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	err := d.fs.Remove(d.join(name))
+	err := d.fs.Remove(d.fullPath(name))
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
@@ -132,7 +132,7 @@ func (d *Dir) Remove(ctx context.Context, name string) error {
 	if !ok {
 		folder = ""
 	}
-	if err := disk.SyncDir(d.fs, d.join(folder)); err != nil {
+	if err := disk.SyncDir(d.fs, d.fullPath(folder)); err != nil {
 		return fmt.Errorf("repo: remove: %w", err)
 	}
 	return nil
@@ -147,7 +147,7 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 	if err := d.fs.MkdirAll(d.path, 0o700); err != nil {
 		return nil, fmt.Errorf("repo: %w", err)
 	}
-	l, err := d.fs.Lock(d.join(lockName))
+	l, err := d.fs.Lock(d.fullPath(lockName))
 	if err != nil {
 		return nil, fmt.Errorf("%w (%s): %w", ErrLocked, d.path, err)
 	}
@@ -157,19 +157,19 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 		}
 	}()
 	for _, f := range folders {
-		if err := d.fs.MkdirAll(d.join(f), 0o700); err != nil {
+		if err := d.fs.MkdirAll(d.fullPath(f), 0o700); err != nil {
 			return nil, fmt.Errorf("repo: %w", err)
 		}
 	}
 	if err := disk.SyncDir(d.fs, d.path); err != nil {
 		return nil, fmt.Errorf("repo: %w", err)
 	}
-	left, err := d.fs.List(d.join(tempFolder))
+	left, err := d.fs.List(d.fullPath(tempFolder))
 	if err != nil {
 		return nil, fmt.Errorf("repo: %w", err)
 	}
 	for _, n := range left {
-		if err := d.fs.Remove(d.join(tempFolder + "/" + n)); err != nil {
+		if err := d.fs.Remove(d.fullPath(tempFolder + "/" + n)); err != nil {
 			return nil, fmt.Errorf("repo: %w", err)
 		}
 	}

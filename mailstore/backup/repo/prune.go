@@ -75,7 +75,7 @@ type Pruned struct {
 // Prune may be interrupted and repeated; it first completes an existing plan. It
 // returns ErrDamaged if a retained snapshot is unreadable, because its objects are
 // then unknown.
-func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, tell func(done, all int)) (p Pruned, err error) {
+func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress func(done, all int)) (p Pruned, err error) {
 	var todo plan
 	b, err := w.st.Read(ctx, planName, 0, -1)
 	switch {
@@ -93,7 +93,7 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, tell func(done, a
 		}
 	}
 	// Everything that stays must be readable before anything goes.
-	live, err := w.live(ctx, todo.Snapshots)
+	live, err := w.liveObjects(ctx, todo.Snapshots)
 	if err != nil {
 		return p, err
 	}
@@ -114,14 +114,14 @@ func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, tell func(done, a
 		}
 		p.Snapshots++
 	}
-	if err := w.sweep(ctx, live, &p, tell); err != nil {
+	if err := w.repackLive(ctx, live, &p, reportProgress); err != nil {
 		return p, err
 	}
 	return p, w.st.Remove(ctx, planName)
 }
 
-// live returns the objects that the retained snapshots need.
-func (w *Writer) live(ctx context.Context, leave []string) (map[object]bool, error) {
+// liveObjects returns the objects that the retained snapshots need.
+func (w *Writer) liveObjects(ctx context.Context, leave []string) (map[object]bool, error) {
 	snaps, bad, err := w.Snapshots(ctx)
 	if err != nil {
 		return nil, err
@@ -135,20 +135,20 @@ func (w *Writer) live(ctx context.Context, leave []string) (map[object]bool, err
 	live := map[object]bool{}
 	keep := func(k Kind, id ID, _ bool) { live[object{k, id}] = true }
 	for _, s := range snaps {
-		if err := w.needs(ctx, s, keep); err != nil {
+		if err := w.forEachNeeded(ctx, s, keep); err != nil {
 			return nil, fmt.Errorf("cannot determine which data %s needs (%w); remove that file if you do not need the snapshot", s.Name, err)
 		}
-		if next := follows(snaps, s); next != nil {
-			w.logs(next, keep)
+		if next := nextSnapshot(snaps, s); next != nil {
+			w.forEachLogObject(next, keep)
 		}
 	}
 	return live, nil
 }
 
-// sweep copies live objects out of packs that hold dead ones. It removes only packs
+// repackLive copies live objects out of packs that hold dead ones. It removes only packs
 // from which it copied nothing: some S3 servers answer before a write is on disk,
 // so a replaced pack stays until the next sweep has read the copies back.
-func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tell func(done, all int)) error {
+func (w *Writer) repackLive(ctx context.Context, live map[object]bool, p *Pruned, reportProgress func(done, all int)) error {
 	if err := w.chooseCopies(ctx, live); err != nil {
 		return err
 	}
@@ -164,7 +164,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 		}
 		dead := 0
 		for i := range es {
-			if k := (object{es[i].kind, es[i].id}); !live[k] || w.elsewhere(k, id) {
+			if k := (object{es[i].kind, es[i].id}); !live[k] || w.isIndexedElsewhere(k, id) {
 				dead++
 			}
 		}
@@ -190,7 +190,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 		kept := 0
 		for j := range es {
 			k := object{es[j].kind, es[j].id}
-			if !live[k] || w.elsewhere(k, id) {
+			if !live[k] || w.isIndexedElsewhere(k, id) {
 				continue
 			}
 			b, err := w.Get(ctx, k.kind, k.id)
@@ -211,7 +211,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 			p.Rewritten++
 			replaced[id] = true
 		}
-		tell(i+1, len(leaving))
+		reportProgress(i+1, len(leaving))
 	}
 	if len(leaving) == 0 {
 		return nil
@@ -230,7 +230,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 		delete(w.sizes, id)
 	}
 	leaving = slices.DeleteFunc(leaving, func(id ID) bool { return replaced[id] })
-	if err := w.reindex(ctx); err != nil {
+	if err := w.rewriteIndex(ctx); err != nil {
 		return err
 	}
 	for _, id := range leaving {
@@ -249,7 +249,7 @@ func (w *Writer) sweep(ctx context.Context, live map[object]bool, p *Pruned, tel
 	if err != nil {
 		return err
 	}
-	return w.load(ctx)
+	return w.loadIndex(ctx)
 }
 
 // chooseCopies decides which copy stays of each live object that is in several
@@ -278,7 +278,7 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 			return err
 		}
 		for _, e := range es {
-			if k := (object{e.kind, e.id}); live[k] && w.elsewhere(k, w.packs[n]) && w.objects[k].pack != pendingPack {
+			if k := (object{e.kind, e.id}); live[k] && w.isIndexedElsewhere(k, w.packs[n]) && w.objects[k].pack != pendingPack {
 				open[k], holds[w.packs[n]], holds[w.packs[w.objects[k].pack]] = true, true, true
 			}
 		}
@@ -316,9 +316,9 @@ func (w *Writer) chooseCopies(ctx context.Context, live map[object]bool) error {
 	return nil
 }
 
-// elsewhere reports whether the index takes an object from another pack than
+// isIndexedElsewhere reports whether the index takes an object from another pack than
 // this one, which then holds a copy nobody reads.
-func (w *Writer) elsewhere(k object, pack ID) bool {
+func (w *Writer) isIndexedElsewhere(k object, pack ID) bool {
 	l, ok := w.objects[k]
 	return ok && (l.pack == pendingPack || w.packs[l.pack] != pack)
 }

@@ -228,14 +228,14 @@ func TestReading(t *testing.T) {
 		t.Fatal(err)
 	}
 	now := time.UnixMilli(1700000000000)
-	told := func(at time.Time, want ...string) {
+	indexed := func(at time.Time, want ...string) {
 		t.Helper()
 		read, err := w.BeingRead(ctx, at)
 		if got := slices.Sorted(maps.Keys(read)); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%q, %v; want %q", got, err, want)
 		}
 	}
-	told(now)
+	indexed(now)
 	done, err := r.Reading(ctx, now, &Snapshot{Name: "snapshots/a"}, &Snapshot{Name: "snapshots/b"})
 	if err != nil {
 		t.Fatal(err)
@@ -243,13 +243,13 @@ func TestReading(t *testing.T) {
 	if _, err := r.Reading(ctx, now.Add(time.Hour), &Snapshot{Name: "snapshots/c"}); err != nil {
 		t.Fatal(err)
 	}
-	told(now.Add(readingFor), "snapshots/a", "snapshots/b", "snapshots/c")
+	indexed(now.Add(readingFor), "snapshots/a", "snapshots/b", "snapshots/c")
 	if err := done(); err != nil {
 		t.Fatal(err)
 	}
-	told(now, "snapshots/c")
-	told(now.Add(readingFor + 2*time.Hour))
-	told(now) // it went for good
+	indexed(now, "snapshots/c")
+	indexed(now.Add(readingFor + 2*time.Hour))
+	indexed(now) // it went for good
 }
 
 func noError(t *testing.T, err error) {

@@ -70,7 +70,7 @@ func (w *Writer) checkPacks(ctx context.Context) error {
 	if err := work.Wait(); err != nil || len(w.unreadable) == 0 {
 		return err
 	}
-	return w.load(ctx)
+	return w.loadIndex(ctx)
 }
 
 func (w *Writer) checkPack(ctx context.Context, id ID, all bool) error {

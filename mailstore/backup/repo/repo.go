@@ -67,12 +67,12 @@ func Open(ctx context.Context, st Storage) (*Repo, error) {
 	if r.cfg, err = parseConfig(b); err != nil {
 		return nil, fmt.Errorf("%s: %w", st, err)
 	}
-	return r, r.load(ctx)
+	return r, r.loadIndex(ctx)
 }
 
-// create makes the repository of a cluster. The lock is held. It refuses a
+// createRepo makes the repository of a cluster. The lock is held. It refuses a
 // place that holds something else.
-func create(ctx context.Context, st Storage, cluster string) error {
+func createRepo(ctx context.Context, st Storage, cluster string) error {
 	for _, f := range []string{"", packFolder, indexFolder, snapshotFolder} {
 		files, err := st.List(ctx, f)
 		if err != nil {
@@ -101,20 +101,20 @@ func (r *Repo) Cluster() string { return r.cfg.Cluster }
 
 func (r *Repo) String() string { return r.st.String() }
 
-// load reads the repository's index. If a concurrent prune removes files, their
+// loadIndex reads the repository's index. If a concurrent prune removes files, their
 // replacements may not have been listed, so load starts over.
-func (r *Repo) load(ctx context.Context) error {
+func (r *Repo) loadIndex(ctx context.Context) error {
 	for range 5 {
-		if whole, err := r.read(ctx); whole || err != nil {
+		if whole, err := r.readIndexFiles(ctx); whole || err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// read reads the index files and the tails of unindexed packs, whose writer died or
+// readIndexFiles reads the index files and the tails of unindexed packs, whose writer died or
 // whose index file is lost. It reports whether all listed files still existed.
-func (r *Repo) read(ctx context.Context) (whole bool, err error) {
+func (r *Repo) readIndexFiles(ctx context.Context) (whole bool, err error) {
 	whole = true
 	r.packs, r.sizes, r.objects = nil, map[ID]int64{}, map[object]loc{}
 	r.indexes, r.loose, r.Bad = nil, nil, map[string]error{}
@@ -176,7 +176,7 @@ func (r *Repo) read(ctx context.Context) (whole bool, err error) {
 				}
 				continue // its objects count as missing and are fetched again
 			}
-			r.add(p)
+			r.addPack(p)
 		}
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(r.sizes), func(a, b ID) int { return bytes.Compare(a[:], b[:]) }) {
@@ -198,7 +198,7 @@ func (r *Repo) read(ctx context.Context) (whole bool, err error) {
 		}
 		p := packIndex{id, es}
 		r.loose = append(r.loose, p)
-		r.add(p)
+		r.addPack(p)
 	}
 	return whole, nil
 }
@@ -231,7 +231,7 @@ func (r *Repo) readTail(ctx context.Context, id ID) ([]entry, error) {
 	return parseTail(b, size)
 }
 
-func (r *Repo) add(p packIndex) {
+func (r *Repo) addPack(p packIndex) {
 	n := uint32(len(r.packs))
 	r.packs = append(r.packs, p.pack)
 	for i := range p.entries {
@@ -265,7 +265,7 @@ func (r *Repo) Get(ctx context.Context, k Kind, id ID) ([]byte, error) {
 	b, err := r.st.Read(ctx, packFolder+"/"+r.packs[l.pack].String(), int64(l.off), int64(l.size))
 	if errors.Is(err, ErrMissing) {
 		// A prune may have written it elsewhere since this was opened.
-		now, nerr := r.now(ctx, r.packs[l.pack])
+		now, nerr := r.reopenIfPruned(ctx, r.packs[l.pack])
 		if nerr != nil || now == nil {
 			return nil, errors.Join(err, nerr)
 		}
@@ -280,22 +280,22 @@ func (r *Repo) Get(ctx context.Context, k Kind, id ID) ([]byte, error) {
 	return b, nil
 }
 
-// now returns the current repository if a prune has removed the pack since Open, or
+// reopenIfPruned returns the current repository if a prune has removed the pack since Open, or
 // nil if the pack is lost.
-func (r *Repo) now(ctx context.Context, pack ID) (*Repo, error) {
+func (r *Repo) reopenIfPruned(ctx context.Context, pack ID) (*Repo, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.lost[pack] {
 		return nil, nil
 	}
-	if r.newer == nil || r.newer.names(pack) {
+	if r.newer == nil || r.newer.knowsPack(pack) {
 		n, err := Open(ctx, r.st)
 		if err != nil {
 			return nil, err
 		}
 		r.newer = n
 	}
-	if r.newer.names(pack) {
+	if r.newer.knowsPack(pack) {
 		if r.lost == nil {
 			r.lost = map[ID]bool{}
 		}
@@ -305,8 +305,8 @@ func (r *Repo) now(ctx context.Context, pack ID) (*Repo, error) {
 	return r.newer, nil
 }
 
-// names reports whether a pack is here or should be.
-func (r *Repo) names(pack ID) bool {
+// knowsPack reports whether a pack is here or should be.
+func (r *Repo) knowsPack(pack ID) bool {
 	_, there := r.sizes[pack]
 	_, bad := r.Bad[packFolder+"/"+pack.String()]
 	return there || bad

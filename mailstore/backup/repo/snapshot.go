@@ -180,16 +180,16 @@ func (s *Snapshot) Check() (fingerprint [32]byte, err error) {
 	return fingerprint, nil
 }
 
-// compare orders two snapshots by age. It relies on the cluster's counters, because a
+// compareSnapshots orders two snapshots by age. It relies on the cluster's counters, because a
 // node's clock may have been wrong.
-func compare(a, b *Snapshot) int {
+func compareSnapshots(a, b *Snapshot) int {
 	if pki.Later(b.Core.Cluster, a.Core.Cluster) {
 		return -1
 	}
 	if pki.Later(a.Core.Cluster, b.Core.Cluster) {
 		return 1
 	}
-	return cmp.Or(cmp.Compare(a.entries(), b.entries()), cmp.Compare(a.Core.Time, b.Core.Time), bytes.Compare(a.ID[:], b.ID[:]))
+	return cmp.Or(cmp.Compare(a.appliedEntries(), b.appliedEntries()), cmp.Compare(a.Core.Time, b.Core.Time), bytes.Compare(a.ID[:], b.ID[:]))
 }
 
 // Incarnation returns the latest incarnation of a cluster that has a snapshot. A
@@ -204,17 +204,17 @@ func Incarnation(cluster string, all []*Snapshot) string {
 	return cluster
 }
 
-// entries returns the total number of entries applied in all groups.
-func (s *Snapshot) entries() (n uint64) {
+// appliedEntries returns the total number of entries applied in all groups.
+func (s *Snapshot) appliedEntries() (n uint64) {
 	for i := range s.Core.Groups {
 		n += s.Core.Groups[i].Index
 	}
 	return n
 }
 
-// until returns the snapshot whose time is the last that is not after t; nil: all are
+// lastSnapshotUntil returns the snapshot whose time is the last that is not after t; nil: all are
 // later.
-func until(all []*Snapshot, t time.Time) (s *Snapshot) {
+func lastSnapshotUntil(all []*Snapshot, t time.Time) (s *Snapshot) {
 	for _, one := range all {
 		if !one.Time().After(t) && (s == nil || !one.Time().Before(s.Time())) {
 			s = one
@@ -258,7 +258,7 @@ func (r *Repo) Snapshots(ctx context.Context) (out []*Snapshot, bad map[string]e
 			bad[name] = err
 		}
 	}
-	slices.SortFunc(out, compare)
+	slices.SortFunc(out, compareSnapshots)
 	return out, bad, nil
 }
 
@@ -266,8 +266,8 @@ func snapshotName(s *Snapshot) string {
 	return snapshotFolder + "/" + s.Time().Format(snapshotLayout) + "-" + hex.EncodeToString(s.ID[:6])
 }
 
-// follows returns the snapshot whose logs go on from s; nil: there is none.
-func follows(all []*Snapshot, s *Snapshot) *Snapshot {
+// nextSnapshot returns the snapshot whose logs go on from s; nil: there is none.
+func nextSnapshot(all []*Snapshot, s *Snapshot) *Snapshot {
 	for _, next := range all {
 		if next.Since != nil && *next.Since == s.ID {
 			return next
@@ -283,10 +283,10 @@ func (r *Repo) At(ctx context.Context, t time.Time) (s, next *Snapshot, err erro
 	if err != nil {
 		return nil, nil, err
 	}
-	if s = until(all, t); s == nil {
+	if s = lastSnapshotUntil(all, t); s == nil {
 		return nil, nil, fmt.Errorf("%w: no snapshot is that old", ErrMissing)
 	}
-	next = follows(all, s)
+	next = nextSnapshot(all, s)
 	switch {
 	case next != nil && !next.Time().Before(t):
 		return s, next, nil
@@ -326,7 +326,7 @@ func (r *Repo) Find(ctx context.Context, what string) (*Snapshot, error) {
 		return all[len(all)-1], nil
 	}
 	if t, ok := ParseTime(what); ok {
-		if s := until(all, t); s != nil {
+		if s := lastSnapshotUntil(all, t); s != nil {
 			return s, nil
 		}
 		return nil, fmt.Errorf("%w: no snapshot is that old", ErrMissing)

@@ -28,7 +28,7 @@ type Verified struct {
 // Verify checks that all objects of the snapshots are present. It reads every
 // snapshot, checks its signature, and checks the size and tail of every pack. With
 // data, it reads every byte. The callback receives progress.
-func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)) (*Verified, error) {
+func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, all int64)) (*Verified, error) {
 	v := &Verified{Hurt: map[string]int{}}
 	bad := map[string]string{}
 	for name, err := range r.Bad {
@@ -46,7 +46,7 @@ func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)
 		if data {
 			err = r.readPack(ctx, id, size)
 			v.Bytes += size
-		} else if _, told := bad[name]; !told {
+		} else if _, indexed := bad[name]; !indexed {
 			_, err = r.readTail(ctx, id)
 		}
 		if ctx.Err() != nil {
@@ -54,7 +54,7 @@ func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)
 		}
 		if errors.Is(err, ErrMissing) {
 			// A concurrent prune may have moved the objects, which is not damage.
-			now, nerr := r.now(ctx, id)
+			now, nerr := r.reopenIfPruned(ctx, id)
 			if nerr != nil {
 				return nil, nerr
 			}
@@ -67,7 +67,7 @@ func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)
 			lost[id] = true
 		}
 		done += size
-		tell(done, all)
+		reportProgress(done, all)
 	}
 	snaps, unread, err := r.Snapshots(ctx)
 	if err != nil {
@@ -84,13 +84,13 @@ func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)
 		}
 		n := 0
 		look := func(k Kind, id ID, here bool) {
-			if !here || lost[r.packs[r.objects[object{k, id}].pack]] && !r.intact(ctx, k, id) {
+			if !here || lost[r.packs[r.objects[object{k, id}].pack]] && !r.readIntactObject(ctx, k, id) {
 				n++
 			}
 		}
-		err := r.needs(ctx, s, look)
+		err := r.forEachNeeded(ctx, s, look)
 		if slices.ContainsFunc(snaps, func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }) {
-			r.logs(s, look)
+			r.forEachLogObject(s, look)
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
@@ -113,8 +113,8 @@ func (r *Repo) Verify(ctx context.Context, data bool, tell func(done, all int64)
 	return v, nil
 }
 
-// intact reads one object of a pack that is damaged somewhere.
-func (r *Repo) intact(ctx context.Context, k Kind, id ID) bool {
+// readIntactObject reads one object of a pack that is damaged somewhere.
+func (r *Repo) readIntactObject(ctx context.Context, k Kind, id ID) bool {
 	_, err := r.Get(ctx, k, id)
 	return err == nil
 }

@@ -55,7 +55,7 @@ func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err 
 		if _, rerr := st.Read(ctx, configName, 0, -1); !errors.Is(rerr, ErrMissing) {
 			return nil, err // something else lies there
 		}
-		if err := create(ctx, st, cluster); err != nil {
+		if err := createRepo(ctx, st, cluster); err != nil {
 			return nil, err
 		}
 		r, err = Open(ctx, st)
@@ -124,23 +124,23 @@ func (w *Writer) Flush(ctx context.Context) error {
 			delete(w.objects, object{p.entries[i].kind, p.entries[i].id})
 		}
 		w.sizes[id] = int64(len(w.buf) + len(tail))
-		w.add(p)
+		w.addPack(p)
 		delete(w.Bad, packFolder+"/"+id.String())
 		delete(w.unreadable, id)
 		w.loose = append(w.loose, p)
 		w.buf, w.entries = w.buf[:0], w.entries[:0]
 	}
 	if len(w.loose) >= indexEvery {
-		return w.index(ctx)
+		return w.updateIndex(ctx)
 	}
 	return nil
 }
 
-// index writes an index file for the unindexed packs, and merges the index files when
+// updateIndex writes an index file for the unindexed packs, and merges the index files when
 // there are many, or when readers must prefer new copies to those in unreadable packs.
-func (w *Writer) index(ctx context.Context) error {
+func (w *Writer) updateIndex(ctx context.Context) error {
 	if len(w.indexes) >= maxIndexes || len(w.unreadable) > 0 && len(w.loose) > 0 {
-		return w.reindex(ctx)
+		return w.rewriteIndex(ctx)
 	}
 	if len(w.loose) == 0 {
 		return nil
@@ -160,9 +160,9 @@ func (w *Writer) writeIndex(ctx context.Context, ps []packIndex) (ID, error) {
 	return id, writeChecked(ctx, w.st, indexFolder+"/"+id.String(), slices.Contains(w.indexes, id), b)
 }
 
-// reindex writes one index file of all packs that are there, then removes the
+// rewriteIndex writes one index file of all packs that are there, then removes the
 // others, the unreadable ones too: what they said is in the new one.
-func (w *Writer) reindex(ctx context.Context) error {
+func (w *Writer) rewriteIndex(ctx context.Context) error {
 	var ps []packIndex
 	last := map[ID]int{} // 1 for damaged packs: readers use the first copy of an object
 	for id := range w.sizes {
@@ -174,7 +174,7 @@ func (w *Writer) reindex(ctx context.Context) error {
 		if errors.Is(err, ErrDamaged) {
 			// Verify reports this pack. Only the old index files still list its objects.
 			last[id] = 1
-			es, err = w.told(ctx, id)
+			es, err = w.indexedEntries(ctx, id)
 		}
 		if err != nil {
 			return err
@@ -207,8 +207,8 @@ func (w *Writer) reindex(ctx context.Context) error {
 	return nil
 }
 
-// told returns the entries that the index files list for a pack, if any.
-func (w *Writer) told(ctx context.Context, pack ID) ([]entry, error) {
+// indexedEntries returns the entries that the index files list for a pack, if any.
+func (w *Writer) indexedEntries(ctx context.Context, pack ID) ([]entry, error) {
 	for _, id := range w.indexes {
 		b, err := w.st.Read(ctx, indexFolder+"/"+id.String(), 0, -1)
 		if err != nil {
@@ -233,7 +233,7 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	if err := w.Flush(ctx); err != nil {
 		return err
 	}
-	if err := w.index(ctx); err != nil {
+	if err := w.updateIndex(ctx); err != nil {
 		return err
 	}
 	b, err := encodeSnapshot(s)
@@ -253,10 +253,10 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 			lost++
 		}
 	}
-	if err := w.needs(ctx, read, count); err != nil {
+	if err := w.forEachNeeded(ctx, read, count); err != nil {
 		return err
 	}
-	w.logs(read, count)
+	w.forEachLogObject(read, count)
 	if lost > 0 {
 		return fmt.Errorf("%w: %d objects of the snapshot", ErrMissing, lost)
 	}
@@ -268,9 +268,9 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	return nil
 }
 
-// needs calls fn for every object that a snapshot needs. An unreadable list is
+// forEachNeeded calls fn for every object that a snapshot needs. An unreadable list is
 // reported as missing and also causes an error.
-func (r *Repo) needs(ctx context.Context, s *Snapshot, fn func(k Kind, id ID, here bool)) error {
+func (r *Repo) forEachNeeded(ctx context.Context, s *Snapshot, fn func(k Kind, id ID, here bool)) error {
 	fn(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
 	var errs []error
 	for i, p := range s.Parts {
@@ -295,9 +295,9 @@ func (r *Repo) needs(ctx context.Context, s *Snapshot, fn func(k Kind, id ID, he
 	return errors.Join(errs...)
 }
 
-// logs calls fn for every object that holds a snapshot's logs. They are useful only
+// forEachLogObject calls fn for every object that holds a snapshot's logs. They are useful only
 // while the preceding snapshot exists.
-func (r *Repo) logs(s *Snapshot, fn func(k Kind, id ID, here bool)) {
+func (r *Repo) forEachLogObject(s *Snapshot, fn func(k Kind, id ID, here bool)) {
 	for _, p := range s.Parts {
 		for _, id := range IDs(p.Log) {
 			fn(KindSealed, id, r.Has(KindSealed, id))
@@ -328,30 +328,30 @@ func (w *Writer) Forget(ctx context.Context, v *Verified) error {
 		if err != nil {
 			continue
 		}
-		if err := w.salvage(ctx, id); err != nil {
+		if err := w.salvagePack(ctx, id); err != nil {
 			return err
 		}
 	}
 	if err := w.Flush(ctx); err != nil {
 		return err
 	}
-	return w.reindex(ctx)
+	return w.rewriteIndex(ctx)
 }
 
 // damaged stands for the size of a pack that salvage replaces.
 const damaged = -1
 
-// salvage copies the intact objects out of a damaged pack and removes it.
-func (w *Writer) salvage(ctx context.Context, pack ID) error {
+// salvagePack copies the intact objects out of a damaged pack and removes it.
+func (w *Writer) salvagePack(ctx context.Context, pack ID) error {
 	if _, there := w.sizes[pack]; !there {
 		return nil
 	}
 	// Open skipped the pack if its size was wrong.
-	es, err := w.told(ctx, pack)
+	es, err := w.indexedEntries(ctx, pack)
 	if err != nil {
 		return err
 	}
-	w.add(packIndex{pack, es})
+	w.addPack(packIndex{pack, es})
 	w.sizes[pack] = damaged
 	var of []object
 	for k, l := range w.objects {

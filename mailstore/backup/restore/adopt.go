@@ -48,9 +48,9 @@ type Founding struct {
 	SealedCA []byte
 	// Succession proves the takeover to former nodes; nil if none are to be notified.
 	Succession []byte
-	// Hold says why nobody may log in until the operator opens logins; empty: they
+	// LoginsClosed says why nobody may log in until the operator opens logins; empty: they
 	// may.
-	Hold string
+	LoginsClosed string
 	// Of is the time that is restored; zero: now.
 	Of time.Time
 }
@@ -93,7 +93,7 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	cmds = append(cmds,
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingSuccession, Value: f.Succession}}},
-		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingHold, Value: []byte(f.Hold)}}},
+		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingLoginsClosed, Value: []byte(f.LoginsClosed)}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,
 		}}},
@@ -106,23 +106,23 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 			Id: uint64(a), Status: pb.AccountStatus_CLOSING,
 		}}})
 	}
-	cmds = append(cmds, jump(f.Of, now))
-	return apply(d, cmds, now)
+	cmds = append(cmds, jumpCommand(f.Of, now))
+	return applyCommands(d, cmds, now)
 }
 
-func jump(of, now time.Time) *pb.Command {
+func jumpCommand(of, now time.Time) *pb.Command {
 	return &pb.Command{Op: &pb.Command_Jump{Jump: &pb.Jump{
-		Uids: JumpUIDs(of, now), Modseqs: min(jumpModSeqs+moreModSeqs*seconds(of, now), maxModSeqs),
+		Uids: JumpUIDs(of, now), Modseqs: min(jumpModSeqs+moreModSeqs*secondsBetween(of, now), maxModSeqs),
 	}}}
 }
 
 // JumpUIDs returns how far to advance a UIDNEXT from time of when its mailbox is
 // restored now.
 func JumpUIDs(of, now time.Time) uint32 {
-	return uint32(min(jumpUIDs+moreUIDs*seconds(of, now), maxUIDs))
+	return uint32(min(jumpUIDs+moreUIDs*secondsBetween(of, now), maxUIDs))
 }
 
-func seconds(of, now time.Time) uint64 {
+func secondsBetween(of, now time.Time) uint64 {
 	if of.IsZero() || !now.After(of) {
 		return 0
 	}
@@ -145,7 +145,7 @@ func AdoptMail(m *state.Mail, missing Missing, known func(mailstore.AccountID) b
 	}
 	a.Lost = len(missing.Lost)
 	// The jump comes first: it ends all claims, and a claimed entry cannot be dropped.
-	return a, apply(m, slices.Concat(cmds, []*pb.Command{jump(of, now)}, drops), now)
+	return a, applyCommands(m, slices.Concat(cmds, []*pb.Command{jumpCommand(of, now)}, drops), now)
 }
 
 // dropGone returns the commands that drop queue entries whose body is gone. Such an
@@ -198,14 +198,14 @@ func settle(r *state.Reader, missing Missing, known func(mailstore.AccountID) bo
 		a.Expunged += n
 		if n > 0 && rows[i].Frozen {
 			// Nothing is expunged from a suspended account.
-			expunges = slices.Concat([]*pb.Command{freeze(rows[i].ID, false)}, expunges, []*pb.Command{freeze(rows[i].ID, true)})
+			expunges = slices.Concat([]*pb.Command{freezeCommand(rows[i].ID, false)}, expunges, []*pb.Command{freezeCommand(rows[i].ID, true)})
 		}
 		cmds = append(cmds, expunges...)
 	}
 	return cmds, nil
 }
 
-func freeze(id mailstore.AccountID, on bool) *pb.Command {
+func freezeCommand(id mailstore.AccountID, on bool) *pb.Command {
 	return &pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(id), Frozen: &on}}}
 }
 
@@ -260,9 +260,9 @@ func goneUIDs(r *state.Reader, a mailstore.AccountID, box mailstore.MailboxID, g
 	return out, nil
 }
 
-// apply executes commands above the applied index, as the only member of a
+// applyCommands executes commands above the applied index, as the only member of a
 // group may before anybody else has seen it, and makes them durable.
-func apply(m cluster.Machine, cmds []*pb.Command, now time.Time) error {
+func applyCommands(m cluster.Machine, cmds []*pb.Command, now time.Time) error {
 	index, term := m.Applied()
 	for piece := range slices.Chunk(cmds, 64) {
 		var entries []cluster.Entry

@@ -14,8 +14,8 @@ import (
 // putters is the number of concurrent puts, which share disk syncs.
 const putters = 32
 
-func (s *Source) each(ctx context.Context, list []repo.Body, gone map[repo.ID]bool,
-	put func(id cluster.BodyID, b []byte) error, tell func(size int64), m *Missing) error {
+func (s *Source) forEachBody(ctx context.Context, list []repo.Body, gone map[repo.ID]bool,
+	put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64), m *Missing) error {
 	var mu sync.Mutex
 	outer := ctx
 	eg, ctx := errgroup.WithContext(outer)
@@ -50,7 +50,7 @@ func (s *Source) each(ctx context.Context, list []repo.Body, gone map[repo.ID]bo
 				return err
 			}
 			mu.Lock()
-			tell(int64(len(data)))
+			reportProgress(int64(len(data)))
 			mu.Unlock()
 			return nil
 		})

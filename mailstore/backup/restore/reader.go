@@ -26,13 +26,13 @@ import (
 // the groups it needs in a directory of its own, encrypted under a key that only its
 // memory has.
 type Reader struct {
-	src   *Source
-	ring  *keyring.Ring
-	db    *machine.DB
-	dir   *directory.Machine
-	mails map[cluster.GroupID]*state.Mail
-	store *lookup.Reader
-	tell  func(done, all int)
+	src            *Source
+	ring           *keyring.Ring
+	db             *machine.DB
+	dir            *directory.Machine
+	mails          map[cluster.GroupID]*state.Mail
+	store          *lookup.Reader
+	reportProgress func(done, all int)
 }
 
 // memoryKey is an unlock key that exists only in memory.
@@ -44,8 +44,8 @@ func (k memoryKey) UnlockKey(keyring.Params) ([keyring.KeySize]byte, error) { re
 
 // NewReader opens a snapshot for reading; dir is an empty directory that the
 // caller removes after Close.
-func NewReader(ctx context.Context, src *Source, dir string, tell func(done, all int)) (_ *Reader, err error) {
-	r := &Reader{src: src, mails: map[cluster.GroupID]*state.Mail{}, tell: tell}
+func NewReader(ctx context.Context, src *Source, dir string, reportProgress func(done, all int)) (_ *Reader, err error) {
+	r := &Reader{src: src, mails: map[cluster.GroupID]*state.Mail{}, reportProgress: reportProgress}
 	var key memoryKey
 	rand.Read(key[:]) // never fails (crypto/rand)
 	if r.ring, err = keyring.Create(filepath.Join(dir, "keyring"), key); err != nil {
@@ -65,11 +65,11 @@ func NewReader(ctx context.Context, src *Source, dir string, tell func(done, all
 	if r.dir, err = directory.Open(r.db); err != nil {
 		return nil, err
 	}
-	i, err := src.index(cluster.Directory)
+	i, err := src.groupIndex(cluster.Directory)
 	if err != nil {
 		return nil, err
 	}
-	if err := src.Install(ctx, i, r.dir, tell); err != nil {
+	if err := src.Install(ctx, i, r.dir, reportProgress); err != nil {
 		return nil, err
 	}
 	r.store = lookup.New(lookup.Config{
@@ -79,8 +79,8 @@ func NewReader(ctx context.Context, src *Source, dir string, tell func(done, all
 	return r, nil
 }
 
-// index returns where a group is in the snapshot.
-func (s *Source) index(g cluster.GroupID) (int, error) {
+// groupIndex returns where a group is in the snapshot.
+func (s *Source) groupIndex(g cluster.GroupID) (int, error) {
 	for i := range s.Snap.Core.Groups {
 		if cluster.GroupID(s.Snap.Core.Groups[i].Group) == g {
 			return i, nil
@@ -133,7 +133,7 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 		return nil, mailstore.ErrNoAddress
 	}
 	if _, have := r.mails[row.Group]; !have {
-		i, err := r.src.index(row.Group)
+		i, err := r.src.groupIndex(row.Group)
 		if err != nil {
 			return nil, err
 		}
@@ -142,7 +142,7 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 			return nil, err
 		}
 		r.mails[row.Group] = m
-		if err := r.src.Install(ctx, i, m, r.tell); err != nil {
+		if err := r.src.Install(ctx, i, m, r.reportProgress); err != nil {
 			return nil, err
 		}
 	}
@@ -190,7 +190,7 @@ func (r *Reader) Messages(ctx context.Context, a *lookup.Account, mailbox string
 	}
 	for i := range boxes {
 		if err := v.Messages(boxes[i].ID, []mailstore.Range{uids}, func(m *mailstore.Message) error {
-			raw, err := read(ctx, a, v, m.Content)
+			raw, err := readMessage(ctx, a, v, m.Content)
 			if errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, cluster.ErrNotHere) || errors.Is(err, mailstore.ErrExpunged) {
 				lost(m.UID)
 				return nil
@@ -206,7 +206,7 @@ func (r *Reader) Messages(ctx context.Context, a *lookup.Account, mailbox string
 	return nil
 }
 
-func read(ctx context.Context, a *lookup.Account, v *lookup.View, id mailstore.ContentID) (_ []byte, err error) {
+func readMessage(ctx context.Context, a *lookup.Account, v *lookup.View, id mailstore.ContentID) (_ []byte, err error) {
 	c, err := v.Content(id)
 	if err != nil {
 		return nil, err

@@ -34,7 +34,7 @@ func (s *Source) Until(ctx context.Context, next *repo.Snapshot, t time.Time) er
 	if own, err := s.Snap.Check(); err != nil || own != fp {
 		return ErrForeign
 	}
-	o, err := opener(ctx, s.Repo, next, s.ids)
+	o, err := openSnapshotKeys(ctx, s.Repo, next, s.ids)
 	if err != nil {
 		return err
 	}
@@ -54,9 +54,9 @@ func (s *Source) Time() time.Time {
 	return s.Snap.Time()
 }
 
-// replay applies the i-th group's log up to the source's time. It cannot continue past
+// replayLog applies the i-th group's log up to the source's time. It cannot continue past
 // a gap in the log.
-func (s *Source) replay(ctx context.Context, i int, m cluster.Machine) error {
+func (s *Source) replayLog(ctx context.Context, i int, m cluster.Machine) error {
 	l := s.later
 	index, _ := m.Applied()
 	group := s.Snap.Core.Groups[i].Group
@@ -94,9 +94,9 @@ func (s *Source) replay(ctx context.Context, i int, m cluster.Machine) error {
 	return fmt.Errorf("%w: group %d has no log", repo.ErrMissing, group)
 }
 
-// needed lists the bodies of a state that replay has changed, and those that were
+// neededBodies lists the bodies of a state that replay has changed, and those that were
 // expunged before any pull could copy them.
-func (s *Source) needed(ctx context.Context, i int, m cluster.Machine) (list []repo.Body, gone map[repo.ID]bool, err error) {
+func (s *Source) neededBodies(ctx context.Context, i int, m cluster.Machine) (list []repo.Body, gone map[repo.ID]bool, err error) {
 	copied := map[repo.ID]bool{}
 	for _, snap := range []*repo.Snapshot{s.Snap, s.later.snap} {
 		for at := range snap.Core.Groups {

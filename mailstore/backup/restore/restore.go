@@ -49,15 +49,15 @@ func Open(ctx context.Context, r *repo.Repo, s *repo.Snapshot, ids []age.Identit
 	if ca != [32]byte{} && fp != ca {
 		return nil, ErrForeign
 	}
-	o, err := opener(ctx, r, s, ids)
+	o, err := openSnapshotKeys(ctx, r, s, ids)
 	if err != nil {
 		return nil, err
 	}
 	return &Source{Repo: r, Snap: s, Head: o.Head, open: o, ids: ids}, nil
 }
 
-// opener opens the keys of a snapshot.
-func opener(ctx context.Context, r *repo.Repo, s *repo.Snapshot, ids []age.Identity) (*wire.Opener, error) {
+// openSnapshotKeys opens the keys of a snapshot.
+func openSnapshotKeys(ctx context.Context, r *repo.Repo, s *repo.Snapshot, ids []age.Identity) (*wire.Opener, error) {
 	head, err := r.Get(ctx, repo.KindSealed, s.Core.Head)
 	if err != nil {
 		return nil, fmt.Errorf("the keys of the snapshot: %w", err)
@@ -87,13 +87,13 @@ func (s *Source) Groups() []repo.Group { return s.Snap.Core.Groups }
 // Install verifies the digest of the i-th group's state, replaces the machine's state
 // with it, and replays the log up to the source's time. Every chunk must be readable,
 // because other rows may refer to those of a lost one.
-func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, tell func(done, all int)) error {
+func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, reportProgress func(done, all int)) error {
 	g := &s.Snap.Core.Groups[i]
 	st, err := m.Stage(g.Index, g.Term)
 	if err != nil {
 		return err
 	}
-	err = s.fill(ctx, i, st, tell)
+	err = s.fillStage(ctx, i, st, reportProgress)
 	if err == nil {
 		err = st.Verify(cluster.Digest(g.Digest))
 	}
@@ -104,11 +104,11 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, tell fun
 		return errors.Join(fmt.Errorf("restore: group %d: %w", g.Group, err), st.Abort())
 	}
 	if s.later != nil {
-		if err := s.replay(ctx, i, m); err != nil {
+		if err := s.replayLog(ctx, i, m); err != nil {
 			return fmt.Errorf("restore: group %d: %w", g.Group, err)
 		}
 		if d, ok := m.(*directory.Machine); ok {
-			return s.keyed(d)
+			return s.checkRootKeys(d)
 		}
 	}
 	return nil
@@ -117,8 +117,8 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, tell fun
 // ErrKeyGone: the keys of that time are in no snapshot.
 var ErrKeyGone = errors.New("the root key changed twice between two snapshots, and the key for this time is in neither; choose an earlier or a later time")
 
-// keyed returns an error if no available root key opens the accounts.
-func (s *Source) keyed(d *directory.Machine) error {
+// checkRootKeys returns an error if no available root key opens the accounts.
+func (s *Source) checkRootKeys(d *directory.Machine) error {
 	r := d.Read()
 	err := r.Sealed(func(v directory.Sealed) (bool, error) {
 		if _, ok := s.Head.Roots[v.Epoch()]; !ok && (v.What == pb.Reseal_ACCOUNT || v.What == pb.Reseal_DOMAIN) {
@@ -129,7 +129,7 @@ func (s *Source) keyed(d *directory.Machine) error {
 	return errors.Join(err, r.Close())
 }
 
-func (s *Source) fill(ctx context.Context, i int, st cluster.Stage, tell func(done, all int)) error {
+func (s *Source) fillStage(ctx context.Context, i int, st cluster.Stage, reportProgress func(done, all int)) error {
 	g := &s.Snap.Core.Groups[i]
 	if len(g.Digest) != len(cluster.Digest{}) {
 		return fmt.Errorf("%w: digest", wire.ErrSealed)
@@ -147,7 +147,7 @@ func (s *Source) fill(ctx context.Context, i int, st cluster.Stage, tell func(do
 		if err := st.Write(machine.Block(records)); err != nil {
 			return err
 		}
-		tell(n+1, len(ids))
+		reportProgress(n+1, len(ids))
 	}
 	return nil
 }
@@ -160,12 +160,12 @@ type Missing struct {
 
 // Bodies calls put, from several goroutines, for each body that the i-th group's
 // installed state needs. It returns the missing bodies.
-func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func(id cluster.BodyID, b []byte) error, tell func(size int64)) (m Missing, err error) {
+func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64)) (m Missing, err error) {
 	m.Gone = map[cluster.BodyID]bool{}
 	var list []repo.Body
 	var gone map[repo.ID]bool
 	if s.later != nil {
-		list, gone, err = s.needed(ctx, i, in)
+		list, gone, err = s.neededBodies(ctx, i, in)
 	} else {
 		gone = map[repo.ID]bool{}
 		for _, id := range repo.IDs(s.Snap.Parts[i].Gone) {
@@ -176,5 +176,5 @@ func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func
 	if err != nil {
 		return m, fmt.Errorf("restore: group %d: %w", s.Snap.Core.Groups[i].Group, err)
 	}
-	return m, s.each(ctx, list, gone, put, tell, &m)
+	return m, s.forEachBody(ctx, list, gone, put, reportProgress, &m)
 }

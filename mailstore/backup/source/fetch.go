@@ -13,9 +13,9 @@ import (
 	"altmail.se/altmail/mailstore/backup/wire"
 )
 
-// fetch serves bodies. An unreferenced body is reported as gone even if it is still on
+// serveFetch serves bodies. An unreferenced body is reported as gone even if it is still on
 // disk, because expunged mail is never served.
-func (s *Server) fetch(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
 	n, err := strconv.ParseUint(r.URL.Query().Get("group"), 10, 32)
 	if err != nil {
 		return badRequest{"no group"}
@@ -28,33 +28,33 @@ func (s *Server) fetch(w http.ResponseWriter, r *http.Request, g *grant.Grant) e
 	for ; len(want) > 0; want = want[32:] {
 		// A grant may be revoked while it pulls.
 		if _, err := s.Grant(g.Key); err != nil {
-			return stream(w, err)
+			return endStream(w, err)
 		}
 		id := cluster.BodyID(want[:32])
 		live, err := s.c.Referenced(group, id)
 		if err == nil && !live && !current {
 			// The snapshot may come from another node that is ahead of this one.
-			if err = s.sync(r.Context(), group); err == nil {
+			if err = s.syncGroup(r.Context(), group); err == nil {
 				current = true
 				live, err = s.c.Referenced(group, id)
 			}
 		}
 		if err == nil {
-			err = s.one(w, r, group, id, live)
+			err = s.sendBody(w, r, group, id, live)
 		}
 		if err != nil {
-			return stream(w, err)
+			return endStream(w, err)
 		}
 	}
-	return stream(w, nil)
+	return endStream(w, nil)
 }
 
-func (s *Server) one(w http.ResponseWriter, r *http.Request, group cluster.GroupID, id cluster.BodyID, live bool) error {
+func (s *Server) sendBody(w http.ResponseWriter, r *http.Request, group cluster.GroupID, id cluster.BodyID, live bool) error {
 	if !live {
-		s.count(func(t *Stats) { t.Gone++ })
+		s.updateStats(func(t *Stats) { t.Gone++ })
 		return wire.Write(w, wire.KindGone, id[:])
 	}
-	b, err := s.read(group, id)
+	b, err := s.readBody(group, id)
 	switch {
 	case errors.Is(err, cluster.ErrNotHere):
 		return wire.Write(w, wire.KindNotHere, id[:])
@@ -67,11 +67,11 @@ func (s *Server) one(w http.ResponseWriter, r *http.Request, group cluster.Group
 	case err != nil:
 		return err
 	}
-	s.count(func(t *Stats) { t.Bodies++; t.BodyBytes += uint64(len(b)) })
+	s.updateStats(func(t *Stats) { t.Bodies++; t.BodyBytes += uint64(len(b)) })
 	return wire.Write(w, wire.KindBody, id[:], b)
 }
 
-func (s *Server) read(group cluster.GroupID, id cluster.BodyID) ([]byte, error) {
+func (s *Server) readBody(group cluster.GroupID, id cluster.BodyID) ([]byte, error) {
 	h, err := s.c.Bodies.Open(group, id)
 	if err != nil {
 		return nil, err

@@ -14,11 +14,11 @@ import (
 // logPiece is how many bytes of entries are sealed together, except for the last one.
 const logPiece = 1 << 20
 
-// log serves a group's entries from an index up to the session's, so that any state in
+// serveLog serves a group's entries from an index up to the session's, so that any state in
 // between can be rebuilt. It answers KindNotHere if the log does not reach back that
 // far.
-func (s *Server) log(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, p, err := s.group(r, g)
+func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
@@ -29,7 +29,7 @@ func (s *Server) log(w http.ResponseWriter, r *http.Request, g *grant.Grant) err
 	to, _ := p.view.Index()
 	return x.use(func() error {
 		if s.c.Entries == nil || after > to {
-			return stream(w, wire.Write(w, wire.KindNotHere))
+			return endStream(w, wire.Write(w, wire.KindNotHere))
 		}
 		var piece []byte
 		n := uint32(0)
@@ -41,7 +41,7 @@ func (s *Server) log(w http.ResponseWriter, r *http.Request, g *grant.Grant) err
 			if !x.touch() {
 				return errNoSession
 			}
-			s.count(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
+			s.updateStats(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
 			err = wire.Write(w, wire.KindSealed, binary.BigEndian.AppendUint32(nil, n), id[:], sealed)
 			piece = piece[:0]
 			n++
@@ -54,11 +54,11 @@ func (s *Server) log(w http.ResponseWriter, r *http.Request, g *grant.Grant) err
 			return nil
 		})
 		if errors.Is(err, cluster.ErrNotHere) {
-			return stream(w, wire.Write(w, wire.KindNotHere))
+			return endStream(w, wire.Write(w, wire.KindNotHere))
 		}
 		if err == nil && len(piece) > 0 {
 			err = send()
 		}
-		return stream(w, err)
+		return endStream(w, err)
 	})
 }

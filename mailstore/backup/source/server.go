@@ -69,7 +69,7 @@ type Config struct {
 	Bodies  Bodies
 	// Referenced reports whether the state refers to a body.
 	Referenced func(cluster.GroupID, cluster.BodyID) (bool, error)
-	Whole      func(cluster.GroupID) bool
+	Complete   func(cluster.GroupID) bool
 	// Entries reads a group's log, as group.Group.Entries does; nil: no logs are
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error
@@ -124,7 +124,7 @@ func (s *Server) Stats() Stats {
 	return s.stats
 }
 
-func (s *Server) count(fn func(*Stats)) {
+func (s *Server) updateStats(fn func(*Stats)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fn(&s.stats)
@@ -157,7 +157,7 @@ func (s *Server) Grant(spki []byte) (grant.Grant, error) {
 	}
 	g, err := grant.ByKey(list, spki)
 	if err != nil {
-		s.count(func(t *Stats) { t.Refused++ })
+		s.updateStats(func(t *Stats) { t.Refused++ })
 	}
 	return g, err
 }
@@ -218,15 +218,15 @@ func (l *oneListener) Addr() net.Addr { return l.conn.LocalAddr() }
 
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /v1/status", s.granted(s.status))
-	mux.HandleFunc("POST /v1/open", s.granted(s.open))
-	mux.HandleFunc("GET /v1/head", s.granted(s.head))
-	mux.HandleFunc("GET /v1/chunks", s.granted(s.chunks))
-	mux.HandleFunc("POST /v1/sealed", s.granted(s.sealed))
-	mux.HandleFunc("GET /v1/bodies", s.granted(s.bodies))
-	mux.HandleFunc("GET /v1/log", s.granted(s.log))
-	mux.HandleFunc("POST /v1/finish", s.granted(s.finish))
-	mux.HandleFunc("POST /v1/fetch", s.granted(s.fetch))
+	mux.HandleFunc("GET /v1/status", s.requireGrant(s.serveStatus))
+	mux.HandleFunc("POST /v1/open", s.requireGrant(s.openSession))
+	mux.HandleFunc("GET /v1/head", s.requireGrant(s.serveKeys))
+	mux.HandleFunc("GET /v1/chunks", s.requireGrant(s.serveChunkIDs))
+	mux.HandleFunc("POST /v1/sealed", s.requireGrant(s.serveChunks))
+	mux.HandleFunc("GET /v1/bodies", s.requireGrant(s.serveBodyList))
+	mux.HandleFunc("GET /v1/log", s.requireGrant(s.serveLog))
+	mux.HandleFunc("POST /v1/finish", s.requireGrant(s.finishSession))
+	mux.HandleFunc("POST /v1/fetch", s.requireGrant(s.serveFetch))
 	return mux
 }
 
@@ -237,7 +237,7 @@ type badRequest struct{ what string }
 
 func (b badRequest) Error() string { return b.what }
 
-func (s *Server) granted(h handler) http.HandlerFunc {
+func (s *Server) requireGrant(h handler) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		spki, _ := r.Context().Value(keyType{}).([]byte)
 		g, err := s.Grant(spki)
@@ -284,8 +284,8 @@ func (w *writer) Write(b []byte) (int, error) {
 	return w.ResponseWriter.Write(b)
 }
 
-// stream ends a stream of frames.
-func stream(w http.ResponseWriter, err error) error {
+// endStream ends a stream of frames.
+func endStream(w http.ResponseWriter, err error) error {
 	if x, ok := w.(*writer); err != nil && (!ok || !x.begun) {
 		return err
 	}
@@ -295,24 +295,24 @@ func stream(w http.ResponseWriter, err error) error {
 	return wire.Write(w, wire.KindEnd)
 }
 
-func reply(w http.ResponseWriter, v any) error {
+func writeJSON(w http.ResponseWriter, v any) error {
 	w.Header().Set("Content-Type", "application/json")
 	return json.NewEncoder(w).Encode(v)
 }
 
-func (s *Server) status(w http.ResponseWriter, r *http.Request, _ *grant.Grant) error {
-	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Whole: true}
+func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request, _ *grant.Grant) error {
+	st := wire.Status{Cluster: s.c.Cluster, Node: s.c.Node.String(), Complete: true}
 	for _, g := range append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...) {
 		if x, ok := s.c.Group(g); ok && x.IsLeader() {
 			st.Leads++
 		}
-		st.Whole = st.Whole && (g == cluster.Directory || s.c.Whole(g))
+		st.Complete = st.Complete && (g == cluster.Directory || s.c.Complete(g))
 	}
-	return reply(w, st)
+	return writeJSON(w, st)
 }
 
-// session finds the session a call is for, and its group.
-func (s *Server) session(r *http.Request, g *grant.Grant) (*session, error) {
+// findSession finds the session a call is for, and its group.
+func (s *Server) findSession(r *http.Request, g *grant.Grant) (*session, error) {
 	s.mu.Lock()
 	x := s.sessions[g.Name]
 	s.mu.Unlock()
@@ -322,8 +322,8 @@ func (s *Server) session(r *http.Request, g *grant.Grant) (*session, error) {
 	return x, nil
 }
 
-func (s *Server) group(r *http.Request, g *grant.Grant) (*session, *pinned, error) {
-	x, err := s.session(r, g)
+func (s *Server) findGroup(r *http.Request, g *grant.Grant) (*session, *pinned, error) {
+	x, err := s.findSession(r, g)
 	if err != nil {
 		return nil, nil, err
 	}

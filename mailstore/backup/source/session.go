@@ -76,11 +76,11 @@ type chunk struct {
 	id   [32]byte
 }
 
-// open begins a session and ends any abandoned one of the same grant. It takes views
+// openSession begins a session and ends any abandoned one of the same grant. It takes views
 // after a read index, so the snapshot holds every change acknowledged before the call.
 // The directory's view comes first, so a mail group may include the opening or closing
 // of an account that the directory lacks. A restore resolves that.
-func (s *Server) open(w http.ResponseWriter, r *http.Request, g *grant.Grant) (err error) {
+func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Grant) (err error) {
 	to, err := grant.Recipients(g.Recipients)
 	if err != nil {
 		return err
@@ -104,14 +104,14 @@ func (s *Server) open(w http.ResponseWriter, r *http.Request, g *grant.Grant) (e
 	out := wire.Opened{Session: x.id}
 	groups := append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...)
 	for _, id := range groups {
-		if err := s.sync(r.Context(), id); err != nil {
+		if err := s.syncGroup(r.Context(), id); err != nil {
 			return err
 		}
 	}
 	// All at once: a message that moves to an account of another group meanwhile could
 	// be in neither.
 	for _, id := range groups {
-		p, err := s.pin(id)
+		p, err := s.pinGroup(id)
 		if err != nil {
 			return err
 		}
@@ -141,7 +141,7 @@ func (s *Server) open(w http.ResponseWriter, r *http.Request, g *grant.Grant) (e
 		return err
 	}
 	x.mu.Lock()
-	x.timer = time.AfterFunc(sessionIdle, func() { s.expire(x) })
+	x.timer = time.AfterFunc(sessionIdle, func() { s.expireSession(x) })
 	x.mu.Unlock()
 	s.c.Log.Info("backup begins", "grant", g.Name)
 	if old != nil {
@@ -149,10 +149,10 @@ func (s *Server) open(w http.ResponseWriter, r *http.Request, g *grant.Grant) (e
 			return err
 		}
 	}
-	return reply(w, out)
+	return writeJSON(w, out)
 }
 
-func (s *Server) pin(id cluster.GroupID) (*pinned, error) {
+func (s *Server) pinGroup(id cluster.GroupID) (*pinned, error) {
 	m, ok := s.c.Machine(id)
 	if !ok {
 		return nil, notHere(id)
@@ -168,8 +168,8 @@ func (s *Server) pin(id cluster.GroupID) (*pinned, error) {
 	return &pinned{id: id, view: rv, level: m.Level(), sum: sha256.New()}, nil
 }
 
-// sync waits until this node has applied all of a group's acknowledged changes.
-func (s *Server) sync(ctx context.Context, id cluster.GroupID) error {
+// syncGroup waits until this node has applied all of a group's acknowledged changes.
+func (s *Server) syncGroup(ctx context.Context, id cluster.GroupID) error {
 	g, ok := s.c.Group(id)
 	if !ok {
 		return notHere(id)
@@ -183,8 +183,8 @@ func notHere(id cluster.GroupID) error {
 	return fmt.Errorf("%w: group %s is not on this node", cluster.ErrUnavailable, id)
 }
 
-// expire ends a session that nobody uses.
-func (s *Server) expire(x *session) {
+// expireSession ends a session that nobody uses.
+func (s *Server) expireSession(x *session) {
 	x.mu.Lock()
 	busy := x.busy > 0 && x.now().Sub(x.begun) < sessionMax
 	if busy {
@@ -194,13 +194,13 @@ func (s *Server) expire(x *session) {
 	if busy {
 		return
 	}
-	s.forget(x)
+	s.removeSession(x)
 	if err := x.close(); err != nil {
 		s.c.Log.Warn("backup session", "err", err)
 	}
 }
 
-func (s *Server) forget(x *session) {
+func (s *Server) removeSession(x *session) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.sessions[x.grant.Name] == x {
@@ -275,23 +275,23 @@ const (
 	maxChunk = 1 << 20
 )
 
-// cuts reports whether a chunk may end before this row. It depends on the row
+// isChunkBoundary reports whether a chunk may end before this row. It depends on the row
 // alone, so that a change elsewhere moves no boundary but the next.
-func cuts(key []byte, size int) bool {
+func isChunkBoundary(key []byte, size int) bool {
 	h := sha256.Sum256(key)
 	return binary.BigEndian.Uint64(h[:8])%avgChunk < uint64(size)
 }
 
-// walk cuts the rows of a group after a key into chunks and calls fn for each;
+// walkChunks cuts the rows of a group after a key into chunks and calls fn for each;
 // fn returns false to stop. records is only valid during the call.
-func (p *pinned) walk(after []byte, fn func(from []byte, rows int, records []byte) (bool, error)) error {
+func (p *pinned) walkChunks(after []byte, fn func(from []byte, rows int, records []byte) (bool, error)) error {
 	var records []byte
 	rows := 0
 	from, last := bytes.Clone(after), bytes.Clone(after)
 	more := true
 	err := p.view.Rows(after, func(key, row []byte) (bool, error) {
 		size := len(key) + len(row) + 4
-		if rows > 0 && (len(records)+size > maxChunk || len(records) >= minChunk && cuts(key, size)) {
+		if rows > 0 && (len(records)+size > maxChunk || len(records) >= minChunk && isChunkBoundary(key, size)) {
 			var err error
 			if more, err = fn(from, rows, records); err != nil || !more {
 				return false, err
@@ -310,16 +310,16 @@ func (p *pinned) walk(after []byte, fn func(from []byte, rows int, records []byt
 	return err
 }
 
-// chunks lists the ids of a group's chunks, in order.
-func (s *Server) chunks(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, p, err := s.group(r, g)
+// serveChunkIDs lists the ids of a group's chunks, in order.
+func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
 	return x.use(func() error {
 		var list []chunk
 		sum := sha256.New()
-		err := p.walk(nil, func(from []byte, rows int, records []byte) (bool, error) {
+		err := p.walkChunks(nil, func(from []byte, rows int, records []byte) (bool, error) {
 			c := chunk{from: bytes.Clone(from), rows: rows, id: x.sealer.ChunkID(uint32(p.id), records)}
 			list = append(list, c)
 			sum.Write(c.id[:])
@@ -333,13 +333,13 @@ func (s *Server) chunks(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 			p.chunks, p.sum, p.chunked = list, sum, true
 			x.mu.Unlock()
 		}
-		return stream(w, err)
+		return endStream(w, err)
 	})
 }
 
-// sealed gives the chunks that the request numbers, ascending.
-func (s *Server) sealed(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, p, err := s.group(r, g)
+// serveChunks gives the chunks that the request numbers, ascending.
+func (s *Server) serveChunks(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
@@ -354,16 +354,16 @@ func (s *Server) sealed(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 		for ; len(want) > 0; want = want[4:] {
 			n := binary.BigEndian.Uint32(want)
 			if int64(n) >= int64(len(list)) {
-				return stream(w, badRequest{"no such chunk"})
+				return endStream(w, badRequest{"no such chunk"})
 			}
 			if err := s.sealOne(w, x, p, n, &list[n]); err != nil {
-				return stream(w, err)
+				return endStream(w, err)
 			}
 			if !x.touch() {
-				return stream(w, errNoSession)
+				return endStream(w, errNoSession)
 			}
 		}
-		return stream(w, nil)
+		return endStream(w, nil)
 	})
 }
 
@@ -388,16 +388,16 @@ func (s *Server) sealOne(w http.ResponseWriter, x *session, p *pinned, n uint32,
 	if id != c.id {
 		return fmt.Errorf("two reads of group %s gave different data; run altmail check --repair on this node", p.id)
 	}
-	s.count(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
+	s.updateStats(func(t *Stats) { t.SealedBytes += uint64(len(sealed)) })
 	return wire.Write(w, wire.KindSealed, binary.BigEndian.AppendUint32(nil, n), id[:], sealed)
 }
 
 // listPiece is how many bodies one frame of the list names.
 const listPiece = 1 << 15
 
-// bodies lists the bodies that a group's messages need.
-func (s *Server) bodies(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, p, err := s.group(r, g)
+// serveBodyList lists the bodies that a group's messages need.
+func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, p, err := s.findGroup(r, g)
 	if err != nil {
 		return err
 	}
@@ -433,13 +433,13 @@ func (s *Server) bodies(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 			p.bodies, p.bodyBytes, p.bodySum, p.listed = n, size, repo.ID(sum.Sum(nil)), true
 			x.mu.Unlock()
 		}
-		return stream(w, err)
+		return endStream(w, err)
 	})
 }
 
-// head gives the sealed keys.
-func (s *Server) head(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, err := s.session(r, g)
+// serveKeys gives the sealed keys.
+func (s *Server) serveKeys(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, err := s.findSession(r, g)
 	if err != nil {
 		return err
 	}
@@ -461,19 +461,19 @@ func (s *Server) head(w http.ResponseWriter, r *http.Request, g *grant.Grant) er
 	x.mu.Lock()
 	x.head = id
 	x.mu.Unlock()
-	return stream(w, wire.Write(w, wire.KindSealed, make([]byte, 4), id[:], sealed))
+	return endStream(w, wire.Write(w, wire.KindSealed, make([]byte, 4), id[:], sealed))
 }
 
-// finish signs the session's snapshot and ends the session.
-func (s *Server) finish(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
-	x, err := s.session(r, g)
+// finishSession signs the session's snapshot and ends the session.
+func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	x, err := s.findSession(r, g)
 	if err != nil {
 		return err
 	}
 	core := repo.Core{Version: repo.Version, Cluster: s.c.Cluster, Node: s.c.Node.String(), Name: s.c.Name, Time: x.pinned.UnixMilli()}
 	x.mu.Lock()
 	core.Head = x.head
-	whole := x.head != [32]byte{}
+	complete := x.head != [32]byte{}
 	end, err := directory.AuditHeadIn(x.groups[0].view)
 	if err != nil {
 		x.mu.Unlock()
@@ -488,10 +488,10 @@ func (s *Server) finish(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 			Chunks: len(p.chunks), ChunksSum: repo.ID(p.sum.Sum(nil)),
 			Bodies: p.bodies, BodyBytes: p.bodyBytes, BodiesSum: p.bodySum,
 		})
-		whole = whole && p.chunked && p.listed
+		complete = complete && p.chunked && p.listed
 	}
 	x.mu.Unlock()
-	if !whole {
+	if !complete {
 		return badRequest{"finish was called before all data was requested"}
 	}
 	b, err := json.Marshal(core)
@@ -502,11 +502,11 @@ func (s *Server) finish(w http.ResponseWriter, r *http.Request, g *grant.Grant) 
 	if err != nil {
 		return err
 	}
-	s.forget(x)
+	s.removeSession(x)
 	if err := x.close(); err != nil {
 		return err
 	}
-	s.count(func(t *Stats) { t.Finished, t.Last = t.Finished+1, s.c.Now() })
+	s.updateStats(func(t *Stats) { t.Finished, t.Last = t.Finished+1, s.c.Now() })
 	s.c.Log.Info("backup told", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
-	return reply(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert})
+	return writeJSON(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert})
 }

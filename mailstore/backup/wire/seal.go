@@ -68,13 +68,13 @@ func macKey(index []byte, recipients []string) (mac [32]byte, err error) {
 	return mac, err
 }
 
-// plain returns the bytes to hash and seal: version, type, group, content.
-func plain(what byte, group uint32, content []byte) []byte {
+// encodePlain returns the bytes to hash and seal: version, type, group, content.
+func encodePlain(what byte, group uint32, content []byte) []byte {
 	b := binary.BigEndian.AppendUint32([]byte{sealVersion, what}, group)
 	return append(b, content...)
 }
 
-func (s *Sealer) id(p []byte) [32]byte {
+func (s *Sealer) objectID(p []byte) [32]byte {
 	h := hmac.New(sha256.New, s.mac[:])
 	h.Write(p)
 	return [32]byte(h.Sum(nil))
@@ -82,18 +82,18 @@ func (s *Sealer) id(p []byte) [32]byte {
 
 // ChunkID returns the id of a run of records.
 func (s *Sealer) ChunkID(group uint32, records []byte) [32]byte {
-	return s.id(plain(sealChunk, group, records))
+	return s.objectID(encodePlain(sealChunk, group, records))
 }
 
 // Chunk seals a run of records.
 func (s *Sealer) Chunk(group uint32, records []byte) (id [32]byte, sealed []byte, err error) {
-	return s.seal(plain(sealChunk, group, records))
+	return s.seal(encodePlain(sealChunk, group, records))
 }
 
 // Log seals log entries in the format of AppendEntry. The cluster id includes the
 // incarnation, because another incarnation has different entries at the same indexes.
 func (s *Sealer) Log(group uint32, cluster string, entries []byte) (id [32]byte, sealed []byte, err error) {
-	return s.seal(plain(sealLog, group, append(logHead(cluster), entries...)))
+	return s.seal(encodePlain(sealLog, group, append(logHead(cluster), entries...)))
 }
 
 func logHead(cluster string) []byte {
@@ -106,7 +106,7 @@ func (s *Sealer) Head(h *Head) (id [32]byte, sealed []byte, err error) {
 	if err != nil {
 		return id, nil, fmt.Errorf("wire: head: %w", err)
 	}
-	return s.seal(plain(sealHead, 0, b))
+	return s.seal(encodePlain(sealHead, 0, b))
 }
 
 var (
@@ -126,7 +126,7 @@ func (s *Sealer) seal(p []byte) (id [32]byte, sealed []byte, err error) {
 	if err != nil {
 		return id, nil, fmt.Errorf("wire: seal: %w", err)
 	}
-	return s.id(p), out.Bytes(), nil
+	return s.objectID(p), out.Bytes(), nil
 }
 
 // Opener opens what a Sealer has sealed.
@@ -154,12 +154,12 @@ func NewOpener(ids []age.Identity, head []byte) (*Opener, error) {
 // Chunk opens a run of a group's records and checks its id. Anyone can seal data to
 // the recipients, but computing the id needs the cluster's keys.
 func (o *Opener) Chunk(group uint32, id [32]byte, sealed []byte) (records []byte, err error) {
-	return o.piece(sealChunk, group, id, sealed)
+	return o.openPiece(sealChunk, group, id, sealed)
 }
 
 // Log opens entries of a group's log, as Chunk does.
 func (o *Opener) Log(group uint32, id [32]byte, sealed []byte) ([]cluster.Entry, error) {
-	p, err := o.piece(sealLog, group, id, sealed)
+	p, err := o.openPiece(sealLog, group, id, sealed)
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +170,7 @@ func (o *Opener) Log(group uint32, id [32]byte, sealed []byte) ([]cluster.Entry,
 	return Entries(entries)
 }
 
-func (o *Opener) piece(what byte, group uint32, id [32]byte, sealed []byte) ([]byte, error) {
+func (o *Opener) openPiece(what byte, group uint32, id [32]byte, sealed []byte) ([]byte, error) {
 	p, err := o.open(sealed)
 	if err != nil {
 		return nil, err
@@ -178,7 +178,7 @@ func (o *Opener) piece(what byte, group uint32, id [32]byte, sealed []byte) ([]b
 	if len(p) < 6 || p[1] != what || binary.BigEndian.Uint32(p[2:]) != group {
 		return nil, fmt.Errorf("%w: not a piece of group %d", ErrSealed, group)
 	}
-	if s := (&Sealer{mac: o.mac}); s.id(p) != id {
+	if s := (&Sealer{mac: o.mac}); s.objectID(p) != id {
 		return nil, fmt.Errorf("%w: the content does not match its id", ErrSealed)
 	}
 	return p[6:], nil

@@ -106,10 +106,10 @@ func noEOF(err error) error {
 
 // Status is a node's report about itself.
 type Status struct {
-	Cluster string `json:"cluster"`
-	Node    string `json:"node"`
-	Leads   int    `json:"leads"` // groups it leads
-	Whole   bool   `json:"whole"` // holds every body
+	Cluster  string `json:"cluster"`
+	Node     string `json:"node"`
+	Leads    int    `json:"leads"` // groups it leads
+	Complete bool   `json:"whole"` // holds every body
 }
 
 // Opened begins a session: every group is pinned at one index.

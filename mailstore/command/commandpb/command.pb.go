@@ -470,7 +470,7 @@ type Command struct {
 	//	*Command_ChangeQueue
 	//	*Command_SetSending
 	//	*Command_SetLevel
-	//	*Command_SetWhole
+	//	*Command_SetComplete
 	//	*Command_PutScript
 	//	*Command_ChangeScript
 	//	*Command_PutNode
@@ -823,10 +823,10 @@ func (x *Command) GetSetLevel() *SetLevel {
 	return nil
 }
 
-func (x *Command) GetSetWhole() *SetWhole {
+func (x *Command) GetSetComplete() *SetComplete {
 	if x != nil {
-		if x, ok := x.Op.(*Command_SetWhole); ok {
-			return x.SetWhole
+		if x, ok := x.Op.(*Command_SetComplete); ok {
+			return x.SetComplete
 		}
 	}
 	return nil
@@ -1193,8 +1193,8 @@ type Command_SetLevel struct {
 	SetLevel *SetLevel `protobuf:"bytes,40,opt,name=set_level,json=setLevel,proto3,oneof"`
 }
 
-type Command_SetWhole struct {
-	SetWhole *SetWhole `protobuf:"bytes,41,opt,name=set_whole,json=setWhole,proto3,oneof"`
+type Command_SetComplete struct {
+	SetComplete *SetComplete `protobuf:"bytes,41,opt,name=set_complete,json=setComplete,proto3,oneof"`
 }
 
 type Command_PutScript struct {
@@ -1364,7 +1364,7 @@ func (*Command_SetSending) isCommand_Op() {}
 
 func (*Command_SetLevel) isCommand_Op() {}
 
-func (*Command_SetWhole) isCommand_Op() {}
+func (*Command_SetComplete) isCommand_Op() {}
 
 func (*Command_PutScript) isCommand_Op() {}
 
@@ -4124,29 +4124,29 @@ func (x *SetLevel) GetLevel() uint32 {
 	return 0
 }
 
-// SetWhole records whether a voter holds every live body of the group.
-type SetWhole struct {
+// SetComplete records whether a voter holds every live body of the group.
+type SetComplete struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          []byte                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Whole         bool                   `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"`
+	Complete      bool                   `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *SetWhole) Reset() {
-	*x = SetWhole{}
+func (x *SetComplete) Reset() {
+	*x = SetComplete{}
 	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *SetWhole) String() string {
+func (x *SetComplete) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*SetWhole) ProtoMessage() {}
+func (*SetComplete) ProtoMessage() {}
 
-func (x *SetWhole) ProtoReflect() protoreflect.Message {
+func (x *SetComplete) ProtoReflect() protoreflect.Message {
 	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -4158,21 +4158,21 @@ func (x *SetWhole) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use SetWhole.ProtoReflect.Descriptor instead.
-func (*SetWhole) Descriptor() ([]byte, []int) {
+// Deprecated: Use SetComplete.ProtoReflect.Descriptor instead.
+func (*SetComplete) Descriptor() ([]byte, []int) {
 	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
-func (x *SetWhole) GetNode() []byte {
+func (x *SetComplete) GetNode() []byte {
 	if x != nil {
 		return x.Node
 	}
 	return nil
 }
 
-func (x *SetWhole) GetWhole() bool {
+func (x *SetComplete) GetComplete() bool {
 	if x != nil {
-		return x.Whole
+		return x.Complete
 	}
 	return false
 }
@@ -6754,7 +6754,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xc6\x1d\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xcf\x1d\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -6791,8 +6791,8 @@ const file_command_proto_rawDesc = "" +
 	"\fchange_queue\x18% \x01(\v2\x1f.altmail.command.v1.ChangeQueueH\x00R\vchangeQueue\x12A\n" +
 	"\vset_sending\x18& \x01(\v2\x1e.altmail.command.v1.SetSendingH\x00R\n" +
 	"setSending\x12;\n" +
-	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12;\n" +
-	"\tset_whole\x18) \x01(\v2\x1c.altmail.command.v1.SetWholeH\x00R\bsetWhole\x12>\n" +
+	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12D\n" +
+	"\fset_complete\x18) \x01(\v2\x1f.altmail.command.v1.SetCompleteH\x00R\vsetComplete\x12>\n" +
 	"\n" +
 	"put_script\x18* \x01(\v2\x1d.altmail.command.v1.PutScriptH\x00R\tputScript\x12G\n" +
 	"\rchange_script\x18+ \x01(\v2 .altmail.command.v1.ChangeScriptH\x00R\fchangeScript\x128\n" +
@@ -7121,10 +7121,10 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"\x06DELETE\x10\x03\" \n" +
 	"\bSetLevel\x12\x14\n" +
-	"\x05level\x18\x01 \x01(\rR\x05level\"4\n" +
-	"\bSetWhole\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\fR\x04node\x12\x14\n" +
-	"\x05whole\x18\x02 \x01(\bR\x05whole\"\xb5\x01\n" +
+	"\x05level\x18\x01 \x01(\rR\x05level\"=\n" +
+	"\vSetComplete\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\fR\x04node\x12\x1a\n" +
+	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xb5\x01\n" +
 	"\aPutNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -7363,7 +7363,7 @@ var file_command_proto_goTypes = []any{
 	(*PutScript)(nil),            // 44: altmail.command.v1.PutScript
 	(*ChangeScript)(nil),         // 45: altmail.command.v1.ChangeScript
 	(*SetLevel)(nil),             // 46: altmail.command.v1.SetLevel
-	(*SetWhole)(nil),             // 47: altmail.command.v1.SetWhole
+	(*SetComplete)(nil),          // 47: altmail.command.v1.SetComplete
 	(*PutNode)(nil),              // 48: altmail.command.v1.PutNode
 	(*RemoveNode)(nil),           // 49: altmail.command.v1.RemoveNode
 	(*PutToken)(nil),             // 50: altmail.command.v1.PutToken
@@ -7438,7 +7438,7 @@ var file_command_proto_depIdxs = []int32{
 	42,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
 	43,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
 	46,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	47,  // 31: altmail.command.v1.Command.set_whole:type_name -> altmail.command.v1.SetWhole
+	47,  // 31: altmail.command.v1.Command.set_complete:type_name -> altmail.command.v1.SetComplete
 	44,  // 32: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
 	45,  // 33: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
 	48,  // 34: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
@@ -7559,7 +7559,7 @@ func file_command_proto_init() {
 		(*Command_ChangeQueue)(nil),
 		(*Command_SetSending)(nil),
 		(*Command_SetLevel)(nil),
-		(*Command_SetWhole)(nil),
+		(*Command_SetComplete)(nil),
 		(*Command_PutScript)(nil),
 		(*Command_ChangeScript)(nil),
 		(*Command_PutNode)(nil),

@@ -112,59 +112,59 @@ func (h *AuditHead) Keep() uint64 {
 	return uint64(h.Days) * auditDay
 }
 
-// drops reports whether the oldest record must be dropped at machine time now, and
+// mustDropOldest reports whether the oldest record must be dropped at machine time now, and
 // whether that is early. The newest record is never dropped.
-func (h *AuditHead) drops(r *AuditRow, now uint64) (drop, early bool) {
+func (h *AuditHead) mustDropOldest(r *AuditRow, now uint64) (drop, early bool) {
 	old := r.Time+h.Keep() < now
 	return r.Seq != h.Seq && (old || h.Records > MaxAuditRecords), !old
 }
 
-// audit executes the wrapped command and adds the record if the command changed
+// executeAudited executes the wrapped command and adds the record if the command changed
 // something.
-func (d *Machine) audit(t *machine.Tx, e *cluster.Entry, c *pb.Audit) (*pb.Result, error) {
+func (m *Machine) executeAudited(t *machine.Tx, e *cluster.Entry, c *pb.Audit) (*pb.Result, error) {
 	res := machine.Code(pb.Code_OK)
 	if c.Command != nil {
 		var err error
-		if res, err = d.dispatch(t, e, c.Command); err != nil || res.Code != pb.Code_OK {
+		if res, err = m.dispatchCommand(t, e, c.Command); err != nil || res.Code != pb.Code_OK {
 			return res, err
 		}
 	}
-	seq, err := d.record(t, 0, cluster.NodeID(c.Node), c.Sealed)
+	seq, err := m.addAuditRecord(t, 0, cluster.NodeID(c.Node), c.Sealed)
 	if c.Command == nil {
 		res.Version = seq
 	}
 	return res, err
 }
 
-// record adds a record after skipping some numbers, and drops old ones.
-func (d *Machine) record(t *machine.Tx, skip uint64, node cluster.NodeID, sealed []byte) (uint64, error) {
-	h, at, err := d.auditHead(t)
+// addAuditRecord adds a record after skipping some numbers, and drops old ones.
+func (m *Machine) addAuditRecord(t *machine.Tx, skip uint64, node cluster.NodeID, sealed []byte) (uint64, error) {
+	h, at, err := m.auditHead(t)
 	if err != nil {
 		return 0, err
 	}
-	row := AuditRow{Seq: h.Seq + 1 + skip, Time: d.EntryTime(), Node: node, Sealed: sealed}
+	row := AuditRow{Seq: h.Seq + 1 + skip, Time: m.EntryTime(), Node: node, Sealed: sealed}
 	row.Hash = row.Follow(h.Hash)
-	if _, err := t.Put(d.NumberKey(nil, tabAudit, row.Seq), machine.Absent, row.encode(nil)); err != nil {
+	if _, err := t.Put(m.NumberKey(nil, tabAudit, row.Seq), machine.Absent, row.encode(nil)); err != nil {
 		return 0, err
 	}
 	h.Seq, h.Hash = row.Seq, row.Hash
 	h.Records++
-	if _, err := d.dropAudit(t, &h, auditExpire); err != nil {
+	if _, err := m.dropAudit(t, &h, auditExpire); err != nil {
 		return 0, err
 	}
-	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	_, err = t.Put(m.TableKey(nil, tabAuditHead), at, h.encode(nil))
 	return row.Seq, err
 }
 
-func (d *Machine) auditHead(t *machine.Tx) (h AuditHead, at machine.Sum, err error) {
-	at, _, err = t.Fetch(d.TableKey(nil, tabAuditHead), h.decode)
+func (m *Machine) auditHead(t *machine.Tx) (h AuditHead, at machine.Sum, err error) {
+	at, _, err = t.Fetch(m.TableKey(nil, tabAuditHead), h.decode)
 	return h, at, err
 }
 
 // dropAudit drops up to limit records that are too old or too many, never the
 // newest one, and reports whether there are more such.
-func (d *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, err error) {
-	it, err := t.Iter(d.NumberKey(nil, tabAudit, h.Base+1), machine.Upper(d.TableKey(nil, tabAudit)))
+func (m *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, err error) {
+	it, err := t.Iter(m.NumberKey(nil, tabAudit, h.Base+1), machine.Upper(m.TableKey(nil, tabAudit)))
 	if err != nil {
 		return false, err
 	}
@@ -177,7 +177,7 @@ func (d *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, 
 		if err = row.decode(v); err != nil {
 			break
 		}
-		drop, early := h.drops(&row, d.EntryTime())
+		drop, early := h.mustDropOldest(&row, m.EntryTime())
 		if !drop {
 			break
 		}
@@ -197,31 +197,31 @@ func (d *Machine) dropAudit(t *machine.Tx, h *AuditHead, limit int) (more bool, 
 
 // keepAudit sets the retention. Records that are now too old are dropped as new ones
 // arrive, and by Purge.
-func (d *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) {
-	h, at, err := d.auditHead(t)
+func (m *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) {
+	h, at, err := m.auditHead(t)
 	if err != nil {
 		return nil, err
 	}
 	h.Days = c.Days
-	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	_, err = t.Put(m.TableKey(nil, tabAuditHead), at, h.encode(nil))
 	return machine.Code(pb.Code_OK), err
 }
 
-// purge forgets old operations and drops old records of the audit log.
-func (d *Machine) purge(t *machine.Tx, limit int) (*pb.Result, error) {
-	more, err := d.Forget(t, limit)
+// purgeOld forgets old operations and drops old records of the audit log.
+func (m *Machine) purgeOld(t *machine.Tx, limit int) (*pb.Result, error) {
+	more, err := m.Forget(t, limit)
 	if err != nil {
 		return nil, err
 	}
-	h, at, err := d.auditHead(t)
+	h, at, err := m.auditHead(t)
 	if err != nil || h.Records == 0 {
 		return &pb.Result{More: more}, err
 	}
-	again, err := d.dropAudit(t, &h, limit)
+	again, err := m.dropAudit(t, &h, limit)
 	if err != nil {
 		return nil, err
 	}
-	_, err = t.Put(d.TableKey(nil, tabAuditHead), at, h.encode(nil))
+	_, err = t.Put(m.TableKey(nil, tabAuditHead), at, h.encode(nil))
 	return &pb.Result{More: more || again}, err
 }
 
@@ -244,7 +244,7 @@ func (r *Reader) NeedsPurge() (old bool, err error) {
 	oldest := errors.New("the oldest")
 	err = r.Audit(h.Base, func(row *AuditRow, bad error) error {
 		if bad == nil {
-			old, _ = h.drops(row, now)
+			old, _ = h.mustDropOldest(row, now)
 		}
 		return oldest
 	})
@@ -355,8 +355,8 @@ func (r *Reader) VerifyAudit(fn func(*AuditRow) error) (faults []AuditFault, err
 	return faults, nil
 }
 
-// audit checks rule 7.
-func (c *checker) audit(r *Reader) error {
+// checkAudit checks rule 7.
+func (c *checker) checkAudit(r *Reader) error {
 	faults, err := r.VerifyAudit(func(*AuditRow) error { return c.Context.Err() })
 	for _, f := range faults {
 		c.Add(7, "audit log: %s", f)

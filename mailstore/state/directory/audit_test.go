@@ -84,10 +84,10 @@ func TestAuditRetention(t *testing.T) {
 	statetest.Equal(t, "the newest stays", log, []string{"11 a"})
 
 	full := AuditHead{Seq: 300_000, Records: MaxAuditRecords}
-	drop, _ := full.drops(&AuditRow{Seq: 1, Time: 5}, 6)
+	drop, _ := full.mustDropOldest(&AuditRow{Seq: 1, Time: 5}, 6)
 	statetest.Equal(t, "dropped for want of room", drop, false)
 	full.Records++
-	drop, early := full.drops(&AuditRow{Seq: 1, Time: 5}, 6)
+	drop, early := full.mustDropOldest(&AuditRow{Seq: 1, Time: 5}, 6)
 	statetest.Equal(t, "dropped for want of room", []bool{drop, early}, []bool{true, true})
 }
 

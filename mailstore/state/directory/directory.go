@@ -41,104 +41,104 @@ func Open(db *machine.DB) (*Machine, error) {
 }
 
 // Flush implements machine.Executor.
-func (d *Machine) Flush(*machine.Tx) error { return nil }
+func (m *Machine) Flush(*machine.Tx) error { return nil }
 
 // Committing implements machine.Executor.
-func (d *Machine) Committing(index uint64) { d.index = index }
+func (m *Machine) Committing(index uint64) { m.index = index }
 
 // Committed implements machine.Executor.
-func (d *Machine) Committed() {
-	if d.changed && d.OnChange != nil {
-		d.OnChange(d.index)
+func (m *Machine) Committed() {
+	if m.changed && m.OnChange != nil {
+		m.OnChange(m.index)
 	}
-	d.changed = false
+	m.changed = false
 }
 
 // Reset implements machine.Executor.
-func (d *Machine) Reset() {
-	d.changed = false
-	if d.OnChange != nil {
-		index, _ := d.Applied()
-		d.OnChange(index)
+func (m *Machine) Reset() {
+	m.changed = false
+	if m.OnChange != nil {
+		index, _ := m.Applied()
+		m.OnChange(index)
 	}
 }
 
 // Execute implements machine.Executor.
-func (d *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
-	res, err := d.dispatch(t, e, c)
+func (m *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+	res, err := m.dispatchCommand(t, e, c)
 	if err == nil && res.Code == pb.Code_OK {
-		d.changed = true
+		m.changed = true
 	}
 	return res, err
 }
 
-func (d *Machine) dispatch(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
-	if lost, err := d.sealedForNobody(t, c); err != nil || lost {
+func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
+	if lost, err := m.sealedForNobody(t, c); err != nil || lost {
 		return machine.Code(pb.Code_CONFLICT), err
 	}
 	switch o := c.Op.(type) {
 	case *pb.Command_PutNode:
-		return d.putNode(t, o.PutNode)
+		return m.putNode(t, o.PutNode)
 	case *pb.Command_RemoveNode:
-		return d.removeNode(t, o.RemoveNode)
+		return m.removeNode(t, o.RemoveNode)
 	case *pb.Command_PutToken:
-		return d.putToken(t, o.PutToken)
+		return m.putToken(t, o.PutToken)
 	case *pb.Command_UseToken:
-		return d.useToken(t, o.UseToken)
+		return m.useToken(t, o.UseToken)
 	case *pb.Command_PutDomain:
-		return d.set(t, d.IDKey(nil, tabDomain, o.PutDomain.Domain.Hash), o.PutDomain.Domain.Sealed)
+		return m.putRow(t, m.IDKey(nil, tabDomain, o.PutDomain.Domain.Hash), o.PutDomain.Domain.Sealed)
 	case *pb.Command_RemoveDomain:
-		return d.drop(t, d.IDKey(nil, tabDomain, o.RemoveDomain.Hash))
+		return m.deleteRow(t, m.IDKey(nil, tabDomain, o.RemoveDomain.Hash))
 	case *pb.Command_PutGroup:
-		return d.set(t, d.groupKey(o.PutGroup.Group), nil)
+		return m.putRow(t, m.groupKey(o.PutGroup.Group), nil)
 	case *pb.Command_PutSetting:
-		return d.putSetting(t, o.PutSetting)
+		return m.putSetting(t, o.PutSetting)
 	case *pb.Command_AddAccount:
-		return d.addAccount(t, o.AddAccount)
+		return m.addAccount(t, o.AddAccount)
 	case *pb.Command_SetAccountStatus:
-		return d.setStatus(t, o.SetAccountStatus)
+		return m.setStatus(t, o.SetAccountStatus)
 	case *pb.Command_SetQuota:
-		return d.setQuota(t, o.SetQuota)
+		return m.setQuota(t, o.SetQuota)
 	case *pb.Command_SetCredential:
-		return d.setCredential(t, o.SetCredential)
+		return m.setCredential(t, o.SetCredential)
 	case *pb.Command_RemoveCredential:
-		return d.removeCredential(t, o.RemoveCredential)
+		return m.removeCredential(t, o.RemoveCredential)
 	case *pb.Command_AddAddress:
-		return d.addAddress(t, o.AddAddress)
+		return m.addAddress(t, o.AddAddress)
 	case *pb.Command_RemoveAddress:
-		return d.removeAddress(t, o.RemoveAddress)
+		return m.removeAddress(t, o.RemoveAddress)
 	case *pb.Command_ShredAccount:
-		return d.shredAccount(t, o.ShredAccount)
+		return m.shredAccount(t, o.ShredAccount)
 	case *pb.Command_PutShare:
-		return d.putShare(t, e, o.PutShare)
+		return m.putShare(t, e, o.PutShare)
 	case *pb.Command_RemoveShare:
-		return d.removeShare(t, o.RemoveShare)
+		return m.removeShare(t, o.RemoveShare)
 	case *pb.Command_BeginRoot:
-		return d.beginRoot(t, o.BeginRoot)
+		return m.beginRoot(t, o.BeginRoot)
 	case *pb.Command_UseRoot:
-		return d.useRoot(t, o.UseRoot)
+		return m.useRoot(t, o.UseRoot)
 	case *pb.Command_Reseal:
-		return d.reseal(t, o.Reseal)
+		return m.resealValues(t, o.Reseal)
 	case *pb.Command_DropRoot:
-		return d.dropRoot(t, o.DropRoot)
+		return m.dropRoot(t, o.DropRoot)
 	case *pb.Command_Jump:
 		// Of the directory's counters, only the numbers of audit records are
 		// remembered elsewhere.
-		_, err := d.record(t, uint64(o.Jump.Uids), cluster.NodeID{}, nil)
+		_, err := m.addAuditRecord(t, uint64(o.Jump.Uids), cluster.NodeID{}, nil)
 		return machine.Code(pb.Code_OK), err
 	case *pb.Command_Purge:
-		return d.purge(t, int(o.Purge.Limit))
+		return m.purgeOld(t, int(o.Purge.Limit))
 	case *pb.Command_Audit:
-		return d.audit(t, e, o.Audit)
+		return m.executeAudited(t, e, o.Audit)
 	case *pb.Command_KeepAudit:
-		return d.keepAudit(t, o.KeepAudit)
+		return m.keepAudit(t, o.KeepAudit)
 	default:
 		return machine.Code(pb.Code_INVALID), nil
 	}
 }
 
-// set writes a row whether or not there is one.
-func (d *Machine) set(t *machine.Tx, key, value []byte) (*pb.Result, error) {
+// putRow writes a row whether or not there is one.
+func (m *Machine) putRow(t *machine.Tx, key, value []byte) (*pb.Result, error) {
 	old, _, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
@@ -147,8 +147,8 @@ func (d *Machine) set(t *machine.Tx, key, value []byte) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), err
 }
 
-// drop removes a row that must be there.
-func (d *Machine) drop(t *machine.Tx, key []byte) (*pb.Result, error) {
+// deleteRow removes a row that must be there.
+func (m *Machine) deleteRow(t *machine.Tx, key []byte) (*pb.Result, error) {
 	old, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
@@ -159,18 +159,18 @@ func (d *Machine) drop(t *machine.Tx, key []byte) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), t.Delete(key, old)
 }
 
-func (d *Machine) groupKey(g uint32) []byte {
-	return append(d.TableKey(nil, tabGroup), byte(g>>24), byte(g>>16), byte(g>>8), byte(g))
+func (m *Machine) groupKey(g uint32) []byte {
+	return append(m.TableKey(nil, tabGroup), byte(g>>24), byte(g>>16), byte(g>>8), byte(g))
 }
 
-func (d *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
-	key := d.IDKey(nil, tabNode, c.Id)
+func (m *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
+	key := m.IDKey(nil, tabNode, c.Id)
 	var old NodeRow
 	at, found, err := t.Fetch(key, func(v []byte) error { return old.decode(bytes.Clone(v)) })
 	if err != nil {
 		return nil, err
 	}
-	nameKey := d.IDKey(nil, tabNodeName, []byte(c.Name))
+	nameKey := m.IDKey(nil, tabNodeName, []byte(c.Name))
 	var holder []byte
 	_, taken, err := t.Fetch(nameKey, func(v []byte) error { holder = bytes.Clone(v); return nil })
 	if err != nil {
@@ -183,7 +183,7 @@ func (d *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
 		return machine.Code(pb.Code_NO_SUCH), nil
 	}
 	if found && old.Name != c.Name {
-		k := d.IDKey(nil, tabNodeName, []byte(old.Name))
+		k := m.IDKey(nil, tabNodeName, []byte(old.Name))
 		if err := t.Delete(k, t.Hash(k, c.Id)); err != nil {
 			return nil, err
 		}
@@ -201,8 +201,8 @@ func (d *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), err
 }
 
-func (d *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error) {
-	key := d.IDKey(nil, tabNode, c.Id)
+func (m *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error) {
+	key := m.IDKey(nil, tabNode, c.Id)
 	var n NodeRow
 	at, found, err := t.Fetch(key, func(v []byte) error { return n.decode(bytes.Clone(v)) })
 	if err != nil {
@@ -211,20 +211,20 @@ func (d *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error
 	if !found {
 		return machine.Code(pb.Code_NO_SUCH), nil
 	}
-	nameKey := d.IDKey(nil, tabNodeName, []byte(n.Name))
+	nameKey := m.IDKey(nil, tabNodeName, []byte(n.Name))
 	if err := t.Delete(nameKey, t.Hash(nameKey, c.Id)); err != nil {
 		return nil, err
 	}
 	if c.Stolen {
 		// With the node's state and root key, a thief can forge a proof for any token
 		// (H6).
-		if err := d.dropRows(t, d.TableKey(nil, tabToken)); err != nil {
+		if err := m.dropRows(t, m.TableKey(nil, tabToken)); err != nil {
 			return nil, err
 		}
-		if err := d.rootsStolen(t); err != nil {
+		if err := m.rootsStolen(t); err != nil {
 			return nil, err
 		}
-	} else if err := d.dropTokensOf(t, n.PublicKey); err != nil {
+	} else if err := m.dropTokensOf(t, n.PublicKey); err != nil {
 		return nil, err
 	}
 	return machine.Code(pb.Code_OK), t.Delete(key, at)
@@ -232,8 +232,8 @@ func (d *Machine) removeNode(t *machine.Tx, c *pb.RemoveNode) (*pb.Result, error
 
 // dropTokensOf removes the tokens bound to a node's key: with one that has not
 // expired an evicted node could join again and be given the keys (H6).
-func (d *Machine) dropTokensOf(t *machine.Tx, publicKey []byte) error {
-	return t.Scan(d.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
+func (m *Machine) dropTokensOf(t *machine.Tx, publicKey []byte) error {
+	return t.Scan(m.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
 		var row TokenRow
 		if err := row.decode(v); err != nil {
 			return false, err
@@ -245,8 +245,8 @@ func (d *Machine) dropTokensOf(t *machine.Tx, publicKey []byte) error {
 	})
 }
 
-func (d *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
-	key := d.IDKey(nil, tabToken, c.Id)
+func (m *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
+	key := m.IDKey(nil, tabToken, c.Id)
 	_, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
@@ -254,7 +254,7 @@ func (d *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
 	if found {
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if err := d.dropStaleTokens(t); err != nil {
+	if err := m.dropStaleTokens(t); err != nil {
 		return nil, err
 	}
 	_, err = t.Put(key, machine.Absent, (&TokenRow{Verifier: c.Verifier, Expires: c.Expires}).encode(nil))
@@ -262,13 +262,13 @@ func (d *Machine) putToken(t *machine.Tx, c *pb.PutToken) (*pb.Result, error) {
 }
 
 // dropStaleTokens removes expired tokens, which bounds the table.
-func (d *Machine) dropStaleTokens(t *machine.Tx) error {
-	return t.Scan(d.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
+func (m *Machine) dropStaleTokens(t *machine.Tx) error {
+	return t.Scan(m.TableKey(nil, tabToken), func(k, v []byte) (bool, error) {
 		var row TokenRow
 		if err := row.decode(v); err != nil {
 			return false, err
 		}
-		if row.Expires >= d.EntryTime() {
+		if row.Expires >= m.EntryTime() {
 			return true, nil
 		}
 		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
@@ -277,8 +277,8 @@ func (d *Machine) dropStaleTokens(t *machine.Tx) error {
 
 // useToken binds a token to the first public key that uses it. The same key
 // may repeat that until the token expires; another is refused (H19).
-func (d *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
-	key := d.IDKey(nil, tabToken, c.Id)
+func (m *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
+	key := m.IDKey(nil, tabToken, c.Id)
 	var row TokenRow
 	at, found, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
 	switch {
@@ -286,7 +286,7 @@ func (d *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
 		return nil, err
 	case !found:
 		return machine.Code(pb.Code_NO_SUCH), nil
-	case row.Expires < d.EntryTime():
+	case row.Expires < m.EntryTime():
 		return machine.Code(pb.Code_EXPIRED), nil
 	case len(row.PublicKey) > 0 && !bytes.Equal(row.PublicKey, c.PublicKey):
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
@@ -296,8 +296,8 @@ func (d *Machine) useToken(t *machine.Tx, c *pb.UseToken) (*pb.Result, error) {
 	return machine.Code(pb.Code_OK), err
 }
 
-func (d *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error) {
-	key := d.IDKey(nil, tabSetting, []byte(c.Name))
+func (m *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error) {
+	key := m.IDKey(nil, tabSetting, []byte(c.Name))
 	var row SettingRow
 	at, _, err := t.Fetch(key, func(v []byte) error { return row.decode(bytes.Clone(v)) })
 	if err != nil {
@@ -313,27 +313,27 @@ func (d *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error
 }
 
 // fetchAccount reads an account for an update. at is absent if there is none.
-func (d *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at machine.Sum, found bool, err error) {
+func (m *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at machine.Sum, found bool, err error) {
 	row.ID = mailstore.AccountID(id)
-	at, found, err = t.Fetch(d.NumberKey(nil, tabDirAccount, id), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	at, found, err = t.Fetch(m.NumberKey(nil, tabDirAccount, id), func(v []byte) error { return row.decode(bytes.Clone(v)) })
 	return row, at, found, err
 }
 
 // putAccount writes an account back; caches compare the version.
-func (d *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) error {
+func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) error {
 	row.Version++
-	_, err := t.Put(d.AccountKey(nil, tabDirAccount, row.ID), at, row.encode(nil))
+	_, err := t.Put(m.AccountKey(nil, tabDirAccount, row.ID), at, row.encode(nil))
 	return err
 }
 
 // addAccount makes an account in status OPENING. Repeating the same one is no
 // error, so that the plan over both groups can be taken up again (H14).
-func (d *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
-	row, _, found, err := d.fetchAccount(t, c.Id)
+func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
+	row, _, found, err := m.fetchAccount(t, c.Id)
 	if err != nil {
 		return nil, err
 	}
-	owner, taken, err := d.owner(t, c.Address.Hash)
+	owner, taken, err := m.addressOwner(t, c.Address.Hash)
 	if err != nil {
 		return nil, err
 	}
@@ -350,35 +350,35 @@ func (d *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 	row.Status = pb.AccountStatus_OPENING
 	row.WrappedKeys = c.WrappedKeys
 	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
-	row.Created = d.EntryTime()
+	row.Created = m.EntryTime()
 	row.Main = mailstore.Hash(c.Address.Hash)
 	row.Credentials, row.Addresses = 1, 1
-	if err := d.bindAddress(t, row.ID, c.Address); err != nil {
+	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
 		return nil, err
 	}
-	if _, err := t.Put(d.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
+	if _, err := t.Put(m.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
 		return nil, err
 	}
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, machine.Absent)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, machine.Absent)
 }
 
-// owner returns the account an address belongs to.
-func (d *Machine) owner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
+// addressOwner returns the account an address belongs to.
+func (m *Machine) addressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
 	var row AddressRow
-	_, taken, err = t.Fetch(d.IDKey(nil, tabAddress, hash), row.decode)
+	_, taken, err = t.Fetch(m.IDKey(nil, tabAddress, hash), row.decode)
 	return row.Account, taken, err
 }
 
-func (d *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
-	if _, err := t.Put(d.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
+func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
+	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
 		return err
 	}
-	_, err := t.Put(d.HashKey(nil, tabAccAddress, a, n.Hash), machine.Absent, nil)
+	_, err := t.Put(m.HashKey(nil, tabAccAddress, a, n.Hash), machine.Absent, nil)
 	return err
 }
 
-func (d *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byte) error {
-	key := d.IDKey(nil, tabAddress, hash)
+func (m *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byte) error {
+	key := m.IDKey(nil, tabAddress, hash)
 	at, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return err
@@ -389,13 +389,13 @@ func (d *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byt
 	if err := t.Delete(key, at); err != nil {
 		return err
 	}
-	key = d.HashKey(nil, tabAccAddress, a, hash)
+	key = m.HashKey(nil, tabAccAddress, a, hash)
 	return t.Delete(key, t.Hash(key, nil))
 }
 
 // openAccount is fetchAccount for commands on accounts that are not closed.
-func (d *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum, pb.Code, error) {
-	row, at, found, err := d.fetchAccount(t, id)
+func (m *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum, pb.Code, error) {
+	row, at, found, err := m.fetchAccount(t, id)
 	switch {
 	case err != nil:
 		return row, at, 0, err
@@ -409,8 +409,8 @@ func (d *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum
 
 // setStatus changes an account's status. Setting the current status succeeds
 // regardless of from, because plans are repeated.
-func (d *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, error) {
-	row, at, found, err := d.fetchAccount(t, c.Id)
+func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, error) {
+	row, at, found, err := m.fetchAccount(t, c.Id)
 	switch {
 	case err != nil:
 		return nil, err
@@ -424,27 +424,27 @@ func (d *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, 
 		return machine.Code(pb.Code_GONE), nil // closing is irreversible
 	}
 	row.Status = c.Status
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (d *Machine) setQuota(t *machine.Tx, c *pb.SetQuota) (*pb.Result, error) {
-	row, at, cd, err := d.openAccount(t, c.Id)
+func (m *Machine) setQuota(t *machine.Tx, c *pb.SetQuota) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Id)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
 	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (d *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
-	row, at, cd, err := d.openAccount(t, c.Account)
+func (m *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
 	if c.Version != nil && *c.Version != row.Version {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
-	key := d.HashKey(nil, tabCredential, row.ID, c.Credential.Id)
+	key := m.HashKey(nil, tabCredential, row.ID, c.Credential.Id)
 	old, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
@@ -456,7 +456,7 @@ func (d *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result,
 		return machine.Code(pb.Code_LIMIT), nil
 	}
 	if c.Only {
-		if err := d.dropRows(t, d.AccountKey(nil, tabCredential, row.ID)); err != nil {
+		if err := m.dropRows(t, m.AccountKey(nil, tabCredential, row.ID)); err != nil {
 			return nil, err
 		}
 		old, found, row.Credentials = machine.Absent, false, 0
@@ -467,28 +467,28 @@ func (d *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result,
 	if _, err := t.Put(key, old, credentialOf(c.Credential).encode(nil)); err != nil {
 		return nil, err
 	}
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (d *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.Result, error) {
-	row, at, cd, err := d.openAccount(t, c.Account)
+func (m *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	res, err := d.drop(t, d.HashKey(nil, tabCredential, row.ID, c.Id))
+	res, err := m.deleteRow(t, m.HashKey(nil, tabCredential, row.ID, c.Id))
 	if err != nil || res.Code != pb.Code_OK {
 		return res, err
 	}
 	row.Credentials--
-	return res, d.putAccount(t, &row, at)
+	return res, m.putAccount(t, &row, at)
 }
 
-func (d *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error) {
-	row, at, cd, err := d.openAccount(t, c.Account)
+func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	owner, taken, err := d.owner(t, c.Address.Hash)
+	owner, taken, err := m.addressOwner(t, c.Address.Hash)
 	switch {
 	case err != nil:
 		return nil, err
@@ -499,19 +499,19 @@ func (d *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error
 	case row.Addresses >= MaxAddresses:
 		return machine.Code(pb.Code_LIMIT), nil
 	}
-	if err := d.bindAddress(t, row.ID, c.Address); err != nil {
+	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
 		return nil, err
 	}
 	row.Addresses++
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (d *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result, error) {
-	row, at, cd, err := d.openAccount(t, c.Account)
+func (m *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	owner, taken, err := d.owner(t, c.Hash)
+	owner, taken, err := m.addressOwner(t, c.Hash)
 	switch {
 	case err != nil:
 		return nil, err
@@ -520,17 +520,17 @@ func (d *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result,
 	case string(row.Main[:]) == string(c.Hash):
 		return machine.Code(pb.Code_NOT_PERMITTED), nil // an account keeps its main address
 	}
-	if err := d.unbindAddress(t, row.ID, c.Hash); err != nil {
+	if err := m.unbindAddress(t, row.ID, c.Hash); err != nil {
 		return nil, err
 	}
 	row.Addresses--
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
 // shredAccount destroys a closing account's keys, credentials, addresses and share
 // records. The row stays, because ids are never reused.
-func (d *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, error) {
-	row, at, found, err := d.fetchAccount(t, c.Id)
+func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, error) {
+	row, at, found, err := m.fetchAccount(t, c.Id)
 	switch {
 	case err != nil:
 		return nil, err
@@ -539,7 +539,7 @@ func (d *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	case row.Status < pb.AccountStatus_CLOSING:
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
-	p := d.AccountKey(nil, tabAccAddress, row.ID)
+	p := m.AccountKey(nil, tabAccAddress, row.ID)
 	var hashes [][]byte
 	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
 		hashes = append(hashes, bytes.Clone(k[len(p):]))
@@ -548,21 +548,21 @@ func (d *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 		return nil, err
 	}
 	for _, h := range hashes {
-		if err := d.unbindAddress(t, row.ID, h); err != nil {
+		if err := m.unbindAddress(t, row.ID, h); err != nil {
 			return nil, err
 		}
 	}
-	if err := d.dropRows(t, d.AccountKey(nil, tabCredential, row.ID)); err != nil {
+	if err := m.dropRows(t, m.AccountKey(nil, tabCredential, row.ID)); err != nil {
 		return nil, err
 	}
-	if err := d.dropShares(t, row.ID); err != nil {
+	if err := m.dropShares(t, row.ID); err != nil {
 		return nil, err
 	}
 	row.WrappedKeys, row.Credentials, row.Addresses, row.Main = nil, 0, 0, mailstore.Hash{}
-	return machine.Code(pb.Code_OK), d.putAccount(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
-func (d *Machine) dropRows(t *machine.Tx, prefix []byte) error {
+func (m *Machine) dropRows(t *machine.Tx, prefix []byte) error {
 	return t.Scan(prefix, func(k, v []byte) (bool, error) {
 		return true, t.Delete(slices.Clone(k), t.Hash(k, v))
 	})

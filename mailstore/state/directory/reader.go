@@ -16,8 +16,8 @@ import (
 type Reader struct{ machine.Snapshot }
 
 // Read opens a reader of the currently applied state.
-func (d *Machine) Read() *Reader {
-	return &Reader{d.Snapshot()}
+func (m *Machine) Read() *Reader {
+	return &Reader{m.Snapshot()}
 }
 
 // Nodes returns every member in the order of their ids.
@@ -179,22 +179,22 @@ func (r *Reader) Settings(prefix string, fn func(*SettingRow) error) error {
 //  7. one root key at most is current, one is handed out, and nothing is sealed
 //     under a destroyed one;
 //  14. remembered operations and their ages match one to one.
-func (d *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
-	r := d.Read()
-	c := &checker{d.Checker(ctx, &r.Snapshot)}
+func (m *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
+	r := m.Read()
+	c := &checker{m.Checker(ctx, &r.Snapshot)}
 	return c.Run(
-		func() error { return c.nodes(r) },
+		func() error { return c.checkNodes(r) },
 		func() error { return c.directoryAccounts(r) },
-		func() error { return c.shares(r) },
-		func() error { return c.audit(r) },
-		func() error { return c.roots(r) },
+		func() error { return c.checkShares(r) },
+		func() error { return c.checkAudit(r) },
+		func() error { return c.checkRoots(r) },
 	)
 }
 
 // checker checks the rules of the directory.
 type checker struct{ *machine.Checker }
 
-func (c *checker) nodes(r *Reader) error {
+func (c *checker) checkNodes(r *Reader) error {
 	nodes, err := r.Nodes()
 	if err != nil {
 		return err

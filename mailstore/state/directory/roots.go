@@ -79,12 +79,12 @@ func rootKey(k *machine.Keys, epoch uint32) []byte {
 
 // sealedForNobody reports whether a command carries a value sealed under a destroyed
 // root key. Its proposer was behind, and the value could never be opened.
-func (d *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
+func (m *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
 	var sealed []byte
 	switch o := c.Op.(type) {
 	case *pb.Command_Reseal:
 		for _, it := range o.Reseal.Items {
-			if lost, err := d.destroyed(t, it.Sealed); err != nil || lost {
+			if lost, err := m.usesDestroyedRoot(t, it.Sealed); err != nil || lost {
 				return lost, err
 			}
 		}
@@ -99,23 +99,23 @@ func (d *Machine) sealedForNobody(t *machine.Tx, c *pb.Command) (bool, error) {
 			sealed = o.PutSetting.Value
 		}
 	}
-	return d.destroyed(t, sealed)
+	return m.usesDestroyedRoot(t, sealed)
 }
 
-// destroyed reports whether a value is sealed under a root key that is destroyed.
-func (d *Machine) destroyed(t *machine.Tx, sealed []byte) (bool, error) {
+// usesDestroyedRoot reports whether a value is sealed under a root key that is destroyed.
+func (m *Machine) usesDestroyedRoot(t *machine.Tx, sealed []byte) (bool, error) {
 	e := sealedEpoch(sealed)
 	if e == 0 {
 		return false, nil
 	}
 	var row RootRow
-	found, err := t.Get(rootKey(&d.Keys, e), row.decode)
+	found, err := t.Get(rootKey(&m.Keys, e), row.decode)
 	return found && row.State == RootDestroyed, err
 }
 
-// roots reads the root keys for change, in the order of their epochs.
-func (d *Machine) roots(t *machine.Tx) (rows []RootRow, at []machine.Sum, err error) {
-	err = t.Scan(d.TableKey(nil, tabRoot), func(k, v []byte) (bool, error) {
+// readRoots reads the root keys for change, in the order of their epochs.
+func (m *Machine) readRoots(t *machine.Tx) (rows []RootRow, at []machine.Sum, err error) {
+	err = t.Scan(m.TableKey(nil, tabRoot), func(k, v []byte) (bool, error) {
 		row := RootRow{Epoch: binary.BigEndian.Uint32(k[machine.PrefixLen+1:])}
 		rows, at = append(rows, row), append(at, t.Hash(k, v))
 		return true, rows[len(rows)-1].decode(v)
@@ -123,19 +123,19 @@ func (d *Machine) roots(t *machine.Tx) (rows []RootRow, at []machine.Sum, err er
 	return rows, at, err
 }
 
-func (d *Machine) putRoot(t *machine.Tx, row *RootRow, old machine.Sum) error {
-	_, err := t.Put(rootKey(&d.Keys, row.Epoch), old, row.encode(nil))
+func (m *Machine) putRoot(t *machine.Tx, row *RootRow, old machine.Sum) error {
+	_, err := t.Put(rootKey(&m.Keys, row.Epoch), old, row.encode(nil))
 	return err
 }
 
-func (d *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) {
-	rows, at, err := d.roots(t)
+func (m *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) {
+	rows, at, err := m.readRoots(t)
 	if err != nil {
 		return nil, err
 	}
 	next := RootRow{Epoch: c.Epoch, State: RootSpreading, Mark: [16]byte(c.Mark), Created: c.Created}
 	if next.Created == 0 {
-		next.Created = d.EntryTime()
+		next.Created = m.EntryTime()
 	}
 	if i := slices.IndexFunc(rows, func(r RootRow) bool { return r.Epoch == c.Epoch }); i >= 0 {
 		if rows[i].Mark == next.Mark {
@@ -158,28 +158,28 @@ func (d *Machine) beginRoot(t *machine.Tx, c *pb.BeginRoot) (*pb.Result, error) 
 		}
 		// Nothing was ever sealed under it.
 		rows[i].State = RootDestroyed
-		if err := d.putRoot(t, &rows[i], at[i]); err != nil {
+		if err := m.putRoot(t, &rows[i], at[i]); err != nil {
 			return nil, err
 		}
 	}
-	return machine.Code(pb.Code_OK), d.putRoot(t, &next, machine.Absent)
+	return machine.Code(pb.Code_OK), m.putRoot(t, &next, machine.Absent)
 }
 
 // rootsStolen marks every root key as stolen.
-func (d *Machine) rootsStolen(t *machine.Tx) error {
-	rows, at, err := d.roots(t)
+func (m *Machine) rootsStolen(t *machine.Tx) error {
+	rows, at, err := m.readRoots(t)
 	for i := range rows {
 		if err != nil || rows[i].State == RootDestroyed || rows[i].Stolen {
 			continue
 		}
 		rows[i].Stolen = true
-		err = d.putRoot(t, &rows[i], at[i])
+		err = m.putRoot(t, &rows[i], at[i])
 	}
 	return err
 }
 
-func (d *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
-	rows, at, err := d.roots(t)
+func (m *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
+	rows, at, err := m.readRoots(t)
 	if err != nil {
 		return nil, err
 	}
@@ -195,13 +195,13 @@ func (d *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
 	for j := range rows {
 		switch {
 		case j == i:
-			rows[j].State, rows[j].Since = RootCurrent, d.EntryTime()
+			rows[j].State, rows[j].Since = RootCurrent, m.EntryTime()
 		case rows[j].State == RootCurrent:
 			rows[j].State = RootRetiring
 		default:
 			continue
 		}
-		if err := d.putRoot(t, &rows[j], at[j]); err != nil {
+		if err := m.putRoot(t, &rows[j], at[j]); err != nil {
 			return nil, err
 		}
 	}
@@ -210,9 +210,9 @@ func (d *Machine) useRoot(t *machine.Tx, c *pb.UseRoot) (*pb.Result, error) {
 
 // dropRoot checks every sealed value itself, because the proposer's view may be stale
 // and destroying a key too early loses mail.
-func (d *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
+func (m *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
 	row := RootRow{Epoch: c.Epoch}
-	at, found, err := t.Fetch(rootKey(&d.Keys, c.Epoch), row.decode)
+	at, found, err := t.Fetch(rootKey(&m.Keys, c.Epoch), row.decode)
 	switch {
 	case err != nil:
 		return nil, err
@@ -224,7 +224,7 @@ func (d *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
 		return machine.Code(pb.Code_CONFLICT), nil
 	}
 	used := false
-	if err := scanSealed(d.Keys, t.Scan, func(s Sealed) (bool, error) {
+	if err := scanSealed(m.Keys, t.Scan, func(s Sealed) (bool, error) {
 		used = sealedEpoch(s.Value) == c.Epoch
 		return !used, nil
 	}); err != nil {
@@ -237,22 +237,22 @@ func (d *Machine) dropRoot(t *machine.Tx, c *pb.DropRoot) (*pb.Result, error) {
 	// earlier state that needs it.
 	t.Sync = true
 	row.State = RootDestroyed
-	return machine.Code(pb.Code_OK), d.putRoot(t, &row, at)
+	return machine.Code(pb.Code_OK), m.putRoot(t, &row, at)
 }
 
-// reseal replaces the values that are unchanged since the proposer read them.
+// resealValues replaces the values that are unchanged since the proposer read them.
 // Resealing an account's keys does not count as a change of the account.
-func (d *Machine) reseal(t *machine.Tx, c *pb.Reseal) (*pb.Result, error) {
+func (m *Machine) resealValues(t *machine.Tx, c *pb.Reseal) (*pb.Result, error) {
 	n := uint64(0)
 	for _, it := range c.Items {
-		row, key := sealedRow(d.Keys, it.What, it.Key)
+		row, key := sealedRow(m.Keys, it.What, it.Key)
 		if row == nil {
 			return machine.Code(pb.Code_INVALID), nil
 		}
 		same := false
 		at, found, err := t.Fetch(key, func(v []byte) error {
 			err := row.decode(bytes.Clone(v))
-			same = err == nil && bytes.Equal(*row.sealed(), it.Old)
+			same = err == nil && bytes.Equal(*row.sealedField(), it.Old)
 			return err
 		})
 		if err != nil {
@@ -261,7 +261,7 @@ func (d *Machine) reseal(t *machine.Tx, c *pb.Reseal) (*pb.Result, error) {
 		if !found || !same {
 			continue
 		}
-		*row.sealed() = it.Sealed
+		*row.sealedField() = it.Sealed
 		if _, err := t.Put(key, at, row.encode(nil)); err != nil {
 			return nil, err
 		}
@@ -284,14 +284,14 @@ func (s Sealed) Epoch() uint32 { return sealedEpoch(s.Value) }
 type sealer interface {
 	encode([]byte) []byte
 	decode([]byte) error
-	sealed() *[]byte
+	sealedField() *[]byte
 }
 
-func (r *AccountRow) sealed() *[]byte { return &r.WrappedKeys }
+func (r *AccountRow) sealedField() *[]byte { return &r.WrappedKeys }
 
-func (r *TokenRow) sealed() *[]byte { return &r.Verifier }
+func (r *TokenRow) sealedField() *[]byte { return &r.Verifier }
 
-func (r *SettingRow) sealed() *[]byte { return &r.Value }
+func (r *SettingRow) sealedField() *[]byte { return &r.Value }
 
 // domainRow is a domain's, which is nothing but its sealed name.
 type domainRow struct{ name []byte }
@@ -300,7 +300,7 @@ func (r *domainRow) encode(b []byte) []byte { return append(b, r.name...) }
 
 func (r *domainRow) decode(v []byte) error { r.name = v; return nil }
 
-func (r *domainRow) sealed() *[]byte { return &r.name }
+func (r *domainRow) sealedField() *[]byte { return &r.name }
 
 // sealedTables are all places of the directory with values under a root key.
 var sealedTables = []struct {
@@ -335,8 +335,8 @@ func scanSealed(k machine.Keys, scan func(prefix []byte, fn func(k, v []byte) (b
 				return true, nil
 			}
 			err := row.decode(v)
-			if err == nil && len(*row.sealed()) > 0 {
-				more, err = fn(Sealed{s.what, id, *row.sealed()})
+			if err == nil && len(*row.sealedField()) > 0 {
+				more, err = fn(Sealed{s.what, id, *row.sealedField()})
 			}
 			return more, err
 		}); err != nil || !more {
@@ -378,7 +378,7 @@ func (r *Reader) Sealed(fn func(Sealed) (bool, error)) error {
 	}, fn)
 }
 
-func (c *checker) roots(r *Reader) error {
+func (c *checker) checkRoots(r *Reader) error {
 	rows, err := r.Roots()
 	if err != nil {
 		return err

@@ -34,14 +34,14 @@ func pairKey(k *machine.Keys, b []byte, t byte, x, y mailstore.AccountID) []byte
 }
 
 // putShare refuses accounts that are closing: their shares are taken away.
-func (d *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb.Result, error) {
+func (m *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb.Result, error) {
 	for _, id := range []uint64{c.Owner, c.Grantee} {
-		if _, _, cd, err := d.openAccount(t, id); err != nil || cd != pb.Code_OK {
+		if _, _, cd, err := m.openAccount(t, id); err != nil || cd != pb.Code_OK {
 			return machine.Code(cd), err
 		}
 	}
 	owner, grantee := mailstore.AccountID(c.Owner), mailstore.AccountID(c.Grantee)
-	key := pairKey(&d.Keys, nil, tabShare, grantee, owner)
+	key := pairKey(&m.Keys, nil, tabShare, grantee, owner)
 	at, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return nil, err
@@ -50,17 +50,17 @@ func (d *Machine) putShare(t *machine.Tx, e *cluster.Entry, c *pb.PutShare) (*pb
 		return nil, err
 	}
 	if !found {
-		if _, err := t.Put(pairKey(&d.Keys, nil, tabShared, owner, grantee), machine.Absent, nil); err != nil {
+		if _, err := t.Put(pairKey(&m.Keys, nil, tabShared, owner, grantee), machine.Absent, nil); err != nil {
 			return nil, err
 		}
 	}
 	return &pb.Result{Version: e.Index}, nil
 }
 
-func (d *Machine) removeShare(t *machine.Tx, c *pb.RemoveShare) (*pb.Result, error) {
+func (m *Machine) removeShare(t *machine.Tx, c *pb.RemoveShare) (*pb.Result, error) {
 	owner, grantee := mailstore.AccountID(c.Owner), mailstore.AccountID(c.Grantee)
 	var row ShareRow
-	_, found, err := t.Fetch(pairKey(&d.Keys, nil, tabShare, grantee, owner), row.decode)
+	_, found, err := t.Fetch(pairKey(&m.Keys, nil, tabShare, grantee, owner), row.decode)
 	switch {
 	case err != nil:
 		return nil, err
@@ -69,12 +69,12 @@ func (d *Machine) removeShare(t *machine.Tx, c *pb.RemoveShare) (*pb.Result, err
 	case row.Version != c.Version:
 		return &pb.Result{Code: pb.Code_CONFLICT, Version: row.Version}, nil
 	}
-	return machine.Code(pb.Code_OK), d.dropShare(t, owner, grantee)
+	return machine.Code(pb.Code_OK), m.dropShare(t, owner, grantee)
 }
 
 // dropShare removes a share that is there.
-func (d *Machine) dropShare(t *machine.Tx, owner, grantee mailstore.AccountID) error {
-	key := pairKey(&d.Keys, nil, tabShare, grantee, owner)
+func (m *Machine) dropShare(t *machine.Tx, owner, grantee mailstore.AccountID) error {
+	key := pairKey(&m.Keys, nil, tabShare, grantee, owner)
 	at, found, err := t.Fetch(key, nil)
 	if err != nil {
 		return err
@@ -85,21 +85,21 @@ func (d *Machine) dropShare(t *machine.Tx, owner, grantee mailstore.AccountID) e
 	if err := t.Delete(key, at); err != nil {
 		return err
 	}
-	key = pairKey(&d.Keys, nil, tabShared, owner, grantee)
+	key = pairKey(&m.Keys, nil, tabShared, owner, grantee)
 	return t.Delete(key, t.Hash(key, nil))
 }
 
 // dropShares removes an account's shares as owner and as grantee.
-func (d *Machine) dropShares(t *machine.Tx, id mailstore.AccountID) error {
+func (m *Machine) dropShares(t *machine.Tx, id mailstore.AccountID) error {
 	var rows []ShareRow
-	p := d.AccountKey(nil, tabShare, id)
+	p := m.AccountKey(nil, tabShare, id)
 	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
 		rows = append(rows, ShareRow{Owner: mailstore.AccountID(binary.BigEndian.Uint64(k[len(p):])), Grantee: id})
 		return true, nil
 	}); err != nil {
 		return err
 	}
-	p = d.AccountKey(nil, tabShared, id)
+	p = m.AccountKey(nil, tabShared, id)
 	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
 		rows = append(rows, ShareRow{Owner: id, Grantee: mailstore.AccountID(binary.BigEndian.Uint64(k[len(p):]))})
 		return true, nil
@@ -107,7 +107,7 @@ func (d *Machine) dropShares(t *machine.Tx, id mailstore.AccountID) error {
 		return err
 	}
 	for i := range rows {
-		if err := d.dropShare(t, rows[i].Owner, rows[i].Grantee); err != nil {
+		if err := m.dropShare(t, rows[i].Owner, rows[i].Grantee); err != nil {
 			return err
 		}
 	}
@@ -168,8 +168,8 @@ func (r *Reader) Share(owner, grantee mailstore.AccountID) (ShareRow, bool, erro
 	return row, found, err
 }
 
-// shares checks rule 6.
-func (c *checker) shares(r *Reader) error {
+// checkShares checks rule 6.
+func (c *checker) checkShares(r *Reader) error {
 	n := 0
 	err := c.Scan(c.TableKey(nil, tabShare), func(k, v []byte) error {
 		if len(k) != 16 {

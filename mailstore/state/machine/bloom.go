@@ -45,24 +45,24 @@ type seen struct {
 // filter is a Bloom filter with all probes of a key in one line of the
 // processor's cache.
 type filter struct {
-	lines [][8]uint64
-	room  int64
-	n     atomic.Int64
-	ready atomic.Bool // it has every key of the database
+	lines    [][8]uint64
+	capacity int64
+	n        atomic.Int64
+	ready    atomic.Bool // it has every key of the database
 }
 
-func newFilter(room int64) *filter {
-	return &filter{lines: make([][8]uint64, room*seenBits/512), room: room}
+func newFilter(capacity int64) *filter {
+	return &filter{lines: make([][8]uint64, capacity*seenBits/512), capacity: capacity}
 }
 
-// probe returns the line of a key and its four bits there.
-func (f *filter) probe(key []byte) (line *[8]uint64, bits uint64) {
+// bitPositions returns the line of a key and its four bits there.
+func (f *filter) bitPositions(key []byte) (line *[8]uint64, bits uint64) {
 	h := xxhash.Sum64(key[PrefixLen:])
 	return &f.lines[(h>>32)*uint64(len(f.lines))>>32], h * 0x9e3779b97f4a7c15 >> 28
 }
 
 func (f *filter) add(key []byte) {
-	line, bits := f.probe(key)
+	line, bits := f.bitPositions(key)
 	fresh := false
 	for range 4 {
 		bit := uint64(1) << (bits & 63)
@@ -75,7 +75,7 @@ func (f *filter) add(key []byte) {
 }
 
 func (f *filter) has(key []byte) bool {
-	line, bits := f.probe(key)
+	line, bits := f.bitPositions(key)
 	for range 4 {
 		if atomic.LoadUint64(&line[bits>>6&7])&(1<<(bits&63)) == 0 {
 			return false
@@ -89,21 +89,21 @@ func seenTable(key []byte) bool {
 	return key[PrefixLen] >= seenFirst && key[PrefixLen] <= seenLast
 }
 
-// watch starts tracking a group's keys. From then on, every written key must go
+// trackKeys starts tracking a group's keys. From then on, every written key must go
 // through add.
-func watch(db *pebble.DB, k Keys, missed func(error)) (*seen, error) {
+func trackKeys(db *pebble.DB, k Keys, missed func(error)) (*seen, error) {
 	s := &seen{db: db, keys: k, missed: missed}
 	size, err := db.EstimateDiskUsage(k.TableKey(nil, seenFirst), k.TableKey(nil, seenLast+1))
 	if err != nil {
 		return nil, err
 	}
-	room := int64(seenLeast)
-	for room < int64(size/seenRow)*2 {
-		room *= 2
+	capacity := int64(seenLeast)
+	for capacity < int64(size/seenRow)*2 {
+		capacity *= 2
 	}
-	if room <= seenMost {
-		s.cur = newFilter(room)
-		s.fill(s.cur)
+	if capacity <= seenMost {
+		s.cur = newFilter(capacity)
+		s.fillInBackground(s.cur)
 	}
 	return s, nil
 }
@@ -127,37 +127,37 @@ func (s *seen) add(key []byte) {
 	}
 }
 
-// grow starts a larger filter when the current one is full. It is called before an
+// growFilter starts a larger filter when the current one is full. It is called before an
 // Apply writes, because fill sees only committed rows.
-func (s *seen) grow() {
+func (s *seen) growFilter() {
 	switch {
 	case s.cur == nil:
 	case s.next != nil:
 		if s.next.ready.Load() {
 			s.cur, s.next = s.next, nil
 		}
-	case s.cur.n.Load() <= s.cur.room || !s.cur.ready.Load():
-	case s.cur.room >= seenMost:
+	case s.cur.n.Load() <= s.cur.capacity || !s.cur.ready.Load():
+	case s.cur.capacity >= seenMost:
 		s.cur = nil
 	default:
-		s.next = newFilter(min(s.cur.room*4, seenMost))
-		s.fill(s.next)
+		s.next = newFilter(min(s.cur.capacity*4, seenMost))
+		s.fillInBackground(s.next)
 	}
 }
 
-// absent reports that a row is surely not there.
-func (s *seen) absent(key []byte) bool {
+// isSurelyAbsent reports that a row is surely not there.
+func (s *seen) isSurelyAbsent(key []byte) bool {
 	return s.cur != nil && seenTable(key) && s.cur.ready.Load() && !s.cur.has(key)
 }
 
-// fill adds the database's keys in the background. Concurrent writes go through add
+// fillInBackground adds the database's keys in the background. Concurrent writes go through add
 // first, so no key is missed.
-func (s *seen) fill(f *filter) {
+func (s *seen) fillInBackground(f *filter) {
 	from, to := s.keys.TableKey(nil, seenFirst), s.keys.TableKey(nil, seenLast+1)
 	s.fills.Go(func() {
 		for from != nil {
 			var err error
-			if from, err = s.piece(f, from, to); err != nil {
+			if from, err = s.fillPiece(f, from, to); err != nil {
 				s.missed(err)
 				return
 			}
@@ -169,8 +169,8 @@ func (s *seen) fill(f *filter) {
 	})
 }
 
-// piece adds the keys from one on and returns where to go on, nil at the end.
-func (s *seen) piece(f *filter, from, to []byte) ([]byte, error) {
+// fillPiece adds the keys from one on and returns where to go on, nil at the end.
+func (s *seen) fillPiece(f *filter, from, to []byte) ([]byte, error) {
 	it, err := s.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
 	if err != nil {
 		return nil, err

@@ -36,7 +36,7 @@ func (r *rig) filled() *filter {
 	r.tb.Helper()
 	s := r.m.t.seen
 	s.fills.Wait()
-	s.grow()
+	s.growFilter()
 	if s.cur == nil || !s.cur.ready.Load() {
 		r.tb.Fatal("no filter")
 	}
@@ -48,13 +48,13 @@ func (r *rig) filled() *filter {
 func TestSeenGrows(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	r.filled()
-	r.m.t.seen.cur.room = 100
+	r.m.t.seen.cur.capacity = 100
 	for range 20 {
 		r.apply(r.puts(96)...)
 	}
 	f := r.filled()
-	if f.room < 400 {
-		t.Errorf("room for %d keys", f.room)
+	if f.capacity < 400 {
+		t.Errorf("room for %d keys", f.capacity)
 	}
 	if n := r.known(f); n < 20*64*3 {
 		t.Errorf("%d rows", n)

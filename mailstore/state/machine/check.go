@@ -27,7 +27,7 @@ func (c *Checker) Want(rule int, ok bool, format string, args ...any) {
 // Run checks rules 1, 2 and 14, which hold in every group, and then the given rules. It
 // closes the snapshot.
 func (c *Checker) Run(rules ...func() error) ([]Problem, error) {
-	for _, rule := range append([]func() error{c.rows, c.operations}, rules...) {
+	for _, rule := range append([]func() error{c.checkRows, c.checkOperations}, rules...) {
 		if err := rule(); err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
@@ -35,19 +35,19 @@ func (c *Checker) Run(rules ...func() error) ([]Problem, error) {
 	return c.problems, c.Close()
 }
 
-// rows checks rules 1 and 2.
-func (c *Checker) rows() error {
-	at, err := c.applied()
+// checkRows checks rules 1 and 2.
+func (c *Checker) checkRows() error {
+	at, err := c.readApplied()
 	if err != nil {
 		return err
 	}
-	s, err := c.total()
+	s, err := c.checkTotalHash()
 	c.Want(2, s == at.sum, "the rows give digest %s, the running one is %s", s.digest(), at.sum.digest())
 	return err
 }
 
-// total adds up the hashes of all rows and checks that their tables are known.
-func (c *Checker) total() (s Sum, err error) {
+// checkTotalHash adds up the hashes of all rows and checks that their tables are known.
+func (c *Checker) checkTotalHash() (s Sum, err error) {
 	var h hasher
 	n := 0
 	key := append([]byte{}, c.prefix[:]...)
@@ -72,7 +72,7 @@ func (c *Checker) total() (s Sum, err error) {
 	return s, err
 }
 
-func (c *Checker) operations() error {
+func (c *Checker) checkOperations() error {
 	ops := 0
 	if err := c.Scan(c.TableKey(nil, tabOp), func(_, v []byte) error {
 		ops++
@@ -126,10 +126,10 @@ func (m *Machine) Checker(ctx context.Context, s *Snapshot) *Checker {
 func (m *Machine) Recompute(ctx context.Context, rest func()) (got, running cluster.Digest, index uint64, err error) {
 	c := m.Checker(ctx, new(m.Snapshot()))
 	c.rest = rest
-	at, err := c.applied()
+	at, err := c.readApplied()
 	var s Sum
 	if err == nil {
-		s, err = c.total()
+		s, err = c.checkTotalHash()
 	}
 	if cerr := c.Close(); err == nil {
 		err = cerr

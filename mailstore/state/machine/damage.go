@@ -120,9 +120,9 @@ func (db *DB) deferDamage(err error) bool {
 	return true
 }
 
-// verified takes the result of verifyAtOpen and adds the damage kept by deferDamage.
+// finishVerify takes the result of verifyAtOpen and adds the damage kept by deferDamage.
 // After a success, damage is fatal again.
-func (db *DB) verified(err error) error {
+func (db *DB) finishVerify(err error) error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.damage != nil {

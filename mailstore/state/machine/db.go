@@ -42,14 +42,14 @@ type Options struct {
 // DB is the one Pebble database of a node, which holds the machines of all its
 // groups.
 type DB struct {
-	p     *pebble.DB
-	fs    vfs.FS
-	dir   string
-	stage string // where states to be installed are staged
-	opts  Options
-	log   *slog.Logger
-	fatal sync.Once
-	whole atomic.Bool // see Verified
+	p          *pebble.DB
+	fs         vfs.FS
+	dir        string
+	stage      string // where states to be installed are staged
+	opts       Options
+	log        *slog.Logger
+	fatal      sync.Once
+	isVerified atomic.Bool // see Verified
 
 	mu        sync.Mutex
 	machines  map[cluster.GroupID]*Machine
@@ -133,7 +133,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 	}
 	db.p = p
 	if opts.VerifyUpTo > 0 {
-		if err := db.verified(db.verifyAtOpen(doubt)); err != nil {
+		if err := db.finishVerify(db.verifyAtOpen(doubt)); err != nil {
 			return nil, errors.Join(err, db.Close())
 		}
 	}
@@ -251,8 +251,8 @@ func (db *DB) renewOptions() error {
 // bypasses the digest.
 func (db *DB) Pebble() *pebble.DB { return db.p }
 
-// claim registers the machine of a group: there is one at a time.
-func (db *DB) claim(m *Machine) error {
+// registerMachine registers the machine of a group: there is one at a time.
+func (db *DB) registerMachine(m *Machine) error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.machines[m.group] != nil {
@@ -262,7 +262,7 @@ func (db *DB) claim(m *Machine) error {
 	return nil
 }
 
-func (db *DB) release(m *Machine) {
+func (db *DB) unregisterMachine(m *Machine) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.machines[m.group] == m {

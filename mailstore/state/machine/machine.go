@@ -72,20 +72,20 @@ type Machine struct {
 // Init opens the machine of group g, whose executor keeps rows in the given tables.
 func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) error {
 	m.Keys, m.db, m.group, m.exec = newKeys(g), db, g, exec
-	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge, tabWhole}, tables...) {
+	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge, tabComplete}, tables...) {
 		m.tables[t] = true
 	}
 	m.t.Keys, m.t.recent = m.Keys, &m.recent
-	if err := db.claim(m); err != nil {
+	if err := db.registerMachine(m); err != nil {
 		return err
 	}
-	err := m.load()
+	err := m.loadCachedRows()
 	if err == nil {
 		err = m.loadChecks()
 	}
 	if err != nil {
 		m.t.seen.close()
-		db.release(m)
+		db.unregisterMachine(m)
 		return fmt.Errorf("state: open group %s: %w", g, err)
 	}
 	// Open flushed and synced all recovered data before it returned.
@@ -93,8 +93,8 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	return nil
 }
 
-// load reads the rows a machine keeps in memory.
-func (m *Machine) load() error {
+// loadCachedRows reads the rows a machine keeps in memory.
+func (m *Machine) loadCachedRows() error {
 	var at appliedRow
 	if _, err := Get(m.db.p, m.TableKey(nil, tabApplied), at.decode); err != nil {
 		return err
@@ -111,7 +111,7 @@ func (m *Machine) load() error {
 		return fmt.Errorf("%w: the group is at level %d, this build has %d", command.ErrLevel, clock.level, command.Level)
 	}
 	m.t.seen.close()
-	s, err := watch(m.db.p, m.Keys, func(err error) { m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err) })
+	s, err := trackKeys(m.db.p, m.Keys, func(err error) { m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err) })
 	if err != nil {
 		return fmt.Errorf("state: size of tables: %w", err)
 	}
@@ -210,7 +210,7 @@ func (m *Machine) Close() error {
 	m.stage = nil
 	m.mu.Unlock()
 	m.t.seen.close()
-	m.db.release(m)
+	m.db.unregisterMachine(m)
 	if st != nil {
 		return st.Abort()
 	}
@@ -251,9 +251,9 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 		return nil, stopped
 	}
 	t := &m.t
-	t.seen.grow()
+	t.seen.growFilter()
 	t.batch, t.before, t.Sync = m.db.p.NewIndexedBatch(), before, false
-	results, err := m.run(t, &at, entries)
+	results, err := m.executeEntries(t, &at, entries)
 	if err == nil && at.index > before {
 		at.sum = t.sum
 		t.Key, t.Value = m.TableKey(t.Key[:0], tabApplied), at.encode(t.Value[:0])
@@ -272,7 +272,7 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	t.batch = nil
 	if err != nil {
 		// The caches may reflect part of the failed batch and must not be used again.
-		err = fmt.Errorf("state: group %s stopped after index %d: %w", m.group, m.applied(), err)
+		err = fmt.Errorf("state: group %s stopped after index %d: %w", m.group, m.appliedIndex(), err)
 		m.mu.Lock()
 		m.stopped = err
 		m.mu.Unlock()
@@ -288,13 +288,13 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	return results, nil
 }
 
-func (m *Machine) applied() uint64 {
+func (m *Machine) appliedIndex() uint64 {
 	i, _ := m.Applied()
 	return i
 }
 
-// run executes entries into the batch and advances at.
-func (m *Machine) run(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
+// executeEntries executes entries into the batch and advances at.
+func (m *Machine) executeEntries(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster.Result, error) {
 	results := make([]cluster.Result, len(entries))
 	for i := range entries {
 		e := &entries[i]
@@ -308,14 +308,14 @@ func (m *Machine) run(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster
 		m.stats.entries.Add(1)
 		switch e.Kind {
 		case cluster.KindCommand:
-			v, err := m.command(t, e)
+			v, err := m.executeOnce(t, e)
 			if err != nil {
 				return nil, fmt.Errorf("index %d: %w", e.Index, err)
 			}
 			results[i].Value = v
 		case cluster.KindEpoch, cluster.KindConfig:
 		case cluster.KindCheck:
-			if err := m.flush(t); err != nil {
+			if err := m.flushRows(t); err != nil {
 				return nil, err
 			}
 			d := t.sum.digest()
@@ -327,11 +327,11 @@ func (m *Machine) run(t *Tx, at *appliedRow, entries []cluster.Entry) ([]cluster
 			return nil, fmt.Errorf("index %d: %w: entry kind %d", e.Index, command.ErrLevel, e.Kind)
 		}
 	}
-	return results, m.flush(t)
+	return results, m.flushRows(t)
 }
 
-// flush makes the batch hold every row as it is after the last entry.
-func (m *Machine) flush(t *Tx) error {
+// flushRows makes the batch hold every row as it is after the last entry.
+func (m *Machine) flushRows(t *Tx) error {
 	if err := m.exec.Flush(t); err != nil {
 		return err
 	}
@@ -341,8 +341,8 @@ func (m *Machine) flush(t *Tx) error {
 	return err
 }
 
-// command executes one command once, and answers a repeated one as before.
-func (m *Machine) command(t *Tx, e *cluster.Entry) ([]byte, error) {
+// executeOnce executes one command once, and answers a repeated one as before.
+func (m *Machine) executeOnce(t *Tx, e *cluster.Entry) ([]byte, error) {
 	named := e.Op != cluster.OpID{}
 	if named {
 		var old []byte
@@ -356,7 +356,7 @@ func (m *Machine) command(t *Tx, e *cluster.Entry) ([]byte, error) {
 			m.stats.repeated.Add(1)
 			return old, err
 		}
-		if m.expired(e.First) {
+		if m.isExpired(e.First) {
 			m.stats.expired.Add(1)
 			return command.EncodeResult(&pb.Result{Code: pb.Code_EXPIRED})
 		}
@@ -377,7 +377,7 @@ func (m *Machine) command(t *Tx, e *cluster.Entry) ([]byte, error) {
 	// A stale command changed nothing. Its proposer decides again under the same id, so
 	// exactly one of the decisions is applied.
 	if named && res.Code != pb.Code_STALE {
-		if err := m.remember(t, e, v); err != nil {
+		if err := m.recordOperation(t, e, v); err != nil {
 			return nil, err
 		}
 	}
@@ -408,8 +408,8 @@ func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) 
 	case *pb.Command_SetLevel:
 		m.clock.level = max(m.clock.level, o.SetLevel.Level)
 		return Code(pb.Code_OK), nil
-	case *pb.Command_SetWhole:
-		return m.setWhole(t, o.SetWhole)
+	case *pb.Command_SetComplete:
+		return m.setComplete(t, o.SetComplete)
 	}
 	return m.exec.Execute(t, e, c)
 }
@@ -417,18 +417,18 @@ func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) 
 // Code returns a result that has only a code.
 func Code(c pb.Code) *pb.Result { return &pb.Result{Code: c} }
 
-// expired reports whether an operation first tried at machine time first may
+// isExpired reports whether an operation first tried at machine time first may
 // have been executed and forgotten since. Whatever was executed after the
 // newest forgotten operation is still remembered, so an unknown operation that
 // began later was never executed. Half the window is the further margin of R13.
-func (m *Machine) expired(first uint64) bool {
+func (m *Machine) isExpired(first uint64) bool {
 	if m.clock.forgotten > 0 && first <= m.clock.forgotten {
 		return true
 	}
 	return first > 0 && first+opWindow/2 < m.clock.time
 }
 
-func (m *Machine) remember(t *Tx, e *cluster.Entry, result []byte) error {
+func (m *Machine) recordOperation(t *Tx, e *cluster.Entry, result []byte) error {
 	t.Key, t.Value = m.IDKey(t.Key[:0], tabOp, e.Op[:]), (&opRow{e.Index, result}).encode(t.Value[:0])
 	if _, err := t.Put(t.Key, Absent, t.Value); err != nil {
 		return err
@@ -507,13 +507,13 @@ func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
 	return t.Delete(key, s)
 }
 
-func (m *Machine) setWhole(t *Tx, c *pb.SetWhole) (*pb.Result, error) {
-	key := m.IDKey(nil, tabWhole, c.Node)
+func (m *Machine) setComplete(t *Tx, c *pb.SetComplete) (*pb.Result, error) {
+	key := m.IDKey(nil, tabComplete, c.Node)
 	old := Absent
 	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil }); err != nil {
 		return nil, err
 	}
-	_, err := t.Put(key, old, PutBool(nil, c.Whole))
+	_, err := t.Put(key, old, PutBool(nil, c.Complete))
 	return Code(pb.Code_OK), err
 }
 

@@ -128,9 +128,9 @@ func TestForgetOperations(t *testing.T) {
 func TestWholeAndLevel(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
 	for _, whole := range []bool{true, false, true} {
-		r.must(&pb.Command{Op: &pb.Command_SetWhole{SetWhole: &pb.SetWhole{Node: statetest.ID(3), Whole: whole}}})
+		r.must(&pb.Command{Op: &pb.Command_SetComplete{SetComplete: &pb.SetComplete{Node: statetest.ID(3), Complete: whole}}})
 		rd := r.m.Snapshot()
-		w, err := rd.Wholes()
+		w, err := rd.CompleteNodes()
 		statetest.Equal(t, "wholes", []any{w, err}, []any{map[cluster.NodeID]bool{cluster.NodeID(statetest.ID(3)): whole}, nil})
 		statetest.NoError(t, rd.Close())
 	}

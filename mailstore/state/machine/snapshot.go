@@ -11,14 +11,14 @@ import (
 // Index returns the applied index the reader shows, 0 when that cannot be
 // read.
 func (s *Snapshot) Index() uint64 {
-	at, err := s.applied()
+	at, err := s.readApplied()
 	if err != nil {
 		return 0
 	}
 	return at.index
 }
 
-func (s *Snapshot) applied() (appliedRow, error) {
+func (s *Snapshot) readApplied() (appliedRow, error) {
 	var at appliedRow
 	_, err := s.Get(s.TableKey(nil, tabApplied), at.decode)
 	return at, err
@@ -68,11 +68,11 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 	return CloseIter(it, err)
 }
 
-// Wholes returns which nodes were logged to hold every live body of the group
+// CompleteNodes returns which nodes were logged to hold every live body of the group
 // (true) or not to (false).
-func (s *Snapshot) Wholes() (map[cluster.NodeID]bool, error) {
+func (s *Snapshot) CompleteNodes() (map[cluster.NodeID]bool, error) {
 	out := make(map[cluster.NodeID]bool)
-	err := s.Scan(s.TableKey(nil, tabWhole), func(k, v []byte) error {
+	err := s.Scan(s.TableKey(nil, tabComplete), func(k, v []byte) error {
 		d := Decoder{Rest: v}
 		whole := d.Bool()
 		if len(k) != 16 {
@@ -96,7 +96,7 @@ type Snapshot struct {
 
 // Snapshot opens a snapshot of the currently applied state.
 func (m *Machine) Snapshot() Snapshot {
-	least := m.applied()
+	least := m.appliedIndex()
 	efos := m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
 	return Snapshot{m.Keys, efos, &m.recent, least}
 }

@@ -103,7 +103,7 @@ func (s *stage) Write(block []byte) error {
 		return err
 	}
 	last := s.last
-	if err := records(raw, func(k, _ []byte) error {
+	if err := forEachRecord(raw, func(k, _ []byte) error {
 		if len(k) == 0 || k[0] == tabApplied || !s.m.tables[k[0]] || bytes.Compare(k, last) <= 0 {
 			return fmt.Errorf("%w: key out of order or unknown", ErrBadBlock)
 		}
@@ -112,7 +112,7 @@ func (s *stage) Write(block []byte) error {
 	}); err != nil {
 		return err
 	}
-	return records(raw, s.add)
+	return forEachRecord(raw, s.add)
 }
 
 func (s *stage) add(k, v []byte) error {
@@ -241,7 +241,7 @@ func (s *stage) Install() error {
 	if s.closed || !s.verified {
 		return fmt.Errorf("%w: not verified, or closed", ErrStage)
 	}
-	if at := s.m.applied(); s.index < at {
+	if at := s.m.appliedIndex(); s.index < at {
 		return fmt.Errorf("%w: index %d would lower the applied index %d", ErrStage, s.index, at)
 	}
 	applied, err := s.appliedTable()
@@ -262,7 +262,7 @@ func (s *stage) Install() error {
 	if err := p.Flush(); err != nil {
 		return s.m.halt(fmt.Errorf("state: flush install: %w", err))
 	}
-	if err := s.m.installed(s.index); err != nil {
+	if err := s.m.loadInstalled(s.index); err != nil {
 		return s.m.halt(err)
 	}
 	return s.close()
@@ -290,10 +290,10 @@ func (m *Machine) halt(err error) error {
 	return err
 }
 
-// installed loads the state that Install swapped in. It also revives a stopped
+// loadInstalled loads the state that Install swapped in. It also revives a stopped
 // machine, because its rows were replaced.
-func (m *Machine) installed(index uint64) error {
-	if err := m.load(); err != nil {
+func (m *Machine) loadInstalled(index uint64) error {
+	if err := m.loadCachedRows(); err != nil {
 		return err
 	}
 	m.mu.Lock()

@@ -30,7 +30,7 @@ var Absent Sum
 // Get calls fn with the value of key, which it must not keep, and reports
 // whether there is one.
 func (t *Tx) Get(key []byte, fn func(v []byte) error) (bool, error) {
-	if t.seen.absent(key) {
+	if t.seen.isSurelyAbsent(key) {
 		return false, nil
 	}
 	return t.recent.get(t.batch, t.before+1, key, fn)

@@ -130,7 +130,7 @@ func (db *DB) verifyAtOpen(doubt bool) error {
 }
 
 // Verified reports whether Verify has succeeded, in Open or later.
-func (db *DB) Verified() bool { return db.whole.Load() }
+func (db *DB) Verified() bool { return db.isVerified.Load() }
 
 // Verify compares the rows of every group with the group's recorded digest. If rest is
 // not nil, it reads one group at a time and calls rest periodically.
@@ -165,6 +165,6 @@ func (db *DB) Verify(ctx context.Context, rest func()) error {
 	if err := work.Wait(); err != nil {
 		return err
 	}
-	db.whole.Store(true)
+	db.isVerified.Store(true)
 	return nil
 }

@@ -45,7 +45,7 @@ type view struct {
 func (m *Machine) View() (cluster.View, error) {
 	v := &view{Snapshot: m.Snapshot()}
 	var err error
-	if v.at, err = v.applied(); err == nil {
+	if v.at, err = v.readApplied(); err == nil {
 		v.enc, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1))
 	}
 	if err != nil {
@@ -137,9 +137,9 @@ func openBlock(dec *zstd.Decoder, b []byte) ([]byte, error) {
 	return raw, nil
 }
 
-// records calls fn for each record of an opened block. It fails on one that is
+// forEachRecord calls fn for each record of an opened block. It fails on one that is
 // cut short.
-func records(raw []byte, fn func(key, value []byte) error) error {
+func forEachRecord(raw []byte, fn func(key, value []byte) error) error {
 	d := Decoder{Rest: raw}
 	for len(d.Rest) > 0 {
 		k := d.Bytes()

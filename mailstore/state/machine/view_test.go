@@ -32,7 +32,7 @@ func FuzzBlock(f *testing.F) {
 			return
 		}
 		n := 0
-		if err := records(raw, func(k, v []byte) error { n += len(k) + len(v); return nil }); err == nil && n > len(raw) {
+		if err := forEachRecord(raw, func(k, v []byte) error { n += len(k) + len(v); return nil }); err == nil && n > len(raw) {
 			t.Fatalf("%d bytes of records in %d", n, len(raw))
 		}
 	})

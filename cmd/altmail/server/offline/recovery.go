@@ -24,11 +24,11 @@ import (
 // new incarnation, using the data on its disk. The plan in the keyring holds the new
 // identity and the progress. Every step is idempotent.
 type Recovery struct {
-	Config *config.Config
-	Ring   *keyring.Ring
-	Was    member.Identity
-	Plan   *member.Refounded
-	Hold   string // why logins are closed afterwards
+	Config       *config.Config
+	Ring         *keyring.Ring
+	Was          member.Identity
+	Plan         *member.Refounded
+	LoginsClosed string // why logins are closed afterwards
 	// AfterStep, if set, is called when a step is done and noted; for tests.
 	AfterStep func(step string) error
 }
@@ -49,7 +49,7 @@ func (r *Recovery) options(o *stores, g cluster.GroupID) group.Options {
 }
 
 // Look reads what the node holds of each group, and which bodies are missing.
-func (r *Recovery) Look() (held []GroupHeld, err error) {
+func (r *Recovery) Look() (groups []GroupReport, err error) {
 	o, err := openStores(r.Config, r.Ring, r.Was.Groups)
 	if err != nil {
 		return nil, err
@@ -60,20 +60,20 @@ func (r *Recovery) Look() (held []GroupHeld, err error) {
 		if err != nil {
 			return nil, err
 		}
-		lost, err := o.missing(g)
+		lost, err := o.missingBodies(g)
 		if err != nil {
 			return nil, err
 		}
-		one := GroupHeld{
+		one := GroupReport{
 			Group: uint32(g), Applied: h.Applied, Index: h.Index, Term: h.Term, Missing: len(lost),
 			Heard: h.Heard.UTC(), Changed: h.Changed.UTC(),
 		}
 		if h.Damaged != nil {
 			one.Damaged = h.Damaged.Error()
 		}
-		held = append(held, one)
+		groups = append(groups, one)
 	}
-	return held, nil
+	return groups, nil
 }
 
 // Run executes the remaining steps of the plan.
@@ -88,7 +88,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 		}
 	}()
 	if r.Plan.Step < stepApplied {
-		if err := r.apply(o); err != nil {
+		if err := r.applyRemaining(o); err != nil {
 			return sum, err
 		}
 	}
@@ -97,7 +97,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 		return sum, err
 	}
 	if r.Plan.Step < stepAdopted {
-		if sum, err = r.adopt(o); err != nil {
+		if sum, err = r.adoptStates(o); err != nil {
 			return sum, err
 		}
 	}
@@ -107,7 +107,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
 		return sum, err
 	}
-	if err := o.found(r.Config, r.Ring, r.Plan); err != nil {
+	if err := o.bootstrapGroups(r.Config, r.Ring, r.Plan); err != nil {
 		return sum, err
 	}
 	if err := disk.SyncDir(disk.Private, r.Config.DataDir); err != nil {
@@ -116,7 +116,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	err = o.close()
 	o = nil
 	if err == nil {
-		err = r.done("founded")
+		err = r.finishStep("founded")
 	}
 	if err != nil {
 		return sum, err
@@ -124,47 +124,47 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	return sum, r.Plan.Keep(r.Ring)
 }
 
-func (r *Recovery) done(step string) error {
+func (r *Recovery) finishStep(step string) error {
 	if r.AfterStep == nil {
 		return nil
 	}
 	return r.AfterStep(step)
 }
 
-func (r *Recovery) note(step int, name string) error {
+func (r *Recovery) recordStep(step int, name string) error {
 	r.Plan.Step = step
 	if err := r.Plan.SavePlan(r.Ring); err != nil {
 		return err
 	}
-	return r.done(name)
+	return r.finishStep(name)
 }
 
-// apply executes the unapplied log entries. It abandons a damaged log; the operator
+// applyRemaining executes the unapplied log entries. It abandons a damaged log; the operator
 // was warned of that.
-func (r *Recovery) apply(o *stores) error {
+func (r *Recovery) applyRemaining(o *stores) error {
 	for _, g := range slices.Sorted(maps.Keys(o.machines)) {
 		self := []group.Member{{Node: r.Was.Node, Incarnation: r.Was.Incarnations[g], Voter: true}}
 		if _, err := group.Recover(r.options(o, g), self); err != nil && !group.Lost(err) {
 			return err
 		}
-		if err := r.done(fmt.Sprintf("applied %d", g)); err != nil {
+		if err := r.finishStep(fmt.Sprintf("applied %d", g)); err != nil {
 			return err
 		}
 	}
-	return r.note(stepApplied, "applied")
+	return r.recordStep(stepApplied, "applied")
 }
 
-// adopt converts the states to the new incarnation: it sets the node and the CA, and
+// adoptStates converts the states to the new incarnation: it sets the node and the CA, and
 // advances the counters past all values that clients may have seen (R23).
-func (r *Recovery) adopt(o *stores) (sum restore.Adopted, err error) {
+func (r *Recovery) adoptStates(o *stores) (sum restore.Adopted, err error) {
 	rd := o.states.Directory().Read()
-	succession, err := r.succession(rd)
+	succession, err := r.successionProofs(rd)
 	if err := errors.Join(err, rd.Close()); err != nil {
 		return sum, err
 	}
 	missing := map[cluster.GroupID]restore.Missing{}
 	for g := range o.machines {
-		lost, err := o.missing(g)
+		lost, err := o.missingBodies(g)
 		if err != nil {
 			return sum, err
 		}
@@ -172,16 +172,16 @@ func (r *Recovery) adopt(o *stores) (sum restore.Adopted, err error) {
 	}
 	// The same disk, or another of that time, may be recovered again.
 	of := time.UnixMilli(int64(o.states.Directory().Time()))
-	if sum, err = adopt(o.states, missing, r.Plan, succession, r.Hold, of); err != nil {
+	if sum, err = adoptGroups(o.states, missing, r.Plan, succession, r.LoginsClosed, of); err != nil {
 		return sum, err
 	}
-	return sum, r.note(stepAdopted, "adopted")
+	return sum, r.recordStep(stepAdopted, "adopted")
 }
 
-// succession returns the proofs that show former nodes that this incarnation took
+// successionProofs returns the proofs that show former nodes that this incarnation took
 // over. If the directory already has the new CA, an earlier run has stored the proofs
 // there.
-func (r *Recovery) succession(rd *directory.Reader) ([]byte, error) {
+func (r *Recovery) successionProofs(rd *directory.Reader) ([]byte, error) {
 	ca, _, err := rd.Setting(members.SettingCA)
 	if err != nil {
 		return nil, err
@@ -193,8 +193,8 @@ func (r *Recovery) succession(rd *directory.Reader) ([]byte, error) {
 	return r.Plan.Succeed(r.Ring, r.Was.Cluster, ca.Value, proofs.Value)
 }
 
-// GroupHeld describes a stopped node's copy of one group.
-type GroupHeld struct {
+// GroupReport describes a stopped node's copy of one group.
+type GroupReport struct {
 	Group   uint32    `json:"group"`
 	Applied uint64    `json:"applied"`
 	Index   uint64    `json:"last_index"`

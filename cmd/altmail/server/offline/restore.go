@@ -22,7 +22,7 @@ import (
 
 // RestoreOptions controls Restore.
 type RestoreOptions struct {
-	Hold         string // why logins are closed afterwards; empty leaves them open
+	LoginsClosed string // why logins are closed afterwards; empty leaves them open
 	LoseMessages bool   // continue although the repository has lost bodies
 
 	// Metadata and Bodies report progress, in pieces and in bytes.
@@ -79,10 +79,10 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	for i, g := range src.Groups() {
 		byGroup[cluster.GroupID(g.Group)] = missing[i]
 	}
-	if sum, err = adopt(o.states, byGroup, next, nil, opt.Hold, src.Time()); err != nil {
+	if sum, err = adoptGroups(o.states, byGroup, next, nil, opt.LoginsClosed, src.Time()); err != nil {
 		return sum, err
 	}
-	return sum, o.found(cfg, ring, next)
+	return sum, o.bootstrapGroups(cfg, ring, next)
 }
 
 // clearRestore removes the leftovers of an interrupted run, except for the bodies,
@@ -96,9 +96,9 @@ func clearRestore(cfg *config.Config) error {
 	return nil
 }
 
-// adopt converts the states to a new incarnation. missing has an entry for every
+// adoptGroups converts the states to a new incarnation. missing has an entry for every
 // group. of is the time of the states; zero means now.
-func adopt(s *states.Set, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, hold string, of time.Time) (sum restore.Adopted, err error) {
+func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, next *member.Refounded, succession []byte, loginsClosed string, of time.Time) (sum restore.Adopted, err error) {
 	known := map[mailstore.AccountID]bool{}
 	r := s.Directory().Read()
 	err = r.Accounts(func(a *directory.AccountRow) error {
@@ -132,6 +132,6 @@ func adopt(s *states.Set, missing map[cluster.GroupID]restore.Missing, next *mem
 		Node: restore.Node{
 			ID: next.Self.ID, Name: next.Self.Name, Address: next.Self.Address, PublicKey: next.Self.PublicKey, Level: next.Self.Level,
 		},
-		SealedCA: next.SealedCA, Succession: succession, Hold: hold, Of: of,
+		SealedCA: next.SealedCA, Succession: succession, LoginsClosed: loginsClosed, Of: of,
 	}, closed, now)
 }

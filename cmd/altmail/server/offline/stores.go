@@ -94,9 +94,9 @@ func (o *stores) close() (err error) {
 	return errors.Join(err, o.failed)
 }
 
-// found makes this node the only voter of every group, as the first node of a new
+// bootstrapGroups makes this node the only voter of every group, as the first node of a new
 // incarnation. No group has a log yet.
-func (o *stores) found(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
+func (o *stores) bootstrapGroups(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
 	for id, m := range o.machines {
 		if err := group.Found(group.Options{
 			Group: id, Node: next.Self.ID, Incarnation: next.ID.Incarnations[id], Dir: node.GroupDir(cfg.DataDir, id),
@@ -127,8 +127,8 @@ func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups [
 	return out, o.states.CheckIndex(ctx, index, ring, nil, read, out)
 }
 
-// missing lists the bodies that a group's state refers to and that are not here.
-func (o *stores) missing(g cluster.GroupID) (lost []cluster.BodyID, err error) {
+// missingBodies lists the bodies that a group's state refers to and that are not here.
+func (o *stores) missingBodies(g cluster.GroupID) (lost []cluster.BodyID, err error) {
 	for ref, err := range o.states.Live(g)(cluster.BodyID{}) {
 		if err != nil {
 			return nil, err

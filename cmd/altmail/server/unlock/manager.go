@@ -154,13 +154,13 @@ func (m *Manager) moveToPeers(ctx context.Context, recipients []string) (*adminp
 	id := m.Local.Identity()
 	var key [keyring.KeySize]byte
 	defer clear(key[:])
-	err = m.changeEscrow(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+	err = m.changeEscrow(ctx, func(list []escrow.Deposit) ([]escrow.Deposit, error) {
 		h, ok := escrow.Of(list, id.Node)
 		if !ok || m.isInFile(h.Unlock) {
 			if key, err = keyring.NewUnlockKey(); err != nil {
 				return nil, err
 			}
-			h = escrow.Held{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
+			h = escrow.Deposit{Node: id.Node, Unlock: key[:], Created: time.Now().UnixMilli()}
 		}
 		// Keep an existing key, because the keyring may be sealed under it.
 		key = [keyring.KeySize]byte(h.Unlock)
@@ -225,7 +225,7 @@ func (m *Manager) moveToFile(ctx context.Context) (*adminpb.SetKeySourceResponse
 		return nil, err
 	}
 	self := m.Local.Identity().Node
-	err = m.changeEscrow(ctx, func(list []escrow.Held) ([]escrow.Held, error) {
+	err = m.changeEscrow(ctx, func(list []escrow.Deposit) ([]escrow.Deposit, error) {
 		return escrow.Remove(list, func(id cluster.NodeID) bool { return id == self }), nil
 	})
 	if err != nil {
@@ -236,7 +236,7 @@ func (m *Manager) moveToFile(ctx context.Context) (*adminpb.SetKeySourceResponse
 }
 
 // changeEscrow changes the list of keys, and drops those of nodes that are gone.
-func (m *Manager) changeEscrow(ctx context.Context, change func([]escrow.Held) ([]escrow.Held, error)) error {
+func (m *Manager) changeEscrow(ctx context.Context, change func([]escrow.Deposit) ([]escrow.Deposit, error)) error {
 	return m.Commit.ChangeSetting(ctx, escrow.Setting, func(old []byte) ([]byte, error) {
 		list, err := escrow.Open(m.Ring, old)
 		if err != nil {

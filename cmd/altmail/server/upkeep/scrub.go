@@ -19,7 +19,7 @@ const (
 func (r *Runner) scrubWeekly(ctx context.Context) {
 	r.runEvery(ctx, scrubFact, scrubEvery, "could not finish verifying the disk", func(ctx context.Context) error {
 		begun := time.Now()
-		_, err := r.scrubOnce(ctx, throttled(ctx))
+		_, err := r.scrubOnce(ctx, newThrottle(ctx))
 		if err == nil {
 			r.Log.Info("finished verifying the disk", "took", time.Since(begun).Round(time.Second))
 		}
@@ -27,9 +27,9 @@ func (r *Runner) scrubWeekly(ctx context.Context) {
 	})
 }
 
-// throttled returns a function that pauses its caller, so that it works a fifth of the
+// newThrottle returns a function that pauses its caller, so that it works a fifth of the
 // time.
-func throttled(ctx context.Context) func() {
+func newThrottle(ctx context.Context) func() {
 	worked := time.Now()
 	return func() {
 		Sleep(ctx, min(4*time.Since(worked), maxRest))
@@ -70,7 +70,7 @@ func (r *Runner) verifyLater(ctx context.Context) {
 		return
 	}
 	begun := time.Now()
-	switch err := r.DB.Verify(ctx, throttled(ctx)); {
+	switch err := r.DB.Verify(ctx, newThrottle(ctx)); {
 	case err == nil:
 		r.Log.Info("verified the state", "took", time.Since(begun).Round(time.Millisecond))
 	case ctx.Err() != nil:

@@ -57,8 +57,8 @@ func (s *source) passed() bool { return s.SPFAligned || s.DKIMAligned }
 
 func (s *source) signatures() [3]*check { return [...]*check{&s.DKIM1, &s.DKIM2, &s.DKIM3} }
 
-// size returns an upper bound for the bytes of a row in JSON.
-func (s *source) size() int {
+// maxJSONSize returns an upper bound for the bytes of a row in JSON.
+func (s *source) maxJSONSize() int {
 	n := 150 + len(s.IP) + len(s.From) + len(s.SPF.Domain)
 	for _, k := range s.signatures() {
 		if k.Status != "" {
@@ -68,15 +68,15 @@ func (s *source) size() int {
 	return n
 }
 
-// add adds one to rows, and reports whether it had room.
-func add(rows []row, one row, grow bool) ([]row, bool) {
-	size := one.size()
+// addRow adds one to rows, and reports whether it had room.
+func addRow(rows []row, one row, grow bool) ([]row, bool) {
+	size := one.maxJSONSize()
 	for i := range rows {
 		if rows[i].source == one.source {
 			rows[i].Count += one.Count
 			return rows, true
 		}
-		size += rows[i].size()
+		size += rows[i].maxJSONSize()
 	}
 	if !grow || size > reportBytes || one.passed() && size > passBytes {
 		return rows, false
@@ -94,10 +94,10 @@ func New(cfg report.Config, resolver *dns.Resolver) *Reporter {
 		for _, address := range to {
 			req.To = append(req.To, &url.URL{Scheme: "mailto", Opaque: address})
 		}
-		req.Compose = func(from string, t report.Tally[row]) (report.Letter, error) { return letter(record, from, t) }
+		req.Compose = func(from string, t report.Tally[row]) (report.Letter, error) { return buildLetter(record, from, t) }
 		return req, err
 	}
-	return &Reporter{report.New(cfg, report.Kind[row]{Name: "dmarcrpt", Add: add, Request: request})}
+	return &Reporter{report.New(cfg, report.Kind[row]{Name: "dmarcrpt", Add: addRow, Request: request})}
 }
 
 // Observe counts a message in memory. result.WantsReport must be true.

@@ -125,7 +125,7 @@ func TestFullReportFitsAShard(t *testing.T) {
 			for ok := true; ok; {
 				ip = ip.Next()
 				one.IP = ip.String()
-				rows, ok = add(rows, one, true)
+				rows, ok = addRow(rows, one, true)
 			}
 			counts = append(counts, len(rows))
 			one.DKIMAligned, one.NullSender, one.Unsure, one.Requested = false, true, true, mailauth.Quarantine

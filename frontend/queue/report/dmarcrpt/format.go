@@ -94,8 +94,8 @@ func (r *row) record(testing bool) record {
 	return out
 }
 
-// letter returns the report as mail. It shows the policy that the domain publishes now.
-func letter(p *mailauth.Record, from string, t report.Tally[row]) (report.Letter, error) {
+// buildLetter returns the report as mail. It shows the policy that the domain publishes now.
+func buildLetter(p *mailauth.Record, from string, t report.Tally[row]) (report.Letter, error) {
 	sender := report.Submitter(from)
 	start, end := t.Period()
 	f := feedback{Version: "1.0", Policy: published{

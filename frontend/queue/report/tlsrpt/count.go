@@ -64,7 +64,7 @@ type Reporter struct {
 // New returns a Reporter. The caller runs Run, and calls Flush at shutdown.
 func New(cfg Config) *Reporter {
 	r := &Reporter{cfg: cfg}
-	r.Reporter = report.New(cfg.Config, report.Kind[row]{Name: "tlsrpt", Add: add, Request: r.request, Upload: r.upload})
+	r.Reporter = report.New(cfg.Config, report.Kind[row]{Name: "tlsrpt", Add: addRow, Request: r.lookUpDestinations, Upload: r.uploadReport})
 	return r
 }
 
@@ -80,9 +80,9 @@ func (r *Reporter) Observe(s smtpclient.TLSSession) {
 	r.Count(s.Domain, one)
 }
 
-// add adds one to rows, and reports whether it had room. A domain with many different
+// addRow adds one to rows, and reports whether it had room. A domain with many different
 // failures loses their host names and addresses first, so that the totals stay right.
-func add(rows []row, one row, grow bool) ([]row, bool) {
+func addRow(rows []row, one row, grow bool) ([]row, bool) {
 	same := func(r row) bool { return r.session == one.session }
 	if len(rows) >= detailRows && !slices.ContainsFunc(rows, same) {
 		one.MX, one.SendingIP, one.ReceivingIP = "", "", ""

@@ -100,8 +100,8 @@ type (
 	}
 )
 
-// compressed returns the report as JSON in gzip format.
-func compressed(from string, t tally) ([]byte, error) {
+// encodeGzipJSON returns the report as JSON in gzip format.
+func encodeGzipJSON(from string, t tally) ([]byte, error) {
 	rep := document{Organization: report.Submitter(from), Contact: from, ID: t.ID(from)}
 	rep.Range.Start, rep.Range.End = t.Period()
 	results := map[[2]string]*result{}
@@ -132,9 +132,9 @@ func compressed(from string, t tally) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// letter returns the report as mail (RFC 8460 section 5.3).
-func letter(from string, t tally) (report.Letter, error) {
-	body, err := compressed(from, t)
+// buildLetter returns the report as mail (RFC 8460 section 5.3).
+func buildLetter(from string, t tally) (report.Letter, error) {
+	body, err := encodeGzipJSON(from, t)
 	sender := report.Submitter(from)
 	return report.Letter{
 		Fields:    []string{"TLS-Report-Domain: " + t.Domain, "TLS-Report-Submitter: " + sender, "TLS-Required: No"},

@@ -16,8 +16,8 @@ import (
 	"altmail.se/altmail/frontend/queue/report"
 )
 
-// request returns the places where a domain wants its reports.
-func (r *Reporter) request(ctx context.Context, domain string) (req report.Request[row], err error) {
+// lookUpDestinations returns the places where a domain wants its reports.
+func (r *Reporter) lookUpDestinations(ctx context.Context, domain string) (req report.Request[row], err error) {
 	if !hostName.MatchString(domain) {
 		return req, nil
 	}
@@ -25,12 +25,12 @@ func (r *Reporter) request(ctx context.Context, domain string) (req report.Reque
 	if err != nil && !errors.Is(err, dns.ErrNoDomain) {
 		return req, err
 	}
-	return report.Request[row]{To: parseRecords(txt), Compose: letter}, nil
+	return report.Request[row]{To: parseRecords(txt), Compose: buildLetter}, nil
 }
 
-// upload posts a report (RFC 8460 section 5.4). It follows no redirect and reads no body.
-func (r *Reporter) upload(ctx context.Context, to *url.URL, from string, t tally) error {
-	body, err := compressed(from, t)
+// uploadReport posts a report (RFC 8460 section 5.4). It follows no redirect and reads no body.
+func (r *Reporter) uploadReport(ctx context.Context, to *url.URL, from string, t tally) error {
+	body, err := encodeGzipJSON(from, t)
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func (r *Reporter) upload(ctx context.Context, to *url.URL, from string, t tally
 	req.Header.Set("Content-Type", mediaType)
 	transport := &http.Transport{
 		// The transport would let the dial and the handshake outlive the request.
-		DialContext:         func(_ context.Context, _, address string) (net.Conn, error) { return r.dial(ctx, address) },
+		DialContext:         func(_ context.Context, _, address string) (net.Conn, error) { return r.dialChecked(ctx, address) },
 		TLSHandshakeTimeout: 30 * time.Second,
 		TLSClientConfig:     &tls.Config{RootCAs: r.cfg.Roots},
 		DisableKeepAlives:   true, MaxResponseHeaderBytes: 16 << 10,
@@ -58,9 +58,9 @@ func (r *Reporter) upload(ctx context.Context, to *url.URL, from string, t tally
 	return errors.Join(err, resp.Body.Close())
 }
 
-// dial connects to an address that it has checked, so a second DNS answer cannot lead it
+// dialChecked connects to an address that it has checked, so a second DNS answer cannot lead it
 // into a private network.
-func (r *Reporter) dial(ctx context.Context, address string) (net.Conn, error) {
+func (r *Reporter) dialChecked(ctx context.Context, address string) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
