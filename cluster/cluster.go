@@ -44,7 +44,7 @@ func ParseNodeID(s string) (NodeID, error) {
 	var n NodeID
 	b, err := hex.DecodeString(s)
 	if err != nil || len(b) != len(n) {
-		return n, fmt.Errorf("cluster: %q is not a node id (32 hexadecimal digits)", s)
+		return n, fmt.Errorf("%q is not a node id (32 hexadecimal digits)", s)
 	}
 	copy(n[:], b)
 	return n, nil

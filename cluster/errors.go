@@ -17,16 +17,16 @@ var (
 	// ErrDiskFull accompanies ErrUnavailable while this node's writes wait for space.
 	ErrDiskFull = errors.New("this node's disk is full")
 	// ErrStopped: the node or group is shutting down or has failed.
-	ErrStopped = errors.New("cluster: stopped")
+	ErrStopped = errors.New("the node is stopping")
 	// ErrNotMember: the peer, or this node, is not a member any more.
-	ErrNotMember = errors.New("cluster: not a member")
+	ErrNotMember = errors.New("not a member of the cluster")
 	// ErrQuorum: a membership change would lose the quorum or the last whole
 	// copy.
 	ErrQuorum = errors.New("the cluster would lose its majority")
 	// ErrGone: the body is gone for good: nothing applied refers to it.
-	ErrGone = errors.New("cluster: body is gone")
+	ErrGone = errors.New("body is gone")
 	// ErrNotHere: the body is not on that node.
-	ErrNotHere = errors.New("cluster: body not here")
+	ErrNotHere = errors.New("body not here")
 	// ErrClock: the leader's clock differs too much from the majority's. Only a leader of
 	// an older version refuses for this reason.
 	ErrClock = errors.New("this node's clock differs too much from the other nodes' clocks")

@@ -162,7 +162,7 @@ func (g *Group) compareDigests(ctx context.Context, index uint64, lead bool) err
 	}
 	own, ok := g.checks.get(index)
 	if !ok {
-		return fmt.Errorf("group: check %d is not known here", index)
+		return fmt.Errorf("check %d is not known here", index)
 	}
 	type vote struct {
 		node cluster.NodeID

@@ -23,7 +23,7 @@ const (
 )
 
 // errEntry is wrapped by every error about bytes that are not an entry.
-var errEntry = errors.New("group: malformed entry")
+var errEntry = errors.New("malformed log entry")
 
 // appendEntry appends the encoding of an entry; Index and Term are raft's.
 func appendEntry(b []byte, e *cluster.Entry) []byte {

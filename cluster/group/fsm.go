@@ -19,7 +19,7 @@ type applied struct {
 	err error
 }
 
-var errPaused = errors.New("group: the state is being replaced")
+var errPaused = errors.New("the state is being replaced")
 
 // fsm is the thin adapter between raft and the machine. Raft's state machine
 // goroutine calls it; the repair takes mu to swap the state under it.
@@ -157,7 +157,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 // Restore is never called: raft gets no InstallSnapshot and restores nothing
 // at a start.
 func (f *fsm) Restore(r io.ReadCloser) error {
-	return errors.Join(errors.New("group: installs do not go through raft"), r.Close())
+	return errors.Join(errors.New("installs do not go through raft"), r.Close())
 }
 
 // marking makes one marker.
@@ -168,14 +168,14 @@ type marking struct{ g *Group }
 func (m marking) Persist(sink raft.SnapshotSink) error {
 	k, ok := sink.(*snapshot.Sink)
 	if !ok {
-		return fmt.Errorf("group: a marker of another store")
+		return fmt.Errorf("a marker of another store")
 	}
 	index, _, err := m.g.syncMachine()
 	if err != nil {
 		return err
 	}
 	if index < k.Index() {
-		return fmt.Errorf("group: marker at %d above the durable state at %d", k.Index(), index)
+		return fmt.Errorf("marker at %d above the durable state at %d", k.Index(), index)
 	}
 	if err := k.Close(); err != nil {
 		return err

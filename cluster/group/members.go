@@ -17,7 +17,7 @@ import (
 var ErrNotLeader = errNotLeader
 
 // ErrBehind: the node has not caught up, or lacks bodies.
-var ErrBehind = errors.New("group: the node has not caught up")
+var ErrBehind = errors.New("the node has not caught up")
 
 // promoteLag is how many entries a new voter may be behind.
 const promoteLag = 1024

@@ -18,11 +18,11 @@ import (
 // Errors of a single proposal attempt.
 var (
 	// errNotLeader: the attempt had no effect; another node may be the leader.
-	errNotLeader = errors.New("group: not the leader")
+	errNotLeader = errors.New("not the leader")
 	// errUnknown: it may have happened. The same operation id is tried again.
-	errUnknown = errors.New("group: outcome unknown")
+	errUnknown = errors.New("outcome unknown")
 	// errPending: the leader is still processing the proposal.
-	errPending = errors.New("group: still under way")
+	errPending = errors.New("the operation is still in progress")
 )
 
 const (

@@ -112,7 +112,7 @@ func (g *Group) readRound(ctx context.Context) (uint64, error) {
 	defer stop()
 	resp, err := g.o.Router.call(cctx, g.o.Group, node, cluster.MethodReadIndex, []byte{wireVersion})
 	if err != nil {
-		return 0, fmt.Errorf("group: read index: %w", err)
+		return 0, fmt.Errorf("read index: %w", err)
 	}
 	if len(resp) != 18 || resp[0] != wireVersion {
 		return 0, fmt.Errorf("%w: read index", errWire)
@@ -188,7 +188,7 @@ func (g *Group) confirmLeadership(ctx context.Context, r *raft.Raft, term uint64
 				have++
 			}
 		case <-ctx.Done():
-			return fmt.Errorf("group: confirm: %w", ctx.Err())
+			return fmt.Errorf("confirm leadership: %w", ctx.Err())
 		}
 	}
 	if have < need || r.CurrentTerm() != term {

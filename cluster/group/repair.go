@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/cluster/snapshot"
 )
 
-var errBusy = errors.New("group: a copy of the state is under way already")
+var errBusy = errors.New("a copy of the state is under way already")
 
 // Repair replaces this node's damaged state with another voter's and returns when that
 // is done.
@@ -44,7 +44,7 @@ func (g *Group) repairState(ctx context.Context, source cluster.NodeID) (err err
 	defer g.fetch.repairing.Store(false)
 	if r := g.raft.Load(); r != nil && r.State() == raft.Leader {
 		if err := g.handOver(r, cluster.NodeID{}); err != nil {
-			return fmt.Errorf("group: repair: the leadership can't be handed over: %w", err)
+			return fmt.Errorf("repair: the leadership can't be handed over: %w", err)
 		}
 	}
 	g.fsm.pauseApply()
@@ -95,7 +95,7 @@ func (g *Group) replaceAll(f snapshot.Fetched) error {
 		return err
 	}
 	if index, _ := g.o.Machine.Applied(); index < f.Index {
-		return fmt.Errorf("group: the log has reached %d meanwhile", f.Index)
+		return fmt.Errorf("the log has reached %d meanwhile", f.Index)
 	}
 	g.checks.forget()
 	return nil
@@ -190,7 +190,7 @@ func (f *fsm) catchUp(next uint64) (_ uint64, more bool, err error) {
 	for ; next <= f.upTo && len(logs) < chunk; next++ {
 		l := new(raft.Log)
 		if err := f.g.store.GetLog(next, l); err != nil {
-			return next, false, fmt.Errorf("group: entry %d after a repair: %w", next, err)
+			return next, false, fmt.Errorf("entry %d after a repair: %w", next, err)
 		}
 		if l.Type == raft.LogCommand || l.Type == raft.LogConfiguration {
 			logs = append(logs, l)

@@ -29,7 +29,7 @@ func ParseServer(s string) (cluster.NodeID, uint32, error) {
 	}
 	inc, err := strconv.ParseUint(num, 10, 32)
 	if err != nil {
-		return node, 0, fmt.Errorf("group: %q is not a server name", s)
+		return node, 0, fmt.Errorf("%q is not a server name", s)
 	}
 	return node, uint32(inc), nil
 }

@@ -32,7 +32,7 @@ type trackedConn struct {
 	greet    []byte
 }
 
-var errWrongServer = errors.New("group: a connection for another server")
+var errWrongServer = errors.New("a connection for another server")
 
 func newStreams(l raft.StreamLayer, self raft.ServerID) *streams {
 	return &streams{StreamLayer: l, self: string(self), conns: make(map[*trackedConn]struct{})}

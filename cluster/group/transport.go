@@ -20,8 +20,8 @@ const maxAppendBytes = 4 << 20
 
 var (
 	errSilent = errors.New("the leader sends nothing while its disk hangs")
-	errNotYet = errors.New("group: state not yet fetched")
-	errGate   = errors.New("group: bodies are not durable here")
+	errNotYet = errors.New("state not yet fetched")
+	errGate   = errors.New("bodies are not durable here")
 )
 
 // transport stands between raft and the network. It must embed
@@ -358,7 +358,7 @@ func (t *transport) serveInstall(rpc raft.RPC, req *raft.InstallSnapshotRequest)
 	switch {
 	case err != nil:
 	case stateOffer.Group != t.g.o.Group || stateOffer.Index != req.LastLogIndex || stateOffer.Source == t.g.o.Node:
-		err = fmt.Errorf("group: ticket for group %s at %d", stateOffer.Group, stateOffer.Index)
+		err = fmt.Errorf("state offer for group %s at %d", stateOffer.Group, stateOffer.Index)
 	case req.Term < term:
 		// The term in the response makes a stale leader step down.
 	case stateOffer.Index <= t.g.appliedIndex():
@@ -374,10 +374,10 @@ func (t *transport) serveInstall(rpc raft.RPC, req *raft.InstallSnapshotRequest)
 func readOffer(r io.Reader, req *raft.InstallSnapshotRequest) (snapshot.Offer, error) {
 	b, err := io.ReadAll(io.LimitReader(r, int64(snapshot.OfferSize)+1))
 	if err != nil {
-		return snapshot.Offer{}, fmt.Errorf("group: ticket: %w", err)
+		return snapshot.Offer{}, fmt.Errorf("read state offer: %w", err)
 	}
 	if req.Size != int64(len(b)) {
-		return snapshot.Offer{}, fmt.Errorf("group: ticket of %d bytes", req.Size)
+		return snapshot.Offer{}, fmt.Errorf("state offer of %d bytes", req.Size)
 	}
 	return snapshot.DecodeOffer(b)
 }

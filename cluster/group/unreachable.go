@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-var errAway = errors.New("group: the member does not answer")
+var errAway = errors.New("the member does not answer")
 
 // awayAfter is the number of consecutive failed heartbeats after which a member counts
 // as away. A single one may fail on a stale connection.

@@ -10,7 +10,7 @@ import (
 )
 
 // errWire is wrapped by every error about a malformed RPC message.
-var errWire = errors.New("group: malformed call")
+var errWire = errors.New("malformed call")
 
 const wireVersion = 1
 

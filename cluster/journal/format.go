@@ -11,7 +11,7 @@ import (
 
 // ErrDamaged means that synced records are unreadable. The node must not vote again
 // with the remaining data.
-var ErrDamaged = errors.New("journal: damaged")
+var ErrDamaged = errors.New("the journal is damaged")
 
 // Kind says which file of a group a record belongs to.
 type Kind uint8
@@ -63,7 +63,7 @@ func parseSegHeader(b []byte) (id ID, base uint64, ok bool, err error) {
 		return id, 0, false, nil
 	}
 	if v := binary.LittleEndian.Uint32(b[8:]); v != segVersion {
-		return id, 0, false, fmt.Errorf("journal: a segment of version %d, this program knows %d", v, segVersion)
+		return id, 0, false, fmt.Errorf("a journal file has version %d, this program knows %d", v, segVersion)
 	}
 	copy(id[:], b[24:40])
 	return id, binary.LittleEndian.Uint64(b[16:]), true, nil

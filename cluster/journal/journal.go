@@ -98,10 +98,10 @@ type Stats struct {
 }
 
 // errClosed is returned by operations that Close interrupts.
-var errClosed = fmt.Errorf("journal: closed: %w", cluster.ErrStopped)
+var errClosed = fmt.Errorf("the journal is closed: %w", cluster.ErrStopped)
 
 // errNoFile: the disk is too full for another file; nothing has changed.
-var errNoFile = errors.New("journal: no space for another file")
+var errNoFile = errors.New("no space for another journal file")
 
 const (
 	maxBatch  = 8 << 20
@@ -110,7 +110,7 @@ const (
 
 func (o *Options) setDefaults() error {
 	if o.Fatal == nil {
-		return errors.New("journal: Options.Fatal is required")
+		return errors.New("Options.Fatal is required")
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -125,7 +125,7 @@ func (o *Options) setDefaults() error {
 		o.Linger = 2 * time.Millisecond
 	}
 	if o.SegmentSize < 4096 || o.Segments < 3 {
-		return fmt.Errorf("journal: %d segments of %d bytes are too few", o.Segments, o.SegmentSize)
+		return fmt.Errorf("%d segments of %d bytes are too few", o.Segments, o.SegmentSize)
 	}
 	return nil
 }
@@ -155,10 +155,10 @@ func (j *Journal) Stream(s Stream, flush func()) (*Writer, error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.streams[s] != nil {
-		return nil, fmt.Errorf("journal: stream %s has a writer", s)
+		return nil, fmt.Errorf("stream %s has a writer", s)
 	}
 	if _, ok := j.kept[s]; ok {
-		return nil, fmt.Errorf("journal: stream %s left records that only a restart can redo", s)
+		return nil, fmt.Errorf("stream %s left records that only a restart can redo", s)
 	}
 	w := &Writer{j: j, stream: s, flush: flush, home: j.next, last: j.next}
 	j.redone[s] = true
@@ -184,7 +184,7 @@ func (w *Writer) append(urgent bool, parts [][]byte) (SyncWaiter, error) {
 	n := recordSize(size)
 	j := w.j
 	if int64(n) > j.o.SegmentSize-2*segHeader {
-		return SyncWaiter{}, fmt.Errorf("journal: a record of %d bytes: %w", size, cluster.ErrTooLarge)
+		return SyncWaiter{}, fmt.Errorf("journal record of %d bytes: %w", size, cluster.ErrTooLarge)
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -340,7 +340,7 @@ func (j *Journal) Stats() Stats {
 // Nothing is written or synced after it: the kernel may have dropped the dirty
 // pages, and a second fdatasync would succeed.
 func (j *Journal) fail(err error) error {
-	err = fmt.Errorf("journal: the disk failed: %w", err)
+	err = fmt.Errorf("write journal: the disk failed: %w", err)
 	j.mu.Lock()
 	first := j.failed == nil
 	if first {
@@ -381,7 +381,7 @@ func (j *Journal) Close() error {
 		errs = append(errs, s.file.Close())
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("journal: closing: %w", err)
+		return fmt.Errorf("close journal: %w", err)
 	}
 	return nil
 }

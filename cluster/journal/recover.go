@@ -49,7 +49,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Journal, error) {
 		for _, s := range append(j.segs, j.free...) {
 			errs = append(errs, s.file.Close())
 		}
-		return nil, errors.Join(append([]error{fmt.Errorf("journal: %w", err)}, errs...)...)
+		return nil, errors.Join(append([]error{fmt.Errorf("read journal: %w", err)}, errs...)...)
 	}
 	go j.runWriter()
 	return j, nil
@@ -248,11 +248,11 @@ func (j *Journal) Replay(s Stream, f func(end uint64, content []byte) error) err
 	for _, r := range list {
 		buf = append(buf[:0], make([]byte, recHeader)...)
 		if _, err := r.seg.file.ReadAt(buf, r.off); err != nil {
-			return fmt.Errorf("journal: %w", err)
+			return fmt.Errorf("read journal: %w", err)
 		}
 		buf = append(buf, make([]byte, contentSize(buf))...)
 		if _, err := r.seg.file.ReadAt(buf[recHeader:], r.off+recHeader); err != nil {
-			return fmt.Errorf("journal: %w", err)
+			return fmt.Errorf("read journal: %w", err)
 		}
 		rec, content, ok := parseRecord(buf)
 		if !ok || rec.lsn != r.lsn || rec.stream != s {
@@ -309,7 +309,7 @@ func (j *Journal) removeFreeFiles(keep int) error {
 			return errors.Join(j.fail(err), s.file.Close())
 		}
 		if err := errors.Join(s.file.Close(), j.fs.Remove(j.fs.PathJoin(j.dir, s.name)), disk.SyncDir(j.fs, j.dir)); err != nil {
-			return fmt.Errorf("journal: removing a file: %w", err)
+			return fmt.Errorf("remove journal file: %w", err)
 		}
 	}
 }

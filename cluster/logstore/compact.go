@@ -33,12 +33,12 @@ func (s *Store) Compact() (err error) {
 		return err
 	}
 	if err := s.injectedFault(OpCompact); err != nil {
-		return fmt.Errorf("logstore: compact: %w", err)
+		return fmt.Errorf("compact log file: %w", err)
 	}
 	s.handle.Lock()
 	defer s.handle.Unlock()
 	if err := s.db.Close(); err != nil {
-		return s.fail(fmt.Errorf("logstore: compact: %w", err))
+		return s.fail(fmt.Errorf("compact log file: %w", err))
 	}
 	made, copyErr := s.copyTo(s.path + compactSuffix)
 	if copyErr == nil {
@@ -53,7 +53,7 @@ func (s *Store) Compact() (err error) {
 		s.made = made
 		s.mu.Unlock()
 	} else {
-		copyErr = fmt.Errorf("logstore: compact: %w", copyErr)
+		copyErr = fmt.Errorf("compact log file: %w", copyErr)
 		if err := os.Remove(s.path + compactSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
 			copyErr = errors.Join(copyErr, err)
 		}
@@ -153,7 +153,7 @@ func (s *Store) OldestEpoch() (uint32, error) {
 			err = take(rec)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("logstore: %w", err)
+			return 0, fmt.Errorf("access log file: %w", err)
 		}
 	}
 	for {
@@ -170,7 +170,7 @@ func (s *Store) OldestEpoch() (uint32, error) {
 			err = take(l.Data)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("logstore: %w", err)
+			return 0, fmt.Errorf("access log file: %w", err)
 		}
 		return oldest, nil
 	}

@@ -71,7 +71,7 @@ func (s *Store) DeleteRange(min, max uint64) error {
 
 func (s *Store) deletePiece(lo, hi, first, last uint64) error {
 	if err := s.injectedFault(OpDeleteRange); err != nil {
-		return s.fail(fmt.Errorf("logstore: delete: %w", err))
+		return s.fail(fmt.Errorf("delete log entries: %w", err))
 	}
 	// The range leaves the view first: a reader must not meet a missing entry
 	// inside it.
@@ -90,7 +90,7 @@ func (s *Store) deletePiece(lo, hi, first, last uint64) error {
 	err := s.db.DeleteRange(lo, hi)
 	s.handle.RUnlock()
 	if err != nil {
-		return s.fail(fmt.Errorf("logstore: delete: %w", err))
+		return s.fail(fmt.Errorf("delete log entries: %w", err))
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ const (
 func checkPageTree(path string) (err error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	w := &walk{f: f, seen: map[uint64]bool{}}
@@ -82,7 +82,7 @@ func (w *walk) findRoot() (root uint64, err error) {
 		if _, err := w.f.ReadAt(b, i*w.size+boltHeader); err == io.EOF {
 			break
 		} else if err != nil {
-			return 0, fmt.Errorf("logstore: %w", err)
+			return 0, fmt.Errorf("access log file: %w", err)
 		}
 		h := fnv.New64a()
 		h.Write(b[:56])
@@ -242,7 +242,7 @@ func (w *walk) readAt(id uint64, b []byte, from int64) error {
 	if _, err := w.f.ReadAt(b, int64(id)*w.size+from); err == io.EOF {
 		return w.pageError(id, "is past the end of the file")
 	} else if err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	return nil
 }

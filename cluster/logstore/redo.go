@@ -72,7 +72,7 @@ func (s *Store) openRedo() error {
 	case noted && home > j.LSN():
 		return fmt.Errorf("%w: the journal ends at %d, before what the log of group %s has of it", ErrDamaged, j.LSN(), s.o.Group)
 	case noted && j.Dropped(s.journalStream()):
-		return fmt.Errorf("logstore: group %s: the journal was settled before the log was opened", s.o.Group)
+		return fmt.Errorf("group %s: the journal was settled before the log was opened", s.o.Group)
 	}
 	if noted {
 		if err := s.replayJournal(home); err != nil {
@@ -80,7 +80,7 @@ func (s *Store) openRedo() error {
 		}
 	}
 	if r.w, err = j.Stream(s.journalStream(), r.requestFlush); err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	if !noted {
 		// The journal's records for this group belong to an earlier file. A durable empty
@@ -93,7 +93,7 @@ func (s *Store) openRedo() error {
 			err = s.writeHome(t.End)
 		}
 		if err != nil {
-			return errors.Join(fmt.Errorf("logstore: journal: %w", err), r.w.Close())
+			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
 		}
 	}
 	r.end = r.home
@@ -105,14 +105,14 @@ func (s *Store) replayJournal(home uint64) error {
 	s.redo.home = home
 	last, err := s.db.LastIndex()
 	if err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	var logs []raft.Log
 	size, end := 0, home
 	store := func() error {
 		if len(logs) > 0 {
 			if err := s.db.StoreLogs(pointers(logs)); err != nil {
-				return fmt.Errorf("logstore: redo: %w", err)
+				return fmt.Errorf("replay log entries: %w", err)
 			}
 		}
 		logs, size = logs[:0], 0
@@ -217,7 +217,7 @@ func (s *Store) flushPending() error {
 // between is harmless, since replay is idempotent. flushing is held.
 func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 	if err := s.injectedFault(OpFlush); err != nil {
-		return s.fail(fmt.Errorf("logstore: flush: %w", err))
+		return s.fail(fmt.Errorf("flush log entries: %w", err))
 	}
 	s.handle.RLock()
 	err := s.db.StoreLogs(pointers(logs))
@@ -229,7 +229,7 @@ func (s *Store) storeHome(logs []raft.Log, end uint64) error {
 		}
 	}
 	if err != nil {
-		return s.fail(fmt.Errorf("logstore: flush: %w", err))
+		return s.fail(fmt.Errorf("flush log entries: %w", err))
 	}
 	return nil
 }
@@ -483,7 +483,7 @@ func (s *Store) readHome() (noted bool, id journal.ID, end uint64, err error) {
 		return false, id, 0, nil
 	}
 	if err != nil {
-		return false, id, 0, fmt.Errorf("logstore: journal: %w", err)
+		return false, id, 0, fmt.Errorf("write log entries to journal: %w", err)
 	}
 	plain, err := s.sealer.Open(nil, PurposeHome, 0, 0, 0, rec)
 	if err != nil {

@@ -35,7 +35,7 @@ func checkDamageMark(dir string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	return fmt.Errorf("%w: found while it was in use", ErrDamaged)
 }

@@ -16,9 +16,9 @@ import (
 // Errors of the log store. ErrDamaged means that the data on disk is corrupt; the
 // member must not vote again under the same identity.
 var (
-	ErrDamaged = errors.New("logstore: damaged")
-	ErrMissing = errors.New("logstore: no log file here")
-	ErrGap     = errors.New("logstore: entries are not contiguous")
+	ErrDamaged = errors.New("the Raft log is damaged")
+	ErrMissing = errors.New("the Raft log file is missing")
+	ErrGap     = errors.New("log entries are not contiguous")
 )
 
 // Keys gives the node-local log keys. An epoch is never reused for another key.
@@ -79,12 +79,12 @@ func (s *Sealer) aead(epoch uint32, key *[32]byte) (cipher.AEAD, error) {
 	if key == nil {
 		var err error
 		if key, err = s.keys.LogKeyAt(epoch); err != nil {
-			return nil, fmt.Errorf("logstore: log key epoch %d: %w", epoch, err)
+			return nil, fmt.Errorf("log key epoch %d: %w", epoch, err)
 		}
 	}
 	a, err := chacha20poly1305.NewX(key[:])
 	if err != nil {
-		return nil, fmt.Errorf("logstore: log key epoch %d: %w", epoch, err)
+		return nil, fmt.Errorf("log key epoch %d: %w", epoch, err)
 	}
 	s.aeads[epoch] = a
 	return a, nil
@@ -119,7 +119,7 @@ func (s *Sealer) Seal(dst []byte, p Purpose, kind uint8, index, term uint64, pla
 	n := len(dst)
 	dst = append(dst, make([]byte, sealNonce)...)
 	if _, err := rand.Read(dst[n:]); err != nil {
-		return nil, fmt.Errorf("logstore: nonce: %w", err)
+		return nil, fmt.Errorf("random nonce: %w", err)
 	}
 	var aad [aadSize]byte
 	return a.Seal(dst, dst[n:n+sealNonce], plain, s.aad(&aad, p, kind, index, term)), nil

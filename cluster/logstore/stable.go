@@ -63,7 +63,7 @@ func (s *Store) readVote() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("logstore: vote: %w", err)
+		return fmt.Errorf("store vote: %w", err)
 	}
 	plain, err := s.sealer.Open(nil, PurposeVote, 0, 0, 0, rec)
 	if err != nil {
@@ -82,7 +82,7 @@ func (s *Store) writeVote(v vote) error {
 		return s.fail(err)
 	}
 	if err := s.injectedFault(OpSetStable); err != nil {
-		return s.fail(fmt.Errorf("logstore: vote: %w", err))
+		return s.fail(fmt.Errorf("store vote: %w", err))
 	}
 	s.handle.RLock()
 	if err = s.db.Set([]byte(recordVote), rec); err == nil {
@@ -93,7 +93,7 @@ func (s *Store) writeVote(v vote) error {
 	}
 	s.handle.RUnlock()
 	if err != nil {
-		return s.fail(fmt.Errorf("logstore: vote: %w", err))
+		return s.fail(fmt.Errorf("store vote: %w", err))
 	}
 	return nil
 }
@@ -117,23 +117,23 @@ func (s *Store) SetUint64(key []byte, val uint64) error {
 		s.mu.Unlock()
 		return nil
 	}
-	return fmt.Errorf("logstore: unknown key %q", key)
+	return fmt.Errorf("unknown key %q", key)
 }
 
 // Set stores the candidate voted for together with the term held back.
 func (s *Store) Set(key, val []byte) error {
 	if string(key) != keyVoteCand {
-		return fmt.Errorf("logstore: unknown key %q", key)
+		return fmt.Errorf("unknown key %q", key)
 	}
 	if len(val) > maxCandidate {
-		return fmt.Errorf("logstore: candidate of %d bytes", len(val))
+		return fmt.Errorf("candidate of %d bytes", len(val))
 	}
 	s.mu.Lock()
 	v, staged := s.vote, s.staged
 	s.staged = 0
 	s.mu.Unlock()
 	if staged == 0 {
-		return fmt.Errorf("logstore: a candidate without the term of the vote")
+		return fmt.Errorf("a candidate without the term of the vote")
 	}
 	v.voteTerm = staged
 	v.cand = append([]byte(nil), val...)
@@ -151,7 +151,7 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 	case keyVoteTerm:
 		val = s.vote.voteTerm
 	default:
-		return 0, fmt.Errorf("logstore: unknown key %q", key)
+		return 0, fmt.Errorf("unknown key %q", key)
 	}
 	if val == 0 {
 		return 0, raftboltdb.ErrKeyNotFound
@@ -162,7 +162,7 @@ func (s *Store) GetUint64(key []byte) (uint64, error) {
 // Get returns the durable candidate; raftboltdb.ErrKeyNotFound if none is.
 func (s *Store) Get(key []byte) ([]byte, error) {
 	if string(key) != keyVoteCand {
-		return nil, fmt.Errorf("logstore: unknown key %q", key)
+		return nil, fmt.Errorf("unknown key %q", key)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -207,7 +207,7 @@ func (s *Store) writeStamp() error {
 		return err
 	}
 	if err := s.db.Set([]byte(recordStamp), rec); err != nil {
-		return fmt.Errorf("logstore: stamp: %w", err)
+		return fmt.Errorf("stamp log file: %w", err)
 	}
 	s.made = now
 	return nil
@@ -229,7 +229,7 @@ func (s *Store) readStamp() error {
 		return fmt.Errorf("%w: no stamp", ErrDamaged)
 	}
 	if err != nil {
-		return fmt.Errorf("logstore: stamp: %w", err)
+		return fmt.Errorf("stamp log file: %w", err)
 	}
 	plain, err := s.sealer.Open(nil, PurposeStamp, 0, 0, 0, rec)
 	if err != nil {

@@ -150,10 +150,10 @@ func Open(o Options) (*Store, error) {
 	case missing && !o.Create:
 		return nil, fmt.Errorf("%w: group %s", ErrMissing, o.Group)
 	case err != nil && !missing:
-		return nil, fmt.Errorf("logstore: %w", err)
+		return nil, fmt.Errorf("access log file: %w", err)
 	}
 	if err := os.Remove(s.path + compactSuffix); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("logstore: %w", err)
+		return nil, fmt.Errorf("access log file: %w", err)
 	}
 	if !missing {
 		if err := checkPageTree(s.path); err != nil {
@@ -207,7 +207,7 @@ func (s *Store) openDB(fresh bool) (_ *boltFile, err error) {
 		if errors.Is(err, berrors.ErrInvalid) || errors.Is(err, berrors.ErrChecksum) || errors.Is(err, berrors.ErrVersionMismatch) {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-		return nil, fmt.Errorf("logstore: open: %w", err)
+		return nil, fmt.Errorf("open log file: %w", err)
 	}
 	return db, nil
 }
@@ -238,10 +238,10 @@ func (s *Store) load(fresh bool) error {
 	}
 	var err error
 	if s.first, err = s.db.FirstIndex(); err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	if s.last, err = s.db.LastIndex(); err != nil {
-		return fmt.Errorf("logstore: %w", err)
+		return fmt.Errorf("access log file: %w", err)
 	}
 	return nil
 }
@@ -434,10 +434,10 @@ func (s *Store) StoreLogs(logs []*raft.Log) error {
 		return s.fail(err)
 	}
 	if err := s.injectedFault(OpStoreLogs); err != nil {
-		return s.fail(fmt.Errorf("logstore: store: %w", err))
+		return s.fail(fmt.Errorf("store log entries: %w", err))
 	}
 	if err := s.storeRedo(logs, sealed, size); err != nil {
-		return s.fail(fmt.Errorf("logstore: store: %w", err))
+		return s.fail(fmt.Errorf("store log entries: %w", err))
 	}
 	s.stats.batches.Add(1)
 	s.stats.entries.Add(uint64(len(logs)))
@@ -489,7 +489,7 @@ func (s *Store) sealBatch(logs []*raft.Log) ([]*raft.Log, int, error) {
 func (s *Store) Size() (int64, error) {
 	info, err := os.Stat(s.path)
 	if err != nil {
-		return 0, fmt.Errorf("logstore: %w", err)
+		return 0, fmt.Errorf("access log file: %w", err)
 	}
 	return info.Size(), nil
 }
@@ -525,7 +525,7 @@ func (s *Store) Close() error {
 	}
 	s.mu.Unlock()
 	if err != nil {
-		return fmt.Errorf("logstore: close: %w", err)
+		return fmt.Errorf("close log file: %w", err)
 	}
 	return nil
 }

@@ -93,7 +93,7 @@ func (s *Store) WaitDurable(index uint64) error {
 		err = t.Wait()
 	}
 	if err != nil {
-		return s.fail(fmt.Errorf("logstore: store: %w", err))
+		return s.fail(fmt.Errorf("store log entries: %w", err))
 	}
 	return nil
 }

@@ -48,7 +48,7 @@ func openCA(ring *keyring.Ring, clusterID string, sealed []byte) (*pki.CA, error
 	}
 	cert, key, ok := splitCA(blob)
 	if !ok {
-		return nil, errors.New("member: CA record damaged")
+		return nil, errors.New("CA record damaged")
 	}
 	return pki.ParseCA(cert, key)
 }
@@ -58,7 +58,7 @@ func openCA(ring *keyring.Ring, clusterID string, sealed []byte) (*pki.CA, error
 func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	keyDER, certDER, ok := m.Ring.Identity()
 	if !ok {
-		return nil, errors.New("member: no certificate")
+		return nil, errors.New("no certificate")
 	}
 	cert, err := x509.ParseCertificate(certDER)
 	if err != nil {
@@ -77,7 +77,7 @@ func (m *Manager) Renew(now time.Time) ([]byte, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, errors.New("member: not a signing key")
+		return nil, errors.New("not a signing key")
 	}
 	csr, err := pki.NewCSR(signer)
 	if err != nil {

@@ -67,7 +67,7 @@ func LoadLocal(f Facts) (l *Local, ok bool, err error) {
 		return l, false, nil
 	}
 	if err := json.Unmarshal(b, &l.id); err != nil {
-		return nil, false, fmt.Errorf("member: identity in the keyring: %w", err)
+		return nil, false, fmt.Errorf("identity in the keyring: %w", err)
 	}
 	return l, true, nil
 }

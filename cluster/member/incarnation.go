@@ -93,7 +93,7 @@ const planFact = "member-refound"
 func (r *Refounded) SavePlan(ring *keyring.Ring) error {
 	b, err := json.Marshal(r)
 	if err != nil {
-		return fmt.Errorf("member: %w", err)
+		return err
 	}
 	return ring.Put(planFact, b)
 }
@@ -106,7 +106,7 @@ func LoadPlan(ring *keyring.Ring) (*Refounded, error) {
 	}
 	r := new(Refounded)
 	if err := json.Unmarshal(b, r); err != nil {
-		return nil, fmt.Errorf("member: a recover under way: %w", err)
+		return nil, fmt.Errorf("a recover under way: %w", err)
 	}
 	return r, nil
 }
@@ -132,7 +132,7 @@ func (r *Refounded) Succeed(ring *keyring.Ring, former string, sealedCA, proofs 
 	}
 	have, err := x509.ParseCertificates(proofs)
 	if err != nil {
-		return nil, fmt.Errorf("member: proofs of succession: %w", err)
+		return nil, fmt.Errorf("proofs of succession: %w", err)
 	}
 	for _, c := range have[max(0, len(have)-maxSuccessions+1):] {
 		proof = append(proof, c.Raw...)
@@ -146,7 +146,7 @@ func NextIncarnation(id string) (string, error) {
 	base, inc, ok := strings.Cut(id, ".")
 	n, err := strconv.ParseUint(inc, 10, 32)
 	if b, herr := hex.DecodeString(base); !ok || err != nil || herr != nil || len(b) == 0 {
-		return "", errors.New("member: not the id of a cluster")
+		return "", errors.New("not the id of a cluster")
 	}
 	return fmt.Sprintf("%s.%d", base, n+1), nil
 }

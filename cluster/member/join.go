@@ -128,17 +128,17 @@ func checkName(name string) error {
 		ok = ok && unicode.IsPrint(r) && r != ' ' && r != '/'
 	}
 	if !ok {
-		return errors.New("member: a node's name has 1 to 63 bytes, no spaces, slashes or control characters")
+		return errors.New("a node's name has 1 to 63 bytes, no spaces, slashes or control characters")
 	}
 	return nil
 }
 
 func checkAddress(addr string) error {
 	if len(addr) > 255 {
-		return errors.New("member: bad address")
+		return errors.New("bad address")
 	}
 	if _, _, err := net.SplitHostPort(addr); err != nil {
-		return fmt.Errorf("member: bad address: %w", err)
+		return fmt.Errorf("bad address: %w", err)
 	}
 	return nil
 }
@@ -184,7 +184,7 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 	var p pending
 	if b, ok := ring.Get(pendingFact); ok {
 		if err := json.Unmarshal(b, &p); err != nil {
-			return Identity{}, fmt.Errorf("member: join under way: %w", err)
+			return Identity{}, fmt.Errorf("join under way: %w", err)
 		}
 	} else {
 		node, key, _, err := newNode()
@@ -202,11 +202,11 @@ func Join(ctx context.Context, ring *keyring.Ring, tok *pki.Token, name, address
 	}
 	key, err := x509.ParsePKCS8PrivateKey(p.Key)
 	if err != nil {
-		return Identity{}, fmt.Errorf("member: join under way: %w", err)
+		return Identity{}, fmt.Errorf("join under way: %w", err)
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return Identity{}, errors.New("member: join under way: not a signing key")
+		return Identity{}, errors.New("join under way: not a signing key")
 	}
 	csr, err := pki.NewCSR(signer)
 	if err != nil {
@@ -234,7 +234,7 @@ func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address stri
 	slices.Sort(epochs)
 	for _, e := range epochs {
 		if len(g.Roots[e]) != keyring.KeySize {
-			return Identity{}, errors.New("member: root key of a wrong size")
+			return Identity{}, errors.New("root key of a wrong size")
 		}
 		if err := ring.AddRoot(keyring.Epoch(e), [32]byte(g.Roots[e])); err != nil {
 			return Identity{}, err
@@ -244,7 +244,7 @@ func acceptGrant(ring *keyring.Ring, g *joinGrant, p pending, name, address stri
 		return Identity{}, err
 	}
 	if len(g.Index) != keyring.KeySize {
-		return Identity{}, errors.New("member: index key of a wrong size")
+		return Identity{}, errors.New("index key of a wrong size")
 	}
 	if err := ring.SetIndexKey([32]byte(g.Index)); err != nil {
 		return Identity{}, err
@@ -431,7 +431,7 @@ const joinsPerMinute = 30
 
 func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
 	if !m.joins.AllowN(m.now(), 1) {
-		return nil, nil, errors.New("member: too many join calls, try again in a minute")
+		return nil, nil, errors.New("too many join calls, try again in a minute")
 	}
 	node, err := cluster.ParseNodeID(req.Node)
 	if err != nil {
@@ -518,7 +518,7 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	}
 	index, ok := m.Ring.IndexKey()
 	if !ok {
-		return nil, nil, errors.New("member: no index key")
+		return nil, nil, errors.New("no index key")
 	}
 	g.Index = index[:]
 	b, err := json.Marshal(g)
@@ -536,7 +536,7 @@ func writeFrame(w io.Writer, v any) error {
 		return err
 	}
 	if len(b) > maxJoinFrame {
-		return errors.New("member: join message too long")
+		return errors.New("join message too long")
 	}
 	_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
 	return err
@@ -549,7 +549,7 @@ func readFrame(r io.Reader, v any) error {
 	}
 	n := binary.BigEndian.Uint32(l[:])
 	if n > maxJoinFrame {
-		return errors.New("member: join message too long")
+		return errors.New("join message too long")
 	}
 	b := make([]byte, n)
 	if _, err := io.ReadFull(r, b); err != nil {

@@ -127,7 +127,7 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 			return synced
 		}
 		if err := m.Host.Drain(ctx); err != nil {
-			return fmt.Errorf("member: drain: %w", err)
+			return fmt.Errorf("drain: %w", err)
 		}
 		return m.finishLeave(ctx, nodes)
 	}
@@ -139,7 +139,7 @@ func (m *Manager) Leave(ctx context.Context, accepted []string) error {
 		return err
 	}
 	if err := m.Host.Drain(ctx); err != nil {
-		return fmt.Errorf("member: drain: %w", err)
+		return fmt.Errorf("drain: %w", err)
 	}
 	self.Leaving = true
 	if err := m.Store.PutNode(ctx, self, false); err != nil {
@@ -187,7 +187,7 @@ func (m *Manager) removeSelf(ctx context.Context, nodes []Node) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("member: leave: %w", errors.Join(ctx.Err(), last))
+			return fmt.Errorf("leave: %w", errors.Join(ctx.Err(), last))
 		case <-time.After(tick / 4):
 		}
 	}
@@ -310,7 +310,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 		}
 		m.Kick()
 		if err := m.pollUntil(ctx, uncounted); err != nil {
-			return n, fmt.Errorf("member: not evicted yet, a group still needs its vote; give the command again: %w", err)
+			return n, fmt.Errorf("not evicted yet, a group still needs its vote; give the command again: %w", err)
 		}
 	}
 	if err := m.Store.RemoveNode(ctx, n.ID, stolen); err != nil {
@@ -320,7 +320,7 @@ func (m *Manager) Evict(ctx context.Context, nameOrID string, stolen bool, accep
 	m.Host.Disconnect(n.ID)
 	// Report success only after the leaders have removed it from their groups.
 	if err := m.pollUntil(ctx, uncounted); err != nil {
-		return n, fmt.Errorf("member: evicted, but a group still counts it: %w", err)
+		return n, fmt.Errorf("evicted, but a group still counts it: %w", err)
 	}
 	return n, nil
 }

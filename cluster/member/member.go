@@ -39,7 +39,7 @@ type Token struct {
 var (
 	ErrNameTaken = errors.New("a node with that name or id exists")
 	ErrNoToken   = errors.New("no such join token: it was already used or has expired. Create another on a running node: altmail cluster token")
-	ErrNoNode    = errors.New("member: no such node")
+	ErrNoNode    = errors.New("no such node")
 	ErrRemoved   = errors.New("this node was removed from its cluster (it left or was evicted): empty its data directory and run altmail cluster join")
 )
 
@@ -280,7 +280,7 @@ func (m *Manager) Admit(id cluster.NodeID, spki []byte) error {
 		return cluster.ErrNotMember
 	}
 	if string(n.PublicKey) != string(spki) {
-		return errors.New("member: the node's key is not the one it joined with")
+		return errors.New("the node's key is not the one it joined with")
 	}
 	return nil
 }

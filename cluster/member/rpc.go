@@ -117,7 +117,7 @@ func (m *Manager) callNode(ctx context.Context, to cluster.NodeID, op string, ar
 func (m *Manager) serveCall(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(req, &r); err != nil {
-		return nil, fmt.Errorf("member: bad request: %w", err)
+		return nil, fmt.Errorf("bad request: %w", err)
 	}
 	var out any
 	switch r.Op {
@@ -219,7 +219,7 @@ func (m *Manager) serveCall(ctx context.Context, from cluster.NodeID, req []byte
 		}
 		m.Kick()
 	default:
-		return nil, errors.New("member: unknown operation")
+		return nil, errors.New("unknown operation")
 	}
 	return json.Marshal(out)
 }

@@ -2,7 +2,6 @@ package node
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -36,7 +35,7 @@ func OpenJournal(fs vfs.FS, dataDir string, fatal func(error), log *slog.Logger)
 		return nil, err
 	}
 	if err := fs.Rename(JournalDir(dataDir), damagedJournal(dataDir)); err != nil {
-		return nil, fmt.Errorf("node: %w", err)
+		return nil, err
 	}
 	return journal.Open(fs, JournalDir(dataDir), o)
 }
@@ -45,7 +44,7 @@ func OpenJournal(fs vfs.FS, dataDir string, fatal func(error), log *slog.Logger)
 // erased too.
 func ForgetDamaged(dataDir string) error {
 	if err := os.RemoveAll(damagedJournal(dataDir)); err != nil {
-		return fmt.Errorf("node: %w", err)
+		return err
 	}
 	return nil
 }

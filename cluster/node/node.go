@@ -102,7 +102,7 @@ func (n *Node) EnsureGroup(g cluster.GroupID) error {
 	}
 	r, err := n.openReplica(g)
 	if err != nil {
-		return fmt.Errorf("node: %w", err)
+		return err
 	}
 	n.mu.Lock()
 	n.groups[g] = r

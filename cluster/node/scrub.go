@@ -47,14 +47,14 @@ func (n *Node) ScrubState(ctx context.Context, g cluster.GroupID, rest func()) (
 	}
 	m, ok := r.machine.(recomputer)
 	if !ok {
-		return false, fmt.Errorf("node: the state of group %s can't be read again", g)
+		return false, fmt.Errorf("the state of group %s can't be read again", g)
 	}
 	if index, _ := r.machine.Applied(); index == 0 {
 		return false, nil
 	}
 	got, running, _, err := m.Recompute(ctx, rest)
 	if err != nil && ctx.Err() == nil {
-		n.c.Fatal(fmt.Errorf("node: state of group %s: %w", g, err))
+		n.c.Fatal(fmt.Errorf("state of group %s: %w", g, err))
 	}
 	if err != nil || got == running {
 		return false, err

@@ -33,10 +33,10 @@ func (f Fetched) Marker() Marker {
 
 // Errors of a fetch.
 var (
-	ErrSessionOver = errors.New("snapshot: the fetch session is over")
-	ErrRefused     = errors.New("snapshot: the source refuses a fetch now")
+	ErrSessionOver = errors.New("the fetch session is over")
+	ErrRefused     = errors.New("the source refuses a fetch now")
 	// ErrStale means that the source's state is too old for the request.
-	ErrStale = errors.New("snapshot: the source's state is too old")
+	ErrStale = errors.New("the source's state is too old")
 )
 
 // FetchOptions of Fetch.
@@ -89,7 +89,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 		return f, fmt.Errorf("%w: %d below %d", ErrStale, f.Index, o.AtLeast)
 	}
 	if f.Stage, err = o.Stage(f.Index, f.Term); err != nil {
-		return f, fmt.Errorf("snapshot: stage: %w", err)
+		return f, fmt.Errorf("stage state: %w", err)
 	}
 	var got uint64
 	for done := false; !done; {
@@ -106,7 +106,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 		}
 		if len(block) > 0 {
 			if err = f.Stage.Write(block); err != nil {
-				return f, fmt.Errorf("snapshot: stage: %w", err)
+				return f, fmt.Errorf("stage state: %w", err)
 			}
 		}
 		got += uint64(len(block))
@@ -115,7 +115,7 @@ func Fetch(ctx context.Context, o FetchOptions) (f Fetched, err error) {
 		}
 	}
 	if err = f.Stage.Verify(digest); err != nil {
-		return f, fmt.Errorf("snapshot: stage: %w", err)
+		return f, fmt.Errorf("stage state: %w", err)
 	}
 	return f, nil
 }
@@ -143,13 +143,13 @@ func callWithRetry(ctx context.Context, o FetchOptions, req []byte) ([]byte, err
 			return nil, fmt.Errorf("%w: fetch status %d", errMalformed, resp[0])
 		}
 		if ctx.Err() != nil || try == o.Retries {
-			return nil, fmt.Errorf("snapshot: fetch: %w", err)
+			return nil, fmt.Errorf("fetch state: %w", err)
 		}
 		t := time.NewTimer(pause)
 		select {
 		case <-ctx.Done():
 			t.Stop()
-			return nil, fmt.Errorf("snapshot: fetch: %w", ctx.Err())
+			return nil, fmt.Errorf("fetch state: %w", ctx.Err())
 		case <-t.C:
 		}
 		pause = min(2*pause, 2*time.Second)

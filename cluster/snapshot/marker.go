@@ -24,7 +24,7 @@ type Marker struct {
 }
 
 // errMalformed is wrapped by every error about bytes that are not of the format.
-var errMalformed = errors.New("snapshot: malformed")
+var errMalformed = errors.New("malformed snapshot data")
 
 const (
 	markerMagic   = "ALTMMRK1"
@@ -39,12 +39,12 @@ const (
 // AppendConfiguration appends the encoding of a configuration.
 func AppendConfiguration(b []byte, c raft.Configuration) ([]byte, error) {
 	if len(c.Servers) > maxServers {
-		return nil, fmt.Errorf("snapshot: configuration of %d servers", len(c.Servers))
+		return nil, fmt.Errorf("configuration of %d servers", len(c.Servers))
 	}
 	b = binary.BigEndian.AppendUint16(b, uint16(len(c.Servers)))
 	for _, s := range c.Servers {
 		if len(s.ID) > maxName || len(s.Address) > maxName {
-			return nil, fmt.Errorf("snapshot: server name of %d bytes", max(len(s.ID), len(s.Address)))
+			return nil, fmt.Errorf("server name of %d bytes", max(len(s.ID), len(s.Address)))
 		}
 		b = append(b, byte(s.Suffrage), byte(len(s.ID)))
 		b = append(b, s.ID...)

@@ -189,7 +189,7 @@ func (s *Source) Handle(_ context.Context, from cluster.NodeID, req []byte) ([]b
 func (s *Source) openSession(from cluster.NodeID) ([]byte, error) {
 	var raw [8]byte
 	if _, err := rand.Read(raw[:]); err != nil {
-		return nil, fmt.Errorf("snapshot: %w", err)
+		return nil, err
 	}
 	id := binary.BigEndian.Uint64(raw[:])
 
@@ -219,7 +219,7 @@ func (s *Source) openSession(from cluster.NodeID) ([]byte, error) {
 	view, err := s.o.View()
 	if err != nil {
 		release()
-		return nil, fmt.Errorf("snapshot: view: %w", err)
+		return nil, fmt.Errorf("open view of state: %w", err)
 	}
 	index, term := view.Index()
 	conf, confIndex, ok := s.o.Configuration(index)
@@ -274,10 +274,10 @@ func (s *Source) readBlocks(from cluster.NodeID, id uint64, limit int, after []b
 	x.used = time.Now()
 	block, next, done, err := x.view.Read(after, min(limit, MaxBlock))
 	if err != nil {
-		return nil, fmt.Errorf("snapshot: view: %w", err)
+		return nil, fmt.Errorf("open view of state: %w", err)
 	}
 	if len(next) > maxKey-1 {
-		return nil, fmt.Errorf("snapshot: key of %d bytes", len(next))
+		return nil, fmt.Errorf("key of %d bytes", len(next))
 	}
 	b := make([]byte, 0, 4+len(next)+len(block))
 	b = append(b, statusOK, 0)

@@ -28,7 +28,7 @@ const (
 )
 
 // ErrOlder refuses a marker below the newest one.
-var ErrOlder = errors.New("snapshot: older than the newest marker")
+var ErrOlder = errors.New("snapshot is older than the newest marker")
 
 // Options of Open.
 type Options struct {
@@ -58,18 +58,18 @@ type pin struct{ index uint64 }
 func Open(o Options) (*Store, error) {
 	s := &Store{o: o, pins: make(map[*pin]struct{})}
 	if err := disk.MakeDir(o.FS, o.Dir); err != nil {
-		return nil, fmt.Errorf("snapshot: %w", err)
+		return nil, err
 	}
 	names, err := o.FS.List(o.Dir)
 	if err != nil {
-		return nil, fmt.Errorf("snapshot: %w", err)
+		return nil, err
 	}
 	var markers []string
 	for _, name := range names {
 		switch {
 		case strings.HasSuffix(name, tempSuffix):
 			if err := o.FS.Remove(o.FS.PathJoin(o.Dir, name)); err != nil {
-				return nil, fmt.Errorf("snapshot: %w", err)
+				return nil, err
 			}
 		case name == stagedName:
 			m, err := s.readMarker(name)
@@ -110,11 +110,11 @@ func markerName(index uint64) string { return fmt.Sprintf("%s%016x", markerPrefi
 func (s *Store) loadFile(name string) ([]byte, error) {
 	f, err := s.o.FS.Open(s.o.FS.PathJoin(s.o.Dir, name))
 	if err != nil {
-		return nil, fmt.Errorf("snapshot: %w", err)
+		return nil, err
 	}
 	b, err := io.ReadAll(io.LimitReader(f, maxMarker+1))
 	if err := errors.Join(err, f.Close()); err != nil {
-		return nil, fmt.Errorf("snapshot: %s: %w", name, err)
+		return nil, fmt.Errorf("marker %s: %w", name, err)
 	}
 	if len(b) > maxMarker {
 		return nil, fmt.Errorf("%w: %s is too large", logstore.ErrDamaged, name)
@@ -128,7 +128,7 @@ func (s *Store) readMarker(name string) (m Marker, err error) {
 		return m, err
 	}
 	if m, err = decodeMarker(s.o.Sealer, b); err != nil {
-		return m, fmt.Errorf("snapshot: %s: %w", name, err)
+		return m, fmt.Errorf("marker %s: %w", name, err)
 	}
 	return m, nil
 }
@@ -189,7 +189,7 @@ func (s *Store) addLocked(m Marker) error {
 func (s *Store) removeMarkers(names []string) error {
 	for _, name := range names {
 		if err := s.o.FS.Remove(s.o.FS.PathJoin(s.o.Dir, name)); err != nil {
-			return fmt.Errorf("snapshot: %w", err)
+			return err
 		}
 	}
 	if len(names) == 0 {
@@ -300,12 +300,12 @@ func (s *Store) CommitInstall() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.staged == nil {
-		return fmt.Errorf("snapshot: no install staged")
+		return fmt.Errorf("no install staged")
 	}
 	m := *s.staged
 	from, to := s.o.FS.PathJoin(s.o.Dir, stagedName), s.o.FS.PathJoin(s.o.Dir, markerName(m.Index))
 	if err := s.o.FS.Rename(from, to); err != nil {
-		return fmt.Errorf("snapshot: %w", err)
+		return err
 	}
 	if err := disk.SyncDir(s.o.FS, s.o.Dir); err != nil {
 		return err
@@ -323,7 +323,7 @@ func (s *Store) AbortInstall() error {
 		return nil
 	}
 	if err := s.o.FS.Remove(s.o.FS.PathJoin(s.o.Dir, stagedName)); err != nil {
-		return fmt.Errorf("snapshot: %w", err)
+		return err
 	}
 	s.staged = nil
 	return disk.SyncDir(s.o.FS, s.o.Dir)
@@ -368,13 +368,13 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 			return snapshotMeta(m), io.NopCloser(bytes.NewReader(t.Encode())), nil
 		}
 	}
-	return nil, nil, fmt.Errorf("snapshot: no marker %s", id)
+	return nil, nil, fmt.Errorf("no marker %s", id)
 }
 
 // Create begins a marker. Nothing is on the disk before Close.
 func (s *Store) Create(_ raft.SnapshotVersion, index, term uint64, c raft.Configuration, ci uint64, _ raft.Transport) (raft.SnapshotSink, error) {
 	if index == 0 || term == 0 {
-		return nil, fmt.Errorf("snapshot: marker at index %d, term %d", index, term)
+		return nil, fmt.Errorf("marker at index %d, term %d", index, term)
 	}
 	return &Sink{s: s, m: Marker{Index: index, Term: term, Configuration: c.Clone(), ConfigurationIndex: ci, Taken: time.Now()}}, nil
 }
@@ -394,7 +394,7 @@ func (k *Sink) ID() string { return markerName(k.m.Index) }
 
 // Write refuses: a marker carries no state.
 func (k *Sink) Write([]byte) (int, error) {
-	return 0, fmt.Errorf("snapshot: a marker carries no state")
+	return 0, fmt.Errorf("a marker carries no state")
 }
 
 // Close makes the marker durable, if the state is durable up to it.
@@ -404,7 +404,7 @@ func (k *Sink) Close() error {
 	}
 	k.done = true
 	if d := k.s.o.Durable(); d < k.m.Index {
-		return fmt.Errorf("snapshot: marker %d above the durable state at %d", k.m.Index, d)
+		return fmt.Errorf("marker %d above the durable state at %d", k.m.Index, d)
 	}
 	return k.s.Put(k.m)
 }

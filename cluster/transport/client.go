@@ -148,7 +148,7 @@ func (t *Transport) newClientConn(ctx context.Context, p *peer, ln lane) (*clien
 	}()
 	if err != nil {
 		t.closeRegistered(sc)
-		return nil, fmt.Errorf("transport: greeting of node %s: %w", p.id, classifyRefusal(err))
+		return nil, fmt.Errorf("greeting of node %s: %w", p.id, classifyRefusal(err))
 	}
 	p.recordContact(t.cfg.Now())
 	if !t.spawn(func() { c.failCalls(c.w.run()) }) || !t.spawn(c.readReplies) || !t.spawn(c.keepAlive) {
@@ -309,7 +309,7 @@ func (c *clientConn) waitWritten(tk batchNumber) {
 	case <-timer.C:
 	case <-c.ended:
 	}
-	c.failCalls(errors.New("transport: write stuck"))
+	c.failCalls(errors.New("a write to another node is stuck"))
 	<-tk.big.written // closing the connection ends the write
 }
 
@@ -434,7 +434,7 @@ func (c *clientConn) keepAlive() {
 			silent = 2
 		}
 		if silent >= 2 {
-			c.failCalls(fmt.Errorf("transport: node %s is silent", c.p.id))
+			c.failCalls(fmt.Errorf("node %s is silent", c.p.id))
 			return
 		}
 		fresh = false

@@ -49,7 +49,7 @@ type header struct {
 }
 
 // ErrProtocol: the peer sent something that no version of altmail sends.
-var ErrProtocol = errors.New("transport: protocol violated")
+var ErrProtocol = errors.New("protocol between nodes violated")
 
 func (h *header) append(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, h.size)

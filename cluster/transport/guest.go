@@ -86,7 +86,7 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 	d := &net.Dialer{KeepAliveConfig: keepAlive}
 	c, err := d.DialContext(ctx, "tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("transport: connect: %w", err)
+		return nil, fmt.Errorf("connect: %w", err)
 	}
 	gc := &GuestConn{raw: newRawConn(c)}
 	cfg := baseConfig()
@@ -112,7 +112,7 @@ func DialGuest(ctx context.Context, addr, proto string, fingerprint [32]byte, ce
 		err = errors.New("the node does not support this protocol")
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("transport: handshake: %w", classifyRefusal(err)), c.Close())
+		return nil, errors.Join(fmt.Errorf("handshake: %w", classifyRefusal(err)), c.Close())
 	}
 	gc.Conn = &secureConn{Conn: tc, raw: gc.raw}
 	return gc, nil

@@ -81,7 +81,7 @@ func (t *Transport) laneConn(ctx context.Context, p *peer, ln lane) (*clientConn
 				// and its greeting right afterwards must reach the peers (H18).
 				l.mu.Unlock()
 				if _, err := t.cfg.Resolver.Addr(p.id); err != nil {
-					return nil, fmt.Errorf("transport: address of node %s: %w", p.id, err)
+					return nil, fmt.Errorf("address of node %s: %w", p.id, err)
 				}
 				resolved = true
 				continue

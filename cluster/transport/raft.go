@@ -70,7 +70,7 @@ func (l *raftLayer) Dial(address raft.ServerAddress, timeout time.Duration) (net
 	}
 	select {
 	case <-l.done:
-		return nil, fmt.Errorf("transport: group %s: %w", l.group, cluster.ErrStopped)
+		return nil, fmt.Errorf("group %s: %w", l.group, cluster.ErrStopped)
 	default:
 	}
 	ctx, cancel := context.WithTimeout(l.t.ctx, min(timeout, handshakeTimeout))
@@ -88,7 +88,7 @@ func (l *raftLayer) Accept() (net.Conn, error) {
 	case c := <-l.conns:
 		return c, nil
 	case <-l.done:
-		return nil, fmt.Errorf("transport: group %s: %w", l.group, net.ErrClosed)
+		return nil, fmt.Errorf("group %s: %w", l.group, net.ErrClosed)
 	}
 }
 

@@ -51,7 +51,7 @@ func (t *Transport) serverConfig() *tls.Config {
 			return nil, nil
 		}
 		if t.cfg.Join == nil {
-			return nil, errors.New("transport: this node takes no joins")
+			return nil, errors.New("this node takes no joins")
 		}
 		return join, nil
 	}
@@ -80,7 +80,7 @@ func (t *Transport) clientConfig(to cluster.NodeID, proto string) *tls.Config {
 }
 
 // ErrAddress: another node listens at the address the resolver gave.
-var ErrAddress = errors.New("transport: wrong node at this address")
+var ErrAddress = errors.New("wrong node at this address")
 
 // admitPeer decides whether to accept the peer that presented these certificates.
 func (t *Transport) admitPeer(cs tls.ConnectionState) (cluster.NodeID, error) {
@@ -97,7 +97,7 @@ func (t *Transport) admitPeer(cs tls.ConnectionState) (cluster.NodeID, error) {
 		return id, fmt.Errorf("%w: peer shows this node's own id", cluster.ErrNotMember)
 	}
 	if err := t.cfg.Admit(id, p.SPKI); err != nil {
-		return id, fmt.Errorf("transport: node %s not admitted: %w", id, err)
+		return id, fmt.Errorf("node %s not admitted: %w", id, err)
 	}
 	if p.Expired {
 		t.log.warn("a member's certificate has expired or is not valid yet: check the clocks", "node", id.String(),
@@ -130,11 +130,11 @@ func peerID(cs tls.ConnectionState) (cluster.NodeID, error) {
 func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (*secureConn, error) {
 	addr, err := t.cfg.Resolver.Addr(to)
 	if err != nil {
-		return nil, fmt.Errorf("transport: address of node %s: %w", to, err)
+		return nil, fmt.Errorf("address of node %s: %w", to, err)
 	}
 	c, err := t.cfg.Dial(ctx, addr)
 	if err != nil {
-		return nil, fmt.Errorf("transport: connect to node %s: %w", to, err)
+		return nil, fmt.Errorf("connect to node %s: %w", to, err)
 	}
 	// Before the handshake, which fails if the other node is flooded too.
 	t.shaking.reserveAddress(route{to, false}, c.RemoteAddr())
@@ -150,12 +150,12 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 				break
 			}
 		}
-		return nil, fmt.Errorf("transport: handshake with node %s: %w", to, err)
+		return nil, fmt.Errorf("handshake with node %s: %w", to, err)
 	}
 	state := tc.ConnectionState()
 	if state.NegotiatedProtocol != proto {
 		t.discardConn(c)
-		return nil, fmt.Errorf("transport: node %s does not speak %s", to, proto)
+		return nil, fmt.Errorf("node %s does not speak %s", to, proto)
 	}
 	sc, err := t.registerConn(tc, raw, state, false)
 	if err != nil {
@@ -211,7 +211,7 @@ func exportJoin(tc *tls.Conn) ([]byte, error) {
 	cs := tc.ConnectionState()
 	b, err := cs.ExportKeyingMaterial(pki.ExporterLabel, nil, 32)
 	if err != nil {
-		return nil, fmt.Errorf("transport: TLS exporter: %w", err)
+		return nil, fmt.Errorf("TLS exporter: %w", err)
 	}
 	return b, nil
 }
@@ -242,7 +242,7 @@ func Who(ctx context.Context, addr string, ca *x509.Certificate) (clusterID stri
 	d := tls.Dialer{Config: cfg}
 	c, err := d.DialContext(ctx, "tcp", addr)
 	if err != nil {
-		return "", fmt.Errorf("transport: %w", err)
+		return "", err
 	}
 	return clusterID, c.Close()
 }

@@ -21,11 +21,11 @@ import (
 var (
 	// ErrNotSent: the request was never given to the network, so nothing
 	// happened and it may be sent again.
-	ErrNotSent = errors.New("transport: not sent")
+	ErrNotSent = errors.New("call not sent")
 	// ErrUnknown: the request may have been executed; no answer came.
-	ErrUnknown = errors.New("transport: no answer, outcome unknown")
+	ErrUnknown = errors.New("no answer, outcome unknown")
 	// ErrNoMethod: the node has no handler for the method; nothing happened.
-	ErrNoMethod = errors.New("transport: method not served")
+	ErrNoMethod = errors.New("method not served")
 )
 
 // The times of the protocol.
@@ -125,7 +125,7 @@ var _ cluster.Peers = (*Transport)(nil)
 func New(cfg Config) (*Transport, error) {
 	if cfg.Self.IsZero() || cfg.ClusterID == "" || cfg.Certificate == nil || cfg.CAs == nil ||
 		cfg.Resolver == nil || cfg.Admit == nil || cfg.Log == nil {
-		return nil, errors.New("transport: incomplete configuration")
+		return nil, errors.New("incomplete transport configuration")
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
@@ -164,7 +164,7 @@ func Listen(ctx context.Context, addr string) (net.Listener, error) {
 	lc := net.ListenConfig{KeepAliveConfig: keepAlive}
 	ln, err := lc.Listen(ctx, "tcp", addr)
 	if err != nil {
-		return nil, fmt.Errorf("transport: listen: %w", err)
+		return nil, fmt.Errorf("listen for other nodes: %w", err)
 	}
 	return ln, nil
 }
@@ -208,7 +208,7 @@ func (t *Transport) Serve(ln net.Listener) error {
 			}
 			var ne net.Error
 			if errors.Is(err, net.ErrClosed) || !errors.As(err, &ne) {
-				return fmt.Errorf("transport: accept: %w", err)
+				return fmt.Errorf("accept: %w", err)
 			}
 			// Most likely a temporary shortage of file descriptors.
 			t.log.warn("accept failed", "err", err)
@@ -320,7 +320,7 @@ func (t *Transport) registerConn(tc *tls.Conn, raw *rawConn, state tls.Connectio
 		}
 		if n >= maxConnsPerPeer {
 			t.mu.Unlock()
-			return nil, fmt.Errorf("transport: %d connections of node %s", n, id)
+			return nil, fmt.Errorf("%d connections of node %s", n, id)
 		}
 	}
 	t.conns[sc] = accepted
@@ -328,7 +328,7 @@ func (t *Transport) registerConn(tc *tls.Conn, raw *rawConn, state tls.Connectio
 	// Check again: an eviction since the handshake found no connection to close.
 	if err := t.cfg.Admit(id, state.PeerCertificates[0].RawSubjectPublicKeyInfo); err != nil {
 		t.unregisterConn(sc)
-		return nil, fmt.Errorf("transport: node %s not admitted: %w", id, err)
+		return nil, fmt.Errorf("node %s not admitted: %w", id, err)
 	}
 	return sc, nil
 }
@@ -418,7 +418,7 @@ func (t *Transport) Close() error {
 	var errs []error
 	for ln := range listeners {
 		if err := ln.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
-			errs = append(errs, fmt.Errorf("transport: close listener: %w", err))
+			errs = append(errs, fmt.Errorf("close listener: %w", err))
 		}
 	}
 	for _, l := range layers {
@@ -504,7 +504,7 @@ func (r *running) wait(ctx context.Context) error {
 	case <-idle:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("transport: %d requests still being served: %w", r.n.Load(), ctx.Err())
+		return fmt.Errorf("%d requests still being served: %w", r.n.Load(), ctx.Err())
 	}
 }
 

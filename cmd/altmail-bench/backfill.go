@@ -26,7 +26,7 @@ type benchBackfillCmd struct {
 	Node        int           `help:"Who is away, from 0 in the order of the delivery addresses; -1 is the last." default:"-1"`
 	Rate        float64       `help:"Of a steady delivery to the other nodes, before, meanwhile and after, per second." default:"50"`
 	Quiet       time.Duration `help:"How long nothing else is done, before the node is stopped and before it is started." default:"10s"`
-	Timeout     time.Duration `help:"For being whole again." default:"10m"`
+	Timeout     time.Duration `help:"Longest wait until the node is complete again." default:"10m"`
 	NodeConfig  []string      `name:"node-config" help:"Configuration of each node, on this machine, in the order of the delivery addresses: they are asked over their admin sockets." placeholder:"FILE" type:"path"`
 	Stop        string        `help:"Shell command that stops a node, its number from 0 in $$NODE, and returns once it has ended." placeholder:"COMMAND"`
 	Start       string        `help:"Shell command that starts it and returns at once." placeholder:"COMMAND"`

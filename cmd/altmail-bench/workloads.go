@@ -155,7 +155,7 @@ type benchFailoverCmd struct {
 	Timeout time.Duration `help:"A kill not survived within it is a failure." default:"30s"`
 	Pause   time.Duration `help:"How long all nodes work together before each kill." default:"1s"`
 	NodePID []int         `name:"node-pid" help:"Process of each node, in the order of the delivery addresses; they are killed in turn." placeholder:"PID"`
-	Restart string        `help:"Shell command that starts a killed node, its number from 0 in $$NODE, returns once it is whole, and prints its new process id." placeholder:"COMMAND"`
+	Restart string        `help:"Shell command that starts a killed node, its number from 0 in $$NODE, returns once it is complete, and prints its new process id." placeholder:"COMMAND"`
 }
 
 func (c *benchFailoverCmd) Run(e *env) error {

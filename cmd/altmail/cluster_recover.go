@@ -210,7 +210,7 @@ func printSurvivors(w io.Writer, all []survivorReport) error {
 			})
 		}
 	}
-	if err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "WHOLE"}, rows); err != nil {
+	if err := printTable(w, []string{"NODE", "GROUP", "HOLDS", "APPLIED", "LAST ENTRY", "OF TERM", "LAST CONTACT (UTC)", "NEWEST CHANGE (UTC)", "COMPLETE"}, rows); err != nil {
 		return err
 	}
 	if len(all) > 1 {

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -111,9 +110,3 @@ func usageError(args []string, err error) string {
 	}
 	return err.Error()
 }
-
-// packagePrefix matches the Go package names that errors begin with. Names that
-// mean something to an operator, such as keyring and journal, are not listed.
-var packagePrefix = regexp.MustCompile(`(?m)(^|[:;] )(?:(?:audit|auth|clients|cluster|command|commit|cryptfs|escrow|grant|group|lookup|mailstore|member|members|node|passwd|pki|pull|rekey|repo|seal|source|transport|wire): )+`)
-
-func withoutPackages(text string) string { return packagePrefix.ReplaceAllString(text, "$1") }

@@ -163,7 +163,7 @@ func (r *result) failed() error {
 func formatError(err error) string {
 	var ce *connect.Error
 	if errors.As(err, &ce) && ce.Message() != "" { // without the name of its code
-		return withoutPackages(strings.Replace(err.Error(), ce.Error(), ce.Message(), 1))
+		return strings.Replace(err.Error(), ce.Error(), ce.Message(), 1)
 	}
-	return withoutPackages(err.Error())
+	return err.Error()
 }

@@ -38,12 +38,12 @@ func (f *file) writeHeader() error {
 		return err
 	}
 	if n, err := f.File.Write(h[:]); err != nil {
-		return fmt.Errorf("cryptfs: write header: %w", err)
+		return fmt.Errorf("write header: %w", err)
 	} else if n != len(h) {
-		return fmt.Errorf("cryptfs: write header: %w", io.ErrShortWrite)
+		return fmt.Errorf("write header: %w", io.ErrShortWrite)
 	}
 	if err := f.File.SyncData(); err != nil {
-		return fmt.Errorf("cryptfs: sync header: %w", err)
+		return fmt.Errorf("sync header: %w", err)
 	}
 	f.stream = c.keystreamAt(0)
 	f.cipher.Store(c)
@@ -95,7 +95,7 @@ func (f *file) WriteAt([]byte, int64) (int, error) {
 // ReadAt reads and decrypts.
 func (f *file) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 {
-		return 0, errors.New("cryptfs: negative offset")
+		return 0, errors.New("negative offset")
 	}
 	c := f.cipher.Load()
 	if c == nil {

@@ -55,7 +55,7 @@ func (fs *fileSystem) openFile(f vfs.File, name string) (vfs.File, error) {
 		if info, serr := f.Stat(); serr == nil && info.IsDir() {
 			return f, nil
 		}
-		return nil, fmt.Errorf("cryptfs: read header of %s: %w", fs.PathBase(name), err)
+		return nil, fmt.Errorf("read header of %s: %w", fs.PathBase(name), err)
 	}
 	out := &file{File: f, keys: fs.keys}
 	if written {
@@ -130,7 +130,7 @@ func Epoch(under vfs.FS, name string) (epoch uint32, ok bool, err error) {
 		epoch, err = parseEpoch(h)
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return 0, false, fmt.Errorf("cryptfs: read header of %s: %w", under.PathBase(name), err)
+		return 0, false, fmt.Errorf("read header of %s: %w", under.PathBase(name), err)
 	}
 	return epoch, written, nil
 }

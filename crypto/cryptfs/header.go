@@ -38,13 +38,13 @@ var (
 	// than its length record.
 	ErrDamaged error = damageError{}
 	// ErrVersion: the file was written by a newer version of altmail.
-	ErrVersion = errors.New("cryptfs: unknown format version")
+	ErrVersion = errors.New("encrypted file has an unknown format version")
 	// ErrRewrite: the call could encrypt a second content at an offset that
 	// was already written, which would give both away.
-	ErrRewrite = errors.New("cryptfs: files are written once, from start to end")
+	ErrRewrite = errors.New("files are written once, from start to end")
 	// ErrFailed: an earlier write to this file failed, so how much of it
 	// reached the disk is unknown and nothing more may be written.
-	ErrFailed = errors.New("cryptfs: an earlier write failed")
+	ErrFailed = errors.New("an earlier write failed")
 )
 
 type damageError struct{}
@@ -76,11 +76,11 @@ type fileCipher struct {
 func deriveCipher(epoch uint32, key *[32]byte, id [idSize]byte) (*fileCipher, error) {
 	okm, err := hkdf.Key(sha256.New, key[:], id[:], hkdfInfo, 64)
 	if err != nil {
-		return nil, fmt.Errorf("cryptfs: derive file key: %w", err)
+		return nil, fmt.Errorf("derive file key: %w", err)
 	}
 	block, err := aes.NewCipher(okm[:32])
 	if err != nil {
-		return nil, fmt.Errorf("cryptfs: derive file key: %w", err)
+		return nil, fmt.Errorf("derive file key: %w", err)
 	}
 	return &fileCipher{block: block, macKey: okm[32:], epoch: epoch, id: id}, nil
 }
@@ -103,11 +103,11 @@ func newHeader(keys Keys) ([HeaderSize]byte, *fileCipher, error) {
 	var h [HeaderSize]byte
 	epoch, key := keys.FileKey()
 	if key == nil {
-		return h, nil, errors.New("cryptfs: no file key")
+		return h, nil, errors.New("no file key")
 	}
 	var id [idSize]byte
 	if _, err := rand.Read(id[:]); err != nil {
-		return h, nil, fmt.Errorf("cryptfs: new file id: %w", err)
+		return h, nil, fmt.Errorf("new file id: %w", err)
 	}
 	return makeHeader(epoch, key, id)
 }
@@ -154,7 +154,7 @@ func parseHeader(h *[HeaderSize]byte, keys Keys) (*fileCipher, error) {
 	}
 	key, err := keys.FileKeyAt(epoch)
 	if err != nil {
-		return nil, fmt.Errorf("cryptfs: file key epoch %d: %w", epoch, err)
+		return nil, fmt.Errorf("file key epoch %d: %w", epoch, err)
 	}
 	c, err := deriveCipher(epoch, key, [idSize]byte(h[offID:offMAC]))
 	if err != nil {

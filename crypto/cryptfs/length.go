@@ -114,7 +114,7 @@ func (fs *lengthFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) 
 	if fs.match(fs.PathBase(name)) {
 		synced, err := fs.syncedLength(name)
 		if err != nil {
-			return nil, fmt.Errorf("cryptfs: read the length record of %s: %w", fs.PathBase(name), err)
+			return nil, fmt.Errorf("read the length record of %s: %w", fs.PathBase(name), err)
 		}
 		info, err := fs.Stat(name)
 		if err != nil {

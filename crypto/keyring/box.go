@@ -87,7 +87,7 @@ func newContentKey(epoch Epoch, key *[KeySize]byte, purpose string) (*contentKey
 	}
 	aead, err := chacha20poly1305.NewX(sub[:])
 	if err != nil {
-		return nil, fmt.Errorf("keyring: %w", err)
+		return nil, err
 	}
 	return &contentKey{epoch: epoch, key: *key, aead: aead, nonce: newMACPool(&nonce)}, nil
 }
@@ -96,7 +96,7 @@ func newContentKey(epoch Epoch, key *[KeySize]byte, purpose string) (*contentKey
 func deriveKey(key *[KeySize]byte, info string) (sub [KeySize]byte, err error) {
 	b, err := hkdf.Key(sha256.New, key[:], nil, info, KeySize)
 	if err != nil {
-		return sub, fmt.Errorf("keyring: derive key: %w", err)
+		return sub, fmt.Errorf("derive key: %w", err)
 	}
 	copy(sub[:], b)
 	return sub, nil
@@ -208,7 +208,7 @@ func (p *macPool) hash16(kind Kind, data []byte) (out [16]byte) {
 
 func newKey() (key [KeySize]byte, err error) {
 	if _, err = rand.Read(key[:]); err != nil {
-		return key, fmt.Errorf("keyring: random key: %w", err)
+		return key, fmt.Errorf("random key: %w", err)
 	}
 	return key, nil
 }

@@ -30,7 +30,7 @@ var (
 	// ErrTooLarge is returned for a name or value beyond the stated limits.
 	ErrTooLarge = errors.New("keyring entry too large")
 	// ErrClosed is returned after Close.
-	ErrClosed = errors.New("keyring: closed")
+	ErrClosed = errors.New("the keyring is closed")
 	// ErrLocked means that a value opens only with its account's LockKey.
 	ErrLocked = errors.New("the mail is locked with the account's password")
 	// ErrSlot means that an account's content key is of a kind that this

@@ -77,7 +77,7 @@ func encodeFile(c *contents, u *unlock, nonce *[chacha20poly1305.NonceSizeX]byte
 	}
 	aead, err := chacha20poly1305.NewX(sealKey[:])
 	if err != nil {
-		return nil, fmt.Errorf("keyring: %w", err)
+		return nil, err
 	}
 	b := make([]byte, offBody)
 	copy(b, fileMagic)
@@ -145,7 +145,7 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 	}
 	aead, err := chacha20poly1305.NewX(sealKey[:])
 	if err != nil {
-		return nil, nil, fmt.Errorf("keyring: %w", err)
+		return nil, nil, err
 	}
 	plain, err := aead.Open(nil, b[offNonce:offBody], body[offBody:], b[:offBody])
 	if err != nil {
@@ -161,7 +161,7 @@ func decodeFile(b []byte, src Source) (*contents, *unlock, error) {
 
 func newNonce() (n [chacha20poly1305.NonceSizeX]byte, err error) {
 	if _, err = rand.Read(n[:]); err != nil {
-		return n, fmt.Errorf("keyring: random nonce: %w", err)
+		return n, fmt.Errorf("random nonce: %w", err)
 	}
 	return n, nil
 }

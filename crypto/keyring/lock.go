@@ -20,7 +20,7 @@ type LockKey struct{ private *ecdh.PrivateKey }
 func NewLockKey() (*LockKey, error) {
 	p, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("keyring: lock key: %w", err)
+		return nil, fmt.Errorf("lock key: %w", err)
 	}
 	return &LockKey{p}, nil
 }
@@ -61,7 +61,7 @@ func OpenLockKey(account uint64, secret, wrapped []byte) (*LockKey, error) {
 func secretKey(secret []byte) (*contentKey, error) {
 	b, err := hkdf.Key(sha256.New, secret, nil, "altmail lock secret 1", KeySize)
 	if err != nil {
-		return nil, fmt.Errorf("keyring: derive key: %w", err)
+		return nil, fmt.Errorf("derive key: %w", err)
 	}
 	defer clear(b)
 	return newContentKey(0, (*[KeySize]byte)(b), "lock")
@@ -84,7 +84,7 @@ func newLocked(epoch Epoch, public *[KeySize]byte, held *LockKey) (*contentKey, 
 	}
 	c := &contentKey{epoch: epoch, key: *public, lock: &lockHalves{}}
 	if c.lock.public, err = hpke.NewDHKEMPublicKey(pub); err != nil {
-		return nil, fmt.Errorf("keyring: %w", err)
+		return nil, err
 	}
 	// A point of low order is refused here, so that sealing cannot fail.
 	if _, _, err := hpke.NewSender(c.lock.public, hpke.HKDFSHA256(), hpke.ChaCha20Poly1305(), nil); err != nil {
@@ -94,7 +94,7 @@ func newLocked(epoch Epoch, public *[KeySize]byte, held *LockKey) (*contentKey, 
 		return c, nil
 	}
 	if c.lock.private, err = hpke.NewDHKEMPrivateKey(held.private); err != nil {
-		return nil, fmt.Errorf("keyring: %w", err)
+		return nil, err
 	}
 	secret := [KeySize]byte(held.private.Bytes())
 	defer clear(secret[:])

@@ -113,7 +113,7 @@ func Create(path string, src Source) (*Ring, error) { return createRing(diskFS{}
 func createRing(fs fileSystem, path string, src Source) (*Ring, error) {
 	exists, err := fs.Exists(path)
 	if err != nil {
-		return nil, fmt.Errorf("keyring: create: %w", err)
+		return nil, fmt.Errorf("create keyring: %w", err)
 	}
 	if exists {
 		return nil, fmt.Errorf("%w: %s", ErrExists, path)
@@ -139,7 +139,7 @@ func createRing(fs fileSystem, path string, src Source) (*Ring, error) {
 func newUnlock(src Source) (u unlock, err error) {
 	u.method = src.Method()
 	if _, err = rand.Read(u.params.Salt[:]); err != nil {
-		return u, fmt.Errorf("keyring: random salt: %w", err)
+		return u, fmt.Errorf("random salt: %w", err)
 	}
 	switch u.method {
 	case MethodKey:
@@ -163,18 +163,18 @@ func openRing(fs fileSystem, path string, src Source) (*Ring, error) {
 		return nil, fmt.Errorf("%w: %s", ErrNoKeyring, path)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("keyring: open: %w", err)
+		return nil, fmt.Errorf("open keyring: %w", err)
 	}
 	b, err := fs.Read(path, maxFile)
 	if err != nil {
-		return nil, fmt.Errorf("keyring: open: %w", err)
+		return nil, fmt.Errorf("open keyring: %w", err)
 	}
 	c, u, err := decodeFile(b, src)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if err := dropLeftover(fs, path); err != nil {
-		return nil, fmt.Errorf("keyring: open: %w", err)
+		return nil, fmt.Errorf("open keyring: %w", err)
 	}
 	r := &Ring{fs: fs, path: path, unlock: *u}
 	v, err := newView(c)
@@ -246,7 +246,7 @@ func (r *Ring) write(c *contents, u *unlock) error {
 		return err
 	}
 	if err := replaceFile(r.fs, r.path, b); err != nil {
-		return fmt.Errorf("keyring: write: %w", err)
+		return fmt.Errorf("write keyring: %w", err)
 	}
 	return nil
 }
@@ -399,7 +399,7 @@ func (r *Ring) SetIndexKey(key [KeySize]byte) error {
 // SetIdentity stores this node's TLS private key (PKCS #8) and certificate.
 func (r *Ring) SetIdentity(keyPKCS8, certDER []byte) error {
 	if len(keyPKCS8) == 0 {
-		return fmt.Errorf("keyring: identity without a private key")
+		return fmt.Errorf("identity without a private key")
 	}
 	if len(keyPKCS8)+len(certDER) > maxIdentity {
 		return fmt.Errorf("%w: identity", ErrTooLarge)

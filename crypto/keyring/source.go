@@ -225,7 +225,7 @@ func WriteFileKey(path string, key *[KeySize]byte) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("keyring: create key file: %w", err)
+		return fmt.Errorf("create key file: %w", err)
 	}
 	text := hex.AppendEncode(nil, key[:])
 	text = append(text, '\n')
@@ -240,7 +240,7 @@ func WriteFileKey(path string, key *[KeySize]byte) error {
 	}
 	if err != nil {
 		// Do not leave an incomplete key file behind.
-		return fmt.Errorf("keyring: create key file: %w", errors.Join(err, os.Remove(path)))
+		return fmt.Errorf("create key file: %w", errors.Join(err, os.Remove(path)))
 	}
 	return nil
 }
@@ -252,7 +252,7 @@ func SameDevice(a, b string) (bool, error) {
 	for i, p := range []string{a, b} {
 		var st syscall.Stat_t
 		if err := syscall.Stat(p, &st); err != nil {
-			return false, fmt.Errorf("keyring: %w", &fs.PathError{Op: "stat", Path: p, Err: err})
+			return false, &fs.PathError{Op: "stat", Path: p, Err: err}
 		}
 		dev[i] = uint64(st.Dev)
 	}

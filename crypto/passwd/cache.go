@@ -43,7 +43,7 @@ func NewCache(size int, ttl time.Duration) (*Cache, error) {
 	c := &Cache{ttl: ttl, byKey: byKey}
 	for _, key := range []*[32]byte{&c.key, &c.pad} {
 		if _, err := rand.Read(key[:]); err != nil {
-			return nil, fmt.Errorf("passwd: random cache key: %w", err)
+			return nil, fmt.Errorf("random cache key: %w", err)
 		}
 	}
 	return c, nil

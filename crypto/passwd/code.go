@@ -18,7 +18,7 @@ const (
 func NewCode() (code string, secret []byte, err error) {
 	secret = make([]byte, codeSize)
 	if _, err := rand.Read(secret); err != nil {
-		return "", nil, fmt.Errorf("passwd: random code: %w", err)
+		return "", nil, fmt.Errorf("random code: %w", err)
 	}
 	text := strings.ToLower(base32.StdEncoding.EncodeToString(secret))
 	var groups []string

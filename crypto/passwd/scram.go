@@ -84,7 +84,7 @@ func NewScramServer(cfg ScramConfig) *ScramServer {
 func randomNonce() (string, error) {
 	b := make([]byte, serverNonce)
 	if _, err := rand.Read(b); err != nil {
-		return "", fmt.Errorf("passwd: random nonce: %w", err)
+		return "", fmt.Errorf("random nonce: %w", err)
 	}
 	return base64.StdEncoding.EncodeToString(b), nil
 }

@@ -75,7 +75,7 @@ func NewLockVerifier(pw []byte) (*Verifier, error) { return generateVerifier(pw,
 func generateVerifier(pw []byte, iterations int) (*Verifier, error) {
 	salt := make([]byte, saltSize)
 	if _, err := rand.Read(salt); err != nil {
-		return nil, fmt.Errorf("passwd: random salt: %w", err)
+		return nil, fmt.Errorf("random salt: %w", err)
 	}
 	return newVerifier(pw, salt, iterations)
 }
@@ -118,7 +118,7 @@ func preparePassword(pw []byte) (string, error) {
 func scramKeys(pw string, salt []byte, iterations int) (client, server [32]byte, err error) {
 	salted, err := pbkdf2.Key(sha256.New, pw, salt, iterations, sha256.Size)
 	if err != nil {
-		return client, server, fmt.Errorf("passwd: %w", err)
+		return client, server, err
 	}
 	client = [32]byte(mac(salted, "Client Key"))
 	server = [32]byte(mac(salted, "Server Key"))

@@ -57,7 +57,7 @@ type CA struct {
 func NewKey() (ed25519.PrivateKey, error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("pki: new key: %w", err)
+		return nil, fmt.Errorf("new key: %w", err)
 	}
 	return key, nil
 }
@@ -88,7 +88,7 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: make CA: %w", err)
+		return nil, fmt.Errorf("make CA: %w", err)
 	}
 	return parseCA(der, key)
 }
@@ -98,11 +98,11 @@ func ParseCA(certDER, keyPKCS8 []byte) (*CA, error) {
 	k, err := x509.ParsePKCS8PrivateKey(keyPKCS8)
 	if err != nil {
 		// The parser's error could quote key bytes.
-		return nil, errors.New("pki: CA key is not PKCS #8")
+		return nil, errors.New("CA key is not PKCS #8")
 	}
 	key, ok := k.(ed25519.PrivateKey)
 	if !ok {
-		return nil, errors.New("pki: CA key is not Ed25519")
+		return nil, errors.New("CA key is not Ed25519")
 	}
 	return parseCA(certDER, key)
 }
@@ -113,7 +113,7 @@ func parseCA(certDER []byte, key ed25519.PrivateKey) (*CA, error) {
 		return nil, err
 	}
 	if !key.Public().(ed25519.PublicKey).Equal(cert.PublicKey) {
-		return nil, errors.New("pki: CA certificate and key do not belong together")
+		return nil, errors.New("CA certificate and key do not belong together")
 	}
 	return &CA{cert: cert, key: key}, nil
 }
@@ -147,7 +147,7 @@ func (ca *CA) KeyPKCS8() ([]byte, error) { return MarshalKey(ca.key) }
 func MarshalKey(key crypto.Signer) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: marshal key: %w", err)
+		return nil, fmt.Errorf("marshal key: %w", err)
 	}
 	return der, nil
 }
@@ -157,7 +157,7 @@ func MarshalKey(key crypto.Signer) ([]byte, error) {
 func NewCSR(key crypto.Signer) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: make certificate request: %w", err)
+		return nil, fmt.Errorf("make certificate request: %w", err)
 	}
 	return der, nil
 }
@@ -219,7 +219,7 @@ func (ca *CA) Sign(csrDER []byte, nodeID string, ttl time.Duration, now time.Tim
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, ca.cert, req.PublicKey, ca.key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: sign: %w", err)
+		return nil, fmt.Errorf("sign certificate: %w", err)
 	}
 	return der, nil
 }
@@ -328,18 +328,18 @@ func parseCert(der []byte) (*x509.Certificate, error) {
 func checkNodeID(id string) error {
 	b, err := hex.DecodeString(id)
 	if err != nil || len(b) != 16 || hex.EncodeToString(b) != id || bytes.Equal(b, make([]byte, 16)) {
-		return errors.New("pki: node id is not 32 lower-case hexadecimal digits")
+		return errors.New("node id is not 32 lower-case hexadecimal digits")
 	}
 	return nil
 }
 
 func checkClusterID(id string) error {
 	if len(id) < 1 || len(id) > 64 {
-		return errors.New("pki: cluster id must have 1 to 64 characters")
+		return errors.New("cluster id must have 1 to 64 characters")
 	}
 	for _, c := range []byte(id) {
 		if c <= ' ' || c > '~' {
-			return errors.New("pki: cluster id must be printable ASCII")
+			return errors.New("cluster id must be printable ASCII")
 		}
 	}
 	return nil
@@ -348,7 +348,7 @@ func checkClusterID(id string) error {
 func newSerial() (*big.Int, error) {
 	var b [16]byte
 	if _, err := rand.Read(b[:]); err != nil {
-		return nil, fmt.Errorf("pki: new serial number: %w", err)
+		return nil, fmt.Errorf("new serial number: %w", err)
 	}
 	b[0] = b[0]&0x7f | 0x40 // positive, and always of the same length
 	return new(big.Int).SetBytes(b[:]), nil

@@ -27,7 +27,7 @@ func NewGuestKey() (pkcs8, spki []byte, err error) {
 		spki, err = x509.MarshalPKIXPublicKey(pub)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("pki: new key: %w", err)
+		return nil, nil, fmt.Errorf("new key: %w", err)
 	}
 	return pkcs8, spki, nil
 }
@@ -50,7 +50,7 @@ func GuestCertificate(pkcs8 []byte, name string, now time.Time) (*tls.Certificat
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: make certificate: %w", err)
+		return nil, fmt.Errorf("make certificate: %w", err)
 	}
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }

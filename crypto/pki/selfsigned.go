@@ -22,7 +22,7 @@ func SelfSigned(hosts []string, now time.Time) (*tls.Certificate, error) {
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("pki: new key: %w", err)
+		return nil, fmt.Errorf("new key: %w", err)
 	}
 	serial, err := newSerial()
 	if err != nil {
@@ -46,11 +46,11 @@ func SelfSigned(hosts []string, now time.Time) (*tls.Certificate, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, tmpl, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: make certificate: %w", err)
+		return nil, fmt.Errorf("make certificate: %w", err)
 	}
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("pki: make certificate: %w", err)
+		return nil, fmt.Errorf("make certificate: %w", err)
 	}
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, nil
 }

@@ -32,7 +32,7 @@ func (ca *CA) Succession(next *x509.Certificate, now time.Time) (certDER []byte,
 	}
 	der, err := x509.CreateCertificate(rand.Reader, tmpl, ca.cert, next.PublicKey, ca.key)
 	if err != nil {
-		return nil, fmt.Errorf("pki: sign: %w", err)
+		return nil, fmt.Errorf("sign certificate: %w", err)
 	}
 	return der, nil
 }

@@ -48,19 +48,19 @@ type Token struct {
 // NewToken makes a token.
 func NewToken(addrs []string, ca [32]byte) (*Token, error) {
 	if len(addrs) == 0 || len(addrs) > maxTokenAddrs {
-		return nil, fmt.Errorf("pki: a token holds 1 to %d addresses, not %d", maxTokenAddrs, len(addrs))
+		return nil, fmt.Errorf("a token holds 1 to %d addresses, not %d", maxTokenAddrs, len(addrs))
 	}
 	for _, a := range addrs {
 		if a == "" || len(a) > maxTokenAddr {
-			return nil, errors.New("pki: address of a token is empty or too long")
+			return nil, errors.New("address of a token is empty or too long")
 		}
 	}
 	t := &Token{Addrs: append([]string(nil), addrs...), CA: ca}
 	if _, err := rand.Read(t.ID[:]); err != nil {
-		return nil, fmt.Errorf("pki: new token: %w", err)
+		return nil, fmt.Errorf("new token: %w", err)
 	}
 	if _, err := rand.Read(t.secret[:]); err != nil {
-		return nil, fmt.Errorf("pki: new token: %w", err)
+		return nil, fmt.Errorf("new token: %w", err)
 	}
 	return t, nil
 }
@@ -141,7 +141,7 @@ func (t *Token) Verifier() ([32]byte, error) {
 	var v [32]byte
 	k, err := hkdf.Key(sha256.New, t.secret[:], t.ID[:], infoVerifier, len(v))
 	if err != nil {
-		return v, fmt.Errorf("pki: derive verifier: %w", err)
+		return v, fmt.Errorf("derive verifier: %w", err)
 	}
 	copy(v[:], k)
 	return v, nil

@@ -3,7 +3,6 @@ package seal
 import (
 	"crypto/cipher"
 	"encoding/binary"
-	"fmt"
 
 	"golang.org/x/crypto/chacha20"
 	"golang.org/x/crypto/chacha20poly1305"
@@ -20,7 +19,7 @@ type box struct {
 func newBox(key *[32]byte) (*box, error) {
 	aead, err := chacha20poly1305.NewX(key[:])
 	if err != nil {
-		return nil, fmt.Errorf("seal: %w", err)
+		return nil, err
 	}
 	b := &box{aead: aead, key: key}
 	copy(b.aad[:], magic)
@@ -47,7 +46,7 @@ func (b *box) writeKeystream(p []byte, role byte) error {
 	n := nonce(role, 0)
 	c, err := chacha20.NewUnauthenticatedCipher(b.key[:], n[:])
 	if err != nil {
-		return fmt.Errorf("seal: %w", err)
+		return err
 	}
 	clear(p)
 	c.XORKeyStream(p, p)

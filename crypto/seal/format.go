@@ -55,24 +55,24 @@ const (
 
 var (
 	// ErrNotSealed means that the bytes do not begin as a sealed body does.
-	ErrNotSealed = errors.New("seal: not a sealed body")
+	ErrNotSealed = errors.New("not a sealed body")
 	// ErrVersion means that a newer version sealed the body.
-	ErrVersion = errors.New("seal: unknown format version")
+	ErrVersion = errors.New("sealed body has an unknown format version")
 	// ErrWrongKey means that neither the key check nor the head fit the key.
-	ErrWrongKey = errors.New("seal: wrong message key")
+	ErrWrongKey = errors.New("wrong message key")
 	// ErrDamaged means that sealed bytes were altered or come from another body. The two
 	// cases are indistinguishable without that body's key.
-	ErrDamaged = errors.New("seal: damaged body")
+	ErrDamaged = errors.New("damaged body")
 	// ErrReordered means that a chunk stands in another one's place.
-	ErrReordered = errors.New("seal: chunks in wrong order")
+	ErrReordered = errors.New("chunks in wrong order")
 	// ErrTruncated means that bytes are missing at the end.
-	ErrTruncated = errors.New("seal: truncated body")
+	ErrTruncated = errors.New("truncated body")
 	// ErrExtended means that there are bytes after the end.
-	ErrExtended = errors.New("seal: bytes after the end of body")
+	ErrExtended = errors.New("bytes after the end of body")
 	// ErrClosed is returned by a Reader after Close.
-	ErrClosed = errors.New("seal: reader is closed")
+	ErrClosed = errors.New("reader is closed")
 	// ErrTooLarge is returned by Seal for more than MaxRaw bytes.
-	ErrTooLarge = errors.New("seal: message too large")
+	ErrTooLarge = errors.New("message too large")
 )
 
 // head is the decoded head of a sealed body.

@@ -271,7 +271,7 @@ func (r *Reader) WriteRange(w io.Writer, off, n int64) (int64, error) {
 // clipRange cuts a range to the message.
 func (r *Reader) clipRange(off, n int64) (start, end int, err error) {
 	if off < 0 || n < 0 {
-		return 0, 0, fmt.Errorf("seal: range %d+%d", off, n)
+		return 0, 0, fmt.Errorf("invalid range %d+%d", off, n)
 	}
 	off = min(off, r.Size())
 	return int(off), int(off + min(n, r.Size()-off)), nil
@@ -362,5 +362,5 @@ func readFull(src io.ReaderAt, p []byte, off int64) error {
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return fmt.Errorf("%w: %d of %d bytes at %d", ErrTruncated, n, len(p), off)
 	}
-	return fmt.Errorf("seal: read body: %w", err)
+	return fmt.Errorf("read body: %w", err)
 }

@@ -18,7 +18,7 @@ func Seal(dst []byte, key *[32]byte, raw []byte, headerLen int) ([]byte, error) 
 		return dst, fmt.Errorf("%w: %d bytes", ErrTooLarge, len(raw))
 	}
 	if headerLen < 0 || headerLen > len(raw) {
-		return dst, fmt.Errorf("seal: header of %d bytes in a message of %d", headerLen, len(raw))
+		return dst, fmt.Errorf("header of %d bytes in a message of %d", headerLen, len(raw))
 	}
 	b, err := newBox(key)
 	if err != nil {

@@ -430,7 +430,7 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 }
 
 // errPage ends a scan that has enough.
-var errPage = errors.New("admin: a page is full")
+var errPage = errors.New("a page is full")
 
 func (s *Server) exportPage(a *lookup.Account, box mailstore.MailboxID, from mailstore.UID, limit int) (out []mailstore.Message, err error) {
 	v := a.Read()

@@ -54,7 +54,7 @@ func (s *Server) RestoreMessages(ctx context.Context, stream *connect.ClientStre
 		return nil, err
 	}
 	if r.next != nil {
-		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("admin: the stream ends within a message"))
+		return nil, connect.NewError(connect.CodeInvalidArgument, errors.New("the stream ends within a message"))
 	}
 	if err := r.storeBatch(ctx); err != nil {
 		return nil, apiError(err)
@@ -79,7 +79,7 @@ func (r *restoring) handleRequest(ctx context.Context, m *adminpb.RestoreMessage
 			return r.finishMessage(ctx)
 		}
 	}
-	return connect.NewError(connect.CodeInvalidArgument, errors.New("admin: a step out of order"))
+	return connect.NewError(connect.CodeInvalidArgument, errors.New("a step out of order"))
 }
 
 func (r *restoring) openAccount(ctx context.Context, a *adminpb.RestoreMessagesRequest_Account) error {
@@ -95,7 +95,7 @@ func (r *restoring) openAccount(ctx context.Context, a *adminpb.RestoreMessagesR
 
 func (r *restoring) beginMessage(ctx context.Context, b *adminpb.RestoreMessagesRequest_Begin) error {
 	if b.Size == 0 || b.Size > restoreMessage || b.Flags > uint32(mailstore.AllFlags) {
-		return connect.NewError(connect.CodeInvalidArgument, errors.New("admin: a message of a size or with flags that can not be"))
+		return connect.NewError(connect.CodeInvalidArgument, errors.New("a message of a size or with flags that can not be"))
 	}
 	if b.Mailbox != r.name || len(r.msgs) >= restoreCount || r.octets+int(b.Size) > restoreTogether {
 		if err := r.storeBatch(ctx); err != nil {

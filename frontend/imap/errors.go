@@ -25,12 +25,12 @@ func bad(text string) error { return &goimap.Error{Type: goimap.StatusResponseTy
 var (
 	// errCutShort means that a response cannot be finished, so the connection is
 	// unusable.
-	errCutShort = errors.New("imap: response cannot be finished")
+	errCutShort = errors.New("response cannot be finished")
 	// errBoxGone means that the selected mailbox was deleted or replaced.
-	errBoxGone       = errors.New("imap: selected mailbox is gone")
-	errIdleOver      = errors.New("imap: idle for too long")
-	errTooBad        = errors.New("imap: too many bad commands")
-	errTooManyLogins = errors.New("imap: too many failed logins")
+	errBoxGone       = errors.New("selected mailbox is gone")
+	errIdleOver      = errors.New("idle for too long")
+	errTooBad        = errors.New("too many bad commands")
+	errTooManyLogins = errors.New("too many failed logins")
 )
 
 // isBad reports whether an error is answered with BAD.

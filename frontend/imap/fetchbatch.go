@@ -118,7 +118,7 @@ func (b *fetchBatch) buildResponses() {
 }
 
 // errStream means that a response has outgrown memory and has to be streamed.
-var errStream = errors.New("imap: response too large for memory")
+var errStream = errors.New("response too large for memory")
 
 // streamFirstRow sends the response for the first row item by item.
 func (b *fetchBatch) streamFirstRow() error {
@@ -334,7 +334,7 @@ func (b *fetchBatch) appendSummaryItem(out []byte, a *imapwire.FetchAtt, m *mail
 		}
 		out, ok := x.AppendBodyStructure(out, extended, utf8)
 		if !ok {
-			return out, errors.Join(mailstore.ErrDamaged, errors.New("imap: a parsed message has no parts"))
+			return out, errors.Join(mailstore.ErrDamaged, errors.New("a parsed message has no parts"))
 		}
 		return out, nil
 	case imapwire.FetchPreview, imapwire.FetchPreviewLazy:

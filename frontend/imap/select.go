@@ -170,7 +170,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	return nil
 }
 
-var errStop = errors.New("imap: found")
+var errStop = errors.New("found")
 
 // unseenReader is the part of a lookup.View that firstUnseen needs.
 type unseenReader interface {
@@ -296,7 +296,7 @@ func (c *call) expungeAndReport(uids ...mailstore.Range) error {
 }
 
 // errNoneDeleted means that as far as this node knows there is nothing to expunge.
-var errNoneDeleted = errors.New("imap: no message is marked")
+var errNoneDeleted = errors.New("no message is marked")
 
 func (c *call) expunge(uids ...mailstore.Range) error {
 	s := c.s

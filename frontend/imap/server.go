@@ -116,7 +116,7 @@ func (s *Server) Stats() Stats {
 // after which it returns ErrClosed.
 func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 	if implicitTLS && s.cfg.TLS == nil {
-		return errors.New("imap: implicit TLS needs a TLS configuration")
+		return errors.New("implicit TLS needs a TLS configuration")
 	}
 	run := func(c *session.Conn) {
 		s.stats.connections.Add(1)

@@ -38,10 +38,10 @@ const (
 )
 
 var (
-	errLogout   = errors.New("imap: logout")
+	errLogout   = errors.New("logout")
 	errShutdown = session.ErrShutdown
 	errKicked   = session.ErrKicked
-	errLoginDue = errors.New("imap: no login in time")
+	errLoginDue = errors.New("no login in time")
 )
 
 // clientSession is one connection.
@@ -200,7 +200,7 @@ func (s *clientSession) startTLS() error {
 	}
 	if err := runOnNewGoroutine(func() error { return c.HandshakeContext(s.ctx) }); err != nil {
 		s.srv.stats.handshakeFailed.Add(1)
-		return fmt.Errorf("imap: handshake: %w", err)
+		return fmt.Errorf("handshake: %w", err)
 	}
 	// The peer's name in it may be anything; nothing of it is kept.
 	s.conn, s.cork, s.tls = c, under, true

@@ -103,7 +103,7 @@ func (c *Checker) recoverPanic(s *Status) {
 			panic(p)
 		}
 		*s = PermError
-		c.cfg.Log.Error("policy: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
+		c.cfg.Log.Error("panic while authenticating a message", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
 	}
 }
 

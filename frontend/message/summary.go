@@ -8,7 +8,7 @@ import (
 )
 
 // ErrSummary means that the input is not a summary of a known version.
-var ErrSummary = errors.New("message: malformed summary")
+var ErrSummary = errors.New("malformed summary")
 
 // Bounds of a summary. A message whose header fields or part tree are larger
 // has a summary without them, and is answered from its header or its body.
@@ -159,7 +159,7 @@ func appendBytes(dst, b []byte) []byte {
 // index that came from a summary gives the same bytes again.
 func (x *Index) AppendBinary(dst []byte) ([]byte, error) {
 	if len(x.Parts) == 0 && x.raw == nil && x.kept.known.set == 0 {
-		return dst, fmt.Errorf("message: nothing was indexed")
+		return dst, fmt.Errorf("nothing was indexed")
 	}
 	start := len(dst)
 	dst = append(dst, summaryVersion, 0)

@@ -7,11 +7,11 @@ import (
 
 // ErrUnknownEncoding is returned for a transfer encoding that cannot be
 // undone; IMAP answers NO [UNKNOWN-CTE] (RFC 3516 section 4.3).
-var ErrUnknownEncoding = errors.New("message: unknown content transfer encoding")
+var ErrUnknownEncoding = errors.New("unknown content transfer encoding")
 
 // ErrBadEncoding is returned by a decoder at the end of content that breaks
 // off in the middle of a group.
-var ErrBadEncoding = errors.New("message: damaged transfer encoding")
+var ErrBadEncoding = errors.New("damaged transfer encoding")
 
 // NewDecoder undoes the part's transfer encoding while reading from r, which
 // gives the part's body. Multiparts and messages are not decoded: RFC 2045

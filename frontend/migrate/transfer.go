@@ -13,7 +13,7 @@ const (
 
 // errBatch restarts a transfer after the sink rejected a message. Each restart either
 // splits a batch or leaves out a message, so their number is bounded.
-var errBatch = errors.New("migrate: batch rejected")
+var errBatch = errors.New("batch rejected")
 
 type batch struct {
 	items []*item

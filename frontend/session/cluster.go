@@ -84,7 +84,7 @@ type reply struct {
 func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(b, &r); err != nil {
-		return nil, fmt.Errorf("clients: bad request: %w", err)
+		return nil, fmt.Errorf("bad request: %w", err)
 	}
 	var out reply
 	switch r.Op {
@@ -102,7 +102,7 @@ func (s *Cluster) serveCall(_ context.Context, _ cluster.NodeID, b []byte) ([]by
 	case opKick:
 		out.Count = s.c.Server.Kick(r.match)
 	default:
-		return nil, errors.New("clients: unknown operation")
+		return nil, errors.New("unknown operation")
 	}
 	return json.Marshal(&out)
 }

@@ -30,14 +30,14 @@ import (
 )
 
 // ErrClosed is returned by Serve after Shutdown.
-var ErrClosed = errors.New("conns: server closed")
+var ErrClosed = errors.New("server closed")
 
 // Reasons to refuse or end a connection.
 var (
-	ErrShutdown = errors.New("conns: server is shutting down")
-	ErrKicked   = errors.New("conns: ended by an operator")
-	ErrFull     = errors.New("conns: too many connections")
-	ErrCrowded  = errors.New("conns: too many connections from one address without a login")
+	ErrShutdown = errors.New("server is shutting down")
+	ErrKicked   = errors.New("ended by an operator")
+	ErrFull     = errors.New("too many connections")
+	ErrCrowded  = errors.New("too many connections from one address without a login")
 )
 
 // Limits bound the connections of a Registry.
@@ -194,7 +194,7 @@ func (r *Registry) Shutdown(ctx context.Context) error {
 	}
 	for l := range r.listeners {
 		if err := l.Close(); err != nil {
-			r.log.Debug("conns: close listener", "err", err)
+			r.log.Debug("close listener", "err", err)
 		}
 	}
 	for _, c := range r.conns {

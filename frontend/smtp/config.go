@@ -39,7 +39,7 @@ const (
 func (r Role) String() string { return [...]string{"mx", "submission", "lmtp"}[r] }
 
 // ErrNotLocal is returned by a Directory for a domain that is not served here.
-var ErrNotLocal = errors.New("smtp: domain is not served here")
+var ErrNotLocal = errors.New("domain is not served here")
 
 // Recipient is where mail for an address goes.
 type Recipient struct {
@@ -164,15 +164,15 @@ type Config struct {
 func (c Config) withDefaults() (Config, error) {
 	switch {
 	case c.Hostname == "" || c.Directory == nil || c.Deliverer == nil:
-		return c, fmt.Errorf("smtp: hostname, directory and deliverer are required")
+		return c, fmt.Errorf("hostname, directory and deliverer are required")
 	case c.Role > LMTP:
-		return c, fmt.Errorf("smtp: unknown role %d", c.Role)
+		return c, fmt.Errorf("unknown role %d", c.Role)
 	case c.Role == Submission && (c.Auth == nil || c.Auth.Auth == nil):
-		return c, fmt.Errorf("smtp: submission without an authenticator")
+		return c, fmt.Errorf("submission without an authenticator")
 	case c.Role == Submission && c.TLS == nil && !c.InsecureAuth:
-		return c, fmt.Errorf("smtp: submission without TLS")
+		return c, fmt.Errorf("submission without TLS")
 	case c.Implicit && c.TLS == nil:
-		return c, fmt.Errorf("smtp: implicit TLS without a TLS configuration")
+		return c, fmt.Errorf("implicit TLS without a TLS configuration")
 	}
 	setDefault(&c.PostmasterDomain, c.Hostname)
 	setDefault(&c.ServiceName, c.Hostname)

@@ -59,7 +59,7 @@ func (d quotaReader) missingAccountError(ctx context.Context, id mailstore.Accou
 		return err
 	}
 	if i.Status == lookup.Active || i.Status == lookup.Suspended {
-		return fmt.Errorf("smtp: account is not in its mail group: %w", cluster.ErrUnavailable)
+		return fmt.Errorf("account is not in its mail group: %w", cluster.ErrUnavailable)
 	}
 	return mailstore.ErrNoAccount
 }
@@ -155,7 +155,7 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 	}
 	switch t.Status {
 	case lookup.Opening:
-		return Recipient{}, fmt.Errorf("smtp: account is being opened: %w", cluster.ErrUnavailable)
+		return Recipient{}, fmt.Errorf("account is being opened: %w", cluster.ErrUnavailable)
 	case lookup.Closing, lookup.Closed:
 		return Recipient{}, mailstore.ErrNoAddress
 	}

@@ -29,7 +29,7 @@ const (
 )
 
 // errCut is returned to the engine's reads after the link has ended.
-var errCut = errors.New("smtp: link is closed")
+var errCut = errors.New("link is closed")
 
 // mode determines how the client's next bytes are interpreted.
 type mode uint8

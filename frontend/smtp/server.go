@@ -15,7 +15,7 @@ import (
 )
 
 // ErrClosed is returned by Serve after Shutdown.
-var ErrClosed = errors.New("smtp: server is shut down")
+var ErrClosed = errors.New("server is shut down")
 
 // Server serves one role on any number of listeners.
 type Server struct {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"strings"
 	"time"
 	"unicode"
@@ -95,7 +94,7 @@ func (e *Event) encode() ([]byte, error) {
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false) // which would make a text six times as long
 	if err := enc.Encode(&c); err != nil {
-		return nil, fmt.Errorf("audit: %w", err)
+		return nil, err
 	}
 	return append(b.Bytes(), strings.Repeat(" ", (pad-b.Len()%pad)%pad)...), nil
 }

@@ -106,7 +106,7 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 	}
 	q, err := json.Marshal(question{To: &own.End.Seq, Kept: kept})
 	if err != nil {
-		return nil, fmt.Errorf("audit: %w", err)
+		return nil, err
 	}
 	members := l.c.Members()
 	out = append(out, make([]Copy, len(members))...)
@@ -131,7 +131,7 @@ func (l *Log) Verify(ctx context.Context, kept *Head) ([]Copy, error) {
 func (l *Log) serveCall(ctx context.Context, _ cluster.NodeID, req []byte) ([]byte, error) {
 	var q question
 	if err := json.Unmarshal(req, &q); err != nil {
-		return nil, fmt.Errorf("audit: question: %w", err)
+		return nil, fmt.Errorf("malformed audit request: %w", err)
 	}
 	if err := l.sync(ctx); err != nil {
 		return nil, err

@@ -241,7 +241,7 @@ func (g *group) scanLive(ctx context.Context) error {
 			err = ctx.Err()
 		}
 		if err != nil {
-			return fmt.Errorf("body: comparing with the state: %w", err)
+			return fmt.Errorf("comparing with the state: %w", err)
 		}
 		g.mu.Lock()
 		_, here := g.locateBody(ref.ID)

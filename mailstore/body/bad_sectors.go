@@ -62,7 +62,7 @@ func (g *group) lookAgain(ctx context.Context, f vfs.File, seg *segment, pace *r
 	}
 	sc, err := scanSegment(f, g.id, seg.seq)
 	if err != nil {
-		return false, fmt.Errorf("body: reading a segment again: %w", err)
+		return false, fmt.Errorf("reading a segment again: %w", err)
 	}
 	lost = len(sc.holes) > 0
 	for _, e := range append(sc.index.entries, sc.last...) {

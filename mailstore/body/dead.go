@@ -56,7 +56,7 @@ func (g *group) hasUnrecordedDead(ctx context.Context, seg *segment) (bool, erro
 	if errors.Is(err, errSegmentGone) {
 		return false, nil // reclaim already rewrote the segment and kept only live bodies
 	} else if err != nil {
-		return false, fmt.Errorf("body: looking for the dead: %w", err)
+		return false, fmt.Errorf("find unreferenced bodies: %w", err)
 	}
 	for _, e := range entries {
 		if err := ctx.Err(); err != nil {
@@ -72,7 +72,7 @@ func (g *group) hasUnrecordedDead(ctx context.Context, seg *segment) (bool, erro
 		}
 		ref, err := g.s.opts.Live.Referenced(g.id, e.id)
 		if err != nil {
-			return false, fmt.Errorf("body: asking the state: %w", err)
+			return false, fmt.Errorf("asking the state: %w", err)
 		}
 		if !ref {
 			return true, nil

@@ -20,7 +20,7 @@ func (g *group) callFetch(ctx context.Context, peer cluster.NodeID, index uint64
 	defer cancel()
 	resp, err := s.opts.Peers.Call(ctx, peer, cluster.MethodBodyFetch, appendFetch(nil, g.id, index, items))
 	if err != nil {
-		return nil, fmt.Errorf("body: fetching: %w", err)
+		return nil, fmt.Errorf("fetch body: %w", err)
 	}
 	r, states, err := parseFetched(resp, len(items))
 	if err != nil {
@@ -156,7 +156,7 @@ func (g *group) fetchRest(ctx context.Context, peer cluster.NodeID, index uint64
 		}
 		f := &states[0]
 		if f.state != stDurable || f.size != ref.Size || len(f.data) == 0 || len(data)+len(f.data) > int(ref.Size) {
-			return nil, fmt.Errorf("body: a member stopped in the middle of a body: %w", cluster.ErrNotHere)
+			return nil, fmt.Errorf("a member stopped in the middle of a body: %w", cluster.ErrNotHere)
 		}
 		data = append(data, f.data...)
 	}
@@ -186,7 +186,7 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 			return h, nil
 		}
 		if ctx.Err() != nil {
-			return nil, fmt.Errorf("body: reading from a member: %w", ctx.Err())
+			return nil, fmt.Errorf("reading from a member: %w", ctx.Err())
 		}
 		if errors.Is(err, cluster.ErrGone) || !errors.Is(cause, cluster.ErrGone) && !errors.Is(err, cluster.ErrNotHere) {
 			cause = err
@@ -195,7 +195,7 @@ func (s *Store) Fetch(ctx context.Context, group cluster.GroupID, ref cluster.Bo
 	if errors.Is(cause, cluster.ErrGone) || errors.Is(cause, cluster.ErrNotHere) {
 		return nil, cause
 	}
-	return nil, fmt.Errorf("body: %w: %w", cluster.ErrNotHere, cause)
+	return nil, fmt.Errorf("%w: %w", cluster.ErrNotHere, cause)
 }
 
 // fetchOne reads a whole body from a peer into memory. Its share of the
@@ -219,7 +219,7 @@ func (g *group) fetchOne(ctx context.Context, peer cluster.NodeID, index uint64,
 		if sha256.Sum256(data) != ref.ID {
 			sem.Release(weight)
 			g.s.stats.badHash.Add(1)
-			return nil, fmt.Errorf("body: %w: bytes do not match their id", errFormat)
+			return nil, fmt.Errorf("%w: bytes do not match their id", errFormat)
 		}
 		g.s.spawn(func() {
 			// Best effort: if it fails the body stays queued for backfill.

@@ -42,7 +42,7 @@ const maxSegment = 1 << 30
 
 // errFormat is returned (wrapped) by every parser of this package for bytes that
 // violate FORMAT.md.
-var errFormat = errors.New("body: malformed")
+var errFormat = errors.New("malformed body record")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 

@@ -123,7 +123,7 @@ func (g *group) unregisterWaiter(w *waiter, missing []cluster.BodyRef, index uin
 			g.waiters[r.ID] = ws
 		}
 	}
-	return fmt.Errorf("body: %d bodies of entry %d: %w: %w", left, index, cluster.ErrNotHere, cause)
+	return fmt.Errorf("%d bodies of entry %d: %w: %w", left, index, cluster.ErrNotHere, cause)
 }
 
 // releaseWaiters unregisters the waiters for id and appends those that need no other body to

@@ -129,7 +129,7 @@ func (g *group) joinPendingPut(ctx context.Context, id cluster.BodyID) (done boo
 		g.mu.Lock()
 		r.joined--
 		g.mu.Unlock()
-		return true, fmt.Errorf("body: waiting for a write: %w", ctx.Err())
+		return true, fmt.Errorf("waiting for a write: %w", ctx.Err())
 	}
 }
 
@@ -298,7 +298,7 @@ func (g *group) writeError(seg *segment, err error) error {
 			return serr
 		}
 	}
-	return fmt.Errorf("body: %w: %w", cluster.ErrNoSpace, err)
+	return fmt.Errorf("%w: %w", cluster.ErrNoSpace, err)
 }
 
 // sealSegment ends the active segment, if any, and starts writing its index file. The channel

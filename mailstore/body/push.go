@@ -157,12 +157,12 @@ func (sp *Spread) Wait(ctx context.Context, n int) error {
 			return nil
 		}
 		if durable+pending < n {
-			return fmt.Errorf("body: pushed to %d of %d members: %w", durable, n, cluster.ErrUnavailable)
+			return fmt.Errorf("pushed to %d of %d members: %w", durable, n, cluster.ErrUnavailable)
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("body: waiting for members: %w", ctx.Err())
+			return fmt.Errorf("waiting for members: %w", ctx.Err())
 		}
 	}
 }
@@ -288,7 +288,7 @@ func (l *lane) sendBundle(jobs []*pushJob) ([]byte, error) {
 	defer cancel()
 	resp, err := l.s.opts.Peers.Call(ctx, l.peer, cluster.MethodBodyPush, parts...)
 	if err != nil {
-		return nil, fmt.Errorf("body: pushing: %w", err)
+		return nil, fmt.Errorf("push body: %w", err)
 	}
 	r, states, err := parseStates(resp, len(jobs))
 	if err != nil {

@@ -73,7 +73,7 @@ func (h *Handle) ReadAt(p []byte, off int64) (int, error) {
 		return h.mem.ReadAt(p, off)
 	}
 	if off < 0 {
-		return 0, errors.New("body: negative offset")
+		return 0, errors.New("negative offset")
 	}
 	if off >= h.size {
 		return 0, io.EOF
@@ -83,7 +83,7 @@ func (h *Handle) ReadAt(p []byte, off int64) (int, error) {
 	h.s.stats.readBytes.Add(uint64(n))
 	if n < len(want) {
 		h.s.readFailed()
-		return n, fmt.Errorf("body: reading: %w: %w", mailstore.ErrDamaged, err)
+		return n, fmt.Errorf("read body: %w: %w", mailstore.ErrDamaged, err)
 	}
 	if n < len(p) {
 		return n, io.EOF
@@ -156,7 +156,7 @@ func (g *group) verifyRecord(ctx context.Context, seg *segment, e indexEntry, pa
 		}
 		if n, err := f.ReadAt(b, off); n < len(b) {
 			g.s.readFailed()
-			return fmt.Errorf("body: %w: %w", mailstore.ErrDamaged, err)
+			return fmt.Errorf("%w: %w", mailstore.ErrDamaged, err)
 		}
 		off += int64(len(b))
 		left -= int64(len(b))
@@ -178,7 +178,7 @@ func checkRecord(b []byte, seg *segment, e indexEntry) error {
 		return fmt.Errorf("%w: %w", mailstore.ErrDamaged, err)
 	}
 	if h.id != e.id || h.size != e.size {
-		return fmt.Errorf("body: %w: the record holds a different body", mailstore.ErrDamaged)
+		return fmt.Errorf("%w: the record holds a different body", mailstore.ErrDamaged)
 	}
 	return nil
 }
@@ -187,7 +187,7 @@ func checkSum(sum hash.Hash, id cluster.BodyID) error {
 	var got cluster.BodyID
 	sum.Sum(got[:0])
 	if got != id {
-		return fmt.Errorf("body: %w: hash differs", mailstore.ErrDamaged)
+		return fmt.Errorf("%w: hash differs", mailstore.ErrDamaged)
 	}
 	return nil
 }

@@ -188,7 +188,7 @@ func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 	for _, seg := range todo {
 		entries, err := g.listRecords(seg)
 		if err != nil {
-			return fmt.Errorf("body: sweeping a segment: %w", err)
+			return fmt.Errorf("sweeping a segment: %w", err)
 		}
 		for i := range entries {
 			e := &entries[i]
@@ -203,7 +203,7 @@ func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 			}
 			ref, err := g.s.opts.Live.Referenced(g.id, e.id)
 			if err != nil {
-				return fmt.Errorf("body: asking the state: %w", err)
+				return fmt.Errorf("asking the state: %w", err)
 			}
 			if ref {
 				continue
@@ -274,7 +274,7 @@ func (g *group) freeOne(id cluster.BodyID, durable uint64) (bool, error) {
 	// this lock.
 	ref, err := g.s.opts.Live.Referenced(g.id, id)
 	if err != nil {
-		return false, fmt.Errorf("body: asking the state: %w", err)
+		return false, fmt.Errorf("asking the state: %w", err)
 	}
 	delete(g.dead, id)
 	if ref {
@@ -330,7 +330,7 @@ func (g *group) hasLiveBody(seg *segment) bool {
 func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Limiter) (int64, error) {
 	entries, err := g.listRecords(seg)
 	if err != nil {
-		return 0, fmt.Errorf("body: rewriting a segment: %w", err)
+		return 0, fmt.Errorf("rewriting a segment: %w", err)
 	}
 	g.mu.Lock()
 	before := seg.size
@@ -353,7 +353,7 @@ func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Lim
 	g.mu.Lock()
 	if seg.count != 0 {
 		g.mu.Unlock()
-		return 0, fmt.Errorf("body: segment %d of group %v still holds %d bodies", seg.seq, g.id, seg.count)
+		return 0, fmt.Errorf("segment %d of group %v still holds %d bodies", seg.seq, g.id, seg.count)
 	}
 	delete(g.segs, seg.seq)
 	g.mu.Unlock()
@@ -466,7 +466,7 @@ func (g *group) saveRescued(ctx context.Context, f io.ReaderAt, seg *segment, e 
 	}
 	if !wanted {
 		if wanted, err = g.s.opts.Live.Referenced(g.id, e.id); err != nil {
-			return false, fmt.Errorf("body: asking the state: %w", err)
+			return false, fmt.Errorf("asking the state: %w", err)
 		} else if !wanted {
 			return true, nil
 		}
@@ -500,7 +500,7 @@ func (g *group) removeBad() error {
 			return nil
 		}
 		if err := g.s.fs.Remove(path); err != nil {
-			return fmt.Errorf("body: removing a bad segment: %w", err)
+			return fmt.Errorf("removing a bad segment: %w", err)
 		}
 		return nil
 	})
@@ -511,7 +511,7 @@ func (g *group) removeBad() error {
 func (g *group) eachBad(fn func(path string, since time.Time) error) error {
 	names, err := g.s.fs.List(g.dir)
 	if err != nil {
-		return fmt.Errorf("body: listing a group: %w", err)
+		return fmt.Errorf("listing a group: %w", err)
 	}
 	for _, name := range names {
 		if _, ok := parseFileName(name, badSuffix); !ok {
@@ -523,7 +523,7 @@ func (g *group) eachBad(fn func(path string, since time.Time) error) error {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("body: looking at a bad segment: %w", err)
+			return fmt.Errorf("looking at a bad segment: %w", err)
 		}
 		if err := fn(path, st.ModTime()); err != nil {
 			return err

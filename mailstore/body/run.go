@@ -128,7 +128,7 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 			}
 		}
 		if err != nil {
-			return done, fmt.Errorf("body: scrubbing: %w", err)
+			return done, fmt.Errorf("scrub bodies: %w", err)
 		}
 	}
 	return done, nil

@@ -105,7 +105,7 @@ func (c *fileCache) acquire(seg *segment) (vfs.File, error) {
 }
 
 // errSegmentGone: the segment was rewritten between lookup and open.
-var errSegmentGone = errors.New("body: segment was rewritten")
+var errSegmentGone = errors.New("segment was rewritten")
 
 func (c *fileCache) release(seg *segment) {
 	c.mu.Lock()

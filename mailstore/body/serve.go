@@ -204,11 +204,11 @@ func (s *Store) serveHave(_ context.Context, _ cluster.NodeID, req []byte) ([]by
 // Have asks a member which of the bodies, at most 256, are durable there.
 func (s *Store) Have(ctx context.Context, peer cluster.NodeID, group cluster.GroupID, ids []cluster.BodyID) ([]bool, error) {
 	if s.opts.Peers == nil || len(ids) > maxItems {
-		return nil, fmt.Errorf("body: asking for %d bodies: %w", len(ids), cluster.ErrRefused)
+		return nil, fmt.Errorf("asking for %d bodies: %w", len(ids), cluster.ErrRefused)
 	}
 	resp, err := s.opts.Peers.Call(ctx, peer, cluster.MethodBodyHave, appendHave(nil, group, ids))
 	if err != nil {
-		return nil, fmt.Errorf("body: asking a member: %w", err)
+		return nil, fmt.Errorf("asking a member: %w", err)
 	}
 	r, states, err := parseFetched(resp, len(ids))
 	if err != nil {

@@ -86,7 +86,7 @@ type Options struct {
 
 func (o *Options) setDefaults() error {
 	if o.Fatal == nil || o.Live == nil {
-		return errors.New("body: Options.Fatal and Options.Live are required")
+		return errors.New("Options.Fatal and Options.Live are required")
 	}
 	if o.Members == nil {
 		o.Members = func(cluster.GroupID) []cluster.NodeID { return nil }
@@ -105,7 +105,7 @@ func (o *Options) setDefaults() error {
 	setDefault(&o.ReclaimRate, 20<<20)
 	setDefault(&o.ScrubRate, 20<<20)
 	if o.SegmentSize > maxSegment {
-		return fmt.Errorf("body: segments of %d bytes are over the limit of %d", o.SegmentSize, maxSegment)
+		return fmt.Errorf("segments of %d bytes are over the limit of %d", o.SegmentSize, maxSegment)
 	}
 	return nil
 }
@@ -174,11 +174,11 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 
 func (s *Store) openGroups() error {
 	if err := s.failIfSync(disk.MakeDir(s.fs, s.dir)); err != nil {
-		return fmt.Errorf("body: making the folder: %w", err)
+		return fmt.Errorf("making the folder: %w", err)
 	}
 	names, err := s.fs.List(s.dir)
 	if err != nil {
-		return fmt.Errorf("body: listing groups: %w", err)
+		return fmt.Errorf("listing groups: %w", err)
 	}
 	var eg errgroup.Group
 	eg.SetLimit(4)
@@ -191,7 +191,7 @@ func (s *Store) openGroups() error {
 		eg.Go(func() error {
 			g, err := s.openGroup(gid)
 			if err != nil {
-				return fmt.Errorf("body: group %v: %w", gid, err)
+				return fmt.Errorf("bodies of group %v: %w", gid, err)
 			}
 			s.mu.Lock()
 			s.groups[gid] = g
@@ -223,7 +223,7 @@ func (s *Store) ensureGroup(gid cluster.GroupID) (*group, error) {
 	}
 	g, err := s.openGroup(gid)
 	if err != nil {
-		return nil, fmt.Errorf("body: group %v: %w", gid, err)
+		return nil, fmt.Errorf("bodies of group %v: %w", gid, err)
 	}
 	s.groups[gid] = g
 	return g, nil
@@ -267,7 +267,7 @@ func (s *Store) Close() error {
 	}
 	errs = append(errs, s.files.close())
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("body: closing: %w", err)
+		return fmt.Errorf("close body store: %w", err)
 	}
 	return nil
 }
@@ -276,7 +276,7 @@ func (s *Store) Close() error {
 // Options.Fatal. The file is never written or synced again: the kernel may have
 // dropped the dirty pages and a second fsync would succeed.
 func (s *Store) fail(err error) error {
-	err = fmt.Errorf("body: the disk failed: %w", err)
+	err = fmt.Errorf("write bodies: the disk failed: %w", err)
 	if s.failed.CompareAndSwap(nil, &err) {
 		s.opts.Fatal(err)
 	}
@@ -316,7 +316,7 @@ func (s *Store) Put(ctx context.Context, group cluster.GroupID, id cluster.BodyI
 func (s *Store) PutVerified(ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte) error {
 	if sha256.Sum256(data) != id {
 		s.stats.badHash.Add(1)
-		return fmt.Errorf("body: %w: bytes do not match their id", errFormat)
+		return fmt.Errorf("%w: bytes do not match their id", errFormat)
 	}
 	g, err := s.ensureGroup(group)
 	if err != nil {
@@ -327,7 +327,7 @@ func (s *Store) PutVerified(ctx context.Context, group cluster.GroupID, id clust
 
 func (g *group) putBody(ctx context.Context, id cluster.BodyID, data []byte, class putClass) error {
 	if len(data) > MaxBody {
-		return fmt.Errorf("body: %d bytes: %w", len(data), cluster.ErrTooLarge)
+		return fmt.Errorf("body of %d bytes: %w", len(data), cluster.ErrTooLarge)
 	}
 	for {
 		if done, err := g.joinPendingPut(ctx, id); done {
@@ -354,7 +354,7 @@ func (g *group) storeBodies(ctx context.Context, items []pushItem, class putClas
 	}
 	weight = min(weight, s.opts.MaxQueued)
 	if err := s.queued.Acquire(ctx, weight); err != nil {
-		return 0, fmt.Errorf("body: waiting to write: %w", err)
+		return 0, fmt.Errorf("waiting to write: %w", err)
 	}
 	defer s.queued.Release(weight)
 	rs, err := g.enqueueRequests(rs)
@@ -400,7 +400,7 @@ func (s *Store) replaceFile(dir, name string, data []byte) error {
 // again; anything else is fatal.
 func (s *Store) smallWriteError(err error) error {
 	if diskfull.Is(err) {
-		return fmt.Errorf("body: %w: %w", cluster.ErrNoSpace, err)
+		return fmt.Errorf("%w: %w", cluster.ErrNoSpace, err)
 	}
 	return s.fail(err)
 }

@@ -107,7 +107,7 @@ func (g *group) waitDurable(ctx context.Context, r *request) error {
 				delete(g.inflight, r.id)
 			}
 			g.mu.Unlock()
-			return fmt.Errorf("body: waiting for a write: %w", ctx.Err())
+			return fmt.Errorf("waiting for a write: %w", ctx.Err())
 		}
 	}
 	g.mu.Unlock()

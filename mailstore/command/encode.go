@@ -19,11 +19,11 @@ const LevelQueue = 3
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.
-	ErrMalformed = errors.New("command: malformed")
+	ErrMalformed = errors.New("malformed command")
 	// ErrLevel: the command is of a later version. The machine must stop.
 	ErrLevel = errors.New("the cluster uses a newer feature level; upgrade altmail on this node")
 	// ErrInvalid: the command breaks a bound of Validate.
-	ErrInvalid = errors.New("command: invalid")
+	ErrInvalid = errors.New("invalid command")
 )
 
 // Deterministic so that a retry built from the same values has the same bytes.
@@ -42,7 +42,7 @@ func Encode(c *commandpb.Command) ([]byte, error) {
 	}
 	b, err := marshal.Marshal(c)
 	if err != nil {
-		return nil, fmt.Errorf("command: encode: %w", err)
+		return nil, fmt.Errorf("encode command: %w", err)
 	}
 	return b, nil
 }
@@ -76,7 +76,7 @@ func Decode(b []byte) (*commandpb.Command, error) {
 func EncodeResult(r *commandpb.Result) ([]byte, error) {
 	b, err := marshal.Marshal(r)
 	if err != nil {
-		return nil, fmt.Errorf("command: encode result: %w", err)
+		return nil, fmt.Errorf("encode result: %w", err)
 	}
 	return b, nil
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // ErrNoDomain means that the domain of an address was not added.
-var ErrNoDomain = errors.New("commit: no such domain")
+var ErrNoDomain = errors.New("no such domain")
 
 // firstMailboxes are made with every account; INBOX comes first.
 var firstMailboxes = []struct {
@@ -57,7 +57,7 @@ func (w *Writer) AddDomain(ctx context.Context, name string) error {
 	}
 	sealed, err := w.cfg.Ring.SealRoot(keyring.KindDomain, h[:], []byte(clean))
 	if err != nil {
-		return fmt.Errorf("commit: %w", err)
+		return err
 	}
 	c := &commandpb.PutDomain{Domain: &commandpb.Name{Hash: h[:], Sealed: sealed}}
 	_, err = w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_PutDomain{PutDomain: c}})
@@ -96,7 +96,7 @@ func (w *Writer) domainHash(name string) (clean string, h mailstore.Hash, err er
 	}
 	h, err = w.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
-		return "", h, fmt.Errorf("commit: %w", err)
+		return "", h, err
 	}
 	return clean, h, nil
 }
@@ -139,11 +139,11 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	id := newAccountID()
 	keys, err := keyring.NewAccount(uint64(id))
 	if err != nil {
-		return 0, fmt.Errorf("commit: %w", err)
+		return 0, err
 	}
 	wrapped, err := w.cfg.Ring.WrapAccount(keys)
 	if err != nil {
-		return 0, fmt.Errorf("commit: %w", err)
+		return 0, err
 	}
 	k := rowseal.Keys{Account: keys}
 	cred, err := w.makeCredential(k, add.Password, add.Verifier)
@@ -165,7 +165,7 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	w.countAccount(group)
 	if err := w.finishPlan(ctx, id); err != nil {
 		w.Wake()
-		return id, fmt.Errorf("commit: the account is created but not ready yet (it will be finished automatically): %w", err)
+		return id, fmt.Errorf("the account is created but not ready yet (it will be finished automatically): %w", err)
 	}
 	return id, nil
 }
@@ -185,11 +185,11 @@ func (w *Writer) makeCredential(k rowseal.Keys, password []byte, encoded string)
 	if encoded == "" {
 		v, err := passwd.NewVerifier(password)
 		if err != nil {
-			return nil, fmt.Errorf("commit: %w", err)
+			return nil, err
 		}
 		encoded = v.Encode()
 	} else if _, err := passwd.ParseChecker(encoded); err != nil {
-		return nil, fmt.Errorf("commit: %w", err)
+		return nil, err
 	}
 	return w.sealCredential(k, encoded), nil
 }
@@ -260,7 +260,7 @@ func (w *Writer) UpgradeCredential(ctx context.Context, a mailstore.AccountID, i
 	}
 	v, err := passwd.NewVerifier(password)
 	if err != nil {
-		return fmt.Errorf("commit: %w", err)
+		return err
 	}
 	r := w.cfg.Directory.Read()
 	rows, err := r.Credentials(a)
@@ -395,7 +395,7 @@ func (w *Writer) CloseAccount(ctx context.Context, a mailstore.AccountID) error 
 	}
 	if err := w.finishPlan(ctx, a); err != nil {
 		w.Wake()
-		return fmt.Errorf("commit: closing has begun and will be finished automatically: %w", err)
+		return fmt.Errorf("closing has begun and will be finished automatically: %w", err)
 	}
 	return nil
 }

@@ -131,7 +131,7 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	modes := map[Mode]commandpb.SetACL_Mode{Set: commandpb.SetACL_SET, Add: commandpb.SetACL_ADD, Remove: commandpb.SetACL_REMOVE}
 	pbMode, ok := modes[mode]
 	if !ok {
-		return fmt.Errorf("commit: unknown mode %d", mode)
+		return fmt.Errorf("unknown mode %d", mode)
 	}
 	if a.Locked() && mode != Remove && rights != 0 {
 		return fmt.Errorf("%w: mail locked with a password cannot be shared", mailstore.ErrNotPermitted)

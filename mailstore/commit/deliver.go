@@ -335,7 +335,7 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("commit: stored for some recipients, not for these: %w", mapDeadlineError(last))
+			return fmt.Errorf("stored for some recipients, not for these: %w", mapDeadlineError(last))
 		case <-time.After(wait):
 		}
 	}

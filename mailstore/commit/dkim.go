@@ -9,7 +9,7 @@ import (
 	"altmail.se/altmail/mailstore/rowseal"
 )
 
-var errSameKeys = errors.New("commit: the keys are unchanged")
+var errSameKeys = errors.New("the keys are unchanged")
 
 // ChangeDomainKeys replaces a domain's DKIM keys with the result of change, and retries on
 // conflict. No bytes mean no keys. It commits nothing if change returns its argument.

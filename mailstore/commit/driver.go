@@ -237,7 +237,7 @@ func (r *Driver) deliverHandoff(ctx context.Context, kept cluster.GroupID, h *st
 		it := &h.Items[i]
 		failed, err := r.deliverItem(ctx, kept, h.Body, it)
 		if err != nil && !isPermanent(err) && !refusedForward(err) && !errors.Is(err, errBodyLost) {
-			return failed, fmt.Errorf("commit: pending delivery to group %v: %w", it.Group, err)
+			return failed, fmt.Errorf("pending delivery to group %v: %w", it.Group, err)
 		}
 		if err != nil {
 			// It can never be executed, so keeping it helps nobody.
@@ -287,7 +287,7 @@ func (r *Driver) deliverItem(ctx context.Context, kept cluster.GroupID, ref clus
 	return it.Group, nil
 }
 
-var errBodyLost = errors.New("commit: the message body is lost")
+var errBodyLost = errors.New("the message body is lost")
 
 // isBodyLost reports whether a group has recorded that a body is nowhere any more.
 func (r *Driver) isBodyLost(g cluster.GroupID, id cluster.BodyID) bool {
@@ -310,7 +310,7 @@ func (w *Writer) readSealedBody(ctx context.Context, g cluster.GroupID, ref clus
 		data, err = w.readBody(ctx, g, ref)
 	}
 	if err == nil && sha256.Sum256(data) != ref.ID {
-		err = fmt.Errorf("commit: body of a pending delivery: %w", mailstore.ErrDamaged)
+		err = fmt.Errorf("body of a pending delivery: %w", mailstore.ErrDamaged)
 	}
 	return data, err
 }

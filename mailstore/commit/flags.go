@@ -71,7 +71,7 @@ func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 	}
 	mode, ok := modes[ch.Mode]
 	if !ok {
-		return done, fmt.Errorf("commit: unknown mode %d", ch.Mode)
+		return done, fmt.Errorf("unknown mode %d", ch.Mode)
 	}
 	var exist []mailstore.UID
 	if few := mailstore.MergeRanges(uids); few.Count() <= maxFew {

@@ -56,7 +56,7 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 		if keys, err = keys.Lock(k); errors.Is(err, keyring.ErrTooLarge) {
 			return "", 0, fmt.Errorf("%w: the account was locked and unlocked too often; move its mail to a new account and lock that", mailstore.ErrLimit)
 		} else if err != nil {
-			return "", 0, fmt.Errorf("commit: %w", err)
+			return "", 0, err
 		}
 	}
 	// Store the key before sealing any message to it.
@@ -87,7 +87,7 @@ func (w *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secr
 	keys := a.Keys().Account
 	if a.Locked() {
 		if keys, err = keys.Unlock(k); err != nil {
-			return 0, fmt.Errorf("commit: %w", err)
+			return 0, err
 		}
 	}
 	if err := w.replaceKeys(ctx, a, keys); err != nil {
@@ -137,7 +137,7 @@ func (w *Writer) readCredentials(ctx context.Context, id mailstore.AccountID) (*
 func (w *Writer) lockCredential(ctx context.Context, a *lookup.Account, version uint64, k *keyring.LockKey, password, byCode []byte) error {
 	v, err := passwd.NewLockVerifier(password)
 	if err != nil {
-		return fmt.Errorf("commit: %w", err)
+		return err
 	}
 	client, _ := v.ClientKey(password)
 	defer clear(client[:])
@@ -154,7 +154,7 @@ func (w *Writer) lockCredential(ctx context.Context, a *lookup.Account, version 
 func (w *Writer) replaceKeys(ctx context.Context, a *lookup.Account, keys *keyring.Account) error {
 	wrapped, err := w.cfg.Ring.WrapAccount(keys)
 	if err != nil {
-		return fmt.Errorf("commit: %w", err)
+		return err
 	}
 	c := &commandpb.Reseal{Items: []*commandpb.Reseal_Item{{
 		What: commandpb.Reseal_ACCOUNT, Key: binary.BigEndian.AppendUint64(nil, uint64(a.ID())), Old: a.WrappedKeys(), Sealed: wrapped,

@@ -81,7 +81,7 @@ func (w *Writer) createSuperiors(ctx context.Context, a *lookup.Account, clean s
 			made = m.ID
 		}
 		if err != nil {
-			return 0, fmt.Errorf("commit: creating a parent mailbox: %w", err)
+			return 0, fmt.Errorf("creating a parent mailbox: %w", err)
 		}
 		above = made
 	}

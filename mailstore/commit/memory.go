@@ -25,7 +25,7 @@ func newMemory(max int64) *memory {
 func (m *memory) reserveBytes(ctx context.Context, n int64) (release func(), err error) {
 	n = min(n, m.max)
 	if err := m.available.Acquire(ctx, n); err != nil {
-		return nil, fmt.Errorf("commit: no memory for a sealed message: %w", err)
+		return nil, fmt.Errorf("no memory for a sealed message: %w", err)
 	}
 	m.used.Add(n)
 	return func() { m.releaseBytes(n) }, nil

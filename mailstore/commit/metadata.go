@@ -78,7 +78,7 @@ func (w *Writer) copyMetadata(ctx context.Context, a *lookup.Account, from, to m
 		changes = append(changes, MetadataChange{Name: all[i].Name, Value: all[i].Value})
 		if len(changes) == metadataAtOnce || i == len(all)-1 {
 			if _, err := w.SetMetadata(ctx, a, to, changes); err != nil {
-				return fmt.Errorf("commit: copying annotations: %w", err)
+				return fmt.Errorf("copying annotations: %w", err)
 			}
 			changes = changes[:0]
 		}

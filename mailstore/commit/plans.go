@@ -166,14 +166,14 @@ func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 	var failed []error
 	for _, id := range todo {
 		if err := r.writer.finishPlan(ctx, id); err != nil {
-			failed = append(failed, fmt.Errorf("commit: account %v: %w", id, err))
+			failed = append(failed, fmt.Errorf("account %v: %w", id, err))
 			continue
 		}
 		r.writer.stats.plans.Add(1)
 	}
 	for _, id := range sharing {
 		if err := r.pruneShares(ctx, id); err != nil {
-			failed = append(failed, fmt.Errorf("commit: shares of account %v: %w", id, err))
+			failed = append(failed, fmt.Errorf("shares of account %v: %w", id, err))
 		}
 	}
 	return errors.Join(failed...)

@@ -16,7 +16,7 @@ import (
 
 // ErrUnsupported means that the group's members do not all know a command yet
 // (a rolling upgrade is on its way).
-var ErrUnsupported = errors.New("commit: not supported until every node is upgraded")
+var ErrUnsupported = errors.New("not supported until every node is upgraded")
 
 // NewOp returns a fresh operation id.
 func NewOp() cluster.OpID {
@@ -93,7 +93,7 @@ const maxCommand = 512 << 10
 func encodeCommand(c *commandpb.Command) ([]byte, error) {
 	b, err := command.Encode(c)
 	if err != nil {
-		return nil, fmt.Errorf("commit: %w", err)
+		return nil, err
 	}
 	if len(b) > maxCommand {
 		return nil, fmt.Errorf("%w: %w: a command of %d bytes", mailstore.ErrLimit, cluster.ErrTooLarge, len(b))
@@ -162,7 +162,7 @@ func (w *Writer) proposeBytes(ctx context.Context, gid cluster.GroupID, op clust
 		w.stats.proposeNanos.Add(uint64(w.cfg.Now().Sub(start)))
 		res, err := command.DecodeResult(out.Value)
 		if err != nil {
-			return nil, fmt.Errorf("commit: %w", err)
+			return nil, err
 		}
 		if res.Code == commandpb.Code_EXPIRED && !fresh {
 			// This node's state time was so far behind that the new operation counted as
@@ -200,7 +200,7 @@ func codeError(c commandpb.Code) error {
 }
 
 // ErrNoSuch means that the directory does not have what a command names.
-var ErrNoSuch = errors.New("commit: no such object in the directory")
+var ErrNoSuch = errors.New("no such object in the directory")
 
 const (
 	minDate = -62135596800 // 0001-01-01

@@ -48,7 +48,7 @@ func checkMessage(m *Message) error {
 	case len(m.Raw) > seal.MaxRaw:
 		return fmt.Errorf("%w: %d bytes", mailstore.ErrTooBig, len(m.Raw))
 	case m.HeaderLen < 0 || m.HeaderLen > len(m.Raw):
-		return fmt.Errorf("commit: a header of %d bytes in a message of %d", m.HeaderLen, len(m.Raw))
+		return fmt.Errorf("a header of %d bytes in a message of %d", m.HeaderLen, len(m.Raw))
 	case len(m.Summary) > MaxSummary:
 		return fmt.Errorf("%w: summary of %d bytes", mailstore.ErrTooBig, len(m.Summary))
 	}
@@ -64,7 +64,7 @@ func (w *Writer) sealBody(m *Message) (*sealed, error) {
 	fillRandom(s.key[:])
 	var err error
 	if s.data, err = seal.Seal(nil, &s.key, m.Raw, m.HeaderLen); err != nil {
-		return nil, fmt.Errorf("commit: %w", err)
+		return nil, err
 	}
 	s.ref = cluster.BodyRef{ID: seal.ID(s.data), Size: uint32(len(s.data))}
 	w.stats.sealedBytes.Add(uint64(len(m.Raw)))

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 
 	"altmail.se/altmail/cluster"
@@ -37,7 +36,7 @@ type Ring interface {
 func Seal(r Ring, list []Deposit) ([]byte, error) {
 	b, err := json.Marshal(list)
 	if err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	defer clear(b)
 	return r.SealRoot(keyring.KindUnlock, []byte(Setting), b)
@@ -50,11 +49,11 @@ func Open(r Ring, sealed []byte) (list []Deposit, err error) {
 	}
 	b, err := r.OpenRoot(keyring.KindUnlock, []byte(Setting), sealed)
 	if err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	defer clear(b)
 	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	return list, nil
 }

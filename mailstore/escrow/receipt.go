@@ -61,7 +61,7 @@ func SealFor(to []age.Recipient, key []byte) ([]byte, error) {
 		err = w.Close()
 	}
 	if err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	return out.Bytes(), nil
 }
@@ -91,12 +91,12 @@ func ReadReceipt(dir string) (*Receipt, error) {
 		return nil, ErrNoReceipt
 	}
 	if err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	defer f.Close()
 	b, err := io.ReadAll(io.LimitReader(f, maxReceipt+1))
 	if err != nil {
-		return nil, fmt.Errorf("escrow: %w", err)
+		return nil, err
 	}
 	return parseReceipt(b)
 }
@@ -145,7 +145,7 @@ func GuestKey(dir string) (pkcs8, spki []byte, err error) {
 	}
 	leaf, err := x509.ParseCertificate(cert.Certificate[0])
 	if err != nil {
-		return nil, nil, fmt.Errorf("escrow: %w", err)
+		return nil, nil, err
 	}
 	return r.Key, leaf.RawSubjectPublicKeyInfo, nil
 }
@@ -155,11 +155,11 @@ func (r *Receipt) Write(dir string) error {
 	r.Version = receiptVersion
 	b, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
-		return fmt.Errorf("escrow: %w", err)
+		return err
 	}
 	path := filepath.Join(dir, ReceiptFile)
 	if err := disk.ReplaceFile(disk.Private, path, path+".new", append(b, '\n')); err != nil {
-		return fmt.Errorf("escrow: %w", err)
+		return err
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func RemoveReceipt(dir string) error {
 		err = disk.SyncDir(disk.Private, dir)
 	}
 	if err != nil {
-		return fmt.Errorf("escrow: %w", err)
+		return err
 	}
 	return nil
 }

@@ -156,7 +156,7 @@ func (b *Body) HeaderSize() int64 { return int64(len(b.prefix)) + b.r.HeaderSize
 // ReadAt implements io.ReaderAt over the whole message.
 func (b *Body) ReadAt(p []byte, off int64) (int, error) {
 	if off < 0 {
-		return 0, fmt.Errorf("lookup: offset %d", off)
+		return 0, fmt.Errorf("invalid offset %d", off)
 	}
 	n := 0
 	if off < int64(len(b.prefix)) {
@@ -181,7 +181,7 @@ func (b *Body) ReadAt(p []byte, off int64) (int, error) {
 // than one chunk in memory at a time. Errors of w come back unwrapped.
 func (b *Body) WriteRange(w io.Writer, off, n int64) error {
 	if off < 0 || n < 0 {
-		return fmt.Errorf("lookup: range %d+%d", off, n)
+		return fmt.Errorf("invalid range %d+%d", off, n)
 	}
 	if off < int64(len(b.prefix)) {
 		part := b.prefix[off:min(int64(len(b.prefix)), off+min(n, int64(len(b.prefix))))]
@@ -215,7 +215,7 @@ func (b *Body) WriteRange(w io.Writer, off, n int64) error {
 // AppendRange appends n bytes from off to dst, fewer where the message ends.
 func (b *Body) AppendRange(dst []byte, off, n int64) ([]byte, error) {
 	if off < 0 || n < 0 {
-		return dst, fmt.Errorf("lookup: range %d+%d", off, n)
+		return dst, fmt.Errorf("invalid range %d+%d", off, n)
 	}
 	base := len(dst)
 	if off < int64(len(b.prefix)) {

@@ -67,7 +67,7 @@ func (r *Reader) AccountByID(id mailstore.AccountID) (AccountInfo, error) {
 }
 
 // errEnough ends a listing.
-var errEnough = errors.New("lookup: enough")
+var errEnough = errors.New("enough")
 
 // Accounts returns up to limit accounts whose ids come after one, in the order
 // of their ids, closed ones included.

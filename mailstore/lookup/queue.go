@@ -13,7 +13,7 @@ import (
 )
 
 // ErrNoEntry means that the outbound queue has no such entry, or has finished it.
-var ErrNoEntry = errors.New("lookup: no such queue entry")
+var ErrNoEntry = errors.New("no such queue entry")
 
 // Entry is an entry of the outbound queue or of its history, opened.
 type Entry struct {

@@ -244,7 +244,7 @@ var errOpening = fmt.Errorf("%w: the account is being made", cluster.ErrUnavaila
 func (r *Reader) AddressHash(key string) (mailstore.Hash, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindAddress, []byte(key))
 	if err != nil {
-		return h, fmt.Errorf("lookup: %w", err)
+		return h, err
 	}
 	return h, nil
 }
@@ -431,7 +431,7 @@ func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
 	}
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
-		return false, fmt.Errorf("lookup: %w", err)
+		return false, err
 	}
 	if ok, err := r.hasDomain(h); ok || err != nil {
 		return ok, err
@@ -447,7 +447,7 @@ func (r *Reader) HasDomain(ctx context.Context, domain string) (bool, error) {
 func (r *Reader) LocalDomain(clean string) (bool, error) {
 	h, err := r.cfg.Ring.DirectoryHash(keyring.KindDomain, []byte(clean))
 	if err != nil {
-		return false, fmt.Errorf("lookup: %w", err)
+		return false, err
 	}
 	at := r.currentState()
 	if local, ok := r.local.get(h, at); ok {

@@ -84,7 +84,7 @@ func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *
 	}
 	b, err := command.Encode(c)
 	if err != nil {
-		return fmt.Errorf("members: %w", err)
+		return err
 	}
 	var op cluster.OpID
 	if _, err := rand.Read(op[:]); err != nil {
@@ -96,7 +96,7 @@ func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *
 	}
 	res, err := command.DecodeResult(out.Value)
 	if err != nil {
-		return fmt.Errorf("members: %w", err)
+		return err
 	}
 	switch res.Code {
 	case pb.Code_OK:
@@ -110,7 +110,7 @@ func (r *Store) propose(ctx context.Context, id cluster.GroupID, now uint64, c *
 	return fmt.Errorf("%w: %s", cluster.ErrRefused, res.Code)
 }
 
-var errNoSuch = errors.New("members: no such record")
+var errNoSuch = errors.New("no such member record")
 
 // Read runs f on one consistent view of the directory.
 func (r *Store) Read(f func(*directory.Reader) error) error {

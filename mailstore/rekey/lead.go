@@ -172,7 +172,7 @@ func (k *Keeper) resealDirectory(ctx context.Context, epoch uint32, renew bool) 
 		for _, s := range todo[:n] {
 			sealed, err := k.resealValue(s, renew)
 			if err != nil {
-				bad = fmt.Errorf("rekey: %s %x: %w", s.What, s.Key, err)
+				bad = fmt.Errorf("%s %x: %w", s.What, s.Key, err)
 				continue
 			}
 			items = append(items, &pb.Reseal_Item{What: s.What, Key: s.Key, Old: s.Value, Sealed: sealed})

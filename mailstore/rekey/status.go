@@ -167,7 +167,7 @@ func (k *Keeper) callMember(ctx context.Context, to cluster.NodeID, r request, o
 func (k *Keeper) serveCall(ctx context.Context, from cluster.NodeID, b []byte) ([]byte, error) {
 	var r request
 	if err := json.Unmarshal(b, &r); err != nil {
-		return nil, fmt.Errorf("rekey: bad request: %w", err)
+		return nil, fmt.Errorf("bad request: %w", err)
 	}
 	switch r.Op {
 	case opReport:
@@ -183,7 +183,7 @@ func (k *Keeper) serveCall(ctx context.Context, from cluster.NodeID, b []byte) (
 		}
 		return json.Marshal(key[:])
 	}
-	return nil, errors.New("rekey: unknown operation")
+	return nil, errors.New("unknown operation")
 }
 
 func (k *Keeper) localReport() (*Node, error) {

@@ -65,7 +65,7 @@ func (k Keys) OpenAddressRules(setting string, sealed []byte) (map[string]Addres
 func (k Keys) sealJSON(kind keyring.Kind, object []byte, v any) ([]byte, error) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return nil, fmt.Errorf("rowseal: %w", err)
+		return nil, err
 	}
 	defer clear(b)
 	return k.Seal(nil, kind, object, b), nil

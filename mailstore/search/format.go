@@ -44,7 +44,7 @@ const (
 )
 
 // errDamaged reports corrupted bytes.
-var errDamaged = errors.New("search: a segment is damaged")
+var errDamaged = errors.New("a segment of the search index is damaged")
 
 // isDamage reports whether an error is permanent for the file. Such a file is dropped
 // and its messages are indexed again.

@@ -101,11 +101,11 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		accounts: map[mailstore.AccountID]*account{}, open: list.New(),
 	}
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("search: %w", err)
+		return nil, fmt.Errorf("access search index: %w", err)
 	}
 	names, err := fs.List(dir)
 	if err != nil {
-		return nil, fmt.Errorf("search: %w", err)
+		return nil, fmt.Errorf("access search index: %w", err)
 	}
 	for _, name := range names {
 		id, err := strconv.ParseUint(name, 16, 64)
@@ -116,7 +116,7 @@ func Open(fs vfs.FS, dir string, o Options) (*Index, error) {
 		x.accounts[a.id] = a
 		files, err := fs.List(a.dir)
 		if err != nil {
-			return nil, fmt.Errorf("search: %w", err)
+			return nil, fmt.Errorf("access search index: %w", err)
 		}
 		for _, f := range files {
 			if info, err := fs.Stat(fs.PathJoin(a.dir, f)); err == nil && strings.HasSuffix(f, segmentSuffix) {
@@ -147,7 +147,7 @@ func (x *Index) Close() error {
 }
 
 // errClosed is returned when the index is used after Close.
-var errClosed = errors.New("search: the index is closed")
+var errClosed = errors.New("the search index is closed")
 
 // Accounts returns the accounts that have an index.
 func (x *Index) Accounts() []mailstore.AccountID {
@@ -240,7 +240,7 @@ func (x *Index) Want(id mailstore.AccountID) error {
 	// The folder records this across restarts. If a crash loses it, the next search
 	// recreates it.
 	if err := x.fs.MkdirAll(a.dir, 0o700); err != nil {
-		return fmt.Errorf("search: %w", err)
+		return fmt.Errorf("access search index: %w", err)
 	}
 	x.reportGaps(id)
 	return nil
@@ -312,7 +312,7 @@ func (a *account) openSegments(keys Keys) (docs int, err error) {
 	defer a.mu.Unlock()
 	if !a.opened {
 		if err := a.loadSegments(keys); err != nil {
-			return 0, fmt.Errorf("search: %w", err)
+			return 0, fmt.Errorf("access search index: %w", err)
 		}
 	}
 	for _, s := range a.segs {

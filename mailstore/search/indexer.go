@@ -28,7 +28,7 @@ type MailAccount interface {
 }
 
 // ErrTooLong is returned for a message with more text than the limit.
-var ErrTooLong = errors.New("search: more text than the index takes")
+var ErrTooLong = errors.New("more text than the index takes")
 
 // IndexerOptions configures an Indexer. Zero values are defaults.
 type IndexerOptions struct {
@@ -248,7 +248,7 @@ func (in *Indexer) retryAccounts(ids map[mailstore.AccountID]bool, every bool) {
 }
 
 // errFull is returned when the index would take the last of the disk.
-var errFull = errors.New("search: the disk is nearly full")
+var errFull = errors.New("the disk is nearly full")
 
 // checkDiskSpace fails when the disk is nearly full.
 func (in *Indexer) checkDiskSpace() error {

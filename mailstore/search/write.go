@@ -172,7 +172,7 @@ func (x *Index) Renew(ctx context.Context, stale func(path string) (bool, error)
 		err := a.rewriteStale(ctx, stale)
 		x.releaseAccount(a)
 		if err != nil {
-			return fmt.Errorf("search: %w", err)
+			return fmt.Errorf("access search index: %w", err)
 		}
 	}
 	return nil

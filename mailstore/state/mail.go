@@ -105,7 +105,7 @@ type hotMailbox struct {
 // Open opens the machine of a mail group.
 func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 	if g == cluster.Directory {
-		return nil, fmt.Errorf("state: group %s is the directory", g)
+		return nil, fmt.Errorf("group %s is the directory", g)
 	}
 	m := &Mail{db: db, fresh: make(map[mailstore.BodyID]uint64)}
 	m.clearCaches()

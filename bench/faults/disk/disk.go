@@ -103,19 +103,19 @@ type Fault struct {
 // Check returns an error if the fault is invalid.
 func (f Fault) Check() error {
 	if _, err := path.Match(f.Path, ""); err != nil {
-		return fmt.Errorf("disk: fault path %q: %w", f.Path, err)
+		return fmt.Errorf("fault path %q: %w", f.Path, err)
 	}
 	if f.P < 0 || f.P > 1 || f.Skip < 0 || f.Count < 0 || f.Delay < 0 || f.Jitter < 0 {
-		return fmt.Errorf("disk: fault on %q: a number is out of range", f.Path)
+		return fmt.Errorf("fault on %q: a number is out of range", f.Path)
 	}
 	if f.Lie && (f.Err != 0 || f.ops()&^(Fsync|FsyncDir) != 0) {
-		return fmt.Errorf("disk: fault on %q: only an fsync can lie, and then it does not fail", f.Path)
+		return fmt.Errorf("fault on %q: only an fsync can lie, and then it does not fail", f.Path)
 	}
 	if f.Torn && f.Err == 0 {
-		return fmt.Errorf("disk: fault on %q: a torn write needs an error", f.Path)
+		return fmt.Errorf("fault on %q: a torn write needs an error", f.Path)
 	}
 	if f.Err == 0 && f.Delay == 0 && f.Jitter == 0 && !f.Lie {
-		return fmt.Errorf("disk: fault on %q does nothing", f.Path)
+		return fmt.Errorf("fault on %q does nothing", f.Path)
 	}
 	return nil
 }

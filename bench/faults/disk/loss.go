@@ -22,16 +22,16 @@ func (v *volume) applyPowerLoss(seed uint64) (Report, error) {
 	all := v.sortedObjects()
 	for _, o := range all {
 		if err := v.revertFile(o, c, &r); err != nil {
-			return r, fmt.Errorf("disk: power loss: %s: %w", o.path(), err)
+			return r, fmt.Errorf("power loss: %s: %w", o.path(), err)
 		}
 	}
 	if err := v.undoNames(all, v.survivingOps(all, c), &r); err != nil {
-		return r, fmt.Errorf("disk: power loss: %w", err)
+		return r, fmt.Errorf("power loss: %w", err)
 	}
 	v.stat.losses.Add(1)
 	err := errors.Join(v.forgetAll(), clearDir(v.limbo), v.start())
 	if v.stat.broken.Load() {
-		err = errors.Join(err, errors.New("disk: a call failed that can't"))
+		err = errors.Join(err, errors.New("a call failed that can't"))
 	}
 	return r, err
 }

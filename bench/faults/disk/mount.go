@@ -54,16 +54,16 @@ type session struct {
 func Mount(ctx context.Context, backing, mountpoint string, o Options) (*FS, error) {
 	mnt, err := filepath.Abs(mountpoint)
 	if err != nil {
-		return nil, fmt.Errorf("disk: %w", err)
+		return nil, err
 	}
 	if _, err := os.Stat(mnt); errors.Is(err, syscall.ENOTCONN) {
 		if err := unix.Unmount(mnt, unix.MNT_DETACH); err != nil {
-			return nil, fmt.Errorf("disk: take off the dead mount at %s: %w", mnt, err)
+			return nil, fmt.Errorf("take off the dead mount at %s: %w", mnt, err)
 		}
 	}
 	for _, dir := range []string{backing, mnt} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return nil, fmt.Errorf("disk: %w", err)
+			return nil, err
 		}
 	}
 	v, err := openVolume(backing, o)
@@ -113,7 +113,7 @@ func (f *FS) mount(ctx context.Context) error {
 		DirectMount: true, DisableReadDirPlus: true, DisableXAttrs: true, DisableSplice: true,
 	})
 	if err != nil {
-		return fmt.Errorf("disk: mount at %s: %w", f.mnt, err)
+		return fmt.Errorf("mount at %s: %w", f.mnt, err)
 	}
 	go func() {
 		defer close(s.ended)
@@ -127,7 +127,7 @@ func (f *FS) mount(ctx context.Context) error {
 		err = ctx.Err()
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("disk: mount at %s: %w", f.mnt, err), unix.Unmount(f.mnt, unix.MNT_DETACH))
+		return errors.Join(fmt.Errorf("mount at %s: %w", f.mnt, err), unix.Unmount(f.mnt, unix.MNT_DETACH))
 	}
 	f.session = s
 	f.v.o.Log.Info("disk is on", "at", f.mnt, "backing", f.v.backing)
@@ -194,7 +194,7 @@ const busyFor = 2 * time.Second
 func (f *FS) unmount() (busy bool, err error) {
 	s := f.session
 	if s == nil {
-		return false, errors.New("disk: not mounted")
+		return false, errors.New("not mounted")
 	}
 	s.turnOff()
 	dev := fuseConnection(f.mnt)
@@ -207,17 +207,17 @@ func (f *FS) unmount() (busy bool, err error) {
 		}
 		if err == unix.EPERM {
 			if err := s.server.Unmount(); err != nil {
-				return false, fmt.Errorf("disk: unmount %s: %w", f.mnt, err)
+				return false, fmt.Errorf("unmount %s: %w", f.mnt, err)
 			}
 			break
 		}
 		if err != unix.EBUSY {
-			return false, fmt.Errorf("disk: unmount %s: %w", f.mnt, err)
+			return false, fmt.Errorf("unmount %s: %w", f.mnt, err)
 		}
 		if time.Now().After(deadline) {
 			busy = true
 			if err := unix.Unmount(f.mnt, unix.MNT_DETACH); err != nil {
-				return busy, fmt.Errorf("disk: unmount %s: %w", f.mnt, err)
+				return busy, fmt.Errorf("unmount %s: %w", f.mnt, err)
 			}
 			// Abort all pending requests.
 			if dev != "" {

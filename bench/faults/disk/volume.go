@@ -88,7 +88,7 @@ type dirOp struct {
 func openVolume(backing string, o Options) (*volume, error) {
 	backing, err := filepath.Abs(backing)
 	if err != nil {
-		return nil, fmt.Errorf("disk: %w", err)
+		return nil, err
 	}
 	v := &volume{
 		o: o.withDefaults(), backing: backing, limbo: backing + ".limbo",
@@ -96,13 +96,13 @@ func openVolume(backing string, o Options) (*volume, error) {
 	}
 	v.capacity.Store(v.o.Capacity)
 	if err := os.RemoveAll(v.limbo); err != nil {
-		return nil, fmt.Errorf("disk: %w", err)
+		return nil, err
 	}
 	if err := os.Mkdir(v.limbo, 0o700); err != nil {
-		return nil, fmt.Errorf("disk: %w", err)
+		return nil, err
 	}
 	if v.limboFD, err = unix.Open(v.limbo, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
-		return nil, fmt.Errorf("disk: open %s: %w", v.limbo, err)
+		return nil, fmt.Errorf("open %s: %w", v.limbo, err)
 	}
 	if err := v.start(); err != nil {
 		return nil, errors.Join(err, v.close())
@@ -114,11 +114,11 @@ func openVolume(backing string, o Options) (*volume, error) {
 func (v *volume) start() error {
 	fd, err := unix.Open(v.backing, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("disk: open %s: %w", v.backing, err)
+		return fmt.Errorf("open %s: %w", v.backing, err)
 	}
 	root, err := v.intern(fd, nil, "")
 	if err != nil {
-		return fmt.Errorf("disk: %s: %w", v.backing, err)
+		return fmt.Errorf("%s: %w", v.backing, err)
 	}
 	root.lookups = 1
 	var used int64
@@ -133,7 +133,7 @@ func (v *volume) start() error {
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("disk: %w", err)
+		return err
 	}
 	v.used.Store(used)
 	return nil
@@ -146,7 +146,7 @@ func (v *volume) close() error {
 	err := v.forgetAll()
 	err = errors.Join(err, unix.Close(v.limboFD), os.RemoveAll(v.limbo))
 	if err != nil {
-		return fmt.Errorf("disk: %w", err)
+		return err
 	}
 	return nil
 }

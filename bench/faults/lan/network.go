@@ -98,7 +98,7 @@ func freePrefix(r *rand.Rand) (netip.Prefix, error) {
 			return p, nil
 		}
 	}
-	return netip.Prefix{}, errors.New("lan: no free network in 10/8")
+	return netip.Prefix{}, errors.New("no free network in 10/8")
 }
 
 // ListAddrs returns the addresses of all present and future hosts.
@@ -116,7 +116,7 @@ func (n *Network) add(name string, own bool) (*Host, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.count == maxHosts {
-		return nil, fmt.Errorf("lan: more than %d hosts", maxHosts)
+		return nil, fmt.Errorf("more than %d hosts", maxHosts)
 	}
 	i := n.count
 	a := n.prefix.Addr().As4()
@@ -144,7 +144,7 @@ func (h *Host) startThread(own bool, dev string) error {
 		runtime.LockOSThread()
 		if own {
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-				ready <- fmt.Errorf("lan: new network namespace: %w", err)
+				ready <- fmt.Errorf("new network namespace: %w", err)
 				return
 			}
 		}

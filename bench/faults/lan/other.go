@@ -12,7 +12,7 @@ import (
 )
 
 // errUnsupported says that there are no network namespaces here.
-var errUnsupported = errors.New("lan: needs Linux")
+var errUnsupported = errors.New("needs Linux")
 
 // Host is one namespace of a Network.
 type Host struct {

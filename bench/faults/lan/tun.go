@@ -15,7 +15,7 @@ import (
 func openTUN(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("lan: /dev/net/tun: %w", err)
+		return nil, fmt.Errorf("/dev/net/tun: %w", err)
 	}
 	ifr, err := unix.NewIfreq(name)
 	if err == nil {
@@ -23,7 +23,7 @@ func openTUN(name string) (*os.File, error) {
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, ifr)
 	}
 	if err != nil {
-		return nil, joinClose(fd, fmt.Errorf("lan: make TUN device %s: %w", name, err))
+		return nil, joinClose(fd, fmt.Errorf("make TUN device %s: %w", name, err))
 	}
 	return os.NewFile(uintptr(fd), "tun "+name), nil
 }
@@ -46,7 +46,7 @@ func controlInterface(dev string, f func(fd int, ifr *unix.Ifreq) error) error {
 		err = f(fd, ifr)
 	}
 	if err != nil {
-		return joinClose(fd, fmt.Errorf("lan: %s: %w", dev, err))
+		return joinClose(fd, fmt.Errorf("%s: %w", dev, err))
 	}
 	return unix.Close(fd)
 }

@@ -19,7 +19,7 @@ const maxImport = 128 << 20
 func Open(path string) (Imported, error) {
 	st, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("corpus: %w", err)
+		return nil, err
 	}
 	if st.IsDir() {
 		return OpenMaildir(path)
@@ -46,12 +46,12 @@ type span struct{ start, end int64 }
 func OpenMbox(path string) (*Mbox, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("corpus: %w", err)
+		return nil, err
 	}
 	m := &Mbox{f: f}
 	if err := m.index(); err != nil {
 		f.Close()
-		return nil, fmt.Errorf("corpus: %s: %w", path, err)
+		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return m, nil
 }
@@ -128,7 +128,7 @@ func OpenMaildir(dir string) (*Maildir, error) {
 	m := &Maildir{}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("corpus: %w", err)
+		return nil, err
 	}
 	boxes := []string{dir}
 	for _, e := range entries {
@@ -142,14 +142,14 @@ func OpenMaildir(dir string) (*Maildir, error) {
 			if errors.Is(err, os.ErrNotExist) {
 				continue
 			} else if err != nil {
-				return nil, fmt.Errorf("corpus: %w", err)
+				return nil, err
 			}
 			for _, f := range files {
 				info, err := f.Info()
 				if errors.Is(err, os.ErrNotExist) {
 					continue // a live Maildir may change while it is read
 				} else if err != nil {
-					return nil, fmt.Errorf("corpus: %w", err)
+					return nil, err
 				}
 				if info.Mode().IsRegular() && info.Size() > 0 && info.Size() <= maxImport {
 					m.paths = append(m.paths, filepath.Join(box, sub, f.Name()))
@@ -158,7 +158,7 @@ func OpenMaildir(dir string) (*Maildir, error) {
 		}
 	}
 	if len(m.paths) == 0 {
-		return nil, fmt.Errorf("corpus: %s holds no message in cur or new", dir)
+		return nil, fmt.Errorf("%s holds no message in cur or new", dir)
 	}
 	slices.SortFunc(m.paths, func(a, b string) int { return strings.Compare(filepath.Base(a), filepath.Base(b)) })
 	return m, nil

@@ -30,7 +30,7 @@ func ParseMix(s string) (Mix, error) {
 			return m, nil
 		}
 	}
-	return "", fmt.Errorf("corpus: %q is none of text, mixed, list", s)
+	return "", fmt.Errorf("%q is none of text, mixed, list", s)
 }
 
 // Word and NoWord are search terms. Word occurs in some subjects and many texts of

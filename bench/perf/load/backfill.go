@@ -171,7 +171,7 @@ func Backfill(ctx context.Context, t *Target, o BackfillOptions) (*Result, error
 		}
 	}
 	if err := o.Nodes.Verify(ctx, o.Node); err != nil {
-		return b.r, fmt.Errorf("load: the node says that it is whole: %w", err)
+		return b.r, fmt.Errorf("the node says that it is whole: %w", err)
 	}
 	return b.r, nil
 }
@@ -207,7 +207,7 @@ func (b *backfill) runPhases(ctx context.Context, others *Target, s *steady) (*B
 	s.nextPhase(phaseFill)
 	b.reportProgress(phaseFill, 0)
 	if err := o.Nodes.Stop(ctx, o.Node); err != nil {
-		return nil, fmt.Errorf("load: stopping the node: %w", err)
+		return nil, fmt.Errorf("stopping the node: %w", err)
 	}
 	run := Options{Connections: o.Connections, Count: o.Messages, Progress: o.Progress}
 	fill, err := Deliver(ctx, others, DeliverOptions{Options: run, Source: o.Source, PoolBytes: 64 << 20})
@@ -215,7 +215,7 @@ func (b *backfill) runPhases(ctx context.Context, others *Target, s *steady) (*B
 		return nil, err
 	}
 	if n := fill.Failed(); n > 0 {
-		return nil, fmt.Errorf("load: %d of %d messages were refused while a node was away: %v", n, o.Messages, fill.Errors)
+		return nil, fmt.Errorf("%d of %d messages were refused while a node was away: %v", n, o.Messages, fill.Errors)
 	}
 	s.nextPhase(phaseAway)
 	b.reportProgress(phaseAway, 0)
@@ -254,7 +254,7 @@ func (b *backfill) waitCaughtUp(ctx context.Context, there Replica, had int64, s
 	o := b.o
 	began := time.Now()
 	if err := o.Nodes.Start(ctx, o.Node); err != nil {
-		return fmt.Errorf("load: starting the node: %w", err)
+		return fmt.Errorf("starting the node: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
@@ -287,7 +287,7 @@ func (b *backfill) waitCaughtUp(ctx context.Context, there Replica, had int64, s
 			if err == nil {
 				err = fmt.Errorf("it lacks %d bytes of %d", there.Bytes-last, there.Bytes)
 			}
-			return fmt.Errorf("load: the node is not whole again: %w: %w", ctx.Err(), err)
+			return fmt.Errorf("the node is not whole again: %w: %w", ctx.Err(), err)
 		}
 	}
 	sum.StoredMBps = ratioOrZero(float64(sum.Stored)/1e6, sum.Complete)

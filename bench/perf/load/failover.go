@@ -49,7 +49,7 @@ func Failover(ctx context.Context, t *Target, o FailoverOptions) (*Result, error
 				return nil, err
 			}
 			// Keep the measurements so far, but stop: the state of the nodes is unknown.
-			broken = fmt.Errorf("load: kill %d of %d: %w", n+1, o.Kills, err)
+			broken = fmt.Errorf("kill %d of %d: %w", n+1, o.Kills, err)
 			break
 		}
 		r.Kills = append(r.Kills, *kill)

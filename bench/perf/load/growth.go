@@ -121,7 +121,7 @@ func Growth(ctx context.Context, t *Target, o GrowthOptions) ([]*Result, error) 
 		if !ok {
 			var err error
 			if p, err = g.measureStage(ctx, st); err != nil {
-				return out, fmt.Errorf("load: at %d messages and %d accounts: %w", st.Messages, st.Accounts, err)
+				return out, fmt.Errorf("at %d messages and %d accounts: %w", st.Messages, st.Accounts, err)
 			}
 			if o.Keep != nil {
 				if err := o.Keep(p); err != nil {

@@ -73,7 +73,7 @@ func memoryOf(pids []int) (pss, rss int64, err error) {
 			continue // it has ended
 		}
 		if err != nil {
-			return 0, 0, fmt.Errorf("load: memory of a server's process: %w", err)
+			return 0, 0, fmt.Errorf("memory of a server's process: %w", err)
 		}
 		p, r := parseRollup(b)
 		pss, rss = pss+p, rss+r
@@ -142,7 +142,7 @@ func DiskUse(dirs []string) (allocated, apparent, files int64, err error) {
 			return nil
 		})
 		if err != nil {
-			return 0, 0, 0, fmt.Errorf("load: disk use: %w", err)
+			return 0, 0, 0, fmt.Errorf("disk use: %w", err)
 		}
 	}
 	return allocated, apparent, files, nil

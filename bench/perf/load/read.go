@@ -50,7 +50,7 @@ func Read(ctx context.Context, t *Target, o ReadOptions) ([]*Result, error) {
 		}
 		r, err := rd.runWorkload(ctx, w)
 		if err != nil {
-			return out, fmt.Errorf("load: %s: %w", w, err)
+			return out, fmt.Errorf("%s: %w", w, err)
 		}
 		out = append(out, r)
 	}

@@ -81,7 +81,7 @@ func Submit(ctx context.Context, t *Target, o Options, src corpus.Source) (*Resu
 	}
 	r, err := measure(ctx, "submit", t, o, workers)
 	if err == nil && r.Failed() > 0 {
-		return nil, fmt.Errorf("load: %s refused submissions: %v", t.Name, r.Errors)
+		return nil, fmt.Errorf("%s refused submissions: %v", t.Name, r.Errors)
 	}
 	return r, err
 }
@@ -104,7 +104,7 @@ func Relay(ctx context.Context, t *Target, o Options, src corpus.Source, sink *S
 		case <-tick.C:
 		}
 		if n := sink.count.Load() - before; n > r.Ops || time.Since(progress) > opTimeout {
-			return nil, fmt.Errorf("load: %s sent %d messages for %d submissions", t.Name, n, r.Ops)
+			return nil, fmt.Errorf("%s sent %d messages for %d submissions", t.Name, n, r.Ops)
 		} else if n > got {
 			got, progress = n, time.Now()
 		}

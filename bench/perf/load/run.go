@@ -232,7 +232,7 @@ func measure(ctx context.Context, work string, t *Target, o Options, workers []w
 		return nil, err
 	}
 	if r.Ops == 0 && len(r.Errors) == 0 {
-		return nil, errors.New("load: nothing was done in the time")
+		return nil, errors.New("nothing was done in the time")
 	}
 	return r, nil
 }

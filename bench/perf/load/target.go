@@ -229,7 +229,7 @@ type FillOptions struct {
 }
 
 // ErrTarget indicates an invalid Target or invalid options, not a server failure.
-var ErrTarget = errors.New("load: cannot be measured so")
+var ErrTarget = errors.New("cannot be measured so")
 
 func badTarget(format string, a ...any) error {
 	return fmt.Errorf("%w: %s", ErrTarget, fmt.Sprintf(format, a...))

@@ -39,7 +39,7 @@ type Peer interface {
 }
 
 // ErrNotInstalled means that a peer's programs are not on this machine.
-var ErrNotInstalled = errors.New("peers: not installed")
+var ErrNotInstalled = errors.New("not installed")
 
 // Config is common to all peers.
 type Config struct {
@@ -135,10 +135,10 @@ const maxDir = 70
 // makeDir makes a scratch directory that the peers' own users may enter.
 func makeDir(dir string) error {
 	if !filepath.IsAbs(dir) {
-		return fmt.Errorf("peers: %s is no absolute path", dir)
+		return fmt.Errorf("%s is no absolute path", dir)
 	}
 	if len(dir) > maxDir {
-		return fmt.Errorf("peers: %s: a path longer than %d leaves no room for the sockets' names", dir, maxDir)
+		return fmt.Errorf("%s: a path longer than %d leaves no room for the sockets' names", dir, maxDir)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -152,7 +152,7 @@ func makeDir(dir string) error {
 			return err
 		}
 		if st.Mode().Perm()&0o001 == 0 {
-			return fmt.Errorf("peers: %s may not be entered by the servers' own users", d)
+			return fmt.Errorf("%s may not be entered by the servers' own users", d)
 		}
 	}
 	return nil
@@ -176,7 +176,7 @@ func accounts(dir string, n int) ([]load.Account, error) {
 	}
 	pw := strings.Fields(string(b))
 	if len(pw) != n {
-		return nil, fmt.Errorf("peers: %s has %d accounts, not %d", dir, len(pw), n)
+		return nil, fmt.Errorf("%s has %d accounts, not %d", dir, len(pw), n)
 	}
 	out := make([]load.Account, n)
 	for i := range out {

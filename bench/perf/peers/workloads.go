@@ -300,7 +300,7 @@ func readJob(messages int) job {
 		for _, r := range rs {
 			i := slices.IndexFunc(j.works, func(w report.Work) bool { return w.Name == r.Work })
 			if i < 0 {
-				return nil, fmt.Errorf("peers: a result of %q was not asked for", r.Work)
+				return nil, fmt.Errorf("a result of %q was not asked for", r.Work)
 			}
 			run := toRun(j.works[i], r)
 			run.Curve = nil // it would cover only a few commands

@@ -68,7 +68,7 @@ func (g *Gate) Ensure(ctx context.Context, _ cluster.GroupID, _ cluster.NodeID, 
 		for _, r := range refs {
 			if g.pins[r.ID] == 0 {
 				g.mu.Unlock()
-				return fmt.Errorf("grouptest: body is checked before it is pinned")
+				return fmt.Errorf("body is checked before it is pinned")
 			}
 			lack = lack || !g.have[r.ID]
 		}

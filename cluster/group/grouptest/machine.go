@@ -89,7 +89,7 @@ func (m *Machine) Apply(es []cluster.Entry) ([]cluster.Result, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
-		return nil, errors.New("grouptest: machine is closed")
+		return nil, errors.New("machine is closed")
 	}
 	if m.ApplyErr != nil {
 		if err := m.ApplyErr(es); err != nil {
@@ -273,7 +273,7 @@ func (s *stage) Next() []byte            { return s.next }
 
 func (s *stage) Write(b []byte) error {
 	if len(b) < 12 || binary.BigEndian.Uint32(b) != crc32.ChecksumIEEE(b[4:]) {
-		return errors.New("grouptest: block is damaged")
+		return errors.New("block is damaged")
 	}
 	s.s.time = binary.BigEndian.Uint64(b[4:])
 	b = b[12:]
@@ -291,7 +291,7 @@ func (s *stage) Write(b []byte) error {
 
 func (s *stage) Verify(want cluster.Digest) error {
 	if s.s.sum != want {
-		return fmt.Errorf("grouptest: digest %s, want %s", s.s.sum, want)
+		return fmt.Errorf("digest %s, want %s", s.s.sum, want)
 	}
 	return nil
 }
@@ -300,7 +300,7 @@ func (s *stage) Install() error {
 	s.m.mu.Lock()
 	defer s.m.mu.Unlock()
 	if s.over || s.s.index < s.m.cur.index {
-		return fmt.Errorf("grouptest: install of %d over %d", s.s.index, s.m.cur.index)
+		return fmt.Errorf("install of %d over %d", s.s.index, s.m.cur.index)
 	}
 	s.over = true
 	s.m.cur, s.m.durable = s.s, s.s.clone()

@@ -48,7 +48,7 @@ type Node struct {
 	down     bool
 }
 
-var errCut = errors.New("grouptest: no way there")
+var errCut = errors.New("no way there")
 
 // Node makes a node, or a fresh one in place of the one with this id.
 func (n *Net) Node(id cluster.NodeID) *Node {
@@ -321,7 +321,7 @@ func (k Keys) LogKey() (uint32, *[32]byte) {
 // LogKeyAt returns the key of epoch 1.
 func (k Keys) LogKeyAt(epoch uint32) (*[32]byte, error) {
 	if epoch != 1 {
-		return nil, fmt.Errorf("grouptest: no key of epoch %d", epoch)
+		return nil, fmt.Errorf("no key of epoch %d", epoch)
 	}
 	_, key := k.LogKey()
 	return key, nil

@@ -128,7 +128,7 @@ func (n *Node) serveAdmin(cfg *config.Config, s *admin.Server) error {
 func (n *Node) serveHTTP(l net.Listener, s *http.Server) {
 	n.bg.Go(func() {
 		if err := s.Serve(l); err != nil && !errors.Is(err, http.ErrServerClosed) {
-			n.end(fmt.Errorf("admin: %w", err))
+			n.end(fmt.Errorf("serve admin API: %w", err))
 		}
 	})
 }

@@ -80,10 +80,10 @@ func (d *Deflater) Deflate(p []byte) ([]byte, error) {
 func (c *compressor) compressPiece(w *flate.Writer, p []byte) error {
 	c.out = c.out[:0]
 	if _, err := w.Write(p); err != nil {
-		return fmt.Errorf("deflate: %w", err)
+		return fmt.Errorf("compress: %w", err)
 	}
 	if err := w.Flush(); err != nil {
-		return fmt.Errorf("deflate: %w", err)
+		return fmt.Errorf("compress: %w", err)
 	}
 	return nil
 }

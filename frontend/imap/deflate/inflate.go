@@ -9,7 +9,7 @@ import (
 // CorruptError reports input that violates RFC 1951. Its text never quotes the input.
 type CorruptError struct{ Reason string }
 
-func (e *CorruptError) Error() string { return "deflate: corrupt stream: " + e.Reason }
+func (e *CorruptError) Error() string { return "corrupt DEFLATE stream: " + e.Reason }
 
 // step identifies the next element of the stream.
 type step uint8

@@ -26,7 +26,7 @@ type Limits struct {
 
 // ErrTooMuch means that a refused command is too long to discard. The connection is no
 // longer usable.
-var ErrTooMuch = errors.New("imapwire: refused command is too long to be skipped")
+var ErrTooMuch = errors.New("refused command is too long to be skipped")
 
 // Refused means that a command must not be executed. It was read to its end, or to the
 // point where the client waits for a continuation.

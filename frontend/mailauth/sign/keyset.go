@@ -76,10 +76,10 @@ func ParseKeySet(b []byte) (*KeySet, error) {
 		return s, nil
 	}
 	if b[0] != keySetVersion {
-		return nil, fmt.Errorf("sign: the DKIM keys have the unknown format version %d", b[0])
+		return nil, fmt.Errorf("the DKIM keys have the unknown format version %d", b[0])
 	}
 	if json.Unmarshal(b[1:], s) != nil {
-		return nil, errors.New("sign: the DKIM keys are malformed") // the cause could quote a key
+		return nil, errors.New("the DKIM keys are malformed") // the cause could quote a key
 	}
 	return s, nil
 }

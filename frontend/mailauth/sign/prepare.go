@@ -20,9 +20,9 @@ const maxLine = 998
 
 // The errors of Prepare. All are permanent faults of the message.
 var (
-	ErrLineEnd   = errors.New("sign: the message has a CR or LF that is not part of a CRLF")
-	ErrLongLine  = errors.New("sign: a line of more than 998 bytes cannot be broken without changing the message")
-	ErrBigHeader = errors.New("sign: the header is too large")
+	ErrLineEnd   = errors.New("the message has a CR or LF that is not part of a CRLF")
+	ErrLongLine  = errors.New("a line of more than 998 bytes cannot be broken without changing the message")
+	ErrBigHeader = errors.New("the header is too large")
 )
 
 var crlf = []byte("\r\n")

@@ -71,7 +71,7 @@ func (k *Keys) Sign(domain string, raw []byte) ([]byte, error) {
 		}
 		_, err = s.Write(raw)
 		if err := errors.Join(err, s.Close()); err != nil {
-			return nil, fmt.Errorf("sign: %w", err)
+			return nil, fmt.Errorf("sign message: %w", err)
 		}
 		fields = append(fields, s.Signature()...)
 	}
@@ -121,7 +121,7 @@ func (k *Keys) load(domain string) ([]dkim.SignOptions, error) {
 		private, err := x509.ParsePKCS8PrivateKey(key.Private) // also precomputes RSA values
 		signer, ok := private.(crypto.Signer)
 		if err != nil || !ok {
-			return nil, fmt.Errorf("sign: the DKIM key %s is malformed", key.Selector)
+			return nil, fmt.Errorf("the DKIM key %s is malformed", key.Selector)
 		}
 		p.options = append(p.options, dkim.SignOptions{
 			Domain: domain, Selector: key.Selector, Signer: signer,

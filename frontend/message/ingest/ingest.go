@@ -15,7 +15,7 @@ func Message(raw []byte) (m commit.Message, err error) {
 	x := message.Parse(raw)
 	m.Raw, m.HeaderLen = raw, x.HeaderLen
 	if m.Summary, err = x.AppendBinary(nil); err != nil {
-		return m, fmt.Errorf("incoming: %w", err)
+		return m, fmt.Errorf("encode summary: %w", err)
 	}
 	header := raw[:x.HeaderLen]
 	t := message.HeaderThread(header)

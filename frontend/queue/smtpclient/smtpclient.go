@@ -169,12 +169,12 @@ func newTimeouts(dot time.Duration) timeouts {
 // New returns a client. It makes no connection.
 func New(cfg Config) (*Client, error) {
 	if cfg.Hostname == "" || cfg.Resolver == nil {
-		return nil, errors.New("outbound: a host name and a resolver are required")
+		return nil, errors.New("a host name and a resolver are required")
 	}
 	for _, f := range []*Family{&cfg.IPv4, &cfg.IPv6} {
 		f.Hello = cmp.Or(f.Hello, cfg.Hostname)
 		if strings.ContainsFunc(f.Hello, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
-			return nil, fmt.Errorf("outbound: %q is not a valid name for EHLO", f.Hello)
+			return nil, fmt.Errorf("%q is not a valid name for EHLO", f.Hello)
 		}
 	}
 	cfg.Port, cfg.PolicyPort = cmp.Or(cfg.Port, 25), cmp.Or(cfg.PolicyPort, 443)
@@ -183,14 +183,14 @@ func New(cfg Config) (*Client, error) {
 	for domain, r := range cfg.Relays {
 		name, port, err := net.SplitHostPort(r.Host)
 		if err != nil {
-			return nil, fmt.Errorf("outbound: relay: %w", err)
+			return nil, fmt.Errorf("relay: %w", err)
 		}
 		n, err := strconv.ParseUint(port, 10, 16)
 		if err != nil {
-			return nil, fmt.Errorf("outbound: relay %s: %w", r.Host, err)
+			return nil, fmt.Errorf("relay %s: %w", r.Host, err)
 		}
 		if r.User != "" && r.TLS == "none" {
-			return nil, fmt.Errorf("outbound: relay %s: a login requires TLS", r.Host)
+			return nil, fmt.Errorf("relay %s: a login requires TLS", r.Host)
 		}
 		c.relays[domain] = &relay{r, name, uint16(n)}
 	}

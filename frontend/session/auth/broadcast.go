@@ -42,7 +42,7 @@ const (
 var eventSize = map[byte]int{1: 1 + 16, 2: 1 + 16 + 8 + 4}
 
 // errEvents means that another node sent a malformed message.
-var errEvents = errors.New("auth: malformed message of a throttle")
+var errEvents = errors.New("malformed message of a throttle")
 
 // sharing sends login outcomes to the other nodes. It collects the next message while
 // one is in flight.

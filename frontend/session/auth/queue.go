@@ -36,7 +36,7 @@ func WithRank(ctx context.Context, r Rank) context.Context {
 	return context.WithValue(ctx, rankKey{}, r)
 }
 
-var errBusy = errors.New("auth: too many passwords are waiting to be checked")
+var errBusy = errors.New("too many passwords are waiting to be checked")
 
 // queue bounds concurrent password hashing. An attempt passes the semaphore of its
 // rank and then those of all better ranks, so only a few attempts of a worse rank

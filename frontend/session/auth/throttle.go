@@ -22,7 +22,7 @@ import (
 // Errors of Throttle.Try.
 var (
 	// ErrThrottled means that the attempt was refused without checking the password.
-	ErrThrottled = errors.New("auth: too many failed logins")
+	ErrThrottled = errors.New("too many failed logins")
 	errRepeated  = fmt.Errorf("%w: the same password as before", sasl.ErrCredentials)
 )
 

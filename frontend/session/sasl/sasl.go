@@ -26,11 +26,11 @@ const maxName = 1024
 var (
 	// ErrCredentials means that the name or the password is wrong, without revealing
 	// which.
-	ErrCredentials = errors.New("sasl: authentication failed")
+	ErrCredentials = errors.New("authentication failed")
 	// ErrMalformed means that the client's message is invalid for the mechanism.
-	ErrMalformed = errors.New("sasl: malformed message")
+	ErrMalformed = errors.New("malformed SASL message")
 	// ErrMechanism means that there is no such mechanism here.
-	ErrMechanism = errors.New("sasl: unknown mechanism")
+	ErrMechanism = errors.New("unknown SASL mechanism")
 )
 
 // Identity describes an authenticated user.

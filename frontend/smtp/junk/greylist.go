@@ -26,7 +26,7 @@ const (
 	greyVersion = 1
 )
 
-var errGreyMessage = errors.New("junk: malformed greylist message")
+var errGreyMessage = errors.New("malformed greylist message")
 
 // greylist remembers when each combination of network, sender and recipient was first
 // seen (RFC 6647 section 2.1).

@@ -90,7 +90,7 @@ func New(address string, keys Keys) (*Bucket, error) {
 		Creds: credentials.NewStaticV4(keys.Access, keys.Secret, ""), Secure: u.Scheme == "s3", Region: u.Query().Get("region"),
 	})
 	if err != nil {
-		return nil, fmt.Errorf("bucket: %w", err)
+		return nil, fmt.Errorf("open bucket: %w", err)
 	}
 	return b, nil
 }
@@ -106,7 +106,7 @@ func (b *Bucket) listObjects(ctx context.Context, folder string) ([]minio.Object
 	var out []minio.ObjectInfo
 	for o := range b.c.ListObjects(ctx, b.bucket, minio.ListObjectsOptions{Prefix: prefix}) {
 		if o.Err != nil {
-			return nil, fmt.Errorf("bucket: list: %w", o.Err)
+			return nil, fmt.Errorf("list bucket: %w", o.Err)
 		}
 		o.Key = strings.TrimPrefix(o.Key, prefix)
 		if o.Key != "" && !repo.Hidden(o.Key) && !strings.Contains(o.Key, "/") {
@@ -162,7 +162,7 @@ func (b *Bucket) downloadOnce(ctx context.Context, name string, off, n int64) (_
 		err = o.SetRange(off, 0)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("bucket: read %s: %w", name, err)
+		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	r, err := b.c.GetObject(ctx, b.bucket, b.prefix+name, o)
 	if err != nil {
@@ -186,7 +186,7 @@ func readError(name string, err error) error {
 	case "InvalidRange":
 		return fmt.Errorf("%w: %s ends too early", repo.ErrDamaged, name)
 	}
-	return fmt.Errorf("bucket: read %s: %w", name, err)
+	return fmt.Errorf("read %s: %w", name, err)
 }
 
 // checkOwnLock returns repo.ErrLocked if another writer has removed this writer's lock as
@@ -202,7 +202,7 @@ func (b *Bucket) checkOwnLock(ctx context.Context) error {
 		return fmt.Errorf("%w: it took over the lock, which this process did not renew in time (%s)", repo.ErrLocked, b.name)
 	}
 	if err != nil {
-		return fmt.Errorf("bucket: lock: %w", err)
+		return fmt.Errorf("lock bucket: %w", err)
 	}
 	return nil
 }
@@ -219,7 +219,7 @@ func (b *Bucket) Write(ctx context.Context, name string, parts ...[]byte) error 
 		DisableMultipart: true, ContentType: "application/octet-stream",
 	})
 	if err != nil {
-		return fmt.Errorf("bucket: write %s: %w", name, err)
+		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func (b *Bucket) Remove(ctx context.Context, name string) error {
 	}
 	err := b.c.RemoveObject(ctx, b.bucket, b.prefix+name, minio.RemoveObjectOptions{})
 	if err != nil && minio.ToErrorResponse(err).Code != "NoSuchKey" {
-		return fmt.Errorf("bucket: remove %s: %w", name, err)
+		return fmt.Errorf("remove %s: %w", name, err)
 	}
 	return nil
 }

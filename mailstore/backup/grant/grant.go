@@ -64,7 +64,7 @@ func (g *Grant) Check() error {
 	}
 	k, err := x509.ParsePKIXPublicKey(g.Key)
 	if err != nil {
-		return fmt.Errorf("grant: key: %w", err)
+		return fmt.Errorf("key of grant: %w", err)
 	}
 	if _, ok := k.(ed25519.PublicKey); !ok {
 		return errors.New("the key of a grant must be Ed25519")
@@ -113,7 +113,7 @@ type Ring interface {
 func Seal(r Ring, list []Grant) ([]byte, error) {
 	b, err := json.Marshal(list)
 	if err != nil {
-		return nil, fmt.Errorf("grant: %w", err)
+		return nil, err
 	}
 	return r.SealRoot(keyring.KindBackup, []byte(Setting), b)
 }
@@ -125,10 +125,10 @@ func Open(r Ring, sealed []byte) (list []Grant, err error) {
 	}
 	b, err := r.OpenRoot(keyring.KindBackup, []byte(Setting), sealed)
 	if err != nil {
-		return nil, fmt.Errorf("grant: %w", err)
+		return nil, err
 	}
 	if err := json.Unmarshal(b, &list); err != nil {
-		return nil, fmt.Errorf("grant: %w", err)
+		return nil, err
 	}
 	return list, nil
 }
@@ -182,7 +182,7 @@ type Credential struct {
 func (c *Credential) Encode() ([]byte, error) {
 	b, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
-		return nil, fmt.Errorf("grant: %w", err)
+		return nil, err
 	}
 	return append(b, '\n'), nil
 }

@@ -47,7 +47,7 @@ func (d *Dir) List(ctx context.Context, folder string) ([]File, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("repo: list: %w", err)
+		return nil, fmt.Errorf("list: %w", err)
 	}
 	var out []File
 	for _, n := range names {
@@ -62,7 +62,7 @@ func (d *Dir) List(ctx context.Context, folder string) ([]File, error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("repo: list: %w", err)
+			return nil, fmt.Errorf("list: %w", err)
 		}
 		if !st.IsDir() {
 			out = append(out, File{Name: n, Size: st.Size()})
@@ -81,12 +81,12 @@ func (d *Dir) Read(ctx context.Context, name string, off, n int64) (_ []byte, er
 		return nil, fmt.Errorf("%w: %s", ErrMissing, name)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("repo: %w", err)
+		return nil, err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	st, err := f.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("repo: %w", err)
+		return nil, err
 	}
 	if n < 0 {
 		n = st.Size() - off
@@ -99,7 +99,7 @@ func (d *Dir) Read(ctx context.Context, name string, off, n int64) (_ []byte, er
 		if err == nil || errors.Is(err, io.EOF) {
 			err = ErrDamaged
 		}
-		return nil, fmt.Errorf("repo: read %s: %w", name, err)
+		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	return b, nil
 }
@@ -111,7 +111,7 @@ func (d *Dir) Write(ctx context.Context, name string, parts ...[]byte) error {
 	}
 	if err := disk.ReplaceFile(d.fs, d.fullPath(name), d.fullPath(tempFolder+"/"+d.fs.PathBase(name)), parts...); err != nil {
 		// The next Lock removes the temporary file.
-		return fmt.Errorf("repo: write %s: %w", name, err)
+		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil
 }
@@ -126,14 +126,14 @@ func (d *Dir) Remove(ctx context.Context, name string) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("repo: remove: %w", err)
+		return fmt.Errorf("remove: %w", err)
 	}
 	folder, _, ok := strings.Cut(name, "/")
 	if !ok {
 		folder = ""
 	}
 	if err := disk.SyncDir(d.fs, d.fullPath(folder)); err != nil {
-		return fmt.Errorf("repo: remove: %w", err)
+		return fmt.Errorf("remove: %w", err)
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 		return nil, err
 	}
 	if err := d.fs.MkdirAll(d.path, 0o700); err != nil {
-		return nil, fmt.Errorf("repo: %w", err)
+		return nil, err
 	}
 	l, err := d.fs.Lock(d.fullPath(lockName))
 	if err != nil {
@@ -158,19 +158,19 @@ func (d *Dir) Lock(ctx context.Context) (release func() error, err error) {
 	}()
 	for _, f := range folders {
 		if err := d.fs.MkdirAll(d.fullPath(f), 0o700); err != nil {
-			return nil, fmt.Errorf("repo: %w", err)
+			return nil, err
 		}
 	}
 	if err := disk.SyncDir(d.fs, d.path); err != nil {
-		return nil, fmt.Errorf("repo: %w", err)
+		return nil, err
 	}
 	left, err := d.fs.List(d.fullPath(tempFolder))
 	if err != nil {
-		return nil, fmt.Errorf("repo: %w", err)
+		return nil, err
 	}
 	for _, n := range left {
 		if err := d.fs.Remove(d.fullPath(tempFolder + "/" + n)); err != nil {
-			return nil, fmt.Errorf("repo: %w", err)
+			return nil, err
 		}
 	}
 	return l.Close, nil

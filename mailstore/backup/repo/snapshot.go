@@ -106,7 +106,7 @@ const (
 func encodeSnapshot(s *Snapshot) ([]byte, error) {
 	j, err := json.Marshal(s)
 	if err != nil {
-		return nil, fmt.Errorf("repo: snapshot: %w", err)
+		return nil, fmt.Errorf("encode snapshot: %w", err)
 	}
 	b := append([]byte(snapshotMagic), j...)
 	sum := sha256.Sum256(b)

@@ -269,7 +269,7 @@ func applyCommands(m cluster.Machine, cmds []*pb.Command, now time.Time) error {
 		for _, c := range piece {
 			b, err := command.Encode(c)
 			if err != nil {
-				return fmt.Errorf("restore: %w", err)
+				return err
 			}
 			index++
 			entries = append(entries, cluster.Entry{

@@ -126,7 +126,7 @@ func (s *Source) neededBodies(ctx context.Context, i int, m cluster.Machine) (li
 	}
 	rows, ok := v.(machine.RowView)
 	if !ok {
-		return nil, nil, errors.Join(fmt.Errorf("restore: a view of type %T", v), v.Close())
+		return nil, nil, errors.Join(fmt.Errorf("a view of type %T", v), v.Close())
 	}
 	err = state.BodiesIn(rows, func(ref cluster.BodyRef) error {
 		id := repo.ID(ref.ID)

@@ -101,11 +101,11 @@ func (s *Source) Install(ctx context.Context, i int, m cluster.Machine, reportPr
 		err = st.Install()
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("restore: group %d: %w", g.Group, err), st.Abort())
+		return errors.Join(fmt.Errorf("group %d: %w", g.Group, err), st.Abort())
 	}
 	if s.later != nil {
 		if err := s.replayLog(ctx, i, m); err != nil {
-			return fmt.Errorf("restore: group %d: %w", g.Group, err)
+			return fmt.Errorf("group %d: %w", g.Group, err)
 		}
 		if d, ok := m.(*directory.Machine); ok {
 			return s.checkRootKeys(d)
@@ -174,7 +174,7 @@ func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func
 		list, err = s.Repo.Bodies(ctx, s.Snap, i)
 	}
 	if err != nil {
-		return m, fmt.Errorf("restore: group %d: %w", s.Snap.Core.Groups[i].Group, err)
+		return m, fmt.Errorf("group %d: %w", s.Snap.Core.Groups[i].Group, err)
 	}
 	return m, s.forEachBody(ctx, list, gone, put, reportProgress, &m)
 }

@@ -163,7 +163,7 @@ func (s *Server) pinGroup(id cluster.GroupID) (*pinned, error) {
 	}
 	rv, ok := v.(machine.RowView)
 	if !ok {
-		return nil, errors.Join(fmt.Errorf("source: a view of type %T", v), v.Close())
+		return nil, errors.Join(fmt.Errorf("a view of type %T", v), v.Close())
 	}
 	return &pinned{id: id, view: rv, level: m.Level(), sum: sha256.New()}, nil
 }

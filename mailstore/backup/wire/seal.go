@@ -104,7 +104,7 @@ func logHead(cluster string) []byte {
 func (s *Sealer) Head(h *Head) (id [32]byte, sealed []byte, err error) {
 	b, err := json.Marshal(h) // maps are written in order
 	if err != nil {
-		return id, nil, fmt.Errorf("wire: head: %w", err)
+		return id, nil, fmt.Errorf("decode backup head: %w", err)
 	}
 	return s.seal(encodePlain(sealHead, 0, b))
 }
@@ -124,7 +124,7 @@ func (s *Sealer) seal(p []byte) (id [32]byte, sealed []byte, err error) {
 		err = w.Close()
 	}
 	if err != nil {
-		return id, nil, fmt.Errorf("wire: seal: %w", err)
+		return id, nil, fmt.Errorf("seal backup object: %w", err)
 	}
 	return s.objectID(p), out.Bytes(), nil
 }

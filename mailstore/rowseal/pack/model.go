@@ -158,7 +158,7 @@ func newModel(text string, lengths []byte) (*model, error) {
 	}
 	n := symPhrase + len(m.phrases)
 	if n > 1<<12 || len(lengths) != contexts*n+distSlots {
-		return nil, fmt.Errorf("pack: %d symbols, %d lengths", n, len(lengths))
+		return nil, fmt.Errorf("%d symbols, %d lengths", n, len(lengths))
 	}
 	for c := range contexts {
 		if err := fillTable(m.table[c<<maxBits:(c+1)<<maxBits], lengths[c*n:(c+1)*n]); err != nil {
@@ -175,13 +175,13 @@ func fillTable(table []uint16, lengths []uint8) error {
 	for l := uint8(1); l <= maxBits; l++ {
 		for s, n := range lengths {
 			if n > maxBits {
-				return fmt.Errorf("pack: a code of %d bits", n)
+				return fmt.Errorf("a code of %d bits", n)
 			}
 			if n != l {
 				continue
 			}
 			if code >= 1<<l {
-				return fmt.Errorf("pack: too many codes of %d bits", l)
+				return fmt.Errorf("too many codes of %d bits", l)
 			}
 			r := bits.Reverse16(uint16(code)) >> (16 - l)
 			for at := int(r); at < 1<<maxBits; at += 1 << l {

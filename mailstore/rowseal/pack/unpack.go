@@ -10,7 +10,7 @@ import (
 const Max = 8 << 10
 
 // ErrDamaged is returned for bytes that are not a packed text.
-var ErrDamaged = errors.New("pack: damaged")
+var ErrDamaged = errors.New("damaged packed text")
 
 // Unpack appends the unpacked text, at most Max bytes, to dst. It is safe for
 // concurrent use and allocates only to grow dst.

@@ -9,7 +9,7 @@ import (
 )
 
 // ErrCorrupt means that a row is invalid.
-var ErrCorrupt = errors.New("state: damaged row")
+var ErrCorrupt = errors.New("damaged row in the state")
 
 // Corrupt returns an ErrCorrupt that names the invalid row.
 func Corrupt(what string) error { return fmt.Errorf("%w: %s", ErrCorrupt, what) }

@@ -29,7 +29,7 @@ func openError(err error) error {
 		strings.Contains(err.Error(), "object size mismatch") || strings.Contains(err.Error(), "name from file") {
 		return fmt.Errorf("%w: %w", errDamaged, err)
 	}
-	return fmt.Errorf("state: open database: %w", err)
+	return fmt.Errorf("open state database: %w", err)
 }
 
 // lengthFS is a file system that can authenticate the lengths of files: cryptfs.
@@ -45,7 +45,7 @@ func isLog(name string) bool { return strings.HasSuffix(name, ".log") }
 func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 	names, err := fs.List(dir)
 	if err != nil {
-		return nil, fmt.Errorf("state: list files: %w", err)
+		return nil, fmt.Errorf("list files: %w", err)
 	}
 	has := func(prefix string) bool {
 		return slices.ContainsFunc(names, func(n string) bool { return strings.HasPrefix(n, prefix) })
@@ -74,7 +74,7 @@ func guardFiles(fs vfs.FS, dir string) (vfs.FS, error) {
 	// manifest has the lengths of the tables.
 	fs, err = lengths.WithLengths(dir, func(name string) bool { return isLog(name) || strings.HasPrefix(name, "MANIFEST-") })
 	if err != nil {
-		return nil, fmt.Errorf("state: remove old length records: %w", err)
+		return nil, fmt.Errorf("remove old length records: %w", err)
 	}
 	return orderedMarkers{fs}, nil
 }

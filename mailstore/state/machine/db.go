@@ -74,7 +74,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 		machines: make(map[cluster.GroupID]*Machine), verifying: opts.VerifyUpTo > 0,
 	}
 	if err := fs.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("state: make %s: %w", fs.PathBase(dir), err)
+		return nil, fmt.Errorf("make %s: %w", fs.PathBase(dir), err)
 	}
 	if err := removeStage(fs, db.stage); err != nil {
 		return nil, err
@@ -116,7 +116,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 				db.log.Warn("state: writes stall", "reason", i.Reason)
 			},
 			DataCorruption: func(i pebble.DataCorruptionInfo) {
-				db.Fail(fmt.Errorf("state: damaged table: %w", i.Details))
+				db.Fail(fmt.Errorf("damaged state table: %w", i.Details))
 			},
 		},
 	}
@@ -147,7 +147,7 @@ const tableBlock = 16 << 10
 // Close closes the database. Machines, readers and views must be closed.
 func (db *DB) Close() error {
 	if err := db.p.Close(); err != nil {
-		return fmt.Errorf("state: close database: %w", err)
+		return fmt.Errorf("close state database: %w", err)
 	}
 	return nil
 }
@@ -157,7 +157,7 @@ func (db *DB) Close() error {
 func (db *DB) Compact(ctx context.Context) error {
 	names, err := db.fs.List(db.dir)
 	if err != nil {
-		return fmt.Errorf("state: compact: %w", err)
+		return fmt.Errorf("compact state: %w", err)
 	}
 	old := make(map[string]bool, len(names))
 	for _, name := range names {
@@ -165,13 +165,13 @@ func (db *DB) Compact(ctx context.Context) error {
 	}
 	// A write-ahead log is removed once its content is flushed.
 	if err := db.p.Flush(); err != nil {
-		return fmt.Errorf("state: flush: %w", err)
+		return fmt.Errorf("flush state: %w", err)
 	}
 	if err := db.p.Compact(ctx, []byte{spaceReplicated}, []byte{spaceLocal + 1}, true); err != nil {
-		return fmt.Errorf("state: compact: %w", err)
+		return fmt.Errorf("compact state: %w", err)
 	}
 	if err := db.rewriteTables(ctx, old); err != nil {
-		return fmt.Errorf("state: compact: %w", err)
+		return fmt.Errorf("compact state: %w", err)
 	}
 	return db.renewOptions()
 }
@@ -224,7 +224,7 @@ func (db *DB) rewriteTables(ctx context.Context, old map[string]bool) error {
 func (db *DB) renewOptions() error {
 	names, err := db.fs.List(db.dir)
 	if err != nil {
-		return fmt.Errorf("state: renew options: %w", err)
+		return fmt.Errorf("renew options: %w", err)
 	}
 	for _, name := range names {
 		if !strings.HasPrefix(name, "OPTIONS-") {
@@ -235,14 +235,14 @@ func (db *DB) renewOptions() error {
 		if err := vfs.Copy(db.fs, path, temp); errors.Is(err, fs.ErrNotExist) {
 			continue // the file of the previous start, which Pebble deletes in the background
 		} else if err != nil {
-			return fmt.Errorf("state: renew options: %w", err)
+			return fmt.Errorf("renew options: %w", err)
 		}
 		if err := db.fs.Rename(temp, path); err != nil {
-			return fmt.Errorf("state: renew options: %w", err)
+			return fmt.Errorf("renew options: %w", err)
 		}
 	}
 	if err := disk.SyncDir(db.fs, db.dir); err != nil {
-		return fmt.Errorf("state: renew options: %w", err)
+		return fmt.Errorf("renew options: %w", err)
 	}
 	return nil
 }
@@ -256,7 +256,7 @@ func (db *DB) registerMachine(m *Machine) error {
 	db.mu.Lock()
 	defer db.mu.Unlock()
 	if db.machines[m.group] != nil {
-		return fmt.Errorf("state: group %s is open already", m.group)
+		return fmt.Errorf("group %s is open already", m.group)
 	}
 	db.machines[m.group] = m
 	return nil
@@ -289,7 +289,7 @@ func (db *DB) backgroundError(err error) {
 	if errors.Is(err, pebble.ErrCancelledCompaction) || errors.Is(err, context.Canceled) {
 		return
 	}
-	db.Fail(fmt.Errorf("state: background write: %w", err))
+	db.Fail(fmt.Errorf("background write of the state: %w", err))
 }
 
 // eraser removes obsolete files immediately. Pebble's own cleaner keeps a few
@@ -319,7 +319,7 @@ func (l pebbleLog) Errorf(format string, args ...any) {
 // Fatalf is where Pebble gives up, for example after a failed WAL sync. It
 // must not return.
 func (l pebbleLog) Fatalf(format string, args ...any) {
-	err := fmt.Errorf("state: pebble: "+format, args...)
+	err := fmt.Errorf("pebble: "+format, args...)
 	l.db.Fail(err)
 	panic(err)
 }
@@ -331,18 +331,18 @@ func (db *DB) Drop(g cluster.GroupID) error {
 	open := db.machines[g] != nil
 	db.mu.Unlock()
 	if open {
-		return fmt.Errorf("state: group %s is open", g)
+		return fmt.Errorf("group %s is open", g)
 	}
 	b := db.p.NewBatch()
 	for _, space := range []byte{spaceReplicated, spaceLocal} {
 		prefix := groupPrefix(g)
 		prefix[0] = space
 		if err := b.DeleteRange(prefix, Upper(prefix), nil); err != nil {
-			return fmt.Errorf("state: drop group %s: %w", g, err)
+			return fmt.Errorf("drop group %s: %w", g, err)
 		}
 	}
 	if err := b.Commit(pebble.Sync); err != nil {
-		return fmt.Errorf("state: drop group %s: %w", g, err)
+		return fmt.Errorf("drop group %s: %w", g, err)
 	}
 	return nil
 }

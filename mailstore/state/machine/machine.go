@@ -24,7 +24,7 @@ const (
 	keptChecks = 1024 // digests of past checks kept, node-locally
 )
 
-var errStopped = errors.New("state: machine is stopped")
+var errStopped = errors.New("the state machine is stopped")
 
 // Executor is the part of a machine that knows commands.
 type Executor interface {
@@ -86,7 +86,7 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	if err != nil {
 		m.t.seen.close()
 		db.unregisterMachine(m)
-		return fmt.Errorf("state: open group %s: %w", g, err)
+		return fmt.Errorf("open group %s: %w", g, err)
 	}
 	// Open flushed and synced all recovered data before it returned.
 	m.durable = m.at.index
@@ -113,7 +113,7 @@ func (m *Machine) loadCachedRows() error {
 	m.t.seen.close()
 	s, err := trackKeys(m.db.p, m.Keys, func(err error) { m.db.log.Warn("state: keys not known", "group", uint32(m.group), "err", err) })
 	if err != nil {
-		return fmt.Errorf("state: size of tables: %w", err)
+		return fmt.Errorf("size of tables: %w", err)
 	}
 	m.t.seen = s
 	m.clock, m.clockSum, m.head = clock, clockSum, 0
@@ -131,13 +131,13 @@ func Get(r pebble.Reader, key []byte, fn func(v []byte) error) (bool, error) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("state: read: %w", err)
+		return false, fmt.Errorf("read state: %w", err)
 	}
 	if fn != nil {
 		err = fn(v)
 	}
 	if cerr := closer.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("state: read: %w", cerr)
+		err = fmt.Errorf("read state: %w", cerr)
 	}
 	return true, err
 }
@@ -194,7 +194,7 @@ func (m *Machine) Sync() (index, term uint64, err error) {
 	at := m.at
 	m.mu.Unlock()
 	if err := m.db.p.LogData(nil, pebble.Sync); err != nil {
-		return 0, 0, fmt.Errorf("state: sync: %w", err)
+		return 0, 0, fmt.Errorf("sync state: %w", err)
 	}
 	m.mu.Lock()
 	m.durable = max(m.durable, at.index)
@@ -272,7 +272,7 @@ func (m *Machine) Apply(entries []cluster.Entry) ([]cluster.Result, error) {
 	t.batch = nil
 	if err != nil {
 		// The caches may reflect part of the failed batch and must not be used again.
-		err = fmt.Errorf("state: group %s stopped after index %d: %w", m.group, m.appliedIndex(), err)
+		err = fmt.Errorf("group %s stopped after index %d: %w", m.group, m.appliedIndex(), err)
 		m.mu.Lock()
 		m.stopped = err
 		m.mu.Unlock()
@@ -526,7 +526,7 @@ func (m *Machine) checkKey(index uint64) []byte {
 
 func (m *Machine) keepCheck(t *Tx, index uint64, d cluster.Digest) error {
 	if err := t.batch.Set(m.checkKey(index), d[:], nil); err != nil {
-		return fmt.Errorf("state: write: %w", err)
+		return fmt.Errorf("write state: %w", err)
 	}
 	m.mu.Lock()
 	m.checks = append(m.checks, index)
@@ -538,7 +538,7 @@ func (m *Machine) keepCheck(t *Tx, index uint64, d cluster.Digest) error {
 	m.mu.Unlock()
 	if drop != 0 {
 		if err := t.batch.Delete(m.checkKey(drop), nil); err != nil {
-			return fmt.Errorf("state: delete: %w", err)
+			return fmt.Errorf("delete row: %w", err)
 		}
 	}
 	return nil
@@ -548,7 +548,7 @@ func (m *Machine) loadChecks() error {
 	p := localPrefix(m.group, localCheck)
 	it, err := m.db.p.NewIter(&pebble.IterOptions{LowerBound: p, UpperBound: Upper(p)})
 	if err != nil {
-		return fmt.Errorf("state: scan: %w", err)
+		return fmt.Errorf("scan state: %w", err)
 	}
 	m.checks = nil
 	for ok := it.First(); ok; ok = it.Next() {

@@ -34,7 +34,7 @@ func (s *Snapshot) Time() (uint64, error) {
 // Close releases the reader.
 func (s *Snapshot) Close() error {
 	if err := s.efos.Close(); err != nil {
-		return fmt.Errorf("state: close reader: %w", err)
+		return fmt.Errorf("close reader: %w", err)
 	}
 	return nil
 }
@@ -48,7 +48,7 @@ func (s *Snapshot) Get(key []byte, fn func(v []byte) error) (bool, error) {
 func (s *Snapshot) Iter(lower, upper []byte) (*pebble.Iterator, error) {
 	it, err := s.efos.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return nil, fmt.Errorf("state: scan: %w", err)
+		return nil, fmt.Errorf("scan state: %w", err)
 	}
 	return it, nil
 }

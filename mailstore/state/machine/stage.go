@@ -21,7 +21,7 @@ import (
 const stageFile = 32 << 20
 
 // ErrStage: a stage was used out of order, or is closed.
-var ErrStage = errors.New("state: stage")
+var ErrStage = errors.New("invalid staged state")
 
 // stage receives a state as finished tables beside the database, which one
 // ingest later puts in the place of the group's rows.
@@ -44,7 +44,7 @@ type stage struct {
 
 func removeStage(fs vfs.FS, dir string) error {
 	if err := fs.RemoveAll(dir); err != nil {
-		return fmt.Errorf("state: remove staged tables: %w", err)
+		return fmt.Errorf("remove staged tables: %w", err)
 	}
 	return nil
 }
@@ -69,11 +69,11 @@ func (m *Machine) Stage(index, term uint64) (cluster.Stage, error) {
 		return nil, err
 	}
 	if err := fs.MkdirAll(s.dir, 0o700); err != nil {
-		return nil, fmt.Errorf("state: make stage: %w", err)
+		return nil, fmt.Errorf("make stage: %w", err)
 	}
 	var err error
 	if s.dec, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(maxBlock)); err != nil {
-		return nil, fmt.Errorf("state: stage: %w", err)
+		return nil, fmt.Errorf("stage state: %w", err)
 	}
 	m.mu.Lock()
 	m.stage = s
@@ -126,7 +126,7 @@ func (s *stage) add(k, v []byte) error {
 	}
 	key := append(append(make([]byte, 0, PrefixLen+len(k)), s.prefix[:]...), k...)
 	if err := s.w.Set(key, v); err != nil {
-		return fmt.Errorf("state: stage row: %w", err)
+		return fmt.Errorf("stage row: %w", err)
 	}
 	s.written += len(key) + len(v)
 	s.last = key[PrefixLen:]
@@ -138,7 +138,7 @@ func (s *stage) openTable() error {
 	name := fs.PathJoin(s.dir, fmt.Sprintf("%06d.sst", len(s.files)))
 	f, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
-		return fmt.Errorf("state: make staged table: %w", err)
+		return fmt.Errorf("make staged table: %w", err)
 	}
 	s.files = append(s.files, name)
 	s.written = 0
@@ -157,7 +157,7 @@ func (s *stage) closeTable() error {
 	w := s.w
 	s.w = nil
 	if err := w.Close(); err != nil {
-		return fmt.Errorf("state: finish staged table: %w", err)
+		return fmt.Errorf("finish staged table: %w", err)
 	}
 	return nil
 }
@@ -189,20 +189,20 @@ func (s *stage) Verify(want cluster.Digest) error {
 func (s *stage) sumTable(name string) error {
 	f, err := s.m.db.fs.Open(name)
 	if err != nil {
-		return fmt.Errorf("state: open staged table: %w", err)
+		return fmt.Errorf("open staged table: %w", err)
 	}
 	rd, err := sstable.NewSimpleReadable(f)
 	if err != nil {
-		return errors.Join(fmt.Errorf("state: open staged table: %w", err), f.Close())
+		return errors.Join(fmt.Errorf("open staged table: %w", err), f.Close())
 	}
 	ctx := context.Background()
 	r, err := sstable.NewReader(ctx, rd, sstable.ReaderOptions{})
 	if err != nil {
-		return errors.Join(fmt.Errorf("state: open staged table: %w", err), rd.Close())
+		return errors.Join(fmt.Errorf("open staged table: %w", err), rd.Close())
 	}
 	err = s.sumRows(r)
 	if cerr := r.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("state: close staged table: %w", cerr)
+		err = fmt.Errorf("close staged table: %w", cerr)
 	}
 	return err
 }
@@ -210,7 +210,7 @@ func (s *stage) sumTable(name string) error {
 func (s *stage) sumRows(r *sstable.Reader) error {
 	it, err := r.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
 	if err != nil {
-		return fmt.Errorf("state: read staged table: %w", err)
+		return fmt.Errorf("read staged table: %w", err)
 	}
 	var h hasher
 	for kv := it.First(); kv != nil; kv = it.Next() {
@@ -228,7 +228,7 @@ func (s *stage) sumRows(r *sstable.Reader) error {
 		err = cerr
 	}
 	if err != nil {
-		return fmt.Errorf("state: read staged table: %w", err)
+		return fmt.Errorf("read staged table: %w", err)
 	}
 	return nil
 }
@@ -252,15 +252,15 @@ func (s *stage) Install() error {
 	span := pebble.KeyRange{Start: s.prefix[:], End: Upper(s.prefix[:])}
 	s.m.recent.clear()
 	if _, err := p.IngestAndExcise(context.Background(), append([]string{applied}, s.files...), nil, nil, span); err != nil {
-		return s.m.halt(fmt.Errorf("state: install: %w", err))
+		return s.m.halt(fmt.Errorf("install state: %w", err))
 	}
 	// An ingest may be logged rather than flushed: sync the log it is in.
 	if err := p.LogData(nil, pebble.Sync); err != nil {
-		return s.m.halt(fmt.Errorf("state: sync install: %w", err))
+		return s.m.halt(fmt.Errorf("sync install: %w", err))
 	}
 	// A flush retires the log, so filesComplete notices a manifest that lost the ingest.
 	if err := p.Flush(); err != nil {
-		return s.m.halt(fmt.Errorf("state: flush install: %w", err))
+		return s.m.halt(fmt.Errorf("flush install: %w", err))
 	}
 	if err := s.m.loadInstalled(s.index); err != nil {
 		return s.m.halt(err)
@@ -277,7 +277,7 @@ func (s *stage) appliedTable() (string, error) {
 	name := s.files[len(s.files)-1]
 	s.files = s.files[:len(s.files)-1]
 	if err := s.w.Set(s.TableKey(nil, tabApplied), at.encode(nil)); err != nil {
-		return "", fmt.Errorf("state: stage row: %w", err)
+		return "", fmt.Errorf("stage row: %w", err)
 	}
 	return name, s.closeTable()
 }

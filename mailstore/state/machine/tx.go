@@ -45,7 +45,7 @@ func (t *Tx) Put(key []byte, old Sum, value []byte) (Sum, error) {
 	t.seen.add(key)
 	t.recent.put(t.before, key, value)
 	if err := t.batch.Set(key, value, nil); err != nil {
-		return s, fmt.Errorf("state: write: %w", err)
+		return s, fmt.Errorf("write state: %w", err)
 	}
 	return s, nil
 }
@@ -55,7 +55,7 @@ func (t *Tx) Delete(key []byte, old Sum) error {
 	t.sum.remove(old)
 	t.recent.delete(key)
 	if err := t.batch.Delete(key, nil); err != nil {
-		return fmt.Errorf("state: delete: %w", err)
+		return fmt.Errorf("delete row: %w", err)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (t *Tx) Delete(key []byte, old Sum) error {
 func (t *Tx) Iter(lower, upper []byte) (*pebble.Iterator, error) {
 	it, err := t.batch.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	if err != nil {
-		return nil, fmt.Errorf("state: scan: %w", err)
+		return nil, fmt.Errorf("scan state: %w", err)
 	}
 	return it, nil
 }
@@ -73,10 +73,10 @@ func (t *Tx) Iter(lower, upper []byte) (*pebble.Iterator, error) {
 // CloseIter closes an iterator and returns any error of the iteration.
 func CloseIter(it *pebble.Iterator, err error) error {
 	if ierr := it.Error(); err == nil && ierr != nil {
-		err = fmt.Errorf("state: scan: %w", ierr)
+		err = fmt.Errorf("scan state: %w", ierr)
 	}
 	if cerr := it.Close(); err == nil && cerr != nil {
-		err = fmt.Errorf("state: scan: %w", cerr)
+		err = fmt.Errorf("scan state: %w", cerr)
 	}
 	return err
 }

@@ -26,7 +26,7 @@ const doubtFile = "UNVERIFIED"
 func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 	names, err := fs.List(dir)
 	if err != nil {
-		return false, fmt.Errorf("state: list files: %w", err)
+		return false, fmt.Errorf("list files: %w", err)
 	}
 	if !slices.Contains(names, doubtFile) && filesComplete(fs, dir, names) {
 		return false, nil
@@ -36,7 +36,7 @@ func noteDoubt(fs vfs.FS, dir string) (bool, error) {
 		err = errors.Join(f.Close(), disk.SyncDir(fs, dir))
 	}
 	if err != nil {
-		return false, fmt.Errorf("state: mark the database as unverified: %w", err)
+		return false, fmt.Errorf("mark the database as unverified: %w", err)
 	}
 	return true, nil
 }
@@ -111,12 +111,12 @@ func (db *DB) verifyAtOpen(doubt bool) error {
 		// Until the first flush the manifest names a log that Pebble never creates, and
 		// the next start would be in doubt.
 		if err := db.p.Flush(); err != nil {
-			return fmt.Errorf("state: flush: %w", err)
+			return fmt.Errorf("flush state: %w", err)
 		}
 	}
 	if large && !doubt {
 		if _, err := db.p.SSTables(pebble.WithProperties()); err != nil {
-			return fmt.Errorf("state: open tables: %w", err)
+			return fmt.Errorf("open tables: %w", err)
 		}
 		return nil
 	}
@@ -124,7 +124,7 @@ func (db *DB) verifyAtOpen(doubt bool) error {
 		return err
 	}
 	if err := db.fs.Remove(db.fs.PathJoin(db.dir, doubtFile)); err != nil {
-		return fmt.Errorf("state: mark the database as verified: %w", err)
+		return fmt.Errorf("mark the database as verified: %w", err)
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func (db *DB) Verified() bool { return db.isVerified.Load() }
 func (db *DB) Verify(ctx context.Context, rest func()) error {
 	it, err := db.p.NewIter(&pebble.IterOptions{LowerBound: []byte{spaceReplicated}, UpperBound: []byte{spaceReplicated + 1}})
 	if err != nil {
-		return fmt.Errorf("state: scan: %w", err)
+		return fmt.Errorf("scan state: %w", err)
 	}
 	var groups []cluster.GroupID
 	for ok := it.First(); ok && len(it.Key()) >= PrefixLen; {

@@ -29,7 +29,7 @@ const (
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // ErrBadBlock: a block of a view was damaged or does not follow the last one.
-var ErrBadBlock = errors.New("state: bad block")
+var ErrBadBlock = errors.New("damaged block of a state transfer")
 
 // view pins a group's rows for streaming.
 type view struct {
