@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the cost of one operation, summed over three nodes: CPU time by component,
 # then system calls, syncs and bytes. It needs root, perf, curl and an altmail
-# program with its symbol table. COST.md has results.
+# program with its symbol table. RESULTS.md has results.
 #
 #   bench/cost.sh ./altmail-bench ./altmail deliver --mix text
 #   bench/cost.sh ./altmail-bench ./altmail store -c 1

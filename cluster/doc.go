@@ -4,5 +4,5 @@
 //
 // Its subpackages are group (one Raft group), logstore (its log), snapshot (markers
 // and installs), transport (connections between nodes), node (hosts the groups) and
-// member (joining and leaving). See DESIGN.md.
+// member (joining and leaving). See docs/design/replication.md.
 package cluster

@@ -10,8 +10,9 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// Raft's timers are random, so each one wakes an idle process separately. This file
-// moves heartbeats and their supervision to common ticks; see "Times" in DESIGN.md.
+// Raft's timers are random, so each one wakes an idle process separately. This file moves
+// heartbeats and their supervision to common ticks; see "Time" in
+// docs/design/replication.md.
 
 // heartbeatInterval returns the interval between heartbeats to a member that answers.
 func (t *Tuning) heartbeatInterval() time.Duration { return t.Heartbeat / 2 }

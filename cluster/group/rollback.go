@@ -19,7 +19,7 @@ import (
 
 // Raft assumes that a member never forgets what it has acknowledged. A data
 // directory restored from a copy breaks that assumption. This file is guard G13;
-// see "A data directory from the past" in DESIGN.md.
+// see "A data directory from the past" in docs/design/raft-guards.md.
 
 var (
 	errForked  = errors.New("the two nodes have committed different histories")

@@ -6,5 +6,6 @@
 // is emptied. A failed write is never retried on the same file: it is reported
 // once and the process is expected to end.
 //
-// See FORMAT.md for the file layout and DESIGN.md for the rationale.
+// See docs/formats/cluster.md for the file layout and docs/design/replication.md for the
+// rationale.
 package logstore

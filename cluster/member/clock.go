@@ -52,7 +52,7 @@ func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 			}
 		}
 		slices.Sort(nodes)
-		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in RUNBOOK.md",
+		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md",
 			skew.Round(time.Second), strings.Join(nodes, ", ")))
 	}
 	var lag time.Duration

@@ -7,5 +7,6 @@
 // pinned on the source into a Stage, while raft runs on, and swapped in by the
 // group with raft stopped.
 //
-// See FORMAT.md for the formats and DESIGN.md for the rationale.
+// See docs/formats/cluster.md for the formats and docs/design/replication.md for the
+// rationale.
 package snapshot

@@ -6,7 +6,8 @@
 // frames, many calls in flight), and the join call of a node that has no certificate
 // yet.
 //
-// A failed Call returns ErrNotSent if the request was certainly not sent, and
-// ErrUnknown if it may have been executed and must not be retried blindly. See
-// FORMAT.md for the wire format and DESIGN.md for the rationale.
+// A failed Call returns ErrNotSent if the request was certainly not sent, and ErrUnknown
+// if it may have been executed and must not be retried blindly. See
+// docs/formats/cluster.md for the wire format and docs/design/replication.md for the
+// rationale.
 package transport

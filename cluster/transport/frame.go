@@ -9,8 +9,8 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// An RPC frame is a fixed header and a payload (see FORMAT.md). The format is frozen
-// for the ALPN name "altmail-rpc/1".
+// An RPC frame is a fixed header and a payload (see docs/formats/cluster.md). The format
+// is frozen for the ALPN name "altmail-rpc/1".
 const headerSize = 20
 
 // Limits of a frame's payload, in bytes.

@@ -7,8 +7,8 @@
 // the replica digests. Names, sizes and times of files stay visible; Pebble's names
 // carry only numbers.
 //
-// A counter-mode keystream must never encrypt two contents. A file is therefore
-// written once, sequentially, by the handle that created it, and is never reopened for
-// appending, rewritten or recycled. See FORMAT.md for the layout and DESIGN.md for the
-// reasons.
+// A counter-mode keystream must never encrypt two contents. A file is therefore written
+// once, sequentially, by the handle that created it, and is never reopened for appending,
+// rewritten or recycled. See docs/formats/crypto.md for the layout and
+// docs/design/keys.md for the reasons.
 package cryptfs

@@ -15,7 +15,7 @@ import (
 // HeaderSize is the number of bytes that encryption adds to a non-empty file.
 const HeaderSize = 64
 
-// The header layout; see FORMAT.md. Changing it requires a new version.
+// The header layout; see docs/formats/crypto.md. Changing it requires a new version.
 const (
 	magic      = "AMCRYPT" // 7 bytes, then the version
 	version    = 1

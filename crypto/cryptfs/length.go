@@ -13,8 +13,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// The name and layout of a length record; see FORMAT.md. A record is no longer than a
-// header, so all other code sees a file without data.
+// The name and layout of a length record; see docs/formats/crypto.md. A record is no
+// longer than a header, so all other code sees a file without data.
 const (
 	lengthPrefix = "synced."
 	lengthSuffix = ".len"

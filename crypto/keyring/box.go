@@ -18,7 +18,7 @@ import (
 const KeySize = 32
 
 // The frame of a sealed value: format byte, key epoch, nonce, ciphertext and tag. See
-// FORMAT.md. Frozen.
+// docs/formats/crypto.md. Frozen.
 const (
 	boxSymmetric  = 1 // XChaCha20-Poly1305 under a symmetric key
 	boxX25519     = 2 // HPKE to the public key of an account's lock

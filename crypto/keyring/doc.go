@@ -9,5 +9,5 @@
 // opens that account's values and message keys.
 //
 // Every sealed value names the epoch of its key, so keys can rotate without rewriting
-// existing data. FORMAT.md describes the layout.
+// existing data. docs/formats/crypto.md describes the layout.
 package keyring

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
-// The layout of the keyring file; see FORMAT.md. Frozen.
+// The layout of the keyring file; see docs/formats/crypto.md. Frozen.
 const (
 	fileMagic   = "altmail-keyring\n"
 	fileVersion = 1

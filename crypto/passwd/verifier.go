@@ -23,7 +23,7 @@ const (
 	// Iterations is the PBKDF2 count of new verifiers. Cyrus SASL, which
 	// mbsync, mutt and others log in with, refuses to compute more than 65,536
 	// rounds, and a client that is offered SCRAM does not fall back; see
-	// DESIGN.md.
+	// docs/design/keys.md.
 	Iterations = 60_000
 	// LockIterations is the PBKDF2 count for a password that locks mail. An attacker
 	// with the record and the cluster's keys can guess passwords, and a correct guess

@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-// The token layout; see FORMAT.md.
+// The token layout; see docs/formats/crypto.md.
 const (
 	tokenPrefix   = "altmail-join-"
 	tokenVersion  = 1

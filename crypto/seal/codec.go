@@ -9,7 +9,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// level is the zstd level; DESIGN.md has the measurements behind it.
+// level is the zstd level. The next one saves 2 % of a text for two thirds more time.
 const level = zstd.SpeedFastest
 
 // The dictionary for compressing small chunks. It must never change, because existing

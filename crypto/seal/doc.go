@@ -10,5 +10,5 @@
 //
 // A message key seals exactly one body, once. The nonces inside are fixed
 // numbers; sealing two bodies with one key would reuse them. Callers make a
-// fresh random key for each call of [Seal]. The bytes are drawn in FORMAT.md.
+// fresh random key for each call of [Seal]. The bytes are drawn in docs/formats/crypto.md.
 package seal

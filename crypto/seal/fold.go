@@ -14,7 +14,7 @@ import (
 // unfolding restores it exactly: its lines have equal length and end in CRLF, and the
 // last may be shorter and padded.
 //
-// A folded chunk is a sequence of records (FORMAT.md):
+// A folded chunk is a sequence of records (docs/formats/crypto.md):
 //
 //	gap u24 | quads u8 | size u24 | gap literal bytes | size decoded bytes
 //

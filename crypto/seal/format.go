@@ -18,7 +18,7 @@ const (
 	MaxRaw = 128 << 20
 )
 
-// The layout, drawn in FORMAT.md. Frozen.
+// The layout, drawn in docs/formats/crypto.md. Frozen.
 const (
 	magic   = "amb"
 	version = 1

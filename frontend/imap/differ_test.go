@@ -137,10 +137,10 @@ func TestDiffer(t *testing.T) {
 	}
 }
 
-// TestDifferences: DOVECOT.md has every difference that TestDiffer lets pass,
+// TestDifferences: docs/imap.md has every difference that TestDiffer lets pass,
 // and no other.
 func TestDifferences(t *testing.T) {
-	text, err := os.ReadFile("DOVECOT.md")
+	text, err := os.ReadFile("../../docs/imap.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -156,12 +156,12 @@ func TestDifferences(t *testing.T) {
 	}
 	for _, k := range differences {
 		if !listed[k.name] {
-			t.Errorf("DOVECOT.md does not have %q", k.name)
+			t.Errorf("docs/imap.md does not have %q", k.name)
 		}
 		delete(listed, k.name)
 	}
 	for name := range listed {
-		t.Errorf("DOVECOT.md has %q, which nothing looks for", name)
+		t.Errorf("docs/imap.md has %q, which nothing looks for", name)
 	}
 }
 

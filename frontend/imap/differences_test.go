@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/frontend/message"
 )
 
-// differences are those from Dovecot 2.3 that are meant. DOVECOT.md has the
+// differences are those from Dovecot 2.3 that are meant. docs/imap.md has the
 // reason of each, under its name.
 var differences = []struct {
 	name string

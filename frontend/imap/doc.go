@@ -1,5 +1,5 @@
 // Package imap serves IMAP4rev1 (RFC 3501), IMAP4rev2 (RFC 9051) and the extensions
-// listed in RFC.md, from any node. It accesses mail only through the read API
+// listed in docs/imap.md, from any node. It accesses mail only through the read API
 // (lookup), the write API (commit) and the change feed.
 //
 // A connection is one goroutine, and a second one that only waits for input

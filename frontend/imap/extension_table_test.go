@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// TestExtensionTable: EXTENSIONS.md says of each capability whether the server announces
+// TestExtensionTable: docs/imap.md says of each capability whether the server announces
 // it, and leaves none out.
 func TestExtensionTable(t *testing.T) {
-	text, err := os.ReadFile("EXTENSIONS.md")
+	text, err := os.ReadFile("../../docs/imap.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,7 +1,7 @@
 package message
 
 // The header fields a summary keeps, by number. The numbers and the order are
-// part of the format (FORMAT.md): fields are added at the end, with a new
+// part of the format (docs/formats/mailstore.md): fields are added at the end, with a new
 // fieldSet, and none is ever taken away.
 const (
 	fieldDate = iota + 1

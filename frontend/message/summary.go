@@ -35,7 +35,7 @@ const (
 	spelled = 1 << 7
 )
 
-// fieldBlock is a run of kept fields (FORMAT.md).
+// fieldBlock is a run of kept fields (docs/formats/mailstore.md).
 type fieldBlock []byte
 
 // knownFields records the fields for which a block is complete.

@@ -2,7 +2,7 @@ package message
 
 import "encoding/binary"
 
-// Bits of a node's flags in the part tree (FORMAT.md). They never change
+// Bits of a node's flags in the part tree (docs/formats/mailstore.md). They never change
 // meaning.
 const (
 	nodeKind = 3 // Kind, two bits

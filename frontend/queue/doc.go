@@ -3,5 +3,5 @@
 // Every node has a Runner that follows the queue of all mail groups. The runner decides
 // when, and in which order, this node attempts an entry; package outbound speaks SMTP.
 // Safety does not depend on the runner's timers: the log admits one attempt at a time,
-// and only a committed claim permits the final dot (P10). See DESIGN.md.
+// and only a committed claim permits the final dot (P10). See docs/design/sending.md.
 package queue

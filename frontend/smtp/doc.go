@@ -6,5 +6,5 @@
 // frames the input. The engine gets one command line at a time and chunks by their
 // announced size; the session reads DATA directly from the link. So message data can
 // never become a command, and this package controls TLS, timeouts, line limits and
-// reply batching. DESIGN.md gives the reasons.
+// reply batching. docs/design/receiving.md gives the reasons.
 package smtp

@@ -92,7 +92,7 @@ func (s *Server) newSession(c *gosmtp.Conn) (gosmtp.Session, error) {
 	}
 	ses := &session{srv: s, link: v.l, conn: c}
 	if s.cfg.Role == Submission && (v.l.isSecure() || s.cfg.InsecureAuth) {
-		// No channel binding: see ../sasl/DESIGN.md.
+		// No channel binding: see docs/design/receiving.md.
 		ses.opts = s.cfg.Auth
 	}
 	return ses, nil

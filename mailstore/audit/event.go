@@ -84,7 +84,7 @@ const (
 	pad = 64
 )
 
-// encode returns the bytes that are sealed: FORMAT.md.
+// encode returns the bytes that are sealed: docs/formats/mailstore.md.
 func (e *Event) encode() ([]byte, error) {
 	c := *e
 	for _, s := range []*string{&c.User, &c.Login, &c.Grant, &c.Verb, &c.Object, &c.Detail} {

@@ -11,7 +11,7 @@ import (
 	"altmail.se/altmail/cluster"
 )
 
-// The constants of FORMAT.md. They are frozen: a change is a new version.
+// The constants of docs/formats/mailstore.md. They are frozen: a change is a new version.
 const (
 	formatVersion = 1
 
@@ -41,7 +41,7 @@ const MaxBody = 64 << 20
 const maxSegment = 1 << 30
 
 // errFormat is returned (wrapped) by every parser of this package for bytes that
-// violate FORMAT.md.
+// violate docs/formats/mailstore.md.
 var errFormat = errors.New("malformed body record")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

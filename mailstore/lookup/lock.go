@@ -29,7 +29,7 @@ func (l *Lock) Open(client *[32]byte) (*keyring.LockKey, error) {
 }
 
 // lockLine begins the second line of a credential, behind the verifier;
-// rowseal/FORMAT.md describes it. Frozen.
+// docs/formats/mailstore.md describes it. Frozen.
 const lockLine = "\nlock "
 
 // Credential returns the text that SealVerifier seals for a password that opens a

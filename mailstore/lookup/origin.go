@@ -9,7 +9,7 @@ import (
 )
 
 // WithOrigin returns id with its random part replaced by a record that the message
-// was imported from source into box. rowseal/FORMAT.md has the layout.
+// was imported from source into box. docs/formats/mailstore.md has the layout.
 func (a *Account) WithOrigin(id mailstore.ContentID, source string, box mailstore.MailboxID, o mailstore.Origin) mailstore.ContentID {
 	return originCodec{a.sourceHash, source, box}.encode(id, o)
 }

@@ -11,7 +11,8 @@ import (
 	"altmail.se/altmail/mailstore/rowseal/pack"
 )
 
-// Keys seals and opens an account's values. FORMAT.md lists the binding of each.
+// Keys seals and opens an account's values. docs/formats/mailstore.md lists the binding
+// of each.
 type Keys struct{ *keyring.Account }
 
 // Sealed is a value that the state matches by Hash and cannot read.

@@ -3,5 +3,5 @@
 // reports a message as unknown, and the caller then reads it. The index is local: it
 // is in no log, digest or snapshot, and lost or damaged parts are rebuilt.
 //
-// See DESIGN.md and FORMAT.md.
+// See docs/design/storage.md and docs/formats/mailstore.md.
 package search

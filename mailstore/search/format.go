@@ -17,8 +17,8 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// The bytes of a segment, as FORMAT.md describes them. Frozen: a segment of another
-// version is not opened but made again.
+// The bytes of a segment, as docs/formats/mailstore.md describes them. Frozen: a segment
+// of another version is not opened but made again.
 const (
 	magic       = "altmsix\x01"
 	headFixed   = len(magic) + segmentIDSize + 2

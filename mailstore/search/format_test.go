@@ -74,7 +74,7 @@ func goldenVocabulary() *vocabulary {
 	return v
 }
 
-// TestGoldenPlain: the plaintext of sealed blocks matches FORMAT.md.
+// TestGoldenPlain: the plaintext of sealed blocks matches docs/formats/mailstore.md.
 func TestGoldenPlain(t *testing.T) {
 	v := goldenVocabulary()
 	words, taken := appendWords(nil, v, v.sortedTerms())

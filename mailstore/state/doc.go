@@ -3,7 +3,8 @@
 // machine holds the parts that all groups share, and package directory the commands of
 // group 0.
 //
-// A machine's decisions depend only on its rows and the entry. It reads no clock,
-// random source, other group or body, and a test checks the imports for that.
-// FORMAT.md describes the keys and rows; DESIGN.md gives the reasons.
+// A machine's decisions depend only on its rows and the entry. It reads no clock, random
+// source, other group or body, and a test checks the imports for that.
+// docs/formats/mailstore.md describes the keys and rows; docs/design/storage.md gives the
+// reasons.
 package state

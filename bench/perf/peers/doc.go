@@ -3,5 +3,5 @@
 //
 // Each peer is configured for durability (mail is fsynced before it is acknowledged)
 // and, following its manual, for many connections. The settings are described in
-// DESIGN.md and in each peer's Note, which the report prints.
+// bench/README.md and in each peer's Note, which the report prints.
 package peers

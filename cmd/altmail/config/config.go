@@ -47,7 +47,7 @@ type Config struct {
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
 	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login."`
 
-	Junk Junk `toml:"junk" comment:"Judgement of mail on port 25. Junk goes to the Junk mailbox or is refused; nothing is dropped. See FILTERING.md."`
+	Junk Junk `toml:"junk" comment:"Judgement of mail on port 25. Junk goes to the Junk mailbox or is refused; nothing is dropped. See docs/filtering.md."`
 
 	Outbound Outbound `toml:"outbound" comment:"Mail to other servers. To send one domain to a relay, add [[outbound.route]] with domain, host, tls, user and password_file."`
 

@@ -123,7 +123,7 @@ func TestBrokenLinksAreFound(t *testing.T) {
 		"# A\n[x](#b) [x](../README.md#b) [x](none.md) `cmd/none`":                     4,
 		"\n## A\nPackage `cluster/group`: `testdata/*.txt` `testdata/none` `none.go`":  2,
 	} {
-		if got := findBroken(map[string]string{"docs/x.md": text}, "docs/x.md"); len(got) != want {
+		if got := findBroken(map[string]string{"docs/rules.md": text}, "docs/rules.md"); len(got) != want {
 			t.Errorf("%q: found %q, want %d", text, got, want)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/klauspost/compress/flate"
 )
 
-// Chosen by measurement (DESIGN.md).
+// Chosen by measurement: a higher level or a longer history gains little.
 const (
 	level = 1
 	// history is the number of sent bytes kept as the dictionary for the next

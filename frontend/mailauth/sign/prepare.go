@@ -78,9 +78,9 @@ func firstDomain(value []byte) string {
 }
 
 // Prepare changes a submitted message so that no later server has a reason to change it,
-// which would break its signature. DESIGN.md lists the changes. Prepare never writes to
-// raw, and returns raw itself if it needs no change. The result can be up to about three
-// times as large.
+// which would break its signature. docs/design/sending.md lists the changes. Prepare
+// never writes to raw, and returns raw itself if it needs no change. The result can be up
+// to about three times as large.
 func Prepare(raw []byte, o Options) ([]byte, Facts, error) {
 	// Repairing a line end could create a From field that the caller has not checked.
 	if n := bytes.Count(raw, crlf); n != bytes.Count(raw, crlf[:1]) || n != bytes.Count(raw, crlf[1:]) {

@@ -1,5 +1,5 @@
 // Package report sends other domains one report per UTC day, from the sums of all nodes.
-// TLS reports and DMARC reports use it. DESIGN.md gives the mechanism.
+// TLS reports and DMARC reports use it. docs/design/sending.md gives the mechanism.
 package report
 
 import (

@@ -1,6 +1,6 @@
 // Package smtpclient performs one SMTP transaction with a server outside the cluster.
 // It finds the server, secures the connection and reports a result for each recipient.
-// It has no queue and no schedule. DESIGN.md gives the decisions.
+// It has no queue and no schedule. docs/design/sending.md gives the decisions.
 package smtpclient
 
 import (

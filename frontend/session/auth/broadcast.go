@@ -20,7 +20,7 @@ const (
 	right outcome = 2
 )
 
-// event is the result of a login as it is sent to other nodes; see FORMAT.md.
+// event is the result of a login as it is sent to other nodes; see docs/formats/cluster.md.
 type event struct {
 	client
 	how      outcome

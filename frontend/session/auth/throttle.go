@@ -39,7 +39,7 @@ const (
 
 // Throttle slows down password guessing. It counts failures by source (see Origin)
 // and by network, never by account alone, so a stranger cannot lock an account.
-// DESIGN.md has the rules. It is safe for concurrent use.
+// docs/design/receiving.md has the rules. It is safe for concurrent use.
 type Throttle struct {
 	key   [sha256.Size]byte
 	start time.Time

@@ -23,7 +23,7 @@ const (
 const shortFor = time.Minute
 
 // Budget bounds the memory of messages that are being received. See "Memory" in
-// frontend/smtp/DESIGN.md. It is safe for concurrent use.
+// docs/design/receiving.md. It is safe for concurrent use.
 type Budget struct {
 	size int64
 	log  *slog.Logger

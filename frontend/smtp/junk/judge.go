@@ -1,5 +1,5 @@
 // Package junk decides whether mail from other servers is accepted, stored as junk, deferred
-// or refused, and trains rspamd with the users' corrections. See DESIGN.md.
+// or refused, and trains rspamd with the users' corrections. See docs/design/receiving.md.
 package junk
 
 import (

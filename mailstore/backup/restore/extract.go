@@ -25,7 +25,7 @@ const (
 )
 
 // Extract is mail of one account, selected from a snapshot. As a file it carries
-// that mail to a node without any key of the backup; see FORMAT.md.
+// that mail to a node without any key of the backup; see docs/formats/backup.md.
 type Extract struct {
 	Account  string    `json:"account"`
 	Snapshot string    `json:"snapshot"`

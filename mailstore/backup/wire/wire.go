@@ -1,6 +1,6 @@
 // Package wire defines the protocol between a node and a backup puller: HTTP requests
 // with small JSON responses, and frame streams whose truncation is detected.
-// ../source/FORMAT.md lists the calls.
+// docs/formats/backup.md lists the calls.
 package wire
 
 import (

@@ -141,7 +141,7 @@ func Open(fs vfs.FS, dir string, opts Options) (*DB, error) {
 }
 
 // tableBlock is the unit of reading and compression. With Pebble's default of 4 KiB,
-// listing a mailbox pays the overhead of many blocks (DESIGN.md).
+// listing a mailbox pays the overhead of many blocks.
 const tableBlock = 16 << 10
 
 // Close closes the database. Machines, readers and views must be closed.

@@ -13,7 +13,7 @@ import (
 )
 
 // A block of a view: version, flags, length of the records (u32), the records, CRC-32C
-// of all that. FORMAT.md describes it.
+// of all that. docs/formats/mailstore.md describes it.
 const (
 	blockVersion = 1
 	blockZstd    = 1 // flag: the records are one zstd frame

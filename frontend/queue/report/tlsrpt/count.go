@@ -1,5 +1,5 @@
 // Package tlsrpt sends SMTP TLS reports (RFC 8460): one per domain and UTC day, from the
-// sums of all nodes. DESIGN.md gives the mechanism.
+// sums of all nodes. docs/design/sending.md gives the mechanism.
 package tlsrpt
 
 import (
