@@ -237,7 +237,7 @@ func TestBadClient(t *testing.T) {
 		a.closeRegistered(c.(*secureConn))
 	}
 	must[[]byte](t)(a.Call(t.Context(), b.id, cluster.MethodPing))
-	until(t, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol violated") })
+	until(t, "it is logged", func() bool { return strings.Contains(w.log.String(), "protocol between nodes violated") })
 }
 
 // TestTooManyHandshakes: silent connections cannot exhaust memory.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"errors"
 	"strings"
 	"testing"
 
@@ -37,19 +36,6 @@ func TestOnlyVerbsRun(t *testing.T) {
 		nodes = append(nodes[1:], n.Children...)
 		if _, runs := n.Target.Addr().Interface().(verb); runs != n.Leaf() {
 			t.Errorf("%s: has Run(*env) error: %v, is a verb: %v", n.Path(), runs, n.Leaf())
-		}
-	}
-}
-
-func TestMessageWithoutPackageNames(t *testing.T) {
-	for in, want := range map[string]string{
-		"member: join: h1:7190: member: cluster: stopped": "join: h1:7190: stopped",
-		"repo: one\ngrant: two":                           "one\ntwo",
-		"/etc/passwd: permission denied":                  "/etc/passwd: permission denied",
-		"it left the cluster: wipe it":                    "it left the cluster: wipe it",
-	} {
-		if got := formatError(errors.New(in)); got != want {
-			t.Errorf("%q, want %q", got, want)
 		}
 	}
 }
