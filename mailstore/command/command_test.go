@@ -101,7 +101,6 @@ func samples() map[string]*pb.Command {
 		"put_share":    {Op: &pb.Command_PutShare{PutShare: &pb.PutShare{Owner: 1, Grantee: 2}}},
 		"remove_share": {Op: &pb.Command_RemoveShare{RemoveShare: &pb.RemoveShare{Owner: 1, Grantee: 2, Version: 300}}},
 		"set_level":    {Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}},
-		"set_complete": {Op: &pb.Command_SetComplete{SetComplete: &pb.SetComplete{Node: fillBytes(1, 16), Complete: true}}},
 		"put_node": {Op: &pb.Command_PutNode{PutNode: &pb.PutNode{Id: fillBytes(1, 16), Name: "one", Address: "192.0.2.1:4050",
 			PublicKey: []byte("key"), Level: 1, ExpectNew: true, Leaving: true}}},
 		"remove_node":   {Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: fillBytes(1, 16), Stolen: true}}},

@@ -119,8 +119,6 @@ func checkOperation(c *pb.Command) error {
 		return checkScriptCommand(c)
 	case *pb.Command_SetLevel:
 		return checkBetween("level", int(o.SetLevel.GetLevel()), 1, 1<<20)
-	case *pb.Command_SetComplete:
-		return checkLength("node id", o.SetComplete.GetNode(), 16)
 	default:
 		return checkDirectoryCommand(c)
 	}

@@ -26,7 +26,7 @@ func FuzzApply(f *testing.F) {
 		{Op: &pb.Command_Subscribe{Subscribe: &pb.Subscribe{Account: uint64(alice), Name: statetest.Name("a"), Remove: true}}},
 		{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(alice)}}},
 		{Op: &pb.Command_Purge{Purge: &pb.Purge{Limit: 10}}}, {Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 28, Modseqs: 1 << 40}}},
-		{Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: bodyID(1)}}}, {Op: &pb.Command_SetComplete{SetComplete: &pb.SetComplete{Node: statetest.ID(1), Complete: true}}},
+		{Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: bodyID(1)}}},
 		{Op: &pb.Command_OpenHandoff{OpenHandoff: &pb.OpenHandoff{Id: statetest.ID(1), Body: bodyID(1), BodySize: 1, Items: []*pb.OpenHandoff_Item{{Op: statetest.ID(2), Command: []byte{1}}}}}},
 		setMetadata(alice, 1, "e", "value", "f", ""), setMetadata(alice, 0, "e", "value"),
 		setACL(alice, 2, "u", pb.SetACL_ADD, mailstore.AllRights), setACL(alice, 0, "u", pb.SetACL_SET, 0),

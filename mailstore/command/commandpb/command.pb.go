@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64, 0}
+	return file_command_proto_rawDescGZIP(), []int{63, 0}
 }
 
 // Command is what one log entry carries.
@@ -470,7 +470,6 @@ type Command struct {
 	//	*Command_ChangeQueue
 	//	*Command_SetSending
 	//	*Command_SetLevel
-	//	*Command_SetComplete
 	//	*Command_PutScript
 	//	*Command_ChangeScript
 	//	*Command_PutNode
@@ -818,15 +817,6 @@ func (x *Command) GetSetLevel() *SetLevel {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetLevel); ok {
 			return x.SetLevel
-		}
-	}
-	return nil
-}
-
-func (x *Command) GetSetComplete() *SetComplete {
-	if x != nil {
-		if x, ok := x.Op.(*Command_SetComplete); ok {
-			return x.SetComplete
 		}
 	}
 	return nil
@@ -1193,10 +1183,6 @@ type Command_SetLevel struct {
 	SetLevel *SetLevel `protobuf:"bytes,40,opt,name=set_level,json=setLevel,proto3,oneof"`
 }
 
-type Command_SetComplete struct {
-	SetComplete *SetComplete `protobuf:"bytes,41,opt,name=set_complete,json=setComplete,proto3,oneof"`
-}
-
 type Command_PutScript struct {
 	// Mail groups: Sieve scripts (level 3).
 	PutScript *PutScript `protobuf:"bytes,42,opt,name=put_script,json=putScript,proto3,oneof"`
@@ -1363,8 +1349,6 @@ func (*Command_ChangeQueue) isCommand_Op() {}
 func (*Command_SetSending) isCommand_Op() {}
 
 func (*Command_SetLevel) isCommand_Op() {}
-
-func (*Command_SetComplete) isCommand_Op() {}
 
 func (*Command_PutScript) isCommand_Op() {}
 
@@ -4124,59 +4108,6 @@ func (x *SetLevel) GetLevel() uint32 {
 	return 0
 }
 
-// SetComplete records whether a voter holds every live body of the group.
-type SetComplete struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          []byte                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Complete      bool                   `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *SetComplete) Reset() {
-	*x = SetComplete{}
-	mi := &file_command_proto_msgTypes[40]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *SetComplete) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*SetComplete) ProtoMessage() {}
-
-func (x *SetComplete) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use SetComplete.ProtoReflect.Descriptor instead.
-func (*SetComplete) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
-}
-
-func (x *SetComplete) GetNode() []byte {
-	if x != nil {
-		return x.Node
-	}
-	return nil
-}
-
-func (x *SetComplete) GetComplete() bool {
-	if x != nil {
-		return x.Complete
-	}
-	return false
-}
-
 // PutNode records a member or changes its facts.
 type PutNode struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -4194,7 +4125,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4206,7 +4137,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4219,7 +4150,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4281,7 +4212,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4293,7 +4224,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4306,7 +4237,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -4335,7 +4266,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4278,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4291,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -4395,7 +4326,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4338,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4351,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -4446,7 +4377,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4458,7 +4389,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4471,7 +4402,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -4490,7 +4421,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4433,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4446,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -4542,7 +4473,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4554,7 +4485,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4567,7 +4498,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -4633,7 +4564,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4645,7 +4576,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4658,7 +4589,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Credential) GetId() []byte {
@@ -4708,7 +4639,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4720,7 +4651,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4733,7 +4664,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -4770,7 +4701,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4782,7 +4713,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4795,7 +4726,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -4835,7 +4766,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4847,7 +4778,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4860,7 +4791,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -4908,7 +4839,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +4851,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +4864,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -4960,7 +4891,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +4903,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +4916,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5012,7 +4943,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5024,7 +4955,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5037,7 +4968,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5064,7 +4995,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5007,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5020,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5108,7 +5039,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5051,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5064,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5156,7 +5087,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5168,7 +5099,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5181,7 +5112,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5210,7 +5141,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5222,7 +5153,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5235,7 +5166,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5272,7 +5203,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5284,7 +5215,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5297,7 +5228,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5336,7 +5267,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5348,7 +5279,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5361,7 +5292,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5395,7 +5326,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5338,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5351,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -5448,7 +5379,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +5391,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +5404,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -5522,7 +5453,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5534,7 +5465,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5547,7 +5478,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -5568,7 +5499,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5580,7 +5511,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5593,7 +5524,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -5614,7 +5545,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5626,7 +5557,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5639,7 +5570,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -5674,7 +5605,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5686,7 +5617,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5699,7 +5630,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Result) GetCode() Code {
@@ -5813,7 +5744,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5825,7 +5756,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5838,7 +5769,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Stored) GetCode() Code {
@@ -5885,7 +5816,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5897,7 +5828,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5910,7 +5841,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -5930,7 +5861,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5942,7 +5873,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +5920,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +5932,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6066,7 +5997,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6078,7 +6009,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6129,7 +6060,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6141,7 +6072,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6135,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6216,7 +6147,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6263,7 +6194,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6275,7 +6206,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6316,7 +6247,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6259,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6306,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6387,7 +6318,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6429,7 +6360,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6372,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6497,7 +6428,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6440,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6566,7 +6497,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6578,7 +6509,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6633,7 +6564,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6645,7 +6576,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6694,7 +6625,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6706,7 +6637,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6719,7 +6650,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64, 0}
+	return file_command_proto_rawDescGZIP(), []int{63, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -6754,7 +6685,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xcf\x1d\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\x8f\x1d\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -6791,8 +6722,7 @@ const file_command_proto_rawDesc = "" +
 	"\fchange_queue\x18% \x01(\v2\x1f.altmail.command.v1.ChangeQueueH\x00R\vchangeQueue\x12A\n" +
 	"\vset_sending\x18& \x01(\v2\x1e.altmail.command.v1.SetSendingH\x00R\n" +
 	"setSending\x12;\n" +
-	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12D\n" +
-	"\fset_complete\x18) \x01(\v2\x1f.altmail.command.v1.SetCompleteH\x00R\vsetComplete\x12>\n" +
+	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12>\n" +
 	"\n" +
 	"put_script\x18* \x01(\v2\x1d.altmail.command.v1.PutScriptH\x00R\tputScript\x12G\n" +
 	"\rchange_script\x18+ \x01(\v2 .altmail.command.v1.ChangeScriptH\x00R\fchangeScript\x128\n" +
@@ -6827,7 +6757,7 @@ const file_command_proto_rawDesc = "" +
 	"\buse_root\x18Q \x01(\v2\x1b.altmail.command.v1.UseRootH\x00R\auseRoot\x124\n" +
 	"\x06reseal\x18R \x01(\v2\x1a.altmail.command.v1.ResealH\x00R\x06reseal\x12;\n" +
 	"\tdrop_root\x18S \x01(\v2\x1c.altmail.command.v1.DropRootH\x00R\bdropRootB\x04\n" +
-	"\x02op\"\x8b\x01\n" +
+	"\x02opJ\x04\b)\x10*\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x124\n" +
 	"\x05needs\x18\x02 \x03(\v2\x1e.altmail.command.v1.Actor.NeedR\x05needs\x1a8\n" +
@@ -7121,10 +7051,7 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"\x06DELETE\x10\x03\" \n" +
 	"\bSetLevel\x12\x14\n" +
-	"\x05level\x18\x01 \x01(\rR\x05level\"=\n" +
-	"\vSetComplete\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\fR\x04node\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\"\xb5\x01\n" +
+	"\x05level\x18\x01 \x01(\rR\x05level\"\xb5\x01\n" +
 	"\aPutNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -7314,7 +7241,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -7363,48 +7290,47 @@ var file_command_proto_goTypes = []any{
 	(*PutScript)(nil),            // 44: altmail.command.v1.PutScript
 	(*ChangeScript)(nil),         // 45: altmail.command.v1.ChangeScript
 	(*SetLevel)(nil),             // 46: altmail.command.v1.SetLevel
-	(*SetComplete)(nil),          // 47: altmail.command.v1.SetComplete
-	(*PutNode)(nil),              // 48: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 49: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 50: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 51: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 52: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 53: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 54: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 55: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 56: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 57: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 58: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 59: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 60: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 61: altmail.command.v1.RemoveAddress
-	(*ShredAccount)(nil),         // 62: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 63: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 64: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 65: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 66: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 67: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 68: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 69: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 70: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 71: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 72: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 73: altmail.command.v1.Result
-	(*Stored)(nil),               // 74: altmail.command.v1.Stored
-	(*Changed)(nil),              // 75: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 76: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 77: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 78: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 79: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 80: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 81: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 82: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 83: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 84: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 85: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 86: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 87: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 88: altmail.command.v1.Reseal.Item
+	(*PutNode)(nil),              // 47: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),           // 48: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),             // 49: altmail.command.v1.PutToken
+	(*UseToken)(nil),             // 50: altmail.command.v1.UseToken
+	(*PutDomain)(nil),            // 51: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),         // 52: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),           // 53: altmail.command.v1.AddAccount
+	(*Credential)(nil),           // 54: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),     // 55: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),             // 56: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),        // 57: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),     // 58: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),           // 59: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),        // 60: altmail.command.v1.RemoveAddress
+	(*ShredAccount)(nil),         // 61: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 62: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 63: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 64: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 65: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 66: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 67: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 68: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 69: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 70: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 71: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 72: altmail.command.v1.Result
+	(*Stored)(nil),               // 73: altmail.command.v1.Stored
+	(*Changed)(nil),              // 74: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 75: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 76: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 77: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 78: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 79: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 80: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 81: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 82: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 83: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 84: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 85: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 86: altmail.command.v1.Finish.Recipient
+	(*Reseal_Item)(nil),          // 87: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -7438,89 +7364,88 @@ var file_command_proto_depIdxs = []int32{
 	42,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
 	43,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
 	46,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	47,  // 31: altmail.command.v1.Command.set_complete:type_name -> altmail.command.v1.SetComplete
-	44,  // 32: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	45,  // 33: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
-	48,  // 34: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	49,  // 35: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	50,  // 36: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	51,  // 37: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	52,  // 38: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	53,  // 39: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	54,  // 40: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	56,  // 41: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	58,  // 42: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	59,  // 43: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	60,  // 44: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	61,  // 45: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	63,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	66,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	62,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	57,  // 49: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	64,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	65,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	67,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	68,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	69,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	70,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	71,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	72,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	76,  // 58: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 59: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 60: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	23,  // 61: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	77,  // 62: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	78,  // 63: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 64: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	79,  // 65: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	80,  // 66: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 67: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	13,  // 68: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 69: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 70: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 71: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 72: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 73: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	81,  // 74: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 75: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	82,  // 76: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	83,  // 77: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 78: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	84,  // 79: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	85,  // 80: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	86,  // 81: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	87,  // 82: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 83: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 84: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 85: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 86: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 87: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	55,  // 88: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	0,   // 89: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 90: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	55,  // 91: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 92: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	7,   // 93: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	88,  // 94: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 95: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	74,  // 96: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	75,  // 97: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 98: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	1,   // 99: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 100: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 101: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	23,  // 102: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 103: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	78,  // 104: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	38,  // 105: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	79,  // 106: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 107: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 108: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	109, // [109:109] is the sub-list for method output_type
-	109, // [109:109] is the sub-list for method input_type
-	109, // [109:109] is the sub-list for extension type_name
-	109, // [109:109] is the sub-list for extension extendee
-	0,   // [0:109] is the sub-list for field type_name
+	44,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	45,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	47,  // 33: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	48,  // 34: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	49,  // 35: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	50,  // 36: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	51,  // 37: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	52,  // 38: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	53,  // 39: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	55,  // 40: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	57,  // 41: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	58,  // 42: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	59,  // 43: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	60,  // 44: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	62,  // 45: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	65,  // 46: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	61,  // 47: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	56,  // 48: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	63,  // 49: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	64,  // 50: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	66,  // 51: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	67,  // 52: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	68,  // 53: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	69,  // 54: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	70,  // 55: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	71,  // 56: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	75,  // 57: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 58: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 59: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	23,  // 60: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	76,  // 61: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	77,  // 62: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 63: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	78,  // 64: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	79,  // 65: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 66: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	13,  // 67: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 68: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 69: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 70: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 71: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 72: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	80,  // 73: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 74: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	81,  // 75: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	82,  // 76: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 77: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	83,  // 78: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	84,  // 79: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	85,  // 80: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	86,  // 81: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 82: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 83: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	5,   // 84: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 85: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 86: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	54,  // 87: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	0,   // 88: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 89: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	54,  // 90: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 91: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	7,   // 92: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	87,  // 93: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 94: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	73,  // 95: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	74,  // 96: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 97: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	1,   // 98: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 99: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 100: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	23,  // 101: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 102: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	77,  // 103: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	38,  // 104: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	78,  // 105: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 106: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 107: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	108, // [108:108] is the sub-list for method output_type
+	108, // [108:108] is the sub-list for method input_type
+	108, // [108:108] is the sub-list for extension type_name
+	108, // [108:108] is the sub-list for extension extendee
+	0,   // [0:108] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -7559,7 +7484,6 @@ func file_command_proto_init() {
 		(*Command_ChangeQueue)(nil),
 		(*Command_SetSending)(nil),
 		(*Command_SetLevel)(nil),
-		(*Command_SetComplete)(nil),
 		(*Command_PutScript)(nil),
 		(*Command_ChangeScript)(nil),
 		(*Command_PutNode)(nil),
@@ -7593,17 +7517,17 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[36].OneofWrappers = []any{}
-	file_command_proto_msgTypes[51].OneofWrappers = []any{}
-	file_command_proto_msgTypes[59].OneofWrappers = []any{}
+	file_command_proto_msgTypes[50].OneofWrappers = []any{}
+	file_command_proto_msgTypes[58].OneofWrappers = []any{}
+	file_command_proto_msgTypes[69].OneofWrappers = []any{}
 	file_command_proto_msgTypes[70].OneofWrappers = []any{}
-	file_command_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   82,
+			NumMessages:   81,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -18,11 +18,10 @@ const localCheck = 0x01 // index u64 → digest at that check
 
 // Tables of every group. Frozen: the bytes are on disk and in snapshots.
 const (
-	tabApplied  = 0x00 // index, term, digest; never part of the digest or a view
-	tabClock    = 0x01
-	tabOp       = 0x0f // operation id → result
-	tabOpAge    = 0x10 // sequence u64 → operation id, time
-	tabComplete = 0x13 // node id → whole
+	tabApplied = 0x00 // index, term, digest; never part of the digest or a view
+	tabClock   = 0x01
+	tabOp      = 0x0f // operation id → result
+	tabOpAge   = 0x10 // sequence u64 → operation id, time
 )
 
 // PrefixLen is the number of bytes before the table in a key.

@@ -72,7 +72,7 @@ type Machine struct {
 // Init opens the machine of group g, whose executor keeps rows in the given tables.
 func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) error {
 	m.Keys, m.db, m.group, m.exec = newKeys(g), db, g, exec
-	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge, tabComplete}, tables...) {
+	for _, t := range append([]byte{tabApplied, tabClock, tabOp, tabOpAge}, tables...) {
 		m.tables[t] = true
 	}
 	m.t.Keys, m.t.recent = m.Keys, &m.recent
@@ -404,12 +404,9 @@ func (m *Machine) decodeAndExecute(t *Tx, e *cluster.Entry) (*pb.Result, error) 
 	if c.Level > m.clock.level {
 		return Code(pb.Code_LEVEL), nil
 	}
-	switch o := c.Op.(type) {
-	case *pb.Command_SetLevel:
-		m.clock.level = max(m.clock.level, o.SetLevel.Level)
+	if o := c.GetSetLevel(); o != nil {
+		m.clock.level = max(m.clock.level, o.Level)
 		return Code(pb.Code_OK), nil
-	case *pb.Command_SetComplete:
-		return m.setComplete(t, o.SetComplete)
 	}
 	return m.exec.Execute(t, e, c)
 }
@@ -505,16 +502,6 @@ func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
 		return Corrupt("operation age without operation")
 	}
 	return t.Delete(key, s)
-}
-
-func (m *Machine) setComplete(t *Tx, c *pb.SetComplete) (*pb.Result, error) {
-	key := m.IDKey(nil, tabComplete, c.Node)
-	old := Absent
-	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return nil }); err != nil {
-		return nil, err
-	}
-	_, err := t.Put(key, old, PutBool(nil, c.Complete))
-	return Code(pb.Code_OK), err
 }
 
 // Check digests are node-local. They record this node's digest at an index, for the

@@ -125,15 +125,8 @@ func TestForgetOperations(t *testing.T) {
 	statetest.Equal(t, "remembered", r.rows(tabOp), 20)
 }
 
-func TestWholeAndLevel(t *testing.T) {
+func TestSetLevel(t *testing.T) {
 	r := newRig(t, vfs.NewMem())
-	for _, whole := range []bool{true, false, true} {
-		r.must(&pb.Command{Op: &pb.Command_SetComplete{SetComplete: &pb.SetComplete{Node: statetest.ID(3), Complete: whole}}})
-		rd := r.m.Snapshot()
-		w, err := rd.CompleteNodes()
-		statetest.Equal(t, "wholes", []any{w, err}, []any{map[cluster.NodeID]bool{cluster.NodeID(statetest.ID(3)): whole}, nil})
-		statetest.NoError(t, rd.Close())
-	}
 	r.must(&pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}})
 	statetest.Equal(t, "level", r.m.Level(), 1)
 }

@@ -4,8 +4,6 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
-
-	"altmail.se/altmail/cluster"
 )
 
 // Index returns the applied index the reader shows, 0 when that cannot be
@@ -66,22 +64,6 @@ func (s *Snapshot) Scan(prefix []byte, fn func(rest, v []byte) error) error {
 		}
 	}
 	return CloseIter(it, err)
-}
-
-// CompleteNodes returns which nodes were logged to hold every live body of the group
-// (true) or not to (false).
-func (s *Snapshot) CompleteNodes() (map[cluster.NodeID]bool, error) {
-	out := make(map[cluster.NodeID]bool)
-	err := s.Scan(s.TableKey(nil, tabComplete), func(k, v []byte) error {
-		d := Decoder{Rest: v}
-		whole := d.Bool()
-		if len(k) != 16 {
-			return Corrupt("wholeness")
-		}
-		out[cluster.NodeID(k)] = whole
-		return d.Done("wholeness")
-	})
-	return out, err
 }
 
 // Snapshot is a consistent view of one group. It is an eventually-file-only
