@@ -10,11 +10,8 @@ import (
 // The first byte of every key. Frozen: the keys are on disk.
 const (
 	spaceReplicated = 0x01 // group u32, table u8, ...: the state of a group
-	spaceLocal      = 0x02 // group u32, kind u8, ...: facts of this node only
+	spaceLocal      = 0x02 // group u32, ...: written only by earlier versions
 )
-
-// Kinds of node-local rows.
-const localCheck = 0x01 // index u64 → digest at that check
 
 // Tables of every group. Frozen: the bytes are on disk and in snapshots.
 const (
@@ -29,10 +26,6 @@ const PrefixLen = 1 + 4
 
 func groupPrefix(g cluster.GroupID) []byte {
 	return binary.BigEndian.AppendUint32([]byte{spaceReplicated}, uint32(g))
-}
-
-func localPrefix(g cluster.GroupID, kind byte) []byte {
-	return append(binary.BigEndian.AppendUint32([]byte{spaceLocal}, uint32(g)), kind)
 }
 
 // Keys builds the keys of one group. Methods append to b, which callers reuse.

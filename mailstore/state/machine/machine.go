@@ -1,7 +1,6 @@
 package machine
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync"
@@ -20,8 +19,6 @@ const (
 	opWindow   = 24 * 60 * 60 * 1000 // ms
 	opCommands = 100_000
 	opExpire   = 4 // forgotten per command, at most
-
-	keptChecks = 1024 // digests of past checks kept, node-locally
 )
 
 var errStopped = errors.New("the state machine is stopped")
@@ -66,7 +63,6 @@ type Machine struct {
 	level   uint32
 	stopped error
 	stage   *stage
-	checks  []uint64 // indexes of stored check digests, ascending
 }
 
 // Init opens the machine of group g, whose executor keeps rows in the given tables.
@@ -79,11 +75,7 @@ func (m *Machine) Init(db *DB, g cluster.GroupID, exec Executor, tables []byte) 
 	if err := db.registerMachine(m); err != nil {
 		return err
 	}
-	err := m.loadCachedRows()
-	if err == nil {
-		err = m.loadChecks()
-	}
-	if err != nil {
+	if err := m.loadCachedRows(); err != nil {
 		m.t.seen.close()
 		db.unregisterMachine(m)
 		return fmt.Errorf("open group %s: %w", g, err)
@@ -320,9 +312,6 @@ func (m *Machine) executeEntries(t *Tx, at *appliedRow, entries []cluster.Entry)
 			}
 			d := t.sum.digest()
 			results[i].Value = d[:]
-			if err := m.keepCheck(t, e.Index, d); err != nil {
-				return nil, err
-			}
 		default:
 			return nil, fmt.Errorf("index %d: %w: entry kind %d", e.Index, command.ErrLevel, e.Kind)
 		}
@@ -502,58 +491,4 @@ func (m *Machine) forgetOp(t *Tx, op cluster.OpID) error {
 		return Corrupt("operation age without operation")
 	}
 	return t.Delete(key, s)
-}
-
-// Check digests are node-local. They record this node's digest at an index, for the
-// leader to query later (R5, R6).
-
-func (m *Machine) checkKey(index uint64) []byte {
-	return binary.BigEndian.AppendUint64(localPrefix(m.group, localCheck), index)
-}
-
-func (m *Machine) keepCheck(t *Tx, index uint64, d cluster.Digest) error {
-	if err := t.batch.Set(m.checkKey(index), d[:], nil); err != nil {
-		return fmt.Errorf("write state: %w", err)
-	}
-	m.mu.Lock()
-	m.checks = append(m.checks, index)
-	drop := uint64(0)
-	if len(m.checks) > keptChecks {
-		drop = m.checks[0]
-		m.checks = m.checks[1:]
-	}
-	m.mu.Unlock()
-	if drop != 0 {
-		if err := t.batch.Delete(m.checkKey(drop), nil); err != nil {
-			return fmt.Errorf("delete row: %w", err)
-		}
-	}
-	return nil
-}
-
-func (m *Machine) loadChecks() error {
-	p := localPrefix(m.group, localCheck)
-	it, err := m.db.p.NewIter(&pebble.IterOptions{LowerBound: p, UpperBound: Upper(p)})
-	if err != nil {
-		return fmt.Errorf("scan state: %w", err)
-	}
-	m.checks = nil
-	for ok := it.First(); ok; ok = it.Next() {
-		if k := it.Key(); len(k) == len(p)+8 {
-			m.checks = append(m.checks, binary.BigEndian.Uint64(k[len(p):]))
-		}
-	}
-	return CloseIter(it, nil)
-}
-
-// CheckDigest returns the digest this node had at the check at index, if it
-// still knows.
-func (m *Machine) CheckDigest(index uint64) (d cluster.Digest, ok bool, err error) {
-	ok, err = Get(m.db.p, m.checkKey(index), func(v []byte) error {
-		if copy(d[:], v) != len(d) {
-			return Corrupt("check digest")
-		}
-		return nil
-	})
-	return d, ok, err
 }

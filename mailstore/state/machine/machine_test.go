@@ -68,18 +68,10 @@ func TestCheckEntry(t *testing.T) {
 		single = append(single, two.apply(e)[0].Value)
 	}
 	statetest.Equal(t, "digest at the check", all[2].Value, single[2])
-	d, ok, err := one.m.CheckDigest(check)
-	statetest.Equal(t, "kept", []any{d[:], ok, err}, []any{all[2].Value, true, nil})
 	if now, _ := one.m.Digest(); bytes.Equal(now[:], all[2].Value) {
 		t.Error("the digest did not change after the check")
 	}
 	statetest.Equal(t, "time", one.m.Time(), one.now+5000-10)
-	for range keptChecks {
-		one.index++
-		one.apply(cluster.Entry{Index: one.index, Term: 3, Kind: cluster.KindCheck})
-	}
-	_, ok, err = one.m.CheckDigest(check)
-	statetest.Equal(t, "forgotten", []any{ok, err}, []any{false, nil})
 }
 
 // An operation is forgotten only when it is old by time and by count, and then
