@@ -228,14 +228,7 @@ func (a *Account) heldKey(e Epoch) *contentKey {
 // not change. Sealing adds Overhead bytes, or LockedOverhead for locked mail when the
 // LockKey is not held. Plaintext must not overlap dst's spare capacity.
 func (a *Account) Seal(dst []byte, kind Kind, object, plaintext []byte) []byte {
-	return a.currentKey(kind).seal(dst, a.id, kind, object, plaintext, nil)
-}
-
-// SealSeed is like Seal but derives the nonce from seed, the binding and plaintext, so
-// sealing the same value for the same command always gives the same bytes. The seed
-// must be fresh for each command, and kind must not be KindSummary or KindMessageKey.
-func (a *Account) SealSeed(dst []byte, kind Kind, object, plaintext []byte, seed *[32]byte) []byte {
-	return a.currentKey(kind).seal(dst, a.id, kind, object, plaintext, seed)
+	return a.currentKey(kind).seal(dst, a.id, kind, object, plaintext)
 }
 
 // Open appends the plaintext of sealed to dst. Its error is ErrDamaged when
@@ -258,7 +251,7 @@ func (a *Account) Open(dst []byte, kind Kind, object, sealed []byte) ([]byte, er
 // epoch and has WrappedKeySize bytes, or MaxWrappedKey if the account is locked and
 // its LockKey is not held.
 func (a *Account) WrapKey(dst []byte, object []byte, key *[KeySize]byte) []byte {
-	return a.currentKey(KindMessageKey).seal(dst, a.id, KindMessageKey, object, key[:], nil)
+	return a.currentKey(KindMessageKey).seal(dst, a.id, KindMessageKey, object, key[:])
 }
 
 // UnwrapKey returns the message key that WrapKey wrapped for the same object.

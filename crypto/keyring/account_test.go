@@ -5,8 +5,11 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"math/rand"
+	"os"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 )
@@ -162,36 +165,6 @@ func TestWrapKey(t *testing.T) {
 	wantErr(t, err, ErrDamaged)
 }
 
-// TestSealSeed: same inputs, same bytes; any other input, another nonce.
-func TestSealSeed(t *testing.T) {
-	a := testAccount(t, 7)
-	seed, other := fixed(1), fixed(2)
-	one := a.SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &seed)
-	if !bytes.Equal(one, a.SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &seed)) {
-		t.Fatal("not deterministic")
-	}
-	nonces := map[string]bool{string(one[5:boxHeaderSize]): true}
-	for _, b := range [][]byte{
-		a.SealSeed(nil, KindSummary, []byte("o"), []byte("texu"), &seed),
-		a.SealSeed(nil, KindSummary, []byte("p"), []byte("text"), &seed),
-		a.SealSeed(nil, KindThread, []byte("o"), []byte("text"), &seed),
-		a.SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &other),
-		// A byte moved from the plaintext to the object.
-		a.SealSeed(nil, KindSummary, []byte("ot"), []byte("ext"), &seed),
-		testAccount(t, 8).SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &seed),
-	} {
-		n := string(b[5:boxHeaderSize])
-		if n != string(one[5:boxHeaderSize]) && !nonces[n] {
-			nonces[n] = true
-			continue
-		}
-		t.Fatal("nonce used twice")
-	}
-	if got := must(a.Open(nil, KindSummary, []byte("o"), one))(t); string(got) != "text" {
-		t.Fatalf("opened %q", got)
-	}
-}
-
 // TestHashTwin compares with a plain HMAC.
 func TestHashTwin(t *testing.T) {
 	a := testAccount(t, 7)
@@ -213,11 +186,21 @@ func TestHashTwin(t *testing.T) {
 	}
 }
 
+// goldenValue returns "plaintext", sealed by testAccount 7 as the summary of "object".
+func goldenValue(t testing.TB) []byte {
+	var digits string
+	for line := range strings.Lines(string(must(os.ReadFile("testdata/sealed.hex"))(t))) {
+		digits += strings.ReplaceAll(line[10:58], " ", "")
+	}
+	return must(hex.DecodeString(digits))(t)
+}
+
 func TestGoldenAccount(t *testing.T) {
 	a := testAccount(t, 7)
 	golden(t, "account.hex", a.encode())
-	seed := fixed(1)
-	golden(t, "sealed.hex", a.SealSeed(nil, KindSummary, []byte("object"), []byte("plaintext"), &seed))
+	if got := must(a.Open(nil, KindSummary, []byte("object"), goldenValue(t)))(t); string(got) != "plaintext" {
+		t.Errorf("the golden value opens to %q", got)
+	}
 	h := a.Hash(KindMailboxName, []byte("INBOX"))
 	golden(t, "hash.hex", h[:])
 }
@@ -288,8 +271,7 @@ func TestNoAllocations(t *testing.T) {
 	sealed := a.Seal(nil, KindSummary, object, text)
 	wrapped := a.WrapKey(nil, object, &key)
 	for name, f := range map[string]func(){
-		"Seal":     func() { buf = a.Seal(buf[:0], KindSummary, object, text) },
-		"SealSeed": func() { buf = a.SealSeed(buf[:0], KindSummary, object, text, &key) },
+		"Seal": func() { buf = a.Seal(buf[:0], KindSummary, object, text) },
 		"Open": func() {
 			if _, err := a.Open(out[:0], KindSummary, object, sealed); err != nil {
 				t.Fatal(err)
@@ -320,12 +302,11 @@ func FuzzAccountKeys(f *testing.F) {
 
 func FuzzOpenValue(f *testing.F) {
 	a := testAccount(f, 7)
-	seed := fixed(1)
-	f.Add(a.SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &seed))
+	valid := goldenValue(f)
+	f.Add(valid)
 	f.Add(make([]byte, Overhead))
-	valid := map[string]bool{string(a.SealSeed(nil, KindSummary, []byte("o"), []byte("text"), &seed)): true}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, err := a.Open(nil, KindSummary, []byte("o"), b); (err == nil) != valid[string(b)] {
+		if _, err := a.Open(nil, KindSummary, []byte("object"), b); (err == nil) != bytes.Equal(b, valid) {
 			t.Fatalf("opened forged bytes: %v", err)
 		}
 		if _, err := a.UnwrapKey([]byte("o"), b); err == nil {
@@ -341,16 +322,6 @@ func BenchmarkSeal400(b *testing.B) {
 	b.SetBytes(400)
 	for b.Loop() {
 		buf = a.Seal(buf[:0], KindSummary, object, text)
-	}
-}
-
-func BenchmarkSealSeed400(b *testing.B) {
-	a, seed := testAccount(b, 7), fixed(1)
-	object, text, buf := make([]byte, 16), make([]byte, 400), make([]byte, 0, 1024)
-	b.ReportAllocs()
-	b.SetBytes(400)
-	for b.Loop() {
-		buf = a.SealSeed(buf[:0], KindSummary, object, text, &seed)
 	}
 }
 

@@ -20,7 +20,7 @@ func (r *Ring) AuditKey() (*AuditKey, error) {
 
 // Seal returns a record sealed under a random nonce and bound to object.
 func (k *AuditKey) Seal(object, plaintext []byte) []byte {
-	return k.key.seal(make([]byte, 0, len(plaintext)+Overhead), 0, KindAudit, object, plaintext, nil)
+	return k.key.seal(make([]byte, 0, len(plaintext)+Overhead), 0, KindAudit, object, plaintext)
 }
 
 // Open opens what Seal made for the same object. Its error is ErrDamaged or

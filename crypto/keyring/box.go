@@ -43,7 +43,6 @@ type scratch struct {
 	nonce [chacha20poly1305.NonceSizeX]byte
 	sum   []byte
 	one   [1]byte
-	head  [32 + 4]byte
 }
 
 var scratchPool = sync.Pool{New: func() any {
@@ -72,7 +71,6 @@ type contentKey struct {
 	epoch Epoch
 	key   [KeySize]byte // for a lock, the public key
 	aead  cipher.AEAD   // nil: only the public half of a lock is held
-	nonce *macPool      // makes synthetic nonces
 	lock  *lockHalves   // nil: the cluster holds the key
 }
 
@@ -81,15 +79,11 @@ func newContentKey(epoch Epoch, key *[KeySize]byte, purpose string) (*contentKey
 	if err != nil {
 		return nil, err
 	}
-	nonce, err := deriveKey(key, "altmail "+purpose+" nonce 1")
-	if err != nil {
-		return nil, err
-	}
 	aead, err := chacha20poly1305.NewX(sub[:])
 	if err != nil {
 		return nil, err
 	}
-	return &contentKey{epoch: epoch, key: *key, aead: aead, nonce: newMACPool(&nonce)}, nil
+	return &contentKey{epoch: epoch, key: *key, aead: aead}, nil
 }
 
 // deriveKey makes the key for one purpose from another (RFC 5869, no salt).
@@ -102,27 +96,15 @@ func deriveKey(key *[KeySize]byte, info string) (sub [KeySize]byte, err error) {
 	return sub, nil
 }
 
-// seal appends the sealed plaintext to dst. With a seed the nonce is derived
-// from the seed, the binding and the plaintext, so that every replica that
-// seals the same command makes the same bytes and different plaintexts never
-// share a nonce; without one it is random.
-func (k *contentKey) seal(dst []byte, owner uint64, kind Kind, object, plaintext []byte, seed *[32]byte) []byte {
+// seal appends the sealed plaintext to dst, under a random nonce.
+func (k *contentKey) seal(dst []byte, owner uint64, kind Kind, object, plaintext []byte) []byte {
 	if k.aead == nil {
 		return k.sealTo(dst, owner, kind, object, plaintext)
 	}
 	s := scratchPool.Get().(*scratch)
 	s.setAAD(owner, kind, k.epoch, object)
-	if seed == nil {
-		// crypto/rand never returns an error; it ends the process instead.
-		rand.Read(s.nonce[:])
-	} else {
-		// Include the binding's length. Otherwise two splits of the same bytes into object
-		// and plaintext would share a nonce.
-		copy(s.head[:], seed[:])
-		binary.BigEndian.PutUint32(s.head[32:], uint32(len(s.aad)))
-		s.sum = k.nonce.sum3(s.sum[:0], s.head[:], s.aad, plaintext)
-		copy(s.nonce[:], s.sum)
-	}
+	// crypto/rand never returns an error; it ends the process instead.
+	rand.Read(s.nonce[:])
 	dst = append(dst, boxSymmetric)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(k.epoch))
 	dst = append(dst, s.nonce[:]...)
@@ -184,23 +166,16 @@ func newMACPool(key *[KeySize]byte) *macPool {
 	return &macPool{pool: sync.Pool{New: func() any { return hmac.New(sha256.New, k[:]) }}}
 }
 
-// sum3 appends HMAC(a ‖ b ‖ c).
-func (p *macPool) sum3(dst, a, b, c []byte) []byte {
-	h := p.pool.Get().(hash.Hash)
-	h.Reset()
-	h.Write(a)
-	h.Write(b)
-	h.Write(c)
-	dst = h.Sum(dst)
-	p.pool.Put(h)
-	return dst
-}
-
 // hash16 returns HMAC(kind ‖ data) cut to 16 bytes.
 func (p *macPool) hash16(kind Kind, data []byte) (out [16]byte) {
 	s := scratchPool.Get().(*scratch)
 	s.one[0] = byte(kind)
-	s.sum = p.sum3(s.sum[:0], s.one[:], data, nil)
+	h := p.pool.Get().(hash.Hash)
+	h.Reset()
+	h.Write(s.one[:])
+	h.Write(data)
+	s.sum = h.Sum(s.sum[:0])
+	p.pool.Put(h)
 	copy(out[:], s.sum)
 	putScratch(s)
 	return out

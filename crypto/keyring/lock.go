@@ -32,7 +32,7 @@ func (k *LockKey) Wrap(account uint64, secret []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.seal(nil, account, KindLock, nil, k.private.Bytes(), nil), nil
+	return c.seal(nil, account, KindLock, nil, k.private.Bytes()), nil
 }
 
 // OpenLockKey opens what Wrap sealed. With another secret the error is
@@ -102,7 +102,7 @@ func newLocked(epoch Epoch, public *[KeySize]byte, held *LockKey) (*contentKey, 
 	if err != nil {
 		return nil, err
 	}
-	c.aead, c.nonce = own.aead, own.nonce
+	c.aead = own.aead
 	return c, nil
 }
 

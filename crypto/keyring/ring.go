@@ -540,7 +540,7 @@ func (r *Ring) SealRoot(kind Kind, object, plaintext []byte) ([]byte, error) {
 	if k == nil {
 		return nil, ErrNoRoot
 	}
-	return k.seal(make([]byte, 0, len(plaintext)+Overhead), 0, kind, object, plaintext, nil), nil
+	return k.seal(make([]byte, 0, len(plaintext)+Overhead), 0, kind, object, plaintext), nil
 }
 
 // OpenRoot opens what SealRoot made for the same kind and object. Its error is
