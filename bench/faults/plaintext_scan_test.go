@@ -169,7 +169,11 @@ func TestNoise(t *testing.T) {
 // TestNoiseSeesUnsealed shows that the scan is not blind: a build that leaves
 // out one seal is caught each time.
 func TestNoiseSeesUnsealed(t *testing.T) {
-	for _, bug := range []string{"unsealed_body", "unsealed_cryptfs", "unsealed_log"} {
+	bugs := []string{"unsealed_body", "unsealed_cryptfs", "unsealed_log"}
+	if testing.Short() {
+		bugs = bugs[:1]
+	}
+	for _, bug := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug)
 			if err != nil {

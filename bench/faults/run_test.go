@@ -62,7 +62,8 @@ func play(t *testing.T, o Options) *Result {
 
 // TestRun plays kinds of faults against clusters of their own, set by set or
 // each alone; then all kinds mixed on wires of Nordic length; then with five
-// nodes; then on loopback without a network or disks of our own.
+// nodes; then on loopback without a network or disks of our own. With -short, the seed
+// chooses one set.
 func TestRun(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	// With the tag faults clocks can be put wrong; nothing else is different.
@@ -95,8 +96,10 @@ func TestRun(t *testing.T) {
 			run(name, Options{Duration: *duration, Faults: []string{name}})
 		}
 	} else {
-		for _, name := range slices.Sorted(maps.Keys(sets)) {
-			run(name, Options{Duration: *duration, Faults: strings.Fields(sets[name])})
+		for i, name := range slices.Sorted(maps.Keys(sets)) {
+			if !testing.Short() || uint64(i) == *seed%uint64(len(sets)) {
+				run(name, Options{Duration: *duration, Faults: strings.Fields(sets[name])})
+			}
 		}
 	}
 	run("mixed", Options{Duration: *duration * 2, Nordic: true})
@@ -152,6 +155,9 @@ func TestSabotage(t *testing.T) {
 			}
 			if c.slow && !*patient && *onlyBug == "" {
 				t.Skip("takes long: -patient")
+			}
+			if testing.Short() && c.bug != "answer_early" {
+				t.Skip("one bug stands for all with -short")
 			}
 			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), c.bug)
 			if err != nil {

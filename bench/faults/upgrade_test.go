@@ -16,7 +16,7 @@ import (
 	"altmail.se/altmail/bench/lab"
 )
 
-var previous = flag.String("previous", "", "an altmail program of the previous feature level, for TestUpgrade")
+var previous = flag.String("previous", "", "an older altmail program, of this feature level or the one before, for TestUpgrade")
 
 // TestUpgrade replaces the program node by node under deliveries (P8).
 func TestUpgrade(t *testing.T) {
@@ -72,9 +72,16 @@ func TestUpgrade(t *testing.T) {
 			return now > before+50, nil
 		}))
 	}
-	flow()
-	c.Bin = current
 	first := c.Nodes[0]
+	readLevels := func() (s struct{ Nodes, Groups []struct{ Level int } }) {
+		out, _, err := c.CLI(ctx, first, "cluster", "status", "--json")
+		must(err)
+		must(json.Unmarshal([]byte(out), &s))
+		return s
+	}
+	flow()
+	oldLevel := readLevels().Nodes[0].Level
+	c.Bin = current
 	for i, n := range c.Nodes {
 		delete(sessions, n)
 		must(n.Kill())
@@ -87,13 +94,10 @@ func TestUpgrade(t *testing.T) {
 
 		// The leaders raise the level a moment after the last node is back.
 		must(c.Wait(ctx, func() (bool, error) {
-			out, _, err := c.CLI(ctx, first, "cluster", "status", "--json")
-			must(err)
-			var s struct{ Nodes, Groups []struct{ Level int } }
-			must(json.Unmarshal([]byte(out), &s))
+			s := readLevels()
 			want := s.Nodes[0].Level
 			if i < len(c.Nodes)-1 {
-				want--
+				want = oldLevel
 			}
 			reached := true
 			for g := range s.Groups {
@@ -114,6 +118,9 @@ func TestUpgrade(t *testing.T) {
 	answered, _, _ := h.Count()
 	t.Logf("%d deliveries acknowledged", answered)
 
+	if readLevels().Nodes[0].Level == oldLevel {
+		return
+	}
 	token, _, err := c.CLI(ctx, first, "cluster", "token")
 	must(err)
 	old := &lab.Cluster{Bin: *previous, Dir: c.Dir}

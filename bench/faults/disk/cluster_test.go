@@ -181,6 +181,9 @@ func TestSiteLosesPower(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	for name, rules := range map[string]disk.Rules{"posix": disk.POSIX, "ext4": disk.Ext4} {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && name != "posix" {
+				t.Skip("the strictest rules stand for all with -short")
+			}
 			s := newSite(t, 3, disk.Options{Rules: rules}, "")
 			for round := range *losses {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -233,7 +236,11 @@ func TestNoSyncIsSeen(t *testing.T) {
 		t.Logf("recovered in %s", took)
 		patience = max(10*time.Second, 5*took)
 	})
-	for _, bug := range []string{"nosync_segment", "nosync_raftdb", "nosync_dir", "nosync_state"} {
+	bugs := []string{"nosync_raftdb", "nosync_segment", "nosync_dir", "nosync_state"}
+	if testing.Short() {
+		bugs = bugs[:1]
+	}
+	for _, bug := range bugs {
 		t.Run(bug, func(t *testing.T) {
 			// Another sync can happen to cover for the missing one.
 			var seen error

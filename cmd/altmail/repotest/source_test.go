@@ -145,6 +145,49 @@ func TestFileLength(t *testing.T) {
 	}
 }
 
+// maxPackageLines is the size above which a package is listed in largePackages.
+const maxPackageLines = 3000
+
+// largePackages holds the limits of the large packages, in lines of handwritten code. A
+// commit that raises one gives its reason.
+var largePackages = map[string]int{
+	"bench/faults":           4300,
+	"bench/perf/load":        3800,
+	"bench/perf/peers":       3100,
+	"cluster/group":          7100,
+	"cluster/member":         3100,
+	"cmd/altmail":            6200,
+	"frontend/admin":         3300,
+	"frontend/imap":          10600,
+	"frontend/imap/imapwire": 3700,
+	"frontend/message":       3700,
+	"frontend/sieve":         3200,
+	"frontend/smtp":          3700,
+	"mailstore/body":         5700,
+	"mailstore/commit":       4800,
+	"mailstore/lookup":       4100,
+	"mailstore/state":        6000,
+}
+
+func TestPackageSize(t *testing.T) {
+	lines := map[string]int{}
+	for _, f := range source(t) {
+		if !f.test && !f.generated() {
+			lines[f.pkg] += f.lines()
+		}
+	}
+	for pkg, n := range lines {
+		if limit := max(largePackages[pkg], maxPackageLines); n > limit {
+			t.Errorf("%s has %d lines; the limit is %d", pkg, n, limit)
+		}
+	}
+	for pkg, limit := range largePackages {
+		if n := lines[pkg]; n <= maxPackageLines || n < limit-200 {
+			t.Errorf("%s has shrunk to %d lines: lower or remove its limit", pkg, n)
+		}
+	}
+}
+
 // sleepers lists the tests that may sleep, with the reason: they use synctest's clock,
 // poll a condition against a deadline, or test timing itself.
 var sleepers = map[string]string{
