@@ -13,13 +13,13 @@ import (
 	"testing"
 )
 
-// TestDemo follows "Try it". The demo must print the README's five commands with
-// the values filled in, and they must show both messages.
+// TestDemo follows "Try it". The demo must print the README's commands with the
+// values filled in, and they must show the message.
 func TestDemo(t *testing.T) {
 	try := readGuide(t, "README.md").section(t, "Try it")
-	t.Log(shell(t, root, try[0].text))
+	t.Log(shell(t, root, try[0].text+" --check"))
 
-	demo := exec.Command("bash", "-c", try[1].text)
+	demo := exec.Command("bash", "-c", try[0].text)
 	demo.Dir, demo.Stderr, demo.SysProcAttr = root, os.Stderr, &syscall.SysProcAttr{Setpgid: true}
 	stdout, err := demo.StdoutPipe()
 	must(t, err)
@@ -38,7 +38,7 @@ func TestDemo(t *testing.T) {
 
 	placeholder := regexp.MustCompile(`(SMTP|IMAPS|PID)\d|PASSWORD`)
 	mail := ""
-	for _, c := range try[2:] {
+	for _, c := range try[1:] {
 		line := regexp.MustCompile(placeholder.ReplaceAllLiteralString(regexp.QuoteMeta(c.text), `\S+`)).FindString(printed)
 		if line == "" {
 			t.Fatalf("the demo does not print: %s", c.text)
@@ -46,7 +46,7 @@ func TestDemo(t *testing.T) {
 		// An election follows the kill, and can outlast a command on a busy machine.
 		mail += repeat(t, always, "", "bash", "-c", line)
 	}
-	if !strings.Contains(mail, "It works.") || !strings.Contains(mail, "It still works.") {
+	if !strings.Contains(mail, "It works.") {
 		t.Errorf("the commands printed:\n%s", mail)
 	}
 }

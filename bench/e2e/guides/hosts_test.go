@@ -121,7 +121,7 @@ func followGuides(t *testing.T, release string) {
 
 	rest = until("Let the other nodes keep the unlock key", "node1# altmail key unlock")
 	l.await("node2", "systemctl stop altmail")
-	l.await("node1", `set -- shares/*.json; cp $1 anna.json; cp $2 bo.json; rm -f /etc/altmail/unlock.key
+	l.await("node1", `rm -f /etc/altmail/unlock.key
 		sed -i "s/^source = .*/source = 'peers'/" /etc/altmail/altmail.toml; systemctl restart altmail`)
 	l.play(rest)
 	l.await("node2", "systemctl start altmail")

@@ -18,7 +18,7 @@ const maxLine = 107
 // connection counts as the proxy's own, and the client's bytes that it has read ahead.
 func readHeader(from io.Reader) (client *net.TCPAddr, ahead []byte, err error) {
 	r := bufio.NewReaderSize(from, maxLine)
-	// proxy.Read refuses a line of version 1 that arrives in pieces, so buffer it first.
+	// go-proxyproto 0.15.0 refuses a line of version 1 that arrives in pieces, so buffer it.
 	for n := 1; n <= maxLine; n++ {
 		b, err := r.Peek(n)
 		if err != nil {
