@@ -1,7 +1,7 @@
 // Package managesieve serves the protocol by which mail clients edit Sieve scripts (RFC
 // 5804).
 //
-// It shares its connection limits, logins and shutdown with IMAP through package conns.
+// It shares its connection limits, logins and shutdown with IMAP through package session.
 // Every command on scripts takes a read index, and OK to a change means that the change is
 // committed (P1).
 package managesieve

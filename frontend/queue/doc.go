@@ -1,7 +1,7 @@
 // Package queue sends the replicated outbound queue to other mail servers.
 //
 // Every node has a Runner that follows the queue of all mail groups. The runner decides
-// when, and in which order, this node attempts an entry; package outbound speaks SMTP.
+// when, and in which order, this node attempts an entry; package smtpclient speaks SMTP.
 // Safety does not depend on the runner's timers: the log admits one attempt at a time,
 // and only a committed claim permits the final dot (P10). See docs/design/sending.md.
 package queue

@@ -74,7 +74,7 @@ func isForgedSender(r *mailauth.Result) bool {
 }
 
 // Inject delivers a queued message to a local address as if it had arrived at this server,
-// which must have the role LMTP. It is relay.Config.Local.
+// which must have the role LMTP. It is queue.Config.Local.
 func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 	ses := &session{srv: s, link: &link{srv: s}}
 	tx := &transaction{from: from, utf8: true, size: int64(len(raw))}

@@ -1,5 +1,5 @@
 // Package dmarcrpt sends DMARC aggregate reports (RFC 9990): one per policy domain and UTC
-// day, from the sums of all nodes. Package daily collects and sends them.
+// day, from the sums of all nodes. Package report collects and sends them.
 package dmarcrpt
 
 import (
