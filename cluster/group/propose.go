@@ -34,7 +34,7 @@ const (
 
 // Propose returns once the command is fsynced on a majority of voters and
 // applied on this node. It goes to the leader, here or by a forward, and is
-// tried again with the same operation id until ctx ends. ErrTooLarge, ErrNoRoom
+// tried again with the same operation id until ctx ends. ErrTooLarge, ErrNoSpace
 // and ErrClock mean that it did not happen; ErrUnavailable and ErrStopped that
 // it may have.
 func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {

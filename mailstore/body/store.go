@@ -302,7 +302,7 @@ const (
 // Put stores a body and returns once it is durable on this node. data must be
 // what id names (it is not hashed again here); it is not kept, and must not
 // change until Put returns. A body that is here already costs nothing.
-// cluster.ErrNoRoom is returned when the disk is too full for new bodies.
+// cluster.ErrNoSpace is returned when the disk is too full for new bodies.
 func (s *Store) Put(ctx context.Context, group cluster.GroupID, id cluster.BodyID, data []byte) error {
 	g, err := s.ensureGroup(group)
 	if err != nil {

@@ -53,7 +53,7 @@ type Queued struct {
 // Deliver does. If it returns an error, no local recipient got the message, and only
 // cluster.ErrUnavailable leaves it open whether the message was queued. Other errors
 // are mailstore.ErrOverQuota, ErrNotPermitted (suspended), ErrBadName (a recipient's
-// domain), cluster.ErrNoRoom and ErrUnsupported. The same op queues a message once.
+// domain), cluster.ErrNoSpace and ErrUnsupported. The same op queues a message once.
 func (w *Writer) Send(ctx context.Context, op cluster.OpID, m *Message, out *Outgoing, to []Recipient) (Queued, []error, error) {
 	errs := make([]error, len(to))
 	q, err := w.queueAndDeliver(ctx, op, m, out, to, errs)

@@ -16,7 +16,7 @@ type reserveStats struct {
 	last, logged atomic.Int64
 }
 
-// CheckReserve returns cluster.ErrNoRoom if disk space is low and the account is too
+// CheckReserve returns cluster.ErrNoSpace if disk space is low and the account is too
 // large to use the rest. Its queued mail counts too. CheckReserve reads nothing while
 // there is enough space. Append, Import, Copy and Send call it; SMTP calls it at RCPT,
 // where it can still refuse a single recipient.

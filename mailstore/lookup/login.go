@@ -40,7 +40,7 @@ type Login struct {
 const SettingLoginsClosed = "logins/held"
 
 // Login returns the login data of the account with this address. The node catches up
-// first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrHeld and
+// first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrLoginsClosed and
 // cluster.ErrUnavailable. With mailstore.ErrSuspended it also returns the Login, so
 // that the caller can reject a wrong password without revealing the suspension.
 func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {

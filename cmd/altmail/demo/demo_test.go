@@ -53,7 +53,7 @@ func TestStopStarting(t *testing.T) {
 	case <-stopped:
 	case <-time.After(time.Minute):
 		t.Error("it runs on")
-		_ = d.procs[n.Name].cmd.Process.Kill() // which lets stopAll return
+		_ = d.procs[n.Name].cmd.Process.Kill() // which lets Stop return
 		<-stopped
 	}
 }
