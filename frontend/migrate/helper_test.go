@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/migrate/account"
 	"altmail.se/altmail/frontend/migrate/maildir"
 	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -59,7 +60,8 @@ func newRig(t *testing.T) *rig {
 	r.must(err)
 	srv := &http.Server{ConnContext: admin.ConnContext, Handler: admin.New(admin.Config{
 		Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler),
-		Audit: s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
+		Provision: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Log: slog.New(slog.DiscardHandler)},
+		Audit:     s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
 	}).API()}
 	done := make(chan error)
 	go func() { done <- srv.Serve(l) }()
