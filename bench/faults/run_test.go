@@ -63,7 +63,7 @@ func play(t *testing.T, o Options) *Result {
 // TestRun plays kinds of faults against clusters of their own, set by set or
 // each alone; then all kinds mixed on wires of Nordic length; then with five
 // nodes; then on loopback without a network or disks of our own. With -short, the seed
-// chooses one set.
+// chooses one set, and the mix is the last run.
 func TestRun(t *testing.T) {
 	t.Logf("seed %d", *seed)
 	// With the tag faults clocks can be put wrong; nothing else is different.
@@ -103,6 +103,9 @@ func TestRun(t *testing.T) {
 		}
 	}
 	run("mixed", Options{Duration: *duration * 2, Nordic: true})
+	if testing.Short() {
+		return
+	}
 	run("five", Options{Duration: *duration, Nodes: 5, Nordic: true})
 	run("plain", Options{Duration: *duration / 2, Plain: true, NoDisks: true})
 }

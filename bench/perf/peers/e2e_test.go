@@ -32,6 +32,9 @@ func TestPeers(t *testing.T) {
 	cfg := Config{Altmail: bin, Accounts: 3, Roots: []string{"/opt/altmail-peers"}}
 	for name := range All(cfg) {
 		t.Run(name, func(t *testing.T) {
+			if testing.Short() && name != "altmail-3" && name != "postfix-dovecot" {
+				t.Skip("two peers stand for all with -short")
+			}
 			p := All(cfg)[name]
 			v, err := p.Version(t.Context())
 			if errors.Is(err, ErrNotInstalled) {
