@@ -73,7 +73,11 @@ func CheckOwner(dir string) error {
 
 // Close gives the lock back. The file stays: removing it would let two
 // processes lock two files of one name.
-func (l *Lock) Close() error { return l.f.Close() }
+func (l *Lock) Close() error { return errors.Join(unlockFile(l.f), l.f.Close()) }
+
+// unlockFile releases f's lock. Closing f is not enough while a child process that has
+// not yet reached its exec has a copy of the descriptor.
+func unlockFile(f *os.File) error { return unix.Flock(int(f.Fd()), unix.LOCK_UN) }
 
 // LockOwner returns the process that runs on a data directory.
 func LockOwner(dir string) (pid int, ok bool) {
@@ -83,7 +87,8 @@ func LockOwner(dir string) (pid int, ok bool) {
 	}
 	defer f.Close()
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB); err == nil {
-		return 0, false // nobody holds it; closing f gives ours back
+		_ = unlockFile(f) // if this fails, closing f releases the lock
+		return 0, false
 	}
 	var b [32]byte
 	n, err := f.Read(b[:])
