@@ -98,6 +98,10 @@ func samples() map[string]*pb.Command {
 			TextId: fillBytes(3, 16), Text: []byte("text")}}},
 		"change_script": {Level: 3, Op: &pb.Command_ChangeScript{ChangeScript: &pb.ChangeScript{Account: 1, Action: pb.ChangeScript_RENAME,
 			Hash: fillBytes(2, 16), NewHash: fillBytes(3, 16), NewName: []byte("name")}}},
+		"append_named": {Level: 4, Op: &pb.Command_Append{Append: &pb.Append{Account: 1, MailboxName: fillBytes(2, 16), Messages: []*pb.Placed{samplePlaced(30)}}}},
+		"batch": {Level: 4, Op: &pb.Command_Batch{Batch: &pb.Batch{Commands: []*pb.Command{
+			{Op: &pb.Command_Copy{Copy: &pb.Copy{Account: 1, Mailbox: 2, Uids: rs, TargetName: fillBytes(3, 16)}}},
+			{Op: &pb.Command_TouchRecent{TouchRecent: &pb.TouchRecent{Account: 1, Mailbox: 2, Uid: 3}}}}}}},
 		"put_share":    {Op: &pb.Command_PutShare{PutShare: &pb.PutShare{Owner: 1, Grantee: 2}}},
 		"remove_share": {Op: &pb.Command_RemoveShare{RemoveShare: &pb.RemoveShare{Owner: 1, Grantee: 2, Version: 300}}},
 		"set_level":    {Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: 1}}},
@@ -146,7 +150,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_shared", "", "_imported", "", "_filtered", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_shared", "", "_imported", "", "_filtered", "", "_named", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)
@@ -169,6 +173,10 @@ func TestGolden(t *testing.T) {
 		t.Fatal(err)
 	}
 	golden(t, "result", res)
+	if res, err = EncodeResult(&pb.Result{Results: []*pb.Result{{Modseq: 5}, {}, {Code: pb.Code_OVER_QUOTA}}}); err != nil {
+		t.Fatal(err)
+	}
+	golden(t, "result_batch", res)
 }
 
 func golden(t *testing.T, name string, got []byte) {
@@ -377,4 +385,27 @@ func FuzzDecode(f *testing.F) {
 			t.Fatalf("%v came back as %v, %v", c, back, err)
 		}
 	})
+}
+
+func TestValidateBatch(t *testing.T) {
+	inner := func(c *pb.Command) *pb.Command { return c.GetBatch().Commands[0] }
+	for name, spoil := range map[string]func(*pb.Command){
+		"old level":       func(c *pb.Command) { c.Level = LevelBatch - 1 },
+		"empty":           func(c *pb.Command) { c.GetBatch().Commands = nil },
+		"too long":        func(c *pb.Command) { c.GetBatch().Commands = slices.Repeat(c.GetBatch().Commands, MaxBatch) },
+		"actor":           func(c *pb.Command) { c.As = samples()["set_acl"].As },
+		"inner actor":     func(c *pb.Command) { inner(c).As = samples()["set_acl"].As },
+		"inner level":     func(c *pb.Command) { inner(c).Level = LevelBatch },
+		"nested":          func(c *pb.Command) { inner(c).Op = samples()["batch"].Op },
+		"other operation": func(c *pb.Command) { inner(c).Op = samples()["deliver"].Op },
+		"name and id":     func(c *pb.Command) { inner(c).GetCopy().Target = 1 },
+		"short name":      func(c *pb.Command) { inner(c).GetCopy().TargetName = []byte{1} },
+		"name, old level": func(c *pb.Command) { c.Level, c.Op = LevelBatch-1, inner(c).Op },
+		"name, actor":     func(c *pb.Command) { c.As, c.Op = samples()["set_acl"].As, inner(c).Op },
+	} {
+		c := samples()["batch"]
+		if spoil(c); !errors.Is(Validate(c), ErrInvalid) {
+			t.Errorf("%s: accepted", name)
+		}
+	}
 }

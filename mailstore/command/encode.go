@@ -12,10 +12,13 @@ import (
 // Level is the newest feature level this build understands. A command carries
 // the level a machine needs to execute it; a machine that meets a higher one
 // stops rather than guess (R22).
-const Level = 3
+const Level = 4
 
 // LevelQueue is the feature level of the outbound queue and its commands.
 const LevelQueue = 3
+
+// LevelBatch is the feature level of Batch, and of destinations that are given by name.
+const LevelBatch = 4
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.

@@ -75,13 +75,15 @@ func checkOperation(c *pb.Command) error {
 	case *pb.Command_Deliver:
 		return firstError(checkDeliver(o.Deliver), checkFilters(c.Level, o.Deliver))
 	case *pb.Command_Append:
-		return appendTo(o.Append)
+		return firstError(appendTo(o.Append), checkDestination(c, o.Append.GetMailbox(), o.Append.GetMailboxName()))
 	case *pb.Command_StoreFlags:
 		return storeFlags(o.StoreFlags)
 	case *pb.Command_Expunge:
 		return checkRanges(o.Expunge.GetUids())
 	case *pb.Command_Copy:
-		return firstError(checkRanges(o.Copy.GetUids()), checkFlags(o.Copy.GetDrop()))
+		return firstError(checkRanges(o.Copy.GetUids()), checkFlags(o.Copy.GetDrop()), checkDestination(c, o.Copy.GetTarget(), o.Copy.GetTargetName()))
+	case *pb.Command_Batch:
+		return checkBatch(c.Level, o.Batch)
 	case *pb.Command_CreateMailbox:
 		return createMailbox(o.CreateMailbox)
 	case *pb.Command_DeleteMailbox:

@@ -342,7 +342,7 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	to, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Target))
+	to, err := m.findDestination(t, a.ID, c.Target, c.TargetName)
 	if err != nil {
 		return nil, err
 	}

@@ -333,6 +333,8 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		}
 	}
 	switch o := c.Op.(type) {
+	case *pb.Command_Batch:
+		return m.executeBatch(t, e, o.Batch)
 	case *pb.Command_Deliver:
 		return m.deliver(t, o.Deliver)
 	case *pb.Command_Append:
@@ -399,4 +401,16 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		// A directory command in a mail group: refused alike everywhere.
 		return machine.Code(pb.Code_INVALID), nil
 	}
+}
+
+// executeBatch executes commands in order. A refused one does not stop the others.
+func (m *Mail) executeBatch(t *machine.Tx, e *cluster.Entry, b *pb.Batch) (*pb.Result, error) {
+	results := make([]*pb.Result, len(b.Commands))
+	for i, c := range b.Commands {
+		var err error
+		if results[i], err = m.Execute(t, e, c); err != nil {
+			return nil, err
+		}
+	}
+	return &pb.Result{Results: results}, nil
 }

@@ -97,6 +97,15 @@ func (m *Mail) boxByHash(t *machine.Tx, a mailstore.AccountID, hash []byte) (*ho
 	return m.mailboxRow(t, a, id)
 }
 
+// findDestination returns the mailbox with a name hash or, without one, an id. It returns
+// nil if there is none.
+func (m *Mail) findDestination(t *machine.Tx, a mailstore.AccountID, id uint32, name []byte) (*hotMailbox, error) {
+	if len(name) > 0 {
+		return m.boxByHash(t, a, name)
+	}
+	return m.mailboxRow(t, a, mailstore.MailboxID(id))
+}
+
 // mailboxByName looks a mailbox up in the name index.
 func (m *Mail) mailboxByName(t *machine.Tx, a mailstore.AccountID, hash []byte) (id mailstore.MailboxID, found bool, err error) {
 	t.Key = m.HashKey(t.Key[:0], tabName, a, hash)
@@ -118,9 +127,13 @@ func (m *Mail) contentKnown(t *machine.Tx, a *hotAccount, id []byte) (bool, erro
 
 // appendMessages adds messages to a mailbox, all or none.
 func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
+	a, cd, err := m.activeAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
+	}
+	b, err := m.findDestination(t, a.ID, c.Mailbox, c.MailboxName)
+	if err != nil || b == nil {
+		return machine.Code(pb.Code_NO_MAILBOX), err
 	}
 	var old []row
 	from := b

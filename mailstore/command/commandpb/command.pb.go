@@ -217,7 +217,7 @@ func (x StoreFlags_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use StoreFlags_Mode.Descriptor instead.
 func (StoreFlags_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{13, 0}
+	return file_command_proto_rawDescGZIP(), []int{14, 0}
 }
 
 type SetACL_Mode int32
@@ -266,7 +266,7 @@ func (x SetACL_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetACL_Mode.Descriptor instead.
 func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27, 0}
+	return file_command_proto_rawDescGZIP(), []int{28, 0}
 }
 
 type ChangeQueue_Action int32
@@ -321,7 +321,7 @@ func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueue_Action.Descriptor instead.
 func (ChangeQueue_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35, 0}
+	return file_command_proto_rawDescGZIP(), []int{36, 0}
 }
 
 type ChangeScript_Action int32
@@ -373,7 +373,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38, 0}
+	return file_command_proto_rawDescGZIP(), []int{39, 0}
 }
 
 type Reseal_What int32
@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63, 0}
+	return file_command_proto_rawDescGZIP(), []int{64, 0}
 }
 
 // Command is what one log entry carries.
@@ -472,6 +472,7 @@ type Command struct {
 	//	*Command_SetLevel
 	//	*Command_PutScript
 	//	*Command_ChangeScript
+	//	*Command_Batch
 	//	*Command_PutNode
 	//	*Command_RemoveNode
 	//	*Command_PutToken
@@ -840,6 +841,15 @@ func (x *Command) GetChangeScript() *ChangeScript {
 	return nil
 }
 
+func (x *Command) GetBatch() *Batch {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Batch); ok {
+			return x.Batch
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutNode() *PutNode {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutNode); ok {
@@ -1192,6 +1202,11 @@ type Command_ChangeScript struct {
 	ChangeScript *ChangeScript `protobuf:"bytes,43,opt,name=change_script,json=changeScript,proto3,oneof"`
 }
 
+type Command_Batch struct {
+	// Mail groups (level 4).
+	Batch *Batch `protobuf:"bytes,44,opt,name=batch,proto3,oneof"`
+}
+
 type Command_PutNode struct {
 	// Directory.
 	PutNode *PutNode `protobuf:"bytes,60,opt,name=put_node,json=putNode,proto3,oneof"`
@@ -1353,6 +1368,8 @@ func (*Command_SetLevel) isCommand_Op() {}
 func (*Command_PutScript) isCommand_Op() {}
 
 func (*Command_ChangeScript) isCommand_Op() {}
+
+func (*Command_Batch) isCommand_Op() {}
 
 func (*Command_PutNode) isCommand_Op() {}
 
@@ -2110,8 +2127,10 @@ type Append struct {
 	// each and ascending. The mailbox remembers the last one, and nothing at or
 	// below it is stored again. With keep_uids the messages get these UIDs; the
 	// mailbox must have been adopted.
-	SourceUids    []uint32 `protobuf:"varint,6,rep,packed,name=source_uids,json=sourceUids,proto3" json:"source_uids,omitempty"`
-	KeepUids      bool     `protobuf:"varint,7,opt,name=keep_uids,json=keepUids,proto3" json:"keep_uids,omitempty"`
+	SourceUids []uint32 `protobuf:"varint,6,rep,packed,name=source_uids,json=sourceUids,proto3" json:"source_uids,omitempty"`
+	KeepUids   bool     `protobuf:"varint,7,opt,name=keep_uids,json=keepUids,proto3" json:"keep_uids,omitempty"`
+	// mailbox_name is the hash of the mailbox's name, in place of mailbox (level 4).
+	MailboxName   []byte `protobuf:"bytes,8,opt,name=mailbox_name,json=mailboxName,proto3" json:"mailbox_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2195,6 +2214,59 @@ func (x *Append) GetKeepUids() bool {
 	return false
 }
 
+func (x *Append) GetMailboxName() []byte {
+	if x != nil {
+		return x.MailboxName
+	}
+	return nil
+}
+
+// Batch executes commands in order, each with its own result. They have no level
+// and no actor of their own.
+type Batch struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Commands      []*Command             `protobuf:"bytes,1,rep,name=commands,proto3" json:"commands,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Batch) Reset() {
+	*x = Batch{}
+	mi := &file_command_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Batch) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Batch) ProtoMessage() {}
+
+func (x *Batch) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Batch.ProtoReflect.Descriptor instead.
+func (*Batch) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *Batch) GetCommands() []*Command {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
 // StoreFlags changes flags of the messages that still exist.
 type StoreFlags struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -2217,7 +2289,7 @@ type StoreFlags struct {
 
 func (x *StoreFlags) Reset() {
 	*x = StoreFlags{}
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2301,7 @@ func (x *StoreFlags) String() string {
 func (*StoreFlags) ProtoMessage() {}
 
 func (x *StoreFlags) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[13]
+	mi := &file_command_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2314,7 @@ func (x *StoreFlags) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreFlags.ProtoReflect.Descriptor instead.
 func (*StoreFlags) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{13}
+	return file_command_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StoreFlags) GetAccount() uint64 {
@@ -2322,7 +2394,7 @@ type Expunge struct {
 
 func (x *Expunge) Reset() {
 	*x = Expunge{}
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2334,7 +2406,7 @@ func (x *Expunge) String() string {
 func (*Expunge) ProtoMessage() {}
 
 func (x *Expunge) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[14]
+	mi := &file_command_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2347,7 +2419,7 @@ func (x *Expunge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expunge.ProtoReflect.Descriptor instead.
 func (*Expunge) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{14}
+	return file_command_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Expunge) GetAccount() uint64 {
@@ -2389,15 +2461,17 @@ type Copy struct {
 	Move    bool                   `protobuf:"varint,5,opt,name=move,proto3" json:"move,omitempty"`
 	// drop are flags that the copies do not get, and with drop_keywords they get
 	// no keywords (RFC 4314 section 4).
-	Drop          uint32 `protobuf:"varint,6,opt,name=drop,proto3" json:"drop,omitempty"`
-	DropKeywords  bool   `protobuf:"varint,7,opt,name=drop_keywords,json=dropKeywords,proto3" json:"drop_keywords,omitempty"`
+	Drop         uint32 `protobuf:"varint,6,opt,name=drop,proto3" json:"drop,omitempty"`
+	DropKeywords bool   `protobuf:"varint,7,opt,name=drop_keywords,json=dropKeywords,proto3" json:"drop_keywords,omitempty"`
+	// target_name is the hash of the target's name, in place of target (level 4).
+	TargetName    []byte `protobuf:"bytes,8,opt,name=target_name,json=targetName,proto3" json:"target_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Copy) Reset() {
 	*x = Copy{}
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2409,7 +2483,7 @@ func (x *Copy) String() string {
 func (*Copy) ProtoMessage() {}
 
 func (x *Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[15]
+	mi := &file_command_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2422,7 +2496,7 @@ func (x *Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copy.ProtoReflect.Descriptor instead.
 func (*Copy) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{15}
+	return file_command_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Copy) GetAccount() uint64 {
@@ -2474,6 +2548,13 @@ func (x *Copy) GetDropKeywords() bool {
 	return false
 }
 
+func (x *Copy) GetTargetName() []byte {
+	if x != nil {
+		return x.TargetName
+	}
+	return nil
+}
+
 type CreateMailbox struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Account    uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
@@ -2492,7 +2573,7 @@ type CreateMailbox struct {
 
 func (x *CreateMailbox) Reset() {
 	*x = CreateMailbox{}
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2504,7 +2585,7 @@ func (x *CreateMailbox) String() string {
 func (*CreateMailbox) ProtoMessage() {}
 
 func (x *CreateMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[16]
+	mi := &file_command_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2517,7 +2598,7 @@ func (x *CreateMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMailbox.ProtoReflect.Descriptor instead.
 func (*CreateMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{16}
+	return file_command_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *CreateMailbox) GetAccount() uint64 {
@@ -2575,7 +2656,7 @@ type DeleteMailbox struct {
 
 func (x *DeleteMailbox) Reset() {
 	*x = DeleteMailbox{}
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2668,7 @@ func (x *DeleteMailbox) String() string {
 func (*DeleteMailbox) ProtoMessage() {}
 
 func (x *DeleteMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[17]
+	mi := &file_command_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2681,7 @@ func (x *DeleteMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMailbox.ProtoReflect.Descriptor instead.
 func (*DeleteMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{17}
+	return file_command_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *DeleteMailbox) GetAccount() uint64 {
@@ -2637,7 +2718,7 @@ type RenameMailboxes struct {
 
 func (x *RenameMailboxes) Reset() {
 	*x = RenameMailboxes{}
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2649,7 +2730,7 @@ func (x *RenameMailboxes) String() string {
 func (*RenameMailboxes) ProtoMessage() {}
 
 func (x *RenameMailboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[18]
+	mi := &file_command_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2662,7 +2743,7 @@ func (x *RenameMailboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameMailboxes.ProtoReflect.Descriptor instead.
 func (*RenameMailboxes) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{18}
+	return file_command_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *RenameMailboxes) GetAccount() uint64 {
@@ -2699,7 +2780,7 @@ type Subscribe struct {
 
 func (x *Subscribe) Reset() {
 	*x = Subscribe{}
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2711,7 +2792,7 @@ func (x *Subscribe) String() string {
 func (*Subscribe) ProtoMessage() {}
 
 func (x *Subscribe) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[19]
+	mi := &file_command_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2724,7 +2805,7 @@ func (x *Subscribe) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subscribe.ProtoReflect.Descriptor instead.
 func (*Subscribe) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{19}
+	return file_command_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Subscribe) GetAccount() uint64 {
@@ -2760,7 +2841,7 @@ type TouchRecent struct {
 
 func (x *TouchRecent) Reset() {
 	*x = TouchRecent{}
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +2853,7 @@ func (x *TouchRecent) String() string {
 func (*TouchRecent) ProtoMessage() {}
 
 func (x *TouchRecent) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[20]
+	mi := &file_command_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +2866,7 @@ func (x *TouchRecent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TouchRecent.ProtoReflect.Descriptor instead.
 func (*TouchRecent) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{20}
+	return file_command_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *TouchRecent) GetAccount() uint64 {
@@ -2820,7 +2901,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2832,7 +2913,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[21]
+	mi := &file_command_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2845,7 +2926,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{21}
+	return file_command_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Purge) GetLimit() uint32 {
@@ -2869,7 +2950,7 @@ type OpenHandoff struct {
 
 func (x *OpenHandoff) Reset() {
 	*x = OpenHandoff{}
-	mi := &file_command_proto_msgTypes[22]
+	mi := &file_command_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2881,7 +2962,7 @@ func (x *OpenHandoff) String() string {
 func (*OpenHandoff) ProtoMessage() {}
 
 func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[22]
+	mi := &file_command_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2894,7 +2975,7 @@ func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff.ProtoReflect.Descriptor instead.
 func (*OpenHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{22}
+	return file_command_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *OpenHandoff) GetId() []byte {
@@ -2934,7 +3015,7 @@ type CloseHandoff struct {
 
 func (x *CloseHandoff) Reset() {
 	*x = CloseHandoff{}
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2946,7 +3027,7 @@ func (x *CloseHandoff) String() string {
 func (*CloseHandoff) ProtoMessage() {}
 
 func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2959,7 +3040,7 @@ func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseHandoff.ProtoReflect.Descriptor instead.
 func (*CloseHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{23}
+	return file_command_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CloseHandoff) GetId() []byte {
@@ -2979,7 +3060,7 @@ type BodyLost struct {
 
 func (x *BodyLost) Reset() {
 	*x = BodyLost{}
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3072,7 @@ func (x *BodyLost) String() string {
 func (*BodyLost) ProtoMessage() {}
 
 func (x *BodyLost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3085,7 @@ func (x *BodyLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BodyLost.ProtoReflect.Descriptor instead.
 func (*BodyLost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{24}
+	return file_command_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BodyLost) GetBody() []byte {
@@ -3026,7 +3107,7 @@ type Jump struct {
 
 func (x *Jump) Reset() {
 	*x = Jump{}
-	mi := &file_command_proto_msgTypes[25]
+	mi := &file_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3038,7 +3119,7 @@ func (x *Jump) String() string {
 func (*Jump) ProtoMessage() {}
 
 func (x *Jump) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[25]
+	mi := &file_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3051,7 +3132,7 @@ func (x *Jump) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Jump.ProtoReflect.Descriptor instead.
 func (*Jump) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{25}
+	return file_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Jump) GetUids() uint32 {
@@ -3081,7 +3162,7 @@ type SetMetadata struct {
 
 func (x *SetMetadata) Reset() {
 	*x = SetMetadata{}
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3174,7 @@ func (x *SetMetadata) String() string {
 func (*SetMetadata) ProtoMessage() {}
 
 func (x *SetMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3187,7 @@ func (x *SetMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata.ProtoReflect.Descriptor instead.
 func (*SetMetadata) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26}
+	return file_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *SetMetadata) GetAccount() uint64 {
@@ -3147,7 +3228,7 @@ type SetACL struct {
 
 func (x *SetACL) Reset() {
 	*x = SetACL{}
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3159,7 +3240,7 @@ func (x *SetACL) String() string {
 func (*SetACL) ProtoMessage() {}
 
 func (x *SetACL) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3172,7 +3253,7 @@ func (x *SetACL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetACL.ProtoReflect.Descriptor instead.
 func (*SetACL) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetACL) GetAccount() uint64 {
@@ -3231,7 +3312,7 @@ type BeginImport struct {
 
 func (x *BeginImport) Reset() {
 	*x = BeginImport{}
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3243,7 +3324,7 @@ func (x *BeginImport) String() string {
 func (*BeginImport) ProtoMessage() {}
 
 func (x *BeginImport) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3256,7 +3337,7 @@ func (x *BeginImport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImport.ProtoReflect.Descriptor instead.
 func (*BeginImport) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28}
+	return file_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BeginImport) GetAccount() uint64 {
@@ -3299,7 +3380,7 @@ type AdoptMailbox struct {
 
 func (x *AdoptMailbox) Reset() {
 	*x = AdoptMailbox{}
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3392,7 @@ func (x *AdoptMailbox) String() string {
 func (*AdoptMailbox) ProtoMessage() {}
 
 func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3405,7 @@ func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptMailbox.ProtoReflect.Descriptor instead.
 func (*AdoptMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{29}
+	return file_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *AdoptMailbox) GetAccount() uint64 {
@@ -3382,7 +3463,7 @@ type ResealMail struct {
 
 func (x *ResealMail) Reset() {
 	*x = ResealMail{}
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3394,7 +3475,7 @@ func (x *ResealMail) String() string {
 func (*ResealMail) ProtoMessage() {}
 
 func (x *ResealMail) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3407,7 +3488,7 @@ func (x *ResealMail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail.ProtoReflect.Descriptor instead.
 func (*ResealMail) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30}
+	return file_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ResealMail) GetAccount() uint64 {
@@ -3445,7 +3526,7 @@ type Enqueue struct {
 
 func (x *Enqueue) Reset() {
 	*x = Enqueue{}
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3457,7 +3538,7 @@ func (x *Enqueue) String() string {
 func (*Enqueue) ProtoMessage() {}
 
 func (x *Enqueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3470,7 +3551,7 @@ func (x *Enqueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue.ProtoReflect.Descriptor instead.
 func (*Enqueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31}
+	return file_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Enqueue) GetAccount() uint64 {
@@ -3556,7 +3637,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3568,7 +3649,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3581,7 +3662,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32}
+	return file_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Begin) GetId() []byte {
@@ -3618,7 +3699,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3630,7 +3711,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3643,7 +3724,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33}
+	return file_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Claim) GetId() []byte {
@@ -3693,7 +3774,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3705,7 +3786,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3718,7 +3799,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34}
+	return file_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Finish) GetId() []byte {
@@ -3796,7 +3877,7 @@ type ChangeQueue struct {
 
 func (x *ChangeQueue) Reset() {
 	*x = ChangeQueue{}
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3808,7 +3889,7 @@ func (x *ChangeQueue) String() string {
 func (*ChangeQueue) ProtoMessage() {}
 
 func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3821,7 +3902,7 @@ func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueue.ProtoReflect.Descriptor instead.
 func (*ChangeQueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35}
+	return file_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ChangeQueue) GetAction() ChangeQueue_Action {
@@ -3853,7 +3934,7 @@ type SetSending struct {
 
 func (x *SetSending) Reset() {
 	*x = SetSending{}
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3865,7 +3946,7 @@ func (x *SetSending) String() string {
 func (*SetSending) ProtoMessage() {}
 
 func (x *SetSending) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3878,7 +3959,7 @@ func (x *SetSending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSending.ProtoReflect.Descriptor instead.
 func (*SetSending) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36}
+	return file_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *SetSending) GetAccount() uint64 {
@@ -3924,7 +4005,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3936,7 +4017,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3949,7 +4030,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37}
+	return file_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4001,7 +4082,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4094,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4107,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38}
+	return file_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4073,7 +4154,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4085,7 +4166,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4098,7 +4179,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -4125,7 +4206,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4137,7 +4218,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4150,7 +4231,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4212,7 +4293,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4305,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4318,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -4266,7 +4347,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4278,7 +4359,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4291,7 +4372,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -4326,7 +4407,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4338,7 +4419,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4351,7 +4432,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -4377,7 +4458,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4470,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4483,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -4421,7 +4502,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4433,7 +4514,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4446,7 +4527,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -4473,7 +4554,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4566,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4579,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -4564,7 +4645,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4576,7 +4657,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4589,7 +4670,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Credential) GetId() []byte {
@@ -4639,7 +4720,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4651,7 +4732,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4664,7 +4745,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -4701,7 +4782,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4713,7 +4794,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4726,7 +4807,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -4766,7 +4847,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +4859,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +4872,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -4839,7 +4920,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +4932,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +4945,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -4891,7 +4972,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4903,7 +4984,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4916,7 +4997,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -4943,7 +5024,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4955,7 +5036,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4968,7 +5049,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -4995,7 +5076,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5007,7 +5088,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5020,7 +5101,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5039,7 +5120,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5051,7 +5132,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5064,7 +5145,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5087,7 +5168,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5099,7 +5180,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5112,7 +5193,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5141,7 +5222,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5153,7 +5234,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5166,7 +5247,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5203,7 +5284,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5215,7 +5296,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5228,7 +5309,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5267,7 +5348,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5360,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5373,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5326,7 +5407,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5338,7 +5419,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5351,7 +5432,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -5379,7 +5460,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5391,7 +5472,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5404,7 +5485,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -5453,7 +5534,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5465,7 +5546,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5478,7 +5559,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -5499,7 +5580,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5511,7 +5592,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5524,7 +5605,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -5545,7 +5626,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +5638,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +5651,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -5598,14 +5679,15 @@ type Result struct {
 	Hold        uint32                 `protobuf:"varint,13,opt,name=hold,proto3" json:"hold,omitempty"`                                 // Enqueue, Finish: mailstore.Hold
 	// alert: the command froze the account, took it over a daily limit, or
 	// switched its forwarding off.
-	Alert         bool `protobuf:"varint,14,opt,name=alert,proto3" json:"alert,omitempty"`
+	Alert         bool      `protobuf:"varint,14,opt,name=alert,proto3" json:"alert,omitempty"`
+	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"` // Batch: one for each command
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5699,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5712,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Result) GetCode() Code {
@@ -5731,6 +5813,13 @@ func (x *Result) GetAlert() bool {
 	return false
 }
 
+func (x *Result) GetResults() []*Result {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
 type Stored struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=altmail.command.v1.Code" json:"code,omitempty"`
@@ -5744,7 +5833,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5756,7 +5845,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5769,7 +5858,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Stored) GetCode() Code {
@@ -5816,7 +5905,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5828,7 +5917,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5841,7 +5930,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -5861,7 +5950,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5873,7 +5962,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5920,7 +6009,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5932,7 +6021,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5997,7 +6086,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6009,7 +6098,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6060,7 +6149,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6072,7 +6161,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6135,7 +6224,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6147,7 +6236,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6194,7 +6283,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6206,7 +6295,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6219,7 +6308,7 @@ func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameMailboxes_Item.ProtoReflect.Descriptor instead.
 func (*RenameMailboxes_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{18, 0}
+	return file_command_proto_rawDescGZIP(), []int{19, 0}
 }
 
 func (x *RenameMailboxes_Item) GetMailbox() uint32 {
@@ -6247,7 +6336,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6259,7 +6348,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6272,7 +6361,7 @@ func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff_Item.ProtoReflect.Descriptor instead.
 func (*OpenHandoff_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{22, 0}
+	return file_command_proto_rawDescGZIP(), []int{23, 0}
 }
 
 func (x *OpenHandoff_Item) GetGroup() uint32 {
@@ -6306,7 +6395,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6318,7 +6407,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6331,7 +6420,7 @@ func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata_Entry.ProtoReflect.Descriptor instead.
 func (*SetMetadata_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26, 0}
+	return file_command_proto_rawDescGZIP(), []int{27, 0}
 }
 
 func (x *SetMetadata_Entry) GetHash() []byte {
@@ -6360,7 +6449,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6372,7 +6461,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6474,7 @@ func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail_Item.ProtoReflect.Descriptor instead.
 func (*ResealMail_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30, 0}
+	return file_command_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *ResealMail_Item) GetContent() []byte {
@@ -6428,7 +6517,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6440,7 +6529,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6453,7 +6542,7 @@ func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Entry.ProtoReflect.Descriptor instead.
 func (*Enqueue_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31, 0}
+	return file_command_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *Enqueue_Entry) GetId() []byte {
@@ -6497,7 +6586,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6509,7 +6598,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6522,7 +6611,7 @@ func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Limits.ProtoReflect.Descriptor instead.
 func (*Enqueue_Limits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31, 1}
+	return file_command_proto_rawDescGZIP(), []int{32, 1}
 }
 
 func (x *Enqueue_Limits) GetRecipients() uint32 {
@@ -6564,7 +6653,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6665,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6589,7 +6678,7 @@ func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish_Recipient.ProtoReflect.Descriptor instead.
 func (*Finish_Recipient) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34, 0}
+	return file_command_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *Finish_Recipient) GetIndex() uint32 {
@@ -6625,7 +6714,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6637,7 +6726,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6739,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63, 0}
+	return file_command_proto_rawDescGZIP(), []int{64, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -6685,7 +6774,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\x8f\x1d\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xc2\x1d\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -6725,7 +6814,8 @@ const file_command_proto_rawDesc = "" +
 	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12>\n" +
 	"\n" +
 	"put_script\x18* \x01(\v2\x1d.altmail.command.v1.PutScriptH\x00R\tputScript\x12G\n" +
-	"\rchange_script\x18+ \x01(\v2 .altmail.command.v1.ChangeScriptH\x00R\fchangeScript\x128\n" +
+	"\rchange_script\x18+ \x01(\v2 .altmail.command.v1.ChangeScriptH\x00R\fchangeScript\x121\n" +
+	"\x05batch\x18, \x01(\v2\x19.altmail.command.v1.BatchH\x00R\x05batch\x128\n" +
 	"\bput_node\x18< \x01(\v2\x1b.altmail.command.v1.PutNodeH\x00R\aputNode\x12A\n" +
 	"\vremove_node\x18= \x01(\v2\x1e.altmail.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12;\n" +
@@ -6835,7 +6925,7 @@ const file_command_proto_rawDesc = "" +
 	"\x06Effect\x125\n" +
 	"\x04once\x18\x01 \x01(\v2!.altmail.command.v1.Filtered.MarkR\x04once\x12/\n" +
 	"\x04send\x18\x02 \x01(\v2\x1b.altmail.command.v1.EnqueueR\x04send\x125\n" +
-	"\x04copy\x18\x03 \x01(\v2!.altmail.command.v1.Filtered.CopyR\x04copy\"\xf5\x01\n" +
+	"\x04copy\x18\x03 \x01(\v2!.altmail.command.v1.Filtered.CopyR\x04copy\"\x98\x02\n" +
 	"\x06Append\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\rR\amailbox\x126\n" +
@@ -6844,7 +6934,10 @@ const file_command_proto_rawDesc = "" +
 	"\x0freplace_mailbox\x18\x05 \x01(\rR\x0ereplaceMailbox\x12\x1f\n" +
 	"\vsource_uids\x18\x06 \x03(\rR\n" +
 	"sourceUids\x12\x1b\n" +
-	"\tkeep_uids\x18\a \x01(\bR\bkeepUids\"\x9b\x03\n" +
+	"\tkeep_uids\x18\a \x01(\bR\bkeepUids\x12!\n" +
+	"\fmailbox_name\x18\b \x01(\fR\vmailboxName\"@\n" +
+	"\x05Batch\x127\n" +
+	"\bcommands\x18\x01 \x03(\v2\x1b.altmail.command.v1.CommandR\bcommands\"\x9b\x03\n" +
 	"\n" +
 	"StoreFlags\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
@@ -6866,7 +6959,7 @@ const file_command_proto_rawDesc = "" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\rR\amailbox\x120\n" +
 	"\x04uids\x18\x03 \x03(\v2\x1c.altmail.command.v1.UIDRangeR\x04uids\x12\x10\n" +
-	"\x03any\x18\x04 \x01(\bR\x03any\"\xd1\x01\n" +
+	"\x03any\x18\x04 \x01(\bR\x03any\"\xf2\x01\n" +
 	"\x04Copy\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\rR\amailbox\x120\n" +
@@ -6874,7 +6967,9 @@ const file_command_proto_rawDesc = "" +
 	"\x06target\x18\x04 \x01(\rR\x06target\x12\x12\n" +
 	"\x04move\x18\x05 \x01(\bR\x04move\x12\x12\n" +
 	"\x04drop\x18\x06 \x01(\rR\x04drop\x12#\n" +
-	"\rdrop_keywords\x18\a \x01(\bR\fdropKeywords\"\xd2\x01\n" +
+	"\rdrop_keywords\x18\a \x01(\bR\fdropKeywords\x12\x1f\n" +
+	"\vtarget_name\x18\b \x01(\fR\n" +
+	"targetName\"\xd2\x01\n" +
 	"\rCreateMailbox\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12,\n" +
 	"\x04name\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\x04name\x12\x1f\n" +
@@ -7172,7 +7267,7 @@ const file_command_proto_rawDesc = "" +
 	"\x05TOKEN\x10\x03\x12\v\n" +
 	"\aSETTING\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xd2\x03\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\x88\x04\n" +
 	"\x06Result\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06modseq\x18\x02 \x01(\x04R\x06modseq\x122\n" +
@@ -7188,7 +7283,8 @@ const file_command_proto_rawDesc = "" +
 	"\aattempt\x18\v \x01(\rR\aattempt\x12\x12\n" +
 	"\x04time\x18\f \x01(\x04R\x04time\x12\x12\n" +
 	"\x04hold\x18\r \x01(\rR\x04hold\x12\x14\n" +
-	"\x05alert\x18\x0e \x01(\bR\x05alert\"\x9d\x01\n" +
+	"\x05alert\x18\x0e \x01(\bR\x05alert\x124\n" +
+	"\aresults\x18\x0f \x03(\v2\x1a.altmail.command.v1.ResultR\aresults\"\x9d\x01\n" +
 	"\x06Stored\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x10\n" +
@@ -7241,7 +7337,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 81)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -7263,74 +7359,75 @@ var file_command_proto_goTypes = []any{
 	(*Deliver)(nil),              // 17: altmail.command.v1.Deliver
 	(*Filtered)(nil),             // 18: altmail.command.v1.Filtered
 	(*Append)(nil),               // 19: altmail.command.v1.Append
-	(*StoreFlags)(nil),           // 20: altmail.command.v1.StoreFlags
-	(*Expunge)(nil),              // 21: altmail.command.v1.Expunge
-	(*Copy)(nil),                 // 22: altmail.command.v1.Copy
-	(*CreateMailbox)(nil),        // 23: altmail.command.v1.CreateMailbox
-	(*DeleteMailbox)(nil),        // 24: altmail.command.v1.DeleteMailbox
-	(*RenameMailboxes)(nil),      // 25: altmail.command.v1.RenameMailboxes
-	(*Subscribe)(nil),            // 26: altmail.command.v1.Subscribe
-	(*TouchRecent)(nil),          // 27: altmail.command.v1.TouchRecent
-	(*Purge)(nil),                // 28: altmail.command.v1.Purge
-	(*OpenHandoff)(nil),          // 29: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),         // 30: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),             // 31: altmail.command.v1.BodyLost
-	(*Jump)(nil),                 // 32: altmail.command.v1.Jump
-	(*SetMetadata)(nil),          // 33: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),               // 34: altmail.command.v1.SetACL
-	(*BeginImport)(nil),          // 35: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),         // 36: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),           // 37: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),              // 38: altmail.command.v1.Enqueue
-	(*Begin)(nil),                // 39: altmail.command.v1.Begin
-	(*Claim)(nil),                // 40: altmail.command.v1.Claim
-	(*Finish)(nil),               // 41: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),          // 42: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),           // 43: altmail.command.v1.SetSending
-	(*PutScript)(nil),            // 44: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),         // 45: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),             // 46: altmail.command.v1.SetLevel
-	(*PutNode)(nil),              // 47: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 48: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 49: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 50: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 51: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 52: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 53: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 54: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 55: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 56: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 57: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 58: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 59: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 60: altmail.command.v1.RemoveAddress
-	(*ShredAccount)(nil),         // 61: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 62: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 63: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 64: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 65: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 66: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 67: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 68: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 69: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 70: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 71: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 72: altmail.command.v1.Result
-	(*Stored)(nil),               // 73: altmail.command.v1.Stored
-	(*Changed)(nil),              // 74: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 75: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 76: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 77: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 78: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 79: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 80: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 81: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 82: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 83: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 84: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 85: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 86: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 87: altmail.command.v1.Reseal.Item
+	(*Batch)(nil),                // 20: altmail.command.v1.Batch
+	(*StoreFlags)(nil),           // 21: altmail.command.v1.StoreFlags
+	(*Expunge)(nil),              // 22: altmail.command.v1.Expunge
+	(*Copy)(nil),                 // 23: altmail.command.v1.Copy
+	(*CreateMailbox)(nil),        // 24: altmail.command.v1.CreateMailbox
+	(*DeleteMailbox)(nil),        // 25: altmail.command.v1.DeleteMailbox
+	(*RenameMailboxes)(nil),      // 26: altmail.command.v1.RenameMailboxes
+	(*Subscribe)(nil),            // 27: altmail.command.v1.Subscribe
+	(*TouchRecent)(nil),          // 28: altmail.command.v1.TouchRecent
+	(*Purge)(nil),                // 29: altmail.command.v1.Purge
+	(*OpenHandoff)(nil),          // 30: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),         // 31: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),             // 32: altmail.command.v1.BodyLost
+	(*Jump)(nil),                 // 33: altmail.command.v1.Jump
+	(*SetMetadata)(nil),          // 34: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),               // 35: altmail.command.v1.SetACL
+	(*BeginImport)(nil),          // 36: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),         // 37: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),           // 38: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),              // 39: altmail.command.v1.Enqueue
+	(*Begin)(nil),                // 40: altmail.command.v1.Begin
+	(*Claim)(nil),                // 41: altmail.command.v1.Claim
+	(*Finish)(nil),               // 42: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),          // 43: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),           // 44: altmail.command.v1.SetSending
+	(*PutScript)(nil),            // 45: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),         // 46: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),             // 47: altmail.command.v1.SetLevel
+	(*PutNode)(nil),              // 48: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),           // 49: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),             // 50: altmail.command.v1.PutToken
+	(*UseToken)(nil),             // 51: altmail.command.v1.UseToken
+	(*PutDomain)(nil),            // 52: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),         // 53: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),           // 54: altmail.command.v1.AddAccount
+	(*Credential)(nil),           // 55: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),     // 56: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),             // 57: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),        // 58: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),     // 59: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),           // 60: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),        // 61: altmail.command.v1.RemoveAddress
+	(*ShredAccount)(nil),         // 62: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 63: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 64: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 65: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 66: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 67: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 68: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 69: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 70: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 71: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 72: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 73: altmail.command.v1.Result
+	(*Stored)(nil),               // 74: altmail.command.v1.Stored
+	(*Changed)(nil),              // 75: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 76: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 77: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 78: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 79: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 80: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 81: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 82: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 83: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 84: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 85: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 86: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 87: altmail.command.v1.Finish.Recipient
+	(*Reseal_Item)(nil),          // 88: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -7339,113 +7436,116 @@ var file_command_proto_depIdxs = []int32{
 	16,  // 3: altmail.command.v1.Command.close_account:type_name -> altmail.command.v1.CloseAccount
 	17,  // 4: altmail.command.v1.Command.deliver:type_name -> altmail.command.v1.Deliver
 	19,  // 5: altmail.command.v1.Command.append:type_name -> altmail.command.v1.Append
-	20,  // 6: altmail.command.v1.Command.store_flags:type_name -> altmail.command.v1.StoreFlags
-	21,  // 7: altmail.command.v1.Command.expunge:type_name -> altmail.command.v1.Expunge
-	22,  // 8: altmail.command.v1.Command.copy:type_name -> altmail.command.v1.Copy
-	23,  // 9: altmail.command.v1.Command.create_mailbox:type_name -> altmail.command.v1.CreateMailbox
-	24,  // 10: altmail.command.v1.Command.delete_mailbox:type_name -> altmail.command.v1.DeleteMailbox
-	25,  // 11: altmail.command.v1.Command.rename_mailboxes:type_name -> altmail.command.v1.RenameMailboxes
-	26,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
-	27,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
-	28,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
-	29,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
-	30,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
-	31,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	32,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	33,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	34,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	35,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	36,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	37,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	38,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	39,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	40,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	41,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	42,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	43,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	46,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	44,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	45,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
-	47,  // 33: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	48,  // 34: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	49,  // 35: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	50,  // 36: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	51,  // 37: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	52,  // 38: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	53,  // 39: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	55,  // 40: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	57,  // 41: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	58,  // 42: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	59,  // 43: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	60,  // 44: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	62,  // 45: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	65,  // 46: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	61,  // 47: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	56,  // 48: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	63,  // 49: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	64,  // 50: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	66,  // 51: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	67,  // 52: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	68,  // 53: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	69,  // 54: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	70,  // 55: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	71,  // 56: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	75,  // 57: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 58: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 59: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	23,  // 60: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	76,  // 61: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	77,  // 62: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 63: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	78,  // 64: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	79,  // 65: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 66: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	13,  // 67: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 68: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 69: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 70: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 71: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 72: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	80,  // 73: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 74: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	81,  // 75: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	82,  // 76: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 77: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	83,  // 78: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	84,  // 79: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	85,  // 80: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	86,  // 81: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 82: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 83: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 84: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 85: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 86: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	54,  // 87: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	0,   // 88: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 89: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	54,  // 90: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 91: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	7,   // 92: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	87,  // 93: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 94: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	73,  // 95: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	74,  // 96: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 97: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	1,   // 98: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 99: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 100: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	23,  // 101: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 102: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	77,  // 103: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	38,  // 104: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	78,  // 105: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 106: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 107: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	108, // [108:108] is the sub-list for method output_type
-	108, // [108:108] is the sub-list for method input_type
-	108, // [108:108] is the sub-list for extension type_name
-	108, // [108:108] is the sub-list for extension extendee
-	0,   // [0:108] is the sub-list for field type_name
+	21,  // 6: altmail.command.v1.Command.store_flags:type_name -> altmail.command.v1.StoreFlags
+	22,  // 7: altmail.command.v1.Command.expunge:type_name -> altmail.command.v1.Expunge
+	23,  // 8: altmail.command.v1.Command.copy:type_name -> altmail.command.v1.Copy
+	24,  // 9: altmail.command.v1.Command.create_mailbox:type_name -> altmail.command.v1.CreateMailbox
+	25,  // 10: altmail.command.v1.Command.delete_mailbox:type_name -> altmail.command.v1.DeleteMailbox
+	26,  // 11: altmail.command.v1.Command.rename_mailboxes:type_name -> altmail.command.v1.RenameMailboxes
+	27,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
+	28,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
+	29,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
+	30,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
+	31,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
+	32,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
+	33,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	34,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	35,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	36,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	37,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	38,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	39,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	40,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	41,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	42,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	43,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	44,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	47,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	45,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	46,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	20,  // 33: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
+	48,  // 34: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	49,  // 35: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	50,  // 36: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	51,  // 37: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	52,  // 38: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	53,  // 39: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	54,  // 40: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	56,  // 41: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	58,  // 42: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	59,  // 43: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	60,  // 44: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	61,  // 45: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	63,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	66,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	62,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	57,  // 49: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	64,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	65,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	67,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	68,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	69,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	70,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	71,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	72,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	76,  // 58: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 59: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 60: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 61: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	77,  // 62: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	78,  // 63: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 64: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	79,  // 65: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	80,  // 66: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 67: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 68: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 69: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 70: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 71: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 72: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 73: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 74: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	81,  // 75: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 76: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	82,  // 77: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	83,  // 78: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 79: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	84,  // 80: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	85,  // 81: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	86,  // 82: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	87,  // 83: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 84: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 85: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	5,   // 86: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 87: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 88: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	55,  // 89: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	0,   // 90: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 91: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	55,  // 92: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 93: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	7,   // 94: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	88,  // 95: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 96: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	74,  // 97: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	75,  // 98: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 99: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	73,  // 100: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 101: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 102: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 103: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	24,  // 104: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 105: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	78,  // 106: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	39,  // 107: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	79,  // 108: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 109: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 110: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	111, // [111:111] is the sub-list for method output_type
+	111, // [111:111] is the sub-list for method input_type
+	111, // [111:111] is the sub-list for extension type_name
+	111, // [111:111] is the sub-list for extension extendee
+	0,   // [0:111] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -7486,6 +7586,7 @@ func file_command_proto_init() {
 		(*Command_SetLevel)(nil),
 		(*Command_PutScript)(nil),
 		(*Command_ChangeScript)(nil),
+		(*Command_Batch)(nil),
 		(*Command_PutNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_PutToken)(nil),
@@ -7512,22 +7613,22 @@ func file_command_proto_init() {
 		(*Command_DropRoot)(nil),
 	}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
-	file_command_proto_msgTypes[13].OneofWrappers = []any{}
-	file_command_proto_msgTypes[16].OneofWrappers = []any{}
+	file_command_proto_msgTypes[14].OneofWrappers = []any{}
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
-	file_command_proto_msgTypes[36].OneofWrappers = []any{}
-	file_command_proto_msgTypes[50].OneofWrappers = []any{}
-	file_command_proto_msgTypes[58].OneofWrappers = []any{}
-	file_command_proto_msgTypes[69].OneofWrappers = []any{}
+	file_command_proto_msgTypes[19].OneofWrappers = []any{}
+	file_command_proto_msgTypes[37].OneofWrappers = []any{}
+	file_command_proto_msgTypes[51].OneofWrappers = []any{}
+	file_command_proto_msgTypes[59].OneofWrappers = []any{}
 	file_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_command_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   81,
+			NumMessages:   82,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

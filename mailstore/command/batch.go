@@ -1,0 +1,43 @@
+package command
+
+import pb "altmail.se/altmail/mailstore/command/commandpb"
+
+// MaxBatch bounds the commands of one Batch.
+const MaxBatch = 512
+
+// checkBatch checks a Batch and the commands in it.
+func checkBatch(level uint32, b *pb.Batch) error {
+	if level < LevelBatch {
+		return invalidError("level of a batch")
+	}
+	if err := checkBetween("commands", len(b.GetCommands()), 1, MaxBatch); err != nil {
+		return err
+	}
+	for _, c := range b.Commands {
+		switch c.GetOp().(type) {
+		case *pb.Command_Append, *pb.Command_StoreFlags, *pb.Command_Expunge, *pb.Command_Copy,
+			*pb.Command_CreateMailbox, *pb.Command_Subscribe, *pb.Command_TouchRecent:
+		default:
+			return invalidError("operation in a batch")
+		}
+		if c.Level != 0 || c.As != nil {
+			return invalidError("level or actor in a batch")
+		}
+		if err := checkOperation(&pb.Command{Level: level, Op: c.Op}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkDestination checks the destination of an Append or a Copy. An actor cannot give a
+// name, because its needs refer to ids.
+func checkDestination(c *pb.Command, id uint32, name []byte) error {
+	if len(name) == 0 {
+		return nil
+	}
+	if c.Level < LevelBatch || c.As != nil || id != 0 {
+		return invalidError("destination by name")
+	}
+	return checkLength("name hash", name, 16)
+}
