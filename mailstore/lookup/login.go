@@ -44,8 +44,13 @@ const SettingLoginsClosed = "logins/held"
 // cluster.ErrUnavailable. With mailstore.ErrSuspended it also returns the Login, so
 // that the caller can reject a wrong password without revealing the suspension.
 func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
+	return r.LoginAt(ctx, user, r.Now())
+}
+
+// LoginAt is Login for a caller that needs only the changes acknowledged before an instant.
+func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Login, error) {
 	stale := false
-	if err := r.SyncDirectory(ctx); err != nil {
+	if err := r.SyncTo(ctx, cluster.Directory, since); err != nil {
 		if stale = r.cfg.Stale && errors.Is(err, cluster.ErrUnavailable); !stale {
 			return nil, err
 		}

@@ -62,7 +62,11 @@ type Config struct {
 type Reader struct {
 	cfg   Config
 	syncs sync.Map // cluster.GroupID → time.Time: when its last successful Sync began
-	zones sync.Map // minutes east (int32) → *time.Location
+	// instant is the latest Instant, and synced has the latest one at which each group's
+	// local state was current.
+	instant atomic.Uint64
+	synced  sync.Map // cluster.GroupID → *atomic.Uint64
+	zones   sync.Map // minutes east (int32) → *time.Location
 	// generation is raised to invalidate the accounts' cached plaintext.
 	generation atomic.Uint64
 	uids       *uidCache
@@ -141,10 +145,11 @@ func (r *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
 		ctx = limited
 	}
 	r.stats.syncs.Add(1)
-	begun := time.Now()
+	begun, at := time.Now(), r.Now()
 	err := g.ReadIndex(ctx)
 	if err == nil {
 		r.syncs.Store(id, begun)
+		r.RecordSync(id, at)
 		return nil
 	}
 	r.stats.failedSyncs.Add(1)
@@ -152,6 +157,42 @@ func (r *Reader) Sync(ctx context.Context, id cluster.GroupID) error {
 		err = fmt.Errorf("%w: %w", cluster.ErrUnavailable, err)
 	}
 	return err
+}
+
+// Instant orders events on this node. It is a counter, and depends on no clock.
+type Instant uint64
+
+// Now returns an Instant that is later than all earlier ones.
+func (r *Reader) Now() Instant { return Instant(r.instant.Add(1)) }
+
+// SyncTo waits until this node has applied every change that a group acknowledged before an
+// instant. Any read index that began later serves, also that of another caller.
+func (r *Reader) SyncTo(ctx context.Context, id cluster.GroupID, at Instant) error {
+	if r.IsSynced(id, at) {
+		return nil
+	}
+	return r.Sync(ctx, id)
+}
+
+// IsSynced reports whether SyncTo would return at once.
+func (r *Reader) IsSynced(id cluster.GroupID, at Instant) bool {
+	latest, ok := r.synced.Load(id)
+	return ok && latest.(*atomic.Uint64).Load() >= uint64(at)
+}
+
+// RecordSync records that this node has applied every change that a group acknowledged
+// before an instant. Besides a read index, the commit of a command proves that, if the
+// command was first proposed after the instant.
+func (r *Reader) RecordSync(id cluster.GroupID, at Instant) {
+	v, ok := r.synced.Load(id)
+	if !ok {
+		v, _ = r.synced.LoadOrStore(id, new(atomic.Uint64))
+	}
+	for latest := v.(*atomic.Uint64); ; {
+		if was := latest.Load(); was >= uint64(at) || latest.CompareAndSwap(was, uint64(at)) {
+			return
+		}
+	}
 }
 
 // SyncDirectory returns once this node's directory is at least as new as every change

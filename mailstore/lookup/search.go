@@ -84,7 +84,7 @@ func (x *indexedAccount) Contents(since mailstore.ModSeq, fn func(mailstore.Cont
 		case since == 0:
 			err = v.r.Messages(x.a.id, box.ID, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, each)
 		case box.HighestModSeq > since:
-			err = v.r.Changed(x.a.id, box.ID, since, each)
+			err = v.r.Changed(x.a.id, box.ID, since, state.Latest, each)
 		}
 		if err != nil {
 			return 0, err

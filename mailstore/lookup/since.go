@@ -65,7 +65,7 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 		return c, nil
 	}
 	var uids []mailstore.UID
-	err = v.r.Changed(v.a.id, id, since, func(row *state.MessageRow) error {
+	err = v.r.Changed(v.a.id, id, since, state.Latest, func(row *state.MessageRow) error {
 		uids = append(uids, row.UID)
 		return nil
 	})
@@ -74,7 +74,7 @@ func (v *View) Since(id mailstore.MailboxID, since mailstore.ModSeq) (Since, err
 	}
 	slices.Sort(uids) // they come by their modification sequences
 	c.Changed = mailstore.UIDSetOf(uids)
-	c.Vanished, err = v.r.Vanished(v.a.id, id, since)
+	c.Vanished, err = v.r.Vanished(v.a.id, id, since, state.Latest)
 	return c, err
 }
 
@@ -89,7 +89,7 @@ func (v *View) jumpedAfter(box *state.MailboxRow, since mailstore.ModSeq) (bool,
 		return false, nil
 	}
 	lost := true
-	err := v.r.Changed(v.a.id, box.ID, since, func(row *state.MessageRow) error {
+	err := v.r.Changed(v.a.id, box.ID, since, state.Latest, func(row *state.MessageRow) error {
 		lost = lost && row.ModSeq-since >= jumped
 		return nil
 	})

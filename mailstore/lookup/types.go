@@ -36,6 +36,8 @@ type Changes struct {
 	// HighestModSeq and UIDNext are those of the view.
 	HighestModSeq mailstore.ModSeq
 	UIDNext       mailstore.UID
+	// RecentFrom is the first UID that no session has seen as \Recent.
+	RecentFrom mailstore.UID
 	// Messages are those with a greater MODSEQ, new ones included, by UID.
 	Messages []mailstore.Message
 	// Vanished are the UIDs expunged since, in order; a superset is allowed

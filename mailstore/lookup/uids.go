@@ -135,7 +135,7 @@ func (v *View) uidRuns(row *state.MailboxRow) (mailstore.UIDSet, error) {
 // since, minus vanished ones. If the count differs from the mailbox's, UIDs were
 // skipped and the mailbox must be read.
 func (v *View) updateRuns(row *state.MailboxRow, old *uidEntry) (mailstore.UIDSet, error) {
-	gone, err := v.r.Vanished(v.a.id, row.ID, old.modseq)
+	gone, err := v.r.Vanished(v.a.id, row.ID, old.modseq, state.Latest)
 	if err != nil {
 		return nil, err
 	}

@@ -206,6 +206,13 @@ func (v *View) decodeMessage(row *state.MessageRow) error {
 // Changes returns a mailbox's changes after the modification sequence since, for a
 // session that is current up to it.
 func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes, error) {
+	return v.ChangesUpTo(id, since, state.Latest, 0)
+}
+
+// ChangesUpTo is Changes without those after upTo, which must not be below since. A message
+// that has changed again after upTo is left out, unless that would leave a gap among the new
+// messages. next is the UIDNEXT that the session knows.
+func (v *View) ChangesUpTo(id mailstore.MailboxID, since, upTo mailstore.ModSeq, next mailstore.UID) (Changes, error) {
 	var c Changes
 	if _, err := v.accountRow(); err != nil {
 		return c, err
@@ -217,14 +224,14 @@ func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes,
 	if !ok {
 		return c, mailstore.ErrNoMailbox
 	}
-	c.HighestModSeq, c.UIDNext = box.HighestModSeq, box.UIDNext
+	c.HighestModSeq, c.UIDNext, c.RecentFrom = box.HighestModSeq, box.UIDNext, box.RecentFrom
 	if since >= box.HighestModSeq {
 		// The state only advances (P3), so a view older than the session means that the
 		// mailbox was restored.
 		c.Reset = since > box.HighestModSeq
 		return c, nil
 	}
-	err = v.r.Changed(v.a.id, id, since, func(row *state.MessageRow) error {
+	err = v.r.Changed(v.a.id, id, since, upTo, func(row *state.MessageRow) error {
 		if err := v.decodeMessage(row); err != nil {
 			return err
 		}
@@ -234,7 +241,22 @@ func (v *View) Changes(id mailstore.MailboxID, since mailstore.ModSeq) (Changes,
 	if err != nil {
 		return c, err
 	}
-	c.Vanished, err = v.r.Vanished(v.a.id, id, since)
+	if c.Vanished, err = v.r.Vanished(v.a.id, id, since, upTo); err != nil || upTo >= box.HighestModSeq {
+		return c, err
+	}
+	known := sort.Search(len(c.Messages), func(i int) bool { return c.Messages[i].UID >= next })
+	c.HighestModSeq, c.UIDNext = upTo, next
+	if known < len(c.Messages) {
+		c.UIDNext = c.Messages[len(c.Messages)-1].UID + 1
+	}
+	if len(c.Messages)-known == int(c.UIDNext-next) {
+		return c, nil
+	}
+	c.Messages = c.Messages[:known]
+	err = v.Messages(id, mailstore.UIDSet{{First: next, Last: c.UIDNext - 1}}, func(m *mailstore.Message) error {
+		c.Messages = append(c.Messages, *m)
+		return nil
+	})
 	return c, err
 }
 

@@ -173,7 +173,7 @@ func TestImport(t *testing.T) {
 	do(adopt(alice, 2, 77, 40, 0), pb.Code_OK)
 	// A client that was in sync with the source learns of the expunges there.
 	before := r.m.Read()
-	vanished, err := before.Vanished(alice, 2, 0)
+	vanished, err := before.Vanished(alice, 2, 0, Latest)
 	if cerr := before.Close(); err != nil || cerr != nil {
 		t.Fatal(err, cerr)
 	}

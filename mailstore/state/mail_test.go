@@ -65,10 +65,10 @@ func TestDeliverStoreExpunge(t *testing.T) {
 	}
 	r.must(expunge(alice, Inbox, uids(4, 4), true))
 	r.read(func(rd *Reader) {
-		v, err := rd.Vanished(alice, Inbox, since)
+		v, err := rd.Vanished(alice, Inbox, since, Latest)
 		statetest.Equal(t, "vanished", v, []mailstore.Range{{First: 2, Last: 2}, {First: 4, Last: 4}})
 		statetest.Equal(t, "err", err, error(nil))
-		v, _ = rd.Vanished(alice, Inbox, since+1)
+		v, _ = rd.Vanished(alice, Inbox, since+1, Latest)
 		statetest.Equal(t, "vanished later", v, []mailstore.Range{{First: 4, Last: 4}})
 		u, err := rd.UIDs(alice, Inbox)
 		statetest.Equal(t, "uids", u, []mailstore.UID{1, 3})

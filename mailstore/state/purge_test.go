@@ -116,9 +116,9 @@ func TestVanishedMerges(t *testing.T) {
 	}
 	statetest.Equal(t, "old ones merged", rows(), 10)
 	r.read(func(rd *Reader) {
-		v, err := rd.Vanished(alice, Inbox, 0)
+		v, err := rd.Vanished(alice, Inbox, 0, Latest)
 		statetest.Equal(t, "all", []any{v, err}, []any{[]mailstore.Range{{First: 1, Last: 19}}, nil})
-		v, err = rd.Vanished(alice, Inbox, since)
+		v, err = rd.Vanished(alice, Inbox, since, Latest)
 		statetest.Equal(t, "late ones", []any{len(v), err}, []any{9, nil})
 	})
 	// A merged row that is full is left alone.

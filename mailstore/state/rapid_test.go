@@ -157,14 +157,14 @@ func dumpAccount(r *Reader, id mailstore.AccountID, since uint64) (string, error
 			return "", fmt.Errorf("contents: %d of %d: %w", n, len(ids), err)
 		}
 		var changed []string
-		if err := r.Changed(id, m.ID, mailstore.ModSeq(since), func(w *MessageRow) error {
+		if err := r.Changed(id, m.ID, mailstore.ModSeq(since), Latest, func(w *MessageRow) error {
 			changed = append(changed, fmt.Sprintf("%d/%d", w.ModSeq, w.UID))
 			return nil
 		}); err != nil {
 			return "", err
 		}
 		slices.Sort(changed)
-		ranges, err := r.Vanished(id, m.ID, mailstore.ModSeq(since))
+		ranges, err := r.Vanished(id, m.ID, mailstore.ModSeq(since), Latest)
 		if err != nil {
 			return "", err
 		}

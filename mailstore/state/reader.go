@@ -194,15 +194,18 @@ func (r *Reader) UIDRuns(a mailstore.AccountID, box mailstore.MailboxID, exists 
 	return out, machine.CloseIter(it, nil)
 }
 
-// Changed calls fn for the messages whose modification sequence is greater
-// than since, by ascending UID. It finds them by the modification sequence
-// index, not in the mailbox. The row is reused.
-func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since mailstore.ModSeq, fn func(*MessageRow) error) error {
-	prefix := mailboxKey(&r.Keys, nil, tabModSeq, a, box)
-	if since == 1<<64-1 {
+// Latest as the upper bound of Changed and Vanished leaves nothing out.
+const Latest mailstore.ModSeq = 1<<64 - 2
+
+// Changed calls fn for the messages whose modification sequence is greater than since and
+// at most upTo, by ascending UID. It finds them by the modification sequence index, not in
+// the mailbox. The row is reused.
+func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq, fn func(*MessageRow) error) error {
+	if since >= upTo {
 		return nil
 	}
-	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, since+1), machine.Upper(prefix))
+	prefix := mailboxKey(&r.Keys, nil, tabModSeq, a, box)
+	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, since+1), mailboxModSeqKey(&r.Keys, nil, tabModSeq, a, box, upTo+1))
 	if err != nil {
 		return err
 	}
@@ -247,13 +250,12 @@ func (r *Reader) Changed(a mailstore.AccountID, box mailstore.MailboxID, since m
 }
 
 // Vanished returns the UIDs that were expunged with a modification sequence
-// greater than since, merged. It may also name some expunged long before.
-func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since mailstore.ModSeq) ([]mailstore.Range, error) {
-	if since == 1<<64-1 {
+// greater than since and at most upTo, merged. It may also name some expunged long before.
+func (r *Reader) Vanished(a mailstore.AccountID, box mailstore.MailboxID, since, upTo mailstore.ModSeq) ([]mailstore.Range, error) {
+	if since >= upTo {
 		return nil, nil
 	}
-	prefix := mailboxKey(&r.Keys, nil, tabVanished, a, box)
-	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, since+1), machine.Upper(prefix))
+	it, err := r.Iter(mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, since+1), mailboxModSeqKey(&r.Keys, nil, tabVanished, a, box, upTo+1))
 	if err != nil {
 		return nil, err
 	}
