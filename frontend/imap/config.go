@@ -23,7 +23,7 @@ type Config struct {
 	Auth   sasl.Authenticator
 	// Confirm, if set, rechecks a login once Kick can find its session
 	// (auth.Authenticator).
-	Confirm func(ctx context.Context, id sasl.Identity) error
+	Confirm func(ctx context.Context, id sasl.Identity, at lookup.Instant) error
 	// FakeSecret derives the SCRAM salts of unknown users. It must be equal on all nodes
 	// (sasl.Options).
 	FakeSecret [32]byte

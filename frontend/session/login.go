@@ -27,7 +27,7 @@ type Logins struct {
 	// FakeSecret derives the SCRAM salts of unknown users (sasl.Options).
 	FakeSecret [32]byte
 	// Confirm, if set, rechecks a login once Kick can find its connection.
-	Confirm  func(ctx context.Context, id sasl.Identity) error
+	Confirm  func(ctx context.Context, id sasl.Identity, at lookup.Instant) error
 	Throttle Throttle          // nil for none
 	MailLog  *maillog.Log      // nil for none
 	Counts   *auth.LoginCounts // nil for none
@@ -70,9 +70,11 @@ type Dialogue struct {
 // success, the connection counts against the account. An account with too many
 // connections gets mailstore.ErrLimit.
 func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
+	var last lastMessage
 	for msg := d.Initial; ; {
 		var challenge []byte
 		var done bool
+		last = lastMessage{c.r.kicks.Load(), l.Lookup.Now()}
 		if challenge, done, err = l.stepExchange(c, d.Exchange, msg); err != nil || done {
 			break
 		}
@@ -81,7 +83,7 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 		}
 	}
 	if err == nil {
-		a, err = l.admitAccount(c, d)
+		a, err = l.admitAccount(c, d, last)
 	}
 	l.Counts.Add(c.protocol, err)
 	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange, err)
@@ -117,7 +119,13 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 	return challenge, done, err
 }
 
-func (l *Logins) admitAccount(c *Conn, d Dialogue) (*lookup.Account, error) {
+// lastMessage tells when the last message of an exchange had arrived.
+type lastMessage struct {
+	kicks uint64 // calls of Registry.Kick until then
+	at    lookup.Instant
+}
+
+func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Account, error) {
 	id, ok := d.Exchange.Identity()
 	if !ok {
 		return nil, sasl.ErrCredentials
@@ -138,7 +146,12 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue) (*lookup.Account, error) {
 		return nil, mailstore.ErrLimit
 	}
 	if l.Confirm != nil {
-		if err := l.Confirm(ctx, id); err != nil {
+		// The read index of the password check serves here too, unless a Kick has missed
+		// this connection since. The change that caused it may be newer.
+		if c.r.kicks.Load() != last.kicks {
+			last.at = l.Lookup.Now()
+		}
+		if err := l.Confirm(ctx, id, last.at); err != nil {
 			c.Logout()
 			return nil, err
 		}

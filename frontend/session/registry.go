@@ -58,6 +58,7 @@ type Registry struct {
 	log     *slog.Logger
 	closing chan struct{}
 	done    sync.WaitGroup
+	kicks   atomic.Uint64 // calls of Kick
 
 	mu        sync.Mutex
 	closed    bool
@@ -244,6 +245,7 @@ func (r *Registry) Sessions() []Info {
 
 // Kick ends the connections that match and returns how many.
 func (r *Registry) Kick(match func(Info) bool) (n int) {
+	r.kicks.Add(1)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range r.conns {

@@ -193,10 +193,10 @@ func hasIdentity(l *lookup.Login, id sasl.Identity) bool {
 }
 
 // Confirm rechecks a login once its session can be found and kicked. An exchange may
-// last minutes and uses credentials read at its start. Confirm returns the same errors
-// as Plain.
-func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity) error {
-	l, err := a.lookup.Login(ctx, id.Address)
+// last minutes and uses credentials read at its start. Confirm sees the changes that were
+// acknowledged before an instant, and returns the same errors as Plain.
+func (a *Authenticator) Confirm(ctx context.Context, id sasl.Identity, at lookup.Instant) error {
+	l, err := a.lookup.LoginAt(ctx, id.Address, at)
 	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && (l.Account != id.Account || !hasIdentity(l, id)) {
 		return sasl.ErrCredentials
 	}
