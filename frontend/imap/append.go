@@ -49,8 +49,8 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 	exceeds := func(q lookup.Quota) bool {
 		return q.LimitBytes != 0 && q.UsedBytes+total > q.LimitBytes+freed || q.LimitMessages != 0 && q.UsedMessages+count > q.LimitMessages
 	}
-	if exceeds(q) {
-		// Space may have been freed through another node (H8).
+	if exceeds(s.pipeline.projectQuota(q)) {
+		// Space may have been freed through another node (H8), or by an earlier command.
 		c := call{s: s, ctx: s.ctx}
 		if err := c.syncOwner(to.owner); err != nil {
 			return err
@@ -73,7 +73,7 @@ func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name s
 		l.Grow = func(data []byte) ([]byte, error) {
 			data, err := s.growLiteral(data, size)
 			if err != nil {
-				s.giveBack(s.reserved) // the reader drops all literals of the command
+				s.unchargeMemory(s.reserved) // the reader drops all literals of the command
 			}
 			return data, err
 		}
@@ -104,9 +104,6 @@ type target struct {
 // appendTo returns the destination mailbox and its quota.
 func (s *clientSession) appendTo(name string) (found, lookup.Quota, error) {
 	c := call{s: s, ctx: s.ctx}
-	if err := c.refreshNames(); err != nil {
-		return found{}, lookup.Quota{}, err
-	}
 	v := s.account.Read()
 	defer v.Close()
 	box, err := v.MailboxByName(name)
@@ -128,7 +125,7 @@ func (s *clientSession) appendTo(name string) (found, lookup.Quota, error) {
 }
 
 // appendBox returns the named mailbox as it was when this command's literals were
-// accepted. Apply checks that it still exists.
+// accepted. Apply looks it up again.
 func (c *call) appendBox(name string) (found, error) {
 	if t := c.s.target; t.owner != nil && t.name == name {
 		return t.found, nil
@@ -159,27 +156,30 @@ func cmdAppend(c *call) error {
 	if err != nil {
 		return err
 	}
-	done, err := s.srv.cfg.Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
-	if errors.Is(err, mailstore.ErrNoMailbox) {
-		if to, err = c.madeAgain(a.Mailbox, &to); err == nil {
-			done, err = s.srv.cfg.Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
+	batch := s.openPipeline().batch
+	appended := batch.Append(to.owner, s.toDestination(&to), msgs)
+	if s.isSelected(to.owner, to.box.ID) && !s.rev2 && !s.box.readOnly && !s.notify.mutesSelected() {
+		batch.TouchRecent(to.box.ID) // this session is about to announce them
+	}
+	c.finish = func() error {
+		done, err := appended(c.ctx)
+		if errors.Is(err, mailstore.ErrNoMailbox) {
+			return errTryCreate
 		}
-	}
-	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return no(goimap.ResponseCodeTryCreate, "No such mailbox")
-	}
-	if err != nil {
-		return err
-	}
-	for i := range msgs {
-		s.srv.stats.appended.Add(uint64(len(msgs[i].Raw)))
-	}
-	if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
-		c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
-	}
-	if s.isSelected(to.owner, to.box.ID) {
-		s.stale = true
-		s.notify.recordOwnMessages(done.UIDs)
+		if err != nil {
+			return err
+		}
+		for i := range msgs {
+			s.srv.stats.appended.Add(uint64(len(msgs[i].Raw)))
+		}
+		if to.rights.Has(mailstore.RightRead) { // RFC 4315 section 3: only for a readable mailbox
+			c.code = withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs)))
+		}
+		if s.isSelected(to.owner, done.Mailbox) {
+			s.recordOwnChange(done.ModSeq)
+			s.notify.recordOwnMessages(done.UIDs)
+		}
+		return nil
 	}
 	return nil
 }

@@ -3,9 +3,11 @@ package imap
 import (
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -52,7 +54,7 @@ func TestAppendOvertaken(t *testing.T) {
 	b.fill("INBOX", 1)
 	b.ok("SELECT INBOX")
 	b.ok("COPY 1 box")
-	for box, n := range map[string]string{"old": "1", "box": "2"} {
+	for box, n := range map[string]string{"old": "0", "box": "2"} {
 		if got := strings.Join(b.ok("STATUS "+box+" (MESSAGES)"), " "); !strings.Contains(got, "MESSAGES "+n) {
 			t.Errorf("%s: %s, want %s messages", box, got, n)
 		}
@@ -115,24 +117,33 @@ func TestAppendAfterQuotaChange(t *testing.T) {
 // TestOutdatedMailboxName checks that a command acts on the mailbox that has the name now,
 // although this node has not yet applied that the former one was renamed.
 func TestOutdatedMailboxName(t *testing.T) {
-	for _, command := range []string{"APPEND Work {14+}\r\nSubject: x\r\n\r\n", "COPY 1 Work", "MOVE 1 Work", "SETACL Work bob@example.org lr"} {
-		k := newKitWith(t, storetest.Options{MaxAge: time.Nanosecond}, nil)
-		c := k.login("alice")
-		c.fill("INBOX", 1)
+	commands := []string{"APPEND Work" + shortMessage, "COPY 1 Work", "MOVE 1 Work", "REPLACE 1 Work" + shortMessage, "SETACL Work bob@example.org lr"}
+	for i, cmd := range slices.Repeat(commands, 2) {
+		k := newKitWith(t, storetest.Options{Level: storetest.LevelBatch - uint32(i/len(commands))}, nil)
+		c, other := k.login("alice"), k.login("alice")
 		c.ok("CREATE Work")
 		c.ok("SELECT INBOX")
-		other := k.login("alice")
-		g := k.stack.Solo(k.stack.Open(k.alice).Group())
-		g.OnRead(func() error {
-			g.OnRead(nil)
-			other.ok("RENAME Work Private")
-			other.ok("CREATE Work")
+		c.fill("INBOX", 1)
+		g := k.mailGroup()
+		var renamed atomic.Bool
+		catchUp := func() error {
+			if !renamed.Swap(true) {
+				other.ok("RENAME Work Private")
+				other.ok("CREATE Work")
+			}
 			return nil
+		}
+		g.OnRead(catchUp)
+		g.Before(func(p cluster.Proposal) error {
+			if storetest.CountChanges(p) == 0 {
+				return nil
+			}
+			return catchUp()
 		})
-		c.ok(command)
+		c.ok(cmd)
 		got := strings.Join(append(c.ok("STATUS Private (MESSAGES)"), c.ok("GETACL Private")...), " ")
 		if !strings.Contains(got, "MESSAGES 0") || strings.Contains(got, "bob") {
-			t.Errorf("%q changed the renamed mailbox: %s", command, got)
+			t.Errorf("%q changed the renamed mailbox: %s", cmd, got)
 		}
 	}
 }

@@ -5,10 +5,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	goimap "github.com/emersion/go-imap/v2"
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/membudget"
 )
 
 // Estimated CPU time of the work that no meter measures.
@@ -28,6 +30,65 @@ func commandCPU(f *imapwire.Frame) time.Duration {
 		cpu += time.Duration(f.Literals[i].Size) * cpuPerLiteralByte
 	}
 	return cpu
+}
+
+// beginWork pays for a command. A whole pipeline counts as one running command.
+func (s *clientSession) beginWork(f *imapwire.Frame) {
+	if s.budget == nil || s.running != nil || f.Name == "IDLE" { // which waits rather than runs
+		s.budget.Work(s.ctx, commandCPU(f))
+		return
+	}
+	s.running = s.budget
+	s.running.Begin(s.ctx, commandCPU(f), 0) // Piece pays for messages
+}
+
+// endWork records that no command is running.
+func (s *clientSession) endWork() {
+	if s.running != nil {
+		s.running.End()
+		s.running = nil
+	}
+}
+
+// chargeMemory charges n bytes of the current command to the memory budget of incoming
+// messages. A pipeline grows only into spare memory, and never waits for any.
+func (s *clientSession) chargeMemory(n int64) error {
+	p := s.pipeline
+	if p == nil || p.reserved+s.reserved+n > maxPipelineOctets || !s.srv.memory.TakeSpare(s.sender(), n) {
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+		if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.cfg.Limits.Quorum) {
+			return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
+		}
+	}
+	s.reserved += n
+	return nil
+}
+
+// unchargeMemory releases n bytes that chargeMemory charged to the current command.
+func (s *clientSession) unchargeMemory(n int64) {
+	s.releaseBytes(n)
+	s.reserved -= n
+}
+
+func (s *clientSession) releaseBytes(n int64) {
+	if n > 0 {
+		s.srv.memory.Release(s.sender(), n)
+	}
+}
+
+func (s *clientSession) sender() membudget.Sender {
+	return membudget.Sender{Class: membudget.Any, Account: uint64(s.account.ID())}
+}
+
+// releaseMemory releases what the literals of the current command hold.
+func (s *clientSession) releaseMemory() {
+	s.target, s.upload = target{}, membudget.Pace{}
+	if s.reserved > 0 {
+		s.unchargeMemory(s.reserved)
+		s.frame.Reset()
+	}
 }
 
 // Piece implements commit.Pacer for the account that is logged in.

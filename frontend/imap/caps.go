@@ -146,3 +146,15 @@ func (s *clientSession) enableCondstore() {
 		s.highestModSeq(s.box.announcedModSeq())
 	}
 }
+
+// enableCondstoreInOrder is enableCondstore for a pipelined command. The responses to earlier
+// commands must not change.
+func (s *clientSession) enableCondstoreInOrder() error {
+	if !s.condst {
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+	}
+	s.enableCondstore()
+	return nil
+}

@@ -18,6 +18,10 @@ func (c *call) catenateMessages(msgs []imapwire.AppendMessage) error {
 		if msgs[i].Parts == nil {
 			continue
 		}
+		// A part may be a message of an earlier command.
+		if err := c.s.finishPipeline(); err != nil {
+			return err
+		}
 		raw, err := c.joinParts(msgs[i].Parts)
 		if err != nil {
 			return err
@@ -105,7 +109,7 @@ func (c *call) urlContent(u *imapwire.MessageURL) (owner *lookup.Account, conten
 	switch {
 	case u.Mailbox != "":
 		var f found
-		if err = c.refreshNames(); err == nil {
+		if err = c.syncOwner(s.account); err == nil {
 			f, err = c.findMailbox(u.Mailbox, mailstore.RightRead)
 		}
 		owner, box = f.owner, f.box

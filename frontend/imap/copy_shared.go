@@ -66,11 +66,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 		return nil
 	}
 	c.reportMoved(&done, to)
-	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
-		return err
-	}
-	c.highest = true
-	return nil
+	return c.reportExpunged()
 }
 
 // reportMoved sends the UID mapping of moved messages before they are expunged (RFC 6851
@@ -88,7 +84,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	if err := s.chargeMemory(size); err != nil {
 		return err
 	}
-	defer s.giveBack(size)
+	defer s.unchargeMemory(size)
 	var msgs []commit.AppendMessage
 	var source []mailstore.UID
 	for i := range rows {
@@ -112,7 +108,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	}
 	res, err := s.srv.cfg.Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		return no(goimap.ResponseCodeTryCreate, "No such mailbox")
+		return errTryCreate
 	}
 	if err != nil {
 		return err

@@ -33,6 +33,21 @@ var (
 	errTooManyLogins = errors.New("too many failed logins")
 )
 
+// errTryCreate answers a command whose destination does not exist (RFC 9051 section 6.3.12).
+var errTryCreate = no(goimap.ResponseCodeTryCreate, "No such mailbox")
+
+// explainMissingMailbox tells which mailbox was missing in a change that takes messages from
+// the selected one to another. It returns other errors unchanged.
+func (s *clientSession) explainMissingMailbox(err error) error {
+	if !errors.Is(err, mailstore.ErrNoMailbox) {
+		return err
+	}
+	if _, err := s.box.owner.MailboxByID(s.box.id); err != nil {
+		return errBoxGone
+	}
+	return errTryCreate
+}
+
 // isBad reports whether an error is answered with BAD.
 func isBad(err error) bool {
 	var syn *imapwire.SyntaxError
@@ -46,13 +61,17 @@ type connError struct{ err error }
 func (e *connError) Error() string { return e.err.Error() }
 func (e *connError) Unwrap() error { return e.err }
 
+// breaksOutput reports whether no further response can be sent after an error.
+func breaksOutput(err error) bool {
+	return err != nil && (errors.Is(err, errCutShort) || errors.As(err, new(*connError)))
+}
+
 // isFatal reports whether an error ends the connection.
 func isFatal(err error) bool {
 	if err == nil {
 		return false
 	}
-	var ce *connError
-	if errors.As(err, &ce) {
+	if breaksOutput(err) {
 		return true
 	}
 	for _, f := range fatalErrors {
@@ -63,7 +82,7 @@ func isFatal(err error) bool {
 	return false
 }
 
-var fatalErrors = []error{errLogout, errCutShort, errBoxGone, errShutdown, errKicked, errLoginDue,
+var fatalErrors = []error{errLogout, errBoxGone, errShutdown, errKicked, errLoginDue,
 	errTooManyLogins, errIdleOver, imapwire.ErrTooMuch}
 
 // answers maps errors of lower packages to responses; the first match wins. RFC 5530

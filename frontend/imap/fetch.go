@@ -71,13 +71,21 @@ func cmdFetch(c *call) error {
 		return err
 	}
 	s := c.s
+	if q.Vanished || q.ChangedSince != nil || q.Partial != nil {
+		// These look at more than the messages of the set.
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+	}
 	if q.Vanished {
 		if err := c.reportVanishedEarlier(&q); err != nil {
 			return err
 		}
 	}
 	f := fetcher{c: c, s: s}
-	f.planItems(&q)
+	if err := f.planItems(&q); err != nil {
+		return err
+	}
 	uids, missing, err := c.resolveSet(q.Set)
 	if err == nil && q.Partial != nil {
 		if uids, err = c.selectPartial(uids, *q.Partial); err == nil && q.ChangedSince == nil && s.exceedsMessageLimit(uids) {
@@ -97,9 +105,22 @@ func cmdFetch(c *call) error {
 	if err := f.sendBatches(uids, since); err != nil {
 		return err
 	}
-	if len(f.seen) > 0 {
-		f.storeSeen()
+	if len(f.seen) == 0 && s.pipeline == nil {
+		return f.explainOmissions(missing)
 	}
+	storeSeen := f.queueSeen()
+	f.atts, f.rows = nil, nil
+	c.finish = func() error {
+		storeSeen()
+		return f.explainOmissions(missing)
+	}
+	return nil
+}
+
+// explainOmissions returns the error for the messages that were not sent. missing is set if
+// one was known to be expunged.
+func (f *fetcher) explainOmissions(missing bool) error {
+	c := f.c
 	switch {
 	case f.damaged != nil:
 		return f.damaged
@@ -113,7 +134,7 @@ func cmdFetch(c *call) error {
 }
 
 // planItems analyzes the requested items.
-func (f *fetcher) planItems(q *imapwire.Fetch) {
+func (f *fetcher) planItems(q *imapwire.Fetch) error {
 	// Items without a section are answered once, however often they are named.
 	f.atts = q.Atts[:0]
 	for _, a := range q.Atts {
@@ -130,7 +151,9 @@ func (f *fetcher) planItems(q *imapwire.Fetch) {
 		return false
 	}
 	if q.ChangedSince != nil || has(imapwire.FetchModSeq) {
-		f.s.enableCondstore()
+		if err := f.s.enableCondstoreInOrder(); err != nil {
+			return err
+		}
 	}
 	if f.s.condst && q.ChangedSince != nil && !has(imapwire.FetchModSeq) {
 		// RFC 7162 section 3.1.4.1.
@@ -151,6 +174,7 @@ func (f *fetcher) planItems(q *imapwire.Fetch) {
 			f.markSeen = !f.s.box.readOnly && f.s.box.rights.Has(mailstore.RightSeen)
 		}
 	}
+	return nil
 }
 
 // sendBatches sends the requested data in batches.
@@ -313,18 +337,25 @@ func (c *call) forEachRow(uids mailstore.UIDSet, fn func(*mailstore.Message) err
 // seenChange is the flag change caused by reading a message.
 var seenChange = commit.FlagChange{Mode: commit.Add, Flags: mailstore.FlagSeen}
 
-// storeSeen sets \Seen on the fetched messages (RFC 9051 section 6.4.5). The new flags
-// are sent when the command ends. Without a quorum the client can still read.
-func (f *fetcher) storeSeen() {
-	s := f.s
-	// Send the requested data before waiting for the commit.
-	if s.w.Flush() != nil {
-		return // loop handles the error
+// queueSeen queues the change that sets \Seen on the fetched messages (RFC 9051 section 6.4.5),
+// and returns a function that waits for it. The new flags are sent when the command ends.
+// Without a quorum the client can still read.
+func (f *fetcher) queueSeen() (wait func()) {
+	if len(f.seen) == 0 {
+		return func() {}
 	}
-	s.stale = true
-	_, err := s.srv.cfg.Commit.Store(f.c.ctx, s.box.owner, s.box.id, f.seen, seenChange)
-	if err != nil {
-		s.srv.stats.unavailable.Add(1)
-		s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
+	s := f.s
+	p := s.openPipeline()
+	p.willReport(f.seen)
+	stored := p.batch.Store(s.box.owner, s.box.id, f.seen, seenChange)
+	return func() {
+		res, err := stored(f.c.ctx)
+		if s.stale = true; len(res.Changed) > 0 {
+			s.recordOwnChange(res.ModSeq)
+		}
+		if err != nil {
+			s.srv.stats.unavailable.Add(1)
+			s.w.Status("*", goimap.StatusResponseTypeNo, goimap.ResponseCodeUnavailable, `\Seen could not be stored at this time`)
+		}
 	}
 }

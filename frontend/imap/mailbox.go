@@ -49,13 +49,17 @@ next:
 	if use != 0 && c.s.isShared(owner) {
 		return no(codeUseAttr, "Only the owner can set a special use")
 	}
-	id, err := c.s.srv.cfg.Commit.Create(c.ctx, owner, inner, use)
-	if err != nil {
-		return err
+	created := c.s.openPipeline().batch.Create(owner, inner, use)
+	c.finish = func() error {
+		id, err := created(c.ctx)
+		if err != nil {
+			return err
+		}
+		c.s.notify.recordOwnNames(name)
+		c.reportNormalizedName("", name)
+		c.code = withArgs(codeMailboxID, "(%s)", c.s.objectID(owner, id)) // RFC 8474 section 4.2
+		return nil
 	}
-	c.s.notify.recordOwnNames(name)
-	c.reportNormalizedName("", name)
-	c.code = withArgs(codeMailboxID, "(%s)", c.s.objectID(owner, id)) // RFC 8474 section 4.2
 	return nil
 }
 
@@ -176,10 +180,14 @@ func (c *call) setSubscription(on bool) error {
 		return err
 	}
 	name = strings.TrimSuffix(name, "/")
-	if err := c.s.srv.cfg.Commit.Subscribe(c.ctx, c.s.account, name, on); err != nil {
+	subscribed := c.s.openPipeline().batch.Subscribe(name, on)
+	c.finish = func() error {
+		err := subscribed(c.ctx)
+		if err == nil {
+			c.s.notify.recordOwnNames(name)
+		}
 		return err
 	}
-	c.s.notify.recordOwnNames(name)
 	return nil
 }
 

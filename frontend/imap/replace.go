@@ -1,8 +1,6 @@
 package imap
 
 import (
-	"errors"
-
 	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
@@ -74,27 +72,16 @@ func cmdReplace(c *call) error {
 		// An atomic command can change only one account.
 		return no(goimap.ResponseCodeCannot, "Both mailboxes must belong to the same account")
 	}
-	done, err := s.srv.cfg.Commit.Replace(c.ctx, to.owner, to.box.ID, msg, s.box.id, old.UID)
+	done, err := s.srv.cfg.Commit.Replace(c.ctx, to.owner, s.toDestination(&to), msg, s.box.id, old.UID)
 	if err != nil {
 		s.stale = true
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			// One of the two is gone.
-			if _, berr := s.box.owner.MailboxByID(s.box.id); berr == nil {
-				return no(goimap.ResponseCodeTryCreate, "No such mailbox")
-			}
-			return errBoxGone
-		}
-		return err
+		return s.explainMissingMailbox(err)
 	}
 	s.srv.stats.appended.Add(uint64(len(msg.Raw)))
-	if s.isSelected(to.owner, to.box.ID) {
+	if s.isSelected(to.owner, done.Mailbox) {
 		s.notify.recordOwnMessages(done.UIDs)
 	}
 	// Section 4.3: send this before the EXPUNGE that it explains.
 	s.w.Status("*", goimap.StatusResponseTypeOK, withArgs(codeAppendUID, "%d %s", done.UIDValidity, imapwire.AppendSet(nil, numRanges(done.UIDs))), "Replacement is stored")
-	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
-		return err
-	}
-	c.highest = true
-	return nil
+	return c.reportExpunged()
 }

@@ -162,7 +162,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if b.readOnly {
 		c.code = codeReadOnly
 	} else {
-		s.touchRecent()
+		s.touchRecent(box.RecentFrom)
 	}
 	if stale {
 		w.Status("*", goimap.StatusResponseTypeOK, goimap.ResponseCodeAlert, "This server cannot reach the rest of its cluster: mailboxes are read-only and may be out of date")
@@ -196,13 +196,11 @@ func firstUnseen(v unseenReader, id mailstore.MailboxID) (first mailstore.UID, e
 	return first, err
 }
 
-// sync waits until this node has applied every acknowledged change (H7). It returns
-// true if that fails and the operator allows stale reads.
+// sync is syncOwner for the session's account (H7). It returns true if that fails and the
+// operator allows stale reads.
 func (c *call) sync() (stale bool, err error) {
-	ctx, cancel := c.quorumContext()
-	defer cancel()
-	err = c.s.account.Sync(ctx)
-	if err != nil && c.s.srv.cfg.StaleReads && (errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil) {
+	err = c.syncOwner(c.s.account)
+	if c.s.srv.cfg.StaleReads && errors.Is(err, cluster.ErrUnavailable) {
 		return true, nil
 	}
 	return false, err
@@ -215,9 +213,7 @@ func (c *call) ownMailbox(name string) (mailstore.Mailbox, error) {
 	if !errors.Is(err, mailstore.ErrNoMailbox) {
 		return box, err
 	}
-	ctx, cancel := c.quorumContext()
-	defer cancel()
-	if err := c.s.account.Sync(ctx); err != nil {
+	if err := c.syncOwner(c.s.account); err != nil {
 		return box, err
 	}
 	return c.s.account.Mailbox(name)
@@ -248,7 +244,7 @@ func cmdClose(c *call) error {
 	}
 	// RFC 4314 section 4: without the right it only closes.
 	if !c.s.box.readOnly && c.s.box.rights.Has(mailstore.RightExpunge) {
-		err := c.expunge(mailstore.Range{First: 1, Last: c.s.box.list.last()})
+		err := c.expungeAll()
 		// One that another client deleted is closed like any other.
 		if err != nil && !errors.Is(err, errBoxGone) && !errors.Is(err, mailstore.ErrNoMailbox) && !errors.Is(err, errNoneDeleted) {
 			return err
@@ -264,7 +260,13 @@ func cmdExpunge(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
-	return c.expungeAndReport(mailstore.Range{First: 1, Last: c.s.box.list.last()})
+	if !c.s.box.rights.Has(mailstore.RightExpunge) {
+		return mailstore.ErrNotPermitted
+	}
+	if err := c.expungeAll(); err != nil {
+		return err
+	}
+	return c.reportExpunged()
 }
 
 // cmdUIDExpunge implements RFC 4315 section 2.1.
@@ -278,16 +280,29 @@ func cmdUIDExpunge(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.expungeAndReport(c.applyMessageLimit(uids)...)
-}
-
-func (c *call) expungeAndReport(uids ...mailstore.Range) error {
-	if !c.s.box.rights.Has(mailstore.RightExpunge) {
+	s := c.s
+	if !s.box.rights.Has(mailstore.RightExpunge) {
 		return mailstore.ErrNotPermitted
 	}
-	if err := c.expunge(uids...); err != nil {
-		return err
+	if uids = c.applyMessageLimit(uids); s.box.countKnown(uids) == 0 {
+		s.openPipeline()
+		c.finish = c.reportExpunged
+		return nil
 	}
+	expunged := s.openPipeline().batch.Expunge(s.box.owner, s.box.id, uids)
+	c.finish = func() error {
+		seq, err := expunged(c.ctx)
+		s.recordOwnChange(seq)
+		if err != nil {
+			return err
+		}
+		return c.reportExpunged()
+	}
+	return nil
+}
+
+// reportExpunged announces what the command has expunged.
+func (c *call) reportExpunged() error {
 	if err := c.s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
 		return err
 	}
@@ -298,9 +313,10 @@ func (c *call) expungeAndReport(uids ...mailstore.Range) error {
 // errNoneDeleted means that as far as this node knows there is nothing to expunge.
 var errNoneDeleted = errors.New("no message is marked")
 
-func (c *call) expunge(uids ...mailstore.Range) error {
+// expungeAll removes the announced messages that have \Deleted.
+func (c *call) expungeAll() error {
 	s := c.s
-	if len(uids) == 0 || s.box.list.n == 0 {
+	if s.box.list.n == 0 {
 		return nil
 	}
 	box, err := s.box.owner.MailboxByID(s.box.id)
@@ -317,6 +333,6 @@ func (c *call) expunge(uids ...mailstore.Range) error {
 	if err != nil || box.Deleted == 0 {
 		return err
 	}
-	_, _, err = s.srv.cfg.Commit.Expunge(c.ctx, s.box.owner, s.box.id, uids)
+	_, _, err = s.srv.cfg.Commit.Expunge(c.ctx, s.box.owner, s.box.id, mailstore.UIDSet{{First: 1, Last: s.box.list.last()}})
 	return err
 }

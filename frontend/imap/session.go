@@ -1,6 +1,7 @@
 package imap
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -46,10 +47,11 @@ var (
 
 // clientSession is one connection.
 type clientSession struct {
-	srv  *Server
-	link *session.Conn
-	conn net.Conn // the top layer: link.Raw, or TLS over it
-	cork *cork    // under TLS
+	srv    *Server
+	link   *session.Conn
+	conn   net.Conn // the top layer: socket, or TLS or compression over it
+	cork   *cork    // under TLS
+	socket socket   // link.Raw
 	// loginFrom is when the time to log in began.
 	loginFrom time.Time
 
@@ -59,6 +61,10 @@ type clientSession struct {
 	rd    *imapwire.Reader
 	w     *imapwire.Writer
 	frame imapwire.Frame
+	// The first received bytes of input had arrived by the instant arrived.
+	received int64
+	arrived  lookup.Instant
+	pipeline *pipeline // nil if no command is deferred
 
 	tls     bool
 	rev2    bool // ENABLE IMAP4rev2
@@ -75,6 +81,7 @@ type clientSession struct {
 	upload   membudget.Pace
 
 	budget  *fairshare.Client // nil before login, as is usage
+	running *fairshare.Client // budget, while it counts a command of this session
 	usage   *usage
 	account *lookup.Account
 	sub     *change.Subscription
@@ -94,9 +101,10 @@ type clientSession struct {
 }
 
 func newSession(srv *Server, link *session.Conn) *clientSession {
-	s := &clientSession{srv: srv, link: link, conn: link.Raw, loginFrom: time.Now()}
+	s := &clientSession{srv: srv, link: link, socket: socket{Conn: link.Raw}, loginFrom: time.Now()}
+	s.conn = &s.socket
 	s.ctx, s.cancel = context.WithCancel(commit.WithPacer(link.Context, s))
-	s.rd = imapwire.NewReader(s.conn, s.beforeRead)
+	s.rd = imapwire.NewReader(s.conn, s.readInput)
 	s.w = imapwire.NewWriter(&output{s})
 	return s
 }
@@ -174,6 +182,10 @@ func (s *clientSession) releaseResources() {
 			s.sub.Close()
 		}
 		s.releaseMemory()
+		if s.pipeline != nil {
+			s.releaseBytes(s.pipeline.reserved)
+		}
+		s.endWork()
 		s.srv.stats.fetched.Add(uint64(s.w.Sent))
 	})
 }
@@ -190,7 +202,7 @@ func (s *clientSession) state() state {
 
 // startTLS begins TLS on the connection, within a deadline.
 func (s *clientSession) startTLS() error {
-	under := &cork{Conn: s.link.Raw}
+	under := &cork{Conn: &s.socket}
 	c := tls.Server(under, s.srv.cfg.TLS)
 	if err := s.link.Raw.SetDeadline(time.Now().Add(s.srv.cfg.Limits.Handshake)); err != nil {
 		return err
@@ -289,67 +301,98 @@ func (s *clientSession) executeCommands() error {
 			err = s.executeCommand()
 		case errors.As(err, &refused):
 			if err = refused.Err; !isFatal(err) {
-				err = s.replyError(s.frame.Tag, s.frame.Name, err)
+				err = s.refuseCommand(err)
 			}
 		}
 		s.releaseMemory()
-		if err != nil {
+		if breaksOutput(err) {
 			return err
 		}
-		if err := s.w.Err(); err != nil {
-			return err
+		if err = cmp.Or(err, s.w.Err(), s.link.Ending()); err != nil {
+			return cmp.Or(s.finishPipeline(), err)
 		}
-		if err := s.link.Ending(); err != nil {
-			return err
+		if s.pipeline == nil {
+			s.endWork()
 		}
 	}
 }
 
+// refuseCommand answers a command that is not executed, after those before it.
+func (s *clientSession) refuseCommand(why error) error {
+	if err := s.finishPipeline(); err != nil {
+		return err
+	}
+	return s.replyError(s.frame.Tag, s.frame.Name, why)
+}
+
+// executeCommand executes a command, or starts it and defers the rest.
 func (s *clientSession) executeCommand() error {
 	f := &s.frame
 	s.srv.stats.commands.Add(1)
-	if b := s.budget; b != nil {
-		if f.Name == "IDLE" { // waits rather than runs
-			b.Work(s.ctx, commandCPU(f))
-		} else {
-			b.Begin(s.ctx, commandCPU(f), len(f.Literals))
-			defer b.End()
-		}
-	}
-	if f.Tag == "" {
-		return s.replyError("", "", &imapwire.SyntaxError{Text: "Expected a tag"})
-	}
+	s.recordArrival()
 	cmd, err := s.findCommand(f.Name)
-	if err != nil {
-		return s.replyError(f.Tag, f.Name, err)
+	if f.Tag == "" {
+		err = &imapwire.SyntaxError{Text: "Expected a tag"}
 	}
-	c := call{s: s, cmd: cmd, ctx: s.ctx, args: imapwire.NewScanner(f, s.utf8)}
-	if s.box != nil && !cmd.quiet {
+	if err == nil && cmd.syncs {
+		s.readAhead()
+	}
+	if s.pipeline != nil && (err != nil || !s.pipeline.admits(cmd)) {
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+		s.endWork()
+	}
+	s.beginWork(f)
+	if err != nil {
+		return s.refuseCommand(err)
+	}
+	c := &call{s: s, cmd: cmd, ctx: s.ctx, tag: f.Tag, name: f.Name, args: imapwire.NewScanner(f, s.utf8)}
+	if s.box != nil && !cmd.quiet && s.pipeline == nil {
 		// Announce known changes first, so that "*" means the newest message (RFC 9051
 		// section 5.2).
 		if err := s.announceChanges(announce{}); isFatal(err) {
 			return err
 		} else if err != nil {
-			return s.replyError(f.Tag, f.Name, err)
+			return s.refuseCommand(err)
 		}
+	}
+	if cmd.apart {
+		err = runOnNewGoroutine(func() error { return cmd.run(c) })
+	} else {
+		err = cmd.run(c)
+	}
+	switch {
+	case s.pipeline == nil:
+	case err == nil:
+		if c.finish == nil {
+			c.finish = func() error { return nil }
+		}
+		return s.deferCommand(c)
+	case breaksOutput(err):
+		return err
+	default:
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+	}
+	return s.completeCommand(c, err)
+}
+
+// completeCommand sends the updates that follow a command, and its tagged response.
+func (s *clientSession) completeCommand(c *call, err error) error {
+	if isFatal(err) {
+		return err
 	}
 	defer func() {
 		if s.box != nil {
 			s.box.saidFlags = false
 		}
 	}()
-	if cmd.apart {
-		err = runOnNewGoroutine(func() error { return cmd.run(&c) })
-	} else {
-		err = cmd.run(&c)
-	}
-	if isFatal(err) {
-		return err
-	}
-	if s.box != nil && !cmd.quiet && !c.done {
+	if s.box != nil && !c.cmd.quiet && !c.done {
 		var syn *imapwire.SyntaxError
 		if !errors.As(err, &syn) {
-			if perr := s.announceAfter(&c); isFatal(perr) {
+			if perr := s.announceAfter(c); isFatal(perr) {
 				return perr
 			} else if perr != nil {
 				// Keep the command's result: if a committed change looked refused, the client
@@ -360,7 +403,7 @@ func (s *clientSession) executeCommand() error {
 		s.finishCommand()
 	}
 	if err != nil {
-		return s.replyError(f.Tag, f.Name, err)
+		return s.replyError(c.tag, c.name, err)
 	}
 	s.bad = 0
 	if c.done {
@@ -368,7 +411,7 @@ func (s *clientSession) executeCommand() error {
 	}
 	text := c.text
 	if text == "" {
-		text = f.Name + " completed"
+		text = c.name + " completed"
 	}
 	if c.highest && s.condst {
 		// RFC 7162 section 3.2.7.
@@ -378,15 +421,18 @@ func (s *clientSession) executeCommand() error {
 			s.highestModSeq(s.box.announcedModSeq())
 		}
 	}
-	s.w.Status(f.Tag, goimap.StatusResponseTypeOK, c.code, text)
+	s.w.Status(c.tag, goimap.StatusResponseTypeOK, c.code, text)
 	return nil
 }
 
-// announceAfter sends updates after a command. It holds back expunges while sequence
-// numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
+// allowsExpunge reports whether EXPUNGE responses may follow the command. They may not while
+// sequence numbers are in use (RFC 9051 section 7.5.1, RFC 7162 section 3.2.10.2).
+func (c *call) allowsExpunge() bool { return !c.cmd.sequence || c.isUIDCommand() && !c.numbered }
+
+// announceAfter sends updates after a command.
 func (s *clientSession) announceAfter(c *call) error {
 	return s.announceChanges(announce{
-		expunge: !c.cmd.sequence || c.isUIDCommand() && !c.numbered,
+		expunge: c.allowsExpunge(),
 		uid:     c.isUIDCommand(),
 		// A FETCH may have seen what the feed has not hinted at yet.
 		force: s.condst && s.box.shown > s.box.modseq,
@@ -395,10 +441,14 @@ func (s *clientSession) announceAfter(c *call) error {
 
 // call is one command in execution.
 type call struct {
-	s    *clientSession
-	cmd  *command
-	ctx  context.Context
-	args *imapwire.Scanner
+	s         *clientSession
+	cmd       *command
+	ctx       context.Context
+	tag, name string
+	args      *imapwire.Scanner
+	// finish is the rest of a command whose change is queued in the pipeline. The frame holds
+	// another command by then.
+	finish func() error
 	// code and text are those of the tagged OK.
 	code goimap.ResponseCode
 	text string
@@ -451,6 +501,12 @@ func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 	if err != nil {
 		return err
 	}
+	s.recordArrival()
+	if s.pipeline != nil && !s.pipeline.admits(cmd) {
+		if err := s.finishPipeline(); err != nil {
+			return err
+		}
+	}
 	if cmd.literal != nil {
 		return cmd.literal(s, f, l)
 	}
@@ -458,31 +514,4 @@ func (s *clientSession) Literal(f *imapwire.Frame, l *imapwire.Literal) error {
 		return &imapwire.SyntaxError{Text: "Unexpected arguments"}
 	}
 	return nil
-}
-
-// chargeMemory charges n bytes to the memory budget of incoming messages.
-func (s *clientSession) chargeMemory(n int64) error {
-	if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.cfg.Limits.Quorum) {
-		return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
-	}
-	s.reserved += n
-	return nil
-}
-
-// giveBack releases n bytes that grab charged.
-func (s *clientSession) giveBack(n int64) {
-	s.srv.memory.Release(s.sender(), n)
-	s.reserved -= n
-}
-
-func (s *clientSession) sender() membudget.Sender {
-	return membudget.Sender{Class: membudget.Any, Account: uint64(s.account.ID())}
-}
-
-func (s *clientSession) releaseMemory() {
-	s.target, s.upload = target{}, membudget.Pace{}
-	if s.reserved > 0 {
-		s.giveBack(s.reserved)
-		s.frame.Reset()
-	}
 }

@@ -6,11 +6,12 @@ import (
 	"slices"
 	"strings"
 
-	goimap "github.com/emersion/go-imap/v2"
 	"golang.org/x/sync/errgroup"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -134,43 +135,33 @@ func (s *clientSession) asSeen(box *mailstore.Mailbox, owner *lookup.Account) {
 // findDestination is findMailbox for a destination mailbox. A missing one yields TRYCREATE (RFC 9051
 // section 6.3.12).
 func (c *call) findDestination(name string) (found, error) {
-	if err := c.refreshNames(); err != nil {
-		return found{}, err
-	}
 	f, err := c.findMailbox(name, mailstore.RightInsert)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
-		err = no(goimap.ResponseCodeTryCreate, "No such mailbox")
+		err = errTryCreate
 	}
 	return f, err
 }
 
-// refreshNames bounds the age of the account's mailbox names. Apply checks only a mailbox's
-// id, and a replica that is behind may know a name that another mailbox has taken since.
-func (c *call) refreshNames() error {
-	ctx, cancel := c.quorumContext()
-	defer cancel()
-	return c.s.srv.cfg.Lookup.Refresh(ctx, c.s.account.Group())
+// toDestination returns how a change refers to a mailbox that gets messages. The user's own go
+// by name, which on a replica that is behind may still be that of another mailbox.
+func (s *clientSession) toDestination(f *found) commit.Destination {
+	if s.isShared(f.owner) {
+		return commit.Destination{ID: f.box.ID}
+	}
+	return commit.Destination{Name: f.box.Name}
 }
 
-// madeAgain returns the mailbox that now has the name of a deleted one. This node may
-// only just have learned that it was recreated on another.
-func (c *call) madeAgain(name string, was *found) (found, error) {
-	if err := c.syncOwner(was.owner); err != nil {
-		return found{}, err
-	}
-	now, err := c.findDestination(name)
-	if err == nil && now.box.ID == was.box.ID {
-		err = mailstore.ErrNoMailbox
-	}
-	return now, err
-}
-
-// syncOwner is sync for any account. It never allows stale reads, because rights or the
-// quota may have changed.
+// syncOwner waits until this node has applied the session's earlier commands, and every change
+// of an account that was acknowledged before the command arrived. It never allows stale reads,
+// because rights or the quota may have changed.
 func (c *call) syncOwner(owner *lookup.Account) error {
+	s := c.s
+	if err := s.finishPipeline(); err != nil {
+		return err
+	}
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	return owner.Sync(ctx)
+	return s.srv.cfg.Lookup.SyncTo(ctx, owner.Group(), s.arrived)
 }
 
 // syncAll is sync for a command that looks at other users' mailboxes too.
@@ -198,7 +189,7 @@ func (c *call) syncAll() (stale bool, err error) {
 func (c *call) syncOthers() error {
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	if err := c.s.srv.cfg.Lookup.SyncDirectory(ctx); err != nil {
+	if err := c.s.srv.cfg.Lookup.SyncTo(ctx, cluster.Directory, c.s.arrived); err != nil {
 		return err
 	}
 	owners, err := c.s.sharingOwners(ctx)
@@ -208,7 +199,7 @@ func (c *call) syncOthers() error {
 	work, ctx := errgroup.WithContext(ctx)
 	work.SetLimit(8)
 	for _, a := range oneOfEachGroup(owners) {
-		work.Go(func() error { return a.Sync(ctx) })
+		work.Go(func() error { return c.s.srv.cfg.Lookup.SyncTo(ctx, a.Group(), c.s.arrived) })
 	}
 	return work.Wait()
 }

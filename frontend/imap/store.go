@@ -1,8 +1,6 @@
 package imap
 
 import (
-	"errors"
-
 	goimap "github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
@@ -29,7 +27,9 @@ func cmdStore(c *call) error {
 		return err
 	}
 	if st.UnchangedSince != nil {
-		s.enableCondstore()
+		if err := s.enableCondstoreInOrder(); err != nil {
+			return err
+		}
 		since := mailstore.ModSeq(*st.UnchangedSince)
 		change.UnchangedSince = &since
 	}
@@ -55,24 +55,38 @@ func cmdStore(c *call) error {
 			return err
 		}
 	}
-	before := s.box.account
-	res, err := s.srv.cfg.Commit.Store(c.ctx, s.box.owner, s.box.id, uids, change)
-	if err != nil {
-		// Some pieces may have been stored; announce their changes.
-		s.stale = true
-		return err
+	p := s.openPipeline()
+	if !st.Silent || change.UnchangedSince != nil {
+		p.willReport(uids)
 	}
+	before, saidFlags := s.box.account, s.box.saidFlags
+	stored := p.batch.Store(s.box.owner, s.box.id, uids, change)
+	c.finish = func() error {
+		res, err := stored(c.ctx)
+		if len(res.Changed) > 0 {
+			s.recordOwnChange(res.ModSeq)
+		}
+		if err != nil {
+			return err
+		}
+		// Send the flags despite .SILENT if they may include another session's change that
+		// would never be announced, or if the client has just received the old flags and
+		// would keep them (RFC 9051 section 6.4.6).
+		hush := !saidFlags && !s.box.saidFlags && res.ModSeq == before+mailstore.ModSeq(res.Steps)
+		return c.reportStored(uids, &res, st.Silent, hush, missing)
+	}
+	return nil
+}
+
+// reportStored sends the responses of a STORE. If silent and hush are set, the new flags are
+// not sent.
+func (c *call) reportStored(uids mailstore.UIDSet, res *commit.StoreResult, silent, hush, missing bool) error {
+	s := c.s
 	reported := announce{uid: c.isUIDCommand(), force: true, own: res.Changed, ownSeq: res.ModSeq}
 	var done []mailstore.UID
-	if st.Silent {
+	if silent && hush {
 		reported.silent, reported.silentTo = res.Changed, res.ModSeq
-		if s.box.saidFlags || res.ModSeq != before+mailstore.ModSeq(res.Steps) {
-			// Send the flags despite .SILENT. They may include another session's change that
-			// would never be announced, or the client has just received the old flags and
-			// would keep them (RFC 9051 section 6.4.6).
-			reported.silent = nil
-		}
-	} else {
+	} else if !silent {
 		reported.onSent = func(u mailstore.UID) {
 			if uids.Contains(u) {
 				done = append(done, u)
@@ -82,7 +96,7 @@ func cmdStore(c *call) error {
 	if err := s.announceChanges(reported); err != nil {
 		return err
 	}
-	if !st.Silent && len(done) < s.box.countKnown(uids) {
+	if !silent && len(done) < s.box.countKnown(uids) {
 		// Also send the flags of unchanged messages.
 		if err := c.reportOthers(uids, done); err != nil {
 			return err
@@ -173,6 +187,12 @@ func (c *call) copyMessages(move bool) error {
 	if need := mailstore.RightDeleted | mailstore.RightExpunge; move && !s.box.rights.Has(need) {
 		return mailstore.ErrNotPermitted
 	}
+	if s.isShared(s.box.owner) {
+		// A copy to the user's own account goes by the destination's id.
+		if err := c.syncOwner(s.account); err != nil {
+			return err
+		}
+	}
 	target, err := c.findDestination(name)
 	if err != nil {
 		return err
@@ -187,37 +207,32 @@ func (c *call) copyMessages(move bool) error {
 	if target.owner.ID() != s.box.owner.ID() {
 		return c.copyAcross(uids, &target, move)
 	}
-	done, err := s.srv.cfg.Commit.Copy(c.ctx, s.box.owner, s.box.id, uids, target.box.ID, move)
-	if errors.Is(err, mailstore.ErrNoMailbox) {
-		if target, err = c.madeAgain(name, &target); err == nil {
-			done, err = s.srv.cfg.Commit.Copy(c.ctx, s.box.owner, s.box.id, uids, target.box.ID, move)
+	p := s.openPipeline()
+	p.copies = p.copies || !move
+	copied := p.batch.Copy(s.box.owner, s.box.id, uids, s.toDestination(&target), move)
+	c.finish = func() error {
+		done, err := copied(c.ctx)
+		if len(done.Source) > 0 && (move || done.Mailbox == s.box.id) {
+			s.recordOwnChange(done.ModSeq)
 		}
-	}
-	if err != nil {
-		s.stale = true
 		if move {
 			c.reportMoved(&done, &target)
 		}
-		return err
-	}
-	if target.box.ID == s.box.id {
-		s.stale = true
-		s.notify.recordOwnMessages(done.Dest)
-	}
-	if len(done.Source) == 0 {
+		if err != nil {
+			s.stale = true
+			return s.explainMissingMailbox(err)
+		}
+		if done.Mailbox == s.box.id {
+			s.notify.recordOwnMessages(done.Dest)
+		}
+		switch {
+		case len(done.Source) == 0:
+		case move:
+			return c.reportExpunged()
+		default:
+			c.code = copyUID(&done, &target)
+		}
 		return nil
 	}
-	if !move {
-		c.code = copyUID(&done, &target)
-		return nil
-	}
-	// RFC 6851 section 4.3: before the EXPUNGEs it explains.
-	if code := copyUID(&done, &target); code != "" {
-		s.w.Status("*", goimap.StatusResponseTypeOK, code, "Moved")
-	}
-	if err := s.announceChanges(announce{expunge: true, uid: c.isUIDCommand(), force: true}); err != nil {
-		return err
-	}
-	c.highest = true
 	return nil
 }

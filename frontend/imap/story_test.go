@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -29,12 +30,15 @@ var update = flag.Bool("update", false, "rewrite the expected responses of the s
 
 // testAuth knows a few users; their password is "secret".
 type testAuth struct {
+	mu  sync.Mutex // for ids
 	ids map[string]mailstore.AccountID
 	err error
 }
 
 func (a *testAuth) Plain(_ context.Context, user, password string) (sasl.Identity, error) {
+	a.mu.Lock()
 	id, ok := a.ids[user]
+	a.mu.Unlock()
 	switch {
 	case a.err != nil:
 		return sasl.Identity{}, a.err
@@ -42,6 +46,12 @@ func (a *testAuth) Plain(_ context.Context, user, password string) (sasl.Identit
 		return sasl.Identity{}, sasl.ErrCredentials
 	}
 	return sasl.Identity{Account: id, Address: user}, nil
+}
+
+func (a *testAuth) add(user string, id mailstore.AccountID) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.ids[user] = id
 }
 
 func (a *testAuth) Scram(context.Context, string) (*passwd.Verifier, sasl.Lock, sasl.Identity, error) {

@@ -27,6 +27,12 @@ type command struct {
 	// apart is set for one-time commands that need a deep stack before a long idle
 	// period. See the function apart.
 	apart bool
+	// pipelined is set for commands that may start while earlier ones are deferred. fetches
+	// is set for FETCH.
+	pipelined, fetches bool
+	// syncs is set for commands that usually take a read index, which the commands behind
+	// them can share.
+	syncs bool
 	// literal decides about literals; nil takes them under the usual limits.
 	literal func(*clientSession, *imapwire.Frame, *imapwire.Literal) error
 }
@@ -47,58 +53,58 @@ func init() {
 		"UNAUTHENTICATE": {run: cmdUnauthenticate, states: loggedIn, noArgs: true, quiet: true}, // RFC 8437
 		// 6.3
 		"ENABLE":      {run: cmdEnable, states: loggedIn},
-		"SELECT":      {run: cmdSelect, states: loggedIn, quiet: true, apart: true},
-		"EXAMINE":     {run: cmdExamine, states: loggedIn, quiet: true, apart: true},
-		"CREATE":      {run: cmdCreate, states: loggedIn},
+		"SELECT":      {run: cmdSelect, states: loggedIn, quiet: true, apart: true, syncs: true},
+		"EXAMINE":     {run: cmdExamine, states: loggedIn, quiet: true, apart: true, syncs: true},
+		"CREATE":      {run: cmdCreate, states: loggedIn, pipelined: true},
 		"DELETE":      {run: cmdDelete, states: loggedIn},
 		"RENAME":      {run: cmdRename, states: loggedIn},
-		"SUBSCRIBE":   {run: cmdSubscribe, states: loggedIn},
-		"UNSUBSCRIBE": {run: cmdUnsubscribe, states: loggedIn},
-		"LIST":        {run: cmdList, states: loggedIn},
-		"LSUB":        {run: cmdLsub, states: loggedIn},     // RFC 3501 section 6.3.9
-		"COMPRESS":    {run: cmdCompress, states: loggedIn}, // RFC 4978
+		"SUBSCRIBE":   {run: cmdSubscribe, states: loggedIn, pipelined: true},
+		"UNSUBSCRIBE": {run: cmdUnsubscribe, states: loggedIn, pipelined: true},
+		"LIST":        {run: cmdList, states: loggedIn, syncs: true},
+		"LSUB":        {run: cmdLsub, states: loggedIn, syncs: true}, // RFC 3501 section 6.3.9
+		"COMPRESS":    {run: cmdCompress, states: loggedIn},          // RFC 4978
 		"NAMESPACE":   {run: cmdNamespace, states: loggedIn, noArgs: true},
-		"STATUS":      {run: cmdStatus, states: loggedIn},
-		"APPEND":      {run: cmdAppend, states: loggedIn, literal: appendLiteral},
+		"STATUS":      {run: cmdStatus, states: loggedIn, syncs: true},
+		"APPEND":      {run: cmdAppend, states: loggedIn, literal: appendLiteral, pipelined: true},
 		"IDLE":        {run: cmdIdle, states: loggedIn, noArgs: true},
 		"NOTIFY":      {run: cmdNotify, states: loggedIn},                                 // RFC 5465
 		"ESEARCH":     {run: cmdMultiSearch, states: loggedIn, sequence: true, uid: true}, // RFC 7377
 		// RFC 5464
-		"GETMETADATA": {run: cmdGetMetadata, states: loggedIn},
+		"GETMETADATA": {run: cmdGetMetadata, states: loggedIn, syncs: true},
 		"SETMETADATA": {run: cmdSetMetadata, states: loggedIn, literal: metadataLiteral},
 		// RFC 4314
 		"SETACL":     {run: cmdSetACL, states: loggedIn},
 		"DELETEACL":  {run: cmdDeleteACL, states: loggedIn},
-		"GETACL":     {run: cmdGetACL, states: loggedIn},
-		"LISTRIGHTS": {run: cmdListRights, states: loggedIn},
-		"MYRIGHTS":   {run: cmdMyRights, states: loggedIn},
+		"GETACL":     {run: cmdGetACL, states: loggedIn, syncs: true},
+		"LISTRIGHTS": {run: cmdListRights, states: loggedIn, syncs: true},
+		"MYRIGHTS":   {run: cmdMyRights, states: loggedIn, syncs: true},
 		// RFC 9208
-		"GETQUOTA":     {run: cmdGetQuota, states: loggedIn},
-		"GETQUOTAROOT": {run: cmdGetQuotaRoot, states: loggedIn},
+		"GETQUOTA":     {run: cmdGetQuota, states: loggedIn, syncs: true},
+		"GETQUOTAROOT": {run: cmdGetQuotaRoot, states: loggedIn, syncs: true},
 		"SETQUOTA":     {run: cmdSetQuota, states: loggedIn},
 		// 6.4
 		"CHECK":        {run: cmdNoop, states: selected, noArgs: true}, // RFC 3501 section 6.4.1
-		"CLOSE":        {run: cmdClose, states: selected, noArgs: true, quiet: true},
+		"CLOSE":        {run: cmdClose, states: selected, noArgs: true, quiet: true, syncs: true},
 		"UNSELECT":     {run: cmdUnselect, states: selected, noArgs: true, quiet: true},
-		"EXPUNGE":      {run: cmdExpunge, states: selected, noArgs: true, writes: true},
+		"EXPUNGE":      {run: cmdExpunge, states: selected, noArgs: true, writes: true, syncs: true},
 		"SEARCH":       {run: cmdSearch, states: selected, sequence: true},
 		"CANCELUPDATE": {run: cmdCancelUpdate, states: selected},         // RFC 5267
 		"SORT":         {run: cmdSort, states: selected, sequence: true}, // RFC 5256
 		"THREAD":       {run: cmdThread, states: selected, sequence: true},
 		"UID SORT":     {run: cmdSort, states: selected, sequence: true, uid: true},
 		"UID THREAD":   {run: cmdThread, states: selected, sequence: true, uid: true},
-		"FETCH":        {run: cmdFetch, states: selected, sequence: true},
-		"STORE":        {run: cmdStore, states: selected, sequence: true, writes: true},
-		"COPY":         {run: cmdCopy, states: selected},
-		"MOVE":         {run: cmdMove, states: selected, writes: true},
+		"FETCH":        {run: cmdFetch, states: selected, sequence: true, pipelined: true, fetches: true},
+		"STORE":        {run: cmdStore, states: selected, sequence: true, writes: true, pipelined: true},
+		"COPY":         {run: cmdCopy, states: selected, pipelined: true},
+		"MOVE":         {run: cmdMove, states: selected, writes: true, pipelined: true},
 		"UID SEARCH":   {run: cmdSearch, states: selected, sequence: true, uid: true},
-		"UID FETCH":    {run: cmdFetch, states: selected, sequence: true, uid: true},
-		"UID STORE":    {run: cmdStore, states: selected, sequence: true, writes: true, uid: true},
-		"UID COPY":     {run: cmdCopy, states: selected, uid: true},
-		"UID MOVE":     {run: cmdMove, states: selected, writes: true, uid: true},
+		"UID FETCH":    {run: cmdFetch, states: selected, sequence: true, uid: true, pipelined: true, fetches: true},
+		"UID STORE":    {run: cmdStore, states: selected, sequence: true, writes: true, uid: true, pipelined: true},
+		"UID COPY":     {run: cmdCopy, states: selected, uid: true, pipelined: true},
+		"UID MOVE":     {run: cmdMove, states: selected, writes: true, uid: true, pipelined: true},
 		"REPLACE":      {run: cmdReplace, states: selected, writes: true, literal: replaceLiteral}, // RFC 8508
 		"UID REPLACE":  {run: cmdReplace, states: selected, writes: true, uid: true, literal: replaceLiteral},
-		"UID EXPUNGE":  {run: cmdUIDExpunge, states: selected, writes: true, uid: true}, // RFC 4315
+		"UID EXPUNGE":  {run: cmdUIDExpunge, states: selected, writes: true, uid: true, pipelined: true}, // RFC 4315
 	}
 	for name, c := range commands {
 		// EXPUNGE has no arguments, and UID EXPUNGE is something else.

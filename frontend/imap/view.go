@@ -44,6 +44,10 @@ type view struct {
 	// lowered is set if the client received a lower HIGHESTMODSEQ. finishCommand uses both.
 	shown   mailstore.ModSeq
 	lowered bool
+	// limited is set while later commands of a pipeline are not answered. Changes after
+	// ownUpTo, the session's latest answered one, are then held back.
+	limited bool
+	ownUpTo mailstore.ModSeq
 	// saidFlags is set if unsolicited flags were sent since the last tagged response.
 	saidFlags bool
 	// keywords are those in the FLAGS response, sorted.
@@ -138,15 +142,17 @@ func (s *clientSession) announceChanges(o announce) error {
 		return nil
 	}
 	var n news
-	if s.mayHaveChanged() || o.force {
+	if (s.mayHaveChanged() || o.force) && !(b.limited && (b.ownUpTo <= b.modseq || s.reset)) {
 		s.stale = false
 		var err error
 		n, err = s.readNews(&o)
 		if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
-			return errBoxGone
+			err = errBoxGone
 		}
 		if err != nil {
-			s.stale = true
+			if s.stale = true; b.limited && errors.Is(err, errBoxGone) {
+				return nil // the last command of the pipeline ends the session
+			}
 			return err
 		}
 		s.reset, b.account = false, n.account
@@ -193,7 +199,7 @@ func (s *clientSession) announceChanges(o announce) error {
 		s.w.UntaggedNum(b.list.n, "EXISTS").CRLF()
 		if !s.rev2 {
 			s.w.UntaggedNum(b.countRecent(), "RECENT").CRLF()
-			s.touchRecent()
+			s.touchRecent(ch.RecentFrom)
 		}
 	}
 	if !o.force && len(changed) > 0 && s.notify.mutesFlags() {
@@ -247,6 +253,9 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 	if n.account, err = v.HighestModSeq(); err != nil {
 		return n, err
 	}
+	if b.limited {
+		n.account = min(n.account, b.ownUpTo)
+	}
 	rights := mailstore.AllRights
 	if s.isShared(b.owner) {
 		if rights, err = v.Rights(b.id); err != nil {
@@ -263,9 +272,13 @@ func (s *clientSession) readNews(o *announce) (n news, err error) {
 		n.Messages = make([]mailstore.Message, 0, len(o.own))
 		own := mailstore.UIDSetOf(o.own)
 		err = v.Messages(b.id, own, func(m *mailstore.Message) error {
-			n.Messages = append(n.Messages, *m)
+			if m.ModSeq == o.ownSeq {
+				n.Messages = append(n.Messages, *m)
+			}
 			return nil
 		})
+	} else if b.limited {
+		n.Changes, err = v.ChangesUpTo(b.id, b.modseq, b.ownUpTo, b.next)
 	} else {
 		n.Changes, err = v.Changes(b.id, b.modseq)
 	}
@@ -319,10 +332,10 @@ func (s *clientSession) onlyOwn(o *announce, now mailstore.ModSeq) bool {
 	return len(o.own) > 0 && len(o.own) <= 16 && o.ownSeq == now && s.box.account+1 == now && !s.reset
 }
 
-// touchRecent makes the announced messages no longer \Recent for other sessions. It
-// does not wait for the commit (H23).
-func (s *clientSession) touchRecent() {
-	if b := s.box; !b.readOnly && b.next > b.recentFrom {
+// touchRecent makes the announced messages no longer \Recent for other sessions, unless the
+// stored mark is past them. It does not wait for the commit (H23).
+func (s *clientSession) touchRecent(stored mailstore.UID) {
+	if b := s.box; !b.readOnly && b.next > stored {
 		s.srv.cfg.Commit.TouchRecent(b.owner, b.id, b.next)
 	}
 }
@@ -418,9 +431,22 @@ func (s *clientSession) appendFlags(out []byte, m *mailstore.Message) []byte {
 	return out
 }
 
-// resolveSet resolves a set to the UID ranges of announced messages. missing is set if a
-// message named by sequence number was expunged.
+// resolveSet resolves a set to the UID ranges of announced messages, after the earlier
+// commands on which it depends. missing is set if a message named by sequence number was
+// expunged.
 func (c *call) resolveSet(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
+	uids, missing, err = c.pickMessages(set)
+	if p := c.s.pipeline; p == nil || err == nil && !p.affectsSet(c, set, uids) {
+		return uids, missing, err
+	}
+	if err := c.s.finishPipeline(); err != nil {
+		return nil, false, err
+	}
+	return c.pickMessages(set)
+}
+
+// pickMessages resolves a set in the view as it is.
+func (c *call) pickMessages(set imapwire.NumSet) (uids mailstore.UIDSet, missing bool, err error) {
 	b := c.s.box
 	switch {
 	case set.Saved:

@@ -37,7 +37,12 @@ func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *comman
 	if err := w.mayChange(a); err != nil {
 		return nil, err
 	}
-	return w.propose(ctx, a.Group(), NewOp(), withActor(a, c, needs...), nil)
+	at := w.cfg.Lookup.Now()
+	res, err := w.propose(ctx, a.Group(), NewOp(), withActor(a, c, needs...), nil)
+	if err == nil {
+		w.cfg.Lookup.RecordSync(a.Group(), at)
+	}
+	return res, err
 }
 
 // mayChange stops a suspended user from changing another account, whose mail group

@@ -19,6 +19,8 @@ const (
 	// smallBody is the sealed size up to which a command is proposed while
 	// its body is still on its way; a larger one would hold up the log.
 	smallBody = 256 << 10
+	// smallBodies is the same for all bodies of a command together.
+	smallBodies = 1 << 20
 	// maxPartBytes bounds the Deliver command of one part, so that a message
 	// with many recipients in one group stays far below the entry limit.
 	maxPartBytes = 256 << 10
@@ -344,13 +346,17 @@ func (w *Writer) storeHandoff(ctx context.Context, p *part, s *sealed, stored []
 // proposeWithBodies stores bodies in a group and proposes the command that
 // names them.
 func (w *Writer) proposeWithBodies(ctx context.Context, g cluster.GroupID, op cluster.OpID, cmd []byte, bodies []*sealed) (*commandpb.Result, error) {
+	if len(bodies) == 0 {
+		return w.proposeBytes(ctx, g, op, cmd, nil)
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	refs := make([]cluster.BodyRef, 0, len(bodies))
-	large := false
+	large, size := false, 0
 	for _, s := range bodies {
 		refs = append(refs, s.ref)
-		large = large || len(s.data) > smallBody
+		size += len(s.data)
+		large = large || len(s.data) > smallBody || size > smallBodies
 	}
 	spread := w.distributeBodies(ctx, g, bodies)
 	if large {
@@ -389,107 +395,3 @@ func (w *Writer) checkMajority(ctx context.Context, gid cluster.GroupID) error {
 	defer cancel()
 	return mapDeadlineError(g.ReadIndex(ctx))
 }
-
-// Append adds messages to one mailbox, all of them or none. With replace, the
-// message of that UID is expunged in the same step (RFC 8508).
-func (w *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID) (Appended, error) {
-	return w.appendMessages(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(replace)}, msgs)
-}
-
-// Replace adds a message to a mailbox and expunges another one, of the same or
-// another mailbox of the account, in the same step: both or neither (RFC 8508).
-// A message that is gone is mailstore.ErrExpunged.
-func (w *Writer) Replace(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
-	done, err := w.appendMessages(ctx, a, &commandpb.Append{Mailbox: uint32(box), Replace: uint32(uid), ReplaceMailbox: uint32(from)}, []AppendMessage{msg})
-	if errors.Is(err, ErrNoSuch) {
-		return done, mailstore.ErrExpunged
-	}
-	return done, err
-}
-
-func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
-	var done Appended
-	if len(msgs) == 0 || len(msgs) > MaxAppend {
-		return done, fmt.Errorf("%w: %d messages in one append", mailstore.ErrLimit, len(msgs))
-	}
-	if err := w.mayChange(a); err != nil {
-		return done, err
-	}
-	octets := int64(0)
-	for i := range msgs {
-		octets += int64(len(msgs[i].Raw))
-	}
-	ctx, cancel := w.deadlineFor(ctx, octets)
-	defer cancel()
-	release, err := w.memory.reserveBytes(ctx, octets)
-	if err != nil {
-		return done, mapDeadlineError(err)
-	}
-	defer release()
-	if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
-		return done, err
-	}
-	ap.Account = uint64(a.ID())
-	to := need{mailstore.MailboxID(ap.Mailbox), mailstore.RightInsert}
-	_, shared := a.Actor()
-	var rights mailstore.Rights
-	if shared {
-		if rights, err = a.Rights(to.box); err != nil {
-			return done, err
-		}
-	}
-	bodies := make([]*sealed, 0, len(msgs))
-	for i := range msgs {
-		m := &msgs[i]
-		s, err := w.sealBody(&m.Message)
-		if err != nil {
-			return done, err
-		}
-		p := m.Placement
-		if shared {
-			// RFC 4314 section 4: flags that the user may not set are lost.
-			if ok, err := mayName(a, p.Keywords); err != nil {
-				return done, err
-			} else if p.Flags &= changeableFlags(rights); !ok || !rights.Has(mailstore.RightWrite) {
-				p.Keywords = nil
-			}
-			to.rights |= rightsFor(p.Flags, len(p.Keywords) > 0)
-		}
-		placed, err := w.accountCopy(a.Keys(), s, nil, &p)
-		s.wipeKey()
-		if err != nil {
-			return done, err
-		}
-		ap.Messages = append(ap.Messages, placed)
-		bodies = append(bodies, s)
-	}
-	needs := []need{to}
-	if from := mailstore.MailboxID(ap.ReplaceMailbox); ap.Replace != 0 {
-		if from == 0 {
-			from = to.box
-		}
-		needs = append(needs, need{from, mailstore.RightDeleted | mailstore.RightExpunge})
-	}
-	cmd, err := encodeCommand(withActor(a, &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}, needs...))
-	if err != nil {
-		return done, err
-	}
-	res, err := w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
-	if err != nil {
-		return done, err
-	}
-	done.UIDValidity, done.ModSeq = res.UidValidity, mailstore.ModSeq(res.Modseq)
-	for _, s := range res.Stored {
-		if done.UIDValidity == 0 {
-			done.UIDValidity = s.UidValidity
-		}
-		done.UIDs = append(done.UIDs, mailstore.UID(s.Uid))
-	}
-	if len(done.UIDs) != len(msgs) {
-		return done, fmt.Errorf("%w: %d results for %d messages", command.ErrInvalid, len(done.UIDs), len(msgs))
-	}
-	return done, nil
-}
-
-// MaxAppend bounds the messages of one Append.
-const MaxAppend = 500

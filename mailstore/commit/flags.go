@@ -53,25 +53,9 @@ func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func
 // pieces.
 func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, ch FlagChange) (StoreResult, error) {
 	var done StoreResult
-	keep, keepWords, rights, err := restrictFlags(a, box, &ch)
+	c, rights, err := buildStore(a, box, ch)
 	if err != nil {
 		return done, err
-	}
-	if ok, err := mayName(a, ch.Keywords); err != nil {
-		return done, err
-	} else if !ok && ch.Mode != Remove {
-		return done, fmt.Errorf("%w: too many keywords", mailstore.ErrLimit)
-	}
-	words, err := sealKeywords(a.Keys(), ch.Keywords)
-	if err != nil {
-		return done, err
-	}
-	modes := map[Mode]commandpb.StoreFlags_Mode{
-		Set: commandpb.StoreFlags_SET, Add: commandpb.StoreFlags_ADD, Remove: commandpb.StoreFlags_REMOVE,
-	}
-	mode, ok := modes[ch.Mode]
-	if !ok {
-		return done, fmt.Errorf("unknown mode %d", ch.Mode)
 	}
 	var exist []mailstore.UID
 	if few := mailstore.MergeRanges(uids); few.Count() <= maxFew {
@@ -82,32 +66,62 @@ func (w *Writer) Store(ctx context.Context, a *lookup.Account, box mailstore.Mai
 		return done, err
 	}
 	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		c := &commandpb.StoreFlags{
-			Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)),
-			Mode: mode, Flags: uint32(ch.Flags & mailstore.AllFlags), Keywords: words,
-			Keep: uint32(keep), KeepKeywords: keepWords,
-		}
-		if ch.UnchangedSince != nil {
-			since := uint64(*ch.UnchangedSince)
-			c.UnchangedSince = &since
-		}
+		c.Uids = command.EncodeUIDs(mailstore.UIDSetOf(uids))
 		res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, need{box, rights})
-		if err != nil {
-			return err
+		if err == nil {
+			done.addPiece(res)
 		}
-		if len(res.Changed) > 0 {
-			done.Steps++
-		}
-		for _, m := range res.Changed {
-			done.Changed = append(done.Changed, mailstore.UID(m.Uid))
-		}
-		for _, u := range res.Modified {
-			done.Modified = append(done.Modified, mailstore.UID(u))
-		}
-		done.ModSeq = max(done.ModSeq, mailstore.ModSeq(res.Modseq))
-		return nil
+		return err
 	})
 	return done, err
+}
+
+var storeModes = map[Mode]commandpb.StoreFlags_Mode{
+	Set: commandpb.StoreFlags_SET, Add: commandpb.StoreFlags_ADD, Remove: commandpb.StoreFlags_REMOVE,
+}
+
+// buildStore returns the command for a flag change, without UIDs, and the rights that it needs.
+func buildStore(a *lookup.Account, box mailstore.MailboxID, ch FlagChange) (*commandpb.StoreFlags, mailstore.Rights, error) {
+	keep, keepWords, rights, err := restrictFlags(a, box, &ch)
+	if err != nil {
+		return nil, 0, err
+	}
+	if ok, err := mayName(a, ch.Keywords); err != nil {
+		return nil, 0, err
+	} else if !ok && ch.Mode != Remove {
+		return nil, 0, fmt.Errorf("%w: too many keywords", mailstore.ErrLimit)
+	}
+	words, err := sealKeywords(a.Keys(), ch.Keywords)
+	if err != nil {
+		return nil, 0, err
+	}
+	mode, ok := storeModes[ch.Mode]
+	if !ok {
+		return nil, 0, fmt.Errorf("unknown mode %d", ch.Mode)
+	}
+	c := &commandpb.StoreFlags{
+		Account: uint64(a.ID()), Mailbox: uint32(box), Mode: mode, Flags: uint32(ch.Flags & mailstore.AllFlags), Keywords: words,
+		Keep: uint32(keep), KeepKeywords: keepWords,
+	}
+	if ch.UnchangedSince != nil {
+		since := uint64(*ch.UnchangedSince)
+		c.UnchangedSince = &since
+	}
+	return c, rights, nil
+}
+
+// addPiece adds the result of one command.
+func (r *StoreResult) addPiece(res *commandpb.Result) {
+	if len(res.Changed) > 0 {
+		r.Steps++
+	}
+	for _, m := range res.Changed {
+		r.Changed = append(r.Changed, mailstore.UID(m.Uid))
+	}
+	for _, u := range res.Modified {
+		r.Modified = append(r.Modified, mailstore.UID(u))
+	}
+	r.ModSeq = max(r.ModSeq, mailstore.ModSeq(res.Modseq))
 }
 
 // mayName reports whether the user may create those of the keywords that are new.
@@ -159,11 +173,23 @@ func (w *Writer) existingUIDs(a *lookup.Account, box mailstore.MailboxID, ranges
 // session has seen; others stay. It returns the removed UIDs and their modification
 // sequence, also for the part completed before an error.
 func (w *Writer) Expunge(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
-	// Catch up first, because \Deleted may have been set through another node. Filtering
-	// here saves one command per thousand undeleted messages.
-	if err := a.Sync(ctx); err != nil {
-		return nil, 0, err
+	// \Deleted may have been set through another node. A commit catches up as a read index
+	// does, so the first pass usually leaves the second nothing to wait for or to do.
+	at := w.cfg.Lookup.Now()
+	gone, seq, err := w.expungeMarked(ctx, a, box, uids)
+	if err != nil && !errors.Is(err, mailstore.ErrNoMailbox) {
+		return gone, seq, err
 	}
+	if err := w.cfg.Lookup.SyncTo(ctx, a.Group(), at); err != nil {
+		return gone, seq, err
+	}
+	more, last, err := w.expungeMarked(ctx, a, box, uids)
+	return mailstore.MergeRanges(append(gone, more...)), max(seq, last), err
+}
+
+// expungeMarked is Expunge for the messages that have \Deleted on this node. Filtering here
+// saves one command per thousand undeleted messages.
+func (w *Writer) expungeMarked(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range) ([]mailstore.Range, mailstore.ModSeq, error) {
 	v := a.Read()
 	defer v.Close()
 	m, err := v.Mailbox(box)
@@ -217,12 +243,27 @@ func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 // pieces. After an error, a move returns what it has moved (RFC 6851 section
 // 3.3), and a copy removes the copies it has made (RFC 9051 section 6.4.7).
 func (w *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, target mailstore.MailboxID, move bool) (Copied, error) {
+	return w.copyTo(ctx, a, box, uids, Destination{ID: target}, move)
+}
+
+func (w *Writer) copyTo(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.Range, to Destination, move bool) (Copied, error) {
 	_, exist, err := w.existingUIDs(a, box, uids)
 	if err != nil {
 		return Copied{}, err
 	}
 	if len(exist) == 0 {
-		return w.copyUIDs(ctx, a, box, nil, target, move)
+		// There is nothing to copy, but a missing target must be reported (RFC 9051
+		// section 6.4.7), from a current state (H8).
+		if err := a.Sync(ctx); err != nil {
+			return Copied{}, err
+		}
+		var m mailstore.Mailbox
+		if to.Name != "" {
+			m, err = a.Mailbox(to.Name)
+		} else {
+			m, err = a.MailboxByID(to.ID)
+		}
+		return Copied{Mailbox: m.ID, UIDValidity: m.UIDValidity, ModSeq: m.HighestModSeq}, err
 	}
 	if !move {
 		if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
@@ -231,17 +272,23 @@ func (w *Writer) Copy(ctx context.Context, a *lookup.Account, box mailstore.Mail
 	}
 	var done Copied
 	err = w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
-		step, err := w.copyUIDs(ctx, a, box, uids, target, move)
+		c, needs, err := w.buildCopy(ctx, a, box, mailstore.UIDSetOf(uids), to, move)
 		if err != nil {
 			return err
 		}
+		res, err := w.proposeAsUser(ctx, a, c, needs...)
+		if err != nil {
+			return err
+		}
+		step := decodeCopied(res)
+		done.Mailbox, to = step.Mailbox, Destination{ID: step.Mailbox} // all pieces go to one mailbox
 		done.Source, done.Dest = append(done.Source, step.Source...), append(done.Dest, step.Dest...)
 		done.Expunged = append(done.Expunged, step.Expunged...)
 		done.UIDValidity, done.ModSeq = step.UIDValidity, max(done.ModSeq, step.ModSeq)
 		return nil
 	})
 	if err != nil && !move {
-		return Copied{}, w.UndoCopy(ctx, a, target, done.Dest, err)
+		return Copied{}, w.UndoCopy(ctx, a, done.Mailbox, done.Dest, err)
 	}
 	return done, err
 }
@@ -266,47 +313,39 @@ func (w *Writer) UndoCopy(ctx context.Context, a *lookup.Account, box mailstore.
 	return fmt.Errorf("%w: copy failed (%v) and could not be undone (%v)", cluster.ErrUnavailable, cause, err)
 }
 
-func (w *Writer) copyUIDs(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID, target mailstore.MailboxID, move bool) (Copied, error) {
-	var done Copied
-	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)), Target: uint32(target), Move: move}
-	if len(uids) == 0 {
-		// There is nothing to copy, but a missing target must be reported (RFC 9051
-		// section 6.4.7), from a current state (H8).
-		if err := a.Sync(ctx); err != nil {
-			return done, err
-		}
-		m, err := a.MailboxByID(target)
-		done.UIDValidity, done.ModSeq = m.UIDValidity, m.HighestModSeq
-		return done, err
+// buildCopy returns the command for one piece of a copy, and the rights that it needs.
+func (w *Writer) buildCopy(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, dest Destination, move bool) (_ *commandpb.Command, _ []need, err error) {
+	c := &commandpb.Copy{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids), Move: move}
+	cmd := &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}
+	if c.Target, c.TargetName, cmd.Level, err = w.encodeDestination(ctx, a, dest); err != nil {
+		return nil, nil, err
 	}
-	from, to := need{box, mailstore.RightRead}, need{target, mailstore.RightInsert}
+	from, to := need{box, mailstore.RightRead}, need{mailstore.MailboxID(c.Target), mailstore.RightInsert}
 	if move {
 		from.rights |= mailstore.RightDeleted | mailstore.RightExpunge
 	}
 	if _, shared := a.Actor(); shared {
 		// RFC 4314 section 4: flags that the user could not set there are lost.
-		r, err := a.Rights(target)
+		r, err := a.Rights(to.box)
 		if err != nil {
-			return done, err
+			return nil, nil, err
 		}
 		to.rights |= r & flagRights
 		c.Drop, c.DropKeywords = uint32(mailstore.AllFlags&^changeableFlags(r)), !r.Has(mailstore.RightWrite)
 	}
-	res, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Copy{Copy: c}}, from, to)
-	if err != nil {
-		return done, err
+	return cmd, []need{from, to}, nil
+}
+
+func decodeCopied(res *commandpb.Result) Copied {
+	done := Copied{
+		Mailbox: mailstore.MailboxID(res.Mailbox), UIDValidity: res.UidValidity, ModSeq: mailstore.ModSeq(res.Modseq),
+		Source: make([]mailstore.UID, len(res.Stored)), Dest: make([]mailstore.UID, len(res.Stored)),
+		Expunged: command.DecodeUIDs(res.Expunged),
 	}
-	done.UIDValidity, done.ModSeq = res.UidValidity, mailstore.ModSeq(res.Modseq)
-	done.Source = make([]mailstore.UID, len(res.Stored))
-	done.Dest = make([]mailstore.UID, len(res.Stored))
 	for i, s := range res.Stored {
 		done.Source[i], done.Dest[i] = mailstore.UID(s.Source), mailstore.UID(s.Uid)
-		if done.UIDValidity == 0 {
-			done.UIDValidity = s.UidValidity
-		}
 	}
-	done.Expunged = command.DecodeUIDs(res.Expunged)
-	return done, nil
+	return done
 }
 
 // maxTouches bounds the low-water marks that wait to be proposed. They are

@@ -50,13 +50,16 @@ func (w *Writer) createMailbox(ctx context.Context, a *lookup.Account, clean str
 	if _, shared := a.Actor(); shared && up == 0 {
 		return 0, mailstore.ErrNotPermitted
 	}
-	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use), Inherit: uint32(up)}
-	cmd := &commandpb.Command{Op: &commandpb.Command_CreateMailbox{CreateMailbox: c}}
-	res, err := w.proposeAsUser(ctx, a, cmd, need{up, mailstore.RightCreate})
+	res, err := w.proposeAsUser(ctx, a, buildCreate(a, clean, up, use), need{up, mailstore.RightCreate})
 	if err != nil {
 		return 0, err
 	}
 	return mailstore.MailboxID(res.Mailbox), nil
+}
+
+func buildCreate(a *lookup.Account, clean string, up mailstore.MailboxID, use mailstore.SpecialUse) *commandpb.Command {
+	c := &commandpb.CreateMailbox{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), SpecialUse: uint32(use), Inherit: uint32(up)}
+	return &commandpb.Command{Op: &commandpb.Command_CreateMailbox{CreateMailbox: c}}
 }
 
 // createSuperiors makes the mailboxes above a clean name that are not there, and
@@ -264,14 +267,22 @@ func (w *Writer) renameInbox(ctx context.Context, a *lookup.Account, dst string)
 // Subscribe adds a name to the subscriptions or removes it; no mailbox of that
 // name need exist (RFC 9051 section 6.3.7).
 func (w *Writer) Subscribe(ctx context.Context, a *lookup.Account, mailbox string, on bool) error {
-	clean, err := lookup.CleanName(mailbox)
+	c, err := buildSubscribe(a, mailbox, on)
 	if err != nil {
 		return err
 	}
-	c := &commandpb.Subscribe{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), Remove: !on}
-	_, err = w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_Subscribe{Subscribe: c}}, nil)
+	_, err = w.propose(ctx, a.Group(), NewOp(), c, nil)
 	if !on && errors.Is(err, ErrNoSuch) {
 		return nil
 	}
 	return err
+}
+
+func buildSubscribe(a *lookup.Account, mailbox string, on bool) (*commandpb.Command, error) {
+	clean, err := lookup.CleanName(mailbox)
+	if err != nil {
+		return nil, err
+	}
+	c := &commandpb.Subscribe{Account: uint64(a.ID()), Name: sealMailboxName(a.Keys(), clean), Remove: !on}
+	return &commandpb.Command{Op: &commandpb.Command_Subscribe{Subscribe: c}}, nil
 }

@@ -59,6 +59,7 @@ type AppendMessage struct {
 
 // Appended reports where messages were stored (RFC 4315 APPENDUID).
 type Appended struct {
+	Mailbox     mailstore.MailboxID
 	UIDValidity uint32
 	UIDs        []mailstore.UID
 	ModSeq      mailstore.ModSeq
@@ -96,6 +97,7 @@ type StoreResult struct {
 
 // Copied reports which messages were copied to which UIDs (RFC 4315 COPYUID).
 type Copied struct {
+	Mailbox      mailstore.MailboxID // the destination
 	UIDValidity  uint32
 	Source, Dest []mailstore.UID   // of equal length, pairwise
 	Expunged     []mailstore.Range // from the source, when moved

@@ -173,7 +173,7 @@ func TestAppendSoFar(t *testing.T) {
 			got = append(got, a)
 			return err
 		}
-		rd := NewReader(&pipe{in: bytes.NewReader([]byte(in + "\r\n"))}, func() error { return nil })
+		rd := newTestReader(&pipe{in: bytes.NewReader([]byte(in + "\r\n"))})
 		if err := rd.ReadFrame(new(Frame), policy); err != nil || !slices.Equal(got, want) {
 			t.Errorf("%q: %v %v", in, got, err)
 		}

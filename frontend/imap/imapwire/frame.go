@@ -118,8 +118,8 @@ const (
 // Reader reads framed commands from a connection.
 type Reader struct {
 	conn net.Conn
-	// before is called before each read that may wait.
-	before func() error
+	// read reads from conn for everything but Watch.
+	read func(p []byte) (int, error)
 
 	small  [idleBuffer]byte
 	pooled *[readBuffer]byte
@@ -133,10 +133,10 @@ type Reader struct {
 	begun bool // something of the current command was received
 }
 
-// NewReader returns a reader of conn. before is called before every read that
-// may have to wait: the place to flush and to set a deadline.
-func NewReader(conn net.Conn, before func() error) *Reader {
-	rd := &Reader{conn: conn, before: before}
+// NewReader returns a reader of conn. It calls read in place of conn.Read when it needs
+// input: the place to flush and to set a deadline.
+func NewReader(conn net.Conn, read func(p []byte) (int, error)) *Reader {
+	rd := &Reader{conn: conn, read: read}
 	rd.buf = rd.small[:]
 	return rd
 }
@@ -147,7 +147,7 @@ func (rd *Reader) Buffered() bool { return rd.r < rd.w }
 // Len returns the number of unread bytes in the buffer.
 func (rd *Reader) Len() int { return rd.w - rd.r }
 
-// Received returns a running count of the bytes that ReadFrame has read.
+// Received returns a running count of the bytes read from the connection.
 func (rd *Reader) Received() int64 { return rd.received }
 
 // Begun reports whether ReadFrame is in the middle of a command.
@@ -193,11 +193,8 @@ func (rd *Reader) fill() error {
 	if rd.err != nil {
 		return rd.err
 	}
-	if err := rd.before(); err != nil {
-		return err
-	}
 	rd.growBuffer()
-	n, err := rd.conn.Read(rd.buf[rd.w:])
+	n, err := rd.read(rd.buf[rd.w:])
 	rd.w += n
 	rd.received += int64(n)
 	if n > 0 {
@@ -207,6 +204,20 @@ func (rd *Reader) fill() error {
 		err = io.ErrNoProgress
 	}
 	return err
+}
+
+// ReadAhead fills the buffer from readArrived, until that returns no bytes.
+func (rd *Reader) ReadAhead(readArrived func(p []byte) int) {
+	rd.w, rd.r = copy(rd.buf, rd.buf[rd.r:rd.w]), 0
+	for rd.err == nil && rd.w < readBuffer {
+		rd.growBuffer()
+		n := readArrived(rd.buf[rd.w:])
+		if n == 0 {
+			return
+		}
+		rd.w += n
+		rd.received += int64(n)
+	}
 }
 
 // Watch reads ahead in the background to detect a closed connection or new input. The
@@ -225,6 +236,7 @@ func (rd *Reader) Watch(many bool) <-chan struct{} {
 		for rd.w < len(rd.buf) {
 			n, err := rd.conn.Read(rd.buf[rd.w:])
 			rd.w += n
+			rd.received += int64(n)
 			if err != nil {
 				rd.err = err
 				return
@@ -372,11 +384,8 @@ func (rd *Reader) readFull(p []byte) error {
 		if rd.err != nil {
 			return rd.err
 		}
-		if err := rd.before(); err != nil {
-			return err
-		}
 		// Bounded, so that the deadline measures progress.
-		m, err := rd.conn.Read(p[n:min(len(p), n+64<<10)])
+		m, err := rd.read(p[n:min(len(p), n+64<<10)])
 		n += m
 		rd.received += int64(m)
 		if m == 0 {

@@ -58,7 +58,7 @@ var usual = Limits{Command: 1000, Literal: 400, Drain: 100000}
 // frames reads all commands of an input and describes them.
 func frames(t *testing.T, in string, step int, g *testGate) (out []string, end error) {
 	t.Helper()
-	rd := NewReader(&pipe{in: bytes.NewReader([]byte(in)), step: step}, func() error { return nil })
+	rd := newTestReader(&pipe{in: bytes.NewReader([]byte(in)), step: step})
 	var f Frame
 	for {
 		err := rd.ReadFrame(&f, g)
@@ -156,7 +156,7 @@ func TestGate(t *testing.T) {
 
 // Nothing large is held by a reader that waits.
 func TestReaderLetsGo(t *testing.T) {
-	rd := NewReader(&pipe{in: bytes.NewReader([]byte("a X " + strings.Repeat("y", 900) + "\r\nb NOOP\r\n"))}, func() error { return nil })
+	rd := newTestReader(&pipe{in: bytes.NewReader([]byte("a X " + strings.Repeat("y", 900) + "\r\nb NOOP\r\n"))})
 	var f Frame
 	g := &testGate{lim: usual}
 	for range 2 {
@@ -175,7 +175,7 @@ func TestReaderLetsGo(t *testing.T) {
 func TestWatch(t *testing.T) {
 	client, server := net.Pipe()
 	defer client.Close()
-	rd := NewReader(server, func() error { return nil })
+	rd := NewReader(server, server.Read)
 	news := rd.Watch(false)
 	select {
 	case <-news:
@@ -232,7 +232,7 @@ func FuzzFramer(f *testing.F) {
 func BenchmarkReadFrame(b *testing.B) {
 	in := []byte(strings.Repeat("a123 UID STORE 4711 +FLAGS.SILENT (\\Seen)\r\n", 1000))
 	p := &pipe{in: bytes.NewReader(in)}
-	rd := NewReader(p, func() error { return nil })
+	rd := NewReader(p, p.Read)
 	g := &testGate{lim: usual}
 	var f Frame
 	b.ReportAllocs()
@@ -247,3 +247,5 @@ func BenchmarkReadFrame(b *testing.B) {
 		}
 	}
 }
+
+func newTestReader(conn net.Conn) *Reader { return NewReader(conn, conn.Read) }

@@ -46,7 +46,7 @@ var seeds = []string{
 
 // scanner frames one command and returns a scanner of its arguments.
 func scanner(in string, utf8 bool) (*Scanner, error) {
-	rd := NewReader(&pipe{in: bytes.NewReader([]byte(in + "\r\n"))}, func() error { return nil })
+	rd := newTestReader(&pipe{in: bytes.NewReader([]byte(in + "\r\n"))})
 	f := new(Frame)
 	if err := rd.ReadFrame(f, &testGate{lim: Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 1 << 20}}); err != nil {
 		return nil, err

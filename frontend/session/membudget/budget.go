@@ -104,6 +104,19 @@ func (b *Budget) Take(ctx context.Context, s Sender, held, n int64, wait time.Du
 	}
 }
 
+// TakeSpare charges n bytes that the sender can do without, and reports whether they were
+// granted. It grants a sender a sixteenth of the budget, while half of it is free.
+func (b *Budget) TakeSpare(s Sender, n int64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.senders[s]+n > b.size/16 || b.classes[Stranger]+b.classes[Submitter]+b.classes[Any]+n > b.size/2 {
+		return false
+	}
+	b.classes[s.Class] += n
+	b.senders[s] += n
+	return true
+}
+
 // fits checks the sender's own limit and the shared ones. A limit does not apply to
 // a message that is alone under it: a retry would never succeed.
 func (b *Budget) fits(s Sender, held, n int64) (own, shared bool) {

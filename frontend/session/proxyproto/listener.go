@@ -1,11 +1,13 @@
 package proxyproto
 
 import (
+	"errors"
 	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 )
 
@@ -185,6 +187,14 @@ func (c *conn) Read(b []byte) (int, error) {
 	n := copy(b, c.ahead)
 	c.ahead = c.ahead[n:]
 	return n, nil
+}
+
+// SyscallConn implements syscall.Conn for the connection to the proxy.
+func (c *conn) SyscallConn() (syscall.RawConn, error) {
+	if under, ok := c.Conn.(syscall.Conn); ok {
+		return under.SyscallConn()
+	}
+	return nil, errors.ErrUnsupported
 }
 
 // RemoteAddr returns the client's address.

@@ -1,0 +1,156 @@
+package commit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// MaxAppend bounds the messages of one Append.
+const MaxAppend = 500
+
+// Destination is the mailbox that gets messages: the one with Name when the change is
+// applied or, without a name, the one with ID. Only the owner of an account can give a name.
+type Destination struct {
+	ID   mailstore.MailboxID
+	Name string
+}
+
+// encodeDestination returns a destination as an id or a name hash, and the feature level that
+// its command needs.
+func (w *Writer) encodeDestination(ctx context.Context, a *lookup.Account, to Destination) (id uint32, name []byte, level uint32, err error) {
+	if to.Name == "" || w.featureLevel(a.Group()) < command.LevelBatch {
+		box, err := resolveDestination(ctx, a, to)
+		return uint32(box), nil, 0, err
+	}
+	clean, err := lookup.CleanName(to.Name)
+	if err != nil {
+		return 0, nil, 0, mailstore.ErrNoMailbox
+	}
+	h := a.Keys().NameHash(clean)
+	return 0, h[:], command.LevelBatch, nil
+}
+
+// resolveDestination returns the id of a destination. It catches up before it looks up a name,
+// which another mailbox may have taken (H8).
+func resolveDestination(ctx context.Context, a *lookup.Account, to Destination) (mailstore.MailboxID, error) {
+	if to.Name == "" {
+		return to.ID, nil
+	}
+	if err := a.Sync(ctx); err != nil {
+		return 0, err
+	}
+	box, err := a.Mailbox(to.Name)
+	return box.ID, err
+}
+
+// Append adds messages to one mailbox, all of them or none. With replace, the
+// message of that UID is expunged in the same step (RFC 8508).
+func (w *Writer) Append(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, msgs []AppendMessage, replace mailstore.UID) (Appended, error) {
+	return w.appendMessages(ctx, a, Destination{ID: box}, &commandpb.Append{Replace: uint32(replace)}, msgs)
+}
+
+// Replace adds a message to a mailbox and expunges another one, of the same or
+// another mailbox of the account, in the same step: both or neither (RFC 8508).
+// A message that is gone is mailstore.ErrExpunged.
+func (w *Writer) Replace(ctx context.Context, a *lookup.Account, to Destination, msg AppendMessage, from mailstore.MailboxID, uid mailstore.UID) (Appended, error) {
+	done, err := w.appendMessages(ctx, a, to, &commandpb.Append{Replace: uint32(uid), ReplaceMailbox: uint32(from)}, []AppendMessage{msg})
+	if errors.Is(err, ErrNoSuch) {
+		return done, mailstore.ErrExpunged
+	}
+	return done, err
+}
+
+func (w *Writer) appendMessages(ctx context.Context, a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage) (Appended, error) {
+	x := w.newAppend(a, to, ap, msgs)
+	if w.commitWrites(ctx, a, []*write{x}); x.err != nil {
+		return Appended{}, x.err
+	}
+	return decodeAppended(x.result, len(msgs))
+}
+
+// newAppend returns the write that completes ap with messages.
+func (w *Writer) newAppend(a *lookup.Account, to Destination, ap *commandpb.Append, msgs []AppendMessage) *write {
+	x := &write{messages: len(msgs), build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
+		return w.buildAppend(ctx, a, to, ap, msgs)
+	}}
+	for i := range msgs {
+		x.octets += int64(len(msgs[i].Raw))
+	}
+	return x
+}
+
+// buildAppend seals messages and returns the command that stores them.
+func (w *Writer) buildAppend(ctx context.Context, a *lookup.Account, dest Destination, ap *commandpb.Append, msgs []AppendMessage) (_ *commandpb.Command, bodies []*sealed, err error) {
+	if len(msgs) == 0 || len(msgs) > MaxAppend {
+		return nil, nil, fmt.Errorf("%w: %d messages in one append", mailstore.ErrLimit, len(msgs))
+	}
+	if err := w.mayChange(a); err != nil {
+		return nil, nil, err
+	}
+	if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+		return nil, nil, err
+	}
+	c := &commandpb.Command{Op: &commandpb.Command_Append{Append: ap}}
+	ap.Account = uint64(a.ID())
+	if ap.Mailbox, ap.MailboxName, c.Level, err = w.encodeDestination(ctx, a, dest); err != nil {
+		return nil, nil, err
+	}
+	to := need{mailstore.MailboxID(ap.Mailbox), mailstore.RightInsert}
+	_, shared := a.Actor()
+	var rights mailstore.Rights
+	if shared {
+		if rights, err = a.Rights(to.box); err != nil {
+			return nil, nil, err
+		}
+	}
+	for i := range msgs {
+		m := &msgs[i]
+		p := m.Placement
+		if shared {
+			// RFC 4314 section 4: flags that the user may not set are lost.
+			if ok, err := mayName(a, p.Keywords); err != nil {
+				return nil, nil, err
+			} else if p.Flags &= changeableFlags(rights); !ok || !rights.Has(mailstore.RightWrite) {
+				p.Keywords = nil
+			}
+			to.rights |= rightsFor(p.Flags, len(p.Keywords) > 0)
+		}
+		s, err := w.sealBody(&m.Message)
+		if err != nil {
+			return nil, nil, err
+		}
+		placed, err := w.accountCopy(a.Keys(), s, nil, &p)
+		s.wipeKey()
+		if err != nil {
+			return nil, nil, err
+		}
+		ap.Messages = append(ap.Messages, placed)
+		bodies = append(bodies, s)
+	}
+	needs := []need{to}
+	if from := mailstore.MailboxID(ap.ReplaceMailbox); ap.Replace != 0 {
+		if from == 0 {
+			from = to.box
+		}
+		needs = append(needs, need{from, mailstore.RightDeleted | mailstore.RightExpunge})
+	}
+	return withActor(a, c, needs...), bodies, nil
+}
+
+// decodeAppended converts the result of an Append of n messages.
+func decodeAppended(res *commandpb.Result, n int) (Appended, error) {
+	done := Appended{Mailbox: mailstore.MailboxID(res.Mailbox), UIDValidity: res.UidValidity, ModSeq: mailstore.ModSeq(res.Modseq)}
+	for _, s := range res.Stored {
+		done.UIDs = append(done.UIDs, mailstore.UID(s.Uid))
+	}
+	if len(done.UIDs) != n {
+		return done, fmt.Errorf("%w: %d results for %d messages", command.ErrInvalid, len(done.UIDs), n)
+	}
+	return done, nil
+}

@@ -1,0 +1,337 @@
+package commit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// maxBatch is the number of commands at which a Batch is full.
+	maxBatch = 256
+	// maxBatched is the most UIDs of a change that shares its log entry with others.
+	maxBatched = 100
+)
+
+// Batch commits consecutive changes of one account together, as one log entry if they fit.
+// They take effect in order, and a refused one does not stop the others. Each method
+// queues what the Writer's method of the same name does.
+//
+// A change that is large, needs several commands, or concerns another account runs alone
+// after the others, as does every change below feature level 4. It makes the batch full.
+//
+// A Batch is not safe for concurrent use.
+type Batch struct {
+	w        *Writer
+	account  *lookup.Account
+	queue    []*write
+	messages int // of the queue
+	alone    bool
+	steps    int // modification sequences that the committed changes have used
+}
+
+// Result waits for a change of a Batch and returns its outcome. The first call commits the
+// batch. Call each Result once, in the order of the changes.
+type Result[T any] func(context.Context) (T, error)
+
+// write is a change that takes one command.
+type write struct {
+	messages int   // how many it may change
+	octets   int64 // of new messages
+	build    func(context.Context) (*commandpb.Command, []*sealed, error)
+
+	cmd    *commandpb.Command
+	bodies []*sealed
+	result *commandpb.Result // nil if err is set
+	err    error
+	steps  int // Batch.steps before it
+}
+
+// NewBatch returns an empty batch for the changes of a user's own account.
+func (w *Writer) NewBatch(a *lookup.Account) *Batch { return &Batch{w: w, account: a} }
+
+// IsFull reports whether the batch must be committed before the next change.
+func (b *Batch) IsFull() bool {
+	return b.alone || len(b.queue) >= maxBatch || b.messages > maxPiece-maxBatched
+}
+
+// mayQueue reports whether a change to so many messages can share a log entry.
+func (b *Batch) mayQueue(a *lookup.Account, messages uint64) bool {
+	return a == b.account && messages <= maxBatched && b.w.featureLevel(a.Group()) >= command.LevelBatch
+}
+
+// commitQueue commits the queued changes.
+func (b *Batch) commitQueue(ctx context.Context) {
+	b.w.commitWrites(ctx, b.account, b.queue)
+	for _, x := range b.queue {
+		x.steps = b.steps
+		if r := x.result; r != nil && (len(r.Stored)+len(r.Changed)+len(r.Expunged) > 0 || x.cmd.GetCreateMailbox() != nil) {
+			b.steps++
+		}
+		x.build, x.cmd, x.bodies = nil, nil, nil
+	}
+	b.queue, b.messages = nil, 0
+}
+
+// queueWrite queues a change. decode converts its result.
+func queueWrite[T any](b *Batch, x *write, decode func(*commandpb.Result) (T, error)) Result[T] {
+	b.queue, b.messages = append(b.queue, x), b.messages+x.messages
+	return func(ctx context.Context) (none T, err error) {
+		if b.commitQueue(ctx); x.err != nil {
+			return none, x.err
+		}
+		return decode(x.result)
+	}
+}
+
+// runAlone returns a Result that runs a change after the queued ones.
+func runAlone[T any](b *Batch, run Result[T]) Result[T] {
+	b.alone = true
+	return func(ctx context.Context) (T, error) {
+		b.commitQueue(ctx)
+		return run(ctx)
+	}
+}
+
+// newWrite returns the write for a command without bodies.
+func newWrite(messages uint64, c *commandpb.Command, err error) *write {
+	return &write{messages: int(messages), build: func(context.Context) (*commandpb.Command, []*sealed, error) { return c, nil, err }}
+}
+
+// Store changes flags. StoreResult.Steps includes the earlier changes of the batch.
+func (b *Batch) Store(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, ch FlagChange) Result[StoreResult] {
+	if !b.mayQueue(a, uids.Count()) {
+		return runAlone(b, func(ctx context.Context) (StoreResult, error) {
+			done, err := b.w.Store(ctx, a, box, uids, ch)
+			if a == b.account {
+				done.Steps += b.steps
+			}
+			return done, err
+		})
+	}
+	c, _, err := buildStore(a, box, ch)
+	if err == nil {
+		c.Uids = command.EncodeUIDs(uids)
+	}
+	x := newWrite(uids.Count(), &commandpb.Command{Op: &commandpb.Command_StoreFlags{StoreFlags: c}}, err)
+	return queueWrite(b, x, func(res *commandpb.Result) (StoreResult, error) {
+		done := StoreResult{Steps: x.steps}
+		done.addPiece(res)
+		return done, nil
+	})
+}
+
+// Expunge removes the messages that have \Deleted set. Its result is their modification
+// sequence, or 0 if there were none.
+func (b *Batch) Expunge(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet) Result[mailstore.ModSeq] {
+	if !b.mayQueue(a, uids.Count()) {
+		return runAlone(b, func(ctx context.Context) (mailstore.ModSeq, error) {
+			gone, seq, err := b.w.Expunge(ctx, a, box, uids)
+			if len(gone) == 0 {
+				seq = 0
+			}
+			return seq, err
+		})
+	}
+	c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(uids)}
+	x := newWrite(uids.Count(), &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, nil)
+	return queueWrite(b, x, func(res *commandpb.Result) (mailstore.ModSeq, error) {
+		if len(res.Expunged) == 0 {
+			return 0, nil
+		}
+		return mailstore.ModSeq(res.Modseq), nil
+	})
+}
+
+// Copy copies or moves messages.
+func (b *Batch) Copy(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, to Destination, move bool) Result[Copied] {
+	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) {
+		return runAlone(b, func(ctx context.Context) (Copied, error) { return b.w.copyTo(ctx, a, box, uids, to, move) })
+	}
+	x := &write{messages: int(uids.Count()), build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
+		if !move {
+			if err := b.w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
+				return nil, nil, err
+			}
+		}
+		c, _, err := b.w.buildCopy(ctx, a, box, uids, to, move)
+		return c, nil, err
+	}}
+	return queueWrite(b, x, func(res *commandpb.Result) (Copied, error) { return decodeCopied(res), nil })
+}
+
+// Append adds messages to a mailbox. Their bytes must not change until the Result returns.
+func (b *Batch) Append(a *lookup.Account, to Destination, msgs []AppendMessage) Result[Appended] {
+	if !b.mayQueue(a, uint64(len(msgs))) {
+		return runAlone(b, func(ctx context.Context) (Appended, error) {
+			return b.w.appendMessages(ctx, a, to, &commandpb.Append{}, msgs)
+		})
+	}
+	x := b.w.newAppend(a, to, &commandpb.Append{}, msgs)
+	return queueWrite(b, x, func(res *commandpb.Result) (Appended, error) { return decodeAppended(res, len(msgs)) })
+}
+
+// Create makes a mailbox.
+func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
+	clean, err := lookup.CleanName(name)
+	var parent mailstore.Mailbox
+	for _, up := range lookup.Superiors(clean) {
+		if err == nil {
+			parent, err = a.Mailbox(up)
+		}
+	}
+	if err != nil || clean == lookup.Inbox || !b.mayQueue(a, 1) {
+		return runAlone(b, func(ctx context.Context) (mailstore.MailboxID, error) { return b.w.Create(ctx, a, name, use) })
+	}
+	x := newWrite(1, buildCreate(a, clean, parent.ID, use), nil)
+	return queueWrite(b, x, func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
+}
+
+// Subscribe adds a name to the subscriptions of the batch's account, or removes it.
+func (b *Batch) Subscribe(name string, on bool) func(context.Context) error {
+	var result Result[struct{}]
+	if b.mayQueue(b.account, 1) {
+		c, err := buildSubscribe(b.account, name, on)
+		result = queueWrite(b, newWrite(1, c, err), func(*commandpb.Result) (none struct{}, err error) { return none, nil })
+	} else {
+		result = runAlone(b, func(ctx context.Context) (none struct{}, err error) {
+			return none, b.w.Subscribe(ctx, b.account, name, on)
+		})
+	}
+	return func(ctx context.Context) error {
+		if _, err := result(ctx); on || !errors.Is(err, ErrNoSuch) {
+			return err
+		}
+		return nil
+	}
+}
+
+// TouchRecent makes the messages that a mailbox has after the queued changes no longer
+// \Recent. It saves Writer.TouchRecent its log entry, and does nothing unless it can share one.
+func (b *Batch) TouchRecent(box mailstore.MailboxID) {
+	if len(b.queue) > 0 && !b.alone {
+		c := &commandpb.TouchRecent{Account: uint64(b.account.ID()), Mailbox: uint32(box), Uid: 1<<32 - 1}
+		b.queue = append(b.queue, newWrite(0, &commandpb.Command{Op: &commandpb.Command_TouchRecent{TouchRecent: c}}, nil))
+	}
+}
+
+// commitWrites commits changes in order, in the pieces that the pacer allows, and leaves each
+// one's outcome in it.
+func (w *Writer) commitWrites(ctx context.Context, a *lookup.Account, writes []*write) {
+	for len(writes) > 0 {
+		want := 0
+		for _, x := range writes {
+			want += x.messages
+		}
+		allowed, done, err := nextPiece(ctx, want)
+		if err != nil {
+			failWrites(writes, mapDeadlineError(err))
+			return
+		}
+		n := 1
+		for allowed -= writes[0].messages; n < len(writes) && writes[n].messages <= max(allowed, 0); n++ {
+			allowed -= writes[n].messages
+		}
+		w.commitPiece(ctx, a, writes[:n])
+		done()
+		writes = writes[n:]
+	}
+}
+
+func failWrites(writes []*write, err error) {
+	for _, x := range writes {
+		x.err = err
+	}
+}
+
+// commitPiece builds the commands of changes and proposes them in as few entries as hold them.
+func (w *Writer) commitPiece(ctx context.Context, a *lookup.Account, writes []*write) {
+	octets := int64(0)
+	for _, x := range writes {
+		octets += x.octets
+	}
+	ctx, cancel := w.deadlineFor(ctx, octets)
+	defer cancel()
+	if octets > 0 {
+		release, err := w.memory.reserveBytes(ctx, octets)
+		if err != nil {
+			failWrites(writes, mapDeadlineError(err))
+			return
+		}
+		defer release()
+	}
+	var entry []*write
+	size := 0
+	for _, x := range writes {
+		if x.cmd, x.bodies, x.err = x.build(ctx); x.err != nil {
+			continue
+		}
+		if len(writes) > 1 {
+			n := proto.Size(x.cmd) + 16 // with its framing, and the batch's
+			if size += n; size > maxCommand && len(entry) > 0 {
+				w.proposeWrites(ctx, a, entry)
+				entry, size = nil, n
+			}
+		}
+		entry = append(entry, x)
+	}
+	if len(entry) > 0 {
+		w.proposeWrites(ctx, a, entry)
+	}
+}
+
+// proposeWrites proposes built changes as one entry.
+func (w *Writer) proposeWrites(ctx context.Context, a *lookup.Account, writes []*write) {
+	c, bodies := writes[0].cmd, writes[0].bodies
+	if len(writes) > 1 {
+		batch := &commandpb.Batch{Commands: make([]*commandpb.Command, len(writes))}
+		c, bodies = &commandpb.Command{Level: command.LevelBatch, Op: &commandpb.Command_Batch{Batch: batch}}, nil
+		for i, x := range writes {
+			batch.Commands[i], bodies = &commandpb.Command{Op: x.cmd.Op}, append(bodies, x.bodies...)
+		}
+	}
+	at := w.cfg.Lookup.Now()
+	var res *commandpb.Result
+	cmd, err := encodeCommand(c)
+	if err == nil {
+		res, err = w.proposeWithBodies(ctx, a.Group(), NewOp(), cmd, bodies)
+	}
+	if err == nil {
+		w.cfg.Lookup.RecordSync(a.Group(), at)
+	}
+	switch {
+	case len(writes) == 1:
+		writes[0].result, writes[0].err = res, err
+	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, cluster.ErrStopped):
+		failWrites(writes, err) // all may have happened
+	case len(bodies) > 0 && (errors.Is(err, cluster.ErrNoSpace) || errors.Is(err, cluster.ErrDiskFull)):
+		// Nothing took effect, and the changes without bodies can go on (R10).
+		failWrites(writes, err)
+		if writes = slices.DeleteFunc(slices.Clone(writes), func(x *write) bool { return len(x.bodies) > 0 }); len(writes) > 0 {
+			w.proposeWrites(ctx, a, writes)
+		}
+	case isPermanent(err):
+		// Nothing took effect. Find the change that is at fault.
+		w.proposeWrites(ctx, a, writes[:len(writes)/2])
+		w.proposeWrites(ctx, a, writes[len(writes)/2:])
+	case err != nil:
+		failWrites(writes, err)
+	case len(res.Results) != len(writes):
+		failWrites(writes, fmt.Errorf("%w: %d results for %d commands", command.ErrInvalid, len(res.Results), len(writes)))
+	default:
+		for i, x := range writes {
+			if x.err = codeError(res.Results[i].Code); x.err == nil {
+				x.result = res.Results[i]
+			}
+		}
+	}
+}
