@@ -59,6 +59,8 @@ type Directory interface {
 	// Owns reports whether an account may send as an address. It returns
 	// mailstore.ErrSuspended for one that may not send at present.
 	Owns(ctx context.Context, account mailstore.AccountID, address string) (bool, error)
+	// Refresh does in advance what Route and Owns would have to ask other nodes for.
+	Refresh(ctx context.Context) error
 }
 
 // Deliverer stores messages; *commit.Writer is one. It returns one error for

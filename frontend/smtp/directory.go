@@ -24,6 +24,7 @@ func NewDirectory(store *lookup.Reader, host string, served func(ctx context.Con
 type reader interface {
 	Route(ctx context.Context, local, domain string) (lookup.Target, error)
 	MaySendAs(ctx context.Context, a mailstore.AccountID, address string) (bool, error)
+	Refresh(ctx context.Context, group cluster.GroupID) error
 	// Quota catches up first if current is set.
 	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
 	Setting(name string) ([]byte, error)
@@ -196,4 +197,22 @@ func (d *storeDirectory) checkQuota(ctx context.Context, id mailstore.AccountID,
 // Owns is lookup.Reader.MaySendAs.
 func (d *storeDirectory) Owns(ctx context.Context, account mailstore.AccountID, address string) (bool, error) {
 	return d.store.MaySendAs(ctx, account, address)
+}
+
+func (d *storeDirectory) Refresh(ctx context.Context) error {
+	return d.store.Refresh(ctx, cluster.Directory)
+}
+
+// refreshDirectory starts a refresh in the background, unless one is running. On a quiet node it
+// is then done by the time of RCPT.
+func (s *Server) refreshDirectory() {
+	if s.refreshing.Swap(true) {
+		return
+	}
+	s.wg.Go(func() {
+		defer s.refreshing.Store(false)
+		if err := s.cfg.Directory.Refresh(s.ctx); err != nil {
+			s.cfg.Log.Debug("smtp: could not refresh the directory", "err", err) // RCPT tries again
+		}
+	})
 }

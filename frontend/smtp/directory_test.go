@@ -17,6 +17,8 @@ import (
 
 type fakeReader struct{ reader }
 
+func (fakeReader) Refresh(context.Context, cluster.GroupID) error { return nil }
+
 func (fakeReader) Route(_ context.Context, local, domain string) (lookup.Target, error) {
 	t, ok := map[string]lookup.Target{
 		"anna":     {Account: 1, Group: 2, Status: lookup.Active},
@@ -274,5 +276,20 @@ func TestCatchAllAndPostmaster(t *testing.T) {
 	}
 	if _, err := d.Route(t.Context(), "abuse", "a.example", 0); !errors.Is(err, mailstore.ErrNoAddress) {
 		t.Errorf("with the postmaster closed: %v", err)
+	}
+}
+
+// The greeting starts the refresh that RCPT would wait for, and does not wait for it.
+func TestGreetingRefreshesDirectory(t *testing.T) {
+	w := &world{refreshes: make(chan struct{})}
+	_, addr := start(t, w, MX, nil)
+	c := dial(t, addr)
+	c.want("220")
+	c.send("HELO client.example\r\n")
+	c.want("250")
+	select {
+	case <-w.refreshes:
+	case <-time.After(time.Minute):
+		t.Error("no refresh")
 	}
 }

@@ -34,6 +34,17 @@ type world struct {
 	mails []mail
 	// suspended is account 1.
 	suspended bool
+	refreshes chan struct{} // nil, or gets a value from each Refresh
+}
+
+func (w *world) Refresh(ctx context.Context) error {
+	if w.refreshes != nil {
+		select {
+		case w.refreshes <- struct{}{}:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err()
 }
 
 type mail struct {

@@ -19,11 +19,12 @@ var ErrClosed = errors.New("server is shut down")
 
 // Server serves one role on any number of listeners.
 type Server struct {
-	cfg     Config
-	engine  *gosmtp.Server
-	views   *viewListener
-	stats   counters
-	limiter limiter
+	cfg        Config
+	engine     *gosmtp.Server
+	views      *viewListener
+	stats      counters
+	limiter    limiter
+	refreshing atomic.Bool // see refreshDirectory
 
 	ctx    context.Context // of everything done for clients
 	cancel context.CancelFunc

@@ -86,6 +86,7 @@ type rcpt struct {
 }
 
 func (s *Server) newSession(c *gosmtp.Conn) (gosmtp.Session, error) {
+	s.refreshDirectory()
 	v, ok := c.Conn().(*view)
 	if !ok {
 		return nil, errLocal
