@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/bench/faults/lan"
 	"altmail.se/altmail/bench/faults/sabotage"
+	"altmail.se/altmail/bench/lab/delay"
 	"altmail.se/altmail/bench/lab/process"
 )
 
@@ -38,6 +39,7 @@ type Cluster struct {
 
 	demo      *process.Process // nil unless altmail demo formed the cluster
 	benchmark bool             // made by Launch.StartBenchmark
+	relays    []*delay.Relay   // in front of the cluster ports, for Launch.RTT
 }
 
 // Build builds the altmail command into dir.
@@ -118,7 +120,7 @@ func (c *Cluster) Stop() error {
 	if c.demo != nil {
 		// The demo also stops the nodes that Serve started.
 		err := c.demo.Stop(context.Background())
-		return errors.Join(err, c.demo.Err)
+		return errors.Join(err, c.demo.Err, c.closeRelays())
 	}
 	// Stop all nodes together, or the last ones would shut down without a majority.
 	errs := make([]error, len(c.Nodes))

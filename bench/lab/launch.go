@@ -35,6 +35,8 @@ type Launch struct {
 	Network *lan.Network
 	// Wires are the undisturbed wires of the network; nil adds no delay.
 	Wires lan.Profile
+	// RTT puts the nodes of StartBenchmark apart.
+	RTT RTT
 	// LogEntries and EraseWithin are small so that logs are cut and states
 	// installed within a run; 0 leaves the defaults.
 	LogEntries  int
@@ -72,7 +74,7 @@ func (l Launch) Start(ctx context.Context) (*Cluster, error) {
 
 func (c *Cluster) begin(ctx context.Context, l Launch) error {
 	for i := range l.Nodes {
-		n, err := c.Make(ctx, fmt.Sprintf("node%d", i+1), nil)
+		n, err := c.Make(ctx, nodeName(i), nil)
 		if err != nil {
 			return err
 		}
@@ -105,15 +107,23 @@ func (c *Cluster) begin(ctx context.Context, l Launch) error {
 // StartBenchmark starts a cluster on loopback to be measured, or the one that an earlier
 // call left in Dir, and waits until it is healthy. The nodes have the default settings
 // but for limits, and the timer slack of the systemd unit. Of l it uses only Bin, Dir,
-// Nodes and Settings. flags are passed to altmail demo.
-func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (c *Cluster, err error) {
+// Nodes, RTT and Settings. flags are passed to altmail demo.
+func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster, err error) {
+	if err := l.RTT.Check(l.Nodes); err != nil {
+		return nil, err
+	}
 	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
 		return nil, err
 	}
 	if l.CertFile, l.KeyFile, err = WriteSelfSigned(l.Dir); err != nil {
 		return nil, err
 	}
-	c = &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: l, benchmark: true}
+	c := &Cluster{Bin: l.Bin, Dir: l.Dir, Launch: l, benchmark: true}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, c.closeRelays())
+		}
+	}()
 	// Allocate all ports together, or two nodes might get the same port.
 	each := len(listeners) + 1
 	free, err := ports.Free(each * l.Nodes)
@@ -121,9 +131,15 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (c *Cluster
 		return nil, err
 	}
 	for i := range l.Nodes {
-		n, addrs := c.newNode(fmt.Sprintf("node%d", i+1)), free[each*i:]
+		n, addrs := c.newNode(nodeName(i)), free[each*i:]
 		if _, err := os.Stat(n.Config); err == nil {
+			if _, err := c.startRelay(n, i, ""); err != nil {
+				return nil, err
+			}
 			continue
+		}
+		if n.advertise, err = c.startRelay(n, i, addrs[1]); err != nil {
+			return nil, err
 		}
 		if err := c.writeConfig(n, addrs[1:], fmt.Sprintf("[admin]\nhttp = %q\n", addrs[0])); err != nil {
 			return nil, err
@@ -161,6 +177,9 @@ func (c *Cluster) writeConfig(n *Node, addrs []string, tables string) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "name = %q\ndata_dir = %q\nhostname = \"%[1]s.altmail.example\"\n", n.Name, n.DataDir)
 	fmt.Fprintf(&b, "[key]\nsource = \"file\"\nfile = %q\n[cluster]\nlisten = %q\n", n.path("unlock.key"), addrs[0])
+	if n.advertise != "" {
+		fmt.Fprintf(&b, "advertise = %q\n", n.advertise)
+	}
 	for i, field := range []*string{&n.SMTP, &n.Submission, &n.Submissions, &n.LMTP, &n.IMAP, &n.IMAPS} {
 		*field = addrs[i+1]
 		fmt.Fprintf(&b, "[%s]\nlisten = [%q]\n", listeners[i+1].table, *field)

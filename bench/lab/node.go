@@ -35,6 +35,8 @@ type Node struct {
 	Host *lan.Host `json:"-"` // set in a simulated network
 	Disk *disk.FS  `json:"-"` // under the data directory, where there is one
 
+	advertise string // the address of its relay, for the configuration
+
 	mu     sync.Mutex
 	handle *os.Process      // nil while the node is down
 	child  *process.Process // nil also if altmail demo started the node

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package delay
+
+func newPreciseTimer() (timer, error) { return runtimeTimer{}, nil }
