@@ -95,6 +95,7 @@ func newPlot(title, y string) *plot.Plot {
 type group struct {
 	label  string
 	values []float64
+	notes  []string // if set, the text above each bar, which replaces the y axis
 }
 
 // barChart draws groups with one bar per peer.
@@ -109,7 +110,9 @@ func (r *Report) barChart(name, title, y string, groups []group) (*Figure, error
 		labels = append(labels, g.label)
 	}
 	p.NominalX(labels...)
-	if len(groups) > 4 {
+	if groups[0].notes != nil {
+		p.HideY()
+	} else if len(groups) > 4 {
 		p.X.Tick.Label.Rotation = math.Pi / 8
 		p.X.Tick.Label.XAlign = text.XRight
 		p.X.Tick.Label.YAlign = text.YCenter
@@ -142,10 +145,76 @@ func (r *Report) barChart(name, title, y string, groups []group) (*Figure, error
 		b.Offset = width * (vg.Length(k) - vg.Length(len(shown)-1)/2)
 		p.Add(b)
 		p.Legend.Add(r.Peers[i].Name, b)
+		if groups[0].notes != nil {
+			notes, err := labelBars(groups, i, b)
+			if err != nil {
+				return nil, err
+			}
+			p.Add(notes)
+		}
 	}
 	// Room for the legend above the bars.
 	p.Y.Max = top * (1.15 + 0.07*float64(len(shown)))
 	return &Figure{name, p}, nil
+}
+
+// labelBars returns the notes above the bars of one peer.
+func labelBars(groups []group, peer int, b *plotter.BarChart) (*plotter.Labels, error) {
+	var at plotter.XYLabels
+	for j, g := range groups {
+		at.XYs = append(at.XYs, plotter.XY{X: float64(j), Y: b.Values[j]})
+		at.Labels = append(at.Labels, g.notes[peer])
+	}
+	l, err := plotter.NewLabels(at)
+	if err != nil {
+		return nil, err
+	}
+	l.Offset = vg.Point{X: b.Offset, Y: vg.Points(3)}
+	for j := range l.TextStyle {
+		l.TextStyle[j].XAlign = text.XCenter
+	}
+	return l, nil
+}
+
+// ScaledPlot shows the first metric of workloads of very different sizes: each has its
+// own linear scale, and each bar shows its figure. It returns nil if there are none.
+func (r *Report) ScaledPlot(name, title string, works []Work) (*Figure, error) {
+	var groups []group
+	for _, w := range works {
+		m := w.Metrics[0]
+		g, ok := r.group(wrapLabel(w.Title), func(peer string) float64 { return r.medianOf(peer, w.Name, m) })
+		if !ok {
+			continue
+		}
+		top := 0.0
+		g.notes = make([]string, len(g.values))
+		for i, v := range g.values {
+			if !math.IsNaN(v) {
+				// At most three significant digits fit above a bar.
+				digits := min(m.Digits, max(0, 2-int(math.Floor(math.Log10(max(v, 0.1))))))
+				top, g.notes[i] = max(top, v), formatNumber(v, digits)
+			}
+		}
+		for i := range g.values {
+			g.values[i] /= top
+		}
+		groups = append(groups, g)
+	}
+	return r.barChart(name, title, "", groups)
+}
+
+// wrapLabel breaks a label into lines that fit below a group of bars.
+func wrapLabel(label string) string {
+	const width = 20
+	var lines []string
+	for word := range strings.FieldsSeq(label) {
+		if last := len(lines) - 1; last >= 0 && len(lines[last])+len(word) < width {
+			lines[last] += " " + word
+		} else {
+			lines = append(lines, word)
+		}
+	}
+	return strings.Join(lines, "\n")
 }
 
 // barPlot shows a metric of all workloads whose name has a prefix.

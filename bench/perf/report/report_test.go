@@ -230,3 +230,57 @@ func TestNumber(t *testing.T) {
 		}
 	}
 }
+
+// distant is a report in which one peer has one round, and one work has no figures.
+func distant() *Report {
+	r := &Report{Peers: []Peer{{Name: "a"}, {Name: "b"}, {Name: "absent"}}}
+	for _, name := range []string{"slow", "fast", "unmeasured"} {
+		r.Works = append(r.Works, Work{Name: name, Title: name, Metrics: []Metric{P50}})
+	}
+	add := func(peer, work string, values ...float64) {
+		for i, v := range values {
+			r.Runs = append(r.Runs, Run{Round: i + 1, Peer: peer, Work: work, Values: map[string]float64{P50.Name: v}})
+		}
+	}
+	add("a", "slow", 30, 10, 20.12)
+	add("b", "slow", 40)
+	add("a", "fast", 0.25)
+	for _, peer := range []string{"b", "a"} {
+		r.Targets = append(r.Targets, Target{Text: "≤ 25", Peer: peer, Work: "slow", Metric: P50, Limit: 25})
+	}
+	r.Targets = append(r.Targets, Target{Text: "≤ 1", Peer: "a", Work: "fast", Metric: P50, Limit: 1})
+	return r
+}
+
+func TestSideBySide(t *testing.T) {
+	r := distant()
+	var b bytes.Buffer
+	if err := r.SideBySide(r.Works, []string{"a", "b", "absent"}, [][2]string{{"b", "a"}, {"a", "absent"}}).Markdown(&b); err != nil {
+		t.Fatal(err)
+	}
+	const want = `| work | a | b | b ÷ a | target |
+|---|---:|---:|---:|---:|
+| slow | 20.12 [10.00–30.00] | 40.00 | 1.99 | ≤ 25, **missed** |
+| fast | 0.25 | – | – | ≤ 1 |
+`
+	if b.String() != want {
+		t.Errorf("got\n%swant\n%s", &b, want)
+	}
+}
+
+func TestScaledPlot(t *testing.T) {
+	r := distant()
+	f, err := r.ScaledPlot("name", "title", r.Works)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var b bytes.Buffer
+	if err := f.Write(&b, "svg"); err != nil {
+		t.Fatal(err)
+	}
+	for text, want := range map[string]bool{">20.1<": true, ">40.0<": true, ">0.25<": true, "fill:#FFFFFF": true, "absent": false, "unmeasured": false, "NaN": false} {
+		if bytes.Contains(b.Bytes(), []byte(text)) != want {
+			t.Errorf("the plot has %s: %t", text, !want)
+		}
+	}
+}

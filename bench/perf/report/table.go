@@ -1,6 +1,7 @@
 package report
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -173,6 +174,56 @@ func (r *Report) Summary() Table {
 			}
 		}
 	}
+	return t
+}
+
+// SideBySide returns a table with one row per workload. Its columns are the first metric
+// of each of the peers as median [min–max], the ratio of medians for each pair of peers,
+// and the Text of the workload's targets. Rows and columns without figures are omitted.
+func (r *Report) SideBySide(works []Work, peers []string, ratios [][2]string) Table {
+	t := Table{Head: []string{"work"}}
+	works = slices.DeleteFunc(slices.Clone(works), func(w Work) bool {
+		return !slices.ContainsFunc(peers, func(p string) bool { return r.Stat(p, w.Name, w.Metrics[0].Name).N > 0 })
+	})
+	for _, w := range works {
+		t.Rows = append(t.Rows, []string{w.Title})
+	}
+	addColumn := func(head string, cell func(Work, Metric) string) {
+		if slices.ContainsFunc(works, func(w Work) bool { return cell(w, w.Metrics[0]) != "–" }) {
+			t.Head = append(t.Head, head)
+			for i, w := range works {
+				t.Rows[i] = append(t.Rows[i], cell(w, w.Metrics[0]))
+			}
+		}
+	}
+	for _, p := range peers {
+		addColumn(p, func(w Work, m Metric) string { return r.Stat(p, w.Name, m.Name).text(m) })
+	}
+	for _, pair := range ratios {
+		addColumn(pair[0]+" ÷ "+pair[1], func(w Work, m Metric) string {
+			if x := ratio(r.values(pair[0], w.Name, m.Name), r.values(pair[1], w.Name, m.Name)); x.N > 0 {
+				return formatNumber(x.OfMedians, 2)
+			}
+			return "–"
+		})
+	}
+	verdicts := r.Verdicts()
+	addColumn("target", func(w Work, _ Metric) string {
+		var texts []string
+		missed := map[string]bool{} // targets with the same text count as one
+		for _, v := range verdicts {
+			if v.Work == w.Name && v.State != notMeasured {
+				missed[v.Text] = missed[v.Text] || v.State == "missed"
+			}
+		}
+		for _, text := range sortedKeys(missed) {
+			if missed[text] {
+				text += ", **missed**"
+			}
+			texts = append(texts, text)
+		}
+		return cmp.Or(strings.Join(texts, "; "), "–")
+	})
 	return t
 }
 
