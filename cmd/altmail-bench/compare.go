@@ -19,6 +19,7 @@ import (
 type benchCompareCmd struct {
 	jsonFlag
 	binFlag
+	rttFlags
 	Rounds   int           `help:"How often each peer is measured, all in turn." default:"5"`
 	Peers    []string      `help:"Which, in order; 'list' prints them. Default: all but the rarer ones." placeholder:"PEER"`
 	Works    []string      `help:"What is done, by name or by the part before a dot; 'list' prints them. Default: all." placeholder:"WORK"`
@@ -51,6 +52,9 @@ func (c *benchCompareCmd) Run(e *env) error {
 		return exit.Errorf(exit.Usage, "--report needs --resume DIR")
 	case c.Resume != "" && c.Out != "":
 		return exit.Errorf(exit.Usage, "--resume goes on in its own directory: leave out --out")
+	}
+	if err := c.checkRTT(3); err != nil {
+		return err
 	}
 	cmp, dir, err := c.open(e)
 	if errors.Is(err, load.ErrTarget) {
@@ -103,6 +107,7 @@ func (c *benchCompareCmd) open(e *env) (*peers.Comparison, string, error) {
 	o := peers.Options{
 		Peers: c.Peers, Works: c.Works, Rounds: c.Rounds, Duration: c.Duration, Messages: c.Messages, Idle: c.Idle,
 		Repeat: 5, Seed: c.Seed, Full: c.Full, Baseline: "dovecot-sdbox-zstd", Scratch: c.Scratch,
+		RTT: c.RTT, ClientRTT: c.ClientRTT,
 		Command:  commandLine(os.Args[1:]),
 		Progress: progressLine(e),
 		Log: func(s string) {
@@ -144,7 +149,7 @@ func commandLine(args []string) string {
 	for i := 0; i < len(args); i++ {
 		name, _, whole := strings.Cut(args[i], "=")
 		switch name {
-		case "--bin", "--out", "--scratch", "--resume", "--peer-root", "--write-results":
+		case "--bin", "--before", "--out", "--scratch", "--resume", "--peer-root", "--write-results":
 			if !whole {
 				i++
 			}

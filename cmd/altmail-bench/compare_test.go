@@ -23,6 +23,8 @@ func TestCompareUsage(t *testing.T) {
 		{"--resume DIR", exit.Usage, "holds no comparison"},
 		{"--out DIR --peers exim", exit.Usage, `"exim"`},
 		{"--out DIR --works deliver.tex", exit.Usage, `"deliver.tex"`},
+		{"--out DIR --rtt 1ms,2ms", exit.Usage, "or three"},
+		{"--out DIR --client-rtt 1h", exit.Usage, "between 0 and"},
 		{"--out DIR --rounds 0", exit.Usage, "0 rounds"},
 	} {
 		var out bytes.Buffer

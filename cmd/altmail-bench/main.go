@@ -13,9 +13,11 @@ import (
 	"os/signal"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"github.com/alecthomas/kong"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
@@ -32,6 +34,7 @@ type cli struct {
 	Growth   benchGrowthCmd   `cmd:"" help:"Fill a mailbox and make accounts, and measure delivery, SELECT, memory and disk at each power of ten."`
 	Relay    benchRelayCmd    `cmd:"" help:"Submit mail for the outside to altmail and Postfix in turn, and time its arrival at a local sink."`
 	Filter   benchFilterCmd   `cmd:"" help:"Deliver signed mail through SPF, DKIM, DMARC and a Sieve script, to altmail and to Postfix with Dovecot in turn."`
+	Distance benchDistanceCmd `cmd:"" help:"Put altmail's nodes apart, and time mbsync, pipelined IMAP commands and deliveries, next to Dovecot."`
 	Faults   benchFaultsCmd   `cmd:"" help:"Inject faults into an altmail cluster and check its contents against the answers that clients got."`
 	Compare  benchCompareCmd  `cmd:"" help:"Start other mail servers and altmail in turn, do the same work with each, and report figures, ratios and plots."`
 }
@@ -57,6 +60,19 @@ func (f binFlag) program() (string, error) {
 		return "", exit.Errorf(exit.Usage, "%w: name the altmail program with --bin", err)
 	}
 	return path, nil
+}
+
+// rttFlags simulate distance.
+type rttFlags struct {
+	RTT       lab.RTT       `name:"rtt" help:"Round trip time between the altmail nodes that are started: one for all pairs (20ms), or three for the pairs 1-2, 1-3 and 2-3 (7ms,45ms,50ms)." placeholder:"TIME"`
+	ClientRTT time.Duration `name:"client-rtt" help:"Round trip time between the clients and the server." placeholder:"TIME"`
+}
+
+func (f rttFlags) checkRTT(nodes int) error {
+	if err := cmp.Or(f.RTT.Check(nodes), lab.RTT{f.ClientRTT}.Check(nodes)); err != nil {
+		return exit.With(exit.Usage, err)
+	}
+	return nil
 }
 
 // env is what a verb gets besides its flags.

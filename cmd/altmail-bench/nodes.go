@@ -67,7 +67,7 @@ func (b *benchTarget) startDemo(e *env, tls load.TLSMode) (*load.Target, func(),
 		}
 		remove = func() error { return os.RemoveAll(dir) }
 	}
-	d, err := lab.Launch{Bin: bin, Dir: dir, Nodes: b.Nodes}.StartBenchmark(e.ctx)
+	d, err := lab.Launch{Bin: bin, Dir: dir, Nodes: b.Nodes, RTT: b.RTT}.StartBenchmark(e.ctx)
 	if err != nil {
 		return nil, nil, errors.Join(err, remove())
 	}

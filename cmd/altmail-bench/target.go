@@ -30,6 +30,7 @@ type benchTarget struct {
 	DataDir  []string `help:"Where the server keeps mail, one a node: for disk use." placeholder:"DIR" type:"path"`
 	Name     string   `help:"What the report calls the target." default:""`
 
+	rttFlags
 	binFlag
 	Demo         bool   `help:"Start an altmail cluster in a scratch directory and measure it."`
 	Nodes        int    `help:"Nodes of the demo." default:"3"`
@@ -76,8 +77,34 @@ func (m benchMail) source() (corpus.Source, func(), error) {
 	return corpus.New(mix, m.Seed), func() {}, nil
 }
 
-// target locates or starts the servers to measure. The caller must call stop.
+// target returns the servers to measure, as the clients see them. The caller must call
+// stop.
 func (b *benchTarget) target(e *env, tls load.TLSMode) (t *load.Target, stop func(), err error) {
+	if err := b.checkRTT(b.Nodes); err != nil {
+		return nil, nil, err
+	}
+	if !b.Demo && !b.RTT.IsZero() {
+		return nil, nil, exit.Errorf(exit.Usage, "--rtt needs --demo")
+	}
+	near, stopServers, err := b.locateServers(e, tls)
+	if err != nil {
+		return nil, nil, err
+	}
+	t, stopRelays, err := near.AtDistance(b.ClientRTT)
+	if err != nil {
+		stopServers()
+		return nil, nil, err
+	}
+	return t, func() {
+		if err := stopRelays(); err != nil {
+			fmt.Fprintln(e.stderr, "altmail-bench:", err)
+		}
+		stopServers()
+	}, nil
+}
+
+// locateServers locates or starts the servers to measure. The caller must call stop.
+func (b *benchTarget) locateServers(e *env, tls load.TLSMode) (t *load.Target, stop func(), err error) {
 	if b.IMAPTLS != "" {
 		tls = load.TLSMode(b.IMAPTLS)
 	}

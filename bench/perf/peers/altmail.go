@@ -32,7 +32,7 @@ func (a *altmail) Note() string {
 	if a.nodes == 1 {
 		return "LMTP, one node, sealed and compressed, default settings but for limits"
 	}
-	return fmt.Sprintf("LMTP, %d nodes on this one machine, clients spread over them, sealed, compressed and on a majority of disks before the answer, default settings but for limits", a.nodes)
+	return fmt.Sprintf("LMTP, %d nodes on this one machine, %s apart, clients spread over them, sealed, compressed and on a majority of disks before the answer, default settings but for limits", a.nodes, a.cfg.RTT)
 }
 
 func (a *altmail) Version(ctx context.Context) (string, error) {
@@ -72,6 +72,9 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 		settings = "[inbound]\ntrusted = []\n[outbound]\nresolver = \"" + nameServer + ":53\"\n"
 	}
 	launch := lab.Launch{Bin: a.cfg.Altmail, Dir: dir, Nodes: a.nodes, Settings: func(string) string { return settings }}
+	if a.nodes > 1 {
+		launch.RTT = a.cfg.RTT
+	}
 	c, err := launch.StartBenchmark(ctx, flags...)
 	if err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/process"
 	"altmail.se/altmail/bench/perf/corpus"
 	"altmail.se/altmail/bench/perf/load"
@@ -35,6 +36,9 @@ type Options struct {
 	// target are measured only in the first round.
 	Full    bool   `json:"full"`
 	Command string `json:"command"` // as the report names it
+	// RTT is between the nodes of altmail-3, ClientRTT between the clients and every peer.
+	RTT       lab.RTT       `json:"rtt,omitempty"`
+	ClientRTT time.Duration `json:"client_rtt,omitempty"`
 
 	// Scratch is where the servers keep their mail; empty: in the directory of
 	// the comparison.
@@ -112,7 +116,7 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 	if _, err := os.Stat(path); err == nil {
 		return nil, fmt.Errorf("%w: %s holds a comparison already", load.ErrTarget, dir)
 	}
-	o.Scratch = cmp.Or(o.Scratch, filepath.Join(dir, "s"))
+	o.Scratch, o.Peer.RTT = cmp.Or(o.Scratch, filepath.Join(dir, "s")), o.RTT
 	// Copy the binary, so that all rounds use the same one even if it is rebuilt.
 	if o.Peer.Altmail != "" {
 		own := filepath.Join(dir, "altmail")
@@ -126,7 +130,7 @@ func New(ctx context.Context, dir string, o Options) (*Comparison, error) {
 		return nil, err
 	}
 	var err error
-	if c.kept.Machine, err = describeMachine(ctx, o.Scratch); err != nil {
+	if c.kept.Machine, err = DescribeMachine(ctx, o.Scratch); err != nil {
 		return nil, err
 	}
 	all := All(o.Peer)
@@ -166,7 +170,7 @@ func Resume(dir string, o Options) (*Comparison, error) {
 		return nil, fmt.Errorf("%s: compare.json: %w", dir, err)
 	}
 	c.opts = c.kept.Options
-	c.opts.Peer = Config{Altmail: filepath.Join(dir, "altmail"), Roots: o.Peer.Roots}
+	c.opts.Peer = Config{Altmail: filepath.Join(dir, "altmail"), Roots: o.Peer.Roots, RTT: c.opts.RTT}
 	c.opts.Log, c.opts.Progress = o.Log, o.Progress
 	if err := c.opts.check(); err != nil {
 		return nil, fmt.Errorf("%s: %w", dir, err)
@@ -330,13 +334,24 @@ func (c *Comparison) start(ctx context.Context, round int, p Peer, dir string) (
 		return s, err
 	}
 	s.target, s.tls = t, WithTLS(t, IMAPS(p))
+	for _, near := range []**load.Target{&s.target, &s.tls} {
+		far, stop, err := (*near).AtDistance(c.opts.ClientRTT)
+		if err != nil {
+			return s, err
+		}
+		*near, s.stopRelays = far, append(s.stopRelays, stop)
+	}
 	return s, nil
 }
 
 // stop stops a peer, even one that failed to start. Shutdown errors do not affect the
 // measurements, so it only logs them.
 func (c *Comparison) stop(ctx context.Context, s *server) {
-	if err := s.peer.Stop(context.WithoutCancel(ctx)); err != nil {
+	err := s.peer.Stop(context.WithoutCancel(ctx))
+	for _, stop := range s.stopRelays {
+		err = errors.Join(err, stop())
+	}
+	if err != nil {
 		c.logLine("round %d, %s: stop: %v", s.round, s.peer.Name(), err)
 	}
 }
@@ -454,6 +469,9 @@ func (c *Comparison) Report() (*report.Report, error) {
 	r := &report.Report{
 		Title: "altmail and its peers, side by side", Date: c.kept.Date, Command: c.opts.Command,
 		Machine: c.kept.Machine, Peers: c.kept.Peers, Targets: report.Targets(), Baseline: c.opts.Baseline,
+	}
+	if !c.opts.RTT.IsZero() || c.opts.ClientRTT > 0 {
+		r.Targets = nil // they hold without a delay
 	}
 	for _, j := range c.jobs {
 		for _, w := range j.works {

@@ -250,7 +250,7 @@ func TestOptions(t *testing.T) {
 // TestMachine: the probe answers, and leaves nothing.
 func TestMachine(t *testing.T) {
 	dir := t.TempDir()
-	m, err := describeMachine(t.Context(), dir)
+	m, err := DescribeMachine(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,9 +16,9 @@ import (
 	"altmail.se/altmail/bench/perf/report"
 )
 
-// describeMachine describes the host. Unavailable details are "unknown"; only a failed disk
+// DescribeMachine describes the host. Unavailable details are "unknown"; only a failed disk
 // measurement is an error.
-func describeMachine(ctx context.Context, dir string) (report.Machine, error) {
+func DescribeMachine(ctx context.Context, dir string) (report.Machine, error) {
 	m := report.Machine{
 		CPU:        fieldOfFile("/proc/cpuinfo", "model name", ":"),
 		Cores:      runtime.NumCPU(),

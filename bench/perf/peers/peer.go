@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/perf/load"
 )
 
@@ -56,6 +57,8 @@ type Config struct {
 	// Filter makes altmail and Postfix check SPF, DKIM and DMARC at the DNS server of
 	// Sender, and run a Sieve script of ten rules for every account.
 	Filter bool
+	// RTT puts the nodes of altmail-3 apart.
+	RTT lab.RTT
 }
 
 // DefaultAccounts is the number of mailboxes work is spread over.
@@ -110,6 +113,14 @@ type tlsAddrs interface{ imaps() []string }
 func IMAPS(p Peer) []string {
 	if t, ok := p.(tlsAddrs); ok {
 		return t.imaps()
+	}
+	return nil
+}
+
+// Cluster returns the nodes of a started altmail, and nil for other peers.
+func Cluster(p Peer) *lab.Cluster {
+	if a, ok := p.(*altmail); ok {
+		return a.cluster
 	}
 	return nil
 }

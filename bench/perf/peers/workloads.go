@@ -43,6 +43,8 @@ type server struct {
 	opts   *Options
 	round  int
 	works  []report.Work // selected workloads of the current job
+
+	stopRelays []func() error // of Options.ClientRTT
 }
 
 // options returns the driver options for c connections.
