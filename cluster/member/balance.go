@@ -15,7 +15,8 @@ const (
 	// settle is how long this node must have led a group, and the preferred
 	// node been fit, before the group moves.
 	settle = 10 * time.Second
-	// pace is the least time between two hand-overs by this node.
+	// pace is the least time between two hand-overs by this node, unless it is too far
+	// from a majority to lead.
 	pace = 5 * time.Second
 	// boomerang: a group whose leadership returns within this time is held here.
 	boomerang = time.Minute
@@ -49,8 +50,8 @@ func (s *spread) endTenures(led []Replica) {
 }
 
 // isHandoverDue records that this node leads the group in term and that target is the preferred
-// leader (zero: no change). It reports whether it is time to hand over.
-func (s *spread) isHandoverDue(now time.Time, g cluster.GroupID, term uint64, target cluster.NodeID) bool {
+// leader (zero: no change). It reports whether it is time to hand over. far waives the pace.
+func (s *spread) isHandoverDue(now time.Time, g cluster.GroupID, term uint64, target cluster.NodeID, far bool) bool {
 	t, ok := s.led[g]
 	if !ok || t.term != term {
 		t = tenure{term: term, fit: now}
@@ -67,7 +68,7 @@ func (s *spread) isHandoverDue(now time.Time, g cluster.GroupID, term uint64, ta
 	s.led[g] = t
 	return !target.IsZero() && !now.Before(s.until[g]) &&
 		now.Sub(t.fit) >= settle &&
-		(s.last.IsZero() || now.Sub(s.last) >= pace)
+		(far || s.last.IsZero() || now.Sub(s.last) >= pace)
 }
 
 // isHandoverPending reports whether a hand-over only waits for its time.
@@ -96,12 +97,14 @@ func (s *spread) pinLeader(now time.Time, g cluster.GroupID) {
 	s.until[g] = now.Add(pinTime)
 }
 
-// preferredLeader returns the node that should lead a mail group: among the voters sorted by
-// id, the one at the group's number, or the next healthy one. All nodes compute the
+// preferredLeader returns the node that should lead a group that self leads, or zero if
+// no voter is fit. It takes the healthy voters that are nearest to a majority, sorted by
+// id, and of those the one at the group's number or the next. All nodes compute the
 // same result independently, and a node's failure moves only its own groups. A
 // degraded node leads only if all are degraded: a leader must store each body before
-// proposing it, so its full disk would block the group.
-func preferredLeader(g cluster.GroupID, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport, leader GroupReport) (cluster.NodeID, bool) {
+// proposing it, so its full disk would block the group. far reports whether self must
+// hand over because of its distance.
+func preferredLeader(g cluster.GroupID, self cluster.NodeID, servers []Server, nodes []Node, reports map[cluster.NodeID]NodeReport, leader GroupReport) (preferred cluster.NodeID, far bool) {
 	var voters []Server
 	for _, s := range servers {
 		if s.Voter {
@@ -117,7 +120,8 @@ func preferredLeader(g cluster.GroupID, servers []Server, nodes []Node, reports 
 			}
 		}
 	}
-	var degraded cluster.NodeID
+	offsets, _ := clockOffsets(reports)
+	var healthy, degraded []cluster.NodeID
 	for i := range voters {
 		s := voters[(int(uint64(g)%uint64(len(voters)))+i)%len(voters)]
 		n, member := findNode(nodes, s.Node)
@@ -125,44 +129,50 @@ func preferredLeader(g cluster.GroupID, servers []Server, nodes []Node, reports 
 		switch {
 		case !member || n.Leaving || !answers || gr.ServerID != s.ID || !caughtUp(gr, leader):
 		case oneWay[s.Node]:
+		case s.Node != self && isClockOff(reports[s.Node], offsets):
+			// It might hand the group back. A leader checks its own clock in package group.
 		case len(reports[s.Node].Degraded) == 0:
-			return s.Node, true
-		case degraded.IsZero():
-			degraded = s.Node
+			healthy = append(healthy, s.Node)
+		default:
+			degraded = append(degraded, s.Node)
 		}
 	}
-	return degraded, !degraded.IsZero()
+	if len(healthy) == 0 {
+		healthy = degraded
+	}
+	return chooseNearest(healthy, self, majorityRoundTrips(voters, reports))
 }
 
-// balanceLeaders hands over at most one of the mail groups led here to the node that
-// should lead it.
+// balanceLeaders hands over at most one of the groups led here to the node that should
+// lead it. The directory has little load, so it moves only because of distance.
 func (m *Manager) balanceLeaders(ctx context.Context, led []Replica, nodes []Node, reports map[cluster.NodeID]NodeReport) error {
 	var give Replica
 	var to cluster.NodeID
+	message := "handing over leadership to spread it"
 	for _, r := range led {
 		g := r.ID()
-		if g == cluster.Directory {
-			continue
-		}
 		servers, err := r.Servers()
 		if err != nil {
 			return err
 		}
 		here := r.Report()
-		target, ok := preferredLeader(g, servers, nodes, reports, here)
-		if !ok || target == m.Self {
+		target, far := preferredLeader(g, m.Self, servers, nodes, reports, here)
+		if target == m.Self || g == cluster.Directory && !far {
 			target = cluster.NodeID{}
 		}
 		// Call due for every group, so that its records stay current.
-		if m.spread.isHandoverDue(m.now(), g, here.Term, target) && give == nil && !m.isPinned(g) {
+		if m.spread.isHandoverDue(m.now(), g, here.Term, target, far) && give == nil && !m.isPinned(g) {
 			give, to = r, target
+			if far {
+				message = "handing over leadership to a node that is nearer to a majority"
+			}
 		}
 	}
 	if give == nil {
 		return nil
 	}
 	m.spread.recordHandover(m.now(), give.ID())
-	m.Log.Info("handing over leadership to spread it", "group", give.ID(), "to", to)
+	m.Log.Info(message, "group", give.ID(), "to", to)
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	if err := give.Transfer(ctx, to); err != nil {

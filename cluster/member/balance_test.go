@@ -55,17 +55,17 @@ func TestPreferred(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got, ok := preferredLeader(tc.g, servers, w.nodes, f.m.Reports(t.Context()), r.Report())
-			if ok != (tc.want != 0) || ok && got != nid(tc.want) {
-				t.Errorf("preferred %d %v, want %d", got[0], ok, tc.want)
+			got, far := preferredLeader(tc.g, f.id, servers, w.nodes, f.m.Reports(t.Context()), r.Report())
+			if far || got[0] != tc.want {
+				t.Errorf("preferred %d, far %v, want %d", got[0], far, tc.want)
 			}
 		})
 	}
-	if _, ok := preferredLeader(1, nil, nil, nil, GroupReport{}); ok {
+	if got, _ := preferredLeader(1, nid(1), nil, nil, nil, GroupReport{}); !got.IsZero() {
 		t.Error("a group without voters prefers somebody")
 	}
 	big := cluster.GroupID(1<<32 - 1)
-	if _, ok := preferredLeader(big, []Server{{Voter: true}}, nil, nil, GroupReport{}); ok {
+	if got, _ := preferredLeader(big, nid(1), []Server{{Node: nid(1), Voter: true}}, nil, nil, GroupReport{}); !got.IsZero() {
 		t.Error("nobody in the member store, and somebody is preferred")
 	}
 }

@@ -41,6 +41,12 @@ func clockOffsets(reports map[cluster.NodeID]NodeReport) (offsets []time.Duratio
 	return offsets, offsets[len(offsets)-1] - offsets[0]
 }
 
+// isClockOff reports whether a node's clock differs from the median of the sorted offsets
+// by maxSkew or more.
+func isClockOff(r NodeReport, offsets []time.Duration) bool {
+	return !r.Time.IsZero() && (r.ClockOffset-offsets[len(offsets)/2]).Abs() >= maxSkew
+}
+
 // ClockProblems returns lines for cluster status if the nodes' clocks differ by 5 s or
 // more, or have jumped ahead of entry time (H21).
 func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {

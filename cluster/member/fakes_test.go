@@ -26,6 +26,8 @@ type world struct {
 	tokens map[string]Token
 	// fail is asked before each write to the member store.
 	fail func(op string) error
+	// delay, if set, returns the duration of a call. It runs with mu held.
+	delay func(from, to cluster.NodeID) time.Duration
 
 	conf map[cluster.GroupID]*conf
 	on   map[cluster.NodeID]*fakeNode
@@ -164,7 +166,18 @@ func (f *fakeNode) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method
 	f.w.mu.Lock()
 	x, ok := f.w.on[to]
 	dead := !ok || x.down
+	var delay time.Duration
+	if f.w.delay != nil {
+		delay = f.w.delay(f.id, to)
+	}
 	f.w.mu.Unlock()
+	if delay > 0 {
+		select {
+		case <-time.After(delay):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
 	if dead {
 		return nil, cluster.ErrUnavailable
 	}

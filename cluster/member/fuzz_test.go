@@ -36,6 +36,26 @@ func FuzzServe(f *testing.F) {
 
 // FuzzReadFrame reads any bytes as frames of the join call: it never panics,
 // never reads past the frame, and takes no more memory than a frame may have.
+// FuzzReport: whatever a member reports, the choice of a leader is a voter or nobody.
+func FuzzReport(f *testing.F) {
+	f.Add([]byte(`{"round_trips":{"` + nid(1).String() + `":9223372036854775807,"` + nid(3).String() + `":-1},"time":"2027-01-15T08:00:00Z"}`))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		w := newWorld(t, 1)
+		self := w.cluster(3)[0]
+		w.setRoundTrips(triangle(7, 45, 50))
+		reports := self.m.Reports(t.Context())
+		r := reports[nid(2)]
+		if json.Unmarshal(b, &r) != nil {
+			return
+		}
+		reports[nid(2)] = r
+		got, _ := preferredLeader(1, self.id, w.conf[1].servers, w.nodes, reports, GroupReport{})
+		if _, voter := w.on[got]; !voter && !got.IsZero() {
+			t.Errorf("preferred %s", got)
+		}
+	})
+}
+
 func FuzzReadFrame(f *testing.F) {
 	frame := func(v any) []byte {
 		var b bytes.Buffer

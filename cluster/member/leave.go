@@ -97,7 +97,8 @@ func (m *Manager) reportsOf(ctx context.Context, nodes []Node) map[cluster.NodeI
 			a := answer{id: n.ID}
 			sent, wall := time.Now(), m.now()
 			a.ok = m.callNode(cctx, n.ID, "report", nil, &a.r) == nil
-			a.r.ClockOffset = clockOffset(a.r.Time, wall, time.Since(sent))
+			a.r.took = time.Since(sent)
+			a.r.ClockOffset = clockOffset(a.r.Time, wall, a.r.took)
 			ch <- a
 		}()
 	}

@@ -182,9 +182,11 @@ type Manager struct {
 	process string
 	// resting is set while all members answer and no group changes.
 	resting atomic.Bool
-	// unreachable and skew are the results of the last poll of the members.
-	unreachable atomic.Pointer[[]cluster.NodeID]
-	skew        atomic.Int64 // nanoseconds
+	// These are the results of the last poll of the members.
+	ownRoundTrips atomic.Pointer[map[cluster.NodeID]time.Duration]
+	allRoundTrips atomic.Pointer[[]RoundTrip]
+	unreachable   atomic.Pointer[[]cluster.NodeID]
+	skew          atomic.Int64 // nanoseconds
 
 	// Only run touches these.
 	shutOut int       // ticks in a row

@@ -397,7 +397,7 @@ func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, r
 	if leaves {
 		// Hand over first; the next leader does the removals. Choose a node that stays, or
 		// two leaving nodes could pass the leadership back and forth forever.
-		to, _ := preferredLeader(r.ID(), servers, nodes, reports, r.Report())
+		to, _ := preferredLeader(r.ID(), m.Self, servers, nodes, reports, r.Report())
 		log.Info("handing over leadership before leaving", "to", to)
 		return true, r.Transfer(ctx, to)
 	}

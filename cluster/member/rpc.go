@@ -37,6 +37,11 @@ type NodeReport struct {
 	Time time.Time `json:"time,omitzero"`
 	// ClockOffset is how far that clock is at least ahead of the asking node's.
 	ClockOffset time.Duration `json:"-"`
+	// RoundTrips holds the node's shortest call to each member within the last 30 s, in
+	// nanoseconds; empty from an older version.
+	RoundTrips map[cluster.NodeID]time.Duration `json:"round_trips,omitempty"`
+
+	took time.Duration // the call that returned this report
 }
 
 // Public describes how a node appears to servers outside the cluster.
@@ -67,6 +72,9 @@ func (m *Manager) Report() NodeReport {
 	r.Groups, r.Time = m.groupReports(), m.now().UTC()
 	if ids := m.unreachable.Load(); ids != nil {
 		r.Unreachable = *ids
+	}
+	if own := m.ownRoundTrips.Load(); own != nil {
+		r.RoundTrips = *own
 	}
 	if m.Degraded != nil {
 		r.Degraded = m.Degraded()

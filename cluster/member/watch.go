@@ -32,7 +32,8 @@ type outage struct {
 type observations struct {
 	outage
 	silentSince  map[cluster.NodeID]time.Time
-	clocksLogged time.Time // zero while the clocks are right
+	polls        map[cluster.NodeID][]poll // within roundTripWindow
+	clocksLogged time.Time                 // zero while the clocks are right
 }
 
 // watchMembers logs outages and stops a clone. It runs beside step, which can block for
@@ -94,6 +95,9 @@ func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []Group
 		if leaderless || !ok || n.Leaving || !atRest(rest, r) {
 			rest = nil
 		}
+	}
+	if !m.noteRoundTrips(o, reports) {
+		rest = nil
 	}
 	now := m.now()
 	m.noteSilent(o, silent, now)

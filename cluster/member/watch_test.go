@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -132,14 +133,25 @@ func TestMovedBeforeDirectory(t *testing.T) {
 }
 
 // The members are polled less often only while nothing is left to do.
-func TestRest(t *testing.T) {
+func TestRest(t *testing.T) { synctest.Test(t, testRest) }
+
+func testRest(t *testing.T) {
 	w := newWorld(t, 1, 2)
 	f := w.cluster(3)
-	rests := func() bool { return f[2].m.logOutages(t.Context(), new(observations)) != nil }
+	var o observations
+	rests := func() bool { return f[2].m.logOutages(t.Context(), &o) != nil }
+	for range minPolls - 1 {
+		if rests() {
+			t.Error("the cluster rests before the round trips are measured")
+		}
+	}
 	if !rests() {
 		t.Error("a healthy cluster does not rest")
 	}
-	if f[1].down = true; rests() {
+	if w.delay = func(_, _ cluster.NodeID) time.Duration { return 2 * nearMargin }; rests() {
+		t.Error("the cluster rests after a slow poll")
+	}
+	if f[1].down, w.delay = true, nil; rests() {
 		t.Error("the cluster rests while a member is missing")
 	}
 	own := []GroupReport{{Group: 1, Leader: "a", Applied: 7, Complete: true}}

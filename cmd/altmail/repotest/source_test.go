@@ -155,7 +155,7 @@ var largePackages = map[string]int{
 	"bench/perf/load":        3800,
 	"bench/perf/peers":       3100,
 	"cluster/group":          7100,
-	"cluster/member":         3100,
+	"cluster/member":         3300,
 	"cmd/altmail":            6200,
 	"frontend/admin":         3300,
 	"frontend/imap":          11100,
