@@ -310,6 +310,16 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 	if err := printTable(e.stdout, []string{"GROUP", "HOLDS", "LEADER", "TERM", "REPLICA", "ROLE", "APPLIED", "LAG"}, rows); err != nil {
 		return err
 	}
+	if len(r.RoundTrips) > 0 {
+		rows = nil
+		for _, t := range r.RoundTrips {
+			rows = append(rows, []string{names[t.From], names[t.To], fmt.Sprintf("%.1f ms", t.Milliseconds)})
+		}
+		fmt.Fprintln(e.stdout)
+		if err := printTable(e.stdout, []string{"BETWEEN", "AND", "ROUND TRIP"}, rows); err != nil {
+			return err
+		}
+	}
 	for _, p := range append(r.Problems, r.Warnings...) {
 		fmt.Fprintln(e.stdout, "! "+p)
 	}

@@ -119,6 +119,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	if s.c.Problems != nil {
 		out.Problems = append(out.Problems, s.c.Problems()...)
 	}
+	for _, t := range member.ListRoundTrips(reports) {
+		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{From: t.From.String(), To: t.To.String(), Milliseconds: float64(t.Duration.Microseconds()) / 1000})
+	}
 	out.Warnings, out.Listeners = redundancyWarnings(out.Nodes, s.c.MinNodes), s.c.Listeners
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil

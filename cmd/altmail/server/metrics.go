@@ -127,6 +127,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	clones, _ := c.n.members.Clones()
 	count("altmail_cluster_clones_refused_total", "Times that this node refused a clone of a running node.", clones)
 	gauge("altmail_cluster_clock_skew_seconds", "Largest difference between the clocks of two nodes.", c.n.members.ClockSkew().Seconds())
+	for _, t := range c.n.members.RoundTrips() {
+		gauge("altmail_cluster_round_trip_seconds", "Shortest call between two nodes within the last 30 s.", t.Duration.Seconds(), "from", t.FromName, "to", t.ToName)
+	}
 	p := c.n.port.Stats()
 	gauge("altmail_transport_connections", "Connections between nodes.", float64(p.Open))
 	count("altmail_transport_refused_total", "Connections of other nodes that were refused.", p.Refused)
