@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,6 +27,7 @@ type attack struct {
 	name, mailbox string
 	commands      []string // SCRATCH stands for a mailbox of the session's own
 	unread        bool     // the client does not read the last response
+	pipelined     bool     // the client sends all commands at once
 }
 
 var attacks = []attack{
@@ -33,6 +35,7 @@ var attacks = []attack{
 	{name: "copy", mailbox: "INBOX", commands: []string{"DELETE SCRATCH", "CREATE SCRATCH", "UID COPY 1:10000 SCRATCH"}},
 	{name: "store", mailbox: "INBOX", commands: []string{`STORE 1:* +FLAGS (\Seen)`, `STORE 1:* -FLAGS (\Seen)`}},
 	{name: "flood", mailbox: "Drafts", commands: strings.Split(strings.Repeat(`STORE 1 FLAGS (\Seen);STORE 1 FLAGS ();`, 100)+"NOOP", ";")},
+	{name: "pipeline", mailbox: "Drafts", pipelined: true, commands: slices.Repeat([]string{`UID STORE 1 FLAGS.SILENT (\Seen)`, `UID STORE 1 FLAGS.SILENT ()`}, 1000)},
 	{name: "fetch", mailbox: "INBOX", commands: []string{"FETCH 1:* (ENVELOPE PREVIEW BINARY.PEEK[1])"}},
 	{name: "sort", mailbox: "INBOX", commands: []string{"SORT (SUBJECT FROM) UTF-8 ALL", "THREAD REFERENCES UTF-8 ALL"}},
 	{name: "header", mailbox: "Drafts", commands: []string{"FETCH 1 (BODYSTRUCTURE" + numbered(199, " BODY.PEEK[1.HEADER.FIELDS (TO X%d)]") + ")"}, unread: true},
@@ -119,7 +122,12 @@ func (h *hostileUser) repeatAttack(ctx context.Context, at *lab.Node, scratch st
 		return err
 	}
 	for {
-		h.sent.Add(1)
+		if h.sent.Add(1); a.pipelined {
+			if _, err := c.DoAll(a.commands...); err != nil {
+				return err
+			}
+			continue
+		}
 		for i, command := range a.commands {
 			command = strings.ReplaceAll(command, "SCRATCH", scratch)
 			if a.unread && i == len(a.commands)-1 {

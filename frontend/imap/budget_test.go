@@ -1,11 +1,14 @@
 package imap
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 // An account with many expensive searches is delayed once another is active.
@@ -47,6 +50,29 @@ func TestOversizeIsPerAccount(t *testing.T) {
 		defer release()
 		if sessions[1].usage.oversize.TryAcquire(1) {
 			t.Error("the account may hold a second message")
+		}
+	}
+}
+
+// An account that pipelines without end is delayed once another is active, and its log entries
+// become small.
+func TestEndlessPipelineIsDelayed(t *testing.T) {
+	k := newKit(t, nil)
+	alice, bob := k.login("alice"), k.login("bob")
+	alice.fill("INBOX", 10)
+	alice.ok("SELECT INBOX")
+	bob.ok("NOOP")
+	k.mailGroup().Before(func(p cluster.Proposal) error {
+		if n := storetest.CountChanges(p); n > 10 {
+			t.Errorf("%d changes of ten messages in one entry", n)
+		}
+		return nil
+	})
+	stores := slices.Repeat([]string{`UID STORE 1:10 FLAGS.SILENT (\Seen)`}, 200)
+	for end := time.Now().Add(time.Minute); k.srv.Stats().Delayed == 0; {
+		alice.pipeline(stores...)
+		if bob.ok("NOOP"); time.Now().After(end) {
+			t.Fatal("the pipelines were never delayed")
 		}
 	}
 }
