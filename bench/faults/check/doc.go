@@ -5,5 +5,5 @@
 //
 // Times are offsets from the start of a run on one monotonic clock. An operation takes
 // effect, if at all, between its Start and its End. End is ignored if the outcome is
-// Unknown.
+// Unknown. The acknowledged commands of a burst take effect in the order sent.
 package check

@@ -1,6 +1,7 @@
 package check
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -23,6 +24,7 @@ type Kind string
 
 // The kinds. Modified is a conditional STORE that was refused because of its
 // condition (RFC 7162 section 3.1.3). Denial is a permanent refusal of a valid request.
+// Status is a pipelined STATUS or SELECT, and Invalid a pipelined command that must fail.
 const (
 	Deliver  Kind = "deliver"
 	Append   Kind = "append"
@@ -34,6 +36,8 @@ const (
 	Look     Kind = "look"
 	Fetch    Kind = "fetch"
 	Denial   Kind = "denial"
+	Status   Kind = "status"
+	Invalid  Kind = "invalid"
 )
 
 // Place is a mailbox of an account.
@@ -94,7 +98,8 @@ const (
 	Remove Mode = "remove"
 )
 
-func (m Mode) apply(have, operand Flags) Flags {
+// Apply returns the flags that a STORE of operand leaves.
+func (m Mode) Apply(have, operand Flags) Flags {
 	switch m {
 	case Add:
 		return have | operand
@@ -115,6 +120,16 @@ type Op struct {
 	Outcome Outcome       `json:"outcome"`
 	Note    string        `json:"note,omitempty"` // error text
 
+	// Burst identifies commands that one connection sent without waiting for responses; 0
+	// is none. Seq is the position among them, from 1. Start is then the time just before
+	// the command's own last byte was sent.
+	Burst int `json:"burst,omitempty"`
+	Seq   int `json:"seq,omitempty"`
+	// Reply is the tagged response at that position, if one came.
+	Reply *Reply `json:"reply,omitempty"`
+	// Want is the response code that refuses an Invalid command.
+	Want string `json:"want,omitempty"`
+
 	// Msg is the message's name, the same for each copy of it.
 	Msg string `json:"msg,omitempty"`
 	// From and UID identify the source message of Copy, Move, Store, Modified and
@@ -133,12 +148,33 @@ type Op struct {
 	// Flags are those it is stored with, or the operand of Store.
 	Flags Flags `json:"flags,omitempty"`
 	Mode  Mode  `json:"mode,omitempty"`
+	// AnyFlags means that the flags of a copy are not known, because of an unknown outcome.
+	AnyFlags bool `json:"any_flags,omitempty"`
+	// ByFetch marks a Store that is a FETCH which sets \Seen.
+	ByFetch bool `json:"by_fetch,omitempty"`
 	// Since is the condition UNCHANGEDSINCE of Store and Modified, 0 is none.
 	Since uint64 `json:"since,omitempty"`
 	// Reported is the message's state in the response to a STORE.
 	Reported *Row `json:"told,omitempty"`
 	// View is the result of a Look. Its SELECT was sent after Start.
 	View *View `json:"view,omitempty"`
+	// Counts is the result of a Status of the mailbox From.
+	Counts *Counts `json:"counts,omitempty"`
+}
+
+// Reply is a tagged response.
+type Reply struct {
+	Tag    string `json:"tag"`
+	Status string `json:"status"`           // OK, NO or BAD
+	Code   string `json:"code,omitempty"`   // without its arguments
+	Source uint32 `json:"source,omitempty"` // the source UID of COPYUID
+}
+
+// Counts holds MESSAGES, UIDNEXT and HIGHESTMODSEQ of a mailbox.
+type Counts struct {
+	Messages int    `json:"messages"`
+	Next     uint32 `json:"next"`
+	Highest  uint64 `json:"highest"`
 }
 
 // Row is a message as a client saw it.
@@ -219,21 +255,25 @@ type index struct {
 	remove   map[copyOf][]*Op
 	stores   map[copyOf][]*Op
 	looks    map[Place][]*Op // by Start
-	reported map[Place][]*Op // creates with a reported UID
+	statuses map[Place][]*Op
+	births   map[Place][]birth
+}
+
+// birth is an operation that stores a message in a mailbox, and the UID if anybody saw it.
+type birth struct {
+	op  *Op
+	uid uint32
 }
 
 func newIndex(h *History) *index {
 	x := &index{
 		h: h, create: map[copyOf]*Op{}, remove: map[copyOf][]*Op{}, stores: map[copyOf][]*Op{},
-		looks: map[Place][]*Op{}, reported: map[Place][]*Op{},
+		looks: map[Place][]*Op{}, statuses: map[Place][]*Op{}, births: map[Place][]birth{},
 	}
 	for i := range h.Ops {
 		op := &h.Ops[i]
 		for _, to := range op.To {
 			x.create[copyOf{to, op.Msg}] = op
-			if op.ToUID != 0 {
-				x.reported[to] = append(x.reported[to], op)
-			}
 		}
 		from := copyOf{op.From, op.Msg}
 		switch op.Kind {
@@ -241,14 +281,27 @@ func newIndex(h *History) *index {
 			x.remove[from] = append(x.remove[from], op)
 		case Store, Modified:
 			x.stores[from] = append(x.stores[from], op)
+		case Status:
+			if op.Counts != nil {
+				x.statuses[op.From] = append(x.statuses[op.From], op)
+			}
 		case Look:
 			if op.View != nil {
 				x.looks[op.From] = append(x.looks[op.From], op)
 			}
 		}
 	}
-	for _, l := range x.looks {
-		slices.SortFunc(l, func(a, b *Op) int { return int(a.Start - b.Start) })
+	seenAs := map[copyOf]uint32{}
+	for place, looks := range x.looks {
+		slices.SortFunc(looks, func(a, b *Op) int { return int(a.Start - b.Start) })
+		for _, l := range looks {
+			for _, r := range l.View.Rows {
+				seenAs[copyOf{place, r.Msg}] = r.UID
+			}
+		}
+	}
+	for c, op := range x.create {
+		x.births[c.place] = append(x.births[c.place], birth{op, cmp.Or(op.ToUID, seenAs[c])})
 	}
 	return x
 }
@@ -259,6 +312,7 @@ func All(h *History) []Violation {
 	var out []Violation
 	for _, rule := range []func(*index) []Violation{
 		checkPresence, checkNoDuplicates, checkBytes, checkUIDs, checkOrder, checkCounters, checkFlags, checkModSeqs, caughtUp, checkSilence, checkMovesAtomic, checkDenials,
+		checkReplies, checkBurstOrder, checkStatus,
 	} {
 		out = append(out, rule(x)...)
 	}

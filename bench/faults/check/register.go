@@ -15,6 +15,10 @@ type register struct {
 	// modseq is its mod-sequence if exact, else a lower bound.
 	modseq uint64
 	exact  bool
+	// unsure holds the flags whose value is not known yet.
+	unsure Flags
+	// progress has a byte for each burst: how many of its acknowledged STOREs took effect.
+	progress string
 }
 
 // access is one operation on a register.
@@ -23,6 +27,11 @@ type access struct {
 	read *Row // the value read; nil for a write
 	// void means that the message may have been expunged, so OK proves nothing.
 	void bool
+	// The access comes after the first `after` acknowledged STOREs of the burst with index
+	// lane in register.progress. counts is set if it is the next of them.
+	lane   int
+	after  byte
+	counts bool
 }
 
 func (a access) String() string {
@@ -35,11 +44,20 @@ func (a access) String() string {
 var model = porcupine.Model{
 	Step: func(state, input, _ any) (bool, any) {
 		s, a := state.(register), input.(access)
+		if a.after > 0 && s.progress[a.lane] < a.after {
+			return false, s
+		}
+		if a.counts {
+			progress := []byte(s.progress)
+			progress[a.lane]++
+			s.progress = string(progress)
+		}
 		if a.read != nil {
 			r := a.read
-			if r.Flags != s.flags || r.ModSeq != 0 && (r.ModSeq < s.modseq || s.exact && r.ModSeq != s.modseq) {
+			if (r.Flags^s.flags)&^s.unsure != 0 || r.ModSeq != 0 && (r.ModSeq < s.modseq || s.exact && r.ModSeq != s.modseq) {
 				return false, s
 			}
+			s.flags, s.unsure = r.Flags, 0
 			if r.ModSeq != 0 {
 				s.modseq, s.exact = r.ModSeq, true
 			}
@@ -57,9 +75,12 @@ var model = porcupine.Model{
 				return true, s // the condition failed, but no reply reported it
 			}
 		}
-		after := op.Mode.apply(s.flags, op.Flags)
-		if after != s.flags {
+		after := op.Mode.Apply(s.flags, op.Flags)
+		if (after^s.flags)&^s.unsure != 0 {
 			s.modseq++
+		}
+		if s.unsure &^= op.Flags; op.Mode == Set {
+			s.unsure = 0
 		}
 		s.flags, s.exact = after, false
 		return true, s
@@ -72,33 +93,39 @@ var model = porcupine.Model{
 const registerTime = 3 * time.Second
 
 // checkFlags checks that each message's flags and mod-sequence are linearizable: some order
-// of the STOREs, each between its start and its reply, must explain all reads.
+// of the STOREs, each between its start and its reply, must explain all reads. The
+// order must keep the acknowledged STOREs of a burst as they were sent.
 func checkFlags(x *index) (out []Violation) {
 	x.eachCopy(func(c copyOf, seen []sighting) {
 		op := x.create[c]
 		if op == nil {
 			return // the presence rule reports this
 		}
-		m := model
-		m.Init = func() any { return register{flags: op.Flags} }
 		var ops []porcupine.Operation
 		add := func(a access, from, to time.Duration) {
 			ops = append(ops, porcupine.Operation{ClientId: len(ops), Input: a, Call: int64(from), Return: int64(to)})
 		}
-		for _, s := range x.stores[c] {
-			end := s.End
-			void := slices.ContainsFunc(x.remove[c], func(r *Op) bool { return r.Outcome != Refused && r.Start < s.End })
+		lanes, acknowledged := map[int]int{}, map[int]byte{} // by burst
+		for _, s := range slices.SortedStableFunc(slices.Values(x.stores[c]), func(a, b *Op) int { return a.Seq - b.Seq }) {
+			end, void := s.End, x.mayBeRemoved(c, s)
 			switch {
 			case s.Kind == Store && s.Outcome == Refused:
 				continue
 			case s.Outcome == Unknown || void:
 				end = math.MaxInt64
 			}
-			add(access{op: s, void: void}, s.Start, end)
+			if _, ok := lanes[s.Burst]; !ok && s.Burst != 0 {
+				lanes[s.Burst] = len(lanes)
+			}
+			write := access{op: s, void: void, lane: lanes[s.Burst], after: acknowledged[s.Burst]}
+			if write.counts = s.Burst != 0 && end == s.End; write.counts {
+				acknowledged[s.Burst]++
+			}
+			add(write, s.Start, end)
 			if s.Reported != nil {
 				// The answer shows the message at some moment from the
 				// change to the answer.
-				add(access{op: s, read: s.Reported}, s.Start, s.End)
+				add(access{op: s, read: s.Reported, lane: write.lane, after: acknowledged[s.Burst]}, s.Start, s.End)
 			}
 		}
 		for _, s := range seen {
@@ -106,6 +133,12 @@ func checkFlags(x *index) (out []Violation) {
 				add(access{op: s.look, read: s.row}, s.look.Start, s.look.End)
 			}
 		}
+		initial := register{flags: op.Flags, progress: string(make([]byte, len(lanes)))}
+		if op.AnyFlags {
+			initial.unsure = ^Flags(0)
+		}
+		m := model
+		m.Init = func() any { return initial }
 		if porcupine.CheckOperationsTimeout(m, ops, registerTime) != porcupine.Illegal {
 			return
 		}

@@ -221,35 +221,13 @@ func checkUIDs(x *index) (out []Violation) {
 // checkOrder checks that a message gets a higher UID than every message acknowledged before
 // its operation began, and at least every UIDNEXT reported by then.
 func checkOrder(x *index) (out []Violation) {
-	type born struct {
-		op  *Op
-		uid uint32
-	}
-	all := map[Place][]born{}
-	number := map[copyOf]uint32{}
-	for place, looks := range x.looks {
-		for _, l := range looks {
-			for _, r := range l.View.Rows {
-				number[copyOf{place, r.Msg}] = r.UID
-			}
-		}
-	}
-	for place, ops := range x.reported {
-		for _, op := range ops {
-			number[copyOf{place, op.Msg}] = op.ToUID
-		}
-	}
-	for c, uid := range number {
-		if op := x.create[c]; op != nil {
-			all[c.place] = append(all[c.place], born{op, uid})
-		}
-	}
 	type floor struct {
 		at  time.Duration // when the bound takes effect
 		min uint32        // every later UID is higher than this
 		why string
 	}
-	for place, list := range all {
+	for place, list := range x.births {
+		list = slices.DeleteFunc(slices.Clone(list), func(b birth) bool { return b.uid == 0 })
 		var floors []floor
 		for _, b := range list {
 			if b.op.Outcome == Answered && !b.op.Later {
@@ -260,7 +238,7 @@ func checkOrder(x *index) (out []Violation) {
 			floors = append(floors, floor{l.End, max(l.View.Next, 1) - 1, fmt.Sprintf("look %d told UIDNEXT %d", l.ID, l.View.Next)})
 		}
 		slices.SortFunc(floors, func(a, b floor) int { return int(a.at - b.at) })
-		slices.SortFunc(list, func(a, b born) int { return int(a.op.Start - b.op.Start) })
+		slices.SortFunc(list, func(a, b birth) int { return int(a.op.Start - b.op.Start) })
 		var highest floor
 		for _, b := range list {
 			for len(floors) > 0 && floors[0].at < b.op.Start {
