@@ -15,6 +15,7 @@ import (
 // linkKinds are the faults of links between cities.
 var linkKinds = []kind{
 	{name: "farnet", lan: true, play: playFarNet},
+	{name: "lag", lan: true, play: playLag},
 	{name: "leaderport", lan: true, play: playLeaderPort},
 }
 
@@ -25,6 +26,28 @@ func playFarNet(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	f.setWireRules(func(int, int) lan.Rule { return far })
 	waitInRound(ctx, randomDuration(rng, 5*time.Second, 20*time.Second))
+	f.setWireRules(f.calmRule)
+	return nil
+}
+
+// playLag delays what one node receives from the others by 50 to 200 ms. Its clients then
+// learn of a change elsewhere before the node does.
+func playLag(ctx context.Context, f *field, rng *rand.Rand) error {
+	n, release, err := f.reserveNodes(ctx, rng, 1, nil)
+	if err != nil {
+		return atEnd(err)
+	}
+	defer release()
+	slow, lagging := lan.Rule{Delay: randomDuration(rng, 50*time.Millisecond, 200*time.Millisecond)}, slices.Index(f.c.Nodes, n[0])
+	over := f.rec.recordFault("wires to " + n[0].Name + " " + slow.String())
+	defer over()
+	f.setWireRules(func(i, j int) lan.Rule {
+		if j == lagging {
+			return slow
+		}
+		return f.calmRule(i, j)
+	})
+	waitInRound(ctx, randomDuration(rng, 2*time.Second, 6*time.Second))
 	f.setWireRules(f.calmRule)
 	return nil
 }

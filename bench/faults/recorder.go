@@ -52,7 +52,7 @@ func (r *recorder) add(op check.Op) int {
 	r.ops++
 	op.ID = r.ops
 	r.h.Ops = append(r.h.Ops, op)
-	if op.Kind != check.Look && op.Kind != check.Fetch && op.Kind != check.Denial {
+	if !slices.Contains([]check.Kind{check.Look, check.Fetch, check.Denial, check.Status, check.Invalid}, op.Kind) {
 		r.counts[op.Outcome]++
 		if op.Outcome == check.Answered {
 			r.slow = append(r.slow, op.End-op.Start)

@@ -50,6 +50,9 @@ func (r *trial) explainViolations(b *strings.Builder) {
 
 func opLine(op check.Op) string {
 	s := fmt.Sprintf("%9.3f-%.3f op %d %s at %s: %s %s", op.Start.Seconds(), op.End.Seconds(), op.ID, op.Client, op.Node, op.Kind, op.Msg)
+	if op.Burst != 0 {
+		s += " as " + check.FormatTag(op.Burst, op.Seq)
+	}
 	if op.From != (check.Place{}) {
 		s += fmt.Sprintf(" in %s", op.From)
 	}
@@ -71,6 +74,9 @@ func opLine(op check.Op) string {
 	s += " " + string(op.Outcome)
 	if op.Reported != nil {
 		s += fmt.Sprintf(" showed (%s) at %d", op.Reported.Flags, op.Reported.ModSeq)
+	}
+	if op.Counts != nil {
+		s += fmt.Sprintf(" %+v", *op.Counts)
 	}
 	if op.View != nil {
 		s += fmt.Sprintf(" UIDNEXT %d HIGHESTMODSEQ %d", op.View.Next, op.View.Highest)

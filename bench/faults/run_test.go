@@ -27,7 +27,7 @@ var (
 // sets groups the fault kinds that affect the same component and run together.
 var sets = map[string]string{
 	"processes": "kill stop restart transfer majority killall hostileuser hostilescripts",
-	"wires":     "isolate oneway pair flap slownet farnet leaderport",
+	"wires":     "isolate oneway pair flap slownet farnet lag leaderport",
 	"disks":     "power powerall diskfull slowfsync failfsync failread statefile journal",
 	"members":   "lostdisk joinleave wipe rollback",
 	"clocks":    "clock clockskew clockjump stranger",

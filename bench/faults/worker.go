@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/bench/faults/check"
@@ -25,6 +26,7 @@ type load struct {
 	seed   uint64
 	think  time.Duration // mean pause of a client between operations
 	groups map[string]uint32
+	bursts atomic.Int64 // how many have begun
 
 	// gate is read-locked by each client during an operation and write-locked to pause
 	// all clients.
@@ -44,10 +46,17 @@ func (l *load) setNodes(nodes []*lab.Node) {
 	l.nodes = slices.Clone(nodes)
 }
 
-func (l *load) pickNode(r *rand.Rand) *lab.Node {
+func (l *load) pickNode(r *rand.Rand) *lab.Node { return l.pickOtherNode(r, nil) }
+
+// pickOtherNode returns a random node, and avoid only if there is no other.
+func (l *load) pickOtherNode(r *rand.Rand, avoid *lab.Node) *lab.Node {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.nodes[r.IntN(len(l.nodes))]
+	for {
+		if n := l.nodes[r.IntN(len(l.nodes))]; n != avoid || len(l.nodes) == 1 {
+			return n
+		}
+	}
 }
 
 // start lets the clients work until pause or end.
@@ -141,10 +150,11 @@ func (w *worker) ensureSession() bool {
 	if w.uses++; w.imap != nil && w.uses > 10 && w.rng.IntN(20) == 0 {
 		w.dropSession()
 	}
-	if w.imap != nil {
-		return true
-	}
-	n := w.pickNode(w.rng)
+	return w.imap != nil || w.openSession(w.pickNode(w.rng))
+}
+
+// openSession logs in at a node. It returns false if that fails.
+func (w *worker) openSession(n *lab.Node) bool {
 	c, err := client.DialIMAP(n.IMAP, w.account.Address, w.account.Password, answerTime)
 	if err != nil {
 		w.recordDenial(n, err)
@@ -272,7 +282,11 @@ func (w *worker) randomFlags() check.Flags {
 }
 
 func (w *worker) append() {
-	if w.ensureSession() {
+	switch {
+	case !w.ensureSession():
+	case w.rng.IntN(8) == 0:
+		w.appendBurst("Flags")
+	default:
 		w.appendTo("Flags")
 	}
 }
@@ -398,7 +412,9 @@ func (w *worker) twoNodes() {
 	if !w.ensureSession() {
 		return
 	}
-	if _, _, _, ok := w.appendTo("Flags"); ok {
+	if w.rng.IntN(2) == 0 {
+		w.readBehindWrites()
+	} else if _, _, _, ok := w.appendTo("Flags"); ok {
 		w.dropSession()
 		if w.ensureSession() {
 			_, _ = w.listMailbox("Flags", false, false)
@@ -419,17 +435,20 @@ func (w *worker) store() {
 	if err != nil || len(l.View.Rows) == 0 {
 		return
 	}
+	if w.rng.IntN(4) == 0 {
+		w.storeBurst(box, l.View.Rows)
+		return
+	}
 	for range 1 + w.rng.IntN(8) {
 		i := w.rng.IntN(len(l.View.Rows))
 		r := &l.View.Rows[i]
 		op, done := w.beginOp(check.Store)
 		op.Msg, op.From, op.UID, op.Flags = r.Msg, w.place(box), r.UID, w.randomFlags()
 		op.Mode = []check.Mode{check.Set, check.Add, check.Remove}[w.rng.IntN(3)]
-		verb := map[check.Mode]string{check.Set: "FLAGS", check.Add: "+FLAGS", check.Remove: "-FLAGS"}[op.Mode]
 		if w.rng.IntN(4) == 0 && r.ModSeq > 1 {
 			op.Since = r.ModSeq - uint64(w.rng.IntN(2))
 		}
-		shown, modified, err := w.imap.Store(r.UID, verb, flagNames(op.Flags), op.Since)
+		shown, modified, err := w.imap.Store(r.UID, storeVerbs[op.Mode], flagNames(op.Flags), op.Since)
 		o := w.classifyFailure(err)
 		if modified {
 			op.Kind = check.Modified
@@ -469,8 +488,11 @@ func (w *worker) move() {
 	if len(rows) == 0 {
 		return
 	}
-	w.rng.Shuffle(len(rows), func(i, j int) { rows[i], rows[j] = rows[j], rows[i] })
-	rows = rows[:1+w.rng.IntN(min(4, len(rows)))]
+	if w.rng.IntN(3) == 0 {
+		w.moveBurst(rows)
+		return
+	}
+	rows = w.pickRows(rows, 4)
 	if w.rng.IntN(4) == 0 {
 		w.expungeRow("Work", rows[0])
 		return

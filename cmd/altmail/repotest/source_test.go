@@ -151,7 +151,7 @@ const maxPackageLines = 3000
 // largePackages holds the limits of the large packages, in lines of handwritten code. A
 // commit that raises one gives its reason.
 var largePackages = map[string]int{
-	"bench/faults":           4300,
+	"bench/faults":           4700,
 	"bench/perf/load":        3800,
 	"bench/perf/peers":       3100,
 	"cluster/group":          7100,
