@@ -149,6 +149,8 @@ func TestSabotage(t *testing.T) {
 		{"reuse_uid", "transfer", "uids order counters presence", 64, 5 * time.Second, false},
 		{"lose_flag", "transfer,kill", "flags modseqs caught up", 64, 5 * time.Second, false},
 		{"vanished", "transfer", "caught up", 64, 5 * time.Second, false},
+		{"reverse_batch", "transfer", "burst order flags replies", 64, 5 * time.Second, false},
+		{"old_read_index", "lag", "status", 64, 5 * time.Second, false},
 		{"nosync_segment", "powerall", "presence octets check", 100_000, 10 * time.Second, true},
 		{"nosync_raftdb", "powerall", "presence flags uids order counters halves", 100_000, 5 * time.Second, false},
 	} {
