@@ -27,7 +27,8 @@ const (
 // queues what the Writer's method of the same name does.
 //
 // A change that is large, needs several commands, or concerns another account runs alone
-// after the others, as does every change below feature level 4. It makes the batch full.
+// after the others, as does one that adds messages while disk space is low, and every change
+// below feature level 4. It makes the batch full.
 //
 // A Batch is not safe for concurrent use.
 type Batch struct {
@@ -69,6 +70,13 @@ func (b *Batch) mayQueue(a *lookup.Account, messages uint64) bool {
 	return a == b.account && messages <= maxBatched && b.w.featureLevel(a.Group()) >= command.LevelBatch
 }
 
+// isReserveInUse reports whether CheckReserve looks at the account, which earlier changes of
+// the batch may grow or shrink.
+func (b *Batch) isReserveInUse() bool {
+	limit := b.w.cfg.AccountLimit
+	return limit != nil && limit(b.account.Group()) != 0
+}
+
 // commitQueue commits the queued changes.
 func (b *Batch) commitQueue(ctx context.Context) {
 	b.w.commitWrites(ctx, b.account, b.queue)
@@ -107,7 +115,8 @@ func newWrite(messages uint64, c *commandpb.Command, err error) *write {
 	return &write{messages: int(messages), build: func(context.Context) (*commandpb.Command, []*sealed, error) { return c, nil, err }}
 }
 
-// Store changes flags. StoreResult.Steps includes the earlier changes of the batch.
+// Store changes flags. StoreResult.Steps includes the earlier changes of the batch, except for
+// subscriptions, whose results do not tell whether they changed anything.
 func (b *Batch) Store(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, ch FlagChange) Result[StoreResult] {
 	if !b.mayQueue(a, uids.Count()) {
 		return runAlone(b, func(ctx context.Context) (StoreResult, error) {
@@ -154,15 +163,10 @@ func (b *Batch) Expunge(a *lookup.Account, box mailstore.MailboxID, uids mailsto
 
 // Copy copies or moves messages.
 func (b *Batch) Copy(a *lookup.Account, box mailstore.MailboxID, uids mailstore.UIDSet, to Destination, move bool) Result[Copied] {
-	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) {
+	if len(uids) == 0 || !b.mayQueue(a, uids.Count()) || !move && b.isReserveInUse() {
 		return runAlone(b, func(ctx context.Context) (Copied, error) { return b.w.copyTo(ctx, a, box, uids, to, move) })
 	}
 	x := &write{messages: int(uids.Count()), build: func(ctx context.Context) (*commandpb.Command, []*sealed, error) {
-		if !move {
-			if err := b.w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
-				return nil, nil, err
-			}
-		}
 		c, _, err := b.w.buildCopy(ctx, a, box, uids, to, move)
 		return c, nil, err
 	}}
@@ -171,7 +175,7 @@ func (b *Batch) Copy(a *lookup.Account, box mailstore.MailboxID, uids mailstore.
 
 // Append adds messages to a mailbox. Their bytes must not change until the Result returns.
 func (b *Batch) Append(a *lookup.Account, to Destination, msgs []AppendMessage) Result[Appended] {
-	if !b.mayQueue(a, uint64(len(msgs))) {
+	if !b.mayQueue(a, uint64(len(msgs))) || b.isReserveInUse() {
 		return runAlone(b, func(ctx context.Context) (Appended, error) {
 			return b.w.appendMessages(ctx, a, to, &commandpb.Append{}, msgs)
 		})
@@ -228,22 +232,35 @@ func (b *Batch) TouchRecent(box mailstore.MailboxID) {
 // one's outcome in it.
 func (w *Writer) commitWrites(ctx context.Context, a *lookup.Account, writes []*write) {
 	for len(writes) > 0 {
-		want := 0
-		for _, x := range writes {
-			want += x.messages
-		}
-		allowed, done, err := nextPiece(ctx, want)
+		n, done, err := paceWrites(ctx, writes)
 		if err != nil {
 			failWrites(writes, mapDeadlineError(err))
 			return
 		}
-		n := 1
-		for allowed -= writes[0].messages; n < len(writes) && writes[n].messages <= max(allowed, 0); n++ {
-			allowed -= writes[n].messages
-		}
 		w.commitPiece(ctx, a, writes[:n])
 		done()
 		writes = writes[n:]
+	}
+}
+
+// paceWrites waits until the next entry may be proposed, and returns how many of the changes it
+// may hold. The first cannot be divided, so it waits for as many pieces as it is large.
+func paceWrites(ctx context.Context, writes []*write) (n int, done func(), err error) {
+	want := 0
+	for _, x := range writes {
+		want += x.messages
+	}
+	for allowed := 0; ; done() {
+		var piece int
+		if piece, done, err = nextPiece(ctx, want-allowed); err != nil {
+			return 0, nil, err
+		}
+		if allowed += piece; allowed >= writes[0].messages {
+			for ; n < len(writes) && writes[n].messages <= allowed; n++ {
+				allowed -= writes[n].messages
+			}
+			return n, done, nil
+		}
 	}
 }
 

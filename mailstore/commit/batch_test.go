@@ -63,6 +63,27 @@ func TestBatchEntries(t *testing.T) {
 	}
 }
 
+// countingPacer allows four messages per entry, and counts them.
+type countingPacer struct{ paid, open int }
+
+func (p *countingPacer) Piece(_ context.Context, want int) (int, func(), error) {
+	p.paid += min(want, 4)
+	p.open++
+	return min(want, 4), func() { p.open-- }, nil
+}
+
+// An APPEND cannot be divided, but pays for all its messages.
+func TestAppendPaysForAllMessages(t *testing.T) {
+	s := storetest.New(t)
+	a := s.Account("anna@example.org", "pw")
+	var pacer countingPacer
+	msgs := slices.Repeat([]commit.AppendMessage{{Message: *message("x", 10)}}, 10)
+	must[commit.Appended](t)(s.Commit.Append(commit.WithPacer(ctx, &pacer), a, mailbox(t, a, "INBOX").ID, msgs, 0))
+	if pacer.paid != 10 || pacer.open != 0 {
+		t.Errorf("%+v", pacer)
+	}
+}
+
 // A batch that the group refuses for one of its changes is divided until that one is alone.
 func TestBatchIsolatesRefusal(t *testing.T) {
 	s := storetest.New(t)
