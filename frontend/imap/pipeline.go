@@ -148,8 +148,8 @@ func (s *clientSession) readInput(p []byte) (int, error) {
 		if err := s.finishPipeline(); err != nil {
 			return 0, err
 		}
-		s.endWork()
 	}
+	s.endWork()
 	if err := s.beforeRead(); err != nil {
 		return 0, err
 	}

@@ -185,6 +185,21 @@ func TestPipelineFailures(t *testing.T) {
 	}
 }
 
+// While disk space is low, each APPEND is judged by the size that the account has by then.
+func TestPipelineAtReserve(t *testing.T) {
+	k := newKitWith(t, storetest.Options{AccountLimit: func(cluster.GroupID) uint64 { return 10 }}, nil)
+	c := k.login("alice")
+	c.ok("APPEND INBOX" + shortMessage)
+	c.ok("SELECT INBOX")
+	got := ""
+	for _, a := range c.pipeline(`UID STORE 1 +FLAGS.SILENT (\Deleted)`, "UID EXPUNGE 1", "APPEND INBOX"+shortMessage, "APPEND INBOX"+shortMessage) {
+		got += a.tagged[:3]
+	}
+	if got != "OK OK OK NO " {
+		t.Error(got)
+	}
+}
+
 // Every committed change gets its tagged response, although the session must end.
 func TestPipelineLosesMailbox(t *testing.T) {
 	k := newKit(t, nil)
@@ -199,8 +214,10 @@ func TestPipelineLosesMailbox(t *testing.T) {
 		return nil
 	})
 	c.send("a UID STORE 1 +FLAGS.SILENT (\\Seen)\r\nb APPEND INBOX" + shortMessage + "\r\nc SUBSCRIBE x\r\n")
-	if _, tagged := c.until("b"); !strings.HasPrefix(tagged, "OK [APPENDUID") {
-		t.Error(tagged)
+	for _, tag := range []string{"a", "b", "c"} {
+		if _, tagged := c.until(tag); !strings.HasPrefix(tagged, "OK") {
+			t.Error(tagged)
+		}
 	}
 	c.closed("Selected mailbox is gone")
 }
@@ -297,8 +314,8 @@ func dumpMailboxes(c *client) (dump []string) {
 }
 
 // TestPipelineMatchesOneByOne sends random commands one by one to one account and all at once to
-// another. The tagged responses and the mailboxes must be the same, and so must the responses
-// that number messages or map their UIDs.
+// another. The tagged responses and the mailboxes must be the same, and so must the fetched
+// data and the responses that number messages, map their UIDs or report stored flags.
 func TestPipelineMatchesOneByOne(t *testing.T) {
 	t.Parallel()
 	kits := []*kit{newKit(t, nil), newKitWith(t, storetest.Options{Level: storetest.LevelBatch - 1}, nil)}
@@ -326,14 +343,26 @@ func TestPipelineMatchesOneByOne(t *testing.T) {
 			for part := range slices.Chunk(commands, 1+i*len(commands)) {
 				answers = append(answers, c.pipeline(part...)...)
 			}
+			var bodies []string
+			subscribed := false
 			for j, a := range answers {
+				subscribed = subscribed || strings.Contains(commands[j], "SUBSCRIBE")
 				lines := slices.DeleteFunc(a.untagged, func(l string) bool {
-					isStore := strings.Contains(commands[j], "STORE") && !strings.Contains(commands[j], "SILENT")
-					return strings.Contains(l, " FETCH ") && !isStore || strings.Contains(l, "[HIGHESTMODSEQ") ||
-						strings.HasPrefix(l, "* FLAGS") || strings.Contains(l, "[PERMANENTFLAGS")
+					switch {
+					case !strings.Contains(l, " FETCH "):
+						return strings.Contains(l, "[HIGHESTMODSEQ") || strings.HasPrefix(l, "* FLAGS") || strings.Contains(l, "[PERMANENTFLAGS")
+					case strings.Contains(commands[j], "FETCH"): // its data may come early
+						if strings.Contains(l, "BODY[") {
+							bodies = append(bodies, l)
+						}
+						return true
+					}
+					// .SILENT may omit a MODSEQ that is outdated, and send flags after SUBSCRIBE.
+					return strings.Contains(commands[j], "SILENT") && (subscribed || !strings.Contains(l, "FLAGS ("))
 				})
 				transcripts[i] = append(transcripts[i], fmt.Sprintf("%q: %s %s", commands[j], lines, a.tagged))
 			}
+			transcripts[i] = append(transcripts[i], strings.Join(bodies, "\n"))
 			c.conn.Close()
 			c = k.login(user)
 			transcripts[i] = append(transcripts[i], dumpMailboxes(c)...)

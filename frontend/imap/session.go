@@ -380,7 +380,7 @@ func (s *clientSession) executeCommand() error {
 }
 
 // completeCommand sends the updates that follow a command, and its tagged response.
-func (s *clientSession) completeCommand(c *call, err error) error {
+func (s *clientSession) completeCommand(c *call, err error) (fatal error) {
 	if isFatal(err) {
 		return err
 	}
@@ -392,7 +392,9 @@ func (s *clientSession) completeCommand(c *call, err error) error {
 	if s.box != nil && !c.cmd.quiet && !c.done {
 		var syn *imapwire.SyntaxError
 		if !errors.As(err, &syn) {
-			if perr := s.announceAfter(c); isFatal(perr) {
+			if perr := s.announceAfter(c); errors.Is(perr, errBoxGone) && c.finish != nil && err == nil {
+				fatal = perr // after the OK, or the client would repeat a committed change
+			} else if isFatal(perr) {
 				return perr
 			} else if perr != nil {
 				// Keep the command's result: if a committed change looked refused, the client
@@ -422,7 +424,7 @@ func (s *clientSession) completeCommand(c *call, err error) error {
 		}
 	}
 	s.w.Status(c.tag, goimap.StatusResponseTypeOK, c.code, text)
-	return nil
+	return fatal
 }
 
 // allowsExpunge reports whether EXPUNGE responses may follow the command. They may not while
