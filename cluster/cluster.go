@@ -243,6 +243,9 @@ const (
 	MethodGreylist   Method = 45 // junk: when senders were first seen
 	MethodKeys       Method = 50 // rekey: root keys and a node's key status
 	MethodAudit      Method = 60 // audit: verify a node's copy of the log
+
+	MethodPairForward   Method = 17 // group: MethodForward from a voter that states its term
+	MethodPairReadIndex Method = 18 // group: MethodReadIndex from such a voter
 )
 
 // Peers reaches the other nodes. Calls on bulk methods (bodies, state) do not

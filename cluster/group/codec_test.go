@@ -31,6 +31,9 @@ func TestGoldenFormats(t *testing.T) {
 	ans := appendAnswers(nil, 7, []answer{{code: codeDone, index: 12, value: []byte("v")}, {code: codePending}})
 	notice := commitNotice{leader: "0102000000000000000000000000000f.3", term: 7, index: 12}
 	got := fmt.Sprintf("entry %x\ncheck %x\nforward %x\nanswers %x\nnotice %x\n", appendEntry(nil, &e), appendEntry(nil, &check), fwd, ans, appendNotice(nil, notice))
+	pair := caller{notice.leader, 7}
+	read := appendReadIndex(nil, codeStored, position{7, 12})
+	got += fmt.Sprintf("caller %x\nread-index %x\n", appendCaller(nil, pair), read)
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -56,6 +59,12 @@ func TestGoldenFormats(t *testing.T) {
 	}
 	if n, err := decodeNotice(appendNotice(nil, notice)); err != nil || n != notice {
 		t.Fatalf("%+v, %v", n, err)
+	}
+	if c, rest, err := decodeCaller(append(appendCaller(nil, pair), fwd...)); err != nil || c != pair || !bytes.Equal(rest, fwd) {
+		t.Fatalf("%+v, %x, %v", c, rest, err)
+	}
+	if code, at, err := decodeReadIndex(read); err != nil || code != codeStored || at != (position{7, 12}) {
+		t.Fatalf("%d, %+v, %v", code, at, err)
 	}
 	if term, as, err := decodeAnswers(ans); err != nil || term != 7 || len(as) != 2 || string(as[0].value) != "v" {
 		t.Fatalf("%d %+v, %v", term, as, err)
@@ -118,7 +127,15 @@ func FuzzWire(f *testing.F) {
 	f.Add(appendForwarded([]byte{wireVersion, 0, 1}, &cluster.Proposal{Command: []byte("c"), Bodies: make([]cluster.BodyRef, 2)}, time.Second))
 	f.Add(appendAnswers(nil, 3, []answer{{value: []byte("v")}}))
 	f.Add(appendNotice(nil, commitNotice{leader: raft.ServerID(ServerName(cluster.NodeID{1}, 2)), term: 3, index: 4}))
+	f.Add(appendCaller(nil, caller{"name", 3}))
+	f.Add(appendReadIndex(nil, codeStored, position{3, 4}))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		if c, rest, err := decodeCaller(b); err == nil && !bytes.Equal(append(appendCaller(nil, c), rest...), b) {
+			t.Fatalf("%x became %+v, %x", b, c, rest)
+		}
+		if code, at, err := decodeReadIndex(b); err == nil && !bytes.Equal(appendReadIndex(nil, code, at), b) {
+			t.Fatalf("%x became %d, %+v", b, code, at)
+		}
 		if ops, err := decodeForward(b); err == nil {
 			again := []byte{wireVersion, b[1], b[2]}
 			for _, o := range ops {

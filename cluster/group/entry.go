@@ -90,6 +90,14 @@ func decodeEntry(b []byte) (e cluster.Entry, err error) {
 	return e, err
 }
 
+// opOf returns the operation id of an encoded entry, or the zero id.
+func opOf(b []byte) (op cluster.OpID) {
+	if len(b) >= entryFixed {
+		copy(op[:], b[18:])
+	}
+	return op
+}
+
 // DecodeBodies returns the bodies an encoded entry names, without the rest.
 func DecodeBodies(b []byte) ([]cluster.BodyRef, error) {
 	if len(b) < entryFixed || b[0] != entryVersion {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,18 +28,22 @@ type forwarder struct {
 	mu     sync.Mutex
 	queue  []*fwdOp
 	flying int
+	// awaited holds the operations whose callers wait. Callers may share an id.
+	awaited map[cluster.OpID][]*fwdOp
 }
 
 type fwdOp struct {
 	ctx  context.Context
 	id   raft.ServerID
-	to   cluster.NodeID
 	p    cluster.Proposal
 	done chan fwdResult // buffered for one result
 	here waiter         // waits for the local apply of the returned index
 	// begun means that the leader has started the operation. It may then take effect
 	// regardless of how later calls end.
 	begun bool
+	// results are those of the entries with its id that this node has applied meanwhile.
+	// They are under forwarder.mu.
+	results map[position][]byte
 }
 
 type fwdResult struct {
@@ -55,9 +60,11 @@ func (op *fwdOp) fail(err error) {
 }
 
 // forwardProposal forwards a proposal and returns its outcome once this node has applied it.
-func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, to cluster.NodeID, p cluster.Proposal) (cluster.Outcome, error) {
-	op := &fwdOp{ctx: ctx, id: id, to: to, p: p, done: make(chan fwdResult, 1)}
+func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, p cluster.Proposal) (cluster.Outcome, error) {
+	op := &fwdOp{ctx: ctx, id: id, p: p, done: make(chan fwdResult, 1)}
+	defer f.forgetOperation(op)
 	f.mu.Lock()
+	f.awaited[p.Op] = append(f.awaited[p.Op], op)
 	f.queue = append(f.queue, op)
 	start := f.flying < f.g.o.Tuning.ForwardWindow
 	if start {
@@ -74,6 +81,51 @@ func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, to cl
 		f.g.applied.cancelWaiter(&op.here)
 		return cluster.Outcome{}, fmt.Errorf("%w: %w", errUnknown, ctx.Err())
 	}
+}
+
+func (f *forwarder) forgetOperation(op *fwdOp) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if rest := slices.DeleteFunc(f.awaited[op.p.Op], func(o *fwdOp) bool { return o == op }); len(rest) > 0 {
+		f.awaited[op.p.Op] = rest
+	} else {
+		delete(f.awaited, op.p.Op)
+	}
+}
+
+// recordResults keeps the results of awaited operations. An entry can be applied here before
+// the leader's reply names it.
+func (f *forwarder) recordResults(entries []cluster.Entry, results []cluster.Result) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for i := range entries {
+		e := &entries[i]
+		for _, op := range f.awaited[e.Op] {
+			if op.results == nil {
+				op.results = make(map[position][]byte, 1)
+			}
+			op.results[position{e.Term, e.Index}] = results[i].Value
+		}
+	}
+}
+
+// awaitLocalResult ends an operation with the result that this node gets from the entry at p.
+// There is none if another leader has replaced the entry, or if it came with a whole state.
+func (f *forwarder) awaitLocalResult(op *fwdOp, p position) {
+	op.begun, op.here.term = true, p.term
+	f.g.applied.onApplied(&op.here, p.index, func(err error) {
+		f.mu.Lock()
+		value, ok := op.results[p]
+		f.mu.Unlock()
+		switch {
+		case err != nil:
+			op.fail(err)
+		case !ok:
+			op.fail(fmt.Errorf("entry %d of term %d was not applied here", p.index, p.term))
+		default:
+			op.done <- fwdResult{out: cluster.Outcome{Index: p.index, Value: value}}
+		}
+	})
 }
 
 // sendQueued sends batches until the queue is empty.
@@ -115,7 +167,7 @@ func (f *forwarder) takeBatch() []*fwdOp {
 
 func (f *forwarder) sendBatch(batch []*fwdOp) {
 	g := f.g
-	id, to := batch[0].id, batch[0].to
+	id := batch[0].id
 	req := []byte{wireVersion}
 	req = binary.BigEndian.AppendUint16(req, uint16(len(batch)))
 	for _, op := range batch {
@@ -130,12 +182,13 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 	// Cancel the call if the leader changes.
 	stop := g.whileLeader(id, cancel)
 	var resp []byte
+	stored := commitNotice{leader: id}
 	var err error
 	if f := g.o.test.onForward; f != nil {
 		err = f()
 	}
 	if err == nil {
-		resp, err = g.o.Router.call(ctx, g.o.Group, to, cluster.MethodForward, req)
+		resp, stored.term, err = g.callLeader(ctx, id, cluster.MethodForward, req)
 	}
 	stop()
 	var term uint64
@@ -167,6 +220,11 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 			again = append(again, op)
 			continue
 		}
+		if a.code == codeStored {
+			stored.index = max(stored.index, a.index)
+			f.awaitLocalResult(op, position{stored.term, a.index})
+			continue
+		}
 		if a.code != codeDone {
 			op.fail(errOf(a.code))
 			continue
@@ -188,6 +246,9 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 	}
 	if notice.index > 0 && term > 0 {
 		g.trans.passCommitNotice(notice)
+	}
+	if stored.index > 0 {
+		g.trans.passDurableNotice(stored)
 	}
 }
 
@@ -227,8 +288,9 @@ func (g *Group) dropWatches() {
 	}
 }
 
-// handleForward works on another node's proposals.
-func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+// handleForward works on another node's proposals. The other node of a pair gets its
+// answer as soon as the entries are durable here.
+func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller, req []byte) ([]byte, error) {
 	ops, err := decodeForward(req)
 	if err != nil {
 		return nil, err
@@ -247,23 +309,9 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 		work[i] = g.beginProposal(octx, from, ops[i].p)
 		cancel()
 	}
-	// A submitted operation takes a round trip or two. Answering early would add another.
-	patience, cancel := context.WithTimeout(ctx, forwardPatience)
-	defer cancel()
-	commit, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
-	defer cancel()
+	announced := g.awaitOperations(ctx, c, work)
 	size := 0
 	for i, o := range work {
-		select {
-		case <-o.done:
-		case <-patience.Done():
-			if o.submitted.Load() {
-				select {
-				case <-o.done:
-				case <-commit.Done():
-				}
-			}
-		}
 		select {
 		case <-o.done:
 			as[i] = answer{code: codeOf(o.err), index: o.out.Index, value: o.out.Value}
@@ -274,6 +322,10 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 				as[i] = answer{code: codeUnknown} // the retry gets the remembered result
 			}
 		default:
+			if index := o.indexIn(c.term); index != 0 && index <= announced {
+				as[i] = answer{code: codeStored, index: index}
+				continue
+			}
 			as[i].code = codePending
 			g.inflight.keepForRetry(ops[i].p.Op, o, &g.o.Tuning)
 		}
@@ -288,4 +340,46 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, req []by
 		g.notices.recordCarried(from, carried)
 	}
 	return appendAnswers(nil, term, as), nil
+}
+
+// awaitOperations waits a limited time for forwarded operations to end. For the other node
+// of a pair it waits only until their entries are durable, and returns the index to announce.
+func (g *Group) awaitOperations(ctx context.Context, c caller, work []*op) (announced uint64) {
+	// A submitted operation takes a round trip or two. Answering early would add another.
+	patience, cancel := context.WithTimeout(ctx, forwardPatience)
+	defer cancel()
+	commit, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/2)
+	defer cancel()
+	paired := g.isPairedWith(c)
+	var last uint64
+	for _, o := range work {
+		var logged <-chan struct{}
+		if paired {
+			logged = o.logged
+		}
+		select {
+		case <-o.done:
+		case <-logged:
+		case <-patience.Done():
+			if o.submitted.Load() {
+				select {
+				case <-o.done:
+				case <-logged:
+				case <-commit.Done():
+				}
+			}
+		}
+		last = max(last, o.indexIn(c.term))
+	}
+	if !paired || last == 0 {
+		return 0
+	}
+	select {
+	case <-g.store.WhenDurable(last):
+	case <-commit.Done():
+	}
+	if !g.announceDurable(c, last) {
+		return 0
+	}
+	return last
 }

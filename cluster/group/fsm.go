@@ -118,6 +118,7 @@ func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
 	index, term := last.Index, last.Term
 	g.memory.recordApplied(position{haveTerm, have}, f.entries)
 	g.clock.observeEntryTime(g.o.Machine.Time(), term == g.term())
+	g.fwd.recordResults(f.entries, results)
 	clear(f.entries)
 	g.applied.advance(index, term)
 	if g.leadTerm.Load() != 0 {

@@ -65,6 +65,12 @@ type Group struct {
 	notices  notices
 	memory   memory
 
+	announced announcements
+	// confIndex is the newest configuration entry that was stored since Open, or 0.
+	confIndex atomic.Uint64
+	// unpairedTerm is a term whose leader runs a version without pairs.
+	unpairedTerm atomic.Uint64
+
 	inFlightBytes *semaphore.Weighted
 	slots         *semaphore.Weighted
 	inflight      inflight
@@ -184,6 +190,7 @@ func newGroup(o Options) *Group {
 	g.notices.peers = make(map[cluster.NodeID]*noticeState)
 	g.readIdx.round = g.readRound
 	g.fwd.g = g
+	g.fwd.awaited = make(map[cluster.OpID][]*fwdOp)
 	return g
 }
 
@@ -330,7 +337,7 @@ func (g *Group) startRaft() error {
 	conf.TrailingLogs = g.trailingEntries()
 	notify := make(chan bool, 64)
 	conf.NotifyCh = notify
-	r, err := raft.NewRaft(conf, g.fsm, g.store, g.store, g.snaps, g.trans)
+	r, err := raft.NewRaft(conf, g.fsm, observedStore{g.store, g}, g.store, g.snaps, g.trans)
 	if err != nil {
 		return fmt.Errorf("group %s: %w", g.o.Group, err)
 	}

@@ -36,6 +36,8 @@ type notices struct {
 // noticeState is the notice state of one member.
 type noticeState struct {
 	index     uint64 // highest commit index sent to it
+	announced uint64 // highest durable notice sent to it
+	matched   uint64 // end of the last append that it accepted
 	up        bool   // the newest append, heartbeat or notice to it was answered
 	appending bool   // an append is under way
 	calling   bool   // a notice is under way
@@ -69,6 +71,17 @@ func (n *notices) recordCarried(id cluster.NodeID, index uint64) {
 	}
 }
 
+// recordAnnounced records a durable notice. The member commits by itself what it has of those
+// entries.
+func (n *notices) recordAnnounced(id cluster.NodeID, index uint64) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if p := n.peers[id]; p != nil {
+		p.announced = index
+		p.index = max(p.index, min(p.announced, p.matched))
+	}
+}
+
 // recordAppendStart notes that an append is about to be sent.
 func (n *notices) recordAppendStart(id cluster.NodeID) {
 	n.mu.Lock()
@@ -76,14 +89,15 @@ func (n *notices) recordAppendStart(id cluster.NodeID) {
 	n.peerState(id).appending = true
 }
 
-// recordAppendResult records the result of an append: whether the follower accepted it, and the
-// commit index it carried. now is the current index.
-func (n *notices) recordAppendResult(id cluster.NodeID, taken bool, index, now uint64) {
+// recordAppendResult records the result of an append, and whether the follower accepted it.
+// now is the current index.
+func (n *notices) recordAppendResult(id cluster.NodeID, taken bool, req *raft.AppendEntriesRequest, now uint64) {
 	n.mu.Lock()
 	p := n.peerState(id)
 	p.appending, p.up = false, taken
 	if taken {
-		p.index = max(p.index, index)
+		p.matched = provenMatchIndex(req)
+		p.index = max(p.index, conveyedCommitIndex(req), min(p.announced, p.matched))
 	}
 	behind := taken && p.index < now
 	n.mu.Unlock()
@@ -99,7 +113,7 @@ func (n *notices) recordHeartbeat(id cluster.NodeID, answered bool, now uint64) 
 	n.mu.Lock()
 	p := n.peerState(id)
 	if p.up = answered; !answered {
-		p.index = 0
+		p.index, p.announced = 0, 0
 	}
 	behind := answered && p.index < now
 	n.mu.Unlock()

@@ -110,7 +110,7 @@ func (g *Group) proposeOnce(ctx context.Context, p cluster.Proposal) (cluster.Ou
 		g.slots.Release(1)
 		return cluster.Outcome{}, fmt.Errorf("%w: too many proposals", errNotLeader)
 	}
-	out, err := g.fwd.forwardProposal(ctx, id, node, p)
+	out, err := g.fwd.forwardProposal(ctx, id, p)
 	g.inFlightBytes.Release(size)
 	g.slots.Release(1)
 	return out, err
@@ -163,12 +163,39 @@ func (f *inflight) findOperation(id cluster.OpID) *op {
 
 type op struct {
 	submitted atomic.Bool // it waits only for raft
+	// logged is closed when its entry is in the log, at the position at.
+	logged chan struct{}
+	at     position
 
 	once sync.Once
 	done chan struct{}
 	out  cluster.Outcome
 	term uint64
 	err  error
+}
+
+// recordLogged gives the running operations the positions of their entries.
+func (f *inflight) recordLogged(logs []*raft.Log) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, l := range logs {
+		if o := f.ops[opOf(l.Data)]; o != nil && l.Type == raft.LogCommand && o.at.index == 0 {
+			o.at = position{l.Term, l.Index}
+			close(o.logged)
+		}
+	}
+}
+
+// indexIn returns the index of the operation's entry, or 0 unless it was logged in term.
+func (o *op) indexIn(term uint64) uint64 {
+	select {
+	case <-o.logged:
+		if o.at.term == term {
+			return o.at.index
+		}
+	default:
+	}
+	return 0
 }
 
 // hasPending reports whether there are proposals under way.
@@ -219,7 +246,7 @@ func (g *Group) beginProposal(ctx context.Context, from cluster.NodeID, p cluste
 		g.inflight.mu.Unlock()
 		return o
 	}
-	o := &op{done: make(chan struct{})}
+	o := &op{logged: make(chan struct{}), done: make(chan struct{})}
 	g.inflight.ops[p.Op] = o
 	g.inflight.mu.Unlock()
 

@@ -2,7 +2,6 @@ package group
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"sync"
 	"time"
@@ -15,7 +14,7 @@ import (
 // batcher runs rounds. Each answers the callers that were waiting when it began; later
 // callers wait for the next round.
 type batcher struct {
-	round func(ctx context.Context) (index uint64, err error)
+	round func(ctx context.Context) (position, error)
 
 	mu      sync.Mutex
 	waiting []chan readResult
@@ -23,11 +22,11 @@ type batcher struct {
 }
 
 type readResult struct {
-	index uint64
-	err   error
+	at  position
+	err error
 }
 
-func (b *batcher) wait(ctx, life context.Context, limit time.Duration) (uint64, error) {
+func (b *batcher) wait(ctx, life context.Context, limit time.Duration) (position, error) {
 	ch := make(chan readResult, 1)
 	b.mu.Lock()
 	b.waiting = append(b.waiting, ch)
@@ -39,9 +38,9 @@ func (b *batcher) wait(ctx, life context.Context, limit time.Duration) (uint64, 
 	}
 	select {
 	case r := <-ch:
-		return r.index, r.err
+		return r.at, r.err
 	case <-ctx.Done():
-		return 0, ctx.Err()
+		return position{}, ctx.Err()
 	}
 }
 
@@ -57,10 +56,10 @@ func (b *batcher) run(life context.Context, limit time.Duration) {
 		}
 		b.mu.Unlock()
 		ctx, cancel := context.WithTimeout(life, limit)
-		index, err := b.round(ctx)
+		at, err := b.round(ctx)
 		cancel()
 		for _, ch := range served {
-			ch <- readResult{index, err}
+			ch <- readResult{at, err}
 		}
 	}
 }
@@ -70,6 +69,7 @@ func (b *batcher) run(life context.Context, limit time.Duration) {
 func (g *Group) ReadIndex(ctx context.Context) error {
 	pause := retryPause
 	var last error
+	var need position // the lowest read index so far; each one is valid
 	for {
 		if err := g.stopReason(); err != nil {
 			return err
@@ -78,9 +78,15 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 			return unavailableError(ctx, last)
 		}
 		changed := g.leaderChanged()
-		index, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
-		if err == nil {
-			return g.WaitApplied(ctx, index)
+		at, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
+		if err == nil && (need.index == 0 || at.index < need.index) {
+			need = at
+		}
+		if need.index != 0 {
+			if last = g.awaitReadIndex(ctx, need); last == nil {
+				return nil
+			}
+			continue
 		}
 		last = err
 		t := time.NewTimer(pause)
@@ -95,72 +101,95 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 	}
 }
 
+// awaitReadIndex waits until this node has applied a read index. It gives up after a while,
+// because the entry may be unable to commit, and the next read index may then be lower.
+func (g *Group) awaitReadIndex(ctx context.Context, at position) error {
+	if g.applied.isSettled(at) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.commitPatience())
+	defer cancel()
+	return g.applied.waitSettled(ctx, at)
+}
+
 // readRound gets a read index from the leader, which may be this node.
-func (g *Group) readRound(ctx context.Context) (uint64, error) {
+func (g *Group) readRound(ctx context.Context) (position, error) {
 	g.stats.readRounds.Add(1)
 	if g.leadingTerm() != 0 {
-		index, _, err := g.confirmRead(ctx)
-		return index, err
+		return g.confirmRead(ctx)
 	}
 	id, node := g.leader()
 	if node.IsZero() || node == g.o.Node {
-		return 0, errNotLeader
+		return position{}, errNotLeader
 	}
 	cctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := g.whileLeader(id, cancel)
 	defer stop()
-	resp, err := g.o.Router.call(cctx, g.o.Group, node, cluster.MethodReadIndex, []byte{wireVersion})
+	resp, _, err := g.callLeader(cctx, id, cluster.MethodReadIndex, []byte{wireVersion})
 	if err != nil {
-		return 0, fmt.Errorf("read index: %w", err)
+		return position{}, fmt.Errorf("read index: %w", err)
 	}
-	if len(resp) != 18 || resp[0] != wireVersion {
-		return 0, fmt.Errorf("%w: read index", errWire)
+	code, at, err := decodeReadIndex(resp)
+	if err != nil {
+		return position{}, err
 	}
-	if resp[1] != codeDone {
-		return 0, errNotLeader
+	switch n := (commitNotice{leader: id, term: at.term, index: at.index}); code {
+	case codeDone:
+		g.trans.passCommitNotice(n)
+	case codeStored:
+		g.trans.passDurableNotice(n)
+	default:
+		return position{}, errNotLeader
 	}
-	term, index := binary.BigEndian.Uint64(resp[2:]), binary.BigEndian.Uint64(resp[10:])
-	g.trans.passCommitNotice(commitNotice{leader: id, term: term, index: index})
-	return index, nil
+	return at, nil
 }
 
-// confirmRead is the leader's part: the commit index, valid if a majority of
+// confirmRead is the leader's part: a read index, valid if a majority of
 // the voters is still in this term after it was read. A voter persists a newer
 // term before it votes in it, so a majority in this term has elected nobody
-// else. The commit index covers every change answered before: this node has
+// else. The index covers the changes of earlier terms: this node has
 // applied an entry of its own term.
-func (g *Group) confirmRead(ctx context.Context) (index, term uint64, err error) {
+func (g *Group) confirmRead(ctx context.Context) (position, error) {
 	r := g.raft.Load()
-	term = g.leadingTerm()
+	term := g.leadingTerm()
 	if r == nil || term == 0 {
-		return 0, 0, errNotLeader
+		return position{}, errNotLeader
 	}
-	index = g.capAtDurable(r.CommitIndex())
-	if err := g.confirmLeadership(ctx, r, term); err != nil {
-		return 0, 0, err
-	}
-	return index, term, nil
+	at := position{term, g.findReadIndex(ctx, r, term)}
+	return at, g.confirmLeadership(ctx, r, term)
 }
 
-// handleReadIndex answers another node's read index; one round serves all.
-func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+// handleReadIndex answers another node's read index.
+func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, c caller, req []byte) ([]byte, error) {
 	if len(req) != 1 || req[0] != wireVersion {
 		return nil, fmt.Errorf("%w: read index", errWire)
 	}
-	resp := make([]byte, 0, 18)
-	resp = append(resp, wireVersion, codeNotLeader)
-	term := g.leadingTerm()
-	var index uint64
-	if term != 0 {
-		var err error
-		if index, err = g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait); err == nil && g.leadingTerm() == term {
-			resp[1] = codeDone
-			g.notices.recordCarried(from, index)
-		}
+	r, term := g.raft.Load(), g.leadingTerm()
+	if r == nil || term == 0 {
+		return appendReadIndex(nil, codeNotLeader, position{}), nil
 	}
-	resp = binary.BigEndian.AppendUint64(resp, term)
-	return binary.BigEndian.AppendUint64(resp, index), nil
+	at, confirmed := position{term: term}, g.isPairedWith(c) && c.term == term
+	if confirmed {
+		// The caller and this node were both in term after the read began.
+		at.index = g.findReadIndex(ctx, r, term)
+	} else {
+		// One round serves all.
+		got, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
+		at.index, confirmed = got.index, err == nil && got.term == term
+	}
+	if confirmed && at.index > g.capAtDurable(r.CommitIndex()) {
+		if c.term == term && g.announceDurable(c, at.index) {
+			return appendReadIndex(nil, codeStored, at), nil
+		}
+		// Any other caller takes the index as a commit notice.
+		confirmed = g.awaitReadIndex(ctx, at) == nil
+	}
+	if !confirmed || g.leadingTerm() != term {
+		return appendReadIndex(nil, codeNotLeader, position{}), nil
+	}
+	g.notices.recordCarried(from, at.index)
+	return appendReadIndex(nil, codeDone, at), nil
 }
 
 // confirmLeadership asks the voters of the latest configuration whether they are in term,

@@ -22,8 +22,8 @@ type Router struct {
 // begins to serve.
 func NewRouter(peers cluster.Peers) *Router {
 	r := &Router{peers: peers, groups: make(map[cluster.GroupID]*Group)}
-	r.handle(cluster.MethodForward, (*Group).handleForward)
-	r.handle(cluster.MethodReadIndex, (*Group).handleReadIndex)
+	r.handlePaired(cluster.MethodForward, (*Group).handleForward)
+	r.handlePaired(cluster.MethodReadIndex, (*Group).handleReadIndex)
 	r.handle(cluster.MethodConfirm, (*Group).handleConfirm)
 	r.handle(cluster.MethodFetchState, (*Group).handleFetch)
 	r.handle(cluster.MethodDigest, (*Group).handleDigest)
@@ -45,6 +45,23 @@ func (r *Router) handle(m cluster.Method, h func(*Group, context.Context, cluste
 			return nil, fmt.Errorf("group %s: %w", id, cluster.ErrNotMember)
 		}
 		return h(g, ctx, from, req[4:])
+	})
+}
+
+// handlePaired registers h for a method and for its variant that begins with a caller.
+func (r *Router) handlePaired(m cluster.Method, h func(*Group, context.Context, cluster.NodeID, caller, []byte) ([]byte, error)) {
+	r.handle(m, func(g *Group, ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+		return h(g, ctx, from, caller{}, req)
+	})
+	r.handle(pairMethods[m], func(g *Group, ctx context.Context, from cluster.NodeID, req []byte) ([]byte, error) {
+		c, req, err := decodeCaller(req)
+		if err != nil {
+			return nil, err
+		}
+		if nodeOf(c.server) != from {
+			return nil, fmt.Errorf("%w: a call in another node's name", errWire)
+		}
+		return h(g, ctx, from, c, req)
 	})
 }
 

@@ -39,8 +39,11 @@ type transport struct {
 
 	mu    sync.Mutex
 	known commitNotice // the newest commit notice received outside raft
-	gates []*gateWait  // appends that wait for bodies
-	busy  atomic.Bool  // an injected notice is on its way through raft
+	// stored is the newest durable notice. It commits only the entries that this log has, so
+	// it must not open the gate.
+	stored commitNotice
+	gates  []*gateWait // appends that wait for bodies
+	busy   atomic.Bool // an injected notice is on its way through raft
 
 	reach reach
 }
@@ -50,6 +53,11 @@ type transport struct {
 type commitNotice struct {
 	leader      raft.ServerID
 	term, index uint64
+}
+
+// isAfter reports whether n says more than other.
+func (n commitNotice) isAfter(other commitNotice) bool {
+	return position{other.term, other.index}.before(position{n.term, n.index})
 }
 
 func newTransport(g *Group, inner *raft.NetworkTransport, s *streams) *transport {
@@ -131,7 +139,7 @@ func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args
 	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
 		t.g.memory.recordAcknowledged(id, conveyedCommitIndex(args))
 	}
-	t.g.notices.recordAppendResult(node, taken, conveyedCommitIndex(args), t.g.appliedIndex())
+	t.g.notices.recordAppendResult(node, taken, args, t.g.appliedIndex())
 	return err
 }
 
@@ -269,7 +277,7 @@ func (t *transport) serveAppend(rpc raft.RPC, req *raft.AppendEntriesRequest) {
 // next entry or after up to two commit timeouts.
 func (t *transport) passCommitNotice(n commitNotice) {
 	t.mu.Lock()
-	if n.term < t.known.term || n.term == t.known.term && n.index <= t.known.index {
+	if !n.isAfter(t.known) {
 		t.mu.Unlock()
 		return
 	}
@@ -281,6 +289,28 @@ func (t *transport) passCommitNotice(n commitNotice) {
 	}
 	t.mu.Unlock()
 	t.injectEmptyAppend()
+}
+
+// passDurableNotice takes the statement that the log of a leader, which forms a pair with this
+// node, is durable up to an entry of its term. Those entries are committed as far as this
+// log has them too. They are applied only once they are durable here (guard G12).
+func (t *transport) passDurableNotice(n commitNotice) {
+	t.mu.Lock()
+	if n.isAfter(t.stored) {
+		t.stored = n
+	}
+	t.mu.Unlock()
+	t.injectEmptyAppend()
+}
+
+// newestNotice returns the notice, of either kind, that commits most of this log.
+func (t *transport) newestNotice() commitNotice {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.stored.isAfter(t.known) {
+		return t.stored
+	}
+	return t.known
 }
 
 // gateWait is an append of a term's leader, up to entry last, that waits for bodies.
@@ -315,9 +345,7 @@ func (t *transport) onCommitted(w *gateWait) (done func() bool) {
 // has committed past it.
 func (t *transport) injectEmptyAppend() {
 	for {
-		t.mu.Lock()
-		n := t.known
-		t.mu.Unlock()
+		n := t.newestNotice()
 		r := t.g.raft.Load()
 		if r == nil {
 			return
@@ -338,11 +366,8 @@ func (t *transport) injectEmptyAppend() {
 			return
 		}
 		if a, isA := resp.Response.(*raft.AppendEntriesResponse); !isA || !a.Success {
-			t.mu.Lock()
-			same := t.known == n
-			t.mu.Unlock()
 			// An append that was stored meanwhile has left its injection to this one.
-			if same && min(n.index, r.LastIndex()) == index {
+			if t.newestNotice() == n && min(n.index, r.LastIndex()) == index {
 				return
 			}
 		}

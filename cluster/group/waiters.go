@@ -4,6 +4,7 @@ import (
 	"container/heap"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 
 	"altmail.se/altmail/cluster"
@@ -21,10 +22,14 @@ type counter struct {
 
 type waiter struct {
 	index uint64
-	at    int // position in the heap, -1 when out of it
-	done  chan struct{}
-	then  func(error) // in place of done
-	gone  bool        // nobody waits any more
+	// term, if set, is the term of an entry that may never commit. An applied entry of a
+	// later term also ends the wait, because it settles the earlier terms.
+	term uint64
+	err  error
+	at   int // position in the heap, -1 when out of it
+	done chan struct{}
+	then func(error) // in place of done
+	gone bool        // nobody waits any more
 }
 
 // wake ends the waiting. c.mu is held.
@@ -33,7 +38,13 @@ func (w *waiter) wake(err error) {
 		w.then(err)
 		return
 	}
+	w.err = err
 	close(w.done)
+}
+
+// hasReached reports whether the wait of w is over. c.mu is held.
+func (c *counter) hasReached(w *waiter) bool {
+	return w.index <= c.applied || w.term != 0 && w.term < c.term
 }
 
 type waitHeap []*waiter
@@ -56,9 +67,18 @@ func (c *counter) advance(index, term uint64) {
 	if index <= c.applied {
 		return
 	}
+	newTerm := term > c.term
 	c.applied, c.term = index, term
 	for len(c.waiting) > 0 && c.waiting[0].index <= index {
 		heap.Pop(&c.waiting).(*waiter).wake(nil)
+	}
+	if newTerm {
+		for _, w := range slices.Clone(c.waiting) {
+			if c.hasReached(w) {
+				heap.Remove(&c.waiting, w.at)
+				w.wake(nil)
+			}
+		}
 	}
 }
 
@@ -83,14 +103,15 @@ func (c *counter) stop() {
 func (c *counter) onApplied(w *waiter, index uint64, fn func(error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	w.index = index
 	switch {
 	case w.gone:
-	case index <= c.applied:
+	case c.hasReached(w):
 		fn(nil)
 	case c.stopped:
 		fn(cluster.ErrStopped)
 	default:
-		w.index, w.then = index, fn
+		w.then = fn
 		heap.Push(&c.waiting, w)
 	}
 }
@@ -106,8 +127,21 @@ func (c *counter) cancelWaiter(w *waiter) {
 }
 
 func (c *counter) wait(ctx context.Context, index uint64) error {
+	return c.waitSettled(ctx, position{index: index})
+}
+
+// isSettled reports whether the entry at p, or an entry of a later term, is applied.
+func (c *counter) isSettled(p position) bool {
 	c.mu.Lock()
-	if index <= c.applied {
+	defer c.mu.Unlock()
+	return c.hasReached(&waiter{index: p.index, term: p.term})
+}
+
+// waitSettled waits until isSettled holds.
+func (c *counter) waitSettled(ctx context.Context, p position) error {
+	w := &waiter{index: p.index, term: p.term}
+	c.mu.Lock()
+	if c.hasReached(w) {
 		c.mu.Unlock()
 		return nil
 	}
@@ -115,21 +149,18 @@ func (c *counter) wait(ctx context.Context, index uint64) error {
 		c.mu.Unlock()
 		return cluster.ErrStopped
 	}
-	w := &waiter{index: index, done: make(chan struct{})}
+	w.done = make(chan struct{})
 	heap.Push(&c.waiting, w)
 	c.mu.Unlock()
 	select {
 	case <-w.done:
-		if got, _ := c.get(); got < index {
-			return cluster.ErrStopped
-		}
-		return nil
+		return w.err
 	case <-ctx.Done():
 		c.mu.Lock()
 		if w.at >= 0 {
 			heap.Remove(&c.waiting, w.at)
 		}
 		c.mu.Unlock()
-		return fmt.Errorf("%w: index %d not applied here: %w", cluster.ErrUnavailable, index, context.Cause(ctx))
+		return fmt.Errorf("%w: index %d not applied here: %w", cluster.ErrUnavailable, p.index, context.Cause(ctx))
 	}
 }

@@ -24,6 +24,7 @@ const (
 	codeClock     = 5
 	codeTooLarge  = 6
 	codeRefused   = 7
+	codeStored    = 8 // a durable notice; only for the other node of a pair
 )
 
 func codeOf(err error) byte {
@@ -174,4 +175,16 @@ func decodeAnswers(b []byte) (term uint64, as []answer, err error) {
 		return 0, nil, fmt.Errorf("%w: %d bytes after the answers", errWire, len(b))
 	}
 	return term, as, nil
+}
+
+func appendReadIndex(b []byte, code byte, at position) []byte {
+	b = binary.BigEndian.AppendUint64(append(b, wireVersion, code), at.term)
+	return binary.BigEndian.AppendUint64(b, at.index)
+}
+
+func decodeReadIndex(b []byte) (code byte, at position, err error) {
+	if len(b) != 18 || b[0] != wireVersion {
+		return 0, at, fmt.Errorf("%w: read index", errWire)
+	}
+	return b[1], position{binary.BigEndian.Uint64(b[2:]), binary.BigEndian.Uint64(b[10:])}, nil
 }

@@ -98,6 +98,21 @@ func (s *Store) WaitDurable(index uint64) error {
 	return nil
 }
 
+// WhenDurable returns a channel that is closed when the writes of the stored entries up to
+// index have ended. Durable then shows whether they succeeded.
+func (s *Store) WhenDurable(index uint64) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, u := range slices.Backward(s.redo.underway) {
+		if u.first <= index {
+			return u.t.Done()
+		}
+	}
+	done := make(chan struct{})
+	close(done)
+	return done
+}
+
 // all is an index above every entry.
 const all = ^uint64(0)
 

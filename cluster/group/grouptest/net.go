@@ -27,6 +27,8 @@ type Net struct {
 	closed map[[2]cluster.NodeID]bool
 
 	roundTrip atomic.Int64 // nanoseconds
+	// distances holds the round trips of a memory network, and is nil otherwise.
+	distances map[[2]cluster.NodeID]time.Duration
 }
 
 // NewNet returns a network without nodes.
@@ -207,7 +209,9 @@ func (x *Node) Call(ctx context.Context, to cluster.NodeID, m cluster.Method, re
 	go func() {
 		buf := bytes.Join(req, nil)
 		x.n.delayOneWay()
+		waitUntil(x.n.arrival(x.id, to))
 		b, err := h(ctx, x.id, buf)
+		waitUntil(x.n.arrival(to, x.id))
 		x.n.delayOneWay()
 		clear(buf) // the request is valid only during the call
 		ch <- result{b, err}
@@ -255,7 +259,7 @@ func (c *conn) Close() error {
 
 // Stream opens the stream layer of a group on this node.
 func (x *Node) Stream(g cluster.GroupID) (raft.StreamLayer, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	l, err := x.n.listen()
 	if err != nil {
 		return nil, err
 	}
@@ -285,7 +289,7 @@ func (s *stream) Dial(addr raft.ServerAddress, timeout time.Duration) (net.Conn,
 	if t == nil {
 		return nil, fmt.Errorf("%w: group %s", errCut, s.group)
 	}
-	raw, err := net.DialTimeout("tcp", t.Addr().String(), timeout)
+	raw, err := s.x.n.dial(s.x.id, t, timeout)
 	if err != nil {
 		return nil, err
 	}

@@ -154,7 +154,7 @@ var largePackages = map[string]int{
 	"bench/faults":           4700,
 	"bench/perf/load":        3800,
 	"bench/perf/peers":       3100,
-	"cluster/group":          7100,
+	"cluster/group":          8100,
 	"cluster/member":         3300,
 	"cmd/altmail":            6200,
 	"frontend/admin":         3300,

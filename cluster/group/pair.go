@@ -1,0 +1,204 @@
+package group
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/logstore"
+	port "altmail.se/altmail/cluster/transport"
+)
+
+// With up to three voters, the leader and one follower are a majority: a pair. The
+// follower's call then confirms the leadership, and an entry that is durable on both is
+// committed. Each saves the follower a round trip. See "Pairs" in
+// docs/design/replication.md, and guard G14.
+
+// caller is a follower's statement that it votes, is not suspect, and was in term when it
+// began the call. The zero value states nothing.
+type caller struct {
+	server raft.ServerID
+	term   uint64
+}
+
+func appendCaller(b []byte, c caller) []byte {
+	b = binary.BigEndian.AppendUint64(append(b, wireVersion), c.term)
+	return append(b, encodeGreeting(string(c.server))...)
+}
+
+// decodeCaller reads a caller and returns what follows it.
+func decodeCaller(b []byte) (caller, []byte, error) {
+	const fixed = 1 + 8 + 1
+	if len(b) < fixed || b[0] != wireVersion || len(b) < fixed+int(b[fixed-1]) {
+		return caller{}, nil, fmt.Errorf("%w: caller", errWire)
+	}
+	end := fixed + int(b[fixed-1])
+	return caller{raft.ServerID(b[fixed:end]), binary.BigEndian.Uint64(b[1:])}, b[end:], nil
+}
+
+// pairMethods are the variants of calls that begin with a caller.
+var pairMethods = map[cluster.Method]cluster.Method{
+	cluster.MethodForward:   cluster.MethodPairForward,
+	cluster.MethodReadIndex: cluster.MethodPairReadIndex,
+}
+
+// callLeader makes a forward or asks for a read index, as one of a pair if this node may.
+// It returns the term that it has stated, or 0.
+func (g *Group) callLeader(ctx context.Context, leader raft.ServerID, m cluster.Method, req []byte) (resp []byte, term uint64, err error) {
+	if r := g.raft.Load(); r != nil && g.mayPairWith(leader) && hasVote(r.GetConfiguration().Configuration(), g.self) {
+		if term = r.CurrentTerm(); term != g.unpairedTerm.Load() {
+			resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), pairMethods[m], appendCaller(nil, caller{g.self, term}), req)
+			if !errors.Is(err, port.ErrNoMethod) {
+				return resp, term, err
+			}
+			g.unpairedTerm.Store(term)
+		}
+	}
+	resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), m, req)
+	return resp, 0, err
+}
+
+// mayPairWith reports whether guard G13 lets this member rely on itself and another.
+func (g *Group) mayPairWith(other raft.ServerID) bool {
+	p := g.memory.past()
+	return !p.RolledBack && !p.Copied && !g.memory.hasForked(other) && !g.o.test.unpaired
+}
+
+// isPairedWith reports whether this node leads in the caller's term, its latest
+// configuration is committed, and the two are a majority of that configuration.
+func (g *Group) isPairedWith(c caller) bool {
+	r := g.raft.Load()
+	if r == nil || c.term == 0 || !g.mayPairWith(c.server) {
+		return false
+	}
+	// In this order, a change that is under way or completes meanwhile fails the check.
+	commit := r.CommitIndex()
+	conf := r.GetConfiguration().Configuration()
+	if g.confIndex.Load() > commit {
+		return false
+	}
+	return countVoters(conf) <= 3 && c.server != g.self && hasVote(conf, c.server) && hasVote(conf, g.self) &&
+		g.leadingTerm() == c.term
+}
+
+// announceDurable reports whether the caller may be told that this leader's log is durable
+// up to index, an entry of the caller's term. Every later read index covers that entry.
+func (g *Group) announceDurable(c caller, index uint64) bool {
+	// The term is checked last, because a later leader may replace the entry.
+	if g.store.Durable() < index || !g.isPairedWith(c) || !g.announced.record(c, index) {
+		return false
+	}
+	g.notices.recordAnnounced(nodeOf(c.server), index)
+	return true
+}
+
+// announcements are the durable notices that this leader has given in its term. A follower
+// may have applied those entries, although the leader does not know them as committed.
+type announcements struct {
+	mu     sync.Mutex
+	term   uint64
+	commit uint64                   // notices up to this index are committed, and forgotten
+	open   map[raft.ServerID]uint64 // the highest other notice of each follower
+	// watched is a notice that a read found uncommitted at the time since.
+	watched uint64
+	since   time.Time
+}
+
+// enterTerm forgets earlier terms. It returns false if term is one of them. mu is held.
+func (a *announcements) enterTerm(term uint64) bool {
+	if term > a.term {
+		a.term, a.commit, a.watched, a.open = term, 0, 0, map[raft.ServerID]uint64{}
+	}
+	return term == a.term
+}
+
+func (a *announcements) record(c caller, index uint64) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.enterTerm(c.term) {
+		return false
+	}
+	a.open[c.server] = max(a.open[c.server], index)
+	return true
+}
+
+// listOpen takes the leader's commit index in term. It returns the highest such index so far,
+// the notices above it, and for how long one of them has been seen uncommitted.
+func (a *announcements) listOpen(term, commit uint64) (_ uint64, open map[raft.ServerID]uint64, age time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if !a.enterTerm(term) {
+		return commit, nil, 0 // the read fails its check of the term
+	}
+	a.commit = max(a.commit, commit)
+	maps.DeleteFunc(a.open, func(_ raft.ServerID, index uint64) bool { return index <= a.commit })
+	if len(a.open) == 0 {
+		return a.commit, nil, 0
+	}
+	if a.watched <= a.commit {
+		a.since = time.Now()
+		for _, index := range a.open {
+			a.watched = max(a.watched, index)
+		}
+	}
+	return a.commit, maps.Clone(a.open), time.Since(a.since)
+}
+
+// findReadIndex returns an index that covers every entry that any member has applied under
+// this leader (guard G14). The caller must check afterwards that it still leads in term.
+func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) uint64 {
+	index, open, age := g.announced.listOpen(term, g.capAtDurable(r.CommitIndex()))
+	for id, announced := range open {
+		// Reads must go on while the followers cannot store entries. A follower has not
+		// applied what it has not stored.
+		if age >= g.o.Tuning.commitPatience() {
+			ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/4)
+			if p, ok := g.pollMember(ctx, id); ok && p.server == id {
+				announced = min(announced, p.last)
+			}
+			cancel()
+		}
+		index = max(index, announced)
+	}
+	return index
+}
+
+// commitPatience returns how long a read waits for an announced entry to commit.
+func (t *Tuning) commitPatience() time.Duration { return t.Heartbeat }
+
+// observedStore is the log store that raft writes to. It lets the group see entries before
+// they commit.
+type observedStore struct {
+	*logstore.Store
+	g *Group
+}
+
+// StoreLogs implements raft.LogStore.
+func (s observedStore) StoreLogs(logs []*raft.Log) error {
+	recordConfIndex(&s.g.confIndex, logs)
+	if err := s.Store.StoreLogs(logs); err != nil {
+		return err
+	}
+	s.g.inflight.recordLogged(logs)
+	return nil
+}
+
+// recordConfIndex keeps last at the newest configuration entry that was stored and not
+// replaced.
+func recordConfIndex(last *atomic.Uint64, logs []*raft.Log) {
+	for _, l := range logs {
+		if l.Type == raft.LogConfiguration {
+			last.Store(l.Index)
+		} else if l.Index <= last.Load() {
+			last.Store(0)
+		}
+	}
+}
