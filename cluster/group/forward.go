@@ -23,11 +23,11 @@ const forwardPatience = 100 * time.Millisecond
 // forwarder sends this node's proposals to the leader in batches. The next batch
 // accumulates while earlier calls are in flight.
 type forwarder struct {
-	g *Group
+	g      *Group
+	window cluster.Window
 
-	mu     sync.Mutex
-	queue  []*fwdOp
-	flying int
+	mu    sync.Mutex
+	queue []*fwdOp
 	// awaited holds the operations whose callers wait. Callers may share an id.
 	awaited map[cluster.OpID][]*fwdOp
 }
@@ -66,14 +66,8 @@ func (f *forwarder) forwardProposal(ctx context.Context, id raft.ServerID, p clu
 	f.mu.Lock()
 	f.awaited[p.Op] = append(f.awaited[p.Op], op)
 	f.queue = append(f.queue, op)
-	start := f.flying < f.g.o.Tuning.ForwardWindow
-	if start {
-		f.flying++
-	}
 	f.mu.Unlock()
-	if start {
-		go f.sendQueued()
-	}
+	f.window.Wake()
 	select {
 	case r := <-op.done:
 		return r.out, r.err
@@ -128,19 +122,16 @@ func (f *forwarder) awaitLocalResult(op *fwdOp, p position) {
 	})
 }
 
-// sendQueued sends batches until the queue is empty.
-func (f *forwarder) sendQueued() {
-	for {
-		f.mu.Lock()
-		batch := f.takeBatch()
-		if len(batch) == 0 {
-			f.flying--
-			f.mu.Unlock()
-			return
-		}
-		f.mu.Unlock()
-		f.sendBatch(batch)
+// sendQueued sends one batch, and reports whether the leader answered.
+func (f *forwarder) sendQueued() bool {
+	f.mu.Lock()
+	batch := f.takeBatch()
+	more := len(f.queue) > 0
+	f.mu.Unlock()
+	if more {
+		f.window.Hurry()
 	}
+	return len(batch) > 0 && f.sendBatch(batch)
 }
 
 // takeBatch removes a batch for one leader from the queue. mu is held.
@@ -165,7 +156,7 @@ func (f *forwarder) takeBatch() []*fwdOp {
 	return batch
 }
 
-func (f *forwarder) sendBatch(batch []*fwdOp) {
+func (f *forwarder) sendBatch(batch []*fwdOp) (answered bool) {
 	g := f.g
 	id := batch[0].id
 	req := []byte{wireVersion}
@@ -209,7 +200,7 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 		for _, op := range batch {
 			op.fail(fmt.Errorf("%w: %w", kind, err))
 		}
-		return
+		return false
 	}
 	notice := commitNotice{leader: id, term: term}
 	var again []*fwdOp
@@ -243,6 +234,7 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 		f.mu.Lock()
 		f.queue = append(f.queue, again...)
 		f.mu.Unlock()
+		f.window.Wake()
 	}
 	if notice.index > 0 && term > 0 {
 		g.trans.passCommitNotice(notice)
@@ -250,6 +242,7 @@ func (f *forwarder) sendBatch(batch []*fwdOp) {
 	if stored.index > 0 {
 		g.trans.passDurableNotice(stored)
 	}
+	return true
 }
 
 // watch is a call that is canceled when the leader changes.

@@ -143,10 +143,13 @@ func Open(o Options) (_ *Group, err error) {
 
 	streams := newStreams(vetted{o.Stream, g}, g.self)
 	g.trans = newTransport(g, raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: streams, MaxPool: 4, Timeout: 10 * time.Second,
+		Stream: streams, MaxPool: 4, Timeout: raftTimeout,
 		MaxRPCsInFlight: 1, // guard G2
 		Logger:          newRaftLog(o.Log),
 	}), streams)
+	g.trans.pipelines.net = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: dialOnly{streams, g.trans.stop}, Timeout: raftTimeout, MaxRPCsInFlight: pipelineDepth, Logger: newRaftLog(o.Log),
+	})
 	g.trans.wg.Add(1)
 	go g.trans.pumpRequests()
 	if o.Bootstrap {
@@ -180,7 +183,10 @@ func newGroup(o Options) *Group {
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.fsm = &fsm{g: g}
-	g.lane = lane{propose: g.submitEntries, life: g.ctx.Done(), full: make(chan struct{}, 1)}
+	g.lane = lane{
+		propose: g.submitEntries, life: g.ctx.Done(), full: make(chan struct{}, 1),
+		roundTrip: func() time.Duration { return time.Duration(g.trans.pipelines.majorityTrip.Load()) },
+	}
 	g.inflight.ops = make(map[cluster.OpID]*op)
 	g.inflight.kept = make(map[cluster.OpID]*keptOp)
 	g.health.peers = make(map[cluster.NodeID]*peerReport)
@@ -188,8 +194,9 @@ func newGroup(o Options) *Group {
 	g.clock.observeEntryTime(o.Machine.Time(), false)
 	g.notices.wake = make(chan struct{}, 1)
 	g.notices.peers = make(map[cluster.NodeID]*noticeState)
-	g.readIdx.round = g.readRound
+	g.readIdx.window = cluster.Window{Size: 1, Round: g.serveReaders}
 	g.fwd.g = g
+	g.fwd.window = cluster.Window{Size: o.Tuning.ForwardWindow, Round: g.fwd.sendQueued}
 	g.fwd.awaited = make(map[cluster.OpID][]*fwdOp)
 	return g
 }

@@ -34,6 +34,7 @@ func (t *transport) sendHeartbeat(id raft.ServerID, target raft.ServerAddress, a
 	}
 	sent := time.Now()
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
+	t.recordRoundTrip(id, args, time.Since(sent), err)
 	t.reach.recordHeartbeat(id, sent.Add(cluster.Until(sent, g.o.Tuning.heartbeatInterval())), err)
 	g.notices.recordHeartbeat(node, err == nil, g.appliedIndex())
 	return err

@@ -118,7 +118,7 @@ type Tuning struct {
 	// SilentAfter and ExitAfter are the limits of the disk watchdog (3 s, 20 s).
 	SilentAfter, ExitAfter time.Duration
 
-	ForwardWindow int // forwards under way at once (4)
+	ForwardWindow int // forwards under way at once, at a short distance (4)
 	MaxAppend     int // entries per append and per group commit (256)
 	SessionIdle   time.Duration
 	SessionLinger time.Duration

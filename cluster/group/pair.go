@@ -187,6 +187,7 @@ func (s observedStore) StoreLogs(logs []*raft.Log) error {
 	if err := s.Store.StoreLogs(logs); err != nil {
 		return err
 	}
+	s.g.trans.pipelines.wakeAll()
 	s.g.inflight.recordLogged(logs)
 	return nil
 }

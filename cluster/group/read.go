@@ -14,11 +14,10 @@ import (
 // batcher runs rounds. Each answers the callers that were waiting when it began; later
 // callers wait for the next round.
 type batcher struct {
-	round func(ctx context.Context) (position, error)
+	window cluster.Window
 
 	mu      sync.Mutex
 	waiting []chan readResult
-	running bool
 }
 
 type readResult struct {
@@ -26,16 +25,12 @@ type readResult struct {
 	err error
 }
 
-func (b *batcher) wait(ctx, life context.Context, limit time.Duration) (position, error) {
+func (b *batcher) wait(ctx context.Context) (position, error) {
 	ch := make(chan readResult, 1)
 	b.mu.Lock()
 	b.waiting = append(b.waiting, ch)
-	start := !b.running
-	b.running = true
 	b.mu.Unlock()
-	if start {
-		go b.run(life, limit)
-	}
+	b.window.Wake()
 	select {
 	case r := <-ch:
 		return r.at, r.err
@@ -44,24 +39,23 @@ func (b *batcher) wait(ctx, life context.Context, limit time.Duration) (position
 	}
 }
 
-func (b *batcher) run(life context.Context, limit time.Duration) {
-	for {
-		b.mu.Lock()
-		served := b.waiting
-		b.waiting = nil
-		if len(served) == 0 {
-			b.running = false
-			b.mu.Unlock()
-			return
-		}
-		b.mu.Unlock()
-		ctx, cancel := context.WithTimeout(life, limit)
-		at, err := b.round(ctx)
-		cancel()
-		for _, ch := range served {
-			ch <- readResult{at, err}
-		}
+// serveReaders runs one round of the batcher.
+func (g *Group) serveReaders() (answered bool) {
+	b := &g.readIdx
+	b.mu.Lock()
+	served := b.waiting
+	b.waiting = nil
+	b.mu.Unlock()
+	if len(served) == 0 {
+		return false
 	}
+	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
+	defer cancel()
+	at, err := g.readRound(ctx)
+	for _, ch := range served {
+		ch <- readResult{at, err}
+	}
+	return err == nil
 }
 
 // ReadIndex returns once the local state is at least as new as every change
@@ -78,7 +72,7 @@ func (g *Group) ReadIndex(ctx context.Context) error {
 			return unavailableError(ctx, last)
 		}
 		changed := g.leaderChanged()
-		at, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
+		at, err := g.readIdx.wait(ctx)
 		if err == nil && (need.index == 0 || at.index < need.index) {
 			need = at
 		}
@@ -175,7 +169,7 @@ func (g *Group) handleReadIndex(ctx context.Context, from cluster.NodeID, c call
 		at.index = g.findReadIndex(ctx, r, term)
 	} else {
 		// One round serves all.
-		got, err := g.readIdx.wait(ctx, g.ctx, g.o.Tuning.CallWait)
+		got, err := g.readIdx.wait(ctx)
 		at.index, confirmed = got.index, err == nil && got.term == term
 	}
 	if confirmed && at.index > g.capAtDurable(r.CommitIndex()) {

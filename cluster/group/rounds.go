@@ -4,6 +4,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,19 +19,27 @@ import (
 // a round form the next one and share one log write, one append per follower and one
 // apply batch.
 //
-// Raft sends one append at a time to a follower (guard G2), so a proposal submitted
-// immediately would still wait there, and would cost an extra synced write.
+// Between near nodes one round runs at a time, because each costs every node a synced
+// write. Over a longer round trip, rounds overlap.
 type lane struct {
-	propose func(batch []*offer) // ends each offer; may never return if raft ends
-	life    <-chan struct{}
+	propose   func(batch []*offer) // ends each offer; may never return if raft ends
+	roundTrip func() time.Duration // to a majority
+	life      <-chan struct{}
 
 	mu    sync.Mutex
 	queue []*offer
-	round *round // under way, nil if none
+	run   *laneRun // nil before the first offer and after giveUp
 	// crowd counts the proposals in the last round plus those waiting when it ended.
 	crowd int
+	ended time.Time     // of the last round
 	took  time.Duration // smoothed duration of recent rounds
 	full  chan struct{} // capacity 1; signals that crowd proposals are waiting
+}
+
+// laneRun is the rounds of one raft instance.
+type laneRun struct {
+	window    cluster.Window
+	submitted map[*offer][]*offer // the batches under way, by their first offer
 }
 
 // A round waits for more proposals for at most half the duration of a round, and no
@@ -38,12 +48,6 @@ const (
 	gatherShare = 2
 	gatherMost  = 5 * time.Millisecond
 )
-
-// round is a batch submitted to raft.
-type round struct {
-	batch []*offer
-	over  bool // answered, or given up
-}
 
 // offer is one encoded entry.
 type offer struct {
@@ -64,55 +68,50 @@ func (l *lane) add(o *offer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.queue = append(l.queue, o)
-	if l.round == nil {
-		l.round = new(round)
-		go l.runRounds(l.round)
-	} else if len(l.queue) == l.crowd {
+	if l.run == nil {
+		run := &laneRun{submitted: map[*offer][]*offer{}}
+		run.window = cluster.Window{Size: 1, RoundTrip: l.roundTrip, Round: func() bool { return l.runRound(run) }}
+		l.run = run
+	}
+	if len(l.queue) == l.crowd {
 		select {
 		case l.full <- struct{}{}:
 		default: // already signaled
 		}
 	}
+	l.run.window.Wake()
 }
 
-// runRounds executes rounds until the queue is empty or giveUp is called.
-func (l *lane) runRounds(now *round) {
-	for {
-		l.waitForCallers(now)
-		l.mu.Lock()
-		if now.over {
-			l.mu.Unlock()
-			return
-		}
-		if len(l.queue) == 0 {
-			l.round, l.crowd = nil, 0
-			l.mu.Unlock()
-			return
-		}
-		now.batch, l.queue = l.queue, nil
-		l.mu.Unlock()
-
-		start := time.Now()
-		l.propose(now.batch)
-
-		l.mu.Lock()
-		if now.over {
-			l.mu.Unlock()
-			return
-		}
-		l.crowd = len(now.batch) + len(l.queue)
-		l.took += (time.Since(start) - l.took) / 8
-		now = new(round)
-		l.round = now
-		l.mu.Unlock()
+// runRound submits the queue, and reports whether there was anything to submit.
+func (l *lane) runRound(run *laneRun) bool {
+	if !run.window.Overlaps() {
+		l.waitForCallers()
 	}
+	l.mu.Lock()
+	batch := l.queue
+	if l.run != run || len(batch) == 0 {
+		l.mu.Unlock()
+		return false
+	}
+	l.queue, run.submitted[batch[0]] = nil, batch
+	l.mu.Unlock()
+
+	start := time.Now()
+	l.propose(batch)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(run.submitted, batch[0])
+	l.crowd, l.ended = len(batch)+len(l.queue), time.Now()
+	l.took += (l.ended.Sub(start) - l.took) / 8
+	return true
 }
 
 // waitForCallers waits briefly for the callers of the last round, which often propose again at
 // once. Each round costs every node a synced write.
-func (l *lane) waitForCallers(now *round) {
+func (l *lane) waitForCallers() {
 	l.mu.Lock()
-	wait := min(l.took/gatherShare, gatherMost)
+	wait := min(l.took/gatherShare, gatherMost) - time.Since(l.ended)
 	enough := l.crowd < 2 || len(l.queue) >= l.crowd
 	if !enough {
 		select {
@@ -137,13 +136,12 @@ func (l *lane) waitForCallers(now *round) {
 // entries.
 func (l *lane) giveUp() {
 	l.mu.Lock()
-	waiting, now := l.queue, l.round
-	l.queue, l.round, l.crowd = nil, nil, 0
+	waiting := l.queue
 	var batch []*offer
-	if now != nil {
-		now.over = true
-		batch = now.batch
+	if l.run != nil {
+		batch = slices.Concat(slices.Collect(maps.Values(l.run.submitted))...)
 	}
+	l.queue, l.run, l.crowd = nil, nil, 0
 	l.mu.Unlock()
 	for _, o := range waiting {
 		o.finishOffer(cluster.Result{}, 0, 0, fmt.Errorf("%w: raft has ended", errNotLeader))

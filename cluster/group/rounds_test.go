@@ -15,7 +15,7 @@ func TestLaneRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const work = 8 * time.Millisecond
 		var sizes []int
-		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1)}
+		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
 		l.propose = func(batch []*offer) {
 			sizes = append(sizes, len(batch))
 			time.Sleep(work)
@@ -97,7 +97,7 @@ func TestLaneRounds(t *testing.T) {
 func TestLaneGiveUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		hang := make(chan struct{})
-		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1)}
+		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
 		l.propose = func(batch []*offer) {
 			<-hang
 			for _, o := range batch {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -17,6 +18,9 @@ import (
 
 // maxAppendBytes bounds one AppendEntries request; raft itself counts entries.
 const maxAppendBytes = 4 << 20
+
+// raftTimeout bounds one request on a raft connection.
+const raftTimeout = 10 * time.Second
 
 var (
 	errSilent = errors.New("the leader sends nothing while its disk hangs")
@@ -45,7 +49,8 @@ type transport struct {
 	gates  []*gateWait // appends that wait for bodies
 	busy   atomic.Bool // an injected notice is on its way through raft
 
-	reach reach
+	reach     reach
+	pipelines pipelines
 }
 
 // commitNotice states that the log of the leader of term is committed up to index, and
@@ -65,6 +70,7 @@ func newTransport(g *Group, inner *raft.NetworkTransport, s *streams) *transport
 		NetworkTransport: inner, g: g, s: s,
 		addr: raft.ServerAddress(g.self),
 		out:  make(chan raft.RPC), stop: make(chan struct{}),
+		pipelines: pipelines{trips: map[raft.ServerID]*cluster.RecentMin{}, open: map[raft.ServerID]*pipeline{}},
 	}
 }
 
@@ -91,8 +97,9 @@ func (t *transport) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { r
 func (t *transport) Close() error { return nil }
 
 func (t *transport) shutDown() error {
+	err := t.pipelines.net.Close()
 	close(t.stop)
-	err := t.NetworkTransport.Close()
+	err = errors.Join(err, t.NetworkTransport.Close())
 	t.s.closeAll(true)
 	t.wg.Wait()
 	return err
@@ -101,18 +108,12 @@ func (t *transport) shutDown() error {
 // AppendEntries truncates the request to maxAppendBytes. Raft rereads args after the
 // call and continues after the last entry sent.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	if t.g.mustStopSending() {
-		return errSilent
-	}
-	args.LeaderCommitIndex = t.g.capAtDurable(args.LeaderCommitIndex)
-	if f := t.g.o.test.onAppend; f != nil {
-		if err := f(target, args); err != nil {
-			return err
-		}
+	if err := t.prepareAppend(target, args); err != nil {
+		return err
 	}
 	size := 0
 	for i, e := range args.Entries {
-		size += len(e.Data) + len(e.Extensions)
+		size += entrySize(e)
 		if size > maxAppendBytes && i > 0 {
 			args.Entries = args.Entries[:i]
 			break
@@ -121,7 +122,25 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 	if isHeartbeat(args) {
 		return t.sendHeartbeat(id, target, args, resp)
 	}
+	if p := t.pipelines.findPipeline(id, args.Term); p != nil && p.awaitAcknowledged(args) {
+		*resp = raft.AppendEntriesResponse{Term: args.Term, LastLog: provenMatchIndex(args), Success: true}
+		return nil
+	}
 	return t.retryAppend(id, args, func() error { return t.sendAppend(id, target, args, resp) })
+}
+
+func entrySize(e *raft.Log) int { return len(e.Data) + len(e.Extensions) }
+
+// prepareAppend applies guards G5 and G12 to an append that is about to be sent.
+func (t *transport) prepareAppend(target raft.ServerAddress, args *raft.AppendEntriesRequest) error {
+	if t.g.mustStopSending() {
+		return errSilent
+	}
+	args.LeaderCommitIndex = t.g.capAtDurable(args.LeaderCommitIndex)
+	if f := t.g.o.test.onAppend; f != nil {
+		return f(target, args)
+	}
+	return nil
 }
 
 // sendAppend makes one attempt to send an append.
@@ -132,19 +151,26 @@ func (t *transport) sendAppend(id raft.ServerID, target raft.ServerAddress, args
 	if f := t.g.o.test.onAttempt; f != nil {
 		f(id)
 	}
-	node := nodeOf(id)
-	t.g.notices.recordAppendStart(node)
+	t.g.notices.recordAppendStart(nodeOf(id))
 	err := t.NetworkTransport.AppendEntries(id, target, args, resp)
 	taken := err == nil && resp.Success
-	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
-		t.g.memory.recordAcknowledged(id, conveyedCommitIndex(args))
+	t.recordAppendResult(id, args, taken)
+	if p := t.pipelines.findPipeline(id, args.Term); p != nil {
+		p.recordAppend(args, taken)
 	}
-	t.g.notices.recordAppendResult(node, taken, args, t.g.appliedIndex())
 	return err
 }
 
-// AppendEntriesPipeline refuses (guard G2): a pipeline wedges the follower for
-// good after one failed append.
+// recordAppendResult records whether a member has accepted an append.
+func (t *transport) recordAppendResult(id raft.ServerID, args *raft.AppendEntriesRequest, taken bool) {
+	if taken && len(args.Entries) > 0 { // only then has the member waited for its disk
+		t.g.memory.recordAcknowledged(id, conveyedCommitIndex(args))
+	}
+	t.g.notices.recordAppendResult(nodeOf(id), taken, args, t.g.appliedIndex())
+}
+
+// AppendEntriesPipeline refuses (guard G2): raft's use of a pipeline wedges the
+// follower for good after one failed append.
 func (t *transport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
 	return nil, raft.ErrPipelineReplicationNotSupported
 }

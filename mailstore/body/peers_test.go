@@ -194,8 +194,8 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		}
 		l := n[0].net.laneTo(slow)
 		l.mu.Lock()
-		if l.small > 64<<10 || l.running > laneCalls {
-			t.Errorf("%d bytes in %d calls on their way", l.small, l.running)
+		if l.small > 64<<10 {
+			t.Errorf("%d bytes on their way", l.small)
 		}
 		l.mu.Unlock()
 		if d := n[0].Stats().PushDropped; d != 50-8 {
@@ -204,8 +204,8 @@ func TestSlowPeerHoldsNobody(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		l.mu.Lock()
-		if l.small != 0 || l.large != 0 || l.running != 0 || len(l.queue) != 0 {
-			t.Errorf("left: %d and %d bytes, %d calls, %d queued", l.small, l.large, l.running, len(l.queue))
+		if l.small != 0 || l.large != 0 || len(l.queue) != 0 {
+			t.Errorf("left: %d and %d bytes, %d queued", l.small, l.large, len(l.queue))
 		}
 		l.mu.Unlock()
 	})

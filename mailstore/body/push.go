@@ -14,7 +14,7 @@ import (
 
 const (
 	callTimeout = 15 * time.Second // for one RPC without progress
-	laneCalls   = 4                // RPCs on their way to one peer
+	laneCalls   = 4                // RPCs on their way to a near peer
 	laneRest    = time.Second      // how long pushes to a failed peer are skipped
 )
 
@@ -64,6 +64,7 @@ func (n *network) laneTo(peer cluster.NodeID) *lane {
 	l := n.lanes[peer]
 	if l == nil {
 		l = &lane{s: n.s, peer: peer}
+		l.window = cluster.Window{Size: laneCalls, Round: l.pushQueued, Go: l.spawnRound}
 		n.lanes[peer] = l
 	}
 	return l
@@ -84,15 +85,15 @@ func (n *network) close() {
 // lane sends pushes to one peer. It limits queued bytes and concurrent RPCs, and
 // bundles small bodies that are queued together.
 type lane struct {
-	s    *Store
-	peer cluster.NodeID
+	s      *Store
+	peer   cluster.NodeID
+	window cluster.Window
 
-	mu      sync.Mutex
-	queue   []*pushJob
-	small   int64 // bytes queued and on their way
-	large   int64 // the same for bodies that are pushed alone
-	running int
-	rest    time.Time // until then nothing is pushed
+	mu    sync.Mutex
+	queue []*pushJob
+	small int64     // bytes queued and on their way
+	large int64     // the same for bodies that are pushed alone
+	rest  time.Time // until then nothing is pushed
 }
 
 type pushJob struct {
@@ -179,69 +180,70 @@ func (l *lane) byteBudget(j *pushJob) (used *int64, most int64) {
 	return &l.small, l.s.opts.MaxPushBytes
 }
 
-// enqueueJob queues a job; false if the lane is full, resting or closed.
+// enqueueJob queues a job; false if the lane is full or resting.
 func (l *lane) enqueueJob(j *pushJob) bool {
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	used, most := l.byteBudget(j)
 	if *used > 0 && *used+int64(len(j.data)) > most || time.Now().Before(l.rest) {
+		l.mu.Unlock()
 		return false
 	}
 	l.queue = append(l.queue, j)
 	*used += int64(len(j.data))
-	if l.running < laneCalls {
-		if l.s.spawn(l.run) {
-			l.running++
-		} else if l.running == 0 {
-			l.queue = nil
-			*used -= int64(len(j.data))
-			return false
-		}
-	}
+	l.mu.Unlock()
+	l.window.Wake()
 	return true
 }
 
-// run pushes until the queue is empty.
-func (l *lane) run() {
-	for {
-		jobs := l.takeBundle()
-		if len(jobs) == 0 {
-			return
-		}
-		states, err := l.sendBundle(jobs)
-		for i, j := range jobs {
-			ok := err == nil && states[i] == stDurable
-			if ok {
-				l.s.stats.pushed.Add(1)
-				l.s.stats.pushedBytes.Add(uint64(len(j.data)))
-			} else {
-				l.s.stats.pushFailed.Add(1)
-			}
-			j.spread.recordResult(ok)
-		}
-		l.mu.Lock()
-		l.releaseBytes(jobs)
-		if err != nil {
-			l.rest = time.Now().Add(laneRest)
-		}
-		l.mu.Unlock()
-		if err != nil {
-			l.s.log.Debug("push failed", "peer", l.peer, "bodies", len(jobs), "err", err)
-			l.dropQueued()
-		}
+// spawnRound starts a round, or gives up the queue if the store is closed.
+func (l *lane) spawnRound(round func()) bool {
+	ok := l.s.spawn(round)
+	if !ok {
+		l.dropQueued()
 	}
+	return ok
 }
 
-// takeBundle dequeues the oldest body and as many of its group as fit in a bundle. If the
-// queue is empty, it unregisters the runner.
-func (l *lane) takeBundle() []*pushJob {
+// pushQueued pushes one bundle, and reports whether the peer answered.
+func (l *lane) pushQueued() bool {
+	jobs, more := l.takeBundle()
+	if more && len(jobs) > 1 {
+		l.window.Hurry()
+	} else if more {
+		l.window.Wake() // more large bodies at once would only share the bandwidth
+	}
+	if len(jobs) == 0 {
+		return false
+	}
+	states, err := l.sendBundle(jobs)
+	for i, j := range jobs {
+		ok := err == nil && states[i] == stDurable
+		if ok {
+			l.s.stats.pushed.Add(1)
+			l.s.stats.pushedBytes.Add(uint64(len(j.data)))
+		} else {
+			l.s.stats.pushFailed.Add(1)
+		}
+		j.spread.recordResult(ok)
+	}
+	l.mu.Lock()
+	l.releaseBytes(jobs)
+	if err != nil {
+		l.rest = time.Now().Add(laneRest)
+	}
+	l.mu.Unlock()
+	if err != nil {
+		l.s.log.Debug("push failed", "peer", l.peer, "bodies", len(jobs), "err", err)
+		l.dropQueued()
+	}
+	return err == nil
+}
+
+// takeBundle dequeues the oldest body and as many of its group as fit in a bundle. It reports
+// whether any remain.
+func (l *lane) takeBundle() (jobs []*pushJob, more bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.queue) == 0 {
-		l.running--
-		return nil
-	}
-	var jobs []*pushJob
 	total := 0
 	l.queue = slices.DeleteFunc(l.queue, func(j *pushJob) bool {
 		if len(jobs) > 0 && (j.group != jobs[0].group || len(jobs) == maxItems || total+len(j.data) > pushBundle) {
@@ -250,7 +252,7 @@ func (l *lane) takeBundle() []*pushJob {
 		jobs, total = append(jobs, j), total+len(j.data)
 		return true
 	})
-	return jobs
+	return jobs, len(l.queue) > 0
 }
 
 // releaseBytes releases the bytes counted for jobs. mu is held.

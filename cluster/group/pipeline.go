@@ -1,0 +1,353 @@
+package group
+
+import (
+	"errors"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Raft waits for one append before it sends the next (guard G2). For a distant member, the
+// transport therefore sends new entries ahead, on a connection of its own, and answers
+// raft's appends from the acknowledgements. After any failure that connection is closed,
+// and raft's append goes out as usual. See "Appends are sent ahead" in
+// docs/design/raft-guards.md.
+
+// pipelineDepth is the capacity of raft's pipelined connection. It is above the number of
+// rounds that a window runs.
+const pipelineDepth = 64
+
+// pipelines holds this leader's round trips and pipelines, by member.
+type pipelines struct {
+	// net has its own connections, so that a pipeline never takes the heartbeats' one.
+	net *raft.NetworkTransport
+	// majorityTrip is the round trip in which the leader reaches a majority, in nanoseconds.
+	majorityTrip atomic.Int64
+
+	mu    sync.Mutex
+	trips map[raft.ServerID]*cluster.RecentMin
+	open  map[raft.ServerID]*pipeline
+}
+
+// pipeline sends the entries of one term to one member.
+type pipeline struct {
+	t      *transport
+	id     raft.ServerID
+	header raft.AppendEntriesRequest // what all appends of the term have in common
+	trip   atomic.Int64              // nanoseconds
+	window cluster.Window
+	closed chan struct{}
+
+	sending sync.Mutex // keeps the appends in order
+
+	mu   sync.Mutex
+	conn raft.AppendPipeline // nil while it is dialed
+	// last is the newest entry that was sent; 0 until raft has found where the logs match.
+	last     position
+	flying   int           // bytes that are sent and not acknowledged
+	acked    uint64        // the member has the log up to here
+	reported uint64        // raft knows that up to here
+	progress chan struct{} // capacity 1; signals that acked has grown
+}
+
+// dialOnly is a stream layer that accepts nothing, and ends with stop.
+type dialOnly struct {
+	raft.StreamLayer
+	stop <-chan struct{}
+}
+
+func (d dialOnly) Accept() (net.Conn, error) {
+	<-d.stop
+	return nil, net.ErrClosed
+}
+
+func (dialOnly) Close() error { return nil }
+
+// recordRoundTrip takes the result of a heartbeat. It opens a pipeline to a distant member and
+// closes that of a near or silent one.
+func (t *transport) recordRoundTrip(id raft.ServerID, heartbeat *raft.AppendEntriesRequest, took time.Duration, err error) {
+	r := t.g.leaderIn(heartbeat.Term)
+	if r == nil {
+		return
+	}
+	conf := r.GetConfiguration().Configuration()
+	ps := &t.pipelines
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if ps.trips[id] == nil {
+		ps.trips[id] = new(cluster.RecentMin)
+	}
+	ps.trips[id].Record(took)
+	trip, _ := ps.trips[id].Get()
+	maps.DeleteFunc(ps.trips, func(other raft.ServerID, _ *cluster.RecentMin) bool {
+		_, member := findNode(conf, nodeOf(other))
+		return !member || other == id && err != nil
+	})
+	ps.majorityTrip.Store(int64(ps.findMajorityTrip(conf)))
+
+	switch p := ps.open[id]; {
+	case err != nil || trip < cluster.OverlapFrom:
+		if p != nil {
+			p.close()
+		}
+	case p != nil:
+		p.trip.Store(int64(trip))
+	default:
+		p = &pipeline{t: t, id: id, header: *heartbeat, closed: make(chan struct{}), progress: make(chan struct{}, 1)}
+		p.trip.Store(int64(trip))
+		p.window = cluster.Window{
+			Size: 1, Round: p.runRound, Go: p.spawn,
+			RoundTrip: func() time.Duration { return time.Duration(p.trip.Load()) },
+		}
+		ps.open[id] = p
+		t.spawn(p.keepOpen)
+	}
+}
+
+// findMajorityTrip returns 0 if too few voters answer. mu is held.
+func (ps *pipelines) findMajorityTrip(conf raft.Configuration) time.Duration {
+	trips := []time.Duration{0} // the leader
+	for id, m := range ps.trips {
+		if d, _ := m.Get(); hasVote(conf, id) {
+			trips = append(trips, d)
+		}
+	}
+	slices.Sort(trips)
+	if i := countVoters(conf) / 2; i < len(trips) {
+		return trips[i]
+	}
+	return 0
+}
+
+// wakeAll reports new entries in the log.
+func (ps *pipelines) wakeAll() {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	for _, p := range ps.open {
+		p.window.Wake()
+	}
+}
+
+// findPipeline returns the pipeline to a member in term, or nil.
+func (ps *pipelines) findPipeline(id raft.ServerID, term uint64) *pipeline {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if p := ps.open[id]; p != nil && p.header.Term == term {
+		return p
+	}
+	return nil
+}
+
+// keepOpen holds the connection until the pipeline fails or the leadership ends.
+func (p *pipeline) keepOpen() {
+	g, ps := p.t.g, &p.t.pipelines
+	defer func() {
+		p.close()
+		ps.mu.Lock()
+		defer ps.mu.Unlock()
+		delete(ps.open, p.id)
+	}()
+	conn, err := ps.net.AppendEntriesPipeline(p.id, raft.ServerAddress(p.id))
+	if err != nil {
+		g.o.Log.Debug("could not open a pipeline", "member", p.id, "err", err)
+		return
+	}
+	defer conn.Close() // it cannot fail
+	p.mu.Lock()
+	p.conn = conn
+	p.mu.Unlock()
+	for changed := g.leaderChanged(); g.leaderIn(p.header.Term) != nil; changed = g.leaderChanged() {
+		select {
+		case <-changed:
+		case <-p.closed:
+			return
+		case <-g.ctx.Done():
+			return
+		}
+	}
+}
+
+func (p *pipeline) close() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.isClosed() {
+		close(p.closed)
+	}
+}
+
+func (p *pipeline) isClosed() bool {
+	select {
+	case <-p.closed:
+		return true
+	default:
+		return false
+	}
+}
+
+// spawn starts f unless the pipeline is closed. Until then keepOpen runs, so the transport
+// still waits for its goroutines.
+func (p *pipeline) spawn(f func()) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.isClosed() {
+		return false
+	}
+	p.t.spawn(f)
+	return true
+}
+
+// recordAppend takes the result of an append that went out as usual. The pipeline begins
+// after the first one that the member accepts, and ends with one that it does not.
+func (p *pipeline) recordAppend(req *raft.AppendEntriesRequest, taken bool) {
+	if !taken {
+		p.close()
+		return
+	}
+	match := position{req.PrevLogTerm, req.PrevLogEntry}
+	if k := len(req.Entries); k > 0 {
+		match = position{req.Entries[k-1].Term, req.Entries[k-1].Index}
+	}
+	p.mu.Lock()
+	begins := p.conn != nil && p.last.index == 0
+	if begins {
+		p.last, p.acked, p.reported = match, match.index, match.index
+	}
+	p.mu.Unlock()
+	if begins {
+		p.window.Wake()
+	}
+}
+
+// awaitAcknowledged waits until the member has the first entry of raft's request, and cuts the
+// request to the entries that it has. It returns false if the request must be sent as usual.
+func (p *pipeline) awaitAcknowledged(req *raft.AppendEntriesRequest) bool {
+	if len(req.Entries) == 0 {
+		return false
+	}
+	for !p.isClosed() {
+		p.mu.Lock()
+		begun, acked, reported := p.last.index != 0, p.acked, p.reported
+		if begun && req.PrevLogEntry == reported && acked > reported {
+			req.Entries = req.Entries[:min(uint64(len(req.Entries)), acked-reported)]
+			p.reported = provenMatchIndex(req)
+		}
+		p.mu.Unlock()
+		switch {
+		case !begun:
+			return false
+		case req.PrevLogEntry != reported:
+			p.close() // raft has started over, for example because the member was added again
+		case acked > reported:
+			return true
+		}
+		select {
+		case <-p.progress:
+		case <-p.closed:
+		}
+	}
+	return false
+}
+
+// runRound sends one append and takes one reply. Replies come in order.
+func (p *pipeline) runRound() (answered bool) {
+	conn, err := p.sendEntries()
+	if err == nil && conn != nil {
+		err = p.takeReply(conn)
+	}
+	if err != nil {
+		p.t.g.o.Log.Debug("pipeline closed", "member", p.id, "err", err)
+		p.close()
+	}
+	return err == nil && conn != nil
+}
+
+// sendEntries sends the next entries of the log. It returns the connection if there were any.
+func (p *pipeline) sendEntries() (raft.AppendPipeline, error) {
+	g := p.t.g
+	p.sending.Lock()
+	defer p.sending.Unlock()
+	p.mu.Lock()
+	conn, last, room := p.conn, p.last, maxAppendBytes-p.flying
+	p.mu.Unlock()
+	end, err := g.store.LastIndex()
+	if err != nil || last.index == 0 || last.index >= end || room <= 0 || p.isClosed() {
+		return nil, err
+	}
+	req := p.header
+	req.PrevLogEntry, req.PrevLogTerm = last.index, last.term
+	size := 0
+	for last.index < end && len(req.Entries) < g.o.Tuning.MaxAppend {
+		e := new(raft.Log)
+		if err := g.store.GetLog(last.index+1, e); err != nil {
+			return nil, err
+		}
+		if size > 0 && size+entrySize(e) > room {
+			break
+		}
+		req.Entries, size, last = append(req.Entries, e), size+entrySize(e), position{e.Term, e.Index}
+	}
+	// The entries and the commit index count only if this node still leads after reading them.
+	r := p.t.replicatingRaft(p.id, req.Term)
+	if r == nil {
+		return nil, errNotLeader
+	}
+	req.LeaderCommitIndex = r.CommitIndex()
+	if err := p.t.prepareAppend(raft.ServerAddress(p.id), &req); err != nil {
+		return nil, err
+	}
+	if g.leaderIn(req.Term) != r {
+		return nil, errNotLeader
+	}
+	p.mu.Lock()
+	p.last, p.flying = last, p.flying+size
+	p.mu.Unlock()
+	if _, err := conn.AppendEntries(&req, new(raft.AppendEntriesResponse)); err != nil {
+		return nil, err
+	}
+	if last.index < end {
+		p.window.Hurry()
+	}
+	return conn, nil
+}
+
+var errAppendRefused = errors.New("the member has refused an append")
+
+// takeReply waits for the oldest reply that is due.
+func (p *pipeline) takeReply(conn raft.AppendPipeline) error {
+	var f raft.AppendFuture
+	select {
+	case f = <-conn.Consumer():
+	case <-p.closed:
+		return net.ErrClosed
+	}
+	if err := f.Error(); err != nil {
+		return err
+	}
+	req := f.Request()
+	if resp := f.Response(); !resp.Success || resp.Term != req.Term {
+		return errAppendRefused
+	}
+	p.t.recordAppendResult(p.id, req, true)
+	p.mu.Lock()
+	full := p.flying >= maxAppendBytes
+	for _, e := range req.Entries {
+		p.flying -= entrySize(e)
+	}
+	p.acked = max(p.acked, provenMatchIndex(req))
+	p.mu.Unlock()
+	select {
+	case p.progress <- struct{}{}:
+	default: // already signaled
+	}
+	if full {
+		p.window.Hurry()
+	}
+	return nil
+}
