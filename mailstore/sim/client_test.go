@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -34,9 +35,10 @@ type opRec struct {
 // readRec is what a client saw after a read index.
 type readRec struct {
 	begun   uint64
+	ended   uint64
 	index   uint64
 	node    int
-	box     uint32
+	box     uint32 // 0: it looked at no mailbox
 	listing string
 }
 
@@ -183,6 +185,32 @@ func (c *client) change(cmd *pb.Command) {
 	})
 	rec.op = op
 	c.w.record(rec)
+	if c.rng.IntN(2) == 0 {
+		c.readEverywhere()
+	}
+}
+
+// readEverywhere takes a read index on every node at once. Right after a follower's answer,
+// the leader does not know of the commit yet.
+func (c *client) readEverywhere() {
+	var wg sync.WaitGroup
+	for i := range c.w.size() {
+		p := c.w.proc(i)
+		if p == nil || p.fresh.Load() || !p.enter() {
+			continue
+		}
+		wg.Go(func() {
+			defer p.leave()
+			ctx, cancel := context.WithTimeout(p.ctx, 200*time.Millisecond)
+			defer cancel()
+			begun := c.w.seq.Add(1)
+			err := p.group.ReadIndex(ctx)
+			if index, _ := p.mail.Applied(); err == nil && !p.dead.Load() {
+				c.w.saw(readRec{begun: begun, ended: c.w.seq.Add(1), index: index, node: i})
+			}
+		})
+	}
+	wg.Wait()
 }
 
 const dateBase = 1_000_000
@@ -291,7 +319,7 @@ func (c *client) read() {
 		c.w.violation("node %d: reading mailbox %d: %v", p.n.i, box, err)
 		return
 	}
-	c.w.saw(readRec{begun: begun, index: index, node: p.n.i, box: uint32(box), listing: listingOf(mb.UIDNext, ms)})
+	c.w.saw(readRec{begun: begun, ended: c.w.seq.Add(1), index: index, node: p.n.i, box: uint32(box), listing: listingOf(mb.UIDNext, ms)})
 	c.resync(p, old, &ch, ms)
 	if len(ms) > 0 {
 		c.body(ctx, p, v, &ms[c.rng.IntN(len(ms))])

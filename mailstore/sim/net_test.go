@@ -31,6 +31,8 @@ type network struct {
 	delay  time.Duration // the least
 	jitter time.Duration
 	loss   float64
+	// far is what a node adds to the delay of its links. It does not change during a schedule.
+	far map[cluster.NodeID]time.Duration
 }
 
 func newNetwork(seed uint64) *network {
@@ -51,7 +53,7 @@ const (
 func (n *network) way(a, b cluster.NodeID) (took time.Duration, arrives bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	took = n.delay
+	took = n.delay + n.far[a] + n.far[b]
 	if n.jitter > 0 {
 		took += time.Duration(n.rng.Int64N(int64(n.jitter)))
 	}

@@ -47,6 +47,8 @@ type disk struct {
 	inc  uint32
 	born bool // the member's log has been made
 
+	hold atomic.Pointer[chan struct{}] // if set, writes to the journal wait until it is closed
+
 	mu  sync.Mutex
 	rng *rand.Rand
 	n   int // changing operations since the process began
@@ -113,6 +115,9 @@ func (d *disk) restore() error {
 func (d *disk) MaybeError(op errorfs.Op) error {
 	if op.Kind.ReadOrWrite() != errorfs.OpIsWrite || op.Kind == errorfs.OpFileClose {
 		return nil
+	}
+	if hold := d.hold.Load(); hold != nil && strings.HasSuffix(op.Path, ".journal") {
+		<-*hold
 	}
 	d.step()
 	if !strings.HasPrefix(op.Path, "bodies") {

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -41,16 +42,17 @@ const (
 	joinCrash              // or on a node that joins
 	full                   // one disk is full, or two
 	broken                 // an operation on bodies fails: no space, or the disk is no good
+	unsynced               // the power of the leader goes before it has synced what a follower has
 	kinds
 )
 
 var kindNames = [kinds]string{
 	"crash", "crashAt", "blackout", "stop", "isolate", "oneWay", "storm", "transfer", "lag", "trim", "reclaim", "skew", "join", "leave",
-	"crashTwice", "lagCrash", "trimCrash", "joinCrash", "full", "broken",
+	"crashTwice", "lagCrash", "trimCrash", "joinCrash", "full", "broken", "unsynced",
 }
 
 // weights say how often each comes up.
-var weights = [kinds]int{12, 22, 5, 4, 8, 8, 8, 8, 4, 6, 6, 4, 3, 3, 5, 4, 4, 3, 5, 6}
+var weights = [kinds]int{12, 22, 5, 4, 8, 8, 8, 8, 4, 6, 6, 4, 3, 3, 5, 4, 4, 3, 5, 6, 6}
 
 // event is one line of a schedule.
 type event struct {
@@ -74,7 +76,8 @@ type plan struct {
 	slow    time.Duration
 	delay   time.Duration
 	jitter  time.Duration
-	logs    bool // compare logs and bodies after each loss of power
+	far     [3]time.Duration // what a node adds to the delay of its links
+	logs    bool             // compare logs and bodies after each loss of power
 	events  []event
 }
 
@@ -102,12 +105,17 @@ func newPlan(seed uint64, steps int) *plan {
 		}
 		p.events = append(p.events, e)
 	}
+	for i := range p.far {
+		if rng.IntN(3) == 0 {
+			p.far[i] = time.Duration(rng.IntN(25)) * time.Millisecond
+		}
+	}
 	return p
 }
 
 func (p *plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d, %d clients of %d steps, network %v + %v, disks %v", p.seed, p.clients, p.steps, p.delay, p.jitter, p.slow)
+	fmt.Fprintf(&b, "seed %d, %d clients of %d steps, network %v + %v + %v, disks %v", p.seed, p.clients, p.steps, p.delay, p.far, p.jitter, p.slow)
 	for _, e := range p.events {
 		fmt.Fprintf(&b, "\n\t%v", e)
 	}
@@ -119,6 +127,7 @@ func (w *world) run() {
 	defer w.end()
 	p := w.plan
 	w.net.set(p.delay, p.jitter, 0)
+	w.net.far = map[cluster.NodeID]time.Duration{nodeID(0): p.far[0], nodeID(1): p.far[1], nodeID(2): p.far[2]}
 	// The clocks go on from where the image stopped.
 	if pause(w.ctx, time.Hour) != nil {
 		return
@@ -215,12 +224,7 @@ func (w *world) happen(e event) {
 		wait()
 		w.restart(n)
 	case isolate:
-		for _, o := range w.nodes {
-			if o != n {
-				w.net.split(n.id, o.id)
-				w.net.split(o.id, n.id)
-			}
-		}
+		w.isolate(n)
 		wait()
 		w.net.heal()
 	case oneWay:
@@ -283,6 +287,8 @@ func (w *world) happen(e event) {
 			w.lose(n)
 			w.restart(n)
 		}
+	case unsynced:
+		w.loseUnsynced(e)
 	case join:
 		w.takeIn(0)
 	case joinCrash:
@@ -324,6 +330,58 @@ func (w *world) happen(e event) {
 	}
 }
 
+func (w *world) isolate(n *node) {
+	for _, o := range w.nodes {
+		if o != n {
+			w.net.split(n.id, o.id)
+			w.net.split(o.id, n.id)
+		}
+	}
+}
+
+// loseUnsynced lets a follower propose an entry that only it and the leader get. The leader
+// loses its power before it has written the entry, and goes on with the third node.
+func (w *world) loseUnsynced(e event) {
+	l := w.leader(time.Second)
+	if l == nil {
+		return
+	}
+	l.leave()
+	// Time stands still while a goroutine waits for a mutex, and the log holds one while it
+	// syncs a change of members.
+	if len(w.nodes) != 3 || len(w.alive()) != 3 || slices.ContainsFunc(w.nodes, func(n *node) bool { return n.leaving }) {
+		return
+	}
+	follower, third := w.nodes[(l.n.i+1+e.k%2)%3], w.nodes[(l.n.i+2-e.k%2)%3]
+	w.net.split(l.n.id, third.id)
+	hold := make(chan struct{})
+	l.n.disk.hold.Store(&hold)
+	if p := w.proc(follower.i); p != nil && p.enter() {
+		ctx, cancel := context.WithTimeout(p.ctx, 200*time.Millisecond)
+		n := 1<<41 + w.seq.Add(1)
+		rec := opRec{op: nothingOp(n), invoked: w.seq.Add(1), node: follower.i}
+		if out, err := w.nothing(ctx, p, n); err == nil && !p.dead.Load() {
+			rec.index, rec.value, rec.answered = out.Index, out.Value, w.seq.Add(1)
+		}
+		w.record(rec)
+		cancel()
+		p.leave()
+	}
+	l.n.disk.mu.Lock()
+	l.n.disk.lose()
+	l.n.disk.mu.Unlock()
+	l.n.disk.hold.Store(nil)
+	close(hold)
+	// Raft would drop the batches that waited for the disk, and never end their futures.
+	_ = pause(w.ctx, time.Millisecond)
+	w.lose(l.n)
+	w.net.heal()
+	w.isolate(follower)
+	w.restart(l.n)
+	_ = pause(w.ctx, time.Second+e.lasts) // the end of the schedule ends the fault as well
+	w.net.heal()
+}
+
 // burst makes the log long enough to be cut.
 func (w *world) burst() {
 	l := w.leader(3 * time.Second)
@@ -336,7 +394,7 @@ func (w *world) burst() {
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(l.ctx, time.Second)
 			defer cancel()
-			if err := w.nothing(ctx, l, uint64(len(w.trail))<<16|uint64(i)); err != nil {
+			if _, err := w.nothing(ctx, l, uint64(len(w.trail))<<16|uint64(i)); err != nil {
 				return // the other operations made the log long, or the next event will show it
 			}
 		})
@@ -345,16 +403,20 @@ func (w *world) burst() {
 }
 
 // nothing proposes a command that changes nothing.
-func (w *world) nothing(ctx context.Context, p *proc, op uint64) error {
+func (w *world) nothing(ctx context.Context, p *proc, op uint64) (cluster.Outcome, error) {
 	b, err := command.Encode(&pb.Command{Op: &pb.Command_StoreFlags{StoreFlags: &pb.StoreFlags{
 		Account: uint64(w.img.account), Mailbox: uint32(w.img.boxes[0]), Uids: []*pb.UIDRange{{First: 1 << 30, Last: 1 << 30}},
 	}}})
 	if err != nil {
-		return err
+		return cluster.Outcome{}, err
 	}
-	id := cluster.OpID{0xff, byte(op), byte(op >> 8), byte(op >> 16), byte(op >> 24), byte(op >> 32), 15: 2}
-	_, err = p.group.Propose(ctx, cluster.Proposal{Op: id, First: p.mail.Time(), Command: b})
-	return err
+	return p.group.Propose(ctx, cluster.Proposal{Op: nothingOp(op), First: p.mail.Time(), Command: b})
+}
+
+func nothingOp(op uint64) cluster.OpID {
+	id := cluster.OpID{0xff, 15: 2}
+	binary.LittleEndian.PutUint64(id[1:], op)
+	return id
 }
 
 func (w *world) trimAll() {

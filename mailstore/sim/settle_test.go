@@ -124,7 +124,7 @@ func (w *world) settle(clients []*client) {
 		defer l.leave()
 		ctx, cancel := context.WithTimeout(l.ctx, 5*time.Second)
 		defer cancel()
-		if w.nothing(ctx, l, 1<<40) != nil {
+		if _, err := w.nothing(ctx, l, 1<<40); err != nil {
 			return false
 		}
 		target, _ = l.mail.Applied()
@@ -214,7 +214,9 @@ func (w *world) judge() {
 	last := w.hist.at()
 	at := map[uint64][]readRec{}
 	for _, r := range w.reads {
-		at[r.index] = append(at[r.index], r)
+		if r.box != 0 {
+			at[r.index] = append(at[r.index], r)
+		}
 	}
 	term, holes := uint64(0), uint64(0)
 	for i := w.img.base + 1; i <= last; i++ {
@@ -291,10 +293,15 @@ func (w *world) judgeOps(m *model) {
 	}
 }
 
-// judgeReads checks that a read index covers all changes acknowledged before it was
-// requested.
+// judgeReads checks that a read index covers all changes acknowledged, and all that
+// other reads had seen, before it was requested.
 func (w *world) judgeReads(m *model) {
 	for _, r := range w.reads {
+		for _, o := range w.reads {
+			if o.ended < r.begun && o.index > r.index {
+				w.violation("node %d read at %d after node %d had read at %d", r.node, r.index, o.node, o.index)
+			}
+		}
 		for j := range w.ops {
 			if o := &w.ops[j]; o.answered != 0 && o.answered < r.begun && m.executed(o) > r.index {
 				w.violation("node %d read at %d what was answered at %d before", r.node, r.index, m.executed(o))
