@@ -303,7 +303,7 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller
 		cancel()
 	}
 	announced := g.awaitOperations(ctx, c, work)
-	size := 0
+	size, early := 0, 0
 	for i, o := range work {
 		select {
 		case <-o.done:
@@ -317,12 +317,14 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller
 		default:
 			if index := o.indexIn(c.term); index != 0 && index <= announced {
 				as[i] = answer{code: codeStored, index: index}
+				early++
 				continue
 			}
 			as[i].code = codePending
 			g.inflight.keepForRetry(ops[i].p.Op, o, &g.o.Tuning)
 		}
 	}
+	g.lane.recordEarlyAnswers(early)
 	if term != 0 {
 		var carried uint64
 		for _, a := range as {

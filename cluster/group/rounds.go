@@ -31,9 +31,12 @@ type lane struct {
 	run   *laneRun // nil before the first offer and after giveUp
 	// crowd counts the proposals in the last round plus those waiting when it ended.
 	crowd int
-	ended time.Time     // of the last round
-	took  time.Duration // smoothed duration of recent rounds
-	full  chan struct{} // capacity 1; signals that crowd proposals are waiting
+	// early counts the callers that got a durable notice during this round, and returned the
+	// later proposals that may be theirs. Such a caller must not count twice in crowd.
+	early, returned int
+	ended           time.Time     // of the last round
+	took            time.Duration // smoothed duration of recent rounds
+	full            chan struct{} // capacity 1; signals that crowd proposals are waiting
 }
 
 // laneRun is the rounds of one raft instance.
@@ -68,6 +71,7 @@ func (l *lane) add(o *offer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.queue = append(l.queue, o)
+	l.returned = min(l.returned+1, l.early)
 	if l.run == nil {
 		run := &laneRun{submitted: map[*offer][]*offer{}}
 		run.window = cluster.Window{Size: 1, RoundTrip: l.roundTrip, Round: func() bool { return l.runRound(run) }}
@@ -82,6 +86,13 @@ func (l *lane) add(o *offer) {
 	l.run.window.Wake()
 }
 
+// recordEarlyAnswers records that n callers of the current round are answered before its end.
+func (l *lane) recordEarlyAnswers(n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.early += n
+}
+
 // runRound submits the queue, and reports whether there was anything to submit.
 func (l *lane) runRound(run *laneRun) bool {
 	if !run.window.Overlaps() {
@@ -94,6 +105,7 @@ func (l *lane) runRound(run *laneRun) bool {
 		return false
 	}
 	l.queue, run.submitted[batch[0]] = nil, batch
+	l.early, l.returned = 0, 0
 	l.mu.Unlock()
 
 	start := time.Now()
@@ -102,7 +114,7 @@ func (l *lane) runRound(run *laneRun) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(run.submitted, batch[0])
-	l.crowd, l.ended = len(batch)+len(l.queue), time.Now()
+	l.crowd, l.ended = len(batch)+len(l.queue)-l.returned, time.Now()
 	l.took += (l.ended.Sub(start) - l.took) / 8
 	return true
 }

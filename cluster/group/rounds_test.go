@@ -92,6 +92,31 @@ func TestLaneRounds(t *testing.T) {
 	})
 }
 
+// TestLaneEarlyAnswer: a lone caller that returns before its round has ended does not wait
+// for a second one.
+func TestLaneEarlyAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const work, rounds = 8 * time.Millisecond, 10
+		l := lane{life: t.Context().Done(), full: make(chan struct{}, 1), roundTrip: func() time.Duration { return 0 }}
+		left, done := rounds, make(chan struct{})
+		l.propose = func([]*offer) {
+			l.recordEarlyAnswers(1)
+			if left--; left > 0 {
+				l.add(new(offer))
+			} else {
+				defer close(done)
+			}
+			<-time.After(work)
+		}
+		start := time.Now()
+		l.add(new(offer))
+		<-done
+		if took := time.Since(start); took != rounds*work {
+			t.Errorf("%d rounds of %v took %v", rounds, work, took)
+		}
+	})
+}
+
 // TestLaneGiveUp: when raft stops, queued offers fail without effect and submitted
 // ones have an unknown outcome. A late response is ignored, and the lane stays usable.
 func TestLaneGiveUp(t *testing.T) {
