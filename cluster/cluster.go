@@ -246,6 +246,7 @@ const (
 
 	MethodPairForward   Method = 17 // group: MethodForward from a voter that states its term
 	MethodPairReadIndex Method = 18 // group: MethodReadIndex from such a voter
+	MethodPairLineage   Method = 19 // group: MethodLineage with the durable notices for the other member
 )
 
 // Peers reaches the other nodes. Calls on bulk methods (bodies, state) do not

@@ -31,9 +31,14 @@ func TestGoldenFormats(t *testing.T) {
 	ans := appendAnswers(nil, 7, []answer{{code: codeDone, index: 12, value: []byte("v")}, {code: codePending}})
 	notice := commitNotice{leader: "0102000000000000000000000000000f.3", term: 7, index: 12}
 	got := fmt.Sprintf("entry %x\ncheck %x\nforward %x\nanswers %x\nnotice %x\n", appendEntry(nil, &e), appendEntry(nil, &check), fwd, ans, appendNotice(nil, notice))
-	pair := caller{notice.leader, 7}
+	pair := caller{notice.leader, 7, 8}
+	report := pairReport{1, 2, announcement{3, 4, 5, 6}}
 	read := appendReadIndex(nil, codeStored, position{7, 12})
 	got += fmt.Sprintf("caller %x\nread-index %x\n", appendCaller(nil, pair), read)
+	got += fmt.Sprintf("pair-report %x\n", appendPairReport(nil, report))
+	if p, rest, err := decodePairReport(append(appendPairReport(nil, report), 9)); err != nil || p != report || !bytes.Equal(rest, []byte{9}) {
+		t.Errorf("pair report: %+v, %x, %v", p, rest, err)
+	}
 	if os.Getenv("UPDATE_GOLDEN") != "" {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -127,9 +132,13 @@ func FuzzWire(f *testing.F) {
 	f.Add(appendForwarded([]byte{wireVersion, 0, 1}, &cluster.Proposal{Command: []byte("c"), Bodies: make([]cluster.BodyRef, 2)}, time.Second))
 	f.Add(appendAnswers(nil, 3, []answer{{value: []byte("v")}}))
 	f.Add(appendNotice(nil, commitNotice{leader: raft.ServerID(ServerName(cluster.NodeID{1}, 2)), term: 3, index: 4}))
-	f.Add(appendCaller(nil, caller{"name", 3}))
+	f.Add(appendCaller(nil, caller{"name", 3, 4}))
+	f.Add(appendPairReport(nil, pairReport{run: 1}))
 	f.Add(appendReadIndex(nil, codeStored, position{3, 4}))
 	f.Fuzz(func(t *testing.T, b []byte) {
+		if p, rest, err := decodePairReport(b); err == nil && !bytes.Equal(append(appendPairReport(nil, p), rest...), b) {
+			t.Fatalf("pair report %x", b)
+		}
 		if c, rest, err := decodeCaller(b); err == nil && !bytes.Equal(append(appendCaller(nil, c), rest...), b) {
 			t.Fatalf("%x became %+v, %x", b, c, rest)
 		}

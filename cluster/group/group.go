@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -65,6 +66,8 @@ type Group struct {
 	notices  notices
 	memory   memory
 
+	// run is a random number that tells this opening of the group from earlier ones.
+	run       uint64
 	announced announcements
 	// confIndex is the newest configuration entry that was stored since Open, or 0.
 	confIndex atomic.Uint64
@@ -182,6 +185,7 @@ func newGroup(o Options) *Group {
 		slots:         semaphore.NewWeighted(o.Tuning.ProposeCount),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
+	g.run = rand.Uint64()
 	g.fsm = &fsm{g: g}
 	g.lane = lane{
 		propose: g.submitEntries, life: g.ctx.Done(), full: make(chan struct{}, 1),

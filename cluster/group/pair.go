@@ -5,10 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"maps"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -27,21 +24,23 @@ import (
 type caller struct {
 	server raft.ServerID
 	term   uint64
+	run    uint64 // see Group.run
 }
 
 func appendCaller(b []byte, c caller) []byte {
 	b = binary.BigEndian.AppendUint64(append(b, wireVersion), c.term)
+	b = binary.BigEndian.AppendUint64(b, c.run)
 	return append(b, encodeGreeting(string(c.server))...)
 }
 
 // decodeCaller reads a caller and returns what follows it.
 func decodeCaller(b []byte) (caller, []byte, error) {
-	const fixed = 1 + 8 + 1
+	const fixed = 1 + 8 + 8 + 1
 	if len(b) < fixed || b[0] != wireVersion || len(b) < fixed+int(b[fixed-1]) {
 		return caller{}, nil, fmt.Errorf("%w: caller", errWire)
 	}
 	end := fixed + int(b[fixed-1])
-	return caller{raft.ServerID(b[fixed:end]), binary.BigEndian.Uint64(b[1:])}, b[end:], nil
+	return caller{raft.ServerID(b[fixed:end]), binary.BigEndian.Uint64(b[1:]), binary.BigEndian.Uint64(b[9:])}, b[end:], nil
 }
 
 // pairMethods are the variants of calls that begin with a caller.
@@ -55,7 +54,7 @@ var pairMethods = map[cluster.Method]cluster.Method{
 func (g *Group) callLeader(ctx context.Context, leader raft.ServerID, m cluster.Method, req []byte) (resp []byte, term uint64, err error) {
 	if r := g.raft.Load(); r != nil && g.mayPairWith(leader) && hasVote(r.GetConfiguration().Configuration(), g.self) {
 		if term = r.CurrentTerm(); term != g.unpairedTerm.Load() {
-			resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), pairMethods[m], appendCaller(nil, caller{g.self, term}), req)
+			resp, err = g.o.Router.call(ctx, g.o.Group, nodeOf(leader), pairMethods[m], appendCaller(nil, caller{g.self, term, g.run}), req)
 			if !errors.Is(err, port.ErrNoMethod) {
 				return resp, term, err
 			}
@@ -99,80 +98,6 @@ func (g *Group) announceDurable(c caller, index uint64) bool {
 	g.notices.recordAnnounced(nodeOf(c.server), index)
 	return true
 }
-
-// announcements are the durable notices that this leader has given in its term. A follower
-// may have applied those entries, although the leader does not know them as committed.
-type announcements struct {
-	mu     sync.Mutex
-	term   uint64
-	commit uint64                   // notices up to this index are committed, and forgotten
-	open   map[raft.ServerID]uint64 // the highest other notice of each follower
-	// watched is a notice that a read found uncommitted at the time since.
-	watched uint64
-	since   time.Time
-}
-
-// enterTerm forgets earlier terms. It returns false if term is one of them. mu is held.
-func (a *announcements) enterTerm(term uint64) bool {
-	if term > a.term {
-		a.term, a.commit, a.watched, a.open = term, 0, 0, map[raft.ServerID]uint64{}
-	}
-	return term == a.term
-}
-
-func (a *announcements) record(c caller, index uint64) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.enterTerm(c.term) {
-		return false
-	}
-	a.open[c.server] = max(a.open[c.server], index)
-	return true
-}
-
-// listOpen takes the leader's commit index in term. It returns the highest such index so far,
-// the notices above it, and for how long one of them has been seen uncommitted.
-func (a *announcements) listOpen(term, commit uint64) (_ uint64, open map[raft.ServerID]uint64, age time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if !a.enterTerm(term) {
-		return commit, nil, 0 // the read fails its check of the term
-	}
-	a.commit = max(a.commit, commit)
-	maps.DeleteFunc(a.open, func(_ raft.ServerID, index uint64) bool { return index <= a.commit })
-	if len(a.open) == 0 {
-		return a.commit, nil, 0
-	}
-	if a.watched <= a.commit {
-		a.since = time.Now()
-		for _, index := range a.open {
-			a.watched = max(a.watched, index)
-		}
-	}
-	return a.commit, maps.Clone(a.open), time.Since(a.since)
-}
-
-// findReadIndex returns an index that covers every entry that any member has applied under
-// this leader (guard G14). The caller must check afterwards that it still leads in term.
-func (g *Group) findReadIndex(ctx context.Context, r *raft.Raft, term uint64) uint64 {
-	index, open, age := g.announced.listOpen(term, g.capAtDurable(r.CommitIndex()))
-	for id, announced := range open {
-		// Reads must go on while the followers cannot store entries. A follower has not
-		// applied what it has not stored.
-		if age >= g.o.Tuning.commitPatience() {
-			ctx, cancel := context.WithTimeout(ctx, g.o.Tuning.CallWait/4)
-			if p, ok := g.pollMember(ctx, id); ok && p.server == id {
-				announced = min(announced, p.last)
-			}
-			cancel()
-		}
-		index = max(index, announced)
-	}
-	return index
-}
-
-// commitPatience returns how long a read waits for an announced entry to commit.
-func (t *Tuning) commitPatience() time.Duration { return t.Heartbeat }
 
 // observedStore is the log store that raft writes to. It lets the group see entries before
 // they commit.

@@ -110,7 +110,7 @@ func TestPairFiveVoters(t *testing.T) {
 func TestPairMembershipChange(t *testing.T) {
 	runWide(t, 4, nil, func(t *testing.T, w *wideWorld) {
 		l, f := w.nodes[0], w.nodes[1]
-		c := caller{f.g.self, f.g.term()}
+		c := caller{f.g.self, f.g.term(), f.g.run}
 		if l.g.isPairedWith(c) {
 			t.Error("two of four are a pair")
 		}
@@ -124,7 +124,7 @@ func TestPairMembershipChange(t *testing.T) {
 			t.Fatal(err)
 		}
 		expectTrips(t, f, 1)
-		if l.g.isPairedWith(caller{w.nodes[3].g.self, c.term}) {
+		if l.g.isPairedWith(caller{w.nodes[3].g.self, c.term, f.g.run}) {
 			t.Error("a pair with a removed node")
 		}
 	})
@@ -144,15 +144,15 @@ func TestPairStaleLeader(t *testing.T) {
 				t.Errorf("%s: reply %x, %v; want code %d", who, resp, err, want)
 			}
 		}
-		expect("in the term", caller{f.g.self, term}, codeDone)
-		expect("in a later term", caller{f.g.self, term + 1}, codeNotLeader)
-		expect("another incarnation", caller{raft.ServerID(ServerName(f.id, 1)), term}, codeNotLeader)
+		expect("in the term", caller{f.g.self, term, f.g.run}, codeDone)
+		expect("in a later term", caller{f.g.self, term + 1, f.g.run}, codeNotLeader)
+		expect("another incarnation", caller{raft.ServerID(ServerName(f.id, 1)), term, f.g.run}, codeNotLeader)
 		expect("no statement", caller{}, codeNotLeader)
 		m := &l.g.memory
 		for who, flag := range map[string]*bool{"forked": &m.ackOf(f.g.self).forked, "copied": &m.copied, "rolled back": &m.own.rolledBack} {
 			set := func(v bool) { m.mu.Lock(); *flag = v; m.mu.Unlock() }
 			set(true)
-			expect(who, caller{f.g.self, term}, codeNotLeader)
+			expect(who, caller{f.g.self, term, f.g.run}, codeNotLeader)
 			set(false)
 		}
 	})
@@ -315,4 +315,76 @@ func TestPairEntryLost(t *testing.T) {
 			t.Errorf("x is %q, lost is %q", out.Value, f.m.Get("lost"))
 		}
 	})
+}
+
+// After STALE, a follower reuses an id for another command while the leader's first
+// operation is still running. That command needs an entry of its own.
+func TestPairReusedID(t *testing.T) {
+	runWide(t, 3, nil, func(t *testing.T, w *wideWorld) {
+		l, f := w.nodes[0], w.nodes[1]
+		w.starved[2].Store(true)
+		first := cluster.Proposal{Op: newOp(), Command: []byte("set a 1")}
+		out, err := f.proposeOp(time.Second, first)
+		if err != nil {
+			t.Fatal(err)
+		}
+		second := cluster.Proposal{Op: first.Op, Command: []byte("set b 2")}
+		resp, err := l.g.handleForward(t.Context(), f.id, caller{f.g.self, f.g.term(), f.g.run}, appendForwarded([]byte{wireVersion, 0, 1}, &second, time.Second))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, as, err := decodeAnswers(resp); err != nil || as[0].index <= out.Index {
+			t.Errorf("the first command has entry %d, the second %+v, %v", out.Index, as, err)
+		}
+	})
+}
+
+// A follower answers for an entry, its acknowledgement is lost, and it returns from a copy or a
+// disk image. Only the leader has the entry then. No read may miss it, and no election lose it.
+func TestPairRollback(t *testing.T) {
+	for name, copied := range map[string]bool{"file copy": true, "disk image": false} {
+		t.Run(name, func(t *testing.T) {
+			runWide(t, 3, nil, func(t *testing.T, w *wideWorld) {
+				l, f, x := w.nodes[0], w.nodes[1], w.nodes[2]
+				f.stopCleanly()
+				restore := f.image()
+				f.open(false, false)
+				<-time.After(5 * time.Second)
+				w.starved[2].Store(true)
+				l.gate.Put(body(1).ID)
+				f.gate.Put(body(1).ID)
+				p := withBodies(body(1))
+				p.Command = []byte("set x 1")
+				out, err := f.proposeOp(time.Second, p)
+				if err != nil {
+					t.Fatal(err)
+				}
+				f.gate = grouptest.NewGate() // the copy lacks the body, so it cannot store the entry
+				w.net.Isolate(f.id)
+				f.kill()
+				restore()
+				f.copied = copied
+				w.net.Heal()
+				f.open(false, false)
+				<-time.After(time.Second)
+				if l.g.Status().Commit >= out.Index {
+					t.Fatal("the leader has got the acknowledgement")
+				}
+				if err := l.read(5 * time.Second); err == nil && l.m.Get("x") != "1" {
+					t.Error("stale read at the leader")
+				}
+				w.net.Isolate(l.id)
+				w.starved[2].Store(false)
+				if _, err := x.propose(10*time.Second, "set y 1"); err == nil {
+					t.Fatal("a leader without the entry was elected")
+				}
+				f.gate.Put(body(1).ID)
+				x.gate.Put(body(1).ID)
+				w.net.Heal()
+				if _, err := x.propose(time.Minute, "set y 2"); err != nil || x.m.Get("x") != "1" {
+					t.Errorf("x is %q after the leader's return: %v", x.m.Get("x"), err)
+				}
+			})
+		})
+	}
 }

@@ -35,6 +35,17 @@ type memory struct {
 	own    lineage // last is not maintained
 	copied bool    // Options.Copied, until the member has caught up
 	heard  map[raft.ServerID]logEnds
+	// announced holds the highest durable notice that each node has given an earlier run of
+	// this member.
+	announced map[cluster.NodeID]position
+}
+
+func (m *memory) recordAnnounced(from cluster.NodeID, p position) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.announced[from].before(p) {
+		m.announced[from] = p
+	}
 }
 
 // logEnds are the tip and the last position of a member's newest lineage.
@@ -111,6 +122,7 @@ func (m *memory) retainMembers(servers []raft.Server) {
 			return false
 		}
 		delete(m.heard, a.server)
+		delete(m.announced, nodeOf(a.server))
 		return true
 	})
 }
@@ -144,6 +156,7 @@ func (g *Group) loadLineage() (err error) {
 		}
 	}
 	m.own.server, m.copied, m.heard = g.self, g.o.Copied, map[raft.ServerID]logEnds{}
+	m.announced = map[cluster.NodeID]position{}
 	index, term := g.o.Machine.Applied()
 	m.recordApplied(position{term, index}, nil)
 	return nil
@@ -250,15 +263,18 @@ func (g *Group) exchangeLineage(node cluster.NodeID) error {
 	if g.o.test.noLineage {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
+	defer cancel()
+	if _, err := g.exchangePairLineage(ctx, node); !errors.Is(err, port.ErrNoMethod) {
+		return err
+	}
 	req, err := g.lineageMessage()
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(g.ctx, g.o.Tuning.CallWait)
-	defer cancel()
 	resp, err := g.o.Router.call(ctx, g.o.Group, node, cluster.MethodLineage, req)
 	if errors.Is(err, port.ErrNoMethod) {
-		return nil // an older version
+		return nil // a version without this guard
 	}
 	if err != nil {
 		return err
@@ -389,7 +405,7 @@ func (g *Group) mayElect(last position) bool {
 	suspect := m.own.rolledBack || m.copied
 	for _, s := range servers {
 		ends, heard := m.heard[s.ID]
-		if last.before(ends.tip) {
+		if last.before(ends.tip) || heard && last.before(m.announced[nodeOf(s.ID)]) {
 			return false
 		}
 		if suspect && s.ID != g.self && s.Suffrage == raft.Voter && (!heard || last.before(ends.last)) {
