@@ -317,6 +317,7 @@ func (g *Group) handleForward(ctx context.Context, from cluster.NodeID, c caller
 		default:
 			if index := o.indexIn(c.term); index != 0 && index <= announced {
 				as[i] = answer{code: codeStored, index: index}
+				o.announced.Store(true)
 				early++
 				continue
 			}

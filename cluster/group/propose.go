@@ -158,11 +158,17 @@ func (f *inflight) findOperation(id cluster.OpID) *op {
 		delete(f.kept, id)
 		return k.op
 	}
-	return f.ops[id]
+	if o := f.ops[id]; o != nil && !o.announced.Load() {
+		return o
+	}
+	return nil
 }
 
 type op struct {
 	submitted atomic.Bool // it waits only for raft
+	// announced is set once a follower takes the result from its own apply. Its next proposal
+	// with this id may be another command.
+	announced atomic.Bool
 	// logged is closed when its entry is in the log, at the position at.
 	logged chan struct{}
 	at     position
