@@ -30,8 +30,8 @@ func checkBatch(level uint32, b *pb.Batch) error {
 	return nil
 }
 
-// checkDestination checks the destination of an Append or a Copy. An actor cannot give a
-// name, because its needs refer to ids.
+// checkDestination checks the destination of an Append or a Copy, or the parent of a new
+// mailbox. An actor cannot give a name, because its needs refer to ids.
 func checkDestination(c *pb.Command, id uint32, name []byte) error {
 	if len(name) == 0 {
 		return nil

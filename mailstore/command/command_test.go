@@ -98,7 +98,8 @@ func samples() map[string]*pb.Command {
 			TextId: fillBytes(3, 16), Text: []byte("text")}}},
 		"change_script": {Level: 3, Op: &pb.Command_ChangeScript{ChangeScript: &pb.ChangeScript{Account: 1, Action: pb.ChangeScript_RENAME,
 			Hash: fillBytes(2, 16), NewHash: fillBytes(3, 16), NewName: []byte("name")}}},
-		"append_named": {Level: 4, Op: &pb.Command_Append{Append: &pb.Append{Account: 1, MailboxName: fillBytes(2, 16), Messages: []*pb.Placed{samplePlaced(30)}}}},
+		"append_named":         {Level: 4, Op: &pb.Command_Append{Append: &pb.Append{Account: 1, MailboxName: fillBytes(2, 16), Messages: []*pb.Placed{samplePlaced(30)}}}},
+		"create_mailbox_named": {Level: 4, Op: &pb.Command_CreateMailbox{CreateMailbox: &pb.CreateMailbox{Account: 1, Name: sampleName(9), InheritName: fillBytes(2, 16)}}},
 		"batch": {Level: 4, Op: &pb.Command_Batch{Batch: &pb.Batch{Commands: []*pb.Command{
 			{Op: &pb.Command_Copy{Copy: &pb.Copy{Account: 1, Mailbox: 2, Uids: rs, TargetName: fillBytes(3, 16)}}},
 			{Op: &pb.Command_TouchRecent{TouchRecent: &pb.TouchRecent{Account: 1, Mailbox: 2, Uid: 3}}}}}}},

@@ -85,7 +85,7 @@ func checkOperation(c *pb.Command) error {
 	case *pb.Command_Batch:
 		return checkBatch(c.Level, o.Batch)
 	case *pb.Command_CreateMailbox:
-		return createMailbox(o.CreateMailbox)
+		return firstError(checkNewMailbox(o.CreateMailbox), checkDestination(c, o.CreateMailbox.GetInherit(), o.CreateMailbox.GetInheritName()))
 	case *pb.Command_DeleteMailbox:
 		return nil
 	case *pb.Command_RenameMailboxes:
@@ -358,7 +358,15 @@ func openAccount(a *pb.OpenAccount) error {
 	return nil
 }
 
+// createMailbox checks a CreateMailbox within another operation.
 func createMailbox(m *pb.CreateMailbox) error {
+	if len(m.GetInheritName()) > 0 {
+		return invalidError("parent by name")
+	}
+	return checkNewMailbox(m)
+}
+
+func checkNewMailbox(m *pb.CreateMailbox) error {
 	if m.GetSpecialUse() > 0x7f {
 		return invalidError("special use")
 	}

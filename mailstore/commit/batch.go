@@ -184,20 +184,36 @@ func (b *Batch) Append(a *lookup.Account, to Destination, msgs []AppendMessage) 
 	return queueWrite(b, x, func(res *commandpb.Result) (Appended, error) { return decodeAppended(res, len(msgs)) })
 }
 
-// Create makes a mailbox.
+// Create makes a mailbox and the superiors that it lacks.
 func (b *Batch) Create(a *lookup.Account, name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
 	clean, err := lookup.CleanName(name)
-	var parent mailstore.Mailbox
-	for _, up := range lookup.Superiors(clean) {
-		if err == nil {
-			parent, err = a.Mailbox(up)
-		}
-	}
 	if err != nil || clean == lookup.Inbox || !b.mayQueue(a, 1) {
 		return runAlone(b, func(ctx context.Context) (mailstore.MailboxID, error) { return b.w.Create(ctx, a, name, use) })
 	}
-	x := newWrite(1, buildCreate(a, clean, parent.ID, use), nil)
-	return queueWrite(b, x, func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
+	var parent []byte
+	queueLevel := func(name string, use mailstore.SpecialUse) Result[mailstore.MailboxID] {
+		c := buildCreate(a, name, 0, use)
+		c.Level, c.GetCreateMailbox().InheritName, parent = command.LevelBatch, parent, c.GetCreateMailbox().Name.Hash
+		return queueWrite(b, newWrite(1, c, nil), func(res *commandpb.Result) (mailstore.MailboxID, error) { return mailstore.MailboxID(res.Mailbox), nil })
+	}
+	// Only apply knows which superiors exist.
+	var superiors []Result[mailstore.MailboxID]
+	for _, up := range lookup.Superiors(clean) {
+		superiors = append(superiors, queueLevel(up, 0))
+	}
+	created := queueLevel(clean, use)
+	return func(ctx context.Context) (mailstore.MailboxID, error) {
+		id, err := created(ctx)
+		if errors.Is(err, mailstore.ErrNoMailbox) {
+			for _, superior := range superiors {
+				if _, err := superior(ctx); err != nil && !errors.Is(err, mailstore.ErrMailboxExists) {
+					return 0, fmt.Errorf("creating a parent mailbox: %w", err)
+				}
+			}
+			err = mailstore.ErrConflict // it was deleted between two entries of the batch
+		}
+		return id, err
+	}
 }
 
 // Subscribe adds a name to the subscriptions of the batch's account, or removes it.

@@ -164,7 +164,14 @@ func (m *Mail) createMailbox(t *machine.Tx, c *pb.CreateMailbox) (*pb.Result, er
 	if a.Mailboxes >= MaxMailboxes || a.NextMailbox == 1<<32-1 || a.NextValidity == 1<<32-1 {
 		return machine.Code(pb.Code_LIMIT), nil
 	}
-	rows, room, err := m.inheritedACL(t, a.ID, mailstore.MailboxID(c.Inherit))
+	parent := mailstore.MailboxID(c.Inherit)
+	if len(c.InheritName) > 0 {
+		var found bool
+		if parent, found, err = m.mailboxByName(t, a.ID, c.InheritName); err != nil || !found {
+			return machine.Code(pb.Code_NO_MAILBOX), err
+		}
+	}
+	rows, room, err := m.inheritedACL(t, a.ID, parent)
 	if err != nil {
 		return nil, err
 	}

@@ -2566,7 +2566,10 @@ type CreateMailbox struct {
 	List *uint64 `protobuf:"varint,5,opt,name=list,proto3,oneof" json:"list,omitempty"`
 	// inherit is the mailbox whose access list the new one begins with (RFC 4314
 	// section 4); 0: none.
-	Inherit       uint32 `protobuf:"varint,6,opt,name=inherit,proto3" json:"inherit,omitempty"`
+	Inherit uint32 `protobuf:"varint,6,opt,name=inherit,proto3" json:"inherit,omitempty"`
+	// inherit_name is the hash of that mailbox's name, in place of inherit (level 4).
+	// The mailbox must exist.
+	InheritName   []byte `protobuf:"bytes,7,opt,name=inherit_name,json=inheritName,proto3" json:"inherit_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2641,6 +2644,13 @@ func (x *CreateMailbox) GetInherit() uint32 {
 		return x.Inherit
 	}
 	return 0
+}
+
+func (x *CreateMailbox) GetInheritName() []byte {
+	if x != nil {
+		return x.InheritName
+	}
+	return nil
 }
 
 // DeleteMailbox hides a mailbox and frees its name at once; its messages are
@@ -6969,7 +6979,7 @@ const file_command_proto_rawDesc = "" +
 	"\x04drop\x18\x06 \x01(\rR\x04drop\x12#\n" +
 	"\rdrop_keywords\x18\a \x01(\bR\fdropKeywords\x12\x1f\n" +
 	"\vtarget_name\x18\b \x01(\fR\n" +
-	"targetName\"\xd2\x01\n" +
+	"targetName\"\xf5\x01\n" +
 	"\rCreateMailbox\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12,\n" +
 	"\x04name\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\x04name\x12\x1f\n" +
@@ -6977,7 +6987,8 @@ const file_command_proto_rawDesc = "" +
 	"specialUse\x12\x1c\n" +
 	"\tsubscribe\x18\x04 \x01(\bR\tsubscribe\x12\x17\n" +
 	"\x04list\x18\x05 \x01(\x04H\x00R\x04list\x88\x01\x01\x12\x18\n" +
-	"\ainherit\x18\x06 \x01(\rR\ainheritB\a\n" +
+	"\ainherit\x18\x06 \x01(\rR\ainherit\x12!\n" +
+	"\finherit_name\x18\a \x01(\fR\vinheritNameB\a\n" +
 	"\x05_list\"e\n" +
 	"\rDeleteMailbox\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
