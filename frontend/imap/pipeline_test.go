@@ -75,6 +75,7 @@ func TestPipelineSharesRounds(t *testing.T) {
 			proposals, reads uint64
 		}{
 			{repeatCommand(20, "CREATE f%d"), 1, 0},
+			{repeatCommand(20, "CREATE g%d/a/b"), 1, 0},
 			{repeatCommand(20, "SUBSCRIBE f%d"), 1, 0},
 			{repeatCommand(20, "STATUS f%d (MESSAGES)"), 0, 1},
 			{repeatCommand(60, "APPEND INBOX"+shortMessage), 1, 0}, // \Recent included
@@ -182,6 +183,24 @@ func TestPipelineFailures(t *testing.T) {
 		if status := c.ok("STATUS INBOX (MESSAGES UNSEEN)")[0]; strings.Join(got, " ") != tc.want || !strings.Contains(status, tc.status) {
 			t.Errorf("%s: %q, then %s", name, got, status)
 		}
+	}
+}
+
+// A continuation request follows the responses to earlier commands.
+func TestContinuationKeepsOrder(t *testing.T) {
+	c := newKit(t, nil).login("alice")
+	c.send("a APPEND INBOX" + shortMessage + "\r\nb APPEND INBOX {14}\r\n")
+	if first, second := c.line(), c.line(); !strings.HasPrefix(first, "a OK") || second[0] != '+' {
+		t.Errorf("%q, then %q", first, second)
+	}
+}
+
+// New superiors pass on the access list, also within a pipeline.
+func TestPipelineCreatesSuperiors(t *testing.T) {
+	alice, _ := newKit(t, nil).shareTeam("lr")
+	answers := alice.pipeline("CREATE Team/a/b", "CREATE Team/a", "CREATE Own/a", "GETACL Team/a/b", "GETACL Own/a")
+	if !strings.HasPrefix(answers[1].tagged, "NO [ALREADYEXISTS]") || !strings.Contains(answers[3].untagged[0], "bob") || strings.Contains(answers[4].untagged[0], "bob") {
+		t.Error(answers)
 	}
 }
 

@@ -492,6 +492,9 @@ func (s *clientSession) Limits() imapwire.Limits {
 
 // Continue implements imapwire.LiteralPolicy.
 func (s *clientSession) Continue() error {
+	if err := s.finishPipeline(); err != nil {
+		return err
+	}
 	s.w.Raw("+ Ready\r\n")
 	return s.w.Err()
 }
