@@ -59,7 +59,7 @@ func TestSimulationDetects(t *testing.T) {
 	if *simulate == "" {
 		t.Skip("by hand, with -simulate NAME")
 	}
-	out, err := goWithBug(t, *simulate, "test", "-vet=off", "-failfast", "./mailstore/sim")
+	out, err := goWithBug(t, *simulate, "test", "-vet=off", "-failfast", "./mailstore/sim", "-sim.schedules", "3000")
 	t.Logf("%.2000s", out)
 	if !bytes.Contains(out, []byte("--- FAIL")) {
 		t.Errorf("no test of the simulation failed: %v", err)
