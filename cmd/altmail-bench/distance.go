@@ -21,7 +21,7 @@ type benchDistanceCmd struct {
 	ClientRTT time.Duration `name:"client-rtt" help:"Round trip time between mbsync and the server in the part client." default:"20ms"`
 	Cities    lab.RTT       `help:"Round trip times of the pairs 1-2, 1-3 and 2-3 in the part cities. Node 1 founds the cluster, so by default it is the far one." default:"45ms,50ms,7ms"`
 	Settle    time.Duration `help:"In the part cities, wait until the far node leads no group, but at most this long after the start." default:"2m"`
-	Quick     bool          `help:"A smoke test: a twentieth of the work, and no targets."`
+	Quick     bool          `help:"A smoke test: far less work, and no targets."`
 	Out       string        `help:"Also write the tables as Markdown and JSON into this directory, with the plot of the part follower." placeholder:"DIR" type:"path"`
 }
 

@@ -29,7 +29,7 @@ type Options struct {
 	Before  string   // an older build; empty: none
 	Parts   []string // none: all
 	Rounds  int
-	Quick   bool // a twentieth of the work, and no targets
+	Quick   bool // far less work, and no targets
 
 	RTT       lab.RTT       // between the nodes in the parts follower, client and smtp
 	ClientRTT time.Duration // of the part client
