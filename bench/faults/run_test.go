@@ -172,8 +172,12 @@ func TestSabotage(t *testing.T) {
 			// chance, so further seeds get the remaining time.
 			begin := time.Now()
 			for seed := *seed; time.Since(begin) < catchTime; seed++ {
+				duration := catchTime - time.Since(begin)
+				if c.faults == "statefile" {
+					duration = min(duration, 15*time.Second) // damage goes unnoticed mostly in a young database
+				}
 				res := play(t, Options{
-					Bin: bin, Seed: seed, Duration: catchTime - time.Since(begin), Round: c.round, Think: 60 * time.Millisecond,
+					Bin: bin, Seed: seed, Duration: duration, Round: c.round, Think: 60 * time.Millisecond,
 					Faults: strings.Split(c.faults, ","), LogEntries: c.log, Erase: 7 * 24 * time.Hour, Heal: 40 * time.Second, Rules: "posix",
 				})
 				t.Logf("seed %d, after %s, round %d: %s%v", seed, time.Since(begin).Round(time.Second), res.Rounds, res.Failure, res.Violations[:min(3, len(res.Violations))])
