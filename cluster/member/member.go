@@ -158,6 +158,8 @@ type Config struct {
 	Trust func(ctx context.Context, name string, refused bool) error
 	// Degraded, if set, returns this node's problems outside its groups.
 	Degraded func() []string
+	// Warnings, if set, returns this node's warnings, which do not affect leadership.
+	Warnings func() []string
 	// Public is included in this node's report.
 	Public Public
 	// Removed is called once when this node finds it is no member any more.

@@ -30,6 +30,8 @@ type NodeReport struct {
 	Process string `json:"process,omitempty"`
 	// Degraded lists the node's problems outside its groups.
 	Degraded []string `json:"ailing,omitempty"` // the name is frozen: older members read it
+	// Warnings lists what needs the operator but does not keep the node from leading.
+	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`
 	// Unreachable lists the members that have not answered this node for some seconds.
 	Unreachable []cluster.NodeID `json:"unreachable,omitempty"`
@@ -47,8 +49,10 @@ type NodeReport struct {
 // Public describes how a node appears to servers outside the cluster.
 type Public struct {
 	Host string `json:"host"` // the name that they connect to
-	IPv4 Origin `json:"ipv4"`
-	IPv6 Origin `json:"ipv6"`
+	// Addresses are those of Host; none if the node's configuration does not list them.
+	Addresses []netip.Addr `json:"addresses,omitempty"`
+	IPv4      Origin       `json:"ipv4"`
+	IPv6      Origin       `json:"ipv6"`
 }
 
 // Origin is the name and address of a node's outgoing connections in one address family.
@@ -78,6 +82,9 @@ func (m *Manager) Report() NodeReport {
 	}
 	if m.Degraded != nil {
 		r.Degraded = m.Degraded()
+	}
+	if m.Warnings != nil {
+		r.Warnings = m.Warnings()
 	}
 	if _, warning := m.Clones(); warning != "" {
 		r.Degraded = append(r.Degraded, warning)

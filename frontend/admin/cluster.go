@@ -62,6 +62,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 		for _, what := range rep.Degraded {
 			out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
 		}
+		for _, what := range rep.Warnings {
+			out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
+		}
 		if !up {
 			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not answer", n.Name))
 		} else if !ns.Whole {
@@ -122,7 +125,10 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, t := range member.ListRoundTrips(reports) {
 		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{From: t.From.String(), To: t.To.String(), Milliseconds: float64(t.Duration.Microseconds()) / 1000})
 	}
-	out.Warnings, out.Listeners = redundancyWarnings(out.Nodes, s.c.MinNodes), s.c.Listeners
+	out.Warnings, out.Listeners = append(redundancyWarnings(out.Nodes, s.c.MinNodes), out.Warnings...), s.c.Listeners
+	for _, list := range s.c.Warnings {
+		out.Warnings = append(out.Warnings, list()...)
+	}
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil
 }

@@ -60,6 +60,9 @@ type Config struct {
 	Sieve *delivery.Runner
 	// Problems, if set, returns further lines for cluster status.
 	Problems func() []string
+	// Warnings return the warnings about the whole cluster. They must not wait for the
+	// network, and give the same lines on every node.
+	Warnings []func() []string
 	// Bounce fails the pending recipients of a queue entry and notifies its sender.
 	Bounce func(ctx context.Context, e *lookup.Entry) error
 	// MinNodes is the number of nodes below which the status warns.

@@ -9,6 +9,7 @@
 package provision
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -39,7 +40,11 @@ type Service struct {
 	NewDKIM func(now time.Time) (*sign.Pair, error)
 	// Resolver returns a DNS resolver with an empty cache.
 	Resolver func() (*dns.Resolver, error)
-	Log      *slog.Logger
+	// Provider returns the provider's current identity. If it is nil, there is none.
+	Provider func() Provider
+	// Certificates describes the automatic certificates. If it is nil, there are none.
+	Certificates func(context.Context) (Certificates, error)
+	Log          *slog.Logger
 }
 
 // reworded replaces the text of an error and keeps its kind.

@@ -12,7 +12,7 @@ import (
 // Level is the newest feature level this build understands. A command carries
 // the level a machine needs to execute it; a machine that meets a higher one
 // stops rather than guess (R22).
-const Level = 5
+const Level = 6
 
 // LevelQueue is the feature level of the outbound queue and its commands.
 const LevelQueue = 3
@@ -23,6 +23,10 @@ const LevelBatch = 4
 // LevelRefusals is the feature level at which the queue counts refusals by recipient, holds
 // spam and the mail of suspended accounts, and gives a released entry a new lifetime.
 const LevelRefusals = 5
+
+// LevelRecords is the feature level at which all members apply and reseal the cluster's
+// records, such as its settings and certificates. It adds no command.
+const LevelRecords = 6
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.

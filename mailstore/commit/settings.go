@@ -1,11 +1,17 @@
 package commit
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // ChangeSetting replaces a cluster setting with the result of change, and retries on
@@ -32,4 +38,52 @@ func (w *Writer) ChangeSetting(ctx context.Context, name string, change func(old
 			return err
 		}
 	}
+}
+
+var errSameRecord = errors.New("the record is unchanged")
+
+// ChangeRecord applies edit to the cluster's record of the given name (see
+// lookup.ReadRecord), and again after a conflict. It returns any error of edit. It commits
+// nothing if the JSON stays the same, and stores no bytes for the JSON of the zero T. The
+// name is not secret, and a record holds at most command.MaxBlob bytes. Below
+// command.LevelRecords it returns ErrUnsupported, because an older leader could not reseal
+// the record.
+func ChangeRecord[T any](ctx context.Context, w *Writer, name string, edit func(*T) error) error {
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	if err := w.needLevel(ctx, cluster.Directory, command.LevelRecords); err != nil {
+		return err
+	}
+	zero, err := json.Marshal(new(T))
+	if err != nil {
+		return err
+	}
+	setting := lookup.SettingsRecord + name
+	err = w.ChangeSetting(ctx, setting, func(sealed []byte) ([]byte, error) {
+		value, err := lookup.OpenRecord[T](w.cfg.Lookup, name, sealed)
+		if err != nil {
+			return nil, err
+		}
+		before, err := json.Marshal(&value)
+		if err != nil {
+			return nil, err
+		}
+		if err := edit(&value); err != nil {
+			return nil, err
+		}
+		switch after, err := json.Marshal(&value); {
+		case err != nil:
+			return nil, err
+		case bytes.Equal(after, before):
+			return nil, errSameRecord
+		case bytes.Equal(after, zero):
+			return nil, nil
+		default:
+			return w.cfg.Ring.SealRoot(keyring.KindRecord, []byte(setting), after)
+		}
+	})
+	if errors.Is(err, errSameRecord) {
+		return nil
+	}
+	return err
 }

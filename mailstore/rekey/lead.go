@@ -224,6 +224,10 @@ func (k *Keeper) resealValue(s directory.Sealed, renew bool) ([]byte, error) {
 			kind = keyring.KindRemote
 			break
 		}
+		if bytes.HasPrefix(s.Key, []byte(lookup.SettingsRecord)) {
+			kind = keyring.KindRecord
+			break
+		}
 		switch string(s.Key) {
 		case members.SettingCA:
 			kind, object = keyring.KindCAKey, []byte(k.Cluster)

@@ -23,7 +23,7 @@ func buildRelease(t *testing.T) string {
 	}
 	shell(t, root, fmt.Sprintf("cp -r . %q", dir))
 	version := ""
-	for _, c := range readGuide(t, "docs/install.md").section(t, "Build a release") {
+	for _, c := range readGuide(t, "docs/operations.md").section(t, "Build a release") {
 		version = shell(t, dir, c.text)
 	}
 	if want := strings.TrimSpace(shell(t, dir, "git describe --tags --always")); !strings.HasPrefix(version, "altmail "+want) {
@@ -38,7 +38,7 @@ func buildRelease(t *testing.T) string {
 	return dir
 }
 
-// TestThreeHosts installs a release by docs/install.md and then works through the
+// TestThreeHosts installs a release by docs/operations.md and then works through the
 // other guides. It runs itself again in new namespaces.
 func TestThreeHosts(t *testing.T) {
 	if release := os.Getenv("GUIDES_RELEASE"); release != "" {
@@ -58,7 +58,7 @@ func TestThreeHosts(t *testing.T) {
 }
 
 func followGuides(t *testing.T, release string) {
-	install := slices.DeleteFunc(readGuide(t, "docs/install.md"), func(c command) bool { return c.section == "Build a release" })
+	install := slices.DeleteFunc(readGuide(t, "docs/operations.md"), func(c command) bool { return c.section == "Build a release" })
 	var runbook guide
 	for _, page := range []string{"backup", "failures", "keys", "accounts"} {
 		runbook = append(runbook, readGuide(t, "docs/"+page+".md")...)

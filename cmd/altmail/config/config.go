@@ -4,6 +4,7 @@ package config
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -26,8 +27,13 @@ type Config struct {
 	DataDir string `toml:"data_dir" comment:"Directory for all data of this node. Required."`
 	// Hostname appears in SMTP and IMAP greetings and in Received.
 	Hostname string `toml:"hostname" comment:"Name in SMTP and IMAP greetings and in Received. Empty: the system's host name."`
+	// Addresses are published in DNS for Hostname.
+	Addresses []string `toml:"addresses,omitempty" comment:"This node's public IP addresses, for its DNS records. Empty: those that DNS has for hostname."`
 	// StaleReads lets SELECT open read-only without a majority.
 	StaleReads bool `toml:"stale_reads" comment:"Without a majority, open mailboxes read-only with an ALERT instead of closing the mail ports. Sync clients may delete local mail they no longer see."`
+
+	Provider Provider `toml:"provider" comment:"The provider's names and contact."`
+	ACME     ACME     `toml:"acme" comment:"Automatic certificates, for nodes without tls.cert_file."`
 
 	Key         Key     `toml:"key" comment:"The unlock key, which decrypts this node's data."`
 	Cluster     Cluster `toml:"cluster" comment:"The port for traffic between nodes (TLS 1.3, mutual certificates)."`
@@ -39,6 +45,7 @@ type Config struct {
 	IMAP        Listen  `toml:"imap" comment:"IMAP, STARTTLS."`
 	IMAPS       Listen  `toml:"imaps" comment:"IMAP, implicit TLS."`
 	ManageSieve Listen  `toml:"managesieve" comment:"Editing of Sieve scripts by mail clients, STARTTLS. Off if this section is missing."`
+	Web         Web     `toml:"web" comment:"ACME challenges, the MTA-STS policy and settings for mail clients. Off if this section is missing."`
 	Admin       Admin   `toml:"admin" comment:"The operator's socket, health checks and metrics."`
 	Proxy       Proxy   `toml:"proxy" comment:"Load balancers in front of the mail ports that pass on the client's address (PROXY protocol, version 1 or 2)."`
 	Limits      Limits  `toml:"limits" comment:"Limits for clients and messages."`
@@ -222,6 +229,7 @@ func (d Duration) MarshalText() ([]byte, error) {
 // Default returns the default configuration.
 func Default() *Config {
 	return &Config{
+		Provider:    Provider{MTASTS: "enforce"},
 		Key:         Key{Source: "file", File: "/etc/altmail/unlock.key"},
 		Cluster:     Cluster{Listen: ":7190", MinNodes: 3},
 		SMTP:        Listen{[]string{":25"}},
@@ -230,6 +238,7 @@ func Default() *Config {
 		LMTP:        Listen{},
 		IMAP:        Listen{[]string{":143"}},
 		IMAPS:       Listen{[]string{":993"}},
+		Web:         Web{Listen: []string{}, Plain: []string{}},
 		Proxy:       Proxy{From: []string{}},
 		Inbound:     defaultInbound(),
 		Junk:        defaultJunk(),
@@ -350,6 +359,12 @@ func (c *Config) Check() error {
 		return errors.New("limits.messages_per_command: must be 0 or at least 100")
 	case l.MemoryInFlight < l.MessageSize:
 		return errors.New("limits.memory_in_flight: less than one message")
+	}
+	if _, err := c.PublicAddrs(); err != nil {
+		return err
+	}
+	if err := cmp.Or(c.Provider.check(), c.ACME.check()); err != nil {
+		return err
 	}
 	if err := c.Inbound.check(); err != nil {
 		return err

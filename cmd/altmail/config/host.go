@@ -26,6 +26,8 @@ func (c *Config) Listeners() []Listener {
 	add("imap.listen", c.IMAP.Listen...)
 	add("imaps.listen", c.IMAPS.Listen...)
 	add("managesieve.listen", c.ManageSieve.Listen...)
+	add("web.listen", c.Web.Listen...)
+	add("web.plain", c.Web.Plain...)
 	if c.Admin.HTTP != "" {
 		add("admin.http", c.Admin.HTTP)
 	}

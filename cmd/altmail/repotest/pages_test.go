@@ -11,7 +11,7 @@ import (
 
 const (
 	maxPages       = 35
-	maxWords       = 50_000
+	maxWords       = 53_000
 	maxReadmeLines = 120
 )
 

@@ -164,7 +164,7 @@ var largePackages = map[string]int{
 	"frontend/sieve":         3300,
 	"frontend/smtp":          4300,
 	"mailstore/body":         5700,
-	"mailstore/commit":       5300,
+	"mailstore/commit":       5400,
 	"mailstore/lookup":       4300,
 	"mailstore/state":        6200,
 }

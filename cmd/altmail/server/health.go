@@ -36,6 +36,14 @@ func (n *Node) localProblems() (out []string) {
 	return out
 }
 
+// localWarnings returns this node's lines of cluster status that do not affect leadership.
+func (n *Node) localWarnings() (out []string) {
+	for _, list := range n.warnings {
+		out = append(out, list()...)
+	}
+	return out
+}
+
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
 	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)

@@ -31,8 +31,10 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/imap"
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/queue/receipt"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -96,6 +98,14 @@ type Node struct {
 	admin     []*http.Server
 	clock     *clock
 	damage    *upkeep.Damage
+
+	// warnings return lines of cluster status about this node, and clusterWarnings those
+	// about the whole cluster. Both lists are complete when wired is set.
+	warnings, clusterWarnings []func() []string
+	// onDirectory is called after each change of the directory, and must not block.
+	onDirectory []func()
+
+	provision *provision.Service
 
 	bg sync.WaitGroup
 	// wired is set once all fields above are. The directory group starts, and may call
@@ -196,7 +206,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
 		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
 		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
-		Degraded: n.localProblems, Public: public,
+		Degraded: n.localProblems, Warnings: n.localWarnings, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
 		Trust: func(ctx context.Context, name string, refused bool) error {
@@ -222,6 +232,10 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.clients = session.NewCluster(session.ClusterConfig{
 		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
+	n.provision = &provision.Service{
+		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log,
+		Provider: n.describeProvider,
+	}
 	n.wired.Store(true)
 	return n, nil
 }
@@ -287,6 +301,9 @@ func (n *Node) openMachine(g cluster.GroupID, reset bool) (cluster.Machine, erro
 				n.members.Kick()
 				n.keys.Kick()
 				n.sender.runner.RoutesChanged()
+				for _, notify := range n.onDirectory {
+					notify()
+				}
 			}
 		},
 	})

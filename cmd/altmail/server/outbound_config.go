@@ -47,9 +47,13 @@ func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 
 // publicNames returns the names and addresses that a domain's DNS records need for this node.
 func publicNames(cfg *config.Config) (member.Public, error) {
+	addresses, err := cfg.PublicAddrs()
+	if err != nil {
+		return member.Public{}, err
+	}
 	v4, v6, err := cfg.Outbound.Sources()
 	return member.Public{
-		Host: cfg.Host(),
+		Host: cfg.Host(), Addresses: addresses,
 		IPv4: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv4, cfg.Host()), Address: v4},
 		IPv6: member.Origin{Name: cmp.Or(cfg.Outbound.HelloIPv6, cfg.Host()), Address: v6},
 	}, err

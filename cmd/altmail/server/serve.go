@@ -25,9 +25,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
-	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/fulltext"
-	"altmail.se/altmail/frontend/provision"
 )
 
 // Times of an orderly stop.
@@ -232,7 +230,7 @@ func (n *Node) Start() error {
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.readinessProbes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
 		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
-		Provision: &provision.Service{Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log},
+		Provision: n.provision, Warnings: n.clusterWarnings,
 	}))
 }
 

@@ -1,0 +1,88 @@
+package config
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// Provider is the provider's identity in DNS and towards mail clients.
+type Provider struct {
+	Domain   string `toml:"domain" comment:"The provider's own mail domain, in ASCII form. Customers' DNS records refer to it."`
+	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Empty: mail. and the domain."`
+	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
+	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
+}
+
+// Host returns the name that all nodes share, or "" without a domain.
+func (p Provider) Host() string {
+	if p.Domain == "" {
+		return ""
+	}
+	return cmp.Or(p.MailHost, "mail."+p.Domain)
+}
+
+// ACME configures automatic certificates (RFC 8555).
+type ACME struct {
+	Directory string `toml:"directory" comment:"URL of the authority's directory. Setting it accepts the authority's terms. Empty: no automatic certificates."`
+}
+
+// Web lists the addresses of the web listener.
+type Web struct {
+	Listen []string `toml:"listen" comment:"HTTPS."`
+	Plain  []string `toml:"plain" comment:"HTTP: port 80, or a port on loopback behind another web server."`
+}
+
+var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+// IsDNSName reports whether s is a host name of two or more labels, in lower-case ASCII.
+func IsDNSName(s string) bool { return len(s) <= 253 && dnsName.MatchString(s) }
+
+var localPart = regexp.MustCompile("^[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+(\\.[A-Za-z0-9!#$%&'*+/=?^_`{|}~-]+)*$")
+
+// IsAddress reports whether s is a plain mail address in ASCII.
+func IsAddress(s string) bool {
+	local, domain, _ := strings.Cut(s, "@")
+	return len(local) <= 64 && localPart.MatchString(local) && IsDNSName(strings.ToLower(domain))
+}
+
+func (p Provider) check() error {
+	switch {
+	case p.Domain != "" && !IsDNSName(p.Domain):
+		return fmt.Errorf("provider.domain: %q is not a domain in lower-case ASCII form, such as example.net", p.Domain)
+	case p.MailHost != "" && !IsDNSName(p.MailHost):
+		return fmt.Errorf("provider.mail_host: %q is not a host name in lower-case ASCII form, such as mail.example.net", p.MailHost)
+	case p.Contact != "" && !IsAddress(p.Contact):
+		return fmt.Errorf("provider.contact: %q is not a mail address, such as you@example.org", p.Contact)
+	case p.MTASTS != "enforce" && p.MTASTS != "testing" && p.MTASTS != "none":
+		return fmt.Errorf("provider.mta_sts: %q is not one of enforce, testing, none", p.MTASTS)
+	}
+	return nil
+}
+
+func (a ACME) check() error {
+	if u, err := url.Parse(a.Directory); a.Directory != "" && (err != nil || u.Scheme != "https" || u.Host == "" || u.User != nil) {
+		return errors.New("acme.directory: must be an https URL without a password, such as " + LetsEncrypt)
+	}
+	return nil
+}
+
+// LetsEncrypt is the ACME directory that altmail setup uses by default.
+const LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
+
+// PublicAddrs returns the parsed Addresses.
+func (c *Config) PublicAddrs() ([]netip.Addr, error) {
+	var out []netip.Addr
+	for _, s := range c.Addresses {
+		a, err := netip.ParseAddr(s)
+		if err != nil || a.Zone() != "" || a.IsUnspecified() || a.IsMulticast() {
+			return nil, fmt.Errorf("addresses: %q is not the IP address of a host", s)
+		}
+		out = append(out, a.Unmap())
+	}
+	return out, nil
+}
