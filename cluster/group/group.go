@@ -27,6 +27,8 @@ var ErrDamaged = logstore.ErrDamaged
 // Group is one Raft group on this node. All methods are safe for concurrent
 // use.
 type Group struct {
+	retention atomic.Pointer[Tuning] // see SetRetention
+
 	o    Options
 	self raft.ServerID
 
@@ -184,6 +186,7 @@ func newGroup(o Options) *Group {
 		inFlightBytes: semaphore.NewWeighted(o.Tuning.ProposeBytes),
 		slots:         semaphore.NewWeighted(o.Tuning.ProposeCount),
 	}
+	g.SetRetention(o.Tuning)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.run = rand.Uint64()
 	g.fsm = &fsm{g: g}

@@ -126,7 +126,7 @@ func (h *health) lowestApplied(members []raft.Server, self raft.ServerID) uint64
 // TrailingBytes and the age limit (rule R16) bound the result. Before raft runs, the
 // members are unknown and it returns TrailingMax.
 func (g *Group) trailingEntries() uint64 {
-	most := max(g.o.Tuning.TrailingMax, minTrailing)
+	most := max(g.retention.Load().TrailingMax, minTrailing)
 	r := g.raft.Load()
 	if r == nil {
 		return most
@@ -181,7 +181,7 @@ func (g *Group) firstRetainable(from, last uint64) (uint64, error) {
 	lo, hi := from, last+1
 	for lo < hi {
 		mid := lo + (hi-lo)/2
-		old, err := g.olderThan(mid, g.o.Tuning.keepFor())
+		old, err := g.olderThan(mid, g.retention.Load().keepFor())
 		switch {
 		case err != nil:
 			return 0, err

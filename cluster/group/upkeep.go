@@ -13,15 +13,10 @@ import (
 // runUpkeep runs the periodic tasks: it syncs the state, polls the members, checks
 // digests and trims the log and markers.
 func (g *Group) runUpkeep() {
-	t := g.o.Tuning
+	t := g.retention.Load()
 	sync, look, log := cluster.Tick(t.SyncEvery), cluster.Tick(t.Health), cluster.Tick(t.Upkeep)
 	var yielded time.Time
-	var check <-chan time.Time
-	if t.CheckEvery > 0 {
-		c := time.NewTicker(t.CheckEvery)
-		defer c.Stop()
-		check = c.C
-	}
+	check := time.Tick(t.CheckEvery) // nil if it is negative
 	for {
 		select {
 		case <-g.ctx.Done():
@@ -36,6 +31,9 @@ func (g *Group) runUpkeep() {
 			g.pins.releaseDurable(g.o.Machine.Durable())
 		case <-look:
 			look = cluster.Tick(t.Health)
+			if now := g.retention.Load(); now != t {
+				t, check, log = now, time.Tick(now.CheckEvery), cluster.Tick(now.Upkeep)
+			}
 			if err := g.source.Sweep(time.Now()); err != nil {
 				g.o.Log.Warn("could not close a state transfer", "err", err)
 			}
@@ -64,6 +62,13 @@ func (g *Group) runUpkeep() {
 			}
 		}
 	}
+}
+
+// SetRetention replaces EraseWithin, TrailingMax, SnapshotThreshold, Upkeep and the times that
+// follow from EraseWithin. The other fields of t must be those of Options.Tuning.
+func (g *Group) SetRetention(t Tuning) {
+	t.setDefaults()
+	g.retention.Store(&t)
 }
 
 // checkNow starts a digest comparison in the background if this node leads, or if it
@@ -97,7 +102,10 @@ func (g *Group) Trim() error {
 		return nil
 	}
 	trailing := g.trailingEntries()
-	if err := g.reloadConfig(r, func(c *raft.ReloadableConfig) { c.TrailingLogs = trailing }); err != nil {
+	t := g.retention.Load()
+	if err := g.reloadConfig(r, func(c *raft.ReloadableConfig) {
+		c.TrailingLogs, c.SnapshotThreshold, c.SnapshotInterval = trailing, t.SnapshotThreshold, t.Upkeep
+	}); err != nil {
 		return err
 	}
 	due, err := g.markerDue(trailing)
@@ -112,7 +120,7 @@ func (g *Group) Trim() error {
 	if err := g.truncateLog(trailing); err != nil {
 		return err
 	}
-	if isFurtherThan(g.store.Made(), g.o.Tuning.CompactEvery) {
+	if isFurtherThan(g.store.Made(), g.retention.Load().CompactEvery) {
 		return g.store.Compact()
 	}
 	return nil
@@ -141,7 +149,7 @@ func (g *Group) markerDue(trailing uint64) (bool, error) {
 	if applied == 0 || has && m.Index >= applied {
 		return false, nil
 	}
-	if has && isFurtherThan(m.Taken, g.o.Tuning.SnapshotEvery) {
+	if has && isFurtherThan(m.Taken, g.retention.Load().SnapshotEvery) {
 		return true, nil
 	}
 	first, _ := g.store.FirstIndex()
@@ -155,5 +163,5 @@ func (g *Group) markerDue(trailing uint64) (bool, error) {
 		return true, nil
 	}
 	// An idle group has few entries to delete. Wait a limited time for more.
-	return g.olderThan(next, g.o.Tuning.keepFor()+g.o.Tuning.EraseWithin/16)
+	return g.olderThan(next, g.retention.Load().keepFor()+g.retention.Load().EraseWithin/16)
 }

@@ -160,6 +160,8 @@ type Config struct {
 	Degraded func() []string
 	// Warnings, if set, returns this node's warnings, which do not affect leadership.
 	Warnings func() []string
+	// Settings, if set, is included in this node's report.
+	Settings func() *Settings
 	// Public is included in this node's report.
 	Public Public
 	// Removed is called once when this node finds it is no member any more.

@@ -33,6 +33,8 @@ type NodeReport struct {
 	// Warnings lists what needs the operator but does not keep the node from leading.
 	Warnings []string `json:"warnings,omitempty"`
 	Public   Public   `json:"public,omitzero"`
+	// Settings is nil from an older version.
+	Settings *Settings `json:"settings,omitempty"`
 	// Unreachable lists the members that have not answered this node for some seconds.
 	Unreachable []cluster.NodeID `json:"unreachable,omitempty"`
 	// Time is the node's wall clock; zero from an older version.
@@ -44,6 +46,15 @@ type NodeReport struct {
 	RoundTrips map[cluster.NodeID]time.Duration `json:"round_trips,omitempty"`
 
 	took time.Duration // the call that returned this report
+}
+
+// Settings describes how a node applies the settings of the cluster.
+type Settings struct {
+	Version uint64 `json:"version"` // of the settings that it has applied
+	// Overrides has the values that its own file sets, by key.
+	Overrides map[string]string `json:"overrides,omitempty"`
+	// Warnings describe the settings that it cannot apply.
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Public describes how a node appears to servers outside the cluster.
@@ -82,6 +93,9 @@ func (m *Manager) Report() NodeReport {
 	}
 	if m.Degraded != nil {
 		r.Degraded = m.Degraded()
+	}
+	if m.Settings != nil {
+		r.Settings = m.Settings()
 	}
 	if m.Warnings != nil {
 		r.Warnings = m.Warnings()

@@ -111,6 +111,18 @@ func (n *Node) EnsureGroup(g cluster.GroupID) error {
 	return nil
 }
 
+// SetRetention calls group.Group.SetRetention for all groups, also those that open later.
+func (n *Node) SetRetention(t group.Tuning) {
+	n.opening.Lock()
+	defer n.opening.Unlock()
+	n.c.Tuning = t
+	n.mu.RLock()
+	defer n.mu.RUnlock()
+	for _, r := range n.groups {
+		r.SetRetention(t)
+	}
+}
+
 // openReplica opens a group's replica. If the log is missing or damaged, the replica must not
 // keep its id, because it may have voted (R25). It starts with an empty state under
 // the next incarnation and waits to be added.

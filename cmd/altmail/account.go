@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,7 +66,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	quota, err := c.newQuota(c.Quota)
+	quota, err := c.newQuota(e, c.Quota)
 	if err != nil {
 		return err
 	}
@@ -336,13 +337,15 @@ func accountID(id string) string { return fmt.Sprintf("%016s", id) }
 
 // newQuota returns the quota of a new account: the value of --quota if it was given,
 // otherwise limits.default_quota.
-func (f configFlag) newQuota(given *config.Size) (uint64, error) {
+func (f configFlag) newQuota(e *env, given *config.Size) (uint64, error) {
 	if given != nil {
 		return uint64(*given), nil
 	}
-	c, err := loadConfig(f.Config)
+	s, err := f.fetchSetting(&env{ctx: e.ctx, stderr: io.Discard}, "limits.default_quota")
 	if err != nil {
 		return 0, err
 	}
-	return uint64(c.Limits.DefaultQuota), nil
+	var size config.Size
+	err = size.UnmarshalText([]byte(config.FormatPlain(s.Value)))
+	return uint64(size), err
 }

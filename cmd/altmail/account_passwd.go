@@ -152,7 +152,7 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 	if u.check != nil {
 		verifier = u.check.Encode()
 	}
-	quota, err := c.newQuota(c.Quota)
+	quota, err := c.newQuota(e, c.Quota)
 	if err != nil {
 		return "", err
 	}

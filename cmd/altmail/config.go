@@ -1,29 +1,192 @@
 package main
 
 import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cmd/altmail/adminclient"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/settings"
+	"altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // configCmd groups the config commands.
 type configCmd struct {
+	Set    configSetCmd    `cmd:"" help:"Change settings on all nodes, without a restart. Exits 3 if a node keeps another value."`
+	Get    configGetCmd    `cmd:"" help:"Print the value of a setting on this node."`
+	Unset  configUnsetCmd  `cmd:"" help:"Give settings of the cluster their defaults."`
+	Show   configShowCmd   `cmd:"" help:"Print all values in effect on this node, and where each comes from."`
 	Check  configCheckCmd  `cmd:"" help:"Check that the node can start: settings, files, certificate, ports and names."`
-	Show   configShowCmd   `cmd:"" help:"Print the configuration with every default."`
-	Sample configSampleCmd `cmd:"" help:"Print a commented configuration."`
+	Sample configSampleCmd `cmd:"" help:"Print a file that explains every setting."`
 }
 
-type configShowCmd struct{ configFlag }
+type configSetCmd struct {
+	configFlag
+	jsonFlag
+	Pairs []string `arg:"" name:"key value" sep:"none" help:"A key such as limits.message_size, and its value; further pairs change with it. A list has commas between its elements. The value - is read from standard input."`
+}
+
+func (c *configSetCmd) Run(e *env) error {
+	if len(c.Pairs)%2 != 0 {
+		return exit.Errorf(exit.Usage, "each key needs one value, as in: altmail config set limits.message_size 20MiB; a list is a,b and an empty value is ''")
+	}
+	values := map[string]string{}
+	for pair := range slices.Chunk(c.Pairs, 2) {
+		if _, twice := values[pair[0]]; twice {
+			return exit.Errorf(exit.Usage, "%s is given twice; a list is a,b", pair[0])
+		}
+		if pair[1] == "-" {
+			b, err := io.ReadAll(io.LimitReader(e.stdin, 64<<10))
+			if err != nil {
+				return err
+			}
+			pair[1] = string(b)
+		}
+		values[pair[0]] = pair[1]
+	}
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.SetSettings, &adminpb.SetSettingsRequest{Values: values})
+	if err != nil {
+		return err
+	}
+	return printChange(e, c.JSON, r)
+}
+
+type configUnsetCmd struct {
+	configFlag
+	jsonFlag
+	Keys []string `arg:"" name:"key" help:"A key such as limits.message_size."`
+}
+
+func (c *configUnsetCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.UnsetSettings, &adminpb.UnsetSettingsRequest{Keys: c.Keys})
+	if err != nil {
+		return err
+	}
+	return printChange(e, c.JSON, r)
+}
+
+func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse) (err error) {
+	if asJSON {
+		err = printJSON(e.stdout, r)
+	} else {
+		_, err = fmt.Fprintln(e.stdout, "saved for the cluster; received by", strings.Join(r.Applied, ", "))
+	}
+	if len(r.Behind) > 0 {
+		fmt.Fprintln(e.stderr, "note: not yet received by", strings.Join(r.Behind, ", "))
+	}
+	if err == nil && len(r.Obstacles) > 0 {
+		return exit.Errorf(exit.Partly, "the settings are not in effect everywhere:\n  %s", strings.Join(r.Obstacles, "\n  "))
+	}
+	return err
+}
+
+// fetchSettings returns the settings in effect by key, and in their order. If the node does not
+// run, or is of an older version, they are those of its file. Notes go to stderr.
+func (f configFlag) fetchSettings(e *env) (map[string]*adminpb.Setting, *adminpb.ListSettingsResponse, error) {
+	cfg, err := loadConfig(f.Config)
+	if err != nil {
+		return nil, nil, err
+	}
+	list := settings.Describe(cfg)
+	if isListening(cfg.AdminSocket()) {
+		a, err := adminclient.Dial(cfg.AdminSocket())
+		if err != nil {
+			return nil, nil, err
+		}
+		if live, err := callAdmin(e.ctx, a.ListSettings, &adminpb.ListSettingsRequest{}); err == nil {
+			list = live
+		} else if connect.CodeOf(err) != connect.CodeUnimplemented {
+			return nil, nil, err
+		}
+	} else {
+		fmt.Fprintln(e.stderr, "note: the node is not running, so the cluster's settings are not included")
+	}
+	byKey := map[string]*adminpb.Setting{}
+	for _, v := range list.Settings {
+		byKey[v.Key] = v
+		s, err := config.FindSetting(v.Key)
+		if err != nil { // the node is of another version
+			continue
+		}
+		inFile, wasInFile := cfg.Origin(s) == config.FromFile, v.Origin == config.FromFile
+		if s.Shared && inFile != wasInFile || (inFile || wasInFile) && cfg.Get(s) != v.Value {
+			verb := "restart"
+			if s.Shared || s.Key == "intended_overrides" {
+				verb = "reload"
+			}
+			fmt.Fprintf(e.stderr, "note: %s has changed in the file; that takes effect after systemctl %s altmail\n", s.Key, verb)
+		}
+	}
+	return byKey, list, nil
+}
+
+// fetchSetting returns one of the settings of fetchSettings.
+func (f configFlag) fetchSetting(e *env, key string) (*adminpb.Setting, error) {
+	if _, err := config.FindSetting(key); err != nil {
+		return nil, exit.With(exit.Data, err)
+	}
+	all, _, err := f.fetchSettings(e)
+	if err == nil && all[key] == nil {
+		err = fmt.Errorf("the running node does not know %s; restart it", key)
+	}
+	return all[key], err
+}
+
+type configGetCmd struct {
+	configFlag
+	jsonFlag
+	Key string `arg:"" help:"A key such as limits.message_size."`
+}
+
+func (c *configGetCmd) Run(e *env) error {
+	s, err := c.fetchSetting(e, c.Key)
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, s)
+	}
+	_, err = fmt.Fprintln(e.stdout, config.FormatPlain(s.Value))
+	return err
+}
+
+type configShowCmd struct {
+	configFlag
+	jsonFlag
+}
 
 func (c *configShowCmd) Run(e *env) error {
-	cfg, err := loadConfig(c.Config)
+	byKey, list, err := c.fetchSettings(e)
 	if err != nil {
 		return err
 	}
-	b, err := cfg.Encode()
-	if err != nil {
-		return err
+	if c.JSON {
+		return printJSON(e.stdout, list)
 	}
-	_, err = e.stdout.Write(b)
+	_, err = e.stdout.Write(config.FormatFile(false, func(s config.Setting, name string) string {
+		v := byKey[s.Key]
+		if v == nil {
+			return ""
+		}
+		origin := v.Origin
+		if v.Shared && origin == config.FromFile {
+			origin += ", overrides the cluster"
+		}
+		return fmt.Sprintf("%-47s # %s", name+" = "+v.Value, origin)
+	}))
 	return err
 }
 

@@ -25,8 +25,7 @@ func TestConfigCheckAsServiceUser(t *testing.T) {
 	c.Outbound.CAFile = filepath.Join(dir, "ca.pem")
 	c.Outbound.Routes = []config.Route{{Domain: "a.example", Host: "r:25", User: "u", PasswordFile: c.TLS.KeyFile}}
 	file := filepath.Join(dir, "altmail.toml")
-	b, err := c.Encode()
-	err = errors.Join(err, os.WriteFile(file, b, 0o644), os.WriteFile(c.TLS.KeyFile, nil, 0), os.Mkdir(c.DataDir, 0o700))
+	err := errors.Join(os.WriteFile(file, c.Encode(), 0o644), os.WriteFile(c.TLS.KeyFile, nil, 0), os.Mkdir(c.DataDir, 0o700))
 	if os.Geteuid() == 0 {
 		err = errors.Join(err, os.Chown(c.DataDir, 65534, 65534))
 	}

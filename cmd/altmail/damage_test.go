@@ -76,8 +76,8 @@ func TestDamage(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
 	d := o.demo("cluster")
-	quick(o, d, 7*24*time.Hour)
 	o.must(d.Start(3))
+	quick(o, d, 7*24*time.Hour)
 	n := d.Info.Nodes[2]
 	for i := range 70 { // enough for a search index
 		o.deliver(d.Info.Nodes[i%3], d.Info.Account.Address, 3000)

@@ -73,19 +73,9 @@ func (o *outside) same(n *demo.Node) {
 	}
 }
 
-// quick sets the erasure deadline of a cluster's nodes.
+// quick sets the erasure deadline of a running cluster. With so few log entries there are markers.
 func quick(o *outside, d *demo.Cluster, within time.Duration) {
-	for _, name := range []string{"node1", "node2", "node3"} {
-		n, err := d.Configure(name)
-		o.must(err)
-		cfg, err := config.Load(n.Config)
-		o.must(err)
-		cfg.Store.EraseWithin = config.Duration(within)
-		cfg.Store.LogEntries = 200 // so that there are markers
-		b, err := cfg.Encode()
-		o.must(err)
-		o.must(os.WriteFile(n.Config, b, 0o600))
-	}
+	o.ok("config", "set", "store.erase_within", within.String(), "store.log_entries", "200", "--config", d.Info.Nodes[0].Config)
 }
 
 // thief holds data stolen from a node's disk: a copy of its state and the ciphertext
@@ -215,9 +205,9 @@ func TestErased(t *testing.T) {
 	o := newOutside(t)
 	d := o.demo("cluster")
 	const within = time.Minute
-	quick(o, d, within)
 	o.must(d.Start(3))
 	nodes := d.Info.Nodes
+	quick(o, d, within)
 	pw := filepath.Join(o.dir, "pw")
 	o.must(os.WriteFile(pw, []byte("correct horse battery\n"), 0o600))
 	closing := demo.Account{Address: "closing@altmail.example", Password: "correct horse battery"}

@@ -36,7 +36,7 @@ type cli struct {
 	Key     keyCmd     `cmd:"" help:"Manage the keys that encrypt the mail."`
 	Check   checkCmd   `cmd:"" help:"Check the consistency of a node's stores."`
 	Stats   statsCmd   `cmd:"" help:"Print a node's counters as key=value lines."`
-	Config  configCmd  `cmd:"" help:"Create and check the configuration file."`
+	Config  configCmd  `cmd:"" help:"Show and change settings."`
 	Version versionCmd `cmd:"" help:"Print the version."`
 }
 

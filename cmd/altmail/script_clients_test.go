@@ -152,3 +152,19 @@ func cmdDrain(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("%s takes connections on its way down", name)
 	}
 }
+
+func cmdAnnounces(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: announces NAME")
+	}
+	for service, commands := range map[string]string{"smtp": "EHLO client.example\r\nQUIT\r\n", "imap": "a CAPABILITY\r\nb LOGOUT\r\n"} {
+		conn, err := net.DialTimeout("tcp", plain(ts, args[0], service), patience)
+		ts.Check(err)
+		defer conn.Close()
+		ts.Check(conn.SetDeadline(time.Now().Add(patience)))
+		_, err = io.WriteString(conn, commands)
+		ts.Check(err)
+		_, err = io.Copy(ts.Stdout(), conn)
+		ts.Check(err)
+	}
+}

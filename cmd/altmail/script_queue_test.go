@@ -34,16 +34,19 @@ func (deferring) Data(r io.Reader) error {
 	return err
 }
 
-// cmdSmarthost starts a deferring relay and writes it into a node's configuration.
+// cmdSmarthost starts a deferring relay at $RELAY, and may write it into a node's configuration.
 func cmdSmarthost(ts *testscript.TestScript, neg bool, args []string) {
-	if neg || len(args) != 1 {
-		ts.Fatalf("usage: smarthost NAME")
+	if neg || len(args) > 1 {
+		ts.Fatalf("usage: smarthost [NAME]")
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	ts.Check(err)
 	s := smtp.NewServer(smtp.BackendFunc(func(*smtp.Conn) (smtp.Session, error) { return deferring{}, nil }))
 	go s.Serve(l)
 	ts.Defer(func() { s.Close() })
+	if ts.Setenv("RELAY", l.Addr().String()); len(args) == 0 {
+		return
+	}
 	cmdConfigure(ts, false, []string{args[0], "smarthost", strconv.Quote(l.Addr().String())})
 	cmdConfigure(ts, false, []string{args[0], "smarthost_tls", `"none"`})
 }

@@ -22,7 +22,7 @@ func cmdConfigure(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) != 3 {
 		ts.Fatalf("usage: configure NAME KEY VALUE")
 	}
-	file, line := args[0]+".toml", regexp.MustCompile(`(?m)^`+args[1]+` = .*`)
+	file, line := args[0]+".toml", regexp.MustCompile(`(?m)^(# )?`+args[1]+` = .*`)
 	text := ts.ReadFile(file)
 	if n := len(line.FindAllString(text, -1)); n != 1 {
 		ts.Fatalf("%s has %d keys named %s", file, n, args[1])

@@ -45,6 +45,7 @@ func TestMain(m *testing.M) {
 //	$MESSAGES              the number of messages in migration scripts
 //	greets NAME SERVICE TEXT [CLIENT]  reads the first line of smtp, imap or
 //	                       lmtp, as a proxy of a client's address if there is one
+//	announces NAME         prints the replies of smtp to EHLO and of imap to CAPABILITY
 //	guess NAME COUNT AT-LEAST  makes failed logins; the last must be delayed
 //	drain NAME USER PASSWORD  sends SIGTERM under clients in every state, which
 //	                       must be notified at once
@@ -54,7 +55,7 @@ func TestScripts(t *testing.T) {
 		Dir: "testdata/script",
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor,
-			"smarthost": cmdSmarthost, "submit": cmdSubmit, "prints": cmdPrints,
+			"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "prints": cmdPrints,
 			"exits": cmdExits, "await": cmdAwait, "nodeconfig": cmdNodeConfig,
 			"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
 			"mailtree": cmdMailTree, "keysource": cmdKeySource, "moves": cmdMoves, "shake": cmdShake, "dovecot": cmdDovecot, "holds": cmdHolds,
@@ -149,8 +150,7 @@ func cmdNodeConfig(ts *testscript.TestScript, neg bool, args []string) {
 	c.SMTP.Listen, c.Submission.Listen, c.Submissions.Listen = p[1:2], p[2:3], p[3:4]
 	c.LMTP.Listen, c.IMAP.Listen, c.IMAPS.Listen = p[4:5], p[5:6], p[6:7]
 	c.Admin.HTTP = p[7]
-	b, err := c.Encode()
-	ts.Check(err)
+	b := c.Encode()
 	ts.Check(os.WriteFile(ts.MkAbs(name+".toml"), b, 0o600))
 }
 
@@ -164,9 +164,7 @@ func cmdKeySource(ts *testscript.TestScript, neg bool, args []string) {
 	c, err := config.Load(file)
 	ts.Check(err)
 	c.Key.Source = args[1]
-	b, err := c.Encode()
-	ts.Check(err)
-	ts.Check(os.WriteFile(file, b, 0o600))
+	ts.Check(os.WriteFile(file, c.Encode(), 0o600))
 }
 
 // zoneKey names the function that returns a script's DNS server.
@@ -195,9 +193,7 @@ func cmdMoves(ts *testscript.TestScript, neg bool, args []string) {
 	p, err := ports.Free(1)
 	ts.Check(err)
 	c.Cluster.Listen = p[0]
-	b, err := c.Encode()
-	ts.Check(err)
-	ts.Check(os.WriteFile(file, b, 0o600))
+	ts.Check(os.WriteFile(file, c.Encode(), 0o600))
 }
 
 // holder is the process that serves a node, by its lock file.

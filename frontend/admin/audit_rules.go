@@ -125,6 +125,10 @@ var rules = map[string]rule{
 	adminpbconnect.AdminShowSendersProcedure:  auditNever("shows addresses"),
 	adminpbconnect.AdminSetSendersProcedure:   auditMailAccess("address senders"),
 
+	adminpbconnect.AdminListSettingsProcedure:  auditNever(status),
+	adminpbconnect.AdminSetSettingsProcedure:   auditWithChange("config set", ""),
+	adminpbconnect.AdminUnsetSettingsProcedure: auditWithChange("config unset", ""),
+
 	adminpbconnect.AdminGrantBackupProcedure:      auditWithChange("backup grant", "name"),
 	adminpbconnect.AdminRevokeBackupProcedure:     auditWithChange("backup revoke", "name"),
 	adminpbconnect.AdminListBackupGrantsProcedure: auditNever("shows who may pull, and no key"),

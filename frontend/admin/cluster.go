@@ -125,7 +125,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, t := range member.ListRoundTrips(reports) {
 		out.RoundTrips = append(out.RoundTrips, &adminpb.RoundTrip{From: t.From.String(), To: t.To.String(), Milliseconds: float64(t.Duration.Microseconds()) / 1000})
 	}
-	out.Warnings, out.Listeners = append(redundancyWarnings(out.Nodes, s.c.MinNodes), out.Warnings...), s.c.Listeners
+	out.Warnings, out.Listeners = slices.Concat(redundancyWarnings(out.Nodes, s.c.MinNodes()), s.c.Settings.Compare(reports), out.Warnings), s.c.Listeners
 	for _, list := range s.c.Warnings {
 		out.Warnings = append(out.Warnings, list()...)
 	}

@@ -65,8 +65,9 @@ type Config struct {
 	Warnings []func() []string
 	// Bounce fails the pending recipients of a queue entry and notifies its sender.
 	Bounce func(ctx context.Context, e *lookup.Entry) error
-	// MinNodes is the number of nodes below which the status warns.
-	MinNodes int
+	// MinNodes returns the number of nodes below which the status warns.
+	MinNodes func() int
+	Settings Settings
 	// Listeners are the addresses that this node listens on.
 	Listeners []string
 	// Left is called after this node has left its cluster: it is to stop.
@@ -197,6 +198,8 @@ func apiError(err error) error {
 	switch {
 	case err == nil:
 		return nil
+	case connect.CodeOf(err) == connect.CodeInvalidArgument:
+		return err
 	case errors.Is(err, cluster.ErrUnavailable), errors.Is(err, context.DeadlineExceeded):
 		code = connect.CodeUnavailable
 	case errors.Is(err, mailstore.ErrNoAccount), errors.Is(err, mailstore.ErrNoAddress), errors.Is(err, member.ErrNoNode):

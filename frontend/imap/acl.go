@@ -30,7 +30,7 @@ func (c *call) resolveGrantee(identifier string) (mailstore.AccountID, error) {
 	}
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	to, err := c.s.srv.cfg.Lookup.Route(ctx, local, domain)
+	to, err := c.s.srv.config().Lookup.Route(ctx, local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return 0, no(goimap.ResponseCodeCannot, "No such user")
 	}
@@ -80,7 +80,7 @@ func (c *call) setACL(name, identifier string, mode commit.Mode, rights mailstor
 		}
 		return no(goimap.ResponseCodeNoPerm, "The owner keeps all rights")
 	}
-	err = c.s.srv.cfg.Commit.SetACL(c.ctx, f.owner, f.box.ID, who, mode, rights)
+	err = c.s.srv.config().Commit.SetACL(c.ctx, f.owner, f.box.ID, who, mode, rights)
 	if errors.Is(err, mailstore.ErrNoAccount) {
 		return no(goimap.ResponseCodeCannot, "No such user")
 	}
@@ -106,7 +106,7 @@ func cmdGetACL(c *call) error {
 	}
 	rights := map[string]mailstore.Rights{}
 	for i := range acl {
-		a, err := c.s.srv.cfg.Lookup.Open(c.ctx, acl[i].Account)
+		a, err := c.s.srv.config().Lookup.Open(c.ctx, acl[i].Account)
 		if errors.Is(err, mailstore.ErrNoAccount) {
 			continue // omit closed accounts
 		}

@@ -30,7 +30,7 @@ func appendLiteral(s *clientSession, f *imapwire.Frame, l *imapwire.Literal) err
 // mayAppend checks whether a literal may be added to a mailbox, as one of count
 // messages or replacing a message of freed bytes.
 func (s *clientSession) mayAppend(f *imapwire.Frame, l *imapwire.Literal, name string, count, freed uint64) error {
-	limit := s.srv.cfg.Limits.MessageSize
+	limit := s.srv.config().Limits.MessageSize
 	if l.Size > limit {
 		return no(goimap.ResponseCodeTooBig, fmt.Sprintf("A message may have at most %d octets", limit))
 	}

@@ -20,7 +20,7 @@ import (
 )
 
 // mayLogin reports whether passwords may be sent on this connection.
-func (s *clientSession) mayLogin() bool { return s.tls || s.srv.cfg.AllowPlaintext }
+func (s *clientSession) mayLogin() bool { return s.tls || s.srv.config().AllowPlaintext }
 
 func (s *clientSession) saslOptions() *sasl.Options {
 	c, _ := s.tlsConn()
@@ -56,7 +56,7 @@ func cmdStartTLS(c *call) error {
 	if s.tls {
 		return bad("TLS is already active")
 	}
-	if s.srv.cfg.TLS == nil || s.isCompressed() {
+	if s.srv.config().TLS == nil || s.isCompressed() {
 		return bad("TLS is not available")
 	}
 	s.w.Status(s.frame.Tag, goimap.StatusResponseTypeOK, "", "Begin TLS now")
@@ -164,20 +164,20 @@ func (c *call) runLogin(x *sasl.Exchange, msg []byte) error {
 	s := c.s
 	var mask []string
 	account, err := s.srv.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: msg, Ask: s.sendChallenge, Open: func(a *lookup.Account) (err error) {
-		mask, err = s.srv.cfg.Lookup.Mask(a)
+		mask, err = s.srv.config().Lookup.Mask(a)
 		return err
 	}})
 	if err != nil {
 		return c.countFailedLogin(err)
 	}
 	if id, _ := x.Identity(); id.Key != nil {
-		s.srv.cfg.Commit.Tidy(account)
+		s.srv.config().Commit.Tidy(account)
 	}
 	s.srv.attachBudgets(s, account.ID())
 	s.srv.stats.logins.Add(1)
 	s.account = account
 	s.applyMask(mask)
-	s.sub = s.srv.cfg.Feed.Subscribe(account.ID())
+	s.sub = s.srv.config().Feed.Subscribe(account.ID())
 	c.code, c.text = withArgs(codeCapability, "%s", s.capabilities()), "Logged in"
 	return nil
 }
@@ -216,7 +216,7 @@ func (c *call) countFailedLogin(err error) error {
 		return err
 	}
 	s.srv.stats.badLogins.Add(1)
-	if s.badAuth++; s.badAuth >= s.srv.cfg.Limits.BadLogins {
+	if s.badAuth++; s.badAuth >= s.srv.config().Limits.BadLogins {
 		if err := s.replyError(s.frame.Tag, s.frame.Name, err); err != nil {
 			return err
 		}

@@ -58,7 +58,7 @@ func (s *clientSession) chargeMemory(n int64) error {
 		if err := s.finishPipeline(); err != nil {
 			return err
 		}
-		if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.cfg.Limits.Quorum) {
+		if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.config().Limits.Quorum) {
 			return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
 		}
 	}
@@ -124,7 +124,7 @@ const (
 
 // reserveMemory waits until the session may hold a message of the given size in memory.
 func (s *clientSession) reserveMemory(ctx context.Context, size int64) (release func(), err error) {
-	ctx, cancel := context.WithTimeout(ctx, s.srv.cfg.Limits.Progress)
+	ctx, cancel := context.WithTimeout(ctx, s.srv.config().Limits.Progress)
 	defer cancel()
 	own := s.usage.oversize
 	if err := own.Acquire(ctx, 1); err != nil {

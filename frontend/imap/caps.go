@@ -28,7 +28,7 @@ func (s *clientSession) capabilities() string {
 	caps := []goimap.Cap{goimap.CapIMAP4rev1, goimap.CapIMAP4rev2, s.literalCapability(), goimap.CapID}
 	if s.account == nil {
 		caps = append(caps, goimap.CapSASLIR)
-		if s.srv.cfg.TLS != nil && !s.tls && !s.isCompressed() {
+		if s.srv.config().TLS != nil && !s.tls && !s.isCompressed() {
 			caps = append(caps, goimap.CapStartTLS)
 		}
 		if s.mayLogin() {
@@ -47,7 +47,7 @@ func (s *clientSession) capabilities() string {
 	for _, c := range s.optional {
 		caps = append(caps, goimap.Cap(c))
 	}
-	caps = append(caps, goimap.CapAppendLimit+"="+goimap.Cap(strconv.FormatInt(s.srv.cfg.Limits.MessageSize, 10)))
+	caps = append(caps, goimap.CapAppendLimit+"="+goimap.Cap(strconv.FormatInt(s.srv.config().Limits.MessageSize, 10)))
 	caps = slices.DeleteFunc(caps, s.isMasked)
 	return joinCaps(caps)
 }

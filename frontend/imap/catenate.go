@@ -37,7 +37,7 @@ const maxCatenate = 3
 
 func (c *call) joinParts(parts []imapwire.CatPart) ([]byte, error) {
 	var raw []byte
-	limit := c.s.srv.cfg.Limits.MessageSize
+	limit := c.s.srv.config().Limits.MessageSize
 	// reserve reserves memory for n more bytes.
 	reserve := func(n int64) error {
 		if int64(len(raw))+n > limit {

@@ -75,6 +75,19 @@ type Limits struct {
 	Bad        int           // BAD commands in a row after login; 50
 }
 
+func (c *Config) setDefaults() {
+	c.Limits.setDefaults()
+	if c.TLS != nil {
+		// Small first records are for browsers, which show a page while it comes.
+		c.TLS = c.TLS.Clone()
+		c.TLS.DynamicRecordSizingDisabled = true
+	}
+}
+
+func (l *Limits) connectionLimits() session.Limits {
+	return session.Limits{Connections: l.Connections, PerAccount: l.ConnectionsPerAccount, PerIP: l.ConnectionsPerIP}
+}
+
 func (l *Limits) setDefaults() {
 	setDefault(&l.Connections, 20000)
 	setDefault(&l.ConnectionsPerAccount, 256)

@@ -54,7 +54,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 				c.reportMoved(&done, to)
 				return err
 			}
-			return s.srv.cfg.Commit.UndoCopy(c.ctx, to.owner, to.box.ID, done.Dest, err)
+			return s.srv.config().Commit.UndoCopy(c.ctx, to.owner, to.box.ID, done.Dest, err)
 		}
 		uids = rest
 	}
@@ -106,7 +106,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 	if len(msgs) == 0 {
 		return nil
 	}
-	res, err := s.srv.cfg.Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
+	res, err := s.srv.config().Commit.Append(c.ctx, to.owner, to.box.ID, msgs, 0)
 	if errors.Is(err, mailstore.ErrNoMailbox) {
 		return errTryCreate
 	}
@@ -119,12 +119,12 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 		return nil
 	}
 	rs := mailstore.UIDSetOf(source)
-	err = s.srv.cfg.Commit.Remove(c.ctx, s.box.owner, s.box.id, rs)
+	err = s.srv.config().Commit.Remove(c.ctx, s.box.owner, s.box.id, rs)
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, cluster.ErrStopped) {
 		// The originals certainly remain, so undo the copy.
 		n := len(done.Dest) - len(res.UIDs)
 		done.Source, done.Dest = done.Source[:n], done.Dest[:n]
-		return s.srv.cfg.Commit.UndoCopy(c.ctx, to.owner, to.box.ID, res.UIDs, err)
+		return s.srv.config().Commit.UndoCopy(c.ctx, to.owner, to.box.ID, res.UIDs, err)
 	}
 	return err
 }

@@ -150,7 +150,7 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 	}
 	if status == goimap.StatusResponseTypeBad {
 		s.srv.stats.bad.Add(1)
-		if s.bad++; s.bad > s.srv.cfg.Limits.Bad || s.account == nil && s.bad > s.srv.cfg.Limits.BadPreAuth {
+		if s.bad++; s.bad > s.srv.config().Limits.Bad || s.account == nil && s.bad > s.srv.config().Limits.BadPreAuth {
 			return errTooBad
 		}
 		// RFC 9051 section 7.1: a command without a tag gets an untagged BAD.

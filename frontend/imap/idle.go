@@ -25,7 +25,7 @@ func cmdIdle(c *call) error {
 		s.link.Idle.Store(false)
 		s.srv.stats.idle.Add(-1)
 	}()
-	lim := &s.srv.cfg.Limits
+	lim := &s.srv.config().Limits
 	over := time.NewTimer(lim.Idle)
 	defer over.Stop()
 	sign := time.NewTicker(lim.StillHere)

@@ -77,7 +77,7 @@ func (c *call) buildHierarchy(others []found) ([]*node, error) {
 	}
 	// Append superiors while iterating, those of mailboxes first. A subscription can
 	// name many levels that do not exist.
-	for i := 0; i < len(nodes) && len(nodes) < c.s.srv.cfg.Limits.Names; i++ {
+	for i := 0; i < len(nodes) && len(nodes) < c.s.srv.config().Limits.Names; i++ {
 		if at := strings.LastIndexByte(nodes[i].name, '/'); at > 0 {
 			get(nodes[i].name[:at])
 		}

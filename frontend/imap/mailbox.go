@@ -94,7 +94,7 @@ func cmdDelete(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := c.s.srv.cfg.Commit.Delete(c.ctx, owner, inner); err != nil {
+	if err := c.s.srv.config().Commit.Delete(c.ctx, owner, inner); err != nil {
 		return err
 	}
 	c.s.notify.recordOwnNames(name)
@@ -138,7 +138,7 @@ func cmdRename(c *call) error {
 	if err != nil {
 		return err
 	}
-	if err := c.s.srv.cfg.Commit.Rename(c.ctx, owner, innerFrom, innerTo); err != nil {
+	if err := c.s.srv.config().Commit.Rename(c.ctx, owner, innerFrom, innerTo); err != nil {
 		return err
 	}
 	c.s.notify.recordOwnNames(from, to)
@@ -250,7 +250,7 @@ func (s *clientSession) statusItems(owner *lookup.Account, box *mailstore.Mailbo
 		case imapwire.StatusHighestModSeq:
 			w.Raw("HIGHESTMODSEQ ").Num(uint64(box.HighestModSeq))
 		case imapwire.StatusAppendLimit:
-			w.Raw("APPENDLIMIT ").Num(uint64(s.srv.cfg.Limits.MessageSize))
+			w.Raw("APPENDLIMIT ").Num(uint64(s.srv.config().Limits.MessageSize))
 		case imapwire.StatusMailboxID:
 			w.Raw("MAILBOXID (").Raw(s.objectID(owner, box.ID)).Raw(")")
 		case imapwire.StatusDeletedStorage:

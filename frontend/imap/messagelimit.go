@@ -24,7 +24,7 @@ func (s *clientSession) limitMessages() {
 			own = n
 		}
 	}
-	if n := s.srv.cfg.Limits.MessagesPerCommand; own == "" && n > 0 {
+	if n := s.srv.config().Limits.MessagesPerCommand; own == "" && n > 0 {
 		own = strconv.Itoa(n)
 		s.optional = append(s.optional, limitCapability+own)
 	}

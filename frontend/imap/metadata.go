@@ -177,7 +177,7 @@ func cmdSetMetadata(c *call) error {
 		// RFC 5464 section 4.3: private annotations belong to the owner.
 		return no(codeMetadata+" "+goimap.ResponseCodeNoPrivate, "Private annotations are for the owner of a mailbox")
 	}
-	seq, err := s.srv.cfg.Commit.SetMetadata(c.ctx, owner, box, changes)
+	seq, err := s.srv.config().Commit.SetMetadata(c.ctx, owner, box, changes)
 	switch {
 	case errors.Is(err, mailstore.ErrTooBig):
 		return tooLong()

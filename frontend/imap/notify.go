@@ -125,7 +125,7 @@ func (c *call) beginNotify(status bool) error {
 		return err
 	}
 	n.boxes, n.subs = n.takeBaseline(nodes)
-	if len(n.boxes) > s.srv.cfg.Limits.Watched {
+	if len(n.boxes) > s.srv.config().Limits.Watched {
 		return no(codeNotificationOverflow, "Too many mailboxes to watch")
 	}
 	if err := n.noteMetadata(s.account, nodes); err != nil || !status {
@@ -269,7 +269,7 @@ func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]str
 		s.compareNames(nodes)
 		fresh, subs := n.takeBaseline(nodes)
 		for id, w := range n.boxes {
-			if now, there := fresh[id]; (!there || now.name != w.name) && len(n.left) < s.srv.cfg.Limits.Watched {
+			if now, there := fresh[id]; (!there || now.name != w.name) && len(n.left) < s.srv.config().Limits.Watched {
 				n.left[w.name] = struct{}{}
 			}
 		}
@@ -290,7 +290,7 @@ func (s *clientSession) reportMailboxChanges(pending map[mailstore.MailboxID]str
 			_, there := fresh[id]
 			return id != 0 && !there
 		})
-		if n.boxes, n.subs = fresh, subs; len(fresh) > s.srv.cfg.Limits.Watched {
+		if n.boxes, n.subs = fresh, subs; len(fresh) > s.srv.config().Limits.Watched {
 			s.notify = newNotify()
 			s.w.Status("*", goimap.StatusResponseTypeOK, codeNotificationOverflow, "Too many mailboxes to watch: NOTIFY is off")
 			return s.w.Err()
@@ -369,7 +369,7 @@ func (s *clientSession) reportStatus(box *mailstore.Mailbox, old *watched) {
 
 // notifyUntilCommand sends notifications until a command arrives.
 func (s *clientSession) notifyUntilCommand() error {
-	lim := &s.srv.cfg.Limits
+	lim := &s.srv.config().Limits
 	over := time.NewTimer(lim.Idle)
 	defer over.Stop()
 	// Send no keepalives: a client outside IDLE does not expect them.

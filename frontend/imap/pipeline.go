@@ -43,7 +43,7 @@ type pipeline struct {
 // queues a change in its batch and then sets call.finish.
 func (s *clientSession) openPipeline() *pipeline {
 	if s.pipeline == nil {
-		s.pipeline = &pipeline{batch: s.srv.cfg.Commit.NewBatch(s.account), sent: s.w.Sent}
+		s.pipeline = &pipeline{batch: s.srv.config().Commit.NewBatch(s.account), sent: s.w.Sent}
 	}
 	return s.pipeline
 }
@@ -171,14 +171,14 @@ func (s *clientSession) readArrived(p []byte) int {
 // index that begins later is valid for all of it (H7).
 func (s *clientSession) recordArrival() {
 	if n := s.rd.Received(); n != s.received {
-		s.received, s.arrived = n, s.srv.cfg.Lookup.Now()
+		s.received, s.arrived = n, s.srv.config().Lookup.Now()
 	}
 }
 
 // readAhead reads the commands that have arrived, if the current one needs a read index, so
 // that they can share it.
 func (s *clientSession) readAhead() {
-	if !s.srv.cfg.Lookup.IsSynced(s.account.Group(), s.arrived) {
+	if !s.srv.config().Lookup.IsSynced(s.account.Group(), s.arrived) {
 		s.rd.ReadAhead(s.readArrived)
 		s.recordArrival()
 	}

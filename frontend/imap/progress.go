@@ -26,7 +26,7 @@ func (p *progress) step(n int) error {
 	}
 	p.done += n
 	// Section 3: the count must stay below the goal.
-	if p.done >= p.total || time.Since(p.last) < p.s.srv.cfg.Limits.InProgress {
+	if p.done >= p.total || time.Since(p.last) < p.s.srv.config().Limits.InProgress {
 		return nil
 	}
 	w := p.s.w

@@ -72,7 +72,7 @@ func cmdReplace(c *call) error {
 		// An atomic command can change only one account.
 		return no(goimap.ResponseCodeCannot, "Both mailboxes must belong to the same account")
 	}
-	done, err := s.srv.cfg.Commit.Replace(c.ctx, to.owner, s.toDestination(&to), msg, s.box.id, old.UID)
+	done, err := s.srv.config().Commit.Replace(c.ctx, to.owner, s.toDestination(&to), msg, s.box.id, old.UID)
 	if err != nil {
 		s.stale = true
 		return s.explainMissingMailbox(err)

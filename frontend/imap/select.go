@@ -98,7 +98,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	var sub *change.Subscription
 	stale := false
 	if s.isShared(owner) {
-		sub = s.srv.cfg.Feed.Subscribe(owner.ID())
+		sub = s.srv.config().Feed.Subscribe(owner.ID())
 		defer func() {
 			if s.box == nil {
 				sub.Close()
@@ -200,7 +200,7 @@ func firstUnseen(v unseenReader, id mailstore.MailboxID) (first mailstore.UID, e
 // operator allows stale reads.
 func (c *call) sync() (stale bool, err error) {
 	err = c.syncOwner(c.s.account)
-	if c.s.srv.cfg.StaleReads && errors.Is(err, cluster.ErrUnavailable) {
+	if c.s.srv.config().StaleReads && errors.Is(err, cluster.ErrUnavailable) {
 		return true, nil
 	}
 	return false, err
@@ -333,6 +333,6 @@ func (c *call) expungeAll() error {
 	if err != nil || box.Deleted == 0 {
 		return err
 	}
-	_, _, err = s.srv.cfg.Commit.Expunge(c.ctx, s.box.owner, s.box.id, mailstore.UIDSet{{First: 1, Last: s.box.list.last()}})
+	_, _, err = s.srv.config().Commit.Expunge(c.ctx, s.box.owner, s.box.id, mailstore.UIDSet{{First: 1, Last: s.box.list.last()}})
 	return err
 }

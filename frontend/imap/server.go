@@ -26,7 +26,7 @@ type Server struct {
 	*session.Registry
 	Logins *session.Logins
 
-	cfg    Config
+	cfg    atomic.Pointer[Config]
 	log    *slog.Logger
 	memory *membudget.Budget
 	// sorting is how many bytes SORT and THREAD may hold.
@@ -65,15 +65,9 @@ type Stats struct {
 
 // New returns a server. Lookup, Commit, Feed and Auth have to be set.
 func New(cfg Config) *Server {
-	cfg.Limits.setDefaults()
-	if cfg.TLS != nil {
-		// Small first records are for browsers, which show a page while it
-		// comes.
-		cfg.TLS = cfg.TLS.Clone()
-		cfg.TLS.DynamicRecordSizingDisabled = true
-	}
+	cfg.setDefaults()
 	s := &Server{
-		cfg: cfg, log: cfg.Logger,
+		log:      cfg.Logger,
 		sorting:  semaphore.NewWeighted(maxSorting),
 		ahead:    newAhead(),
 		accounts: map[mailstore.AccountID]*usage{},
@@ -83,9 +77,8 @@ func New(cfg Config) *Server {
 		s.log = slog.New(slog.DiscardHandler)
 	}
 	s.memory = membudget.NewBudget(cfg.Limits.AppendMemory, s.log.With("service", "imap"))
-	s.Registry = session.New(session.Limits{
-		Connections: cfg.Limits.Connections, PerAccount: cfg.Limits.ConnectionsPerAccount, PerIP: cfg.Limits.ConnectionsPerIP,
-	}, s.log)
+	s.cfg.Store(&cfg)
+	s.Registry = session.New(cfg.Limits.connectionLimits(), s.log)
 	s.Logins = &session.Logins{
 		Lookup: cfg.Lookup, Auth: cfg.Auth, FakeSecret: cfg.FakeSecret, Confirm: cfg.Confirm, Throttle: cfg.Throttle,
 		MailLog: cfg.MailLog, Certificate: cfg.Certificate, Timeout: cfg.Limits.Quorum,
@@ -95,6 +88,16 @@ func New(cfg Config) *Server {
 	}
 	return s
 }
+
+// Reconfigure replaces AllowPlaintext, StaleReads, SharingDomains and the limits, also for open
+// sessions. Limits.AppendMemory and the other fields must be those of New.
+func (s *Server) Reconfigure(cfg Config) {
+	cfg.setDefaults()
+	s.cfg.Store(&cfg)
+	s.SetLimits(cfg.Limits.connectionLimits())
+}
+
+func (s *Server) config() *Config { return s.cfg.Load() }
 
 // AppendMemory returns the state of the memory budget of APPEND.
 func (s *Server) AppendMemory() membudget.BudgetStats { return s.memory.Stats() }
@@ -115,7 +118,7 @@ func (s *Server) Stats() Stats {
 // Serve accepts connections until the listener fails or Shutdown is called,
 // after which it returns ErrClosed.
 func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
-	if implicitTLS && s.cfg.TLS == nil {
+	if implicitTLS && s.config().TLS == nil {
 		return errors.New("implicit TLS needs a TLS configuration")
 	}
 	run := func(c *session.Conn) {

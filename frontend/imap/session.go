@@ -117,7 +117,7 @@ func (o *output) Write(p []byte) (int, error) {
 	n := 0
 	for n < len(p) {
 		o.s.payOutput(min(len(p)-n, outputPiece))
-		if err := o.s.conn.SetWriteDeadline(time.Now().Add(o.s.srv.cfg.Limits.Progress)); err != nil {
+		if err := o.s.conn.SetWriteDeadline(time.Now().Add(o.s.srv.config().Limits.Progress)); err != nil {
 			return n, err
 		}
 		m, err := o.s.writeOutput(p[n:min(len(p), n+outputPiece)])
@@ -150,7 +150,7 @@ func (s *clientSession) beforeRead() error {
 	if err := s.w.Flush(); err != nil {
 		return err
 	}
-	lim, now := &s.srv.cfg.Limits, time.Now()
+	lim, now := &s.srv.config().Limits, time.Now()
 	deadline := now.Add(lim.Idle)
 	switch {
 	case s.account == nil:
@@ -203,8 +203,8 @@ func (s *clientSession) state() state {
 // startTLS begins TLS on the connection, within a deadline.
 func (s *clientSession) startTLS() error {
 	under := &cork{Conn: &s.socket}
-	c := tls.Server(under, s.srv.cfg.TLS)
-	if err := s.link.Raw.SetDeadline(time.Now().Add(s.srv.cfg.Limits.Handshake)); err != nil {
+	c := tls.Server(under, s.srv.config().TLS)
+	if err := s.link.Raw.SetDeadline(time.Now().Add(s.srv.config().Limits.Handshake)); err != nil {
 		return err
 	}
 	if err := s.link.Ending(); err != nil {
@@ -479,7 +479,7 @@ func (c *call) isUIDCommand() bool { return c.cmd.uid }
 
 // quorumContext returns the context for an operation that needs a quorum.
 func (c *call) quorumContext() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(c.ctx, c.s.srv.cfg.Limits.Quorum)
+	return context.WithTimeout(c.ctx, c.s.srv.config().Limits.Quorum)
 }
 
 // Limits implements imapwire.LiteralPolicy.
@@ -487,7 +487,7 @@ func (s *clientSession) Limits() imapwire.Limits {
 	if s.account == nil {
 		return imapwire.Limits{Command: 64 << 10, Literal: 8 << 10, Drain: 64 << 10}
 	}
-	return imapwire.Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 2*s.srv.cfg.Limits.MessageSize + 1<<20}
+	return imapwire.Limits{Command: 1 << 20, Literal: 1 << 20, Drain: 2*s.srv.config().Limits.MessageSize + 1<<20}
 }
 
 // Continue implements imapwire.LiteralPolicy.

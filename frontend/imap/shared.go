@@ -60,14 +60,14 @@ func (c *call) locateName(name string) (*lookup.Account, string, error) {
 	domain, inner, _ := strings.Cut(rest[at+1:], "/")
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	to, err := s.srv.cfg.Lookup.Route(ctx, rest[:at], domain)
+	to, err := s.srv.config().Lookup.Route(ctx, rest[:at], domain)
 	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && to.Account == s.account.ID() {
 		return nil, "", mailstore.ErrNoMailbox
 	}
 	if err != nil {
 		return nil, "", err
 	}
-	owner, err := s.srv.cfg.Lookup.Open(ctx, to.Account)
+	owner, err := s.srv.config().Lookup.Open(ctx, to.Account)
 	if errors.Is(err, mailstore.ErrNoAccount) || err == nil && owner.Locked() {
 		err = mailstore.ErrNoMailbox // other users cannot read locked mail
 	}
@@ -161,7 +161,7 @@ func (c *call) syncOwner(owner *lookup.Account) error {
 	}
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	return s.srv.cfg.Lookup.SyncTo(ctx, owner.Group(), s.arrived)
+	return s.srv.config().Lookup.SyncTo(ctx, owner.Group(), s.arrived)
 }
 
 // syncAll is sync for a command that looks at other users' mailboxes too.
@@ -189,7 +189,7 @@ func (c *call) syncAll() (stale bool, err error) {
 func (c *call) syncOthers() error {
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	if err := c.s.srv.cfg.Lookup.SyncTo(ctx, cluster.Directory, c.s.arrived); err != nil {
+	if err := c.s.srv.config().Lookup.SyncTo(ctx, cluster.Directory, c.s.arrived); err != nil {
 		return err
 	}
 	owners, err := c.s.sharingOwners(ctx)
@@ -199,7 +199,7 @@ func (c *call) syncOthers() error {
 	work, ctx := errgroup.WithContext(ctx)
 	work.SetLimit(8)
 	for _, a := range oneOfEachGroup(owners) {
-		work.Go(func() error { return c.s.srv.cfg.Lookup.SyncTo(ctx, a.Group(), c.s.arrived) })
+		work.Go(func() error { return c.s.srv.config().Lookup.SyncTo(ctx, a.Group(), c.s.arrived) })
 	}
 	return work.Wait()
 }
@@ -221,13 +221,13 @@ next:
 // sharingOwners returns the accounts that may share mailboxes with the session's user,
 // as this node knows them.
 func (s *clientSession) sharingOwners(ctx context.Context) ([]*lookup.Account, error) {
-	ids, err := s.srv.cfg.Lookup.SharedWith(s.account.ID())
+	ids, err := s.srv.config().Lookup.SharedWith(s.account.ID())
 	if err != nil {
 		return nil, err
 	}
 	out := make([]*lookup.Account, 0, len(ids))
 	for _, id := range ids {
-		a, err := s.srv.cfg.Lookup.Open(ctx, id)
+		a, err := s.srv.config().Lookup.Open(ctx, id)
 		if errors.Is(err, mailstore.ErrNoAccount) || err == nil && a.Locked() {
 			continue
 		}
@@ -277,7 +277,7 @@ func (c *call) othersMailboxes() (out []found, err error) {
 func (s *clientSession) acceptsSharesOf(owner *lookup.Account, subscribed []string) bool {
 	_, theirs, _ := lookup.SplitAddress(owner.Address())
 	_, ours, _ := lookup.SplitAddress(s.account.Address())
-	if theirs == ours && slices.ContainsFunc(s.srv.cfg.SharingDomains, func(d string) bool { return strings.EqualFold(d, ours) }) {
+	if theirs == ours && slices.ContainsFunc(s.srv.config().SharingDomains, func(d string) bool { return strings.EqualFold(d, ours) }) {
 		return true
 	}
 	prefix := owner.SharedName("")

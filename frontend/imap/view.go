@@ -336,7 +336,7 @@ func (s *clientSession) onlyOwn(o *announce, now mailstore.ModSeq) bool {
 // stored mark is past them. It does not wait for the commit (H23).
 func (s *clientSession) touchRecent(stored mailstore.UID) {
 	if b := s.box; !b.readOnly && b.next > stored {
-		s.srv.cfg.Commit.TouchRecent(b.owner, b.id, b.next)
+		s.srv.config().Commit.TouchRecent(b.owner, b.id, b.next)
 	}
 }
 

@@ -42,16 +42,20 @@ const (
 type Log struct {
 	handler slog.Handler
 	out     batch
-	mode    Addresses
+	mode    atomic.Value // Addresses
 	key     [sha256.Size]byte
 }
 
 // New returns a log that writes whole lines to w. Pseudonyms are derived from secret.
 func New(w io.Writer, mode Addresses, secret []byte) *Log {
-	l := &Log{out: batch{w: w}, mode: mode, key: sha256.Sum256(append([]byte("altmail mail log"), secret...))}
+	l := &Log{out: batch{w: w}, key: sha256.Sum256(append([]byte("altmail mail log"), secret...))}
 	l.handler = slog.NewTextHandler(&l.out, nil)
+	l.SetMode(mode)
 	return l
 }
+
+// SetMode selects how later lines show addresses.
+func (l *Log) SetMode(mode Addresses) { l.mode.Store(mode) }
 
 // Line logs one event. Values are quoted where needed, so a client cannot forge a
 // line. Put Remote first: filters can then match it before any text a client chose.
@@ -77,10 +81,10 @@ func Remote(a net.Addr) slog.Attr {
 // Address returns the attribute for a mail address or user name, as the setting
 // allows. With Off it returns the empty attribute, which Line omits.
 func (l *Log) Address(key, address string) slog.Attr {
-	if l == nil || l.mode == Off {
+	if l == nil || l.mode.Load() == Off {
 		return slog.Attr{}
 	}
-	if l.mode == Plain || address == "" {
+	if l.mode.Load() == Plain || address == "" {
 		return slog.String(key, address[:min(len(address), maxAddress)])
 	}
 	return slog.String(key, l.Pseudonym(address))
@@ -89,7 +93,7 @@ func (l *Log) Address(key, address string) slog.Attr {
 // Host returns the attribute for another server's name, which hints at a recipient's
 // domain. With Off or without a name it returns the empty attribute.
 func (l *Log) Host(key, name string) slog.Attr {
-	if l == nil || l.mode == Off || name == "" {
+	if l == nil || l.mode.Load() == Off || name == "" {
 		return slog.Attr{}
 	}
 	return slog.String(key, name)
@@ -97,7 +101,7 @@ func (l *Log) Host(key, name string) slog.Attr {
 
 // Account returns the attribute account=ID, or the empty attribute with Off.
 func (l *Log) Account(id mailstore.AccountID) slog.Attr {
-	if l == nil || l.mode == Off {
+	if l == nil || l.mode.Load() == Off {
 		return slog.Attr{}
 	}
 	return slog.String("account", fmt.Sprintf("%016x", uint64(id)))

@@ -116,7 +116,9 @@ func (s *clientSession) parseCommand(words []word) (c command, args [][]byte, er
 	return c, args, nil
 }
 
-func (s *clientSession) mayLogin() bool { return s.tls != nil || s.cfg.AllowPlaintext }
+func (s *clientSession) mayLogin() bool {
+	return s.tls != nil || s.cfg.AllowPlaintext != nil && s.cfg.AllowPlaintext()
+}
 
 // writeCapabilities implements RFC 5804 section 1.7.
 func (s *clientSession) writeCapabilities() {

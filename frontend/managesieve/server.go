@@ -26,15 +26,15 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// Config is what a server needs. Only TLS is optional.
+// Config is what a server needs. Only TLS and AllowPlaintext are optional.
 type Config struct {
 	// Conns holds the connections. Its Shutdown ends the server.
 	Conns  *session.Registry
 	Logins *session.Logins
 	Commit *commit.Writer
 	TLS    *tls.Config // for STARTTLS
-	// AllowPlaintext lets clients log in without TLS. For tests.
-	AllowPlaintext bool
+	// AllowPlaintext, if set, reports whether clients may log in without TLS. For tests.
+	AllowPlaintext func() bool
 	Logger         *slog.Logger
 }
 

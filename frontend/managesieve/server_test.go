@@ -73,7 +73,7 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	k.srv = New(Config{
 		Conns:  session.New(session.Limits{Connections: 4, PerAccount: 2}, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
-		Commit: k.stack.Commit, AllowPlaintext: plaintext, Logger: log,
+		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
 		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
 	})
 	for _, change := range changes {

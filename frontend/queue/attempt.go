@@ -30,6 +30,7 @@ const (
 // attempt is one try of an entry: Begin, one transaction, Finish.
 type attempt struct {
 	r       *Runner
+	cfg     *Config // the client, the claim and the lease must agree on ReplyTimeout
 	item    *item
 	key     key
 	account mailstore.AccountID
@@ -48,6 +49,7 @@ type attempt struct {
 
 func (a *attempt) run(ctx context.Context) {
 	r := a.r
+	a.cfg = r.config()
 	if a.skipped == nil && a.hop == nil && a.hasDestinationChanged(ctx) {
 		return
 	}
@@ -107,7 +109,7 @@ func (a *attempt) releaseSlots() {
 // keepAlive renews the attempt until it has a claim or stop is called. Timeouts and large
 // messages can take many times the lease, and other nodes would count that as a crash.
 func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
-	r, lease := a.r, a.r.leaseDuration()
+	r, lease := a.r, a.cfg.leaseDuration()
 	ctx, cancel := context.WithCancel(ctx)
 	var renewing sync.WaitGroup
 	renewing.Go(func() {
@@ -117,7 +119,7 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 				return
 			case <-time.After(lease / 3):
 			}
-			err := r.cfg.Commit.Renew(ctx, a.key.group, a.key.id, a.number, lease)
+			err := r.config().Commit.Renew(ctx, a.key.group, a.key.id, a.number, lease)
 			if errors.Is(err, mailstore.ErrConflict) || errors.Is(err, lookup.ErrNoEntry) {
 				return
 			} else if err != nil {
@@ -129,18 +131,18 @@ func (a *attempt) keepAlive(ctx context.Context) (stop func()) {
 }
 
 // leaseDuration returns how long an attempt without a claim keeps other attempts away.
-func (r *Runner) leaseDuration() time.Duration { return r.cfg.ReplyTimeout / 10 }
+func (c *Config) leaseDuration() time.Duration { return c.ReplyTimeout / 10 }
 
 // commitBegin commits the start of the attempt, and only then reads the entry.
 func (a *attempt) commitBegin(ctx context.Context) (err error) {
 	r, g := a.r, a.key.group
-	lease := r.leaseDuration()
+	lease := a.cfg.leaseDuration()
 	// A short deadline would abandon a Begin that commits later, which counts as a crash.
 	limited, cancel := context.WithTimeout(r.results, max(lease, 10*time.Second))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(time.Second, cancel) })()
 	var now uint64
-	a.number, now, err = r.cfg.Commit.Begin(limited, g, a.key.id, r.cfg.Self, lease)
+	a.number, now, err = r.config().Commit.Begin(limited, g, a.key.id, r.config().Self, lease)
 	r.mu.Lock()
 	if _, loaded := r.ahead[g]; loaded && now != 0 && err != nil {
 		r.ahead[g] = int64(now) - r.readClock() // this node's clock may be ahead
@@ -154,7 +156,7 @@ func (a *attempt) commitBegin(ctx context.Context) (err error) {
 
 // readEntry reads the attempt's entry. now is the state time in milliseconds.
 func (a *attempt) readEntry(ctx context.Context, now uint64) (err error) {
-	if a.entry, err = a.r.cfg.Lookup.Entry(ctx, a.key.group, a.key.id); err != nil {
+	if a.entry, err = a.r.config().Lookup.Entry(ctx, a.key.group, a.key.id); err != nil {
 		return err
 	}
 	a.since = time.Now().Add(-time.Duration(now-min(now, a.entry.Since())) * time.Millisecond)
@@ -183,8 +185,8 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 	}
 	// The lookup ran before Begin had a majority, so the directory may have been far behind.
 	local := a.hop.name == localKey
-	if r.cfg.Local != nil {
-		err := r.cfg.Lookup.Refresh(ctx, cluster.Directory)
+	if r.config().Local != nil {
+		err := r.config().Lookup.Refresh(ctx, cluster.Directory)
 		if err != nil {
 			r.afterError(a.key, err)
 		}
@@ -230,18 +232,18 @@ func (a *attempt) send(ctx context.Context) smtpclient.Outcome {
 		m.To = append(m.To, smtpclient.Recipient(e.To[i]))
 	}
 	applyRewrite(m, &e.Envelope, body)
-	return r.cfg.Client.Send(ctx, a.hop.dest, m)
+	return a.cfg.Client.Send(ctx, a.hop.dest, m)
 }
 
 func (a *attempt) commitClaim(ctx context.Context) error {
 	r := a.r
-	if err := r.cfg.Commit.Claim(ctx, a.key.group, a.key.id, a.number, r.cfg.ReplyTimeout*3/2); err != nil {
+	if err := r.config().Commit.Claim(ctx, a.key.group, a.key.id, a.number, a.cfg.ReplyTimeout*3/2); err != nil {
 		return err
 	}
 	a.claimed.Store(true)
 	// The line explains a duplicate after a crash, so it must be written before the dot.
-	r.cfg.MailLog.Line("mail claimed", a.logID()...)
-	r.cfg.MailLog.FlushWithin(time.Second)
+	r.config().MailLog.Line("mail claimed", a.logID()...)
+	r.config().MailLog.FlushWithin(time.Second)
 	return nil
 }
 
@@ -257,14 +259,14 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	f := &commit.Finished{Attempt: a.number, Wait: r.retryAfter(age, e.Noticed)}
 	switch {
 	case o.Unknown: // the server may have the message, so an early retry only adds copies
-	case stopping, age < r.cfg.Lifetime && ((o.Pass || o.Down) && e.Passes < maxPasses || o.Blocklisted && e.Passes < maxBlocklistedPasses):
+	case stopping, age < r.config().Lifetime && ((o.Pass || o.Down) && e.Passes < maxPasses || o.Blocklisted && e.Passes < maxBlocklistedPasses):
 		f.Pass, f.Wait = true, 0
 	case o.Again:
 		f.Wait = 0
 	}
 	waits := f.Wait > 0
-	f.Delayed = waits && !e.Noticed && r.cfg.DelayNotice > 0 && age >= r.cfg.DelayNotice
-	n := notice{host: r.cfg.Host, entry: e, until: a.since.Add(r.cfg.Lifetime)}
+	f.Delayed = waits && !e.Noticed && r.config().DelayNotice > 0 && age >= r.config().DelayNotice
+	n := notice{host: r.config().Host, entry: e, until: a.since.Add(r.config().Lifetime)}
 	for k, i := range a.pending {
 		result := &o.Results[k]
 		status := mailstore.Pending
@@ -273,7 +275,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 			if status = mailstore.Delivered; !o.PassedDSN {
 				n.addRecipient(i, relayed, result)
 			}
-		case result.Status == smtpclient.Failed, waits && age >= r.cfg.Lifetime:
+		case result.Status == smtpclient.Failed, waits && age >= r.config().Lifetime:
 			status = mailstore.Failed
 			n.addRecipient(i, failed, result)
 		case f.Delayed:
@@ -286,7 +288,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 	if f.Notice, err = n.buildMessage(r.results); err != nil {
 		// Still record the results: without them, delivered recipients get a second copy.
 		r.afterError(a.key, err)
-		f = withoutFailures(f, r.cfg.Retry[0])
+		f = withoutFailures(f, r.config().Retry[0])
 	}
 	return a.retryFinish(f, o)
 }
@@ -302,7 +304,7 @@ func (a *attempt) isRefusal(r *smtpclient.Result) bool {
 		// sender is null.
 		return r.Cause == refusal.UnknownRecipient && r.Stage != refusal.Data && a.entry.From != "" && !strings.HasPrefix(r.Code, "5.7.")
 	}
-	return a.r.cfg.Limits.NewRecipients > 0 && (r.Cause == refusal.UnknownRecipient || r.Cause == refusal.Content)
+	return a.r.config().Limits.NewRecipients > 0 && (r.Cause == refusal.UnknownRecipient || r.Cause == refusal.Content)
 }
 
 // withoutFailures returns the part of f that needs no notice. The failed recipients stay
@@ -321,7 +323,7 @@ func withoutFailures(f *commit.Finished, wait time.Duration) *commit.Finished {
 func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 	r, op := a.r, commit.NewOp()
 	for {
-		q, err := r.cfg.Commit.Finish(r.results, op, a.entry, f)
+		q, err := r.config().Commit.Finish(r.results, op, a.entry, f)
 		switch {
 		case err == nil:
 			a.logRecipients(f, o)
@@ -329,13 +331,13 @@ func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 			return nil
 		case isFinal(err), r.results.Err() != nil:
 			if a.claimed.Load() { // without a claim, nothing was sent
-				r.cfg.MailLog.Line("mail result not recorded", a.logID()...)
+				r.config().MailLog.Line("mail result not recorded", a.logID()...)
 			}
 			return err
 		case f.Notice != nil && !errors.Is(err, cluster.ErrUnavailable):
 			// The notice needs disk space; the results alone do not.
 			r.afterError(a.key, err)
-			f, op = withoutFailures(f, r.cfg.Retry[0]), commit.NewOp()
+			f, op = withoutFailures(f, r.config().Retry[0]), commit.NewOp()
 		}
 		select {
 		case <-r.results.Done():
@@ -347,18 +349,19 @@ func (a *attempt) retryFinish(f *commit.Finished, o *smtpclient.Outcome) error {
 // retryAfter returns the wait until the next attempt of an entry of some age. It goes by
 // age, so that attempts that were passed on or skipped do not shorten the schedule.
 func (r *Runner) retryAfter(age time.Duration, noticed bool) time.Duration {
-	last := r.cfg.Retry[len(r.cfg.Retry)-1]
+	retry := r.config().Retry
+	last := retry[len(retry)-1]
 	wait, sum := last+rand.N(last), time.Duration(0)
-	for _, w := range r.cfg.Retry[:len(r.cfg.Retry)-1] {
+	for _, w := range retry[:len(retry)-1] {
 		if sum += w; age < sum {
 			wait = w
 			break
 		}
 	}
-	if left := r.cfg.DelayNotice - age; !noticed && left > 0 {
+	if left := r.config().DelayNotice - age; !noticed && left > 0 {
 		wait = min(wait, left)
 	}
-	if left := r.cfg.Lifetime - age; left > 0 {
+	if left := r.config().Lifetime - age; left > 0 {
 		wait = min(wait, left)
 	}
 	return wait
@@ -373,13 +376,13 @@ func (a *attempt) logRecipients(f *commit.Finished, o *smtpclient.Outcome) {
 		if result.Status == mailstore.Delivered {
 			r.stats.deliveryMillis.Add(uint64(time.Since(a.since).Milliseconds()))
 		}
-		attrs := append(a.logID(), r.cfg.MailLog.Address("to", a.entry.To[result.Index].Address), slog.String("status", result.Reply.Code))
+		attrs := append(a.logID(), r.config().MailLog.Address("to", a.entry.To[result.Index].Address), slog.String("status", result.Reply.Code))
 		if o.Security != "" {
 			attrs = append(attrs, slog.String("tls", o.Security))
 		}
 		if o.Unknown {
 			attrs = append(attrs, slog.String("warning", "no reply to the final dot; the retry may be a duplicate"))
 		}
-		r.cfg.MailLog.Line([...]string{"mail deferred", "mail sent", "mail bounced"}[result.Status], append(attrs, r.cfg.MailLog.Host("relay", result.Reply.Remote))...)
+		r.config().MailLog.Line([...]string{"mail deferred", "mail sent", "mail bounced"}[result.Status], append(attrs, r.config().MailLog.Host("relay", result.Reply.Remote))...)
 	}
 }

@@ -240,7 +240,7 @@ func (a *attempt) adaptDestination(o *smtpclient.Outcome) {
 	case d.failures > 0 && !a.probe, pause && d.isPaused(now): // a concurrent attempt has paused it
 	case pause:
 		// Probe after a sixth of the first retry time, then up to 16 times less often.
-		d.until = now.Add(r.cfg.Retry[0] / 6 << min(d.failures, 4))
+		d.until = now.Add(r.config().Retry[0] / 6 << min(d.failures, 4))
 		d.window, d.successes, d.last = 1, 0, why
 		d.failures++
 		for _, l := range d.lanes {

@@ -18,10 +18,10 @@ const localKey = "!!local"
 // isLocalDomain reports whether a domain's entries stay in the cluster. If the directory cannot
 // be read, they take the way through the domain's MX hosts.
 func (r *Runner) isLocalDomain(domain string) bool {
-	if r.cfg.Local == nil {
+	if r.config().Local == nil {
 		return false
 	}
-	local, err := r.cfg.Lookup.LocalDomain(domain)
+	local, err := r.config().Lookup.LocalDomain(domain)
 	return local && err == nil
 }
 
@@ -50,7 +50,7 @@ func (a *attempt) sendLocal(ctx context.Context) smtpclient.Outcome {
 	}
 	for k, i := range a.pending {
 		op := sha256.Sum256(append(e.ID[:], byte(i)))
-		o.Results[k] = a.r.cfg.Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw)
+		o.Results[k] = a.r.config().Local(cluster.OpID(op[:16]), e.From, e.To[i].Address, raw)
 	}
 	return o
 }

@@ -131,22 +131,22 @@ func (r *Runner) Alert(ctx context.Context, id mailstore.AccountID, q commit.Que
 		return
 	}
 	if q.Hold == mailstore.NotHeld {
-		r.cfg.Log.Warn("an account's forwarding to a target is switched off after repeated refusals; altmail address forward resumes it", "account", id)
+		r.config().Log.Warn("an account's forwarding to a target is switched off after repeated refusals; altmail address forward resumes it", "account", id)
 	} else {
-		r.cfg.Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String())
+		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String())
 	}
 	if err := r.alertUser(ctx, id, alerts[q.Hold]); err != nil {
-		r.cfg.Log.Error("could not notify a user of held mail", "account", id, "err", err)
+		r.config().Log.Error("could not notify a user of held mail", "account", id, "err", err)
 	}
 }
 
 func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]string) error {
-	a, err := r.cfg.Lookup.Open(ctx, id)
+	a, err := r.config().Lookup.Open(ctx, id)
 	if err != nil {
 		return err
 	}
 	raw := fmt.Sprintf("Date: %s\nFrom: Mail Delivery System <postmaster@%s>\nTo: <%s>\nSubject: %s\nMessage-ID: <%s@%s>\nAuto-Submitted: auto-generated\n\n%s\n",
-		time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()), a.Address(), text[0], rand.Text(), r.cfg.Host, text[1])
+		time.Now().Format(time.RFC1123Z), lookup.RecipientDomain(a.Address()), a.Address(), text[0], rand.Text(), r.config().Host, text[1])
 	return r.deliverNotice(ctx, id, []byte(strings.ReplaceAll(raw, "\n", "\r\n")))
 }
 
@@ -156,20 +156,20 @@ func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]
 func (r *Runner) Confirm(ctx context.Context, id mailstore.AccountID, queueID string, e mailstore.Envelope, header []byte) {
 	now := time.Now()
 	report := dsn.Report{
-		Host: r.cfg.Host, Domain: lookup.RecipientDomain(e.From), To: e.From, QueueID: queueID, EnvID: e.EnvID, Arrived: now, Now: now, Original: header,
+		Host: r.config().Host, Domain: lookup.RecipientDomain(e.From), To: e.From, QueueID: queueID, EnvID: e.EnvID, Arrived: now, Now: now, Original: header,
 	}
 	for _, to := range e.To {
 		report.Recipients = append(report.Recipients, dsn.Recipient{Address: to.Address, Original: to.Original, Action: dsn.Delivered, Code: "2.0.0"})
 	}
-	a, err := r.cfg.Lookup.Open(ctx, id)
+	a, err := r.config().Lookup.Open(ctx, id)
 	if err == nil {
-		err = r.cfg.Commit.CheckReserve(ctx, a.Group(), id)
+		err = r.config().Commit.CheckReserve(ctx, a.Group(), id)
 	}
 	if err == nil {
 		err = r.deliverNotice(ctx, id, dsn.Compose(report))
 	}
 	if err != nil {
-		r.cfg.Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
+		r.config().Log.Warn("could not store a delivery confirmation", "id", queueID, "err", err)
 	}
 }
 
@@ -179,5 +179,5 @@ func (r *Runner) deliverNotice(ctx context.Context, id mailstore.AccountID, raw 
 	if err != nil {
 		return err
 	}
-	return r.cfg.Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n")}})[0]
+	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n")}})[0]
 }

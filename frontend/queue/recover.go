@@ -29,22 +29,22 @@ func (a *attempt) writeReceipt(o *smtpclient.Outcome) (finished func(error)) {
 	if note.Delivered == 0 {
 		return func(error) {}
 	}
-	slot, err := r.cfg.Receipts.Write(note)
+	slot, err := r.config().Receipts.Write(note)
 	if err != nil {
 		r.logReceiptError(err)
 		return func(error) {}
 	}
-	sync := time.AfterFunc(receiptSyncDelay, func() { r.logReceiptError(r.cfg.Receipts.Sync()) })
+	sync := time.AfterFunc(receiptSyncDelay, func() { r.logReceiptError(r.config().Receipts.Sync()) })
 	return func(err error) {
 		if sync.Stop(); isFinal(err) { // otherwise the node stops, and syncs the file
-			r.logReceiptError(r.cfg.Receipts.Erase(slot))
+			r.logReceiptError(r.config().Receipts.Erase(slot))
 		}
 	}
 }
 
 func (r *Runner) logReceiptError(err error) {
 	if err != nil && r.results.Err() == nil {
-		r.cfg.Log.Error("could not note a delivery on this node's disk; a crash may cause a second copy", "err", err)
+		r.config().Log.Error("could not note a delivery on this node's disk; a crash may cause a second copy", "err", err)
 	}
 }
 
@@ -56,7 +56,7 @@ func isFinal(err error) bool {
 // replayReceipts commits the deliveries that an earlier process has noted. Until then their
 // entries are busy, so that this node neither abandons nor repeats those attempts.
 func (r *Runner) replayReceipts(ctx context.Context) {
-	found, slots := r.cfg.Receipts.Found, map[key][]receipt.Slot{}
+	found, slots := r.config().Receipts.Found, map[key][]receipt.Slot{}
 	for slot, note := range found {
 		k := key{note.Group, note.Entry}
 		slots[k] = append(slots[k], slot)
@@ -76,7 +76,7 @@ func (r *Runner) replayReceipts(ctx context.Context) {
 					case <-time.After(r.afterError(k, err)):
 					}
 				}
-				r.logReceiptError(r.cfg.Receipts.Erase(slot))
+				r.logReceiptError(r.config().Receipts.Erase(slot))
 			}
 			r.endWork(it, len(list), nil)
 		})
@@ -85,10 +85,10 @@ func (r *Runner) replayReceipts(ctx context.Context) {
 
 func (r *Runner) commitReceipt(ctx context.Context, note receipt.Receipt) (err error) {
 	a := &attempt{r: r, key: key{note.Group, note.Entry}, number: note.Attempt}
-	if err := r.cfg.Lookup.Sync(ctx, note.Group); err != nil {
+	if err := r.config().Lookup.Sync(ctx, note.Group); err != nil {
 		return err
 	}
-	if err := a.readEntry(ctx, r.cfg.Lookup.Time(note.Group)); err != nil {
+	if err := a.readEntry(ctx, r.config().Lookup.Time(note.Group)); err != nil {
 		return err
 	}
 	if a.pending = slices.DeleteFunc(a.pending, func(i int) bool { return note.Delivered&(1<<i) == 0 }); len(a.pending) == 0 {
@@ -102,7 +102,7 @@ func (r *Runner) commitReceipt(ctx context.Context, note receipt.Receipt) (err e
 // isOrphan reports whether an idle item has an open attempt of this node. Nothing runs that
 // attempt: the node has restarted, or it never learned that its Begin was committed.
 func (r *Runner) isOrphan(it *item) bool {
-	return it.Sending && it.Node == r.cfg.Self && it.checked != it.Attempts
+	return it.Sending && it.Node == r.config().Self && it.checked != it.Attempts
 }
 
 // checkOpenAttempt deals in the background with the open attempt of a due item, and reports
@@ -116,11 +116,11 @@ func (r *Runner) checkOpenAttempt(ctx context.Context, it *item) bool {
 	it.busy = true
 	r.work.Go(func() {
 		var err error
-		wait := r.cfg.ReplyTimeout / 6000
+		wait := r.config().ReplyTimeout / 6000
 		if own {
-			err = r.cfg.Commit.Abandon(ctx, it.group, it.id, number)
+			err = r.config().Commit.Abandon(ctx, it.group, it.id, number)
 		} else {
-			err, wait = r.cfg.Lookup.Sync(ctx, it.group), r.turnLength()
+			err, wait = r.config().Lookup.Sync(ctx, it.group), r.turnLength()
 		}
 		r.mu.Lock()
 		defer r.mu.Unlock()

@@ -53,7 +53,7 @@ func TestAbandonedAttemptsCountAsLost(t *testing.T) {
 
 func TestRepeatedRestartsLeaveEntryToOthers(t *testing.T) {
 	r := New(Config{Self: cluster.NodeID{1}, ReplyTimeout: 10 * time.Minute})
-	it := &item{Schedule: mailstore.Schedule{Node: r.cfg.Self, Sending: true}}
+	it := &item{Schedule: mailstore.Schedule{Node: r.config().Self, Sending: true}}
 	first := r.turnDelay(it)
 	it.Lost = 1
 	// The others wait one turn, and another before they take over a claim.

@@ -49,10 +49,10 @@ func (r *Runner) wouldVouch(e *lookup.Entry, body *lookup.Body) (bool, error) {
 		for name := range message.NamedDomains(field) {
 			org := lookup.FindOrganization(lookup.RecipientDomain("x@" + name))
 			isOwn := func(hello string) bool { return hello != "" && lookup.FindOrganization(strings.ToLower(hello)) == org }
-			if !isOwn(r.cfg.Host) && !slices.ContainsFunc(r.cfg.HelloNames, isOwn) {
+			if !isOwn(r.config().Host) && !slices.ContainsFunc(r.config().HelloNames, isOwn) {
 				continue
 			}
-			if local, err := r.cfg.Lookup.HasOrganization(org); err != nil || !local {
+			if local, err := r.config().Lookup.HasOrganization(org); err != nil || !local {
 				return err == nil, err
 			}
 		}

@@ -28,13 +28,13 @@ func (r *Runner) findNextHop(ctx context.Context, domain string) *nextHop {
 	routes := *h.routes
 	// A relay for the domain itself must work even if the domain has no DNS.
 	if h.route = route.Find(routes, domain, nil, false); h.route.Relay == "" || h.route.Destination == route.All {
-		if h.dest, h.failure = r.cfg.Client.Resolve(ctx, domain); h.failure == nil {
+		if h.dest, h.failure = r.config().Client.Resolve(ctx, domain); h.failure == nil {
 			hosts, secure := h.dest.BestHosts()
 			h.route = route.Find(routes, domain, hosts, secure)
 		}
 	}
 	if h.route.Relay != "" {
-		h.dest, h.failure = r.cfg.Client.UseRelay(domain, h.route.ClientRelay())
+		h.dest, h.failure = r.config().Client.UseRelay(domain, h.route.ClientRelay())
 	}
 	if h.failure == nil {
 		h.name = h.dest.Key
@@ -56,15 +56,15 @@ func (r *Runner) RoutesChanged() {
 func (r *Runner) syncRoutes() {
 	if r.routesStale.Swap(false) || time.Since(r.routesRead) >= syncEvery {
 		r.routesRead = time.Now()
-		if routes, err := r.cfg.Routes(); err != nil {
-			r.cfg.Log.Error("could not read the routes for outgoing mail", "err", err)
-		} else if !slices.Equal(routes, *r.routes.Load()) {
+		if routes, err := r.config().Routes(); err != nil {
+			r.config().Log.Error("could not read the routes for outgoing mail", "err", err)
+		} else if r.reconfigured.Swap(false) || !slices.Equal(routes, *r.routes.Load()) {
 			r.routes.Store(&routes)
 			r.requeueItems()
 		}
 	}
 	if len(*r.routes.Load()) > 0 {
-		r.up = r.cfg.OthersUp()
+		r.up = r.config().OthersUp()
 	}
 }
 
@@ -81,7 +81,7 @@ func (r *Runner) requeueItems() {
 
 // mayHoldBack reports whether a route can keep mail waiting on this node for a long time.
 func (r *Runner) mayHoldBack(to *route.Route) bool {
-	return to.PerDay > 0 || !to.Via.IsZero() && to.Via != r.cfg.Self
+	return to.PerDay > 0 || !to.Via.IsZero() && to.Via != r.config().Self
 }
 
 // routeDelay returns how long a route keeps this node from starting an attempt.
@@ -99,7 +99,7 @@ func (r *Runner) chargeRate(to *route.Route, now time.Time) {
 	if interval == 0 {
 		return
 	}
-	if to.Via != r.cfg.Self {
+	if to.Via != r.config().Self {
 		interval *= time.Duration(1 + len(r.up))
 	}
 	r.paces[to.Destination] = now.Add(interval)

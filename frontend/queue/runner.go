@@ -77,19 +77,21 @@ const (
 
 // Runner sends queue entries from this node. It is safe for concurrent use.
 type Runner struct {
-	cfg    Config
-	wake   chan struct{}
-	work   sync.WaitGroup
-	health atomic.Pointer[smtpclient.Health]
-	stats  counters
-	start  time.Time // of New, with its monotonic reading
+	cfg     atomic.Pointer[Config]
+	wake    chan struct{}
+	recheck chan struct{} // wakes watchHealth
+	work    sync.WaitGroup
+	health  atomic.Pointer[smtpclient.Health]
+	stats   counters
+	start   time.Time // of New, with its monotonic reading
 
 	// results outlives Run's context, so that a stopping node still records replies.
 	results     context.Context
 	stopResults context.CancelFunc
 
-	routes      atomic.Pointer[[]route.Route]
-	routesStale atomic.Bool
+	routes       atomic.Pointer[[]route.Route]
+	routesStale  atomic.Bool
+	reconfigured atomic.Bool // the client may find other destinations
 	// Only the goroutine of Run uses these two.
 	routesRead time.Time
 	up         []cluster.NodeID // Config.OthersUp, while there are routes
@@ -117,16 +119,31 @@ type Runner struct {
 // New returns a Runner. It does nothing until Run is called.
 func New(cfg Config) *Runner {
 	r := &Runner{
-		cfg: cfg, start: time.Now(), wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
+		recheck: make(chan struct{}, 1), start: time.Now(), wake: make(chan struct{}, 1), lookups: make(chan struct{}, maxLookups),
 		news: map[key]mailstore.Schedule{}, resets: map[cluster.GroupID]bool{}, items: map[key]*item{},
 		ahead: map[cluster.GroupID]int64{}, domains: map[string][]*item{}, dests: map[string]*destination{},
 		active: map[mailstore.AccountID]int{}, paces: map[string]time.Time{}, listed: map[string]Blocklisting{},
 	}
+	r.cfg.Store(&cfg)
 	r.results, r.stopResults = context.WithCancel(context.Background())
 	r.health.Store(&smtpclient.Health{CanSend: true})
 	r.routes.Store(new([]route.Route))
 	return r
 }
+
+// Reconfigure replaces Client, the times and the limits; the other fields must be those of New.
+// Running attempts finish as they began. Entries that wait for a retry keep its time.
+func (r *Runner) Reconfigure(cfg Config) {
+	r.cfg.Store(&cfg)
+	r.reconfigured.Store(true)
+	r.RoutesChanged()
+	select {
+	case r.recheck <- struct{}{}:
+	default:
+	}
+}
+
+func (r *Runner) config() *Config { return r.cfg.Load() }
 
 // Changed receives the changed entries of a group (state.Mail.OnQueue).
 func (r *Runner) Changed(g cluster.GroupID, changed []mailstore.Schedule) {
@@ -160,7 +177,7 @@ func (r *Runner) wakeUp() {
 
 // Outgoing returns the parameters for queueing an account's message on this node.
 func (r *Runner) Outgoing(a mailstore.AccountID, e mailstore.Envelope) *commit.Outgoing {
-	return &commit.Outgoing{Account: a, Envelope: e, Limits: r.cfg.Limits, Node: r.cfg.Self, Pass: !r.health.Load().CanSend}
+	return &commit.Outgoing{Account: a, Envelope: e, Limits: r.config().Limits, Node: r.config().Self, Pass: !r.health.Load().CanSend}
 }
 
 // Run sends mail until ctx ends. It then aborts the attempts that have not sent their
@@ -186,7 +203,7 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 	select {
 	case <-done:
 	case <-timer.C:
-		r.cfg.Log.Warn("stopping before all attempts are recorded; a message may be sent twice if its reply is outstanding, or if this node stays down")
+		r.config().Log.Warn("stopping before all attempts are recorded; a message may be sent twice if its reply is outstanding, or if this node stays down")
 	}
 	r.stopResults()
 }
@@ -196,20 +213,21 @@ func (r *Runner) watchHealth(ctx context.Context) {
 	tick := time.NewTicker(checkEvery)
 	defer tick.Stop()
 	for {
-		h := r.cfg.Client.Check(ctx)
+		h := r.config().Client.Check(ctx)
 		if ctx.Err() != nil {
 			return
 		}
 		before := r.health.Swap(&h)
 		for _, w := range h.Warnings {
 			if !slices.Contains(before.Warnings, w) {
-				r.cfg.Log.Warn("outbound mail: " + w)
+				r.config().Log.Warn("outbound mail: " + w)
 			}
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+		case <-r.recheck:
 		}
 	}
 }
@@ -221,14 +239,14 @@ func (r *Runner) syncItems() {
 	r.news, r.resets = map[key]mailstore.Schedule{}, map[cluster.GroupID]bool{}
 	r.newsMu.Unlock()
 
-	groups := r.cfg.Groups()
+	groups := r.config().Groups()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for g := range resets {
 		delete(r.ahead, g)
 	}
 	for g, ahead := range r.ahead {
-		r.ahead[g] = max(ahead, int64(r.cfg.Lookup.Time(g))-r.readClock())
+		r.ahead[g] = max(ahead, int64(r.config().Lookup.Time(g))-r.readClock())
 	}
 	// A load reads a state that is at least as new as the news, so it comes second.
 	for k, s := range news {
@@ -250,11 +268,11 @@ func (r *Runner) loadGroup(g cluster.GroupID) {
 			r.updateSchedule(k, mailstore.Schedule{Done: true})
 		}
 	}
-	r.ahead[g] = max(0, int64(r.cfg.Lookup.Time(g))-r.readClock())
-	if err := r.cfg.Lookup.Schedules(g, func(s mailstore.Schedule) { r.updateSchedule(key{g, s.ID}, s) }); err != nil {
+	r.ahead[g] = max(0, int64(r.config().Lookup.Time(g))-r.readClock())
+	if err := r.config().Lookup.Schedules(g, func(s mailstore.Schedule) { r.updateSchedule(key{g, s.ID}, s) }); err != nil {
 		delete(r.ahead, g)
 		if !errors.Is(err, cluster.ErrUnavailable) {
-			r.cfg.Log.Error("could not read the outbound queue", "group", g, "err", err)
+			r.config().Log.Error("could not read the outbound queue", "group", g, "err", err)
 		}
 	}
 }
@@ -299,10 +317,10 @@ func (r *Runner) scheduleItem(it *item, wait time.Duration) {
 }
 
 // goesFirst reports whether this node goes first for an item.
-func (r *Runner) goesFirst(it *item) bool { return it.Node == r.cfg.Self && it.Passes == 0 }
+func (r *Runner) goesFirst(it *item) bool { return it.Node == r.config().Self && it.Passes == 0 }
 
 // turnLength returns how long a node has an entry to itself.
-func (r *Runner) turnLength() time.Duration { return r.cfg.ReplyTimeout / 60 }
+func (r *Runner) turnLength() time.Duration { return r.config().ReplyTimeout / 60 }
 
 // turnDelay returns how long after the due time this node waits for the others. The same
 // node retries, because greylisting goes by its address.
@@ -310,12 +328,12 @@ func (r *Runner) turnDelay(it *item) time.Duration {
 	grace := r.turnLength()
 	jitter := rand.N(grace/10 + 1)
 	switch {
-	case it.Sending && it.Lost > 0 && it.Node == r.cfg.Self:
+	case it.Sending && it.Lost > 0 && it.Node == r.config().Self:
 		// This node may restart again and again, and a third lost attempt would hold the entry.
 		return grace * 5 / 2
 	case !r.health.Load().CanSend && it.Passes == 0:
 		return 3*grace + jitter
-	case !r.health.Load().CanSend, it.Passes > 0 && it.Node == r.cfg.Self:
+	case !r.health.Load().CanSend, it.Passes > 0 && it.Node == r.config().Self:
 		return grace + jitter
 	case r.goesFirst(it):
 		return 0
@@ -356,7 +374,7 @@ func (r *Runner) resolveDestination(ctx context.Context, it *item) {
 	if it.domain == "" {
 		// Opening an entry may wait for the directory.
 		r.mu.Unlock()
-		e, err := r.cfg.Lookup.Entry(ctx, it.group, it.id)
+		e, err := r.config().Lookup.Entry(ctx, it.group, it.id)
 		r.mu.Lock()
 		if err != nil {
 			r.releaseItem(it, r.afterError(it.key, err))
@@ -404,9 +422,9 @@ func (r *Runner) setDeadline(it *item) {
 	if it.dest.isPaused(time.Now()) {
 		it.hop = nil // the next probe needs a fresh answer
 	}
-	age := r.cfg.Lifetime
-	if !it.Noticed && r.cfg.DelayNotice > 0 {
-		age = min(age, r.cfg.DelayNotice)
+	age := r.config().Lifetime
+	if !it.Noticed && r.config().DelayNotice > 0 {
+		age = min(age, r.config().DelayNotice)
 	}
 	at := r.toLocalTime(it.group, it.Since()).Add(age + r.turnDelay(it))
 	// A retry is due at the deadline itself, and the rate may well have room for it.
@@ -425,7 +443,7 @@ func (r *Runner) releaseItem(it *item, wait time.Duration) {
 // endWork makes an item idle after n attempts on it, whose last one ended with err.
 func (r *Runner) endWork(it *item, n int, err error) {
 	// The wait lets the news of the attempt arrive before the item is planned again.
-	wait := r.cfg.ReplyTimeout / 6000
+	wait := r.config().ReplyTimeout / 6000
 	if err != nil {
 		wait = r.afterError(it.key, err)
 	}
@@ -441,11 +459,11 @@ func (r *Runner) endWork(it *item, n int, err error) {
 func (r *Runner) afterError(k key, err error) time.Duration {
 	for _, expected := range []error{lookup.ErrNoEntry, mailstore.ErrConflict, cluster.ErrUnavailable, cluster.ErrStopped, context.Canceled} {
 		if errors.Is(err, expected) {
-			return r.cfg.ReplyTimeout / 600
+			return r.config().ReplyTimeout / 600
 		}
 	}
-	r.cfg.Log.Error("could not process an entry of the outbound queue", "entry", k.id, "err", err)
-	return r.cfg.ReplyTimeout / 10
+	r.config().Log.Error("could not process an entry of the outbound queue", "entry", k.id, "err", err)
+	return r.config().ReplyTimeout / 10
 }
 
 // startAttempts starts attempts, one destination after the other, and returns the time until
@@ -459,7 +477,7 @@ func (r *Runner) startAttempts(ctx context.Context) time.Duration {
 			case d.isPaused(now):
 				next = min(next, d.until.Sub(now))
 			case len(d.lanes) == 0:
-				if d.active == 0 && now.Sub(d.used) > r.cfg.Retry[0] {
+				if d.active == 0 && now.Sub(d.used) > r.config().Retry[0] {
 					delete(r.dests, name)
 				}
 			case r.routeDelay(&d.route, now) > 0:

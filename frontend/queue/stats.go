@@ -97,8 +97,8 @@ func (r *Runner) recordBlocklisting(a *attempt, o *smtpclient.Outcome) {
 			return
 		}
 		if !known {
-			r.cfg.Log.Warn("outbound mail: a server refuses this node's address as blocklisted; altmail cluster status says what helps",
-				r.cfg.MailLog.Host("relay", result.Remote), "status", result.Code, "id", a.key.id.QueueID())
+			r.config().Log.Warn("outbound mail: a server refuses this node's address as blocklisted; altmail cluster status says what helps",
+				r.config().MailLog.Host("relay", result.Remote), "status", result.Code, "id", a.key.id.QueueID())
 		}
 		r.listed[a.dest.name] = Blocklisting{result.Remote, a.domain, mailAddress.ReplaceAllString(result.Reply, "..."), time.Now()}
 		return

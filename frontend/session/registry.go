@@ -54,13 +54,13 @@ type Registry struct {
 	// Fair divides the node's time among the accounts.
 	Fair *fairshare.Scheduler
 
-	limits  Limits
 	log     *slog.Logger
 	closing chan struct{}
 	done    sync.WaitGroup
 	kicks   atomic.Uint64 // calls of Kick
 
 	mu        sync.Mutex
+	limits    Limits
 	closed    bool
 	listeners map[net.Listener]struct{}
 	conns     map[uint64]*Conn
@@ -78,6 +78,13 @@ func New(limits Limits, log *slog.Logger) *Registry {
 	}
 	r.Fair = fairshare.New(runtime.GOMAXPROCS(0), r.closing, log)
 	return r
+}
+
+// SetLimits replaces the limits. It ends no connection.
+func (r *Registry) SetLimits(limits Limits) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.limits = limits
 }
 
 // Protocol handles the connections of one listener.

@@ -17,7 +17,7 @@ var errAuthor = newReply(550, 5, 7, 1, "message must have exactly one From field
 // checkAuthentication sets tx.auth for a message from another server. It must precede every
 // change to the header, because a signature may cover the fields that are removed.
 func (s *session) checkAuthentication(tx *transaction, raw []byte) *gosmtp.SMTPError {
-	cfg := &s.srv.cfg
+	cfg := tx.cfg
 	client, ok := s.link.remote.(*net.TCPAddr)
 	if cfg.Policy == nil || cfg.Role != MX || !ok {
 		return nil
@@ -48,11 +48,11 @@ const maxSample = 256 << 10
 func (s *session) checkUnconfirmed(tx *transaction, e mailauth.Envelope, raw []byte) {
 	srv := s.srv
 	if slices.ContainsFunc(tx.to, func(r rcpt) bool { return r.maySendOn() }) {
-		tx.unconfirmed = new(srv.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw))
+		tx.unconfirmed = new(tx.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw))
 		tx.impostor = tx.unconfirmed.IsDisowned()
 	} else if len(raw) <= maxSample && e.ReceivedBody == nil && srv.samples.Allow() {
 		raw = slices.Clone(raw)
-		srv.wg.Go(func() { srv.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw) })
+		srv.wg.Go(func() { tx.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw) })
 	}
 }
 
@@ -73,7 +73,7 @@ func (s *session) authResultsField(tx *transaction, unproven string) string {
 	field := "Authentication-Results: " + unproven
 	switch {
 	case tx.auth.Ran():
-		field = tx.auth.Field(s.srv.cfg.ServiceName)
+		field = tx.auth.Field(tx.cfg.ServiceName)
 	case unproven == "":
 		return ""
 	}
@@ -86,7 +86,7 @@ func (s *session) authResultsField(tx *transaction, unproven string) string {
 // recordForDMARC passes the fate of a checked message to the DMARC reports. A deferred message
 // counts when it returns.
 func (s *session) recordForDMARC(tx *transaction, errs []error, refusal error) {
-	observe := s.srv.cfg.Observe
+	observe := tx.cfg.Observe
 	if observe == nil || !tx.auth.WantsReport() {
 		return
 	}

@@ -18,6 +18,7 @@ const (
 // intake collects one message in memory, which is charged as the bytes arrive.
 type intake struct {
 	srv       *Server
+	limit     int64 // the size of the largest message
 	sender    membudget.Sender
 	announced int64  // by SIZE; 0 if unknown
 	buf       []byte // slack, then the message
@@ -27,9 +28,9 @@ type intake struct {
 
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
-func (s *session) newIntake(announced int64) *intake {
-	t := &intake{srv: s.srv, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
-	switch s.srv.cfg.Role {
+func (s *session) newIntake(tx *transaction, announced int64) *intake {
+	t := &intake{srv: s.srv, limit: tx.cfg.MaxMessage, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
+	switch s.srv.config().Role {
 	case MX:
 		t.sender = membudget.Sender{Class: membudget.Stranger, Network: s.link.origin.network}
 	case Submission:
@@ -40,16 +41,15 @@ func (s *session) newIntake(announced int64) *intake {
 
 // grow makes the buffer large enough for a message of need bytes.
 func (t *intake) grow(need int64) error {
-	cfg := &t.srv.cfg
-	if need > cfg.MaxMessage {
+	if need > t.limit {
 		return errTooBig
 	}
 	size := max(need, 2*t.reserved-slack, firstBufferSize)
 	if need <= t.announced {
 		size = membudget.BufferSize(need, t.announced)
 	}
-	size = min(size, cfg.MaxMessage) + slack
-	if !cfg.Memory.Take(t.srv.ctx, t.sender, t.reserved, size-t.reserved, 0) {
+	size = min(size, t.limit) + slack
+	if !t.srv.config().Memory.Take(t.srv.ctx, t.sender, t.reserved, size-t.reserved, 0) {
 		return errNoMemory
 	}
 	t.reserved = size
@@ -92,7 +92,7 @@ func (t *intake) Write(p []byte) (int, error) {
 
 // drop releases the memory. The message must not be used afterwards.
 func (t *intake) drop() {
-	t.srv.cfg.Memory.Release(t.sender, t.reserved)
+	t.srv.config().Memory.Release(t.sender, t.reserved)
 	t.reserved = 0
 	t.recycle()
 }

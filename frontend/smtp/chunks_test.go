@@ -103,7 +103,7 @@ func FuzzRepairLineEnds(f *testing.F) {
 	f.Add([]byte("A: b\r\r\n\r c\n\nx\ry\r"))
 	srv, _ := start(f, &world{}, LMTP, nil)
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		in := (&session{srv: srv}).newIntake(0)
+		in := (&session{srv: srv}).newIntake(&transaction{cfg: srv.config()}, 0)
 		defer in.drop()
 		if _, err := in.repairLineEnds(raw); err != nil {
 			t.Fatal(err)

@@ -169,6 +169,8 @@ type Config struct {
 
 	// now is the clock of trace headers, for tests.
 	now func() time.Time
+	// limiter applies Rates.
+	limiter *limiter
 }
 
 func (c Config) withDefaults() (Config, error) {
@@ -208,6 +210,7 @@ func (c Config) withDefaults() (Config, error) {
 		c.TLS = c.TLS.Clone()
 		c.TLS.SessionTicketsDisabled = true
 	}
+	c.limiter = &limiter{Rates: c.Rates, clients: map[string]usage{}}
 	if c.now == nil {
 		c.now = time.Now
 	}

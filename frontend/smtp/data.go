@@ -30,7 +30,7 @@ func (l *link) readChunk(p []byte) (int, error) {
 
 // dataDeadline returns when more of the current message must have arrived.
 func (l *link) dataDeadline() time.Time {
-	return l.pace.Deadline(time.Now(), l.took, l.srv.cfg.MinRate, l.srv.cfg.DataTimeout)
+	return l.pace.Deadline(time.Now(), l.took, l.srv.config().MinRate, l.srv.config().DataTimeout)
 }
 
 // tooSlow ends a connection that missed dataDeadline.
@@ -125,7 +125,7 @@ func (l *link) readData(w io.Writer) error {
 			l.pending = append(l.pending[:0], ".\r\n"...) // the end, for the engine
 			return nil
 		}
-		if l.took > l.srv.cfg.MaxMessage+maxDrain {
+		if l.took > l.srv.config().MaxMessage+maxDrain {
 			l.bye(552, "5.3.4 message is far too big")
 			return errCut
 		}

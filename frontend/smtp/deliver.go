@@ -14,8 +14,8 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		account mailstore.AccountID
 		mailbox string
 	}
-	id, now := queueID(op), s.srv.cfg.now()
-	if out := s.srv.cfg.Outbound; out != nil {
+	id, now := queueID(op), s.srv.config().now()
+	if out := s.srv.config().Outbound; out != nil {
 		tx.forward = &forward.Message{Raw: m.Raw, Removed: tx.removed, UTF8: tx.utf8, Auth: &tx.auth, Vouched: tx.vouched, Sign: out.Keys.Sign}
 		if tx.unconfirmed != nil {
 			tx.forward.Auth = tx.unconfirmed
@@ -68,9 +68,9 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		stored = stored || errs[i] == nil
 		switch answer := deliverReply(errs[i]); {
 		case answer == errLocal:
-			s.srv.cfg.Log.Error("smtp: delivery failed", "id", id, "err", errs[i])
+			s.srv.config().Log.Error("smtp: delivery failed", "id", id, "err", errs[i])
 		case answer != nil && answer.Code/100 == 4:
-			s.srv.cfg.Log.Info("smtp: delivery deferred", "id", id, "err", errs[i])
+			s.srv.config().Log.Info("smtp: delivery deferred", "id", id, "err", errs[i])
 		}
 	}
 	s.logDelivery(tx, id, len(m.Raw), stored, errs)

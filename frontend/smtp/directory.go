@@ -211,8 +211,8 @@ func (s *Server) refreshDirectory() {
 	}
 	s.wg.Go(func() {
 		defer s.refreshing.Store(false)
-		if err := s.cfg.Directory.Refresh(s.ctx); err != nil {
-			s.cfg.Log.Debug("smtp: could not refresh the directory", "err", err) // RCPT tries again
+		if err := s.config().Directory.Refresh(s.ctx); err != nil {
+			s.config().Log.Debug("smtp: could not refresh the directory", "err", err) // RCPT tries again
 		}
 	})
 }

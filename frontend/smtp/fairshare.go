@@ -23,7 +23,7 @@ var errBusyRecipient = newReply(450, 4, 2, 1, "the recipient's mail filter is ov
 // admitDelivery delays or defers a recipient at RCPT, where the message holds no memory yet
 // and the other recipients can go on without it.
 func (s *session) admitDelivery(tx *transaction, r *rcpt) error {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	if slices.ContainsFunc(tx.to, func(other rcpt) bool { return other.Account == r.Account }) {
 		return nil
 	}
@@ -41,10 +41,10 @@ func (s *session) admitDelivery(tx *transaction, r *rcpt) error {
 // chargeSender makes an account pay for a submitted message as for an IMAP command. The
 // caller calls done after the delivery.
 func (s *session) chargeSender(tx *transaction, m *commit.Message) (done func()) {
-	if s.srv.cfg.Fair == nil || s.user == nil {
+	if s.srv.config().Fair == nil || s.user == nil {
 		return func() {}
 	}
-	c := s.srv.cfg.Fair.Join(s.user.Account)
+	c := s.srv.config().Fair.Join(s.user.Account)
 	c.Begin(s.srv.ctx, cpuPerMessage+time.Duration(len(m.Raw))*cpuPerByte, len(tx.to))
 	return func() {
 		c.End()

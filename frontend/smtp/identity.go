@@ -40,7 +40,7 @@ func (c *identity) spendCheck(n int) bool {
 
 // localDomain returns the canonical form of a local domain, or "" for any other name.
 func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
-	cfg := &c.s.srv.cfg
+	cfg := c.s.srv.config()
 	domain, err := lookup.CleanDomain(name)
 	if err != nil || cfg.LocalDomain == nil {
 		return "", nil // a malformed domain is not local
@@ -53,7 +53,7 @@ func (c *identity) localDomain(name string) (string, *gosmtp.SMTPError) {
 
 // checkOriginator checks a From, Sender, Resent-From or Resent-Sender field from another server.
 func (c *identity) checkOriginator(name string, value []byte) *gosmtp.SMTPError {
-	switch role := c.s.srv.cfg.Role; {
+	switch role := c.s.srv.config().Role; {
 	case role == MX && name == "from":
 		if answer := c.findLocal(value); answer != nil {
 			return answer
@@ -121,7 +121,7 @@ func (c *identity) findImpostor(value []byte) *gosmtp.SMTPError {
 		}
 		if err == nil && !c.tx.impostor {
 			if c.tx.impostor, err = c.wouldAlign(domain); err != nil {
-				return routeReply(c.s.srv.cfg.Role, err)
+				return routeReply(c.s.srv.config().Role, err)
 			}
 		}
 	}
@@ -144,7 +144,7 @@ func (c *identity) findParent(name string) (string, *gosmtp.SMTPError) {
 // that is not local. Relaxed alignment covers the parents and siblings of the return path's
 // domain, and for a bounce those of the host name (RFC 9989 section 4.4).
 func (c *identity) wouldAlign(domain string) (bool, error) {
-	cfg, org := &c.s.srv.cfg, lookup.FindOrganization(domain)
+	cfg, org := c.s.srv.config(), lookup.FindOrganization(domain)
 	if cfg.Outbound == nil {
 		return false, nil
 	}
@@ -180,7 +180,7 @@ func (c *identity) checkOwnership(local, domain string) *gosmtp.SMTPError {
 	if !c.spendCheck(0) {
 		return errIdentities
 	}
-	cfg := &c.s.srv.cfg
+	cfg := c.s.srv.config()
 	ctx, cancel := context.WithTimeout(c.s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
 	own, err := cfg.Directory.Owns(ctx, c.s.user.Account, local+"@"+domain)
@@ -243,7 +243,7 @@ func serviceName(v []byte) string {
 // forgedResults reports whether an Authentication-Results field claims to come from
 // this cluster and must be removed (RFC 8601 section 5).
 func (c *identity) forgedResults(value []byte) (bool, *gosmtp.SMTPError) {
-	cfg := &c.s.srv.cfg
+	cfg := c.s.srv.config()
 	if cfg.Role == LMTP {
 		return false, nil
 	}

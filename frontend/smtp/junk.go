@@ -15,7 +15,7 @@ import (
 // recipients for whom the message is junk have their Junk mailbox as target and forward
 // nothing, and the queue holds it for the others.
 func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosmtp.SMTPError {
-	cfg := &s.srv.cfg
+	cfg := tx.cfg
 	if cfg.Junk == nil {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosm
 }
 
 func (s *session) quarantine(tx *transaction, id string, reasons []junk.Reason) (err error) {
-	cfg := &s.srv.cfg
+	cfg := tx.cfg
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
 	tx.quarantined = true

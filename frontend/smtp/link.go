@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -92,7 +93,7 @@ type view struct {
 
 func newLink(s *Server, nc net.Conn, ip string) *link {
 	l := &link{srv: s, raw: nc, nc: nc, remote: nc.RemoteAddr(), ip: ip, began: time.Now(), first: true}
-	l.view, l.origin = &view{l: l}, s.cfg.Rates.clientOrigin(l.remote)
+	l.view, l.origin = &view{l: l}, s.config().Rates.clientOrigin(l.remote)
 	return l
 }
 
@@ -131,7 +132,7 @@ func (l *link) close() {
 	l.mu.Unlock()
 	if !done {
 		if err := nc.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
-			l.srv.cfg.Log.Debug("smtp: close", "err", err)
+			l.srv.config().Log.Debug("smtp: close", "err", err)
 		}
 		l.srv.removeLink(l)
 	}
@@ -215,12 +216,14 @@ func (l *link) queueLine(v *view, line []byte) {
 		line = []byte("501 5.5.2 not base64\r\n")
 	case l.verb == "EHLO" || l.verb == "LHLO":
 		if keyword := bytes.TrimRight(line[min(4, len(line)):], "\r\n"); string(keyword) == "SIZE" {
-			line = append(append(append([]byte{}, line[:4]...), "SIZE "...), strconv.FormatInt(l.srv.cfg.MaxMessage, 10)...)
+			line = append(append(append([]byte{}, line[:4]...), "SIZE "...), strconv.FormatInt(l.srv.config().MaxMessage, 10)...)
 			line = append(line, '\r', '\n')
+		} else if bytes.HasPrefix(keyword, []byte("LIMITS ")) {
+			line = fmt.Appendf(nil, "%sLIMITS RCPTMAX=%d\r\n", line[:4], l.srv.config().MaxRecipients)
 		}
 	}
 	l.out = append(l.out, line...)
-	if first && !last && l.verb == "EHLO" && l.srv.cfg.TLS != nil && l.tls == nil {
+	if first && !last && l.verb == "EHLO" && l.srv.config().TLS != nil && l.tls == nil {
 		l.out = append(l.out, "250-STARTTLS\r\n"...)
 	}
 	if first && !last && l.verb == "EHLO" && l.srv.engine.EnableREQUIRETLS && l.tls != nil {
@@ -238,7 +241,7 @@ func (l *link) flush() {
 	if len(out) == 0 || closed {
 		return
 	}
-	err := nc.SetWriteDeadline(time.Now().Add(l.srv.cfg.WriteTimeout))
+	err := nc.SetWriteDeadline(time.Now().Add(l.srv.config().WriteTimeout))
 	if err == nil {
 		_, err = nc.Write(out)
 	}
@@ -414,7 +417,7 @@ func (l *link) dispatchCommand(v *view, line []byte) (bool, error) {
 		if i := bytes.IndexByte(line, '<'); i >= 0 && len(line) >= i+len(bare) &&
 			strings.EqualFold(string(line[i:i+len(bare)]), bare) {
 			whole := append(append([]byte{}, line[:i]...), bare[:len(bare)-1]+"@"...)
-			whole = append(whole, l.srv.cfg.PostmasterDomain...)
+			whole = append(whole, l.srv.config().PostmasterDomain...)
 			line = append(whole, line[i+len(bare)-1:]...)
 		}
 	case "HELO", "EHLO", "LHLO":
@@ -423,7 +426,7 @@ func (l *link) dispatchCommand(v *view, line []byte) (bool, error) {
 		// If the engine agrees, it calls the session, which calls readData.
 		l.mode = modeData
 	}
-	if l.srv.cfg.Role == Submission {
+	if l.srv.config().Role == Submission {
 		line = completePath(line)
 	}
 	l.setEngineInput(verb, line)
@@ -447,7 +450,7 @@ func chunkSize(line []byte) (int64, bool) {
 // nil. A bare LF also ends a command: a person may type one, and it is harmless here,
 // unlike at the end of data.
 func (l *link) readLine(response bool) ([]byte, error) {
-	deadline := time.Now().Add(l.srv.cfg.CommandTimeout)
+	deadline := time.Now().Add(l.srv.config().CommandTimeout)
 	if l.receiving.Load() {
 		deadline = l.dataDeadline() // other commands between chunks earn no time
 	}
@@ -520,7 +523,7 @@ func (l *link) drain() {
 	if idle {
 		// fillBuffer checks draining after idle is set and before it reads.
 		if err := l.raw.SetReadDeadline(time.Unix(1, 0)); err != nil {
-			l.srv.cfg.Log.Debug("smtp: drain", "err", err)
+			l.srv.config().Log.Debug("smtp: drain", "err", err)
 		}
 	}
 }
@@ -528,7 +531,7 @@ func (l *link) drain() {
 // startTLS performs the handshake and starts a new session, because RFC 3207 section
 // 4.2 requires discarding all earlier state.
 func (l *link) startTLS(v *view) error {
-	if l.srv.cfg.TLS == nil || l.tls != nil {
+	if l.srv.config().TLS == nil || l.tls != nil {
 		_, err := l.refuseCommand(502, "5.5.1 STARTTLS is not available")
 		return err
 	}
@@ -556,8 +559,8 @@ func (l *link) startTLS(v *view) error {
 
 // handshake puts TLS over the connection.
 func (l *link) handshake() error {
-	t := tls.Server(l.raw, l.srv.cfg.TLS)
-	if err := l.raw.SetDeadline(time.Now().Add(l.srv.cfg.HandshakeTimeout)); err != nil {
+	t := tls.Server(l.raw, l.srv.config().TLS)
+	if err := l.raw.SetDeadline(time.Now().Add(l.srv.config().HandshakeTimeout)); err != nil {
 		return err
 	}
 	if err := t.Handshake(); err != nil {

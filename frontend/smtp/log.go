@@ -14,7 +14,7 @@ import (
 // logRefused writes the mail log line for a negative reply. The id and the recipient
 // may be empty. The text of the reply must not contain an address.
 func (s *session) logRefused(id, from, to string, answer error) {
-	log := s.srv.cfg.MailLog
+	log := s.srv.config().MailLog
 	r := errLocal
 	errors.As(answer, &r)
 	var message, recipient slog.Attr
@@ -24,7 +24,7 @@ func (s *session) logRefused(id, from, to string, answer error) {
 	if to != "" {
 		recipient = log.Address("to", to)
 	}
-	log.Line("mail refused", maillog.Remote(s.link.remote), slog.String("service", s.srv.cfg.Role.String()),
+	log.Line("mail refused", maillog.Remote(s.link.remote), slog.String("service", s.srv.config().Role.String()),
 		message, s.logUser(), log.Address("from", from), recipient, slog.String("reply", replyText(r)))
 }
 
@@ -36,18 +36,18 @@ func (s *session) logUser() slog.Attr {
 	if s.user == nil {
 		return slog.Attr{}
 	}
-	return s.srv.cfg.MailLog.Address("user", s.user.Address)
+	return s.srv.config().MailLog.Address("user", s.user.Address)
 }
 
 // logDelivery writes one line for a stored message and one for each recipient.
 func (s *session) logDelivery(tx *transaction, id string, size int, stored bool, errs []error) {
-	log := s.srv.cfg.MailLog
+	log := s.srv.config().MailLog
 	if stored {
 		var marked slog.Attr
 		if tx.marked {
 			marked = slog.String("marked", "unauthenticated-local-from")
 		}
-		log.Line("mail accepted", maillog.Remote(s.link.remote), slog.String("service", s.srv.cfg.Role.String()),
+		log.Line("mail accepted", maillog.Remote(s.link.remote), slog.String("service", s.srv.config().Role.String()),
 			slog.String("id", id), s.logUser(), log.Address("from", tx.from), slog.Int("size", size), tx.auth.Attr(), marked)
 	}
 	for i, err := range errs {

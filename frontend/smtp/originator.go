@@ -85,7 +85,7 @@ func (c *identity) isSystemAddress(root bool, domain string) (bool, *gosmtp.SMTP
 // isOurs reports whether this cluster's SPF records or DKIM keys could authenticate a name: a
 // local domain or a node's name, or a subdomain, parent or sibling (RFC 9989 section 4.4).
 func (c *identity) isOurs(name string) (bool, *gosmtp.SMTPError) {
-	cfg := &c.s.srv.cfg
+	cfg := c.s.srv.config()
 	if local, answer := c.findParent(name); local != "" || answer != nil {
 		return local != "", answer
 	}
@@ -211,7 +211,7 @@ func isOneDomain(value []byte) bool {
 // checkOutside requires that no reader can find a domain of this cluster in a field. For From,
 // the failed ownership check has brought the directory up to date (H8).
 func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
-	if c.s.srv.cfg.Outbound == nil {
+	if c.s.srv.config().Outbound == nil {
 		return errHeaderNotOwn // related domains are unknown
 	}
 	names := slices.Collect(func(yield func(string) bool) {
@@ -242,7 +242,7 @@ func (c *identity) checkOutside(value []byte) *gosmtp.SMTPError {
 // judgeOutsideAuthor makes a submitted message junk for its local recipients if its author's
 // domain disowns it, as it would be from any other server. raw is the message as it arrived.
 func (s *session) judgeOutsideAuthor(tx *transaction, raw []byte, id string) *gosmtp.SMTPError {
-	cfg := &s.srv.cfg
+	cfg := tx.cfg
 	local := tx.diverted || slices.ContainsFunc(tx.to, func(r rcpt) bool { return !r.outside })
 	if !tx.outsideAuthor || cfg.Authors == nil || !local || !cfg.Authors.Disowns(s.srv.ctx, raw) {
 		return nil

@@ -49,7 +49,7 @@ var (
 
 // isRemote reports whether a submitted recipient belongs to another provider.
 func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) (bool, error) {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	if cfg.Role != Submission || cfg.Outbound == nil || strings.EqualFold(domain, cfg.Hostname) {
 		return false, nil
 	}
@@ -71,7 +71,7 @@ func (s *session) isRemote(ctx context.Context, tx *transaction, domain string) 
 
 // routeRecipient resolves a local recipient and the targets that it forwards to.
 func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, local, domain string) (err error) {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	out, size := cfg.Outbound, max(tx.size-sizeTolerance, 0)
 	if out != nil && (tx.from == "" || cfg.Role != Submission) {
 		// A bounce of a forwarded message goes to the account that forwarded it.
@@ -111,7 +111,7 @@ func (tx *transaction) hasRemoteCopy() bool {
 
 // signMessage returns a submitted message in its final form, with its DKIM signatures.
 func (s *session) signMessage(tx *transaction, raw []byte, id string) ([]byte, *gosmtp.SMTPError) {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	raw, facts, err := sign.Prepare(raw, sign.Options{Domain: cfg.Hostname, From: s.ownAddress(tx), Now: cfg.now(), KeepSigned: tx.outsideAuthor})
 	switch {
 	case errors.Is(err, sign.ErrLongLine):
@@ -181,7 +181,7 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 	if first == nil {
 		return nil
 	}
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	mark := first.owner.LoopMark()
 	// The account's script gets one share of the remaining copies.
 	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
@@ -210,14 +210,14 @@ func quoteAddress(address string) string {
 }
 
 func (s *session) logNotForwarded(id string, a mailstore.AccountID, reason string) {
-	log := s.srv.cfg.MailLog
+	log := s.srv.config().MailLog
 	log.Line("mail not forwarded", slog.String("id", id), log.Account(a), slog.String("reason", reason))
 }
 
 // storeAndQueue delivers a message to local recipients and queues it for the others. It returns
 // the local recipients' results, or one error for all recipients.
 func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transaction, to []commit.Recipient) ([]error, error) {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	outside := tx.listOutside()
 	if outside == nil {
 		return cfg.Deliverer.Deliver(s.srv.ctx, op, m, to), nil
@@ -266,7 +266,7 @@ func (s *session) sendSuccessDSN(tx *transaction, m *commit.Message, id string, 
 		}
 	}
 	if e.To != nil && e.From != "" {
-		s.srv.cfg.Outbound.Runner.Confirm(s.srv.ctx, s.user.Account, id, e, m.Raw[:m.HeaderLen])
+		s.srv.config().Outbound.Runner.Confirm(s.srv.ctx, s.user.Account, id, e, m.Raw[:m.HeaderLen])
 	}
 }
 

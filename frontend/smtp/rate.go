@@ -138,7 +138,7 @@ func (l *limiter) evictClient() {
 // applyRateLimits applies the rate limits before a recipient is looked up. Known recipients
 // are delayed too; otherwise a quick answer would reveal them.
 func (s *session) applyRateLimits() error {
-	delay, err := s.srv.limiter.checkRates(s.link.origin, time.Now())
+	delay, err := s.srv.config().limiter.checkRates(s.link.origin, time.Now())
 	if delay > 0 {
 		s.srv.stats.delayed.Add(1)
 		s.link.flush() // a client that pipelines must not wait for all delays at once
@@ -147,7 +147,7 @@ func (s *session) applyRateLimits() error {
 		case <-s.srv.ctx.Done():
 			return errQuorum
 		}
-		_, err = s.srv.limiter.checkRates(s.link.origin, time.Now())
+		_, err = s.srv.config().limiter.checkRates(s.link.origin, time.Now())
 	}
 	if err != nil {
 		s.srv.stats.limited.Add(1)

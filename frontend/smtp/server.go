@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"net"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,11 +22,10 @@ var ErrClosed = errors.New("server is shut down")
 
 // Server serves one role on any number of listeners.
 type Server struct {
-	cfg        Config
+	cfg        atomic.Pointer[Config]
 	engine     *gosmtp.Server
 	views      *viewListener
 	stats      counters
-	limiter    limiter
 	refreshing atomic.Bool   // see refreshDirectory
 	samples    *rate.Limiter // see checkUnconfirmed
 
@@ -76,8 +77,6 @@ func New(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{
-		cfg:       cfg,
-		limiter:   limiter{Rates: cfg.Rates, clients: map[string]usage{}},
 		samples:   rate.NewLimiter(rate.Every(10*time.Second), 20),
 		views:     &viewListener{views: make(chan *view), done: make(chan struct{})},
 		listeners: map[net.Listener]struct{}{},
@@ -85,11 +84,12 @@ func New(cfg Config) (*Server, error) {
 		perIP:     map[string]int{},
 		empty:     make(chan struct{}),
 	}
+	s.cfg.Store(&cfg)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	e := gosmtp.NewServer(gosmtp.BackendFunc(s.newSession))
 	e.LMTP = cfg.Role == LMTP
 	e.Domain = cfg.Hostname
-	e.MaxRecipients = cfg.MaxRecipients
+	e.MaxRecipients = math.MaxInt32 // the session counts, and the link announces the real limit
 	// The link handles TLS, line limits, sizes and timeouts. The session decides whether
 	// plaintext AUTH is allowed.
 	e.MaxLineLength = 0
@@ -110,6 +110,22 @@ func New(cfg Config) (*Server, error) {
 	})
 	return s, nil
 }
+
+// Reconfigure replaces the configuration. A transaction keeps the one that it began with.
+// Role, Hostname, Outbound and Memory must be those of New.
+func (s *Server) Reconfigure(cfg Config) error {
+	cfg, err := cfg.withDefaults()
+	if err != nil {
+		return err
+	}
+	if old := s.config(); reflect.DeepEqual(old.Rates, cfg.Rates) {
+		cfg.limiter = old.limiter
+	}
+	s.cfg.Store(&cfg)
+	return nil
+}
+
+func (s *Server) config() *Config { return s.cfg.Load() }
 
 // engineLog receives the engine's panic reports. It logs the stack but no address.
 type engineLog struct{ log *slog.Logger }
@@ -190,7 +206,7 @@ func (s *Server) Serve(ln net.Listener) error {
 			return err
 		}
 		// Probably out of file descriptors, until other connections end.
-		s.cfg.Log.Warn("smtp: accept", "err", err)
+		s.config().Log.Warn("smtp: accept", "err", err)
 		select {
 		case <-time.After(pause):
 			pause = min(2*pause, time.Second)
@@ -203,7 +219,7 @@ func (s *Server) Serve(ln net.Listener) error {
 // acceptConn admits a connection within the limits.
 func (s *Server) acceptConn(nc net.Conn) {
 	ip := ""
-	if t, ok := nc.RemoteAddr().(*net.TCPAddr); ok && s.cfg.Role != LMTP {
+	if t, ok := nc.RemoteAddr().(*net.TCPAddr); ok && s.config().Role != LMTP {
 		ip = clientNetwork(t.IP)
 	}
 	l := newLink(s, nc, ip)
@@ -212,9 +228,9 @@ func (s *Server) acceptConn(nc net.Conn) {
 	switch {
 	case s.down:
 		why = "421 4.3.2 shutting down\r\n"
-	case len(s.links) >= s.cfg.MaxConns:
+	case len(s.links) >= s.config().MaxConns:
 		why = "421 4.3.2 too many connections\r\n"
-	case ip != "" && s.perIP[ip] >= s.cfg.MaxConnsPerIP:
+	case ip != "" && s.perIP[ip] >= s.config().MaxConnsPerIP:
 		why = "421 4.7.0 too many connections from your address\r\n"
 	default:
 		s.links[l] = struct{}{}
@@ -226,13 +242,13 @@ func (s *Server) acceptConn(nc net.Conn) {
 	s.mu.Unlock()
 	if why != "" {
 		s.stats.rejected.Add(1)
-		rejectConn(nc, why, s.cfg.Implicit)
+		rejectConn(nc, why, s.config().Implicit)
 		return
 	}
 	s.stats.accepted.Add(1)
 	go func() {
 		defer s.wg.Done()
-		if s.cfg.Implicit {
+		if s.config().Implicit {
 			if err := l.handshake(); err != nil {
 				l.close()
 				return
@@ -292,7 +308,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.down = true
 	for ln := range s.listeners {
 		if err := ln.Close(); err != nil && !errors.Is(err, net.ErrClosed) {
-			s.cfg.Log.Warn("smtp: close listener", "err", err)
+			s.config().Log.Warn("smtp: close listener", "err", err)
 		}
 	}
 	for l := range s.links {
@@ -310,7 +326,7 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		s.mu.Lock()
 		for l := range s.links {
 			if cerr := l.raw.Close(); cerr != nil && !errors.Is(cerr, net.ErrClosed) {
-				s.cfg.Log.Debug("smtp: cut", "err", cerr)
+				s.config().Log.Debug("smtp: cut", "err", cerr)
 			}
 		}
 		s.mu.Unlock()
@@ -338,6 +354,6 @@ func (s *Server) Stats() Stats {
 		Messages: c.messages.Load(), Octets: c.octets.Load(),
 		RefusedRecipients: c.refused.Load(), FailedMessages: c.failed.Load(), PartlyStored: c.partial.Load(),
 		SlowTransfers: c.slow.Load(), RateLimited: c.limited.Load(), DelayedRecipients: c.delayed.Load(),
-		Marked: c.marked.Load(), BigHeaders: c.bigHeaders.Load(), Memory: s.cfg.Memory.Stats(),
+		Marked: c.marked.Load(), BigHeaders: c.bigHeaders.Load(), Memory: s.config().Memory.Stats(),
 	}
 }

@@ -46,7 +46,8 @@ type session struct {
 
 // transaction is one MAIL with its RCPTs.
 type transaction struct {
-	from string // as for Return-Path, quoted where needed
+	cfg  *Config // as it was at MAIL
+	from string  // as for Return-Path, quoted where needed
 	utf8 bool
 	size int64
 	to   []rcpt
@@ -106,9 +107,9 @@ func (s *Server) newSession(c *gosmtp.Conn) (gosmtp.Session, error) {
 		return nil, errLocal
 	}
 	ses := &session{srv: s, link: v.l, conn: c}
-	if s.cfg.Role == Submission && (v.l.isSecure() || s.cfg.InsecureAuth) {
+	if s.config().Role == Submission && (v.l.isSecure() || s.config().InsecureAuth) {
 		// No channel binding: see docs/design/receiving.md.
-		ses.opts = s.cfg.Auth
+		ses.opts = s.config().Auth
 	}
 	return ses, nil
 }
@@ -141,7 +142,7 @@ func (s *session) Auth(mech string) (gosasl.Server, error) {
 	busy := s.tx != nil
 	s.mu.Unlock()
 	switch {
-	case s.srv.cfg.Role != Submission:
+	case s.srv.config().Role != Submission:
 		return nil, gosmtp.ErrAuthUnsupported
 	case busy:
 		return nil, errAuthInTx // RFC 4954 section 4
@@ -189,19 +190,19 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 func (a *authentication) stepExchange(response []byte) (challenge []byte, done bool, err error) {
 	srv, remote := a.s.srv, a.s.link.remote
 	check := func(rank auth.Rank) (err error) {
-		ctx, cancel := context.WithTimeout(srv.ctx, srv.cfg.RouteTimeout)
+		ctx, cancel := context.WithTimeout(srv.ctx, srv.config().RouteTimeout)
 		defer cancel()
 		challenge, done, err = a.x.Next(auth.WithRank(ctx, rank), response)
 		return err
 	}
-	if claim, ok := a.x.Claim(response); ok && srv.cfg.Throttle != nil {
-		err = srv.cfg.Throttle.Try(srv.ctx, remote, claim, check)
+	if claim, ok := a.x.Claim(response); ok && srv.config().Throttle != nil {
+		err = srv.config().Throttle.Try(srv.ctx, remote, claim, check)
 	} else {
 		err = check(auth.Known)
 	}
 	if done || err != nil {
-		srv.cfg.Logins.Add("submission", err)
-		auth.LogLogin(srv.cfg.MailLog, "submission", remote, a.x, err)
+		srv.config().Logins.Add("submission", err)
+		auth.LogLogin(srv.config().MailLog, "submission", remote, a.x, err)
 	}
 	return challenge, done, err
 }
@@ -219,7 +220,7 @@ func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error 
 	s.mu.Lock()
 	nested := s.tx != nil
 	s.mu.Unlock()
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	switch {
 	case nested:
 		return errNested // RFC 5321 section 4.1.4
@@ -236,7 +237,7 @@ func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error 
 	if answer != nil {
 		return answer
 	}
-	tx := &transaction{utf8: opts.UTF8, size: opts.Size, ret: string(opts.Return), envID: opts.EnvelopeID, requireTLS: opts.RequireTLS}
+	tx := &transaction{cfg: cfg, utf8: opts.UTF8, size: opts.Size, ret: string(opts.Return), envID: opts.EnvelopeID, requireTLS: opts.RequireTLS}
 	if from != "" {
 		local, domain, ok := cleanPath(from, opts.UTF8)
 		if !ok {
@@ -261,7 +262,7 @@ func (s *session) startTransaction(from string, opts *gosmtp.MailOptions) error 
 // maySend returns an error if the authenticated user may not send as from, which is ""
 // for the null sender.
 func (s *session) maySend(from string) error {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	ctx, cancel := context.WithTimeout(s.srv.ctx, cfg.RouteTimeout)
 	defer cancel()
 	if cfg.StillValid != nil {
@@ -306,13 +307,13 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 	}
 	err := s.addRecipient(tx, to, opts)
 	if err == nil {
-		s.srv.limiter.countRecipient(s.link.origin, time.Now())
+		s.srv.config().limiter.countRecipient(s.link.origin, time.Now())
 		return nil
 	}
 	s.logRefused("", tx.from, to, err)
 	switch err {
 	case errUnknown, errRelay:
-		s.srv.limiter.countUnknown(s.link.origin, time.Now())
+		s.srv.config().limiter.countUnknown(s.link.origin, time.Now())
 	case errNoRelay:
 		return newReply(550, 5, 7, 1, errNoRelay.Message+": nothing was sent to "+to)
 	}
@@ -320,7 +321,7 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 }
 
 func (s *session) addRecipient(tx *transaction, to string, opts *gosmtp.RcptOptions) error {
-	cfg := &s.srv.cfg
+	cfg := tx.cfg
 	if len(tx.to) >= cfg.MaxRecipients {
 		return errTooMany
 	}
@@ -401,7 +402,7 @@ func (s *session) recordRefusal(r io.Reader) {
 	}
 	// The read returns when the engine has more data, reaches the end or aborts.
 	_, err := chunks.Read(nil)
-	if s.srv.cfg.Role == LMTP && err == nil {
+	if s.srv.config().Role == LMTP && err == nil {
 		// The engine sends one reply for an unread chunk, but the client expects one per
 		// recipient.
 		_, err = io.Copy(io.Discard, chunks)
@@ -444,13 +445,13 @@ func (s *session) combinedReply(tx *transaction, id string, errs []error) error 
 	if later == 0 && stored > 0 {
 		if never > 0 {
 			s.srv.stats.partial.Add(1)
-			s.srv.cfg.Log.Warn("smtp: message stored for some recipients only", "id", id, "stored", stored, "gone", never)
+			s.srv.config().Log.Warn("smtp: message stored for some recipients only", "id", id, "stored", stored, "gone", never)
 		}
 		return tx.acceptedReply(id)
 	}
 	if stored > 0 {
 		s.srv.stats.partial.Add(1)
-		s.srv.cfg.Log.Error("smtp: message stored for some recipients, others must be tried again", "id", id, "stored", stored, "failed", later)
+		s.srv.config().Log.Error("smtp: message stored for some recipients, others must be tried again", "id", id, "stored", stored, "failed", later)
 	}
 	return worst
 }
@@ -464,7 +465,7 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 	if tx == nil || len(tx.to) == 0 {
 		return nil, "", nil, errSequence
 	}
-	t := s.newIntake(tx.size)
+	t := s.newIntake(tx, tx.size)
 	defer t.drop()
 	defer func(tx *transaction) { s.recordForDMARC(tx, errs, err) }(tx)
 	op := commit.NewOp()
@@ -474,9 +475,9 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 		err = errOnlyBounce
 	}
 	// BDAT counts bytes, so no line end in it can smuggle a command. All checks see the repaired form.
-	if _, chunks := r.(*io.PipeReader); chunks && err == nil && s.srv.cfg.Role != LMTP && !onlyCRLF(t.message()) {
+	if _, chunks := r.(*io.PipeReader); chunks && err == nil && s.srv.config().Role != LMTP && !onlyCRLF(t.message()) {
 		received := t.message()
-		t = s.newIntake(0)
+		t = s.newIntake(tx, 0)
 		defer t.drop()
 		tx.receivedBody, err = t.repairLineEnds(received)
 	}
@@ -518,7 +519,7 @@ func (s *session) receiveMessage(t *intake, r io.Reader) error {
 			l.mute()
 			return errBroken
 		}
-		if t.err != nil && l.took > s.srv.cfg.MaxMessage {
+		if t.err != nil && l.took > t.limit {
 			return errTooBig // even if memory ran out first: a retry cannot help
 		}
 	} else if _, err := io.Copy(t, r); err != nil && t.err == nil {
@@ -528,7 +529,7 @@ func (s *session) receiveMessage(t *intake, r io.Reader) error {
 	if _, err := t.Write(nil); err != nil {
 		return err
 	}
-	if !s.srv.limiter.countMessage(l.origin, time.Now(), int64(len(t.message()))) {
+	if !s.srv.config().limiter.countMessage(l.origin, time.Now(), int64(len(t.message()))) {
 		s.srv.stats.limited.Add(1)
 		return errRate
 	}

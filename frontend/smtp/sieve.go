@@ -22,7 +22,7 @@ var errRejected = newReply(550, 5, 7, 1, "rejected by the recipient's Sieve scri
 // attachFilters gives each recipient its Sieve filter. SMTP has one reply for all recipients, so
 // one of several can reject a message only if all do. filter then returns their errors.
 func (s *session) attachFilters(tx *transaction, m *commit.Message, id string, to []commit.Recipient, named [][]*rcpt) []error {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	if cfg.Sieve == nil || len(to) == 0 {
 		return nil
 	}
@@ -77,7 +77,7 @@ func isForgedSender(r *mailauth.Result) bool {
 // which must have the role LMTP. It is queue.Config.Local.
 func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 	ses := &session{srv: s, link: &link{srv: s}}
-	tx := &transaction{from: from, utf8: true, size: int64(len(raw))}
+	tx := &transaction{cfg: s.config(), from: from, utf8: true, size: int64(len(raw))}
 	err := ses.addRecipient(tx, to, &gosmtp.RcptOptions{})
 	if err == nil {
 		// The scripts of a cycle of redirects stop at their own loop marks.

@@ -14,7 +14,7 @@ import (
 // divertIfFrozen sends a frozen account's mail for other accounts through the queue, which holds
 // it. The user can still write to the own account and to the provider's postmaster.
 func (s *session) divertIfFrozen(tx *transaction) *gosmtp.SMTPError {
-	cfg := &s.srv.cfg
+	cfg := s.srv.config()
 	if cfg.Role != Submission || cfg.Outbound == nil {
 		return nil
 	}
@@ -43,13 +43,13 @@ func (s *session) isPostmaster(r *rcpt) bool {
 	if local, _, _ := strings.Cut(strings.ToLower(r.address), "@"); local != "postmaster" && local != "abuse" {
 		return false
 	}
-	t, err := s.srv.cfg.Outbound.Lookup.Postmaster()
+	t, err := s.srv.config().Outbound.Lookup.Postmaster()
 	return err == nil && t.Account == r.Account
 }
 
 // isFrozen also covers an account that was suspended after MAIL. The queue refuses its mail.
 func (s *session) isFrozen(ctx context.Context) (bool, error) {
-	store := s.srv.cfg.Outbound.Lookup
+	store := s.srv.config().Outbound.Lookup
 	a, err := store.Open(ctx, s.user.Account)
 	if err != nil {
 		return false, err
@@ -61,14 +61,14 @@ func (s *session) isFrozen(ctx context.Context) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	sending, err := a.Sending(s.srv.cfg.now())
+	sending, err := a.Sending(s.srv.config().now())
 	return sending.Frozen != mailstore.NotHeld || info.Status == lookup.Suspended, err
 }
 
 // recordSpam counts a submitted message that the filter has refused, so that a thief cannot try
 // new texts until one passes.
 func (s *session) recordSpam(tx *transaction, m *commit.Message, id string) {
-	cfg, outside := &s.srv.cfg, tx.listOutside()
+	cfg, outside := s.srv.config(), tx.listOutside()
 	if outside == nil {
 		return
 	}

@@ -56,7 +56,7 @@ func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit
 	}
 	// SMTP smuggling relies on line ends that servers interpret differently. LMTP
 	// clients are trusted.
-	if s.srv.cfg.Role != LMTP && !onlyCRLF(raw) {
+	if s.srv.config().Role != LMTP && !onlyCRLF(raw) {
 		return nil, errNewline
 	}
 	var head bytes.Buffer
@@ -65,7 +65,7 @@ func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit
 		return nil, answer
 	}
 	raw = t.prepend(start, head.Bytes())
-	if s.srv.cfg.Role == Submission && tx.hasRemoteCopy() {
+	if s.srv.config().Role == Submission && tx.hasRemoteCopy() {
 		if raw, answer = s.signMessage(tx, raw, id); answer != nil {
 			return nil, answer
 		}
@@ -73,7 +73,7 @@ func (s *session) prepareMessage(tx *transaction, t *intake, id string) (*commit
 
 	m, err := ingest.Message(raw)
 	if err != nil {
-		s.srv.cfg.Log.Error("smtp: index", "id", id, "err", err)
+		s.srv.config().Log.Error("smtp: index", "id", id, "err", err)
 		return nil, errLocal
 	}
 	return &m, nil
@@ -151,11 +151,11 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 			tx.keepIfSigned(name, f.Raw)
 		case "bcc", "resent-bcc":
 			// RFC 5322 section 3.6.3.
-			if s.srv.cfg.Role == Submission {
+			if s.srv.config().Role == Submission {
 				cut = append(cut, message.Range{Off: at, Len: n})
 			}
 		case "from", "sender", "resent-from", "resent-sender", "to", "cc":
-			if s.srv.cfg.Role == Submission {
+			if s.srv.config().Role == Submission {
 				submitted = append(submitted, submittedField{Range: message.Range{Off: at, Len: n}, name: name, written: string(f.Name), value: f.Value})
 			} else if answer := claims.checkOriginator(name, f.Value); answer != nil {
 				return 0, answer
@@ -211,7 +211,7 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 	}
 	head.WriteString(s.authResultsField(tx, claims.unproven))
 	s.receivedField(head, tx, id)
-	if s.srv.cfg.Role == Submission {
+	if s.srv.config().Role == Submission {
 		// RFC 6409 section 8.
 		head.Write(completed)
 		if completed != nil && indented {
@@ -219,10 +219,10 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 			head.WriteString("X-Malformed-Line:\r\n")
 		}
 		if !date {
-			fmt.Fprintf(head, "Date: %s\r\n", s.srv.cfg.now().Format(time.RFC1123Z))
+			fmt.Fprintf(head, "Date: %s\r\n", s.srv.config().now().Format(time.RFC1123Z))
 		}
 		if !msgID {
-			fmt.Fprintf(head, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), s.srv.cfg.Hostname)
+			fmt.Fprintf(head, "Message-ID: <%s@%s>\r\n", strings.ToLower(rand.Text()), s.srv.config().Hostname)
 		}
 	}
 	if text {
@@ -236,7 +236,7 @@ func (s *session) editHeader(tx *transaction, t *intake, id string, head *bytes.
 func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 	// The words of RFC 3848 and RFC 6531 section 4.3.
 	with := "ESMTP"
-	if s.srv.cfg.Role == LMTP {
+	if s.srv.config().Role == LMTP {
 		with = "LMTP"
 	}
 	if tx.utf8 {
@@ -252,10 +252,10 @@ func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 		with = "SMTP"
 	}
 	b.WriteString("Received: ")
-	if s.srv.cfg.Role != Submission { // a user's address and host name are private
+	if s.srv.config().Role != Submission { // a user's address and host name are private
 		fmt.Fprintf(b, "from %s (%s)\r\n\t", traceName(message.EncodeDomain(s.conn.Hostname())), traceAddr(s.link.remote))
 	}
-	fmt.Fprintf(b, "by %s with %s id %s", s.srv.cfg.Hostname, with, id)
+	fmt.Fprintf(b, "by %s with %s id %s", s.srv.config().Hostname, with, id)
 	// The field is in ASCII, so that it never makes a message need SMTPUTF8.
 	if to := message.EncodeDomain(tx.to[0].address); len(tx.to) == 1 && len(to) < 300 && !notASCII(to) {
 		fmt.Fprintf(b, "\r\n\tfor <%s>", to)
@@ -263,7 +263,7 @@ func (s *session) receivedField(b *bytes.Buffer, tx *transaction, id string) {
 	if s.link.isSecure() {
 		fmt.Fprintf(b, "\r\n\t(%s %s)", tls.VersionName(s.link.tls.Version), tls.CipherSuiteName(s.link.tls.CipherSuite))
 	}
-	fmt.Fprintf(b, ";\r\n\t%s\r\n", s.srv.cfg.now().Format(time.RFC1123Z))
+	fmt.Fprintf(b, ";\r\n\t%s\r\n", s.srv.config().now().Format(time.RFC1123Z))
 }
 
 // traceName sanitizes the client's claimed name for use in a header.

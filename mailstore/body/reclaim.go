@@ -129,7 +129,7 @@ func (g *group) sealIfDue(ctx context.Context) error {
 	g.mu.Lock()
 	a := g.active
 	due := a != nil && !a.fresh &&
-		(age(now, int64(a.created)) > g.s.opts.OrphanAfter || g.isErasureOverdue(a, now))
+		(age(now, int64(a.created)) > g.s.orphanDelay() || g.isErasureOverdue(a, now))
 	g.mu.Unlock()
 	if !due {
 		return nil
@@ -140,7 +140,7 @@ func (g *group) sealIfDue(ctx context.Context) error {
 // isErasureOverdue reports whether seg has held a dead body for too long (R17);
 // called with the lock.
 func (g *group) isErasureOverdue(seg *segment, now time.Time) bool {
-	return seg.deadSince != 0 && age(now, seg.deadSince) >= g.s.opts.EraseAfter
+	return seg.deadSince != 0 && age(now, seg.deadSince) >= g.s.erasureDelay()
 }
 
 // age returns the absolute distance between now and since, in Unix seconds. A future
@@ -180,7 +180,7 @@ func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 	var todo []*segment
 	for _, seg := range g.segs {
 		if seg.sealed != 0 && seg.indexed && !seg.swept &&
-			(seg.old || age(now, int64(seg.sealed)) >= g.s.opts.OrphanAfter) {
+			(seg.old || age(now, int64(seg.sealed)) >= g.s.orphanDelay()) {
 			todo = append(todo, seg)
 		}
 	}
@@ -448,7 +448,7 @@ func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []index
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if lost && age(time.Now(), seg.deadSince) < g.s.opts.EraseAfter*3/2 {
+	if lost && age(time.Now(), seg.deadSince) < g.s.erasureDelay()*3/2 {
 		return errLastCopy
 	}
 	return nil
@@ -496,7 +496,7 @@ func (g *group) awaitAll(reqs []*request) error {
 // older than the erasure deadline.
 func (g *group) removeBad() error {
 	return g.eachBad(func(path string, since time.Time) error {
-		if age(time.Now(), since.Unix()) < g.s.opts.EraseAfter {
+		if age(time.Now(), since.Unix()) < g.s.erasureDelay() {
 			return nil
 		}
 		if err := g.s.fs.Remove(path); err != nil {

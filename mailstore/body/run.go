@@ -34,22 +34,38 @@ func (s *Store) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { s.fillLoop(ctx) })
 	wg.Go(func() {
-		s.runPeriodically(ctx, min(reclaimEvery, max(s.opts.EraseAfter/16, time.Second)), s.reclaimAll)
+		s.runPeriodically(ctx, func() time.Duration { return min(reclaimEvery, max(s.erasureDelay()/16, time.Second)) }, s.deadlineKick, s.reclaimAll)
 	})
-	wg.Go(func() { s.runPeriodically(ctx, reportEvery, s.askReports) })
+	wg.Go(func() { s.runPeriodically(ctx, func() time.Duration { return reportEvery }, nil, s.askReports) })
 	wg.Wait()
 }
 
-func (s *Store) runPeriodically(ctx context.Context, d time.Duration, f func(context.Context)) {
+// runPeriodically calls f until ctx ends. It asks for the period again after a signal on changed.
+func (s *Store) runPeriodically(ctx context.Context, every func() time.Duration, changed <-chan struct{}, f func(context.Context)) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-cluster.Tick(d):
+		case <-changed:
+		case <-cluster.Tick(every()):
 			f(ctx)
 		}
 	}
 }
+
+// SetDeadlines replaces Options.EraseAfter and Options.OrphanAfter.
+func (s *Store) SetDeadlines(eraseAfter, orphanAfter time.Duration) {
+	s.orphanAfter.Store(int64(orphanAfter))
+	if s.eraseAfter.Swap(int64(eraseAfter)) != int64(eraseAfter) {
+		select {
+		case s.deadlineKick <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func (s *Store) erasureDelay() time.Duration { return time.Duration(s.eraseAfter.Load()) }
+func (s *Store) orphanDelay() time.Duration  { return time.Duration(s.orphanAfter.Load()) }
 
 func (s *Store) reclaimAll(ctx context.Context) {
 	for _, g := range s.sortedGroups() {

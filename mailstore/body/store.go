@@ -124,6 +124,9 @@ type Store struct {
 	journal *journal.Journal
 	opts    Options
 	log     *slog.Logger
+	// eraseAfter and orphanAfter begin as in opts.
+	eraseAfter, orphanAfter atomic.Int64
+	deadlineKick            chan struct{}
 
 	mu     sync.RWMutex
 	groups map[cluster.GroupID]*group
@@ -159,8 +162,9 @@ func Open(fs vfs.FS, dir string, j *journal.Journal, opts Options) (*Store, erro
 		fs: fs, dir: dir, journal: j, opts: opts, log: opts.Logger,
 		groups:   make(map[cluster.GroupID]*group),
 		queued:   semaphore.NewWeighted(opts.MaxQueued),
-		fillKick: make(chan struct{}, 1),
+		fillKick: make(chan struct{}, 1), deadlineKick: make(chan struct{}, 1),
 	}
+	s.SetDeadlines(opts.EraseAfter, opts.OrphanAfter)
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.files.init(fs, opts.MaxFiles)
 	s.space.init(s)

@@ -51,7 +51,7 @@ func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
 func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Login, error) {
 	stale := false
 	if err := r.SyncTo(ctx, cluster.Directory, since); err != nil {
-		if stale = r.cfg.Stale && errors.Is(err, cluster.ErrUnavailable); !stale {
+		if stale = r.cfg.Stale != nil && r.cfg.Stale() && errors.Is(err, cluster.ErrUnavailable); !stale {
 			return nil, err
 		}
 	}

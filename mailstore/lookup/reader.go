@@ -52,10 +52,10 @@ type Config struct {
 	Timeout time.Duration
 	// MaxAge is how long Refresh trusts a replica after a read index; 5 s.
 	MaxAge time.Duration
-	// Stale lets users log in from this node's state when no majority answers (the
-	// stale_reads setting). It affects nothing else: sessions decide from the error of
+	// Stale, if set, reports whether users may log in from this node's state when no majority
+	// answers (the stale_reads setting). It affects nothing else: sessions decide from the error of
 	// Account.Sync.
-	Stale bool
+	Stale func() bool
 }
 
 // Reader is the read API. It is safe for concurrent use.

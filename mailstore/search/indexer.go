@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -37,7 +38,7 @@ type IndexerOptions struct {
 	Batch int
 	// Pause is how long changes are collected; 2 s.
 	Pause time.Duration
-	// Sweep is the interval between checks for deleted messages. Required.
+	// Sweep is the interval between checks for deleted messages. Set it here or by SetSweep.
 	Sweep time.Duration
 	// Busy is the share of a core that is used while mail comes in, Idle that
 	// while none does; 0.05 and 0.5.
@@ -50,9 +51,10 @@ type IndexerOptions struct {
 
 // Indexer keeps an Index up to date. It is one goroutine: Run.
 type Indexer struct {
-	x    *Index
-	mail Mail
-	o    IndexerOptions
+	x     *Index
+	mail  Mail
+	o     IndexerOptions
+	sweep atomic.Int64 // begins as o.Sweep
 
 	mu    sync.Mutex
 	dirty map[mailstore.AccountID]bool // true: all of it is compared
@@ -145,16 +147,20 @@ func (in *Indexer) wakeUp() {
 	}
 }
 
+// SetSweep replaces IndexerOptions.Sweep.
+func (in *Indexer) SetSweep(d time.Duration) {
+	in.sweep.Store(int64(d))
+	in.wakeUp()
+}
+
 // Run indexes until the context ends.
 func (in *Indexer) Run(ctx context.Context) {
-	sweep := time.NewTicker(min(max(in.o.Sweep/16, time.Second), in.o.Retry))
-	defer sweep.Stop()
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 			return
 		case <-in.wake:
-		case <-sweep.C:
+		case <-time.After(min(max(time.Duration(in.sweep.Load())/16, time.Second), in.o.Retry)):
 		}
 		wait := in.o.Pause
 		if err := in.Round(ctx); err != nil && ctx.Err() == nil {
@@ -187,7 +193,7 @@ func (in *Indexer) Round(ctx context.Context) error {
 		}
 	}
 	for id, p := range in.known {
-		if p.changed && now.Sub(p.swept) >= in.o.Sweep {
+		if p.changed && now.Sub(p.swept) >= time.Duration(in.sweep.Load()) {
 			dirty[id] = true
 		} else if !p.retry.IsZero() && !now.Before(p.retry) {
 			if _, ok := dirty[id]; !ok {

@@ -111,7 +111,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	}
 	cfg := lookup.Config{
 		Groups: s, Ring: s.Ring, Bodies: read, Directory: s.dir, Mail: s.MailState,
-		Timeout: opts.Timeout, Accounts: opts.Accounts, Stale: opts.Stale,
+		Timeout: opts.Timeout, Accounts: opts.Accounts, Stale: func() bool { return opts.Stale },
 		MaxAge: cmp.Or(opts.MaxAge, 24*time.Hour),
 	}
 	if opts.Extract != nil {

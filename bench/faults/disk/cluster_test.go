@@ -293,7 +293,7 @@ func shortLogs(t *testing.T, ctx context.Context, s *site) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		text := strings.Replace(string(b), "log_entries = 200000", "log_entries = 64", 1)
+		text := strings.Replace(string(b), "# log_entries = 200000", "log_entries = 64", 1)
 		if text == string(b) {
 			t.Fatal("no log_entries in the configuration")
 		}

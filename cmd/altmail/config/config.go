@@ -1,5 +1,5 @@
-// Package config is a node's configuration: one TOML file, unknown keys
-// refused, with a sample generated from the same structure that reads it.
+// Package config defines the settings. A node reads its own from one TOML file, in which
+// unknown keys are refused. Most belong to the whole cluster: see [Setting] and [Config.Merge].
 package config
 
 import (
@@ -22,34 +22,36 @@ import (
 // files that hold them.
 type Config struct {
 	// Name is what people call the node, in status tables and logs.
-	Name string `toml:"name" comment:"Name of this node in status tables and logs. Must be unique in the cluster."`
+	Name string `toml:"name" scope:"node" comment:"Name of this node in status tables and logs. Must be unique in the cluster."`
 	// DataDir holds everything the node stores.
-	DataDir string `toml:"data_dir" comment:"Directory for all data of this node. Required."`
+	DataDir string `toml:"data_dir" scope:"node" comment:"Directory for all data of this node. Required."`
 	// Hostname appears in SMTP and IMAP greetings and in Received.
-	Hostname string `toml:"hostname" comment:"Name in SMTP and IMAP greetings and in Received. Empty: the system's host name."`
+	Hostname string `toml:"hostname" scope:"node" comment:"Name in SMTP and IMAP greetings and in Received. Empty: the system's host name."`
 	// Addresses are published in DNS for Hostname.
-	Addresses []string `toml:"addresses,omitempty" comment:"This node's public IP addresses, for its DNS records. Empty: those that DNS has for hostname."`
+	Addresses []string `toml:"addresses" scope:"node" comment:"This node's public IP addresses, for its DNS records. Empty: those that DNS has for hostname."`
+	// IntendedOverrides exempts keys from the comparison between nodes.
+	IntendedOverrides []string `toml:"intended_overrides" scope:"node" comment:"Settings of the cluster that this file overrides on purpose, such as outbound.smarthost. cluster status warns of the others."`
 	// StaleReads lets SELECT open read-only without a majority.
 	StaleReads bool `toml:"stale_reads" comment:"Without a majority, open mailboxes read-only with an ALERT instead of closing the mail ports. Sync clients may delete local mail they no longer see."`
 
 	Provider Provider `toml:"provider" comment:"The provider's names and contact."`
 	ACME     ACME     `toml:"acme" comment:"Automatic certificates, for nodes without tls.cert_file."`
 
-	Key         Key     `toml:"key" comment:"The unlock key, which decrypts this node's data."`
+	Key         Key     `toml:"key" scope:"node" comment:"The unlock key, which decrypts this node's data."`
 	Cluster     Cluster `toml:"cluster" comment:"The port for traffic between nodes (TLS 1.3, mutual certificates)."`
-	TLS         TLS     `toml:"tls" comment:"Certificate for mail clients; renewed files are loaded within a minute. Empty: a self-signed one kept in the keyring."`
-	SMTP        Listen  `toml:"smtp" comment:"Mail from other servers (MX)."`
-	Submission  Listen  `toml:"submission" comment:"Mail from clients, STARTTLS."`
-	Submissions Listen  `toml:"submissions" comment:"Mail from clients, implicit TLS."`
-	LMTP        Listen  `toml:"lmtp" comment:"Mail from a local MTA: host:port or unix:/path. Every user who can enter the socket's directory can deliver."`
-	IMAP        Listen  `toml:"imap" comment:"IMAP, STARTTLS."`
-	IMAPS       Listen  `toml:"imaps" comment:"IMAP, implicit TLS."`
-	ManageSieve Listen  `toml:"managesieve" comment:"Editing of Sieve scripts by mail clients, STARTTLS. Off if this section is missing."`
-	Web         Web     `toml:"web" comment:"ACME challenges, the MTA-STS policy and settings for mail clients. Off if this section is missing."`
-	Admin       Admin   `toml:"admin" comment:"The operator's socket, health checks and metrics."`
-	Proxy       Proxy   `toml:"proxy" comment:"Load balancers in front of the mail ports that pass on the client's address (PROXY protocol, version 1 or 2)."`
+	TLS         TLS     `toml:"tls" scope:"node" comment:"Certificate for mail clients; renewed files are loaded within a minute. Empty: a self-signed one kept in the keyring."`
+	SMTP        Listen  `toml:"smtp" scope:"node" comment:"Mail from other servers (MX)."`
+	Submission  Listen  `toml:"submission" scope:"node" comment:"Mail from clients, STARTTLS."`
+	Submissions Listen  `toml:"submissions" scope:"node" comment:"Mail from clients, implicit TLS."`
+	LMTP        Listen  `toml:"lmtp" scope:"node" comment:"Mail from a local MTA: host:port or unix:/path. Every user who can enter the socket's directory can deliver."`
+	IMAP        Listen  `toml:"imap" scope:"node" comment:"IMAP, STARTTLS."`
+	IMAPS       Listen  `toml:"imaps" scope:"node" comment:"IMAP, implicit TLS."`
+	ManageSieve Listen  `toml:"managesieve" scope:"node" comment:"Editing of Sieve scripts by mail clients, STARTTLS. Off if this section is missing."`
+	Web         Web     `toml:"web" scope:"node" comment:"ACME challenges, the MTA-STS policy and settings for mail clients. Off if this section is missing."`
+	Admin       Admin   `toml:"admin" scope:"node" comment:"The operator's socket, health checks and metrics."`
+	Proxy       Proxy   `toml:"proxy" scope:"node" comment:"Load balancers in front of the mail ports that pass on the client's address (PROXY protocol, version 1 or 2)."`
 	Limits      Limits  `toml:"limits" comment:"Limits for clients and messages."`
-	Store       Store   `toml:"store" comment:"Storage on this node."`
+	Store       Store   `toml:"store" comment:"Storage."`
 
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
 	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login."`
@@ -59,6 +61,9 @@ type Config struct {
 	Outbound Outbound `toml:"outbound" comment:"Mail to other servers. To send one domain to a relay, add [[outbound.route]] with domain, host, tls, user and password_file."`
 
 	KeepAlive KeepAlive `toml:"keep_alive" comment:"Traffic on idle client connections. Each packet wakes a phone; lower these only if a firewall or balancer drops idle connections."`
+
+	path    string            // of the file
+	origins map[string]string // by key; missing for defaults
 }
 
 // Log configures the mail log.
@@ -81,8 +86,8 @@ type Key struct {
 
 // Cluster is the port between nodes.
 type Cluster struct {
-	Listen    string `toml:"listen" comment:"host:port to listen on."`
-	Advertise string `toml:"advertise" comment:"host:port at which the other nodes reach this one. Empty: the same as listen."`
+	Listen    string `toml:"listen" scope:"node" comment:"host:port to listen on."`
+	Advertise string `toml:"advertise" scope:"node" comment:"host:port at which the other nodes reach this one. Empty: the same as listen."`
 	MinNodes  int    `toml:"min_nodes" comment:"cluster status warns and exits 3 with fewer nodes than this. It takes three to survive a failure."`
 }
 
@@ -143,8 +148,8 @@ type Limits struct {
 	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"SMTP connections, and IMAP connections before login, from one address (a /64 of IPv6). IMAP does not count loopback."`
 	SessionsPerAccount int  `toml:"sessions_per_account" comment:"IMAP sessions of one account."`
 	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account mask sets it per account. 0: no limit."`
-	MemoryInFlight     Size `toml:"memory_in_flight" comment:"Bytes of messages being received at one time."`
-	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added on this node without --quota. Existing accounts keep theirs. 0: no limit."`
+	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Bytes of messages being received at one time."`
+	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added without --quota. Existing accounts keep theirs. 0: no limit."`
 	// SharingDomains is imap.Config.SharingDomains.
 	SharingDomains []string `toml:"sharing_domains" comment:"Domains (in ASCII form) whose users see the mailboxes they share with each other at once. Elsewhere the recipient must subscribe first, or you run altmail account share."`
 	// AllowPlaintext lets clients log in without TLS: for tests on loopback.
@@ -153,9 +158,9 @@ type Limits struct {
 
 // Store sizes the stores.
 type Store struct {
-	Cache       Size     `toml:"cache" comment:"Block cache of the state database."`
+	Cache       Size     `toml:"cache" scope:"node" comment:"Block cache of the state database."`
 	LogEntries  int      `toml:"log_entries" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
-	EraseWithin Duration `toml:"erase_within" comment:"Deleted mail is erased from this node's disk within this much running time."`
+	EraseWithin Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
 }
 
 // Size is a number of bytes, written 500MB, 64MiB, 500k or plain.
@@ -279,7 +284,8 @@ func Load(path string) (*Config, error) {
 	if in := &c.Inbound; in.Trusted == nil {
 		in.Trusted, in.TrustedByDefault = defaultInbound().Trusted, true
 	}
-	if err := c.Check(); err != nil {
+	c.path = path
+	if err := cmp.Or(c.recordFileKeys(b), c.Check(), c.Outbound.checkLogin()); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return c, nil
@@ -358,7 +364,17 @@ func (c *Config) Check() error {
 	case l.MessagesPerCommand < 0 || l.MessagesPerCommand > 1<<31-1 || l.MessagesPerCommand > 0 && l.MessagesPerCommand < 100:
 		return errors.New("limits.messages_per_command: must be 0 or at least 100")
 	case l.MemoryInFlight < l.MessageSize:
-		return errors.New("limits.memory_in_flight: less than one message")
+		return errors.New("limits.memory_in_flight: must be at least limits.message_size; raise it in the file of each node")
+	}
+	for _, key := range c.IntendedOverrides {
+		if _, err := FindSetting(key); err != nil {
+			return fmt.Errorf("intended_overrides: %w", err)
+		}
+	}
+	for _, domain := range c.Limits.SharingDomains {
+		if domain == "" || notASCIIName(domain) {
+			return fmt.Errorf("limits.sharing_domains: %q is not a domain in ASCII form", domain)
+		}
 	}
 	if _, err := c.PublicAddrs(); err != nil {
 		return err
@@ -423,23 +439,11 @@ func Sample(name, advertise string) ([]byte, error) {
 	if err := c.Check(); err != nil {
 		return nil, err
 	}
-	// Only the operator can say that no proxy connects from loopback.
-	c.Inbound.TrustedByDefault = true
-	return c.Encode()
-}
-
-// Encode writes the configuration as a file.
-func (c *Config) Encode() ([]byte, error) {
-	var b bytes.Buffer
-	enc := toml.NewEncoder(&b)
-	enc.SetArraysMultiline(false)
-	if err := enc.Encode(c); err != nil {
-		return nil, err
+	// A host's short name is no use in EHLO or DNS.
+	if host, _, _ := net.SplitHostPort(advertise); IsDNSName(host) {
+		c.Hostname = host
 	}
-	if c.Inbound.TrustedByDefault {
-		return bytes.Replace(b.Bytes(), []byte("\ntrusted = "), []byte("\n# trusted = "), 1), nil
-	}
-	return b.Bytes(), nil
+	return c.Encode(), nil
 }
 
 func hostPort(key, a string) error {

@@ -27,16 +27,15 @@ func TestSampleLoads(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%s", err, b)
 	}
-	again, err := c.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
+	again := c.Encode()
 	if string(again) != string(b) {
 		t.Errorf("sample does not survive a round trip:\n%s\n---\n%s", b, again)
 	}
 	want := Default()
 	want.Inbound.TrustedByDefault = true
 	want.Name, want.DataDir, want.Cluster.Advertise = c.Name, c.DataDir, c.Cluster.Advertise
+	want.Hostname, want.path, want.origins = "node1.example.net", c.path, c.origins
+	want.Addresses, want.IntendedOverrides = []string{}, []string{}
 	c.LMTP.Listen, want.ManageSieve.Listen = want.LMTP.Listen, []string{":4190"}
 	if !reflect.DeepEqual(c, want) {
 		t.Errorf("sample differs from the defaults:\n%+v\n%+v", c, want)

@@ -16,13 +16,13 @@ import (
 type Junk struct {
 	Rspamd             string   `toml:"rspamd" comment:"host:port or unix:path of rspamd's normal worker, usually 127.0.0.1:11333. Empty: none."`
 	RspamdController   string   `toml:"rspamd_controller" comment:"The same for its controller, usually 127.0.0.1:11334. If set, moves into and out of Junk train it."`
-	RspamdPasswordFile string   `toml:"rspamd_password_file" comment:"File whose first line is the controller's password. Empty: none."`
+	RspamdPasswordFile string   `toml:"rspamd_password_file" scope:"node" comment:"File whose first line is the controller's password. Empty: none."`
 	Milters            []string `toml:"milters" comment:"host:port or unix:path of each milter."`
 	Outgoing           bool     `toml:"outgoing" comment:"rspamd and the milters also judge the mail that accounts submit. Spam is refused or held."`
 	Timeout            Duration `toml:"timeout" comment:"How long rspamd, milters and blocklists together may delay one message."`
 	OnFailure          string   `toml:"on_failure" comment:"accept or defer: the fate of a message for which rspamd or a milter gives no verdict."`
 
-	Blocklists []string `toml:"blocklists" comment:"Zones of DNS blocklists of client addresses. Most lists refuse to answer public resolvers."`
+	Blocklists []string `toml:"blocklists" secret:"true" comment:"Zones of DNS blocklists of client addresses. Most lists refuse to answer public resolvers."`
 	OnListed   string   `toml:"on_listed" comment:"junk or refuse: the fate of a message from a listed client."`
 	Greylist   Duration `toml:"greylist" comment:"How long a suspicious sender is deferred at first; 5m is usual. 0: off."`
 
@@ -112,8 +112,8 @@ func (j Junk) check() error {
 		return errors.New("junk.milters: must list at most 8 different milters")
 	case len(j.Blocklists) > 16 || hasDuplicates(j.Blocklists):
 		return errors.New("junk.blocklists: must list at most 16 different zones")
-	case j.RspamdPasswordFile != "" && (j.RspamdController == "" || !filepath.IsAbs(j.RspamdPasswordFile)):
-		return errors.New("junk.rspamd_password_file: must be an absolute path, and needs rspamd_controller")
+	case j.RspamdPasswordFile != "" && !filepath.IsAbs(j.RspamdPasswordFile):
+		return errors.New("junk.rspamd_password_file: must be an absolute path")
 	case time.Duration(j.Timeout) < 100*time.Millisecond || time.Duration(j.Timeout) > 5*time.Minute:
 		return errors.New("junk.timeout: must be between 100ms and 5m")
 	case j.OnFailure != "accept" && j.OnFailure != "defer":

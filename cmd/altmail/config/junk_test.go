@@ -13,7 +13,7 @@ func TestJunkSettings(t *testing.T) {
 		},
 		"junk.rspamd:":               func(j *Junk) { j.Rspamd = "http://localhost:11333" },
 		"junk.rspamd_controller:":    func(j *Junk) { j.RspamdController = "unix:relative" },
-		"junk.rspamd_password_file:": func(j *Junk) { j.RspamdPasswordFile = "/etc/password" },
+		"junk.rspamd_password_file:": func(j *Junk) { j.RspamdPasswordFile = "password" },
 		"junk.milters:":              func(j *Junk) { j.Milters = []string{"a:1", "b:1", "a:1"} },
 		"junk.blocklists:":           func(j *Junk) { j.Blocklists = []string{"bl.example.net=127.0.0.2"} },
 		"junk.trusted_forwarders:":   func(j *Junk) { j.TrustedForwarders = []string{"192.0.2.256"} },

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 )
@@ -16,18 +17,18 @@ type Outbound struct {
 	Smarthost             string `toml:"smarthost" comment:"host:port of a relay that takes all outgoing mail. Empty: deliver to the MX hosts of each domain."`
 	SmarthostTLS          string `toml:"smarthost_tls" comment:"starttls, implicit or none. The first two require a valid certificate."`
 	SmarthostUser         string `toml:"smarthost_user" comment:"User name at the relay. Empty: no login. A login requires TLS."`
-	SmarthostPasswordFile string `toml:"smarthost_password_file" comment:"File whose first line is the password at the relay."`
+	SmarthostPasswordFile string `toml:"smarthost_password_file" scope:"node" comment:"File whose first line is the password at the relay."`
 
-	Resolver     string `toml:"resolver" comment:"ip:port of the DNS resolver. Empty: /etc/resolv.conf. DANE needs a validating resolver on loopback."`
-	CAFile       string `toml:"ca_file" comment:"PEM file with the authorities trusted for other servers' certificates. Empty: the system's."`
-	SourceIPv4   string `toml:"source_ipv4" comment:"Local address of outgoing connections. Empty: the system chooses."`
-	SourceIPv6   string `toml:"source_ipv6" comment:"The same for IPv6. The node avoids IPv6 unless the address has a PTR record that resolves back."`
-	HelloIPv4    string `toml:"hello_ipv4" comment:"Name in EHLO; it should match the address's PTR record. Empty: hostname."`
-	HelloIPv6    string `toml:"hello_ipv6" comment:"The same for IPv6."`
+	Resolver     string `toml:"resolver" scope:"node" comment:"ip:port of the DNS resolver. Empty: /etc/resolv.conf. DANE needs a validating resolver on loopback."`
+	CAFile       string `toml:"ca_file" scope:"node" comment:"PEM file with the authorities trusted for other servers' certificates. Empty: the system's."`
+	SourceIPv4   string `toml:"source_ipv4" scope:"node" comment:"Local address of outgoing connections. Empty: the system chooses."`
+	SourceIPv6   string `toml:"source_ipv6" scope:"node" comment:"The same for IPv6. The node avoids IPv6 unless the address has a PTR record that resolves back."`
+	HelloIPv4    string `toml:"hello_ipv4" scope:"node" comment:"Name in EHLO; it should match the address's PTR record. Empty: hostname."`
+	HelloIPv6    string `toml:"hello_ipv6" scope:"node" comment:"The same for IPv6."`
 	AllowPrivate bool   `toml:"allow_private" comment:"Permit MX hosts on loopback and private addresses. Any domain's owner could then make this node connect to your network."`
-	LoopbackOnly bool   `toml:"loopback_only" comment:"For demos: connect only to loopback and to the relays named here, and use no DNS unless resolver is set."`
-	Port         int    `toml:"port" comment:"Port of MX hosts. Change it only for tests."`
-	PolicyPort   int    `toml:"policy_port" comment:"Port of MTA-STS policy hosts. Change it only for tests."`
+	LoopbackOnly bool   `toml:"loopback_only" scope:"node" comment:"For demos: connect only to loopback and to the relays named here, and use no DNS unless resolver is set."`
+	Port         int    `toml:"port" scope:"node" comment:"Port of MX hosts. Change it only for tests."`
+	PolicyPort   int    `toml:"policy_port" scope:"node" comment:"Port of MTA-STS policy hosts. Change it only for tests."`
 
 	ReplyTimeout Duration   `toml:"reply_timeout" comment:"Wait for the reply to a complete message. The other timeouts are fractions of it. A short one causes duplicates."`
 	Retry        []Duration `toml:"retry" comment:"Waits between tries. The last one repeats, with jitter."`
@@ -40,7 +41,7 @@ type Outbound struct {
 	QueueSize           Size `toml:"queue_size" comment:"Queued bytes of one account."`
 	TLSReports          bool `toml:"tls_reports" comment:"Send daily TLS reports (RFC 8460) to domains that ask for them."`
 
-	Routes []Route `toml:"route,omitempty"`
+	Routes []Route `toml:"route" scope:"node"`
 }
 
 // Route sends the mail for one domain to a relay. Its keys are like those of the smarthost.
@@ -80,10 +81,24 @@ func (r Route) settingName(name string) string {
 	return strings.TrimSuffix("outbound.smarthost_"+name, "_host")
 }
 
+var errNoPassword = errors.New("outbound.smarthost_user needs outbound.smarthost_password_file in the file of each node; add it and restart the node")
+
+// checkLogin is the part of the check that holds only for a file. If the cluster's user has no
+// password on a node, that node must fail to log in, not send without a login.
+func (o Outbound) checkLogin() error {
+	if o.SmarthostUser != "" && o.SmarthostPasswordFile == "" {
+		return errNoPassword
+	}
+	return nil
+}
+
 // Password reads the route's password. It returns "" if the route has no login.
 func (r Route) Password() (string, error) {
 	if r.User == "" {
 		return "", nil
+	}
+	if r.PasswordFile == "" {
+		return "", errNoPassword
 	}
 	b, err := os.ReadFile(r.PasswordFile)
 	if err != nil {
@@ -136,12 +151,13 @@ func (r Route) check() error {
 		return err
 	}
 	switch {
-	case strings.HasPrefix(r.Host, ":"):
+	case strings.HasPrefix(r.Host, ":") || strings.ContainsFunc(r.Host, func(c rune) bool { return c <= ' ' }):
 		return fmt.Errorf("%s: %q names no host", r.settingName("host"), r.Host)
 	case r.TLS != "" && r.TLS != "starttls" && r.TLS != "implicit" && r.TLS != "none":
 		return fmt.Errorf("%s: %q is not one of starttls, implicit, none", r.settingName("tls"), r.TLS)
 	case r.User != "" && r.TLS == "none":
 		return fmt.Errorf("%s: a login requires TLS", r.settingName("tls"))
+	case r.Domain == "": // the smarthost's user and password may be set in different places
 	case r.User == "" && r.PasswordFile != "":
 		return fmt.Errorf("%s: a password needs a user name", r.settingName("user"))
 	case r.User != "" && !filepath.IsAbs(r.PasswordFile):
@@ -185,8 +201,12 @@ func (o Outbound) check() error {
 		}
 	}
 	switch {
-	case o.Smarthost == "" && o.SmarthostUser+o.SmarthostPasswordFile != "":
-		return errors.New("outbound.smarthost: a login is set, but no host")
+	case o.Smarthost == "" && o.SmarthostUser != "":
+		return errors.New("outbound.smarthost: must be set as long as outbound.smarthost_user is")
+	case !slices.Contains([]string{"", "starttls", "implicit", "none"}, o.SmarthostTLS):
+		return fmt.Errorf("outbound.smarthost_tls: %q is not one of starttls, implicit, none", o.SmarthostTLS)
+	case o.SmarthostUser != "" && o.SmarthostPasswordFile != "" && !filepath.IsAbs(o.SmarthostPasswordFile):
+		return errors.New("outbound.smarthost_password_file: must be an absolute path")
 	case o.CAFile != "" && !filepath.IsAbs(o.CAFile):
 		return errors.New("outbound.ca_file: must be an absolute path")
 	case notASCIIName(o.HelloIPv4) || notASCIIName(o.HelloIPv6):

@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -100,7 +101,44 @@ func (d *Cluster) Start(nodes int) error {
 		return err
 	}
 	d.reportProgress("creating the account")
-	return d.setUpAccount()
+	if err := d.setUpAccount(); err != nil {
+		return err
+	}
+	return d.setSettings()
+}
+
+// listSettings returns the settings of the cluster that the demo sets.
+func (d *Cluster) listSettings() map[string]string {
+	return map[string]string{
+		"provider.domain": "altmail.example", "inbound.trusted": "127.0.0.1,::1",
+		"limits.connections_per_ip": "20000", // everything comes from one address here
+		"outbound.smarthost":        d.Smarthost, "outbound.smarthost_tls": "none",
+		"outbound.recipients_per_day": "0", "outbound.new_recipients_per_day": "0",
+		"outbound.queue_messages": "1000000", "outbound.queue_size": "10GiB",
+	}
+}
+
+// setSettings sets the demo's settings, except those that were set before. The flag decides the
+// smarthost at each start.
+func (d *Cluster) setSettings() error {
+	ctx, cancel := context.WithTimeout(d.Context, 30*time.Second)
+	defer cancel()
+	a, err := adminclient.Dial(d.Info.Nodes[0].Socket)
+	if err != nil {
+		return err
+	}
+	current, err := a.ListSettings(ctx, connect.NewRequest(&adminpb.ListSettingsRequest{}))
+	if err != nil {
+		return err
+	}
+	values := d.listSettings()
+	for _, s := range current.Msg.Settings {
+		if s.Origin == config.FromCluster && !strings.HasPrefix(s.Key, "outbound.smarthost") {
+			delete(values, s.Key)
+		}
+	}
+	_, err = a.SetSettings(ctx, connect.NewRequest(&adminpb.SetSettingsRequest{Values: values}))
+	return err
 }
 
 // Configure writes a node's configuration, or reads the one that is there.
@@ -125,20 +163,20 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 		cfg.SMTP.Listen, cfg.Submission.Listen, cfg.Submissions.Listen = p[1:2], p[2:3], p[3:4]
 		cfg.LMTP.Listen, cfg.IMAP.Listen, cfg.IMAPS.Listen = p[4:5], p[5:6], p[6:7]
 		cfg.Admin.HTTP, cfg.ManageSieve.Listen = p[7], p[8:9]
-		cfg.Limits.ConnectionsPerIP = 20000 // everything comes from one address here
-		cfg.Outbound.RecipientsPerDay, cfg.Outbound.NewRecipientsPerDay = 0, 0
-		cfg.Outbound.QueueMessages, cfg.Outbound.QueueSize = 1_000_000, 10<<30
 	} else if err != nil {
 		return nil, err
 	}
-	// The flag decides at each start, also for a directory of an earlier run.
-	if o := &cfg.Outbound; fresh || !o.LoopbackOnly || o.Smarthost != d.Smarthost {
-		o.LoopbackOnly, o.Smarthost, o.SmarthostTLS = true, d.Smarthost, "none"
-		b, err := cfg.Encode()
-		if err != nil {
-			return nil, err
+	// An older demo wrote every setting into the file, where it would override the cluster's.
+	overridden := func(s config.Setting) bool { return s.Key == "outbound.smarthost" && cfg.Origin(s) == config.FromFile }
+	if !cfg.Outbound.LoopbackOnly || slices.ContainsFunc(config.ListSettings(), overridden) {
+		unchanged := config.Default()
+		for _, s := range config.ListSettings() {
+			if _, ours := d.listSettings()[s.Key]; s.Shared && (ours || cfg.Get(s) == unchanged.Get(s)) {
+				cfg.RemoveOverride(s)
+			}
 		}
-		if err := os.WriteFile(path, b, 0o600); err != nil {
+		cfg.Outbound.LoopbackOnly = true
+		if err := os.WriteFile(path, cfg.Encode(), 0o600); err != nil {
 			return nil, err
 		}
 	}

@@ -156,7 +156,7 @@ var largePackages = map[string]int{
 	"bench/perf/peers":       3300,
 	"cluster/group":          8100,
 	"cluster/member":         3300,
-	"cmd/altmail":            6400,
+	"cmd/altmail":            6600,
 	"frontend/admin":         3500,
 	"frontend/imap":          11100,
 	"frontend/imap/imapwire": 3700,

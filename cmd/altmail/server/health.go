@@ -47,8 +47,8 @@ func (n *Node) localWarnings() (out []string) {
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
 	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
-	if n.policy.checker != nil {
-		out = append(out, n.policy.checker.ListWarnings()...)
+	if checker := n.policy.checker.Load(); checker != nil {
+		out = append(out, checker.ListWarnings()...)
 	}
 	if n.mx.Stats().Memory.Short || n.imap.AppendMemory().Short {
 		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")

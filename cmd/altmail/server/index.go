@@ -3,16 +3,19 @@ package server
 import (
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/mailstore/search"
 )
 
 // startIndexer keeps the search index up to date, in the background.
 func (n *Node) startIndexer() *search.Indexer {
-	in := search.NewIndexer(n.search, n.lookup.Indexed(fulltext.Extract), search.IndexerOptions{
+	in := search.NewIndexer(n.search, n.lookup.Indexed(fulltext.Extract), search.IndexerOptions{})
+	n.settings.Follow(func(cfg *config.Config) error {
 		// Deleted data is found and removed within a quarter of erase_within. The file key
 		// is destroyed later.
-		Sweep: time.Duration(n.cfg.Store.EraseWithin) / 8,
+		in.SetSweep(time.Duration(cfg.Store.EraseWithin) / 8)
+		return nil
 	})
 	n.bg.Go(func() { in.Run(n.ctx) })
 	sub := n.feed.Subscribe(0)

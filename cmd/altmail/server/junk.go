@@ -1,32 +1,67 @@
 package server
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/datadir"
-	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 
 // filtering is the part of a node that deals with junk.
 type filtering struct {
-	judge   *junk.Judge
-	trainer *junk.Trainer // nil without rspamd's controller
+	judge   atomic.Pointer[junk.Judge]
+	trainer atomic.Pointer[junk.Trainer] // nil without rspamd's controller
 }
 
-// openJunk adds the judgement of junk to the configuration of port 25.
-func (n *Node) openJunk(mx *smtp.Config, secret []byte) error {
-	c := n.cfg.Junk
-	trusted, err := n.cfg.Inbound.TrustedPrefixes()
+// openJunk creates the judge of junk, and replaces it when its settings change.
+func (n *Node) openJunk(secret []byte) {
+	var last *config.Config
+	stop := func() {}
+	n.settings.Follow(func(cfg *config.Config) error {
+		if last != nil && reflect.DeepEqual(cfg.Junk, last.Junk) && slices.Equal(cfg.Inbound.Trusted, last.Inbound.Trusted) {
+			return nil
+		}
+		judge, err := n.newJudge(cfg, secret)
+		if err != nil {
+			return err
+		}
+		if old := n.junk.judge.Load(); old != nil {
+			judge.Inherit(old)
+		}
+		n.junk.judge.Store(judge)
+		stop()
+		last, stop = cfg, n.runStoppable(judge.Run)
+		return nil
+	})
+}
+
+// runStoppable runs a task in the background until the node ends, or until stop has ended it.
+func (n *Node) runStoppable(task func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(n.ctx)
+	done := make(chan struct{})
+	n.bg.Go(func() {
+		defer close(done)
+		task(ctx)
+	})
+	return func() { cancel(); <-done }
+}
+
+func (n *Node) newJudge(settings *config.Config, secret []byte) (*junk.Judge, error) {
+	c := settings.Junk
+	trusted, err := settings.Inbound.TrustedPrefixes()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	cfg := junk.Config{
 		Lookup: n.lookup, Log: n.log, Host: n.cfg.Host(), Rspamd: c.Rspamd, Milters: c.Milters, Timeout: time.Duration(c.Timeout),
@@ -35,7 +70,7 @@ func (n *Node) openJunk(mx *smtp.Config, secret []byte) error {
 		Builtin: c.Builtin, Bounces: c.Bounces,
 	}
 	if cfg.ForwarderNetworks, cfg.ForwarderDomains, err = c.Forwarders(); err != nil {
-		return err
+		return nil, err
 	}
 	if c.OnFailure == "defer" {
 		cfg.OnFailure = junk.Defer
@@ -43,25 +78,45 @@ func (n *Node) openJunk(mx *smtp.Config, secret []byte) error {
 	if c.OnListed == "refuse" {
 		cfg.OnListed = junk.Refuse
 	}
-	n.junk.judge = junk.New(cfg)
-	mx.Junk = n.junk.judge
-	if c.RspamdController == "" {
-		return nil
-	}
-	password, err := c.Password()
-	if err != nil {
+	return junk.New(cfg), nil
+}
+
+// startJunk trains rspamd while junk.rspamd_controller is set.
+func (n *Node) startJunk() {
+	var last [2]string
+	stop := func() {}
+	n.settings.Follow(func(cfg *config.Config) error {
+		var password string
+		var err error
+		controller := cfg.Junk.RspamdController
+		if controller != "" {
+			if password, err = cfg.Junk.Password(); err != nil {
+				controller = ""
+			}
+		}
+		if next := [2]string{controller, password}; next != last {
+			stop()
+			n.junk.trainer.Store(nil)
+			if last = next; controller != "" {
+				trainer := n.newTrainer(controller, password)
+				n.junk.trainer.Store(trainer)
+				stop = n.runStoppable(trainer.Run)
+			}
+		}
 		return err
-	}
+	})
+}
+
+func (n *Node) newTrainer(controller, password string) *junk.Trainer {
 	file := trainingFile{filepath.Join(n.cfg.DataDir, "training.json"), n.local.Identity().Cluster}
 	progress, err := file.load()
 	if err != nil {
 		// Mail must flow all the same, and rspamd recognises the messages that it knows.
 		n.log.Warn("could not read the progress of junk training; it starts over", "err", err)
 	}
-	n.junk.trainer = junk.NewTrainer(junk.TrainerConfig{
-		Lookup: n.lookup, Groups: n.node.Mail, Log: n.log, Controller: c.RspamdController, Password: password, Progress: progress, Save: file.save,
+	return junk.NewTrainer(junk.TrainerConfig{
+		Lookup: n.lookup, Groups: n.node.Mail, Log: n.log, Controller: controller, Password: password, Progress: progress, Save: file.save,
 	})
-	return nil
 }
 
 // trainingFile keeps the trainer's progress. It holds only counters and is not sealed.
@@ -96,17 +151,10 @@ func (f trainingFile) save(p junk.Progress) error {
 	return datadir.WriteFile(f.path, b)
 }
 
-func (n *Node) startJunk() {
-	n.bg.Go(func() { n.junk.judge.Run(n.ctx) })
-	if t := n.junk.trainer; t != nil {
-		n.bg.Go(func() { t.Run(n.ctx) })
-	}
-}
-
 // junkWarnings returns the lines of cluster status about failing filters.
 func (n *Node) junkWarnings() (out []string) {
-	s, fate := n.junk.judge.Stats(), "accepted without its verdict"
-	if n.cfg.Junk.OnFailure == "defer" {
+	s, fate := n.junk.judge.Load().Stats(), "accepted without its verdict"
+	if n.currentConfig().Junk.OnFailure == "defer" {
 		fate = "deferred"
 	}
 	for _, h := range s.Filters {
@@ -119,14 +167,14 @@ func (n *Node) junkWarnings() (out []string) {
 			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own or change junk.blocklists", h.Name))
 		}
 	}
-	if t := n.junk.trainer; t != nil && t.Stats().Err != nil {
+	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {
 		out = append(out, "it cannot train rspamd and will catch up later; its log gives the reason")
 	}
 	return out
 }
 
 func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
-	s := n.junk.judge.Stats()
+	s := n.junk.judge.Load().Stats()
 	for o, v := range s.Outcomes {
 		count("altmail_junk_messages_total", "Messages judged as junk, deferred or refused.", v, "action", o.Action.String(), "reason", string(o.Reason))
 	}
@@ -134,10 +182,11 @@ func (n *Node) junkMetrics(gauge gaugeFunc, count countFunc) {
 		gauge("altmail_junk_check_up", "0 if the last use of a filter or blocklist failed.", boolToFloat(!h.Failing), "check", h.Name)
 		count("altmail_junk_check_failures_total", "Uses of a filter or blocklist that gave no verdict.", h.Failures, "check", h.Name)
 	}
-	if n.junk.trainer == nil {
+	trainer := n.junk.trainer.Load()
+	if trainer == nil {
 		return
 	}
-	t := n.junk.trainer.Stats()
+	t := trainer.Stats()
 	gauge("altmail_junk_training_up", "0 while this node cannot train rspamd.", boolToFloat(t.Err == nil))
 	for result, v := range map[string]uint64{"junk": t.Junk, "wanted": t.Wanted, "skipped": t.Skipped} {
 		count("altmail_junk_lessons_total", "Moves into and out of Junk that this node has processed.", v, "result", result)

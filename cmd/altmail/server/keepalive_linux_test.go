@@ -17,7 +17,7 @@ func TestKeepAlive(t *testing.T) {
 	if time.Duration(k.StillHere) <= 10*time.Minute || k.TCP <= k.StillHere {
 		t.Errorf("defaults: %+v", k)
 	}
-	l, err := listenAddr("127.0.0.1:0", time.Duration(k.TCP))
+	l, err := listenAddr("127.0.0.1:0", func() time.Duration { return time.Duration(k.TCP) })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/managesieve"
@@ -37,11 +38,41 @@ type listener struct {
 	metrics  func(gaugeFunc, countFunc)
 }
 
-// inboundRates returns the limits for each client of port 25.
-func (n *Node) inboundRates() (smtp.Rates, error) {
-	c := n.cfg.Inbound
-	exempt, err := c.ExemptPrefixes()
-	return smtp.Rates{Recipients: c.RecipientsPerMinute, Bytes: int64(c.BytesPerMinute), Exempt: exempt, Unknown: c.UnknownRecipients}, err
+// addSMTPSettings completes the configuration of an SMTP server with the settings that can change.
+func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, error) {
+	l, in := cfg.Limits, cfg.Inbound
+	c.InsecureAuth, c.MaxMessage, c.MaxRecipients, c.MaxConnsPerIP = l.AllowPlaintext, int64(l.MessageSize), l.Recipients, l.ConnectionsPerIP
+	c.ServiceName = cfg.ServiceName()
+	checker, judge := n.policy.checker.Load(), n.junk.judge.Load()
+	var err error
+	switch c.Role {
+	case smtp.MX:
+		c.Rates = smtp.Rates{Recipients: in.RecipientsPerMinute, Bytes: int64(in.BytesPerMinute), Unknown: in.UnknownRecipients}
+		c.Rates.Exempt, err = in.ExemptPrefixes()
+		if c.Policy, c.Junk = checker, judge; checker != nil && in.DMARCReports {
+			c.Observe = n.policy.reports.Observe
+		}
+	case smtp.Submission:
+		if j := cfg.Junk; j.Outgoing && (j.Rspamd != "" || len(j.Milters) > 0) {
+			c.Junk = judge
+		}
+		if checker != nil && cfg.Junk.Builtin {
+			c.Authors = &smtp.AuthorCheck{Disowns: checker.DisownsAuthor, JunkMailbox: judge.Mailbox}
+		}
+	}
+	return c, err
+}
+
+// addIMAPSettings completes the configuration of the IMAP server with the settings that can change.
+func addIMAPSettings(c imap.Config, cfg *config.Config) imap.Config {
+	l := cfg.Limits
+	c.AllowPlaintext, c.StaleReads, c.SharingDomains = l.AllowPlaintext, cfg.StaleReads, l.SharingDomains
+	c.Limits = imap.Limits{
+		StillHere:             time.Duration(cfg.KeepAlive.StillHere),
+		ConnectionsPerAccount: l.SessionsPerAccount, ConnectionsPerIP: l.ConnectionsPerIP,
+		MessagesPerCommand: l.MessagesPerCommand, MessageSize: int64(l.MessageSize), AppendMemory: int64(l.MemoryInFlight),
+	}
+	return c
 }
 
 // memberHost returns a function that recognises the host names of members. Nodes do
@@ -68,26 +99,27 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	if !ok {
 		return errors.New("the keyring has no index key")
 	}
-	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.cfg.Log.Addresses), index[:])
+	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.currentConfig().Log.Addresses), index[:])
 	saslOptions := &sasl.Options{Auth: n.auth, FakeSecret: sha256.Sum256(append([]byte("altmail unknown logins"), index[:]...))}
 	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.otherMembers(cluster.Directory) })
 	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
-	n.imap = imap.New(imap.Config{
+	imapConfig := imap.Config{
 		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
 		Certificate: n.cert.leaf, Throttle: n.throttle, MailLog: n.mailLog,
-		TLS: tlsConfig, AllowPlaintext: n.cfg.Limits.AllowPlaintext, StaleReads: n.cfg.StaleReads, Logger: n.log,
-		SharingDomains: n.cfg.Limits.SharingDomains,
-		Limits: imap.Limits{
-			StillHere:             time.Duration(n.cfg.KeepAlive.StillHere),
-			ConnectionsPerAccount: n.cfg.Limits.SessionsPerAccount, ConnectionsPerIP: n.cfg.Limits.ConnectionsPerIP,
-			MessagesPerCommand: n.cfg.Limits.MessagesPerCommand, MessageSize: int64(n.cfg.Limits.MessageSize),
-			AppendMemory: int64(n.cfg.Limits.MemoryInFlight),
-		},
+		TLS: tlsConfig, Logger: n.log,
+	}
+	n.imap = imap.New(addIMAPSettings(imapConfig, n.currentConfig()))
+	n.settings.Follow(func(cfg *config.Config) error {
+		n.imap.Reconfigure(addIMAPSettings(imapConfig, cfg))
+		n.mailLog.SetMode(maillog.Addresses(cfg.Log.Addresses))
+		return nil
 	})
 	outbound, err := n.openSender()
 	if err != nil {
 		return err
 	}
+	n.openPolicy()
+	n.openJunk(index[:])
 	for _, r := range []struct {
 		name     string
 		addrs    []string
@@ -101,28 +133,12 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	} {
 		c := smtp.Config{
 			Role: r.role, Implicit: r.implicit, Hostname: n.cfg.Host(), Directory: smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain), Deliverer: n.commit,
-			Log: n.log, TLS: tlsConfig, Memory: memory, InsecureAuth: n.cfg.Limits.AllowPlaintext,
-			MaxMessage: int64(n.cfg.Limits.MessageSize), MaxRecipients: n.cfg.Limits.Recipients,
-			MaxConns: 20000, MaxConnsPerIP: n.cfg.Limits.ConnectionsPerIP,
-			MailLog: n.mailLog, ServiceName: n.cfg.ServiceName(), Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
+			Log: n.log, TLS: tlsConfig, Memory: memory, MaxConns: 20000,
+			MailLog: n.mailLog, Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
 			Reserve: n.commit.CheckReserve, LocalDomain: n.lookup.LocalDomain, MemberHost: n.memberHost(),
-		}
-		if r.role == smtp.MX {
-			if c.Rates, err = n.inboundRates(); err != nil {
-				return err
-			}
-			if err := errors.Join(n.openPolicy(&c), n.openJunk(&c, index[:])); err != nil {
-				return err
-			}
 		}
 		if r.role == smtp.Submission {
 			c.Auth, c.StillValid, c.Throttle, c.Logins = saslOptions, n.auth.StillValid, n.throttle, &n.logins
-			if j := n.cfg.Junk; j.Outgoing && (j.Rspamd != "" || len(j.Milters) > 0) {
-				c.Junk = n.junk.judge
-			}
-			if n.policy.checker != nil && n.cfg.Junk.Builtin {
-				c.Authors = &smtp.AuthorCheck{Disowns: n.policy.checker.DisownsAuthor, JunkMailbox: n.junk.judge.Mailbox}
-			}
 		}
 		if r.role == smtp.LMTP {
 			c.TLS = nil
@@ -131,6 +147,13 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		if err != nil {
 			return err
 		}
+		n.settings.Follow(func(cfg *config.Config) error {
+			c, err := n.addSMTPSettings(c, cfg)
+			if err != nil {
+				return err
+			}
+			return s.Reconfigure(c)
+		})
 		switch r.role {
 		case smtp.MX:
 			n.mx = s
@@ -143,7 +166,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	// ManageSieve connections are in the registry of the IMAP server, whose Shutdown ends them.
 	sieve := managesieve.New(managesieve.Config{
 		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.cert.config(), AllowPlaintext: n.cfg.Limits.AllowPlaintext, Logger: n.log,
+		TLS: n.cert.config(), AllowPlaintext: func() bool { return n.currentConfig().Limits.AllowPlaintext }, Logger: n.log,
 	})
 	n.listeners = append(n.listeners,
 		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, n.imap.Shutdown, imapMetrics(n.imap)},
@@ -180,15 +203,12 @@ func (n *Node) serveListeners() error {
 	if err != nil {
 		return err
 	}
-	trusted, err := n.cfg.Inbound.TrustedPrefixes()
-	if err != nil {
-		return err
-	}
+	keepAlive := func() time.Duration { return time.Duration(n.currentConfig().KeepAlive.TCP) }
 	var ports []*mailPort
 	var servers []func()
 	for _, s := range n.listeners {
 		for _, addr := range s.addrs {
-			port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(addr, time.Duration(n.cfg.KeepAlive.TCP)) })
+			port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
 			if err != nil {
 				for _, p := range ports {
 					p.Close()
@@ -202,7 +222,7 @@ func (n *Node) serveListeners() error {
 					l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
 				}
 				if s.name == "smtp" {
-					l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies, trusted: trusted}
+					l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies}
 				}
 				err := s.serve(l)
 				drained := errors.Is(err, smtp.ErrClosed) || errors.Is(err, imap.ErrClosed)
@@ -212,9 +232,7 @@ func (n *Node) serveListeners() error {
 			})
 		}
 	}
-	if !n.cfg.StaleReads {
-		n.bg.Go(func() { n.ports.watchMajority(n.ctx, n.log, ports, n.confirmMajority) })
-	}
+	n.bg.Go(func() { n.ports.watchMajority(n.ctx, n.log, ports, n.confirmMajority) })
 	for _, serve := range servers {
 		n.bg.Go(serve)
 	}
@@ -223,7 +241,7 @@ func (n *Node) serveListeners() error {
 
 // listenAddr listens on host:port or unix:/path. A TCP connection is probed after
 // keepAlive of silence; Go's default of 15 s would keep a phone's radio awake.
-func listenAddr(a string, keepAlive time.Duration) (net.Listener, error) {
+func listenAddr(a string, keepAlive func() time.Duration) (net.Listener, error) {
 	if p, ok := strings.CutPrefix(a, "unix:"); ok {
 		if c, err := net.DialTimeout("unix", p, time.Second); err == nil {
 			c.Close()
@@ -243,6 +261,26 @@ func listenAddr(a string, keepAlive time.Duration) (net.Listener, error) {
 		}
 		return l, nil
 	}
-	lc := net.ListenConfig{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: keepAlive, Interval: 30 * time.Second, Count: 4}}
-	return lc.Listen(context.Background(), "tcp", a)
+	lc := net.ListenConfig{KeepAlive: -1}
+	l, err := lc.Listen(context.Background(), "tcp", a)
+	if err != nil {
+		return nil, err
+	}
+	return keepAliveListener{l, keepAlive}, nil
+}
+
+// keepAliveListener gives each TCP connection the current keep_alive.tcp.
+type keepAliveListener struct {
+	net.Listener
+	idle func() time.Duration
+}
+
+// Accept implements net.Listener.
+func (l keepAliveListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if tcp, ok := c.(*net.TCPConn); ok {
+		//nolint:errcheck // as in package net: OpenBSD cannot set the times, and the peer may be gone
+		tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: l.idle(), Interval: 30 * time.Second, Count: 4})
+	}
+	return c, err
 }

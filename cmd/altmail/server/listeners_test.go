@@ -11,7 +11,7 @@ import (
 func TestSocketOfAnother(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lmtp")
 	for range 2 { // one that was left by a crash is replaced
-		l, err := listenAddr("unix:"+path, 0)
+		l, err := listenAddr("unix:"+path, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -23,7 +23,7 @@ func TestSocketOfAnother(t *testing.T) {
 		if m := info.Mode().Perm(); m != 0o666 {
 			t.Errorf("mode %v", m)
 		}
-		if _, err := listenAddr("unix:"+path, 0); err == nil {
+		if _, err := listenAddr("unix:"+path, nil); err == nil {
 			t.Error("a socket in use was taken over")
 		}
 		l.Close()

@@ -1,46 +1,49 @@
 package server
 
 import (
+	"reflect"
+	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/queue/report/dmarcrpt"
-	"altmail.se/altmail/frontend/smtp"
 )
 
 // authentication is the part of a node that checks the origin of incoming mail.
 type authentication struct {
-	// Each is nil if it is switched off.
-	checker *mailauth.Checker
+	checker atomic.Pointer[mailauth.Checker] // nil if it is switched off
 	reports *dmarcrpt.Reporter
 }
 
-// openPolicy adds the checks of port 25 to its configuration.
-func (n *Node) openPolicy(mx *smtp.Config) error {
-	in := n.cfg.Inbound
-	if !in.Authenticate {
+// openPolicy creates the checks of port 25, and replaces them when their settings change.
+func (n *Node) openPolicy() {
+	n.policy.reports = dmarcrpt.New(n.reportConfig(func(cfg *config.Config) bool { return cfg.Inbound.Authenticate && cfg.Inbound.DMARCReports }), n.sender.resolver)
+	var last mailauth.Config
+	n.settings.Follow(func(cfg *config.Config) error {
+		in := cfg.Inbound
+		trusted, err := in.TrustedPrefixes()
+		if err != nil {
+			return err
+		}
+		n.sources.setTrusted(trusted)
+		next := mailauth.Config{DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Unconfirmed: in.TrustedByDefault, Log: n.log}
+		if !in.Authenticate {
+			n.policy.checker.Store(nil)
+		} else if n.policy.checker.Load() == nil || !reflect.DeepEqual(next, last) {
+			n.policy.checker.Store(mailauth.New(next))
+		}
+		last = next
 		return nil
-	}
-	trusted, err := in.TrustedPrefixes()
-	if err != nil {
-		return err
-	}
-	n.policy.checker = mailauth.New(mailauth.Config{
-		DNS: n.sender.resolver, Timeout: time.Duration(in.DNSTimeout), Trusted: trusted, Unconfirmed: in.TrustedByDefault, Log: n.log,
 	})
-	mx.Policy = n.policy.checker
-	if in.DMARCReports {
-		n.policy.reports = dmarcrpt.New(n.reportConfig(true), n.sender.resolver)
-		mx.Observe = n.policy.reports.Observe
-	}
-	return nil
 }
 
 func (n *Node) policyMetrics(count countFunc) {
-	if n.policy.checker == nil {
+	checker := n.policy.checker.Load()
+	if checker == nil {
 		return
 	}
-	for c, v := range n.policy.checker.Counts() {
+	for c, v := range checker.Counts() {
 		count("altmail_inbound_authentication_total", "Checked messages, by method and result.", v, "method", c.Method, "result", string(c.Status))
 	}
 }

@@ -172,6 +172,9 @@ func (m *mailPorts) listWarnings() (out []string) {
 // a group that fails on all nodes must not stop the accounts of the other groups. These
 // read indexes also spare clients those of lookup.Reader.Refresh.
 func (n *Node) confirmMajority(ctx context.Context) error {
+	if n.currentConfig().StaleReads {
+		return nil // the ports stay open
+	}
 	if err := n.lookup.SyncDirectory(ctx); err != nil {
 		return err
 	}

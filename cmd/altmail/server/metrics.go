@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"runtime"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -72,7 +71,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			gauge("altmail_erase_oldest_dead_seconds", "Upper bound for the age of deleted data that is still on disk.", float64(p.OldestSeconds), "part", p.Part)
 		}
 	}
-	gauge("altmail_erase_within_seconds", "Limit for that age (store.erase_within).", time.Duration(c.n.cfg.Store.EraseWithin).Seconds())
+	gauge("altmail_erase_within_seconds", "Limit for that age (store.erase_within).", c.n.eraseWithin().Seconds())
 	for kind, v := range c.n.damage.Counts() {
 		count("altmail_node_alarms_total", "Incidents by kind, such as repaired damage and replaced states.", v, "kind", string(kind))
 	}

@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/cluster/transport"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/cmd/altmail/server/settings"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
@@ -57,8 +58,10 @@ import (
 type Node struct {
 	ctx context.Context
 	end context.CancelCauseFunc
-	cfg *config.Config
-	log *slog.Logger
+	// cfg is the file at the start. Use it only for the node's own settings; see currentConfig.
+	cfg      *config.Config
+	settings *settings.Manager
+	log      *slog.Logger
 
 	data    *Data
 	ring    *keyring.Ring
@@ -120,7 +123,7 @@ var errNotWired = fmt.Errorf("%w: the node is starting", cluster.ErrUnavailable)
 
 // openNode opens the stores and connects the packages. Nothing runs until Start.
 func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Config, ring *keyring.Ring, local *member.Local, log *slog.Logger, mailLog io.Writer) (_ *Node, err error) {
-	n := &Node{ctx: ctx, end: end, cfg: cfg, log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
+	n := &Node{ctx: ctx, end: end, cfg: cfg, settings: settings.New(cfg), log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
 	die := upkeep.MarkDamage(cfg, exitFatally(log))
 	id := local.Identity()
 
@@ -151,10 +154,10 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if n.port, err = n.openPort(id); err != nil {
 		return nil, err
 	}
-	erase := time.Duration(cfg.Store.EraseWithin)
+	eraseAfter, orphanAfter := bodyDeadlines(cfg)
 	if err = n.openBodies(body.Options{
 		Fatal: die, Live: n.states, Peers: n.port, Members: n.otherMembers, Logger: log,
-		EraseAfter: erase / 2, OrphanAfter: min(24*time.Hour, erase/8),
+		EraseAfter: eraseAfter, OrphanAfter: orphanAfter,
 		Healed: n.damage.HandleHeal, VerifyState: n.verifyState,
 	}); err != nil {
 		return nil, err
@@ -187,7 +190,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	dir := n.states.Directory()
 	n.lookup = lookup.New(lookup.Config{
-		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: cfg.StaleReads,
+		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: func() bool { return n.currentConfig().StaleReads },
 	})
 	n.commit = commit.New(commit.Config{
 		Groups: n.node, Members: n.otherMembers, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
@@ -206,7 +209,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Self: id.Node, Version: Release(), Level: FeatureLevel, Local: local, Address: cfg.Cluster.AdvertiseAddr(),
 		Store: store, Host: n.node, Peers: n.port, Ring: ring, Log: log, Now: n.clock.now,
 		Levels:   members.Levels{Store: store, Mail: n.states.Mail},
-		Degraded: n.localProblems, Warnings: n.localWarnings, Public: public,
+		Degraded: n.localProblems, Warnings: n.localWarnings, Settings: n.settings.Report, Public: public,
 		Removed: func() { n.endRemoved(removedError(cfg)) },
 		Cloned:  func() { end(exit.With(exit.NotAllowed, member.ErrClone)) },
 		Trust: func(ctx context.Context, name string, refused bool) error {
@@ -217,6 +220,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 			return n.audit.Limited(ctx, e)
 		},
 	})
+	n.loadSettings()
 	n.unlock = &unlock.Manager{Config: cfg, Ring: ring, Local: local, Members: store, Commit: n.commit, Audit: n.audit, Log: log}
 	if n.keys, err = n.newKeeper(id, store); err != nil {
 		return nil, err
@@ -248,6 +252,12 @@ func groupTuning(cfg *config.Config) group.Tuning {
 		TrailingMax: keep, SnapshotThreshold: max(keep/10, 32),
 		Upkeep: min(10*time.Second, time.Duration(cfg.Store.EraseWithin)/32),
 	}
+}
+
+// bodyDeadlines derives EraseAfter and OrphanAfter of body.Options from the configuration.
+func bodyDeadlines(cfg *config.Config) (erase, orphan time.Duration) {
+	within := time.Duration(cfg.Store.EraseWithin)
+	return within / 2, min(24*time.Hour, within/8)
 }
 
 // clusterTime returns the wall clock's time, unless that has jumped ahead of the

@@ -3,12 +3,16 @@ package server
 import (
 	"context"
 	"fmt"
+	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/queue"
@@ -33,7 +37,7 @@ const replyTime = 25 * time.Second
 // sender is the part of a node that sends mail to other providers.
 type sender struct {
 	runner   *queue.Runner
-	client   *smtpclient.Client
+	client   atomic.Pointer[smtpclient.Client]
 	keys     *sign.Keys
 	reports  *tlsrpt.Reporter
 	sieve    *delivery.Runner
@@ -51,6 +55,10 @@ type sender struct {
 // openSender builds the sender and returns the SMTP servers' access to it.
 func (n *Node) openSender() (*smtp.Outbound, error) {
 	o, s := &n.cfg.Outbound, &n.sender
+	// A fault in the file keeps the node from starting; one in the cluster's settings must not.
+	if _, err := listRelays(*o); err != nil {
+		return nil, err
+	}
 	cfg, err := outboundConfig(n.cfg)
 	if err != nil {
 		return nil, err
@@ -59,29 +67,42 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 	store := domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}
 	cfg.Log, cfg.Policies = n.log, stscache.New(store, n.log)
 	s.reports = n.newReporter(cfg)
-	if o.TLSReports {
-		cfg.Observe = s.reports.Observe
-	}
-	if s.client, err = smtpclient.New(cfg); err != nil {
-		return nil, err
-	}
-	var retry []time.Duration
-	for _, d := range o.Retry {
-		retry = append(retry, time.Duration(d))
+	cfg.Observe = func(session smtpclient.TLSSession) {
+		if n.currentConfig().Outbound.TLSReports {
+			s.reports.Observe(session)
+		}
 	}
 	s.routes = route.New(store)
-	s.runner = queue.New(queue.Config{
-		Lookup: n.lookup, Commit: n.commit, Client: s.client, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
-		ReplyTimeout: time.Duration(o.ReplyTimeout), Retry: retry, DelayNotice: time.Duration(o.DelayNotice), Lifetime: time.Duration(o.Lifetime),
-		Limits: commit.SendLimits{
-			Recipients: uint32(o.RecipientsPerDay), NewRecipients: uint32(o.NewRecipientsPerDay),
-			Entries: uint32(o.QueueMessages), Bytes: uint64(o.QueueSize),
-		},
+	runner := queue.Config{
+		Lookup: n.lookup, Commit: n.commit, Groups: n.node.Mail, Self: n.port.Self(), Host: n.cfg.Host(),
 		HelloNames: []string{o.HelloIPv4, o.HelloIPv6}, Log: n.log, MailLog: n.mailLog, Receipts: s.receipts, Routes: s.routes.List, OthersUp: n.listOthersUp,
 		Local: func(op cluster.OpID, from, to string, raw []byte) smtpclient.Result {
 			return n.lmtp.Inject(op, from, to, raw)
 		},
+	}
+	s.runner = queue.New(runner)
+	var last config.Outbound
+	n.settings.Follow(func(settings *config.Config) error {
+		o := settings.Outbound
+		relays, unreadable := listRelays(o)
+		// A replaced client finishes its transactions, and its idle connections expire.
+		if s.client.Load() == nil || !maps.Equal(relays, cfg.Relays) || o.AllowPrivate != last.AllowPrivate || o.ReplyTimeout != last.ReplyTimeout {
+			cfg.Relays, cfg.AllowPrivate, cfg.ReplyTimeout = relays, o.AllowPrivate, time.Duration(o.ReplyTimeout)
+			var client *smtpclient.Client
+			if client, err = smtpclient.New(cfg); err != nil {
+				return err
+			}
+			s.client.Store(client)
+		} else if reflect.DeepEqual(o, last) {
+			return unreadable
+		}
+		last, runner.Client = o, s.client.Load()
+		s.runner.Reconfigure(addQueueSettings(runner, o))
+		return unreadable
 	})
+	if err != nil {
+		return nil, err
+	}
 	s.keys = sign.NewKeys(n.lookup)
 	s.sieve = delivery.New(delivery.Config{
 		Lookup: n.lookup, Outgoing: s.runner.Outgoing, Sign: s.keys.Sign, Host: n.cfg.Host(), Version: Release(), MailLog: n.mailLog,
@@ -89,6 +110,18 @@ func (n *Node) openSender() (*smtp.Outbound, error) {
 	})
 	s.ctx, s.cancel = context.WithCancel(n.ctx)
 	return &smtp.Outbound{Lookup: n.lookup, Commit: n.commit, Runner: s.runner, Keys: s.keys}, nil
+}
+
+func addQueueSettings(c queue.Config, o config.Outbound) queue.Config {
+	for _, d := range o.Retry {
+		c.Retry = append(c.Retry, time.Duration(d))
+	}
+	c.ReplyTimeout, c.DelayNotice, c.Lifetime = time.Duration(o.ReplyTimeout), time.Duration(o.DelayNotice), time.Duration(o.Lifetime)
+	c.Limits = commit.SendLimits{
+		Recipients: uint32(o.RecipientsPerDay), NewRecipients: uint32(o.NewRecipientsPerDay),
+		Entries: uint32(o.QueueMessages), Bytes: uint64(o.QueueSize),
+	}
+	return c
 }
 
 // downAfter is the silence after which a node's routes fall to the other nodes.
@@ -107,12 +140,10 @@ func (n *Node) startSender() {
 	s.started = time.Now()
 	s.running.Go(func() {
 		s.runner.Run(s.ctx, replyTime)
-		s.client.Close()
+		s.client.Load().Close()
 	})
 	s.running.Go(func() { n.runReports(s.reports) })
-	if r := n.policy.reports; r != nil {
-		s.running.Go(func() { n.runReports(r) })
-	}
+	s.running.Go(func() { n.runReports(n.policy.reports) })
 }
 
 // stop ends sending. It must precede the end of the groups, which record the results.

@@ -3,7 +3,6 @@ package server
 import (
 	"cmp"
 	"strings"
-	"time"
 
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -11,16 +10,16 @@ import (
 	"altmail.se/altmail/frontend/queue/smtpclient"
 )
 
-// outboundConfig translates the settings for the SMTP client and reads the files they name.
-// The caller adds Policies, Observe and Log. All DNS lookups of the node should use the
-// returned Resolver, which respects loopback_only.
+// outboundConfig translates the node's own settings for the SMTP client and reads the files they
+// name. All DNS lookups of the node should use the returned Resolver, which respects
+// loopback_only.
 func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 	o := cfg.Outbound
 	out := smtpclient.Config{
-		Hostname: cfg.Host(), Resolver: new(dns.Resolver), Relays: map[string]smtpclient.Relay{},
+		Hostname: cfg.Host(), Resolver: new(dns.Resolver),
 		IPv4: smtpclient.Family{Hello: o.HelloIPv4}, IPv6: smtpclient.Family{Hello: o.HelloIPv6},
-		AllowPrivate: o.AllowPrivate, LoopbackOnly: o.LoopbackOnly,
-		Port: o.Port, PolicyPort: o.PolicyPort, ReplyTimeout: time.Duration(o.ReplyTimeout),
+		LoopbackOnly: o.LoopbackOnly,
+		Port:         o.Port, PolicyPort: o.PolicyPort,
 	}
 	var err error
 	// The system's resolver would forward queries to the Internet even if it is on loopback.
@@ -35,14 +34,19 @@ func outboundConfig(cfg *config.Config) (smtpclient.Config, error) {
 	if out.Roots, err = o.Roots(); err != nil {
 		return smtpclient.Config{}, err
 	}
+	return out, nil
+}
+
+// listRelays returns smtpclient.Config.Relays. A relay whose password cannot be read is
+// included with an error, so that its mail waits and takes no other way.
+func listRelays(o config.Outbound) (relays map[string]smtpclient.Relay, failed error) {
+	relays = map[string]smtpclient.Relay{}
 	for _, r := range o.Relays() {
 		password, err := r.Password()
-		if err != nil {
-			return smtpclient.Config{}, err
-		}
-		out.Relays[strings.ToLower(r.Domain)] = smtpclient.Relay{Host: r.Host, TLS: r.TLS, User: r.User, Password: password}
+		failed = cmp.Or(failed, err)
+		relays[strings.ToLower(r.Domain)] = smtpclient.Relay{Host: r.Host, TLS: r.TLS, User: r.User, Password: password}
 	}
-	return out, nil
+	return relays, failed
 }
 
 // publicNames returns the names and addresses that a domain's DNS records need for this node.

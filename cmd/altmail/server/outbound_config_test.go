@@ -27,8 +27,12 @@ func TestOutboundConfig(t *testing.T) {
 		"":            {Host: "relay:587", TLS: "starttls"},
 		"example.net": {Host: "r:465", TLS: "implicit", User: "u", Password: "se cret"},
 	}
-	if !maps.Equal(got.Relays, want) {
-		t.Errorf("got %v, want %v", got.Relays, want)
+	if relays, err := listRelays(cfg.Outbound); err != nil || !maps.Equal(relays, want) {
+		t.Errorf("got %v, %v; want %v", relays, err, want)
+	}
+	cfg.Outbound.SmarthostUser = "u"
+	if relays, err := listRelays(cfg.Outbound); err == nil || relays[""].User != "u" {
+		t.Errorf("a smarthost without its password: %v, %v", relays, err)
 	}
 	if _, _, err := got.Resolver.MX(t.Context(), "example.net"); err == nil || !strings.Contains(err.Error(), "switched off") {
 		t.Errorf("loopback_only permits DNS: %v", err)

@@ -204,13 +204,14 @@ func (n *Node) Start() error {
 	})
 	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
-	n.startJunk()
 	n.upkeep = &upkeep.Runner{
-		Config: n.cfg, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
+		Config: n.cfg, EraseWithin: n.eraseWithin, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
 		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
 		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now,
 	}
 	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
+	n.startJunk()
+	n.followSettings()
 
 	<-greeted
 	if n.local.Identity().Removed {
@@ -228,7 +229,8 @@ func (n *Node) Start() error {
 		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
-		Ready: n.readinessProbes(), Problems: n.queueProblems, MinNodes: n.cfg.Cluster.MinNodes, Listeners: listeners,
+		Ready: n.readinessProbes(), Problems: n.queueProblems, Listeners: listeners,
+		Settings: n.settings, MinNodes: func() int { return n.currentConfig().Cluster.MinNodes },
 		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Warnings: n.clusterWarnings,
 	}))

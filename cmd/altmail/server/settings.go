@@ -1,12 +1,46 @@
 package server
 
 import (
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/provision"
 )
 
 // currentConfig returns the configuration in effect. The caller must not modify it.
-func (n *Node) currentConfig() *config.Config { return n.cfg }
+func (n *Node) currentConfig() *config.Config { return n.settings.Current() }
+
+// loadSettings merges the cluster's settings into the configuration, and makes the stores follow
+// them. The stores were opened with the file alone, because they hold those settings.
+func (n *Node) loadSettings() {
+	m := n.settings
+	m.Lookup, m.Commit, m.Reports, m.Log = n.lookup, n.commit, n.members.Reports, n.log
+	if err := m.Load(); err != nil {
+		// A damaged directory is replaced once the node runs, and then read again.
+		n.log.Error("could not read the cluster's settings; starting with the file alone", "err", err)
+	}
+	m.Follow(func(cfg *config.Config) error {
+		n.node.SetRetention(groupTuning(cfg))
+		n.bodies.SetDeadlines(bodyDeadlines(cfg))
+		return nil
+	})
+	n.onDirectory, n.warnings = append(n.onDirectory, m.Kick), append(n.warnings, m.ListWarnings)
+}
+
+// followSettings applies changes of the cluster's settings, and of the file at SIGHUP.
+func (n *Node) followSettings() {
+	hup := make(chan os.Signal, 1)
+	signal.Notify(hup, syscall.SIGHUP)
+	n.bg.Go(func() {
+		defer signal.Stop(hup)
+		n.settings.Run(n.ctx, hup)
+	})
+}
+
+func (n *Node) eraseWithin() time.Duration { return time.Duration(n.currentConfig().Store.EraseWithin) }
 
 func (n *Node) describeProvider() provision.Provider {
 	p := n.currentConfig().Provider

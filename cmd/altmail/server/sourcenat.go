@@ -25,7 +25,10 @@ type sources struct {
 	mu     sync.Mutex
 	recent []netip.Addr // a ring of up to sourceWindow
 	next   int
-	hiding netip.Addr // the address that the node warns of
+	// Relays that are trusted by their own address do not count. A trusted network does not
+	// prove that the operator knows of the address.
+	trusted []netip.Prefix
+	hiding  netip.Addr // the address that the node warns of
 }
 
 // sourceListener records the clients of a listener.
@@ -33,9 +36,7 @@ type sourceListener struct {
 	net.Listener
 	sources *sources
 	log     *slog.Logger
-	// The health checks of proxies do not count, nor do relays that are trusted by their
-	// own address. A trusted network does not prove that the operator knows of the address.
-	proxies, trusted []netip.Prefix
+	proxies []netip.Prefix // their health checks do not count
 }
 
 // Accept implements net.Listener.
@@ -46,8 +47,7 @@ func (l *sourceListener) Accept() (net.Conn, error) {
 	}
 	if remote, ok := c.RemoteAddr().(*net.TCPAddr); ok {
 		a := remote.AddrPort().Addr().Unmap().WithZone("")
-		known := a.IsLoopback() || slices.Contains(l.trusted, netip.PrefixFrom(a, a.BitLen())) ||
-			slices.ContainsFunc(l.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
+		known := a.IsLoopback() || slices.ContainsFunc(l.proxies, func(p netip.Prefix) bool { return p.Contains(a) })
 		if !known && l.sources.record(a) {
 			l.log.Warn(describeHiding(a))
 		}
@@ -55,10 +55,26 @@ func (l *sourceListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
+// setTrusted replaces the networks of inbound.trusted.
+func (s *sources) setTrusted(trusted []netip.Prefix) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.trusted = trusted; s.hiding.IsValid() && s.isRelay(s.hiding) {
+		s.hiding = netip.Addr{}
+	}
+}
+
+func (s *sources) isRelay(a netip.Addr) bool {
+	return slices.Contains(s.trusted, netip.PrefixFrom(a, a.BitLen()))
+}
+
 // record adds a client and reports whether a warning about it begins.
 func (s *sources) record(a netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.isRelay(a) {
+		return false
+	}
 	if len(s.recent) < sourceWindow {
 		s.recent = append(s.recent, a)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/domaintable"
@@ -23,18 +24,18 @@ import (
 const flushTime = 2 * time.Second
 
 // reportConfig connects a kind of daily report to the node.
-func (n *Node) reportConfig(enabled bool) report.Config {
+func (n *Node) reportConfig(enabled func(*config.Config) bool) report.Config {
 	return report.Config{
 		Store: domaintable.Store{Lookup: n.lookup, Commit: n.commit, Ring: n.ring}, Log: n.log, Cluster: n.local.Identity().Cluster,
-		Leader: func() bool { return enabled && n.leadsDirectory() },
+		Leader: func() bool { return enabled(n.currentConfig()) && n.leadsDirectory() },
 		From:   n.reportFrom, Send: n.sendReport, Now: n.clusterTime,
 	}
 }
 
 func (n *Node) newReporter(client smtpclient.Config) *tlsrpt.Reporter {
 	return tlsrpt.New(tlsrpt.Config{
-		Config: n.reportConfig(n.cfg.Outbound.TLSReports), DNS: client.Resolver, Roots: client.Roots,
-		Forbidden: func(addr netip.Addr) bool { return n.sender.client.Forbidden(addr) },
+		Config: n.reportConfig(func(cfg *config.Config) bool { return cfg.Outbound.TLSReports }), DNS: client.Resolver, Roots: client.Roots,
+		Forbidden: func(addr netip.Addr) bool { return n.sender.client.Load().Forbidden(addr) },
 	})
 }
 

@@ -190,6 +190,22 @@ func New(cfg Config) *Judge {
 	return j
 }
 
+// Inherit takes over the counters and the greylist of the Judge that j replaces, so that no
+// sender has to wait again.
+func (j *Judge) Inherit(old *Judge) {
+	outcomes := old.Stats().Outcomes
+	j.mu.Lock()
+	j.counts = outcomes
+	j.mu.Unlock()
+	if g, from := j.grey, old.grey; g != nil && from != nil {
+		from.mu.Lock()
+		defer from.mu.Unlock()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.start, g.turned, g.young, g.old = from.start, from.turned, maps.Clone(from.young), from.old
+	}
+}
+
 // Judge returns the verdict on a message. An error comes from the mail store and is
 // temporary. Judge does not use m.Raw after it has returned.
 func (j *Judge) Judge(ctx context.Context, m *Message) (Verdict, error) {

@@ -144,7 +144,7 @@ func TestChoreClockWasAhead(t *testing.T) {
 		}
 		done := 0
 		wg.Go(func() {
-			r.runEvery(ctx, journalFact, time.Hour, "failed", func(context.Context) error { done++; return nil })
+			r.runEvery(ctx, journalFact, func() time.Duration { return time.Hour }, "failed", func(context.Context) error { done++; return nil })
 		})
 		time.Sleep(90 * time.Minute)
 		cancel()

@@ -102,7 +102,7 @@ const (
 // body in the state, instead of trusting the recorded times alone.
 func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
 	now := r.Now()
-	within := time.Duration(r.Config.Store.EraseWithin)
+	within := r.EraseWithin()
 	var out []*adminpb.DeadPart
 	add := func(part string, since time.Time) {
 		p := &adminpb.DeadPart{Part: part, LimitSeconds: int64(within / time.Second)}

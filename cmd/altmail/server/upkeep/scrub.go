@@ -17,7 +17,7 @@ const (
 
 // scrubWeekly rereads all data on this node's disk once a week and repairs damage.
 func (r *Runner) scrubWeekly(ctx context.Context) {
-	r.runEvery(ctx, scrubFact, scrubEvery, "could not finish verifying the disk", func(ctx context.Context) error {
+	r.runEvery(ctx, scrubFact, func() time.Duration { return scrubEvery }, "could not finish verifying the disk", func(ctx context.Context) error {
 		begun := time.Now()
 		_, err := r.scrubOnce(ctx, newThrottle(ctx))
 		if err == nil {

@@ -25,31 +25,35 @@ import (
 
 // Runner maintains the stores of a running node. All exported fields are required.
 type Runner struct {
-	Config  *config.Config
-	Ring    *keyring.Ring
-	Node    *node.Node
-	States  *states.Set
-	DB      *machine.DB
-	Journal *journal.Journal
-	Bodies  *body.Store
-	Search  *search.Index
-	Indexer *search.Indexer
-	Mail    search.Mail // the messages that Search covers
-	Audit   *audit.Log
-	Damage  *Damage
-	Log     *slog.Logger
-	Now     func() time.Time
+	Config *config.Config
+	// EraseWithin returns the current value of store.erase_within.
+	EraseWithin func() time.Duration
+	Ring        *keyring.Ring
+	Node        *node.Node
+	States      *states.Set
+	DB          *machine.DB
+	Journal     *journal.Journal
+	Bodies      *body.Store
+	Search      *search.Index
+	Indexer     *search.Indexer
+	Mail        search.Mail // the messages that Search covers
+	Audit       *audit.Log
+	Damage      *Damage
+	Log         *slog.Logger
+	Now         func() time.Time
 
 	scrubbing sync.Mutex // one scrub at a time
 }
 
 // Run runs all tasks and returns when ctx has ended and they have stopped.
 func (r *Runner) Run(ctx context.Context) {
-	within := time.Duration(r.Config.Store.EraseWithin)
+	part := func(n time.Duration) func() time.Duration {
+		return func() time.Duration { return r.EraseWithin() / n }
+	}
 	const failed = "deleted mail may still be on this disk"
 	var wg sync.WaitGroup
-	wg.Go(func() { r.runEvery(ctx, journalFact, within/logParts, failed, r.eraseLogs) })
-	wg.Go(func() { r.runEvery(ctx, filesFact, within/fileParts, failed, r.eraseFiles) })
+	wg.Go(func() { r.runEvery(ctx, journalFact, part(logParts), failed, r.eraseLogs) })
+	wg.Go(func() { r.runEvery(ctx, filesFact, part(fileParts), failed, r.eraseFiles) })
 	wg.Go(func() { r.verifyLater(ctx) })
 	wg.Go(func() { r.scrubWeekly(ctx) })
 	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit) })
@@ -57,20 +61,22 @@ func (r *Runner) Run(ctx context.Context) {
 }
 
 // runEvery runs a task periodically and keeps its schedule across restarts.
-func (r *Runner) runEvery(ctx context.Context, fact string, every time.Duration, failed string, do func(context.Context) error) {
+func (r *Runner) runEvery(ctx context.Context, fact string, period func() time.Duration, failed string, do func(context.Context) error) {
 	for {
-		wait := every
-		if at, ok := factTime(r.Ring, fact); !ok {
-			// The first period begins now.
-			if err := putTime(r.Ring, fact, r.Now()); err != nil {
-				r.Log.Error("could not save the time of the last run", "what", fact, "err", err)
-			}
-		} else {
-			// The clock may have been ahead then.
-			wait = min(max(at.Add(every).Sub(r.Now()), time.Second), every)
+		now := r.Now()
+		var waited time.Duration
+		if at, ok := factTime(r.Ring, fact); ok {
+			waited = max(now.Sub(at), 0) // the clock may have been ahead then
+		} else if err := putTime(r.Ring, fact, now); err != nil { // the first period begins now
+			r.Log.Error("could not save the time of the last run", "what", fact, "err", err)
 		}
-		if !Sleep(ctx, wait) {
-			return
+		// The period may change meanwhile.
+		for first := true; first || waited < period(); first = false {
+			step := min(max(period()-waited, time.Second), 10*time.Second)
+			if !Sleep(ctx, step) {
+				return
+			}
+			waited += step
 		}
 		begun := r.Now()
 		err := do(ctx)
@@ -80,7 +86,7 @@ func (r *Runner) runEvery(ctx context.Context, fact string, every time.Duration,
 		if err != nil && ctx.Err() == nil {
 			r.Log.Error(failed, "err", err)
 			// Retry after a pause, without waiting a full period.
-			if !Sleep(ctx, min(every, time.Hour)) {
+			if !Sleep(ctx, min(period(), time.Hour)) {
 				return
 			}
 		}

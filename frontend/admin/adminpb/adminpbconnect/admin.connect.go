@@ -11,12 +11,14 @@
 package adminpbconnect
 
 import (
-	adminpb "altmail.se/altmail/frontend/admin/adminpb"
-	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
 	http "net/http"
 	strings "strings"
+
+	connect "connectrpc.com/connect"
+
+	adminpb "altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -147,6 +149,12 @@ const (
 	AdminBounceQueueProcedure = "/altmail.admin.v1.Admin/BounceQueue"
 	// AdminDeleteQueueProcedure is the fully-qualified name of the Admin's DeleteQueue RPC.
 	AdminDeleteQueueProcedure = "/altmail.admin.v1.Admin/DeleteQueue"
+	// AdminListSettingsProcedure is the fully-qualified name of the Admin's ListSettings RPC.
+	AdminListSettingsProcedure = "/altmail.admin.v1.Admin/ListSettings"
+	// AdminSetSettingsProcedure is the fully-qualified name of the Admin's SetSettings RPC.
+	AdminSetSettingsProcedure = "/altmail.admin.v1.Admin/SetSettings"
+	// AdminUnsetSettingsProcedure is the fully-qualified name of the Admin's UnsetSettings RPC.
+	AdminUnsetSettingsProcedure = "/altmail.admin.v1.Admin/UnsetSettings"
 	// AdminListRoutesProcedure is the fully-qualified name of the Admin's ListRoutes RPC.
 	AdminListRoutesProcedure = "/altmail.admin.v1.Admin/ListRoutes"
 	// AdminSetRouteProcedure is the fully-qualified name of the Admin's SetRoute RPC.
@@ -258,6 +266,9 @@ type AdminClient interface {
 	ReleaseQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	BounceQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
+	ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error)
+	SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
+	UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
 	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
 	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
 	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
@@ -611,6 +622,24 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 			connect.WithClientOptions(opts...),
 		),
+		listSettings: newClient[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse](
+			httpClient,
+			baseURL+AdminListSettingsProcedure,
+			connect.WithSchema(adminMethods.ByName("ListSettings")),
+			connect.WithClientOptions(opts...),
+		),
+		setSettings: newClient[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse](
+			httpClient,
+			baseURL+AdminSetSettingsProcedure,
+			connect.WithSchema(adminMethods.ByName("SetSettings")),
+			connect.WithClientOptions(opts...),
+		),
+		unsetSettings: newClient[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse](
+			httpClient,
+			baseURL+AdminUnsetSettingsProcedure,
+			connect.WithSchema(adminMethods.ByName("UnsetSettings")),
+			connect.WithClientOptions(opts...),
+		),
 		listRoutes: newClient[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse](
 			httpClient,
 			baseURL+AdminListRoutesProcedure,
@@ -806,6 +835,9 @@ type adminClient struct {
 	releaseQueue        *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
 	bounceQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
 	deleteQueue         *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
+	listSettings        *client[adminpb.ListSettingsRequest, adminpb.ListSettingsResponse]
+	setSettings         *client[adminpb.SetSettingsRequest, adminpb.ChangeSettingsResponse]
+	unsetSettings       *client[adminpb.UnsetSettingsRequest, adminpb.ChangeSettingsResponse]
 	listRoutes          *client[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse]
 	setRoute            *client[adminpb.SetRouteRequest, adminpb.Route]
 	removeRoute         *client[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse]
@@ -1091,6 +1123,21 @@ func (c *adminClient) DeleteQueue(ctx context.Context, req *connect.Request[admi
 	return c.deleteQueue.CallUnary(ctx, req)
 }
 
+// ListSettings calls altmail.admin.v1.Admin.ListSettings.
+func (c *adminClient) ListSettings(ctx context.Context, req *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
+	return c.listSettings.CallUnary(ctx, req)
+}
+
+// SetSettings calls altmail.admin.v1.Admin.SetSettings.
+func (c *adminClient) SetSettings(ctx context.Context, req *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return c.setSettings.CallUnary(ctx, req)
+}
+
+// UnsetSettings calls altmail.admin.v1.Admin.UnsetSettings.
+func (c *adminClient) UnsetSettings(ctx context.Context, req *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return c.unsetSettings.CallUnary(ctx, req)
+}
+
 // ListRoutes calls altmail.admin.v1.Admin.ListRoutes.
 func (c *adminClient) ListRoutes(ctx context.Context, req *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error) {
 	return c.listRoutes.CallUnary(ctx, req)
@@ -1269,6 +1316,9 @@ type AdminHandler interface {
 	ReleaseQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	BounceQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
+	ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error)
+	SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
+	UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error)
 	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
 	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
 	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
@@ -1618,6 +1668,24 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("DeleteQueue")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminListSettingsHandler := newUnaryHandler(
+		AdminListSettingsProcedure,
+		svc.ListSettings,
+		connect.WithSchema(adminMethods.ByName("ListSettings")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetSettingsHandler := newUnaryHandler(
+		AdminSetSettingsProcedure,
+		svc.SetSettings,
+		connect.WithSchema(adminMethods.ByName("SetSettings")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminUnsetSettingsHandler := newUnaryHandler(
+		AdminUnsetSettingsProcedure,
+		svc.UnsetSettings,
+		connect.WithSchema(adminMethods.ByName("UnsetSettings")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminListRoutesHandler := newUnaryHandler(
 		AdminListRoutesProcedure,
 		svc.ListRoutes,
@@ -1862,6 +1930,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminBounceQueueHandler.ServeHTTP(w, r)
 		case AdminDeleteQueueProcedure:
 			adminDeleteQueueHandler.ServeHTTP(w, r)
+		case AdminListSettingsProcedure:
+			adminListSettingsHandler.ServeHTTP(w, r)
+		case AdminSetSettingsProcedure:
+			adminSetSettingsHandler.ServeHTTP(w, r)
+		case AdminUnsetSettingsProcedure:
+			adminUnsetSettingsHandler.ServeHTTP(w, r)
 		case AdminListRoutesProcedure:
 			adminListRoutesHandler.ServeHTTP(w, r)
 		case AdminSetRouteProcedure:
@@ -2123,6 +2197,18 @@ func (UnimplementedAdminHandler) BounceQueue(context.Context, *connect.Request[a
 
 func (UnimplementedAdminHandler) DeleteQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DeleteQueue is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListSettings is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetSettings(context.Context, *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetSettings is not implemented"))
+}
+
+func (UnimplementedAdminHandler) UnsetSettings(context.Context, *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.UnsetSettings is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error) {

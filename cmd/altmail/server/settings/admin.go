@@ -1,0 +1,163 @@
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+)
+
+const (
+	// applyWait is how long a change waits for the nodes to apply it, and applyPoll the pause
+	// between its questions.
+	applyWait = 5 * time.Second
+	applyPoll = 20 * time.Millisecond
+)
+
+// Describe returns each setting of a configuration with its value and origin.
+func Describe(cfg *config.Config) *adminpb.ListSettingsResponse {
+	out := &adminpb.ListSettingsResponse{}
+	for _, s := range config.ListSettings() {
+		out.Settings = append(out.Settings, &adminpb.Setting{Key: s.Key, Value: cfg.Get(s), Origin: cfg.Origin(s), Shared: s.Shared})
+	}
+	return out
+}
+
+// List returns the settings in effect on this node. It needs no majority.
+func (m *Manager) List() *adminpb.ListSettingsResponse { return Describe(m.applied.Load().merged) }
+
+func invalidArgument(err error) error { return connect.NewError(connect.CodeInvalidArgument, err) }
+
+// findShared returns the setting of a key that belongs to the cluster.
+func findShared(key string) (config.Setting, error) {
+	s, err := config.FindSetting(key)
+	if err == nil && !s.Shared {
+		err = fmt.Errorf("%s belongs to one node: edit its file, then run altmail config check && systemctl restart altmail", key)
+	}
+	return s, err
+}
+
+// Change sets and unsets settings of the cluster in one step, and waits until the nodes that
+// answer have applied them. Invalid input changes nothing and gives connect.CodeInvalidArgument.
+func (m *Manager) Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error) {
+	values, parsed := map[string]string{}, config.Default()
+	keys := slices.Concat(slices.Sorted(maps.Keys(set)), unset)
+	var audited []string
+	for _, key := range keys {
+		s, err := findShared(key)
+		if text, ok := set[key]; ok && err == nil {
+			err = parsed.Set(s, text)
+			values[key] = parsed.Get(s)
+			key += "=" + config.FormatPlain(describeValue(s, values[key]))
+		}
+		if err != nil {
+			return nil, invalidArgument(err)
+		}
+		audited = append(audited, key)
+	}
+	var rec record
+	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(r *record) error {
+		next := map[string]string{}
+		maps.Copy(next, r.Values)
+		maps.Copy(next, values)
+		for _, key := range unset {
+			delete(next, key)
+		}
+		if err := m.checkValues(r.Values, next, values); err != nil {
+			return err
+		}
+		if !maps.Equal(next, r.Values) {
+			*r = record{r.Version + 1, next}
+		}
+		rec = *r
+		// Only now is the input known not to be a password that was typed in the wrong place.
+		return audit.About(ctx, 0, strings.Join(audited, " "))
+	})
+	if err != nil {
+		return nil, err
+	}
+	return m.awaitNodes(ctx, rec, keys), nil
+}
+
+// checkValues returns an error unless a node with this node's own settings could use next. It
+// ignores the faults that old has too, unless changed names them.
+func (m *Manager) checkValues(old, next, changed map[string]string) error {
+	plain := *m.applied.Load().file
+	for _, s := range config.ListSettings() {
+		if s.Shared {
+			plain.RemoveOverride(s)
+		}
+	}
+	_, before := plain.Merge(old)
+	merged, refused := plain.Merge(next)
+	for _, key := range slices.Sorted(maps.Keys(refused)) {
+		if changed[key] != "" || before[key] == nil {
+			return invalidArgument(refused[key])
+		}
+	}
+	if o := merged.Outbound; changed["outbound.smarthost_user"] != "" {
+		if _, err := (config.Route{User: o.SmarthostUser, PasswordFile: o.SmarthostPasswordFile}).Password(); err != nil {
+			return invalidArgument(err)
+		}
+	}
+	if domain := merged.Provider.Domain; changed["provider.domain"] != "" && domain != "" {
+		if local, err := m.Lookup.LocalDomain(domain); err != nil {
+			return err
+		} else if !local {
+			return invalidArgument(errors.New("provider.domain must be a domain of the cluster; first run altmail domain add " + domain))
+		}
+	}
+	return nil
+}
+
+// awaitNodes waits until the members that answer have applied a record, and describes those on
+// which some of the keys have no effect.
+func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *adminpb.ChangeSettingsResponse {
+	ctx, cancel := context.WithTimeout(ctx, applyWait)
+	defer cancel()
+	defaults := config.Default()
+	for {
+		out := &adminpb.ChangeSettingsResponse{}
+		for _, r := range m.Reports(ctx) {
+			if r.Settings == nil || r.Settings.Version < rec.Version {
+				out.Behind = append(out.Behind, r.Name)
+				continue
+			}
+			out.Applied = append(out.Applied, r.Name)
+			for _, s := range config.ListSettings() {
+				want, isSet := rec.Values[s.Key]
+				if !isSet {
+					want = defaults.Get(s)
+				}
+				if value, ok := r.Settings.Overrides[s.Key]; ok && value != want && slices.Contains(keys, s.Key) {
+					out.Obstacles = append(out.Obstacles, fmt.Sprintf("%s keeps %s = %s from its file; remove that line, then run systemctl reload altmail there",
+						r.Name, s.Key, describeValue(s, value)))
+				}
+			}
+			for _, w := range r.Settings.Warnings {
+				out.Obstacles = append(out.Obstacles, r.Name+": "+w)
+			}
+		}
+		slices.Sort(out.Applied)
+		slices.Sort(out.Behind)
+		slices.Sort(out.Obstacles)
+		if len(out.Behind) == 0 {
+			return out
+		}
+		select {
+		case <-ctx.Done():
+			return out
+		case <-time.After(applyPoll):
+		}
+	}
+}

@@ -1,0 +1,204 @@
+// Package settings keeps a running node's configuration: its file, merged with the settings of
+// the cluster. Those are one record of the directory. The file wins, and cluster status warns
+// where that makes nodes differ.
+package settings
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// recordName is the name of the record. Frozen.
+const recordName = "settings"
+
+// record holds the settings that the operator has set.
+type record struct {
+	Version uint64            `json:"version"` // counts the changes
+	Values  map[string]string `json:"values"`  // TOML, by key
+}
+
+// state is an immutable result of merging.
+type state struct {
+	file, merged *config.Config
+	record       record
+	overrides    map[string]string // see member.Settings
+	warnings     []string
+}
+
+// Manager holds the configuration in effect. Set its exported fields, then call Load and Run.
+type Manager struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	// Reports returns the reports of the members that answer.
+	Reports func(context.Context) map[cluster.NodeID]member.NodeReport
+	Log     *slog.Logger
+
+	appliers []func(*config.Config) error
+	wake     chan struct{}
+	merged   atomic.Pointer[config.Config]
+	applied  atomic.Pointer[state] // follows merged when the appliers have returned
+}
+
+// New returns a Manager whose configuration is the file alone.
+func New(file *config.Config) *Manager {
+	m := &Manager{wake: make(chan struct{}, 1)}
+	m.merged.Store(file)
+	m.applied.Store(&state{file: file, merged: file})
+	return m
+}
+
+// Current returns the configuration in effect. The caller must not modify it.
+func (m *Manager) Current() *config.Config { return m.merged.Load() }
+
+// Follow calls apply with the configuration in effect, now and after each change. The calls of
+// all such functions are made one at a time, in the order of Follow. Their errors become
+// warnings of the node. Follow must not be called once Run has begun.
+func (m *Manager) Follow(apply func(*config.Config) error) {
+	m.appliers = append(m.appliers, apply)
+	if err := apply(m.Current()); err != nil {
+		next := *m.applied.Load()
+		next.warnings = append(slices.Clone(next.warnings), describeFailure(err))
+		m.applied.Store(&next)
+	}
+}
+
+func describeFailure(err error) string {
+	return fmt.Sprintf("a setting does not work here: %v; correct that, then run systemctl reload altmail", err)
+}
+
+// Load applies the cluster's settings as this node knows them.
+func (m *Manager) Load() error { return m.update(m.applied.Load().file, true) }
+
+func (m *Manager) update(file *config.Config, force bool) error {
+	old := m.applied.Load()
+	rec, err := lookup.ReadRecord[record](m.Lookup, recordName)
+	if err != nil || !force && rec.Version == old.record.Version && maps.Equal(rec.Values, old.record.Values) {
+		return err
+	}
+	merged, refused := file.Merge(rec.Values)
+	next := &state{file: file, merged: merged, record: rec, overrides: map[string]string{}}
+	for _, key := range slices.Sorted(maps.Keys(refused)) {
+		next.warnings = append(next.warnings, fmt.Sprintf("it ignores the cluster's %s (%v); correct its file, or run altmail config unset %[1]s", key, refused[key]))
+	}
+	for _, s := range config.ListSettings() {
+		value := merged.Get(s)
+		if s.Shared && merged.Origin(s) == config.FromFile && !slices.Contains(file.IntendedOverrides, s.Key) {
+			next.overrides[s.Key] = value
+		}
+		if value != old.merged.Get(s) {
+			m.Log.Info("a setting has a new value", "key", s.Key, "value", describeValue(s, value), "from", merged.Origin(s))
+		}
+	}
+	m.merged.Store(merged)
+	for _, apply := range m.appliers {
+		if err := apply(merged); err != nil {
+			next.warnings = append(next.warnings, describeFailure(err))
+		}
+	}
+	for _, w := range next.warnings {
+		m.Log.Warn(w)
+	}
+	m.applied.Store(next)
+	return nil
+}
+
+func describeValue(s config.Setting, value string) string {
+	if s.Secret {
+		return "(hidden)"
+	}
+	return value
+}
+
+// Kick makes Run look for new settings. It does not block.
+func (m *Manager) Kick() {
+	select {
+	case m.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run applies changes of the cluster's settings, and of the file at each signal from reload,
+// until ctx ends.
+func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
+	var failed error
+	for m.Kick(); ; {
+		file, force := m.applied.Load().file, false
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.wake:
+		case <-reload:
+			next, restart, err := file.Reload()
+			if err != nil {
+				m.Log.Error("could not reload the configuration; the old one stays in effect", "err", err)
+				continue
+			}
+			m.Log.Info("reloaded the configuration")
+			if file, force = next, true; len(restart) > 0 {
+				m.Log.Warn("some changes in the file need systemctl restart altmail", "keys", strings.Join(restart, " "))
+			}
+		}
+		err := m.update(file, force || failed != nil)
+		if err != nil && failed == nil && !errors.Is(err, cluster.ErrStopped) {
+			m.Log.Error("could not read the cluster's settings; the old ones stay in effect", "err", err)
+		}
+		failed = err
+	}
+}
+
+// Report returns this node's part of member.NodeReport.
+func (m *Manager) Report() *member.Settings {
+	s := m.applied.Load()
+	return &member.Settings{Version: s.record.Version, Overrides: s.overrides, Warnings: s.warnings}
+}
+
+// ListWarnings returns the lines of cluster status about settings that this node cannot apply.
+func (m *Manager) ListWarnings() []string { return m.applied.Load().warnings }
+
+// Compare returns a line of cluster status for each setting on which the nodes disagree with
+// each other, or with the value that was set for the cluster.
+func (m *Manager) Compare(reports map[cluster.NodeID]member.NodeReport) (out []string) {
+	set, defaults := m.applied.Load().record.Values, config.Default()
+	for _, s := range config.ListSettings() {
+		if !s.Shared {
+			continue
+		}
+		want, isSet := set[s.Key]
+		var deviating []string
+		values := map[string]bool{}
+		for _, r := range reports {
+			if r.Settings == nil { // an older version
+				continue
+			}
+			value, ok := r.Settings.Overrides[s.Key]
+			if ok && want == "" {
+				want = defaults.Get(s)
+			}
+			if !ok || value == want {
+				value = ""
+			} else {
+				deviating = append(deviating, r.Name+" has "+describeValue(s, value))
+			}
+			values[value] = true
+		}
+		if len(deviating) > 0 && (isSet || len(values) > 1) {
+			slices.Sort(deviating)
+			out = append(out, fmt.Sprintf("%s is %s in the cluster, but %s in its file; remove that line or list the key in intended_overrides, "+
+				"then run systemctl reload altmail there", s.Key, describeValue(s, want), strings.Join(deviating, " and ")))
+		}
+	}
+	return out
+}

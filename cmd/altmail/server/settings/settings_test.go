@@ -1,0 +1,82 @@
+package settings
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+func newManager(t *testing.T, store *storetest.Stack) *Manager {
+	file := config.Default()
+	file.Name, file.DataDir, file.Cluster.Advertise = "n1", "/d", "h:1"
+	m := New(file)
+	m.Lookup, m.Commit, m.Log = store.Lookup, store.Commit, slog.New(slog.DiscardHandler)
+	m.Reports = func(context.Context) map[cluster.NodeID]member.NodeReport { return nil }
+	return m
+}
+
+func TestRecordFormat(t *testing.T) {
+	store := storetest.New(t)
+	if _, err := newManager(t, store).Change(t.Context(), map[string]string{"limits.message_size": "1024k", "stale_reads": "true"}, nil); err != nil {
+		t.Fatal(err)
+	}
+	sealed, err := store.Lookup.Setting("record/settings")
+	if err != nil {
+		t.Fatal(err)
+	}
+	plain, err := store.Ring.OpenRoot(keyring.Kind(49), []byte("record/settings"), sealed)
+	if want := `{"version":1,"values":{"limits.message_size":"'1000KiB'","stale_reads":"true"}}`; err != nil || string(plain) != want {
+		t.Errorf("got %s, %v", plain, err)
+	}
+}
+
+// An older member would ignore a setting, and could not reseal the record.
+func TestChangeWaitsForTheUpgrade(t *testing.T) {
+	m := newManager(t, storetest.NewWith(t, storetest.Options{Level: 5}))
+	if _, err := m.Change(t.Context(), map[string]string{"stale_reads": "true"}, nil); err != commit.ErrUnsupported {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestCompare(t *testing.T) {
+	for _, c := range []struct {
+		name, set string
+		files     []string // "old" for an older version
+		want      string
+	}{
+		{"equal files", "", []string{"200", "200"}, ""},
+		{"a file with the default", "", []string{"1000", ""}, ""},
+		{"a file with the cluster's value", "200", []string{"200", ""}, ""},
+		{"during an upgrade", "", []string{"200", "old"}, ""},
+		{"one file", "", []string{"", "200"}, "is 1000 in the cluster, but b has 200 in"},
+		{"different files", "", []string{"300", "200"}, "a has 300 and b has 200"},
+		{"equal files against the cluster", "500", []string{"200", "200"}, "is 500 in the cluster"},
+	} {
+		m, reports := New(config.Default()), map[cluster.NodeID]member.NodeReport{}
+		if c.set != "" {
+			m.applied.Load().record.Values = map[string]string{"limits.recipients": c.set}
+		}
+		for i, value := range c.files {
+			r := member.NodeReport{Name: string(rune('a' + i)), Settings: &member.Settings{}}
+			if value == "old" {
+				r.Settings = nil
+			} else if value != "" {
+				r.Settings.Overrides = map[string]string{"limits.recipients": value}
+			}
+			reports[cluster.NodeID{byte(i)}] = r
+		}
+		got := m.Compare(reports)
+		if (c.want == "") != (len(got) == 0) || slices.ContainsFunc(got, func(w string) bool { return !strings.Contains(w, c.want) }) {
+			t.Errorf("%s: %q", c.name, got)
+		}
+	}
+}

@@ -1,0 +1,34 @@
+package admin
+
+import (
+	"context"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// Settings reads and changes the configuration. The errors of Change may carry a connect.Code.
+type Settings interface {
+	List() *adminpb.ListSettingsResponse
+	Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error)
+	// Compare returns the warnings about nodes whose settings differ.
+	Compare(map[cluster.NodeID]member.NodeReport) []string
+}
+
+// ListSettings returns the settings in effect on this node.
+func (s *Server) ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
+	return connect.NewResponse(s.c.Settings.List()), nil
+}
+
+// SetSettings changes settings of the cluster.
+func (s *Server) SetSettings(ctx context.Context, r *connect.Request[adminpb.SetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return reply(s.c.Settings.Change(ctx, r.Msg.Values, nil))
+}
+
+// UnsetSettings gives settings of the cluster their defaults.
+func (s *Server) UnsetSettings(ctx context.Context, r *connect.Request[adminpb.UnsetSettingsRequest]) (*connect.Response[adminpb.ChangeSettingsResponse], error) {
+	return reply(s.c.Settings.Change(ctx, nil, r.Msg.Keys))
+}
