@@ -30,7 +30,7 @@ func loadConfig(path string) (*config.Config, error) {
 	if errors.Is(err, os.ErrPermission) {
 		err = fmt.Errorf("%w; run this command as root or as the node's user (altmail)", err)
 	} else if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%w; name the file with --config, or create it with altmail config sample", err)
+		err = fmt.Errorf("%w; name the file with --config, or create it with altmail setup", err)
 	}
 	if err != nil {
 		return nil, exit.With(exit.Config, err)

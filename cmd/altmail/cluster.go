@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/cmd/altmail/server/unlock"
+	"altmail.se/altmail/cmd/altmail/setup"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -43,13 +44,19 @@ type clusterInitCmd struct {
 	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. It cannot be changed later." default:"1"`
 }
 
-func (c *clusterInitCmd) Run(e *env) error {
-	cfg, ring, err := newKeyring(e, c.Config, false)
+// initCluster makes the node of a configuration file the first of a new cluster.
+func initCluster(e *env, path string, mailGroups uint32) (*config.Config, member.Identity, error) {
+	cfg, ring, err := newKeyring(e, path, false)
 	if err != nil {
-		return err
+		return nil, member.Identity{}, err
 	}
 	defer ring.Close()
-	id, err := member.Init(ring, cfg.Name, cfg.Cluster.AdvertiseAddr(), c.MailGroups, server.FeatureLevel)
+	id, err := member.Init(ring, cfg.Name, cfg.Cluster.AdvertiseAddr(), mailGroups, server.FeatureLevel)
+	return cfg, id, err
+}
+
+func (c *clusterInitCmd) Run(e *env) error {
+	cfg, id, err := initCluster(e, c.Config, c.MailGroups)
 	if err != nil {
 		return err
 	}
@@ -80,23 +87,35 @@ func (c *clusterJoinCmd) Run(e *env) error {
 	if err != nil {
 		return exit.Errorf(exit.Data, "--token-file %s: %w", c.TokenFile, err)
 	}
-	cfg, ring, err := newKeyring(e, c.Config, false)
+	cfg, id, err := joinCluster(e, c.Config, tok)
 	if err != nil {
 		return err
-	}
-	defer ring.Close()
-	id, err := member.Join(e.ctx, ring, tok, cfg.Name, cfg.Cluster.AdvertiseAddr(), server.FeatureLevel)
-	switch {
-	case errors.Is(err, member.ErrNoToken):
-		return exit.Errorf(exit.NotAllowed, "the token was used already or has expired. Create another on a running node: altmail cluster token")
-	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
-		return exit.Errorf(exit.Config, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
-	case err != nil:
-		return exit.With(exit.Unavailable, err)
 	}
 	fmt.Fprintf(e.stdout, "node %s (%s) is a member of cluster %s\n", cfg.Name, id.Node, id.Cluster)
 	fmt.Fprintf(e.stderr, "Now start it: %s\nIt then copies all data; altmail cluster status shows the progress.\n", c.startCommand())
 	return nil
+}
+
+// joinCluster makes the node of a configuration file a member of a token's cluster.
+func joinCluster(e *env, path string, tok *pki.Token) (*config.Config, member.Identity, error) {
+	cfg, ring, err := newKeyring(e, path, false)
+	if err != nil {
+		return nil, member.Identity{}, err
+	}
+	defer ring.Close()
+	if tok == nil {
+		return nil, member.Identity{}, exit.Errorf(exit.Usage, "the join is not finished; give the token again")
+	}
+	id, err := member.Join(e.ctx, ring, tok, cfg.Name, cfg.Cluster.AdvertiseAddr(), server.FeatureLevel)
+	switch {
+	case errors.Is(err, member.ErrNoToken):
+		err = exit.Errorf(exit.NotAllowed, "the token was used already or has expired. Create another on a running node: altmail cluster token")
+	case errors.Is(err, member.ErrNameTaken): // the command can be repeated with another name
+		err = exit.Errorf(exit.Config, "%w; if that node is lost, altmail cluster evict %s on another node frees the name", err, cfg.Name)
+	default:
+		err = exit.With(exit.Unavailable, err)
+	}
+	return cfg, id, err
 }
 
 // newKeyring makes the data directory and keyring of a node that has none, or
@@ -149,7 +168,7 @@ func newKeyring(e *env, path string, restoring bool) (*config.Config, *keyring.R
 	if _, is, err := member.LoadLocal(ring); err != nil || is {
 		ring.Close()
 		if err == nil {
-			err = exit.Errorf(exit.NotAllowed, "%s belongs to a node of a cluster already", cfg.DataDir)
+			err = exit.Errorf(exit.NotAllowed, "%s %w", cfg.DataDir, setup.ErrMember)
 		}
 		return nil, nil, err
 	}
@@ -200,7 +219,7 @@ func (c *clusterTokenCmd) Run(e *env) error {
 		return printJSON(e.stdout, r)
 	}
 	fmt.Fprintln(e.stdout, r.Token)
-	fmt.Fprintf(e.stderr, "Good for one node until %s. On it: altmail cluster join --token-file FILE\n", time.Unix(r.Expires, 0).Format(time.RFC3339))
+	fmt.Fprintf(e.stderr, "Good for one node until %s. On the new host, altmail setup --join asks for it.\n", time.Unix(r.Expires, 0).Format(time.RFC3339))
 	return nil
 }
 

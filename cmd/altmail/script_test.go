@@ -137,6 +137,12 @@ func cmdNodeConfig(ts *testscript.TestScript, neg bool, args []string) {
 		ts.Fatalf("usage: nodeconfig NAME [SOURCE]")
 	}
 	name := args[0]
+	dir := ts.MkAbs(name)
+	ts.Defer(func() { // setup starts nodes that the script does not know
+		if pid, ok := datadir.LockOwner(dir); ok {
+			ts.Logf("ending %s: %v", name, syscall.Kill(pid, syscall.SIGKILL))
+		}
+	})
 	p, err := ports.Free(8)
 	ts.Check(err)
 	c := config.Default()

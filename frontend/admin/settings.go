@@ -12,15 +12,15 @@ import (
 
 // Settings reads and changes the configuration. The errors of Change may carry a connect.Code.
 type Settings interface {
-	List() *adminpb.ListSettingsResponse
+	List(ctx context.Context, current bool) (*adminpb.ListSettingsResponse, error)
 	Change(ctx context.Context, set map[string]string, unset []string) (*adminpb.ChangeSettingsResponse, error)
 	// Compare returns the warnings about nodes whose settings differ.
 	Compare(map[cluster.NodeID]member.NodeReport) []string
 }
 
 // ListSettings returns the settings in effect on this node.
-func (s *Server) ListSettings(context.Context, *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
-	return connect.NewResponse(s.c.Settings.List()), nil
+func (s *Server) ListSettings(ctx context.Context, r *connect.Request[adminpb.ListSettingsRequest]) (*connect.Response[adminpb.ListSettingsResponse], error) {
+	return reply(s.c.Settings.List(ctx, r.Msg.Current))
 }
 
 // SetSettings changes settings of the cluster.

@@ -7662,6 +7662,7 @@ func (x *Setting) GetShared() bool {
 
 type ListSettingsRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Current       bool                   `protobuf:"varint,1,opt,name=current,proto3" json:"current,omitempty"` // wait until the node has applied all changes; needs a majority
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7694,6 +7695,13 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *ListSettingsRequest) GetCurrent() bool {
+	if x != nil {
+		return x.Current
+	}
+	return false
 }
 
 type ListSettingsResponse struct {
@@ -9987,8 +9995,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
 	"\x06origin\x18\x03 \x01(\tR\x06origin\x12\x16\n" +
-	"\x06shared\x18\x04 \x01(\bR\x06shared\"\x15\n" +
-	"\x13ListSettingsRequest\"M\n" +
+	"\x06shared\x18\x04 \x01(\bR\x06shared\"/\n" +
+	"\x13ListSettingsRequest\x12\x18\n" +
+	"\acurrent\x18\x01 \x01(\bR\acurrent\"M\n" +
 	"\x14ListSettingsResponse\x125\n" +
 	"\bsettings\x18\x01 \x03(\v2\x19.altmail.admin.v1.SettingR\bsettings\"\x99\x01\n" +
 	"\x12SetSettingsRequest\x12H\n" +

@@ -49,6 +49,12 @@ func (b blocklist) probe(ctx context.Context) error {
 	return err
 }
 
+// IsListed reports whether the blocklist of a zone has an address. An error means that the list
+// gave no usable answer.
+func IsListed(ctx context.Context, resolver *dns.Resolver, zone string, a netip.Addr) (bool, error) {
+	return blocklist{resolver, zone}.isListed(ctx, a)
+}
+
 func (b blocklist) isListed(ctx context.Context, client netip.Addr) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

@@ -33,8 +33,27 @@ func Describe(cfg *config.Config) *adminpb.ListSettingsResponse {
 	return out
 }
 
-// List returns the settings in effect on this node. It needs no majority.
-func (m *Manager) List() *adminpb.ListSettingsResponse { return Describe(m.applied.Load().merged) }
+// List returns the settings in effect on this node. With current, it first applies all changes
+// that were acknowledged, which needs a majority.
+func (m *Manager) List(ctx context.Context, current bool) (*adminpb.ListSettingsResponse, error) {
+	if current {
+		ctx, cancel := context.WithTimeout(ctx, 2*applyWait)
+		defer cancel()
+		if err := m.Lookup.SyncDirectory(ctx); err != nil {
+			return nil, err
+		}
+		done := make(chan error, 1)
+		select {
+		case m.syncs <- done:
+			if err := <-done; err != nil {
+				return nil, err
+			}
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+	return Describe(m.applied.Load().merged), nil
+}
 
 func invalidArgument(err error) error { return connect.NewError(connect.CodeInvalidArgument, err) }
 

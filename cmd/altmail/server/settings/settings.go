@@ -48,13 +48,14 @@ type Manager struct {
 
 	appliers []func(*config.Config) error
 	wake     chan struct{}
+	syncs    chan chan<- error // each gets the result of an update
 	merged   atomic.Pointer[config.Config]
 	applied  atomic.Pointer[state] // follows merged when the appliers have returned
 }
 
 // New returns a Manager whose configuration is the file alone.
 func New(file *config.Config) *Manager {
-	m := &Manager{wake: make(chan struct{}, 1)}
+	m := &Manager{wake: make(chan struct{}, 1), syncs: make(chan chan<- error)}
 	m.merged.Store(file)
 	m.applied.Store(&state{file: file, merged: file})
 	return m
@@ -140,6 +141,8 @@ func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
 		case <-ctx.Done():
 			return
 		case <-m.wake:
+		case done := <-m.syncs:
+			done <- m.update(file, false)
 		case <-reload:
 			next, restart, err := file.Reload()
 			if err != nil {

@@ -1,0 +1,193 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/adminclient"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/datadir"
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// serviceUser is the user of the systemd unit.
+const serviceUser = "altmail"
+
+// findOwner returns the user that runs the node, or nil if that is the caller.
+func (s *Setup) findOwner() (*syscall.Credential, error) {
+	var st unix.Stat_t
+	switch {
+	case os.Geteuid() != 0:
+		return nil, nil
+	case unix.Stat(s.cfg.DataDir, &st) == nil && st.Uid != 0:
+		return &syscall.Credential{Uid: st.Uid, Gid: st.Gid}, nil
+	case !s.Packaged:
+		return nil, nil
+	}
+	u, err := user.Lookup(serviceUser)
+	if err != nil {
+		return nil, exit.Errorf(exit.Config, "there is no user %s; install the package, or run: useradd --system --user-group --shell /usr/sbin/nologin %[1]s", serviceUser)
+	}
+	uid, err := strconv.ParseUint(u.Uid, 10, 32)
+	if err != nil {
+		return nil, err
+	}
+	gid, err := strconv.ParseUint(u.Gid, 10, 32)
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, err
+}
+
+// runAs calls f with the rights of a user, so that the node can open the files that f creates.
+func runAs(owner *syscall.Credential, f func() error) (err error) {
+	if owner == nil {
+		return f()
+	}
+	gid := os.Getegid()
+	if err := errors.Join(syscall.Setegid(int(owner.Gid)), syscall.Seteuid(int(owner.Uid))); err != nil {
+		return fmt.Errorf("become the node's user: %w", err)
+	}
+	defer func() { err = errors.Join(err, syscall.Seteuid(0), syscall.Setegid(gid)) }()
+	return f()
+}
+
+// prepareDir creates a directory for a user, or gives an empty one to that user.
+func prepareDir(dir string, mode os.FileMode, owner *syscall.Credential) error {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, mode); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil || owner == nil || slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
+		return err
+	}
+	return os.Chown(dir, int(owner.Uid), int(owner.Gid))
+}
+
+// createNode writes a new file, and makes the node a member unless it is one. If the cluster
+// refuses the node, it removes the files again.
+func (s *Setup) createNode(isNew bool) error {
+	c := s.cfg
+	owner, err := s.findOwner()
+	if err != nil {
+		return err
+	}
+	var absent []string
+	for _, path := range []string{c.KeyringPath(), c.Key.File, s.Path} {
+		if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
+			absent = append(absent, path)
+		}
+	}
+	if err := errors.Join(prepareDir(filepath.Dir(s.Path), 0o750, owner), prepareDir(c.DataDir, 0o700, owner)); err != nil {
+		return exit.Errorf(exit.NotAllowed, "%w; run this as root, or choose other places with --config and --data-dir", err)
+	}
+	return runAs(owner, func() error {
+		if isNew {
+			if err := datadir.WriteFile(s.Path, c.Encode()); err != nil {
+				return exit.Errorf(exit.Config, "%w; the node's user must own %s", err, filepath.Dir(s.Path))
+			}
+			s.reportStep("wrote %s for %s (%s)", s.Path, c.Hostname, strings.Join(c.Addresses, ", "))
+		}
+		// Only a member can have its key elsewhere, or run.
+		if _, running := datadir.LockOwner(c.DataDir); s.FileOnly || running || c.Key.Source != config.SourceFile && s.hasKeyring() {
+			return nil
+		}
+		switch err := s.Enroll(); {
+		case err == nil && s.Join:
+			s.reportStep("%s has joined the cluster", c.Name)
+		case err == nil:
+			s.reportStep("%s is the first node of a new cluster", c.Name)
+		case errors.Is(err, ErrMember):
+		case exit.Code(err) != exit.Unavailable:
+			for _, path := range absent {
+				if failed := os.Remove(path); failed != nil && !errors.Is(failed, os.ErrNotExist) {
+					err = errors.Join(err, failed)
+				}
+			}
+			if errors.Is(err, member.ErrNameTaken) {
+				return fmt.Errorf("%w; otherwise add --hostname or --name", err)
+			}
+			return err
+		default: // the cluster may have bound the token to this node's key
+			return fmt.Errorf("%w; run this command again", err)
+		}
+		return nil
+	})
+}
+
+// startService enables and starts the unit. Without systemd, it starts the node in the background.
+func (s *Setup) startService(ctx context.Context) error {
+	_, noProgram := exec.LookPath("systemctl")
+	if s.Packaged && noProgram == nil {
+		out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", "altmail").CombinedOutput()
+		if err == nil {
+			s.reportStep("the service runs, and starts at boot")
+			return nil
+		}
+		if _, notBooted := os.Stat("/run/systemd/system"); notBooted == nil { // see sd_booted(3)
+			return fmt.Errorf("systemctl enable --now altmail: %w: %s; altmail config check and journalctl -u altmail tell why", err, strings.TrimSpace(string(out)))
+		}
+	}
+	if _, running := datadir.LockOwner(s.cfg.DataDir); running {
+		return nil
+	}
+	return s.startInBackground(ctx)
+}
+
+func (s *Setup) startInBackground(ctx context.Context) error {
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	owner, err := s.findOwner()
+	if err != nil {
+		return err
+	}
+	var log *os.File
+	path := strings.TrimSuffix(s.Path, ".toml") + ".log"
+	if err := runAs(owner, func() (err error) {
+		log, err = os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+		return err
+	}); err != nil {
+		return err
+	}
+	defer log.Close()
+	cmd := exec.Command(program, "serve", "--config", s.Path)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = "/", log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: owner}
+	if owner != nil {
+		allowLowPorts(cmd.SysProcAttr)
+	}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.Wait() }()
+	for {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case err := <-ended:
+			return fmt.Errorf("the node has ended (%v); %s tells why", err, path)
+		case <-time.After(pollEvery):
+		}
+		if _, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket()); err == nil {
+			s.addWarning("systemd does not run this node, so it is process %d and logs to %s; make the host run this at boot: altmail serve --config %s",
+				cmd.Process.Pid, path, s.Path)
+			return nil
+		}
+	}
+}

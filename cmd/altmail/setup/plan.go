@@ -1,0 +1,374 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"golang.org/x/net/publicsuffix"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	defaultDataDir = "/var/lib/altmail"
+	// noAuthority is the value of --acme-directory that turns ACME off.
+	noAuthority = "none"
+	// localResolver is where unbound listens by default.
+	localResolver = "127.0.0.1:53"
+)
+
+// cleanName returns a DNS name in ASCII form.
+func cleanName(name, example string) (string, error) {
+	clean, err := lookup.CleanDomain(name)
+	if suffix, icann := publicsuffix.PublicSuffix(clean); err != nil || !config.IsDNSName(clean) || icann && suffix == clean {
+		return "", fmt.Errorf("%.80q is not a full DNS name; type one such as %s", name, example)
+	}
+	return clean, nil
+}
+
+func cleanDomain(name string) (string, error) { return cleanName(name, "example.net") }
+
+func (s *Setup) cleanHostname(name string) (string, error) {
+	domain := cmp.Or(s.Domain, "example.net")
+	clean, err := cleanName(name, "node1."+domain)
+	if err == nil && s.Domain != "" && slices.Contains([]string{domain, "mta-sts." + domain, "autoconfig." + domain, cmp.Or(s.MailHost, "mail."+domain)}, clean) {
+		err = fmt.Errorf("%s cannot be one node's name, because all nodes share it; type one such as node1.%s", clean, domain)
+	}
+	return clean, err
+}
+
+func cleanContact(address string) (string, error) {
+	local, domain, _ := strings.Cut(address, "@")
+	if domain, err := lookup.CleanDomain(domain); err == nil && config.IsAddress(local+"@"+domain) {
+		return local + "@" + domain, nil
+	}
+	return "", fmt.Errorf("%.80q is not a mail address; type one such as you@example.org", address)
+}
+
+// cleanFlags checks the flags that were given, and brings them into one form.
+func (s *Setup) cleanFlags() (err error) {
+	for _, f := range []struct {
+		name  string
+		value *string
+		clean func(string) (string, error)
+	}{
+		{"domain", &s.Domain, cleanDomain}, {"contact", &s.Contact, cleanContact},
+		{"mail-host", &s.MailHost, func(name string) (string, error) { return cleanName(name, "mail.example.net") }},
+		{"hostname", &s.Hostname, s.cleanHostname},
+	} {
+		if *f.value == "" {
+			continue
+		}
+		if *f.value, err = f.clean(*f.value); err != nil {
+			return exit.Errorf(exit.Usage, "--%s: %w", f.name, err)
+		}
+	}
+	if u := s.ACMEDirectory; u != nil && *u == "" {
+		*u = noAuthority
+	}
+	addrs, err := (&config.Config{Addresses: s.Address}).PublicAddrs()
+	if err != nil {
+		return exit.Errorf(exit.Usage, "--address%s; type one such as 192.0.2.1", strings.TrimPrefix(err.Error(), "addresses"))
+	}
+	s.Address = formatAddrs(addrs)
+	return nil
+}
+
+func formatAddrs(addrs []netip.Addr) (out []string) {
+	for _, a := range addrs {
+		if !slices.Contains(out, a.String()) {
+			out = append(out, a.String())
+		}
+	}
+	return out
+}
+
+// askFor fills in a missing flag: from the operator, or without a terminal from preset.
+func (s *Setup) askFor(value *string, flag, question, preset string, clean func(string) (string, error)) (err error) {
+	for *value == "" {
+		answer := preset
+		if s.Ask != nil {
+			if answer, err = s.Ask(question, preset); err != nil {
+				return err
+			}
+		}
+		if answer, err = clean(answer); err == nil {
+			*value = answer
+		} else if s.Ask != nil {
+			fmt.Fprintln(s.Progress, err)
+		} else if s.Join {
+			return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --join --hostname node2.%s", flag, cmp.Or(s.Domain, "example.net"))
+		} else {
+			return exit.Errorf(exit.Usage, "--%s is missing, as in: altmail setup --domain example.net --hostname node1.example.net --contact you@example.org", flag)
+		}
+	}
+	return nil
+}
+
+func (s *Setup) askForDomain() error {
+	return s.askFor(&s.Domain, "domain", "Your mail domain, such as example.net", "", cleanDomain)
+}
+
+// planProvider completes the provider's settings, and returns the configuration with them.
+func (s *Setup) planProvider() (*config.Config, error) {
+	if err := s.askForDomain(); err != nil {
+		return nil, err
+	}
+	if err := s.askFor(&s.Contact, "contact", "An address at another provider, to be told of problems", "", cleanContact); err != nil {
+		return nil, err
+	}
+	if _, err := s.cleanHostname(s.cfg.Host()); err != nil {
+		return nil, exit.Errorf(exit.Config, "hostname in %s: %w", s.Path, err)
+	}
+	planned, refused := s.cfg.Merge(s.listProviderSettings())
+	return planned, exit.With(exit.Usage, errors.Join(slices.Collect(maps.Values(refused))...))
+}
+
+func (s *Setup) listProviderSettings() map[string]string {
+	values := map[string]string{"provider.domain": s.Domain, "provider.contact": s.Contact}
+	if s.MailHost != "" {
+		values["provider.mail_host"] = s.MailHost
+	}
+	// A cluster that was made by hand may have certificate files, or no port for challenges.
+	if u := s.ACMEDirectory; u == nil && s.cfg.TLS.CertFile == "" && len(s.cfg.Web.Listen)+len(s.cfg.Web.Plain) > 0 {
+		values["acme.directory"] = config.LetsEncrypt
+	} else if u != nil && *u != noAuthority {
+		values["acme.directory"] = *u
+	}
+	return values
+}
+
+// planNode sets s.cfg to the node's file, or to a new one that it does not write yet.
+func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
+	if err := s.cleanFlags(); err != nil {
+		return false, err
+	}
+	if s.Packaged && os.Geteuid() != 0 {
+		return false, exit.Errorf(exit.NotAllowed, "run altmail setup as root; altmail demo needs no root")
+	}
+	if s.cfg, err = config.Load(s.Path); err == nil {
+		if err := s.compareFile(); err != nil || s.hasKeyring() {
+			return false, err
+		}
+		return false, s.checkPorts(false)
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return false, exit.With(exit.Config, err)
+	}
+	if !s.Join && !s.FileOnly {
+		if err := s.askForDomain(); err != nil {
+			return false, err
+		}
+		if err := s.cleanFlags(); err != nil { // the host name must fit the domain
+			return false, err
+		}
+	}
+	c := config.Default()
+	s.cfg, c.Inbound.TrustedByDefault = c, true
+	c.DataDir, c.Key.File = cmp.Or(s.DataDir, defaultDataDir), filepath.Join(filepath.Dir(s.Path), "unlock.key")
+	c.ManageSieve.Listen, c.Web = []string{":4190"}, config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
+	resolver, err := s.chooseResolver(ctx)
+	if err != nil {
+		return false, err
+	}
+	local := findLocalAddrs()
+	if err := s.askFor(&s.Hostname, "hostname", "The full name of this host", s.guessHostname(ctx, resolver, local), s.cleanHostname); err != nil {
+		return false, err
+	}
+	first, _, _ := strings.Cut(s.Hostname, ".")
+	c.Name, c.Hostname = cmp.Or(s.Name, first), s.Hostname
+	if c.Addresses = s.Address; len(c.Addresses) == 0 {
+		c.Addresses = formatAddrs(choosePublicAddrs(ctx, resolver, s.Hostname, local))
+	}
+	if len(c.Addresses) == 0 {
+		return false, exit.Errorf(exit.Usage, "this host has no network address; add --address with its public IP address")
+	}
+	s.chooseSources()
+	c.Cluster.Advertise = cmp.Or(s.Advertise, net.JoinHostPort(c.Addresses[0], "7190"))
+	_, port, err := net.SplitHostPort(c.Cluster.Advertise)
+	if err != nil {
+		return false, exit.Errorf(exit.Usage, "--advertise: type a host and a port, such as %s", net.JoinHostPort(c.Addresses[0], "7190"))
+	}
+	c.Cluster.Listen = ":" + port
+	if err := c.Check(); err != nil {
+		return false, exit.With(exit.Usage, err)
+	}
+	if s.hasKeyring() {
+		return false, exit.Errorf(exit.Config, "%s holds a node, but %s is missing; put the file back, or choose another --data-dir", c.DataDir, s.Path)
+	}
+	return true, s.checkPorts(true)
+}
+
+// compareFile returns an error if a flag contradicts the node's file, which setup never changes.
+func (s *Setup) compareFile() error {
+	c := s.cfg
+	for _, f := range [][3]string{
+		{"hostname", s.Hostname, c.Hostname}, {"name", s.Name, c.Name}, {"data_dir", s.DataDir, c.DataDir},
+		{"cluster.advertise", s.Advertise, c.Cluster.AdvertiseAddr()}, {"addresses", strings.Join(s.Address, ","), strings.Join(c.Addresses, ",")},
+	} {
+		if key, given, has := f[0], f[1], f[2]; given != "" && given != has {
+			return exit.Errorf(exit.Usage, "%s has %s = %q; to change that, edit the file and run systemctl try-restart altmail", s.Path, key, has)
+		}
+	}
+	return nil
+}
+
+func (s *Setup) hasKeyring() bool {
+	_, err := os.Stat(s.cfg.KeyringPath())
+	return err == nil
+}
+
+// chooseResolver prefers a validating resolver on loopback, even if the system does not use it.
+func (s *Setup) chooseResolver(ctx context.Context) (*dns.Resolver, error) {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	r, err := dns.New(localResolver)
+	if err != nil {
+		return nil, err
+	}
+	if validates, _ := r.Validates(ctx); validates { // checkResolver reports the failure
+		s.cfg.Outbound.Resolver = localResolver
+		return r, nil
+	}
+	return dns.New("")
+}
+
+// findLocalAddrs returns the source address of each family's default route, or without such
+// routes the first address of each family.
+func findLocalAddrs() (local []netip.Addr) {
+	for _, outside := range []string{"203.0.113.1:25", "[2001:db8::1]:25"} {
+		if c, err := net.Dial("udp", outside); err == nil { // this sends no packet
+			local = append(local, c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap())
+			c.Close()
+		}
+	}
+	if local = slices.DeleteFunc(local, func(a netip.Addr) bool { return !a.IsGlobalUnicast() }); len(local) > 0 {
+		return local
+	}
+	for _, a := range listInterfaceAddrs() {
+		if a.IsGlobalUnicast() && !slices.ContainsFunc(local, func(b netip.Addr) bool { return a.Is4() == b.Is4() }) {
+			local = append(local, a)
+		}
+	}
+	slices.SortFunc(local, netip.Addr.Compare)
+	return local
+}
+
+func listInterfaceAddrs() (all []netip.Addr) {
+	addrs, _ := net.InterfaceAddrs() // without them, the operator is asked for --address
+	for _, a := range addrs {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			all = append(all, p.Addr())
+		}
+	}
+	return all
+}
+
+// sharedSpace is the network of carrier-grade NAT (RFC 6598).
+var sharedSpace = netip.MustParsePrefix("100.64.0.0/10")
+
+func isPrivate(a netip.Addr) bool {
+	return !a.IsGlobalUnicast() || a.IsPrivate() || sharedSpace.Contains(a)
+}
+
+// choosePublicAddrs returns the addresses to publish. Behind NAT, the host's name may have the
+// public one. A private address is kept only if there is no other, and checkAddress warns of it.
+func choosePublicAddrs(ctx context.Context, resolver *dns.Resolver, hostname string, local []netip.Addr) []netip.Addr {
+	public := slices.DeleteFunc(slices.Clone(local), isPrivate)
+	if slices.ContainsFunc(local, func(a netip.Addr) bool { return a.Is4() && isPrivate(a) }) {
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+		defer cancel()
+		named, _, _ := resolver.Family(ctx, hostname, false) // it may not be published yet
+		public = append(slices.DeleteFunc(named, isPrivate), public...)
+	}
+	if len(public) == 0 {
+		return local
+	}
+	return public
+}
+
+// chooseSources makes the node send from the addresses of --address that the host has, because
+// SPF will list those.
+func (s *Setup) chooseSources() {
+	o := &s.cfg.Outbound
+	for _, a := range listInterfaceAddrs() {
+		if given := slices.Contains(s.Address, a.String()); given && a.Is4() {
+			o.SourceIPv4 = cmp.Or(o.SourceIPv4, a.String())
+		} else if given {
+			o.SourceIPv6 = cmp.Or(o.SourceIPv6, a.String())
+		}
+	}
+}
+
+// guessHostname returns the host's name in the provider's domain, or else the system's.
+func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local []netip.Addr) string {
+	if s.Hostname != "" {
+		return s.Hostname
+	}
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	system := strings.ToLower(s.cfg.Host())
+	short, _, _ := strings.Cut(system, ".")
+	names := []string{system}
+	for _, a := range append(slices.Clone(s.Address), formatAddrs(local)...) {
+		found, _, _ := resolver.PTR(ctx, a) // checkAddress reports a missing one
+		names = append(names, found...)
+	}
+	for _, name := range names {
+		if s.Domain != "" && strings.HasSuffix(name, "."+s.Domain) || s.Domain == "" && strings.HasPrefix(name, short+".") {
+			return name
+		}
+	}
+	if s.Domain == "" || short == "localhost" {
+		return ""
+	}
+	return short + "." + s.Domain
+}
+
+// checkPorts returns an error if another program has one of the node's ports. In a new file, it
+// moves the web listener behind a web server that has its ports.
+func (s *Setup) checkPorts(isNew bool) error {
+	tryListen := func(addr string) error {
+		l, err := net.Listen("tcp", addr)
+		if err != nil {
+			return err
+		}
+		return l.Close()
+	}
+	if web := &s.cfg.Web; isNew {
+		for _, p := range []struct {
+			addr   *string
+			behind string
+		}{{&web.Listen[0], "127.0.0.1:8443"}, {&web.Plain[0], "127.0.0.1:8080"}} {
+			if errors.Is(tryListen(*p.addr), syscall.EADDRINUSE) {
+				s.addWarning("another web server has port %s, so altmail listens at %s; make it pass requests on, as docs/certificates.md shows", (*p.addr)[1:], p.behind)
+				*p.addr = p.behind
+			}
+		}
+	}
+	for _, l := range s.cfg.Listeners() {
+		if s.FileOnly || strings.HasPrefix(l.Addr, "unix:") {
+			continue
+		}
+		if err := tryListen(l.Addr); err != nil {
+			advice := "change that in " + s.Path
+			if isNew {
+				advice = "run altmail setup --file-only, change that in " + s.Path + " and run this command again"
+			}
+			return exit.Errorf(exit.Config, "%s: %w. Stop the program that has the port (ss -lntp names it), or %s", l.Key, err, advice)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,294 @@
+// Package setup turns a host into a node of a provider: it writes the node's file, creates or
+// joins the cluster, starts the service and checks the host.
+//
+// Nothing is changed until all input is known to be valid. Every step is skipped if its result
+// exists, so an interrupted or repeated run is harmless.
+package setup
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cmd/altmail/adminclient"
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/mailstore/command"
+)
+
+// Options are the flags of altmail setup.
+type Options struct {
+	Domain   string `help:"The provider's own mail domain, such as example.net."`
+	Hostname string `help:"Full name of this host, such as node1.example.net. Its PTR record should say the same."`
+	Contact  string `help:"Address that is told of problems, best at another provider." xor:"contact"`
+
+	Join bool `help:"Join a running cluster, whose settings and certificates this node then gets. The token comes from standard input." xor:"contact,mail-host,acme,file-only"`
+
+	Address       []string `help:"Public IP address of this host; repeat it for IPv6. Default: found on the host." placeholder:"IP"`
+	Advertise     string   `help:"Where the other nodes reach this one. Default: the first address, port 7190." placeholder:"HOST:PORT"`
+	Name          string   `help:"Name of the node. Default: the first label of the host name."`
+	MailHost      string   `help:"The name that all nodes share, for clients and MX records. Default: mail. and the domain." placeholder:"NAME" xor:"mail-host"`
+	ACMEDirectory *string  `name:"acme-directory" help:"The certificate authority, whose terms you accept; none turns automatic certificates off. Default: Let's Encrypt." placeholder:"URL" xor:"acme"`
+	DataDir       string   `help:"Directory for the node's data. Default: /var/lib/altmail." type:"path" placeholder:"DIR"`
+	FileOnly      bool     `help:"Only write the node's file, to edit it first or to restore a backup." xor:"file-only"`
+}
+
+// ErrMember is returned by Setup.Enroll for a node that belongs to a cluster.
+var ErrMember = errors.New("belongs to a node of a cluster already")
+
+// Setup is one run. Set the exported fields and call Run.
+type Setup struct {
+	Options
+	// Path is the node's file. Packaged is set if it is the one that the systemd unit uses.
+	Path     string
+	Packaged bool
+	// Token admits the node with Join. It may be nil for a node that is a member.
+	Token *pki.Token
+	// Password is that of a new postmaster. If it is nil, Run makes one.
+	Password []byte
+	// Ask puts a question with a default answer. It is nil without a terminal.
+	Ask func(question, preset string) (string, error)
+	// Enroll creates the cluster, or joins that of Token, with the file at Path.
+	Enroll func() error
+	// Progress gets a line for each step and check.
+	Progress io.Writer
+
+	cfg    *config.Config
+	admin  adminpbconnect.AdminClient
+	result Result
+}
+
+// Result is what the operator must know afterwards. Fields are only added.
+type Result struct {
+	Node     string   `json:"node"`
+	Domain   string   `json:"domain"`
+	Warnings []string `json:"warnings"`
+	// Postmaster and Password are set if this run made them.
+	Postmaster string `json:"postmaster,omitempty"`
+	Password   string `json:"password,omitempty"`
+	// Join has the command for each host that the cluster still lacks.
+	Join []string `json:"join"`
+}
+
+func (s *Setup) reportStep(format string, a ...any) {
+	fmt.Fprintf(s.Progress, "ok       "+format+"\n", a...)
+}
+
+func (s *Setup) addWarning(format string, a ...any) {
+	text := fmt.Sprintf(format, a...)
+	s.result.Warnings = append(s.result.Warnings, text)
+	fmt.Fprintln(s.Progress, "WARNING  "+text)
+}
+
+// Run sets the node up. Its errors carry an exit code. It may return a result with an error.
+func (s *Setup) Run(ctx context.Context) (*Result, error) {
+	s.result = Result{Warnings: []string{}, Join: []string{}}
+	isNew, err := s.planNode(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s.result.Node = s.cfg.Name
+	// The host's checks need the cluster's settings. A new cluster's are known now.
+	founding := !s.Join && !s.FileOnly && !s.hasKeyring()
+	if founding {
+		planned, err := s.planProvider()
+		if err == nil {
+			err = s.checkHost(ctx, planned)
+		}
+		if err != nil {
+			return nil, err
+		}
+	} else if s.Join && !s.hasKeyring() {
+		if err := s.checkCluster(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if err := s.createNode(isNew); err != nil || s.FileOnly {
+		return &s.result, err
+	}
+	if err := s.startService(ctx); err != nil {
+		return nil, err
+	}
+	status, err := s.awaitNode(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.Token != nil && !slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool { return slices.Contains(s.Token.Addrs, n.Address) }) {
+		return nil, exit.Errorf(exit.NotAllowed, "this host is a node of another cluster (%s), and the token was not used. If that cluster holds no mail, "+
+			"stop the service, empty %s and run this command again", status.Cluster, s.cfg.DataDir)
+	}
+	current, err := s.fetchConfig(ctx)
+	if err == nil && !s.Join {
+		current, err = s.createProvider(ctx, current)
+	}
+	if err == nil && !founding {
+		err = s.checkHost(ctx, current)
+	}
+	if err != nil {
+		return &s.result, err
+	}
+	if s.result.Domain = current.Provider.Domain; s.Join {
+		return &s.result, nil
+	}
+	return &s.result, s.createTokens(ctx, min(current.Cluster.MinNodes, maxTokens)-len(status.Nodes))
+}
+
+// checkCluster returns an error unless a node of the token accepts a connection.
+func (s *Setup) checkCluster(ctx context.Context) (err error) {
+	if s.Token == nil {
+		return exit.Errorf(exit.Usage, "a new node needs a token on standard input; on a running node, altmail cluster token prints one")
+	}
+	for _, addr := range s.Token.Addrs {
+		var c net.Conn
+		if c, err = (&net.Dialer{Timeout: checkTimeout}).DialContext(ctx, "tcp", addr); err == nil {
+			return c.Close()
+		}
+	}
+	return exit.Errorf(exit.Unavailable, "no node answers at %s (%w); check that it runs and that the firewalls let the nodes reach that port, then run this command again",
+		strings.Join(s.Token.Addrs, " or "), err)
+}
+
+const (
+	// startWait is how long a started node may take to get the cluster's directory.
+	startWait = 90 * time.Second
+	// copyWait is how long it may take to get the mail before it goes on in the background.
+	copyWait  = 15 * time.Second
+	pollEvery = 100 * time.Millisecond
+	maxTokens = 7
+)
+
+// awaitNode waits until the node can take commands, and for a short time until it is complete.
+func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, error) {
+	for start := time.Now(); ; {
+		status, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket())
+		if err == nil {
+			g := status.Groups
+			// With members of an older version the level stays lower.
+			usable := len(g) > 1 && g[0].Leader != "" && g[0].Level > 1 && (g[0].Level >= command.LevelRecords || len(status.Nodes) > 1)
+			complete := slices.ContainsFunc(status.Nodes, func(n *adminpb.NodeStatus) bool {
+				return n.Id == status.Self && n.Whole && int(n.VoterIn) == len(g)
+			})
+			if usable && (status.Healthy || complete && len(status.Nodes) > 1 || time.Since(start) > copyWait) {
+				if !complete && !status.Healthy {
+					s.reportStep("this node is still copying the mail; altmail cluster status shows the progress")
+				}
+				s.admin, err = adminclient.Dial(s.cfg.AdminSocket())
+				return status, err
+			}
+			err = errors.New(strings.Join(status.Problems, "; "))
+		}
+		if time.Since(start) > startWait {
+			return nil, exit.Errorf(exit.Unavailable, "the node is not ready: %w. Every node must reach %s. Correct that and run this command again",
+				err, s.cfg.Cluster.AdvertiseAddr())
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(pollEvery):
+		}
+	}
+}
+
+// fetchConfig returns the node's file, merged with the cluster's settings.
+func (s *Setup) fetchConfig(ctx context.Context) (*config.Config, error) {
+	r, err := s.admin.ListSettings(ctx, connect.NewRequest(&adminpb.ListSettingsRequest{Current: true}))
+	if err != nil {
+		return nil, err
+	}
+	values := map[string]string{}
+	for _, v := range r.Msg.Settings {
+		if v.Origin == config.FromCluster {
+			values[v.Key] = v.Value
+		}
+	}
+	merged, _ := s.cfg.Merge(values) // the node has applied them
+	return merged, nil
+}
+
+// createProvider creates the domain, the postmaster and the provider's settings, unless the cluster
+// has them. It returns the configuration in effect.
+func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*config.Config, error) {
+	if p := current.Provider; p.Domain != "" {
+		for _, f := range [][3]string{
+			{"provider.domain", s.Domain, p.Domain}, {"provider.contact", s.Contact, p.Contact}, {"provider.mail_host", s.MailHost, p.Host()},
+			{"acme.directory", *cmp.Or(s.ACMEDirectory, new("")), cmp.Or(current.ACME.Directory, noAuthority)},
+		} {
+			if key, given, has := f[0], f[1], f[2]; given != "" && given != has {
+				if given == noAuthority {
+					given = ""
+				}
+				return nil, exit.Errorf(exit.Usage, "this cluster is set up with %s = %q; to change that, run: altmail config set %[1]s '%[3]s'",
+					key, has, given)
+			}
+		}
+		return current, nil
+	}
+	planned, err := s.planProvider()
+	if err != nil {
+		return nil, err
+	}
+	accounts, err := s.admin.ListAccounts(ctx, connect.NewRequest(&adminpb.ListAccountsRequest{Limit: 1}))
+	if err != nil {
+		return nil, err
+	}
+	if len(accounts.Msg.Accounts) == 0 {
+		err = s.createPostmaster(ctx, planned)
+	} else { // a cluster that was made by hand has its postmaster
+		_, err = s.admin.AddDomain(ctx, connect.NewRequest(&adminpb.DomainRequest{Domain: s.Domain}))
+	}
+	if err != nil {
+		return nil, err
+	}
+	// provider.domain marks the work as done, so this step comes last.
+	r, err := s.admin.SetSettings(ctx, connect.NewRequest(&adminpb.SetSettingsRequest{Values: s.listProviderSettings()}))
+	if err != nil {
+		return nil, err
+	}
+	for _, obstacle := range r.Msg.Obstacles {
+		s.addWarning("%s", obstacle)
+	}
+	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
+	return s.fetchConfig(ctx)
+}
+
+func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error {
+	address, made, password := "postmaster@"+s.Domain, "", s.Password
+	if password == nil {
+		made = strings.ToLower(rand.Text()[:20])
+		password = []byte(made)
+	}
+	_, err := s.admin.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: address, Password: password, QuotaBytes: uint64(cfg.Limits.DefaultQuota)}))
+	if err == nil {
+		s.result.Postmaster, s.result.Password = address, made
+	}
+	return err
+}
+
+func (s *Setup) createTokens(ctx context.Context, count int) error {
+	flags := "--domain " + s.result.Domain
+	if !s.Packaged {
+		flags += " --config " + strconv.Quote(s.Path)
+	}
+	for range count {
+		r, err := s.admin.CreateToken(ctx, connect.NewRequest(&adminpb.CreateTokenRequest{}))
+		if err != nil {
+			return err
+		}
+		// echo is built into the shell, so the token is in no list of processes.
+		s.result.Join = append(s.result.Join, fmt.Sprintf("echo %s | altmail setup --join %s", r.Msg.Token, flags))
+	}
+	return nil
+}
