@@ -9,7 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// helpGroups orders the commands on the first help screen.
+// helpGroups orders the commands on the first help screen. The rest share one line.
 var helpGroups = []struct {
 	title    string
 	commands []string
@@ -18,7 +18,6 @@ var helpGroups = []struct {
 	{"Cluster", []string{"cluster", "config", "serve", "check", "stats"}},
 	{"Keys", []string{"key"}},
 	{"Backup", []string{"backup"}},
-	{"Other", nil}, // all the rest
 }
 
 // helpCmd is any command line with --help.
@@ -39,7 +38,7 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 	for _, g := range helpGroups {
 		title := g.title
 		for _, n := range ctx.Model.Children {
-			if n.Hidden || printed[n] || g.commands != nil && !slices.Contains(g.commands, n.Name) {
+			if n.Hidden || !slices.Contains(g.commands, n.Name) {
 				continue
 			}
 			line := fmt.Sprintf("%-11s %-8s", title, n.Name)
@@ -55,6 +54,13 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 			title, printed[n] = "", true
 		}
 	}
+	var others []string
+	for _, n := range ctx.Model.Children {
+		if !n.Hidden && !printed[n] {
+			others = append(others, n.Name)
+		}
+	}
+	fmt.Fprintf(&b, "%-11s %s\n", "Other", strings.Join(others, ", "))
 	b.WriteString(`Exit codes: 0 done, 1 failed, 3 partly, 64 usage, 65 bad data, 67 no account,
 69 no quorum or unreachable, 75 try again, 77 not allowed, 78 bad configuration
 `)

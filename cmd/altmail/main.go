@@ -39,6 +39,10 @@ type cli struct {
 	Stats   statsCmd   `cmd:"" help:"Print a node's counters as key=value lines."`
 	Config  configCmd  `cmd:"" help:"Show and change settings."`
 	Version versionCmd `cmd:"" help:"Print the version."`
+
+	Sendmail   sendmailCmd   `cmd:"" help:"Send a message from a program of this host, such as cron."`
+	Completion completionCmd `cmd:"" help:"Print the completion script for bash or zsh."`
+	Man        manCmd        `cmd:"" hidden:"" help:"Write the man pages."`
 }
 
 // defaultConfig is the default of --config, and the file that the systemd unit uses.
@@ -63,7 +67,7 @@ type env struct {
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	code := run(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
+	code := run(ctx, expandProgramName(os.Args), os.Stdin, os.Stdout, os.Stderr)
 	stop()
 	os.Exit(code)
 }
@@ -80,6 +84,9 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	}
 	if args[0] == "help" {
 		args = append(slices.Clone(args[1:]), "--help")
+	}
+	if args[0] == "--version" {
+		args = append([]string{"version"}, args[1:]...)
 	}
 	cmd, err := parseArgs(p, args)
 	if err != nil {
@@ -106,6 +113,9 @@ type verb interface{ Run(*env) error }
 // keep every exported method in the program: 7 MiB. Since kong 1.16 Validate does so
 // too, so go.mod stays at 1.15. .ci/analyze finds such lookups.
 func parseArgs(p *kong.Kong, args []string) (verb, error) {
+	if len(args) > 0 && args[0] == "sendmail" && !slices.Equal(args[1:], []string{"--help"}) {
+		return &sendmailCmd{args[1:]}, nil
+	}
 	ctx, err := kong.Trace(p, args)
 	if err != nil {
 		return nil, err

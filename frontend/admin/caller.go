@@ -26,6 +26,12 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, peerKey{}, who)
 }
 
+// CallerName returns the user that ConnContext found: a name, "uid N" or "unknown".
+func CallerName(ctx context.Context) string {
+	who, _ := ctx.Value(peerKey{}).(audit.Who)
+	return who.User
+}
+
 // noLogin is the login uid of a process that no user started.
 const noLogin = 1<<32 - 1
 

@@ -110,6 +110,7 @@ func (n *Node) serveAdmin(cfg *config.Config, s *admin.Server) error {
 	}
 	n.admin = []*http.Server{admin.NewHTTPServer(n.clock.routes(s.API()), true)}
 	n.serveHTTP(l, n.admin[0])
+	n.serveSendmail()
 	if cfg.Admin.HTTP == "" {
 		return nil
 	}

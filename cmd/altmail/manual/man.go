@@ -1,0 +1,226 @@
+// Package manual generates man pages and shell completion from the model of the command
+// line and the tags of the configuration.
+package manual
+
+import (
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/alecthomas/kong"
+	"github.com/pelletier/go-toml/v2"
+
+	"altmail.se/altmail/cmd/altmail/config"
+)
+
+// listChildren returns the commands directly below n that are not hidden.
+func listChildren(n *kong.Node) []*kong.Node {
+	return slices.DeleteFunc(slices.Clone(n.Children), func(c *kong.Node) bool { return c.Hidden })
+}
+
+// listNodes returns n and all commands below it that are not hidden.
+func listNodes(n *kong.Node) []*kong.Node {
+	out := []*kong.Node{n}
+	for _, c := range listChildren(n) {
+		out = append(out, listNodes(c)...)
+	}
+	return out
+}
+
+// listFlags returns a command's own and inherited flags, without those of the program.
+func listFlags(n *kong.Node) (out []*kong.Flag) {
+	for ; n.Parent != nil; n = n.Parent {
+		out = append(out, n.Flags...)
+	}
+	return slices.DeleteFunc(out, func(f *kong.Flag) bool { return f.Hidden })
+}
+
+// formatPath returns the words that select a command, beginning with the program's name.
+func formatPath(n *kong.Node) string {
+	if n.Parent == nil {
+		return n.Name
+	}
+	return formatPath(n.Parent) + " " + n.Name
+}
+
+// setting is a key or a table of the configuration.
+type setting struct {
+	key, comment string
+	value        reflect.Value // the default; invalid for a table
+	repeated     bool          // an array of tables, or a key in one
+}
+
+// listSettings returns the keys of a struct, and then each of its tables with its keys.
+func listSettings(v reflect.Value, prefix string, repeated bool) []setting {
+	var keys, tables []setting
+	for i := range v.NumField() {
+		f := v.Type().Field(i)
+		name, _, _ := strings.Cut(f.Tag.Get("toml"), ",")
+		if name == "" || name == "-" {
+			continue
+		}
+		s := setting{key: prefix + name, comment: f.Tag.Get("comment"), repeated: repeated}
+		switch {
+		case f.Type.Kind() == reflect.Struct:
+			tables = append(append(tables, s), listSettings(v.Field(i), s.key+".", repeated)...)
+		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
+			s.repeated = true
+			tables = append(append(tables, s), listSettings(reflect.Zero(f.Type.Elem()), s.key+".", true)...)
+		default:
+			s.value = v.Field(i)
+			keys = append(keys, s)
+		}
+	}
+	return append(keys, tables...)
+}
+
+func listDefaults() []setting { return listSettings(reflect.ValueOf(*config.Default()), "", false) }
+
+// page is a man page in the language of man(7).
+type page struct{ strings.Builder }
+
+// escapeRoff returns text as one line that roff prints as it is.
+func escapeRoff(text string) string {
+	var b strings.Builder
+	b.WriteString(`\&`)
+	for _, r := range strings.Join(strings.Fields(text), " ") {
+		switch {
+		case r == '-':
+			b.WriteString(`\-`)
+		case r > '~' || strings.ContainsRune("\\\"'`^~", r):
+			fmt.Fprintf(&b, `\[u%04X]`, r)
+		default:
+			b.WriteRune(r)
+		}
+	}
+	return strings.NewReplacer(`\[u005C]`, `\e`, `\[u0022]`, `\(dq`, `\[u0027]`, `\(aq`, `\[u0060]`, `\(ga`, `\[u005E]`, `\(ha`, `\[u007E]`, `\(ti`).Replace(b.String())
+}
+
+func (p *page) addHeading(macro, title string) {
+	fmt.Fprintf(p, ".%s \"%s\"\n", macro, escapeRoff(title))
+}
+
+func (p *page) addText(text string) {
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		if paragraph != "" {
+			fmt.Fprintf(p, ".PP\n%s\n", escapeRoff(paragraph))
+		}
+	}
+}
+
+func (p *page) addItem(term, text string) {
+	fmt.Fprintf(p, ".TP\n\\fB%s\\fR\n%s\n", escapeRoff(term), escapeRoff(text))
+}
+
+func formatUsage(n *kong.Node) string {
+	words := []string{formatPath(n)}
+	flags := listFlags(n)
+	for _, f := range flags {
+		if f.Required {
+			words = append(words, f.Summary())
+		}
+	}
+	if slices.ContainsFunc(flags, func(f *kong.Flag) bool { return !f.Required }) {
+		words = append(words, "[flags]")
+	}
+	for _, a := range n.Positional {
+		words = append(words, a.Summary())
+	}
+	return strings.Join(words, " ")
+}
+
+func (p *page) addNoun(noun *kong.Node) {
+	verbs := slices.DeleteFunc(listNodes(noun), func(n *kong.Node) bool { return !n.Leaf() })
+	p.addHeading("SH", "SYNOPSIS")
+	for _, v := range verbs {
+		p.addText(formatUsage(v))
+	}
+	p.addHeading("SH", "DESCRIPTION")
+	for _, v := range verbs {
+		if v != noun {
+			p.addHeading("SS", formatPath(v))
+		}
+		p.addText(v.Help + "\n\n" + v.Detail)
+		for _, a := range v.Positional {
+			p.addItem(a.Summary(), a.Help)
+		}
+		for _, f := range listFlags(v) {
+			p.addItem(f.String(), f.Help)
+		}
+	}
+}
+
+func (p *page) addOverview(root *kong.Node) {
+	p.addHeading("SH", "SYNOPSIS")
+	p.addText("altmail COMMAND [VERB] [FLAGS]\n\naltmail help COMMAND [VERB]\n\naltmail --version")
+	p.addHeading("SH", "DESCRIPTION")
+	p.addText("altmail is a mail server whose nodes hold every mailbox together, encrypted and replicated. " +
+		"Most commands call the node on this host, and need root or the user altmail. Results go to standard output, and all else to standard error.")
+	p.addHeading("SH", "COMMANDS")
+	for _, n := range listChildren(root) {
+		p.addItem("altmail-"+n.Name+"(1)", n.Help)
+	}
+	p.addHeading("SH", "EXIT STATUS")
+	for _, line := range []string{"0 done", "1 failed", "3 partly done, or the status has problems", "64 usage", "65 bad data",
+		"67 no such account", "69 no quorum, or unreachable", "75 try again", "77 not allowed", "78 bad configuration"} {
+		code, meaning, _ := strings.Cut(line, " ")
+		p.addItem(code, meaning)
+	}
+	p.addHeading("SH", "FILES")
+	p.addItem("/etc/altmail/altmail.toml", "The node's configuration.")
+	p.addItem("/etc/altmail/unlock.key", "The key that decrypts the node's data.")
+	p.addItem("/var/lib/altmail", "The node's data.")
+}
+
+func (p *page) addSettings() error {
+	p.addHeading("SH", "DESCRIPTION")
+	p.addText("/etc/altmail/altmail.toml configures a node. It is a TOML file, and unknown keys are errors. " +
+		"Run altmail config check after a change, and restart the node. Sizes are written like '50MiB', and durations like '90s' or '7d'.")
+	p.addHeading("SH", "SETTINGS")
+	p.addText("Each key is shown with its default.")
+	for _, s := range listDefaults() {
+		if !s.value.IsValid() {
+			title := "[" + s.key + "]"
+			if s.repeated {
+				title = "[" + title + "]"
+			}
+			p.addHeading("SS", title)
+			p.addText(s.comment)
+			continue
+		}
+		line, err := toml.Marshal(map[string]any{s.key[strings.LastIndexByte(s.key, '.')+1:]: s.value.Interface()})
+		if err != nil {
+			return fmt.Errorf("%s: %w", s.key, err)
+		}
+		p.addItem(string(line), s.comment)
+	}
+	return nil
+}
+
+// FormatPages returns altmail(1), a page for each noun and altmail.toml(5), by their paths
+// below a man directory. The date has the form 2006-01-02.
+func FormatPages(root *kong.Node, version, date string) (map[string]string, error) {
+	pages := map[string]*page{}
+	begin := func(name, section, summary string) *page {
+		p := &page{}
+		fmt.Fprintf(p, ".TH %s %s %q \"altmail %s\" \"altmail manual\"\n.nh\n.ad l\n.SH NAME\n%s \\- %s\n",
+			strings.ToUpper(name), section, date, version, name, strings.TrimPrefix(escapeRoff(strings.TrimSuffix(summary, ".")), `\&`))
+		pages["man"+section+"/"+name+"."+section] = p
+		return p
+	}
+	begin("altmail", "1", "run and operate a replicated mail server").addOverview(root)
+	for _, n := range listChildren(root) {
+		begin("altmail-"+n.Name, "1", n.Help).addNoun(n)
+	}
+	if err := begin("altmail.toml", "5", "configuration of an altmail node").addSettings(); err != nil {
+		return nil, err
+	}
+	out := map[string]string{}
+	for path, p := range pages {
+		p.addHeading("SH", "SEE ALSO")
+		p.addText("altmail(1), altmail.toml(5), and the guides in /usr/share/doc/altmail/docs")
+		out[path] = p.String()
+	}
+	return out, nil
+}

@@ -1,0 +1,49 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// TestManualIsComplete finds every verb and flag in its man page and in both completion scripts.
+func TestManualIsComplete(t *testing.T) {
+	dir := t.TempDir()
+	var bash, zsh, stderr strings.Builder
+	if run(t.Context(), []string{"man", dir, "--date", "2026-01-02"}, nil, &stderr, &stderr) != exit.Done ||
+		run(t.Context(), []string{"completion", "bash"}, nil, &bash, &stderr) != exit.Done ||
+		run(t.Context(), []string{"completion", "zsh"}, nil, &zsh, &stderr) != exit.Done {
+		t.Fatal(&stderr)
+	}
+	readPage := func(name string) string {
+		b, err := os.ReadFile(filepath.Join(dir, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return strings.ReplaceAll(string(b), `\-`, "-")
+	}
+	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
+		page := readPage("man1/altmail-" + strings.Fields(verb.Path())[0] + ".1")
+		words := []string{verb.Name}
+		for _, f := range verb.Flags {
+			if !f.Hidden {
+				words = append(words, "--"+f.Name)
+			}
+		}
+		for _, word := range words {
+			if !strings.Contains(page, word) || !strings.Contains(bash.String(), word) || !strings.Contains(zsh.String(), word) {
+				t.Errorf("%s: %s is missing", verb.Path(), word)
+			}
+		}
+	}
+	for _, want := range []string{`message_size = \(aq50MiB\(aq`, "Largest message accepted.", "[[outbound.route]]", `"2026-01-02"`} {
+		if !strings.Contains(readPage("man5/altmail.toml.5"), want) {
+			t.Errorf("altmail.toml(5) lacks %s", want)
+		}
+	}
+}

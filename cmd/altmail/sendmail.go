@@ -1,0 +1,68 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"path/filepath"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/sendmail"
+)
+
+// sendmailCmd has the traditional flags, which kong cannot parse.
+type sendmailCmd struct {
+	Args []string `arg:"" optional:"" name:"recipient" help:"Addresses, or local names such as root."`
+}
+
+func (*sendmailCmd) Help() string {
+	return `Reads a message from standard input and queues it. Every local user may run it. Mail for local names goes to provider.contact, or else to the postmaster, who also gets the bounces.
+
+The sender is always the calling user on this host. Another From, or -f ADDRESS, becomes the Reply-To. A user may write to 100 recipients at once, and then to one per minute. While the node is down, nothing is kept and the exit code is 69.
+
+-t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. Other flags of Postfix's sendmail are ignored, but -bs, -bp and -bv are refused. There are no aliases, so newaliases does nothing.`
+}
+
+func (c *sendmailCmd) Run(e *env) error {
+	err := c.sendInput(e)
+	if refusal, ok := errors.AsType[*sendmail.Error](err); ok {
+		return exit.With(refusal.Code, err)
+	}
+	return err
+}
+
+func (c *sendmailCmd) sendInput(e *env) error {
+	o, err := sendmail.ParseArgs(c.Args)
+	if err != nil || o.NoMessage {
+		return err
+	}
+	var text []byte
+	read := make(chan error, 1)
+	go func() {
+		var err error
+		text, err = o.ReadInput(e.stdin)
+		read <- err
+	}()
+	select {
+	case <-e.ctx.Done():
+		return errors.New("interrupted; nothing was sent")
+	case err := <-read:
+		if err != nil {
+			return err
+		}
+	}
+	return sendmail.Send(e.ctx, cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket), o, text)
+}
+
+// expandProgramName returns the arguments of a process, preceded by the command that its name stands for.
+func expandProgramName(argv []string) []string {
+	switch filepath.Base(argv[0]) {
+	case "sendmail", "send-mail": // BSD mail(1) uses the second
+		return append([]string{"sendmail"}, argv[1:]...)
+	case "newaliases":
+		return []string{"sendmail", "-bi"}
+	case "mailq":
+		return append([]string{"queue", "list"}, argv[1:]...)
+	}
+	return argv[1:]
+}

@@ -1,0 +1,33 @@
+package server
+
+import (
+	"os"
+
+	"altmail.se/altmail/frontend/admin"
+	"altmail.se/altmail/frontend/sendmail"
+	"altmail.se/altmail/frontend/smtp"
+)
+
+// serveSendmail opens the socket of altmail sendmail, if the environment names one. The node
+// serves mail without it, so a failure is only logged.
+func (n *Node) serveSendmail() {
+	path := os.Getenv(sendmail.SocketVariable)
+	if path == "" {
+		return
+	}
+	l, err := listenAddr("unix:"+path, 0)
+	if err != nil {
+		n.log.Error("could not open the socket of altmail sendmail", "err", err)
+		return
+	}
+	s := admin.NewHTTPServer(&sendmail.Server{
+		Lookup: n.lookup, Commit: n.commit, Runner: n.sender.runner, Keys: n.sender.keys, MailLog: n.mailLog, User: admin.CallerName,
+		Directory: smtp.NewDirectory(n.lookup, n.currentConfig().Host(), n.lookup.HasDomain),
+		Settings: func() sendmail.Settings {
+			c := n.currentConfig()
+			return sendmail.Settings{Host: c.Host(), Domain: c.Provider.Domain, Contact: c.Provider.Contact, MaxMessage: int64(c.Limits.MessageSize)}
+		},
+	}, false)
+	n.admin = append(n.admin, s)
+	n.serveHTTP(l, s)
+}

@@ -1,0 +1,178 @@
+// Package sendmail takes mail from the programs of a node's host, such as cron. Send passes
+// a message to the node's Server over a unix socket that every local user can open. The
+// server trusts only the user name that the kernel reports.
+package sendmail
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+)
+
+const (
+	// SocketVariable names the environment variable with the path of the socket. A node
+	// without it opens none.
+	SocketVariable = "ALTMAIL_SENDMAIL_SOCKET"
+	// DefaultSocket is the path that the systemd unit sets.
+	DefaultSocket = "/run/altmail-sendmail/socket"
+
+	// maxInput is above every limits.message_size, in bytes.
+	maxInput = 64 << 20
+)
+
+// Error is a refusal with its exit code (sysexits.h).
+type Error struct {
+	Code int
+	Text string
+}
+
+func (e *Error) Error() string { return e.Text }
+
+// There is no EX_TEMPFAIL, because callers such as PHP take it to mean "queued".
+const (
+	exUsage       = 64
+	exData        = 65
+	exNoUser      = 67
+	exUnavailable = 69
+	exConfig      = 78
+)
+
+func refuse(code int, format string, a ...any) error { return &Error{code, fmt.Sprintf(format, a...)} }
+
+// Options are the command line of sendmail.
+type Options struct {
+	To               []string // address lists
+	From, Name       string   // -f or -r, and -F
+	HeaderRecipients bool     // -t
+	IgnoreDots       bool     // -i or -oi
+	NoMessage        bool     // -bi, -I or -q: there is nothing to do
+}
+
+// ParseArgs reads the flags of Postfix's sendmail(1), which may be grouped and may follow
+// recipients. Its errors are of the type *Error.
+func ParseArgs(args []string) (*Options, error) {
+	o := &Options{}
+	for len(args) > 0 {
+		arg := args[0]
+		if args = args[1:]; arg == "--" {
+			o.To = append(o.To, args...)
+			break
+		}
+		flags, ok := strings.CutPrefix(arg, "-")
+		if !ok {
+			o.To = append(o.To, arg)
+			continue
+		}
+		for flags != "" {
+			flag, value := flags[0], ""
+			if flags = flags[1:]; strings.IndexByte("ABCFLNORVXbefhopqr", flag) >= 0 {
+				if value, flags = flags, ""; value == "" && flag != 'q' {
+					if len(args) == 0 {
+						return nil, refuse(exUsage, "-%c needs a value; see altmail help sendmail", flag)
+					}
+					value, args = args[0], args[1:]
+				}
+			} else if strings.IndexByte("GIUimntv", flag) < 0 {
+				return nil, refuse(exUsage, "unknown flag %s; see altmail help sendmail", arg)
+			}
+			switch {
+			case flag == 'f', flag == 'r':
+				o.From = value
+			case flag == 'F':
+				o.Name = value
+			case flag == 't':
+				o.HeaderRecipients = true
+			case flag == 'i', flag == 'o' && value == "i":
+				o.IgnoreDots = true
+			case flag == 'I', flag == 'q', flag == 'b' && value == "i":
+				o.NoMessage = true
+			case flag == 'b' && value == "p":
+				return nil, refuse(exUsage, "to see the queue, run altmail queue list")
+			case flag == 'b' && value != "m":
+				return nil, refuse(exUsage, "-b%s is not supported; pass the message on standard input, with -t or recipients", value)
+			}
+		}
+	}
+	if len(o.To) == 0 && !o.HeaderRecipients && !o.NoMessage {
+		return nil, refuse(exUsage, "name a recipient, such as root, or use -t")
+	}
+	return o, nil
+}
+
+// ReadInput reads a message up to the end of r or, without IgnoreDots, a line with only a dot.
+func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
+	var text []byte
+	chunk, line := make([]byte, 64<<10), 0 // line is the start of the last line
+	for len(text) <= maxInput {
+		n, err := r.Read(chunk)
+		for part := range bytes.Lines(chunk[:n]) {
+			if text = append(text, part...); part[len(part)-1] != '\n' {
+				break
+			}
+			if last := text[line:]; !o.IgnoreDots && (string(last) == ".\n" || string(last) == ".\r\n") {
+				return text[:line], nil
+			}
+			line = len(text)
+		}
+		if errors.Is(err, io.EOF) {
+			return text, nil
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return nil, refuse(exData, "the message is larger than %d MiB; nothing was sent", maxInput>>20)
+}
+
+// Send passes a message to the node behind a socket. It returns nil once a majority of the
+// nodes has the message on disk.
+func Send(ctx context.Context, socket string, o *Options, text []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	query := url.Values{"to": o.To, "from": {o.From}, "name": {o.Name}}
+	if o.HeaderRecipients {
+		query.Set("t", "")
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://altmail/?"+query.Encode(), bytes.NewReader(text))
+	if err != nil {
+		return err
+	}
+	req.Header.Set("Expect", "100-continue") // so that an early refusal can be read
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err != nil {
+		return refuse(exUnavailable, "the node is not running, so nothing was sent; see systemctl status altmail (%v)", err)
+	}
+	defer conn.Close()
+	transport := http.Transport{ExpectContinueTimeout: time.Minute, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return refuse(exUnavailable, "the node did not confirm the message: %v", err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusNoContent {
+		return nil
+	}
+	reason, err := io.ReadAll(io.LimitReader(resp.Body, 4096))
+	if err != nil {
+		return refuse(exUnavailable, "the node refused the message: %v", err)
+	}
+	code := exUnavailable
+	for c, status := range statuses {
+		if status == resp.StatusCode {
+			code = c
+		}
+	}
+	return refuse(code, "%s", bytes.TrimSpace(reason))
+}
+
+// statuses maps exit codes to the HTTP statuses that carry them.
+var statuses = map[int]int{
+	exUsage: http.StatusBadRequest, exData: http.StatusUnprocessableEntity, exNoUser: http.StatusNotFound,
+	exUnavailable: http.StatusServiceUnavailable, exConfig: http.StatusPreconditionFailed,
+}

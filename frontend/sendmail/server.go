@@ -1,0 +1,207 @@
+package sendmail
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"net/mail"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// A local user may write to maxRecipients at once, and then to one more per recipientEvery.
+const (
+	maxRecipients  = 100
+	recipientEvery = time.Minute
+)
+
+// Settings are the settings that a Server reads for each message.
+type Settings struct {
+	Host       string // the node's host name
+	Domain     string // signs; if empty or not a domain of the cluster, the postmaster's
+	Contact    string // receives the mail for local names; if empty, the postmaster
+	MaxMessage int64  // bytes
+}
+
+// Server queues the messages of local users under the default postmaster's account, which
+// gets their bounces. All exported fields are required.
+type Server struct {
+	Settings func() Settings
+	// User returns the name of the user that sent a request.
+	User      func(context.Context) string
+	Directory smtp.Directory
+	Lookup    *lookup.Reader
+	Commit    *commit.Writer
+	Runner    *queue.Runner
+	Keys      *sign.Keys
+	MailLog   *maillog.Log
+
+	users sync.Map // of *share, by name
+}
+
+// share bounds one user: one message in memory, and a rate of recipients.
+type share struct {
+	turn       chan struct{}
+	recipients *rate.Limiter
+}
+
+var userName = regexp.MustCompile(`^\w[\w-]*(\.[\w-]+)*$`)
+
+// ServeHTTP answers a request of Send.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// Ids without a name share one limit, because a user may own thousands of them.
+	user := s.User(r.Context())
+	if len(user) > 32 || !userName.MatchString(user) {
+		user = "unknown"
+	}
+	err := s.acceptMessage(r, user)
+	if err == nil {
+		w.WriteHeader(http.StatusNoContent)
+		return
+	}
+	e, ok := errors.AsType[*Error](err)
+	if !ok {
+		e = &Error{exUnavailable, "the cluster did not confirm the message; see altmail cluster status: " + err.Error()}
+	}
+	http.Error(w, e.Text, statuses[e.Code])
+}
+
+func (s *Server) acceptMessage(r *http.Request, user string) error {
+	ctx, cancel := context.WithTimeout(r.Context(), 20*time.Second)
+	defer cancel()
+	v, _ := s.users.LoadOrStore(user, &share{make(chan struct{}, 1), rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
+	own := v.(*share)
+	select {
+	case own.turn <- struct{}{}:
+		defer func() { <-own.turn }()
+	case <-ctx.Done():
+		return refuse(exUnavailable, "the node is busy with other mail of the user %s; nothing was sent", user)
+	}
+	cfg := s.Settings()
+	if r.ContentLength < 0 || r.ContentLength > cfg.MaxMessage {
+		return refuse(exData, "the message is larger than limits.message_size (%d bytes); nothing was sent", cfg.MaxMessage)
+	}
+	text, err := io.ReadAll(r.Body)
+	if err != nil {
+		return err
+	}
+	q := r.URL.Query()
+	o := &Options{To: q["to"], From: q.Get("from"), Name: q.Get("name"), HeaderRecipients: q.Has("t")}
+	account, g, err := s.findOrigin(ctx, cfg, user)
+	if err != nil {
+		return err
+	}
+	raw := normalizeText(text)
+	to, err := s.resolveRecipients(ctx, g, listRecipients(o, raw))
+	if err != nil {
+		return err
+	}
+	if !own.recipients.AllowN(time.Now(), len(to)) {
+		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
+	}
+	if raw, err = g.rewriteHeader(raw, o, time.Now()); err != nil {
+		return refuse(exData, "%v; nothing was sent", err)
+	}
+	if int64(len(raw)) > cfg.MaxMessage {
+		return refuse(exData, "the encoded message is larger than limits.message_size (%d bytes); nothing was sent", cfg.MaxMessage)
+	}
+	return s.queueMessage(ctx, account, g, to, raw)
+}
+
+// findOrigin returns the postmaster's account and the names for a user's mail.
+func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ mailstore.AccountID, g origin, err error) {
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return 0, g, err
+	}
+	t, err := s.Lookup.Postmaster()
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return 0, g, refuse(exConfig, "local mail needs a default postmaster; choose one with altmail domain postmaster")
+	} else if err != nil {
+		return 0, g, err
+	}
+	a, err := s.Lookup.Open(ctx, t.Account)
+	if err != nil {
+		return 0, g, err
+	}
+	g = origin{user: user, host: strings.ToLower(cfg.Host), domain: lookup.RecipientDomain(a.Address())}
+	if ours, err := s.Lookup.HasDomain(ctx, cfg.Domain); err != nil {
+		return 0, g, err
+	} else if ours {
+		g.domain = cfg.Domain
+	}
+	g.operator = cmp.Or(cfg.Contact, "postmaster@"+g.domain)
+	g.hostIsOurs, err = s.Lookup.HasDomain(ctx, g.host)
+	return t.Account, g, err
+}
+
+// resolveRecipients returns the distinct recipients of the envelope.
+func (s *Server) resolveRecipients(ctx context.Context, g origin, list []mail.Address) (to []mailstore.Addressee, err error) {
+	if len(list) == 0 || len(list) > maxRecipients {
+		return nil, refuse(exUsage, "the message has %d recipients; name 1 to %d", len(list), maxRecipients)
+	}
+	for _, a := range list {
+		if g.isLocalName(a.Address) {
+			a.Address = g.operator
+		}
+		local, domain := a.Address[:strings.LastIndexByte(a.Address, '@')], lookup.RecipientDomain(a.Address)
+		address := local + "@" + domain
+		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address || len(address) > 254 || !isPlain(address) {
+			return nil, refuse(exData, "%q is not a mail address; nothing was sent", a.Address)
+		}
+		ours, err := s.Lookup.LocalDomain(domain)
+		if ours && err == nil {
+			_, err = s.Directory.Route(ctx, local, domain, 0)
+		}
+		if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName) {
+			return nil, refuse(exNoUser, "%s does not exist; nothing was sent", address)
+		} else if err != nil {
+			return nil, refuse(exUnavailable, "%s cannot receive mail now, so nothing was sent: %v", address, err)
+		}
+		if !slices.ContainsFunc(to, func(b mailstore.Addressee) bool { return b.Address == address }) {
+			to = append(to, mailstore.Addressee{Address: address})
+		}
+	}
+	return to, nil
+}
+
+func (s *Server) queueMessage(ctx context.Context, account mailstore.AccountID, g origin, to []mailstore.Addressee, raw []byte) error {
+	fields, err := s.Keys.Sign(g.domain, raw)
+	if err != nil {
+		return err
+	}
+	m, err := ingest.Message(slices.Concat(fields, raw))
+	if err != nil {
+		return refuse(exData, "%v; nothing was sent", err)
+	}
+	facts := sign.Inspect(raw)
+	out := s.Runner.Outgoing(account, mailstore.Envelope{
+		From: g.formatSender(), To: to, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8, TLSOptional: facts.TLSOptional,
+	})
+	// Half of the account's queue stays free for the cluster's own mail.
+	out.Limits.Entries -= out.Limits.Entries / 2
+	out.Limits.Bytes -= out.Limits.Bytes / 2
+	if _, _, err = s.Commit.Send(ctx, commit.NewOp(), &m, out, nil); errors.Is(err, mailstore.ErrOverQuota) {
+		return refuse(exUnavailable, "too much local mail waits in the queue; nothing was sent. See altmail queue list")
+	} else if err != nil {
+		return err
+	}
+	s.MailLog.Line("local mail queued", slog.String("user", g.user), slog.Int("recipients", len(to)), slog.Int("size", len(raw)))
+	return nil
+}
