@@ -1,9 +1,10 @@
-// Package guides runs the commands of README.md and of the operator's guides in docs
-// as they are printed. It has only tests, with the build tag e2e.
+// Package guides tests the Debian packages, and runs the commands of README.md and of the
+// operator's guides in docs as they are printed. It has only tests, with the build tag e2e.
 //
-// The hosts of the guides are Linux namespaces, each with its own network, host
-// name, /etc, /usr and /var/lib, so the machine's files and users stay untouched.
-// They share the working directory, which stands for copying files between hosts.
-// A script replaces systemctl: it takes the command and the user from the installed
-// unit, but does not apply the unit's sandbox.
+// The hosts of the guides are Linux namespaces. Each boots systemd on an overlay of the
+// machine's root, so the machine's files and users stay untouched. They share the working
+// directory, /srv, /mnt and /var/tmp, which stands for copying files between hosts. Their
+// network has signed DNS, a certificate authority and, on request, another mail provider.
+//
+// With $ALTMAIL_DIST, the tests use the packages in that directory instead of building them.
 package guides

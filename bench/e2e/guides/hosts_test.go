@@ -3,72 +3,26 @@
 package guides
 
 import (
-	"debug/elf"
-	"fmt"
-	"os"
-	"os/exec"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 )
 
-// buildRelease follows "Build a release" in a copy of the repository, and returns
-// the directory with the program. $ALTMAIL_BIN names a program to use instead.
-func buildRelease(t *testing.T) string {
-	dir := t.TempDir()
-	if bin := os.Getenv("ALTMAIL_BIN"); bin != "" {
-		shell(t, dir, fmt.Sprintf("cp %q altmail; sha256sum altmail >SHA256SUMS", bin))
-		return dir
-	}
-	shell(t, root, fmt.Sprintf("cp -r . %q", dir))
-	version := ""
-	for _, c := range readGuide(t, "docs/operations.md").section(t, "Build a release") {
-		version = shell(t, dir, c.text)
-	}
-	if want := strings.TrimSpace(shell(t, dir, "git describe --tags --always")); !strings.HasPrefix(version, "altmail "+want) {
-		t.Errorf("the version is %q, want %s", version, want)
-	}
-	f, err := elf.Open(dir + "/altmail")
-	must(t, err)
-	defer f.Close()
-	if f.Section(".interp") != nil {
-		t.Error("the program is not static")
-	}
-	return dir
-}
-
 // TestThreeHosts installs a release by docs/operations.md and then works through the
-// other guides. It runs itself again in new namespaces.
+// other guides.
 func TestThreeHosts(t *testing.T) {
-	if release := os.Getenv("GUIDES_RELEASE"); release != "" {
-		followGuides(t, release)
+	l := enterLab(t, "node1", "node2", "node3", "backup")
+	if l == nil {
 		return
 	}
-	const probe = "ip link add type bridge; ip link add type veth; mount -t overlay -o lowerdir=/etc:/usr overlay /mnt"
-	if out, err := exec.Command("unshare", "--net", "--pid", "--fork", "--mount-proc", "sh", "-ec", probe).CombinedOutput(); err != nil {
-		t.Skipf("needs root, namespaces, veth and overlayfs: %v: %s", err, out)
-	}
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^TestThreeHosts$", "-test.v", "-test.timeout=15m")
-	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "GUIDES_RELEASE=" + buildRelease(t)}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
-	out, err := cmd.CombinedOutput()
-	t.Logf("%s", out)
-	must(t, err)
-}
-
-func followGuides(t *testing.T, release string) {
+	l.publish(providerDomain, formatAddresses(nodes...))
+	l.publish(outsideDomain, "@ MX 10 mx\n"+formatAddresses("outside")) // which is down, so mail waits
+	l.check("backup", installPackage)
 	install := slices.DeleteFunc(readGuide(t, "docs/operations.md"), func(c command) bool { return c.section == "Build a release" })
 	var runbook guide
 	for _, page := range []string{"backup", "failures", "keys", "accounts"} {
 		runbook = append(runbook, readGuide(t, "docs/"+page+".md")...)
 	}
-	l := newLab(t, release)
-	defer func() {
-		if t.Failed() {
-			t.Log(shell(t, "/run/lab", "find . -maxdepth 2 -name log -exec tail -n 30 {} +"))
-		}
-	}()
 	sections := func(names ...string) {
 		for _, name := range names {
 			l.play(runbook.section(t, name))
@@ -96,7 +50,12 @@ func followGuides(t *testing.T, release string) {
 	l.await("node1", imap+" -X 'CREATE Archive/2024'")
 	l.await("node1", imap+"INBOX -X 'COPY 1 Archive/2024'")
 
-	sections("Set up backups", "Every day")
+	l.await("node3", imap+"'INBOX;UID=2' | grep 'From: .*root on node1'")
+
+	sections("Set up backups")
+	rest := until("Every day", "backup# altmail backup pull")
+	l.check("backup", "systemctl is-active altmail-backup.timer; altmail backup list --repo /srv/altmail-backup | grep node")
+	l.play(rest)
 	l.await("node1", "cp -r /srv/altmail-backup /mnt; chown -R altmail /mnt/altmail-backup")
 	l.await("node1", imap+" -X 'DELETE Archive/2024'")
 	sections("One account, one mailbox, one message", "A deleted mailbox", "The audit log",
@@ -108,7 +67,7 @@ func followGuides(t *testing.T, release string) {
 	l.await("node3", "altmail cluster status; "+readMail)
 
 	// The runbook recovers from node3, so that must be the survivor that holds most.
-	rest := until("The majority is lost for good", "node3# systemctl stop")
+	rest = until("The majority is lost for good", "node3# systemctl stop")
 	l.await("node3", "altmail cluster transfer node3")
 	l.destroy("node2")
 	l.play(rest)
@@ -122,7 +81,8 @@ func followGuides(t *testing.T, release string) {
 	rest = until("Let the other nodes keep the unlock key", "node1# altmail key unlock")
 	l.await("node2", "systemctl stop altmail")
 	l.await("node1", `rm -f /etc/altmail/unlock.key
-		sed -i "s/^source = .*/source = 'peers'/" /etc/altmail/altmail.toml; systemctl restart altmail`)
+		sed -i "s/^source = .*/source = 'peers'/" /etc/altmail/altmail.toml
+		systemctl stop altmail; systemctl start --no-block altmail`) // it is not ready without its key
 	l.play(rest)
 	l.await("node2", "systemctl start altmail")
 	l.await("node1", readMail)

@@ -5,6 +5,7 @@ package guides
 import (
 	"bufio"
 	"cmp"
+	"crypto/rand"
 	"fmt"
 	"os"
 	"os/exec"
@@ -28,71 +29,119 @@ var examples = []struct{ printed, typed *regexp.Regexp }{
 	{regexp.MustCompile(`(age1\w{58})`), regexp.MustCompile(`age1\w{58}`)},
 	{regexp.MustCompile(`CA (\w{64})`), regexp.MustCompile(`\b[0-9a-f]{64}\b`)},
 	{regexp.MustCompile(`head (\d+:\w+)`), regexp.MustCompile(`\d+:\w+…`)},
-	{regexp.MustCompile(`\b([0-9a-f]{12})-1 `), regexp.MustCompile(`\b53f531001bc0\b`)},
+	{regexp.MustCompile(`\b([0-9a-f]{12})-1 .* you@`), regexp.MustCompile(`\b53f531001bc0\b`)},
 }
 
-// lab is the hosts of the guides. It needs a process that is alone in its mount,
-// network and PID namespaces; everything ends with that process.
+// lab is the hosts of the guides and their network. It needs a process that is alone in
+// its mount, network and PID namespaces; everything ends with that process.
 type lab struct {
 	t      *testing.T
-	pids   map[string]string // a process on each host
-	values map[int]string    // the real value of each of the examples
+	hosts  map[string]*exec.Cmd // systemd of each running host
+	values map[int]string       // the real value of each of the examples
+	*internet
 }
 
-const hostSetup = `
-for d in etc usr; do
-	mkdir -p /run/lab/$1/$d/{upper,work}
-	mount -t overlay -o lowerdir=/$d,upperdir=/run/lab/$1/$d/upper,workdir=/run/lab/$1/$d/work overlay /$d
-done
-mount -t tmpfs -o mode=755 tmpfs /var/lib
-rm -rf /etc/altmail /etc/hosts
-{ echo 127.0.0.1 localhost; for i in 1 2 3; do echo 10.0.0.$i node$i.example.net node$i; done; } >/etc/hosts
-install /run/lab/systemctl /usr/bin/systemctl
-hostname $1
-echo ready
-exec sleep infinity`
-
-func newLab(t *testing.T, release string) *lab {
-	if os.Getpid() != 1 {
-		t.Fatal("not in a namespace of its own")
+// enterLab runs the calling test again in new namespaces, where it returns a lab with the
+// named hosts and the packages in the working directory. In the first process it returns nil.
+func enterLab(t *testing.T, hosts ...string) *lab {
+	if os.Getenv("CGROUP") != "" && os.Getpid() == 1 {
+		return newLab(t, hosts)
 	}
+	const probe = "ip link add type bridge; ip link add type veth; mount -t overlay -o lowerdir=/etc:/usr overlay /mnt; mount -t cgroup2 cgroup2 /mnt; test -w /mnt"
+	if out, err := exec.Command("unshare", "--net", "--pid", "--fork", "--mount-proc", "sh", "-ec", probe).CombinedOutput(); err != nil {
+		t.Skipf("needs root, namespaces, cgroups, veth and overlayfs: %v: %s", err, out)
+	}
+	t.Parallel()
+	cgroup := "altmail-guides-" + rand.Text()
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=15m")
+	cmd.Env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "ALTMAIL_DIST=" + buildRelease(t), "CGROUP=/run/lab/cgroup/" + cgroup, "PEBBLE_VA_NOSLEEP=1"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWPID}
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	err := cmd.Run()
+	shell(t, "/", "unshare --mount sh -ec 'mount -t cgroup2 cgroup2 /mnt; find /mnt/"+cgroup+" -type d -delete'")
+	must(t, err)
+	return nil
+}
+
+func newLab(t *testing.T, hosts []string) *lab {
 	syscall.Umask(0o022)
 	shell(t, ".", fmt.Sprintf(`
 		mount --make-rprivate /
 		mount -t proc proc /proc
 		mount -t tmpfs tmpfs /run
-		mkdir -p %[1]s
-		cp -r %[2]q/{altmail,SHA256SUMS} %[3]sdeploy %[1]s
-		cp testdata/systemctl /run/lab
+		mkdir -p %[1]s /run/lab/cgroup
+		mount -t cgroup2 cgroup2 /run/lab/cgroup
+		mkdir "$CGROUP"
+		cp "$ALTMAIL_DIST"/*_{amd64,all}.deb %[1]s
+		cp testdata/* /run/lab
 		for d in /srv /mnt /var/tmp; do mount -t tmpfs tmpfs $d; done
-		ip link add name switch up type bridge`, workDir, release, root))
-	l := &lab{t: t, pids: map[string]string{}, values: map[int]string{}}
-	for i, name := range []string{"node1", "node2", "node3", "backup"} {
-		host := exec.Command("bash", "-ec", hostSetup, "bash", name)
-		host.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWUTS}
-		host.Stderr = os.Stderr
+		ip link set lo up
+		ip link add name switch address 02:00:00:00:00:01 up type bridge`, workDir))
+	l := &lab{t: t, hosts: map[string]*exec.Cmd{}, values: map[int]string{}, internet: startInternet(t)}
+	t.Cleanup(func() {
+		if !t.Failed() {
+			return
+		}
+		for name := range l.hosts {
+			args := l.on(name, "journalctl -q -n 40 -o cat; test ! -e /var/log/postfix.log || tail -n 40 /var/log/postfix.log")
+			out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
+			t.Logf("log of %s (%v):\n%s", name, err, out)
+		}
+	})
+	l.boot(hosts...)
+	return l
+}
+
+// boot starts fresh hosts, and waits for their resolvers.
+func (l *lab) boot(hosts ...string) {
+	t := l.t
+	t.Helper()
+	for _, name := range hosts {
+		host := exec.Command("/run/lab/boot", machines[name].fqdn)
+		host.Env, host.Stderr = append(os.Environ(), "ADDRESS="+machines[name].address, "GATEWAY="+nameServer), os.Stderr
+		host.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET | syscall.CLONE_NEWUTS | syscall.CLONE_NEWIPC | syscall.CLONE_NEWPID}
 		ready, err := host.StdoutPipe()
+		must(t, err)
+		connected, err := host.StdinPipe()
 		must(t, err)
 		must(t, host.Start())
 		if !bufio.NewScanner(ready).Scan() {
 			t.Fatalf("could not set up %s: %v", name, host.Wait())
 		}
-		l.pids[name] = strconv.Itoa(host.Process.Pid)
-		shell(t, "/", fmt.Sprintf("ip link add name %s up master switch type veth peer name eth0 netns %s", name, l.pids[name]))
-		l.await(name, fmt.Sprintf("ip link set lo up; ip link set eth0 up; ip address add 10.0.0.%d/24 dev eth0", i+1))
+		l.hosts[name] = host
+		shell(t, "/", fmt.Sprintf("ip link add name %s up master switch type veth peer name eth0 netns %d", name, host.Process.Pid))
+		_, err = fmt.Fprintln(connected)
+		must(t, err)
 	}
-	l.await("backup", "install altmail /usr/bin")
-	return l
+	for _, name := range hosts {
+		l.await(name, "systemctl is-active unbound")
+	}
+}
+
+// powerOff ends a host for good. Its address no longer answers.
+func (l *lab) powerOff(name string) {
+	l.t.Helper()
+	shell(l.t, "/", "ip link delete "+name)
+	must(l.t, l.hosts[name].Process.Kill())
+	l.t.Logf("%s: %v", name, l.hosts[name].Wait())
+	delete(l.hosts, name)
 }
 
 func (l *lab) on(host, line string) []string {
-	return []string{"nsenter", "--target", l.pids[host], "--mount", "--net", "--uts", "env", "-C", workDir, "bash", "-eo", "pipefail", "-c", line}
+	return []string{"nsenter", "--target", strconv.Itoa(l.hosts[host].Process.Pid), "--mount", "--net", "--uts", "--ipc", "--pid",
+		"env", "-C", workDir, "bash", "-eo", "pipefail", "-c", line}
+}
+
+// check runs a command of the test's own once. It must succeed.
+func (l *lab) check(host, line string) string {
+	l.t.Helper()
+	return repeat(l.t, func(int) bool { return false }, "", l.on(host, line)...)
 }
 
 // await repeats a command of the test's own until it succeeds.
-func (l *lab) await(host, line string) {
+func (l *lab) await(host, line string) string {
 	l.t.Helper()
-	repeat(l.t, always, "", l.on(host, line)...)
+	return repeat(l.t, always, "", l.on(host, line)...)
 }
 
 // play runs commands of a guide, each on the host in its prompt.
@@ -139,6 +188,6 @@ func (l *lab) run(host, line string) {
 func (l *lab) destroy(hosts ...string) {
 	l.t.Helper()
 	for _, h := range hosts {
-		l.await(h, "systemctl kill -s KILL altmail; find /var/lib/altmail -mindepth 1 -delete; rm -f /etc/altmail/unlock.key")
+		l.await(h, "systemctl kill -s KILL altmail || true; systemctl stop altmail; find /var/lib/altmail -mindepth 1 -delete; rm -f /etc/altmail/unlock.key")
 	}
 }

@@ -1,0 +1,137 @@
+//go:build e2e && linux
+
+package guides
+
+import (
+	"debug/elf"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+)
+
+const installPackage = "apt install -y ./altmail_*.deb"
+
+// release is the one build that all tests share.
+var release struct {
+	sync.Mutex
+	dir   string
+	built bool
+}
+
+func TestMain(m *testing.M) {
+	m.Run()
+	if err := os.RemoveAll(release.dir); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+	}
+}
+
+// buildRelease follows "Build a release", and returns the directory with the packages.
+func buildRelease(t *testing.T) string {
+	if dir := os.Getenv("ALTMAIL_DIST"); dir != "" {
+		return dir
+	}
+	release.Lock()
+	defer release.Unlock()
+	if release.dir == "" {
+		var err error
+		release.dir, err = os.MkdirTemp("", "dist")
+		must(t, err)
+		shell(t, root, fmt.Sprintf("DIST=%q %s", release.dir, readGuide(t, "docs/operations.md").section(t, "Build a release")[0].text))
+		release.built = true
+	}
+	if !release.built {
+		t.Fatal("the release could not be built")
+	}
+	return release.dir
+}
+
+// TestReproducible builds again in another place, with other file modes and times.
+func TestReproducible(t *testing.T) {
+	t.Parallel()
+	first, dir := buildRelease(t), t.TempDir()
+	shell(t, root, fmt.Sprintf("umask 077; cp -r . %q", dir))
+	shell(t, dir, fmt.Sprintf("umask 077; TZ=Asia/Tokyo deploy/release amd64; cd dist; sha256sum -c %q/SHA256SUMS", first))
+}
+
+func TestPackageContents(t *testing.T) {
+	t.Parallel()
+	dist, dir := buildRelease(t), t.TempDir()
+	t.Log(shell(t, dist, "sha256sum -c SHA256SUMS; lintian --fail-on error *.deb"))
+	shell(t, dir, fmt.Sprintf("dpkg -x %q/altmail_*_amd64.deb .", dist))
+	version := strings.TrimSuffix(shell(t, dist, "dpkg-deb -f altmail_*_amd64.deb Version"), "-1\n")
+	if got := shell(t, dir, "usr/bin/altmail --version"); !strings.HasPrefix(got, "altmail "+version+",") {
+		t.Errorf("the package has the version %s, and the program says: %s", version, got)
+	}
+	f, err := elf.Open(filepath.Join(dir, "usr/bin/altmail"))
+	must(t, err)
+	defer f.Close()
+	if f.Section(".interp") != nil {
+		t.Error("the program is not static")
+	}
+	checkMatches(t, shell(t, dir, "cat usr/share/doc/altmail/copyright"), "The altmail authors", "^==== Go: ", "^==== github.com/hashicorp/raft@")
+	if warnings := shell(t, dir, `for page in usr/share/man/*/*; do zcat "$page" | groff -k -man -Tutf8 -ww -z; done`); warnings != "" {
+		t.Errorf("the man pages have warnings:\n%s", warnings)
+	}
+}
+
+func TestReleaseWorkflow(t *testing.T) {
+	t.Parallel()
+	shell(t, root+"deploy/tools", "go tool -modfile actionlint.mod actionlint ../../.github/workflows/release.yml")
+}
+
+// TestPackageLife installs, upgrades, removes and purges the package around a node with mail.
+func TestPackageLife(t *testing.T) {
+	l := enterLab(t, "node1")
+	if l == nil {
+		return
+	}
+	check := func(line string, patterns ...string) string {
+		t.Helper()
+		out := l.check("node1", line)
+		checkMatches(t, out, patterns...)
+		return out
+	}
+	const (
+		pid     = "systemctl show -P MainPID altmail"
+		stopped = pid + " | grep -x 0"
+		hasMail = "curl -sSk -u anna@example.se:" + password + " 'imaps://localhost/INBOX;UID=1' | grep 'It stays'"
+	)
+	check(installPackage+"; dpkg -s postfix; "+stopped, "altmail setup", "^Status: install ok installed")
+	check("stat -c '%n %U %a' /etc/altmail /var/lib/altmail; ls -A /etc/altmail | wc -l", "^/etc/altmail altmail 750\n/var/lib/altmail altmail 700\n0$")
+	check("systemd-analyze verify altmail.service altmail-backup.{service,timer}", `\A\z`)
+	check("systemctl start altmail-backup; test ! -e /srv/altmail-backup")
+	check("man altmail; man altmail-account; man 5 altmail.toml", "EXIT STATUS", "altmail account add", `message_size = '50MiB'`)
+	shell(t, "/run/lab", "cp complete "+workDir)
+	for _, sh := range []string{"bash", "zsh"} {
+		check("timeout 120 ./complete "+sh+" 'altmail clu' 'altmail domain dkim ro' 'altmail backup pull --cred' 'altmail completion z' 'altmail help acc' 'altmail check --config /etc/hostn'",
+			"^altmail cluster$", "^altmail domain dkim rotate$", "^altmail backup pull --credential=?$", "^altmail completion zsh$", "^altmail help account$", "^altmail check --config /etc/hostname$")
+	}
+
+	check("altmail config sample | sed 's/^min_nodes = .*/min_nodes = 1/; s/node1.example.net/localhost/' >/etc/altmail/altmail.toml")
+	check("runuser -u altmail -- altmail cluster init; systemctl enable --now altmail")
+	l.run("node1", "altmail account add anna@example.se")
+	check("ln -s /usr/bin/altmail /tmp/sendmail; echo It stays. | runuser -u nobody -- /tmp/sendmail root")
+	l.await("node1", hasMail)
+
+	// dpkg runs the same scripts for the same version as for a newer one.
+	const upgrade = "dpkg -i altmail_*.deb"
+	before := check(pid)
+	check("echo 'unknown = 1' >>/etc/altmail/altmail.toml; "+upgrade+"; sed -i '$d' /etc/altmail/altmail.toml", "the old version keeps running")
+	if check(pid) != before {
+		t.Error("an upgrade restarted a node with a bad configuration")
+	}
+	if check(upgrade); check(pid) == before {
+		t.Error("an upgrade did not restart the node")
+	}
+	l.await("node1", hasMail)
+	check("systemctl stop altmail; " + upgrade + "; " + stopped)
+	check("echo | /tmp/sendmail root || echo exit $?", "the node is not running", "exit 69")
+
+	check("systemctl start altmail; dpkg --remove altmail; test ! -e /usr/bin/altmail; " + stopped)
+	check("dpkg --purge altmail; id altmail; find /etc/systemd -name 'altmail*' | wc -l", "/var/lib/altmail is kept", "^0$")
+	check(upgrade + "; " + stopped + "; systemctl start altmail")
+	l.await("node1", hasMail)
+}
