@@ -1,0 +1,206 @@
+// Package web serves what other programs fetch from a mail provider by HTTP: the answers to
+// ACME challenges, the MTA-STS policy, and the settings of mail clients. No answer depends on
+// an account or needs JavaScript.
+package web
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/auth"
+)
+
+const (
+	// maxConns bounds the connections of a node, and maxConnsPerClient those of one IPv4 address
+	// or IPv6 /64. Loopback is exempt from the second, because a reverse proxy comes from there.
+	maxConns          = 4096
+	maxConnsPerClient = 64
+	// requestTime bounds the handshake, the request and the response, each. A connection
+	// carries one request.
+	requestTime = 10 * time.Second
+	// acmeProtocol is the ALPN name of TLS-ALPN-01 (RFC 8737 section 6.2).
+	acmeProtocol = "acme-tls/1"
+)
+
+// Challenges answers the challenges of a certificate authority.
+type Challenges interface {
+	// AnswerHTTP returns the key authorization of a token, or "" if it is unknown.
+	AnswerHTTP(ctx context.Context, token string) (string, error)
+	// AnswerALPN returns the certificate that proves a name.
+	AnswerALPN(ctx context.Context, name string) (*tls.Certificate, error)
+}
+
+// Ports are the ports that mail clients connect to. A service that is off has 0.
+type Ports struct{ IMAPS, IMAP, Submissions, Submission, ManageSieve int }
+
+// Config configures a Server.
+type Config struct {
+	// Provider returns the provider's current identity.
+	Provider func() provision.Provider
+	// Host is the server of mail clients while the provider has no MailHost.
+	Host       string
+	Ports      Ports
+	TLS        *tls.Config
+	Challenges Challenges
+	Log        *slog.Logger
+}
+
+// Server serves HTTP and HTTPS. The Host of a request does not change its answer, so it works
+// behind any reverse proxy.
+type Server struct {
+	cfg  Config
+	http *http.Server
+
+	mu      sync.Mutex
+	conns   int
+	clients map[netip.Addr]int
+}
+
+// New returns a server without listeners.
+func New(cfg Config) *Server {
+	s := &Server{cfg: cfg, clients: map[netip.Addr]int{}}
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET /{$}", s.servePage)
+	mux.HandleFunc("GET /.well-known/acme-challenge/{token}", s.serveChallenge)
+	mux.HandleFunc("GET /.well-known/mta-sts.txt", s.servePolicy)
+	mux.HandleFunc("GET /mail/config-v1.1.xml", s.serveAutoconfig)
+	mux.HandleFunc("GET /.well-known/autoconfig/mail/config-v1.1.xml", s.serveAutoconfig)
+	mux.HandleFunc("GET /mail.mobileconfig", s.serveProfile)
+	s.http = &http.Server{
+		Handler: mux, ReadTimeout: requestTime, WriteTimeout: requestTime, MaxHeaderBytes: 16 << 10,
+		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
+	}
+	s.http.SetKeepAlivesEnabled(false)
+	return s
+}
+
+// ServePlain serves HTTP until Shutdown, after which it returns nil.
+func (s *Server) ServePlain(l net.Listener) error { return s.serve(limitListener{l, s}) }
+
+// ServeTLS is ServePlain for HTTPS.
+func (s *Server) ServeTLS(l net.Listener) error {
+	config := s.cfg.TLS.Clone()
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
+			return nil, nil
+		}
+		cert, err := s.cfg.Challenges.AnswerALPN(hello.Context(), hello.ServerName)
+		if err != nil {
+			return nil, err
+		}
+		return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}, NextProtos: []string{acmeProtocol}}, nil
+	}
+	return s.serve(tls.NewListener(limitListener{l, s}, config))
+}
+
+func (s *Server) serve(l net.Listener) error {
+	if err := s.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		return err
+	}
+	return nil
+}
+
+// Shutdown closes the listeners, and the connections once they are answered or a second has passed.
+func (s *Server) Shutdown(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	if err := s.http.Shutdown(ctx); err != nil {
+		return errors.Join(err, s.http.Close())
+	}
+	return nil
+}
+
+// limitListener closes the connections that exceed the server's limits.
+type limitListener struct {
+	net.Listener
+	s *Server
+}
+
+// Accept implements net.Listener.
+func (l limitListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		client, known := auth.Origin(c.RemoteAddr())
+		exempt := !known || c.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
+		if l.s.admitClient(client, exempt) {
+			return &countedConn{c, sync.OnceFunc(func() { l.s.releaseClient(client) })}, nil
+		}
+		c.Close()
+	}
+}
+
+func (s *Server) admitClient(client netip.Addr, exempt bool) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.conns >= maxConns || !exempt && s.clients[client] >= maxConnsPerClient {
+		return false
+	}
+	s.conns++
+	s.clients[client]++
+	return true
+}
+
+func (s *Server) releaseClient(client netip.Addr) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns--
+	if s.clients[client]--; s.clients[client] == 0 {
+		delete(s.clients, client)
+	}
+}
+
+type countedConn struct {
+	net.Conn
+	release func()
+}
+
+// Close implements net.Conn.
+func (c *countedConn) Close() error {
+	c.release()
+	return c.Conn.Close()
+}
+
+func (s *Server) writeDocument(w http.ResponseWriter, mediaType, text string) {
+	h := w.Header()
+	h.Set("Content-Type", mediaType)
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
+	if _, err := io.WriteString(w, text); err != nil {
+		s.cfg.Log.Debug("could not answer a web client", "err", err)
+	}
+}
+
+func (s *Server) serveChallenge(w http.ResponseWriter, r *http.Request) {
+	switch answer, err := s.cfg.Challenges.AnswerHTTP(r.Context(), r.PathValue("token")); {
+	case err != nil:
+		s.cfg.Log.Debug("could not look for a challenge", "err", err)
+		http.Error(w, "this node cannot reach the others; try again", http.StatusServiceUnavailable)
+	case answer == "":
+		http.NotFound(w, r)
+	default:
+		s.writeDocument(w, "application/octet-stream", answer)
+	}
+}
+
+func (s *Server) servePolicy(w http.ResponseWriter, r *http.Request) {
+	p := s.cfg.Provider()
+	if p.Domain == "" {
+		http.NotFound(w, r)
+		return
+	}
+	policy, _ := p.FormatPolicy()
+	s.writeDocument(w, "text/plain", policy)
+}

@@ -1,0 +1,167 @@
+package web
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"html"
+	"net/http"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// The documents are written with fmt, because the template packages would make the linker keep
+// every exported method of the program.
+
+// service is one way for a client to connect.
+type service struct {
+	port     int
+	security string // as Thunderbird spells it
+}
+
+// settings are what a mail client needs. The names are escaped for HTML and XML.
+type settings struct {
+	provider, host string
+	imap, smtp     []service // the best first (RFC 8314 section 3)
+}
+
+func (s *Server) describeSettings() settings {
+	list := func(implicit, starttls int) []service {
+		return slices.DeleteFunc([]service{{implicit, "SSL"}, {starttls, "STARTTLS"}}, func(s service) bool { return s.port == 0 })
+	}
+	p, ports := s.cfg.Provider(), s.cfg.Ports
+	return settings{
+		provider: html.EscapeString(cmp.Or(p.Domain, s.cfg.Host)), host: html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
+		imap: list(ports.IMAPS, ports.IMAP), smtp: list(ports.Submissions, ports.Submission),
+	}
+}
+
+// serveAutoconfig answers in Thunderbird's format. For a hosted domain Thunderbird also asks the
+// domain of the MX host, so the file holds for any address.
+func (s *Server) serveAutoconfig(w http.ResponseWriter, _ *http.Request) {
+	c := s.describeSettings()
+	var b strings.Builder
+	fmt.Fprintf(&b, `<?xml version="1.0" encoding="UTF-8"?>
+<clientConfig version="1.1">
+  <emailProvider id="%[1]s">
+    <domain>%[1]s</domain>
+    <domain>%%EMAILDOMAIN%%</domain>
+    <displayName>%[1]s</displayName>
+    <displayShortName>%[1]s</displayShortName>
+`, c.provider)
+	write := func(element, protocol string, services []service) {
+		for _, v := range services {
+			fmt.Fprintf(&b, `    <%[1]s type="%[2]s">
+      <hostname>%[3]s</hostname>
+      <port>%[4]d</port>
+      <socketType>%[5]s</socketType>
+      <authentication>password-cleartext</authentication>
+      <username>%%EMAILADDRESS%%</username>
+    </%[1]s>
+`, element, protocol, c.host, v.port, v.security)
+		}
+	}
+	write("incomingServer", "imap", c.imap)
+	write("outgoingServer", "smtp", c.smtp)
+	b.WriteString("  </emailProvider>\n</clientConfig>\n")
+	s.writeDocument(w, "application/xml; charset=utf-8", b.String())
+}
+
+// isAddress reports whether text looks like a mail address and can stand in XML.
+func isAddress(text string) bool {
+	local, domain, _ := strings.Cut(text, "@")
+	return local != "" && domain != "" && len(text) <= 254 && utf8.ValidString(text) &&
+		!strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsGraphic(r) || unicode.IsSpace(r) })
+}
+
+// serveProfile answers with a configuration profile for Apple's devices. Without an address,
+// the device asks for it. A second profile for the same address replaces the first.
+func (s *Server) serveProfile(w http.ResponseWriter, r *http.Request) {
+	c, address := s.describeSettings(), strings.TrimSpace(r.URL.Query().Get("emailaddress"))
+	if len(c.imap) == 0 || len(c.smtp) == 0 {
+		http.NotFound(w, r)
+		return
+	}
+	if address != "" && !isAddress(address) {
+		http.Error(w, "emailaddress must be a mail address, such as you@example.org", http.StatusBadRequest)
+		return
+	}
+	address = html.EscapeString(address)
+	title := cmp.Or(address, c.provider)
+	var b strings.Builder
+	write := func(indent, key, kind string, value any) {
+		fmt.Fprintf(&b, "%s<key>%s</key><%s>%v</%[3]s>\n", indent, key, kind, value)
+	}
+	describe := func(indent, kind string) {
+		h := sha256.Sum256([]byte(kind + " " + c.host + " " + address))
+		h[6], h[8] = h[6]&0x0f|0x80, h[8]&0x3f|0x80 // RFC 9562 section 5.8
+		id := fmt.Sprintf("%X-%X-%X-%X-%X", h[:4], h[4:6], h[6:8], h[8:10], h[10:16])
+		write(indent, "PayloadType", "string", kind)
+		write(indent, "PayloadVersion", "integer", 1)
+		write(indent, "PayloadIdentifier", "string", "se.altmail."+id)
+		write(indent, "PayloadUUID", "string", id)
+		write(indent, "PayloadDisplayName", "string", title)
+	}
+	b.WriteString(`<?xml version="1.0" encoding="UTF-8"?>
+<!DOCTYPE plist PUBLIC "-//Apple//DTD PLIST 1.0//EN" "http://www.apple.com/DTDs/PropertyList-1.0.dtd">
+<plist version="1.0"><dict>
+`)
+	describe("  ", "Configuration")
+	b.WriteString("  <key>PayloadContent</key><array><dict>\n")
+	const inner = "    "
+	describe(inner, "com.apple.mail.managed")
+	write(inner, "EmailAccountType", "string", "EmailTypeIMAP")
+	write(inner, "EmailAccountDescription", "string", title)
+	if address != "" {
+		write(inner, "EmailAddress", "string", address)
+	}
+	for i, side := range []string{"IncomingMailServer", "OutgoingMailServer"} {
+		write(inner, side+"HostName", "string", c.host)
+		write(inner, side+"PortNumber", "integer", []service{c.imap[0], c.smtp[0]}[i].port)
+		write(inner, side+"Authentication", "string", "EmailAuthPassword")
+		if address != "" {
+			write(inner, side+"Username", "string", address)
+		}
+		b.WriteString(inner + "<key>" + side + "UseSSL</key><true/>\n")
+	}
+	b.WriteString(inner + "<key>OutgoingPasswordSameAsIncomingPassword</key><true/>\n  </dict></array>\n</dict></plist>\n")
+	w.Header().Set("Content-Disposition", `attachment; filename="mail.mobileconfig"`)
+	s.writeDocument(w, "application/x-apple-aspen-config", b.String())
+}
+
+func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
+	c := s.describeSettings()
+	var rows strings.Builder
+	write := func(purpose string, services ...service) {
+		for _, v := range services {
+			fmt.Fprintf(&rows, "<tr><th>%s<td>%s<td>%d<td>%s\n", purpose, c.host, v.port, strings.Replace(v.security, "SSL", "SSL/TLS", 1))
+		}
+	}
+	write("Incoming mail (IMAP)", c.imap...)
+	write("Outgoing mail (SMTP)", c.smtp...)
+	if port := s.cfg.Ports.ManageSieve; port != 0 {
+		write("Filters (ManageSieve)", service{port, "STARTTLS"})
+	}
+	s.writeDocument(w, "text/html; charset=utf-8", fmt.Sprintf(`<!DOCTYPE html>
+<html lang="en">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<title>Mail settings for %[1]s</title>
+<style>body{font-family:sans-serif;max-width:42em;margin:2em auto;padding:0 1em}th,td{text-align:left;padding:.2em 1em .2em 0}</style>
+<h1>Mail settings for %[1]s</h1>
+<p>Thunderbird and many other programs need only your address and password. For the rest:
+<table>
+<tr><td><th>Server<th>Port<th>Security
+%[2]s</table>
+<p>The user name is your whole mail address. Log in with your normal password, also to send.
+<h2>iPhone, iPad and Mac</h2>
+<form action="mail.mobileconfig">
+<label>Your address <input type="email" name="emailaddress" required></label>
+<button>Download the profile</button>
+</form>
+<p>Then open Settings and install the profile.
+</html>
+`, c.provider, rows.String()))
+}

@@ -1,0 +1,143 @@
+package web
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/xml"
+	"errors"
+	"flag"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/frontend/provision"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+type oneChallenge struct{}
+
+func (oneChallenge) AnswerHTTP(_ context.Context, token string) (string, error) {
+	return map[string]string{"token": "token.key"}[token], nil
+}
+
+func (oneChallenge) AnswerALPN(context.Context, string) (*tls.Certificate, error) {
+	return nil, errors.New("none")
+}
+
+func newServer() *Server {
+	return New(Config{
+		Provider: func() provision.Provider {
+			return provision.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
+		},
+		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),
+	})
+}
+
+func fetch(s *Server, target string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	s.http.Handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, target, nil))
+	return w
+}
+
+func TestDocuments(t *testing.T) {
+	s := newServer()
+	for _, c := range []struct{ target, mediaType, file string }{
+		{"/", "text/html", "page.html"},
+		{"/mail/config-v1.1.xml?emailaddress=anna@customer.example", "application/xml", "autoconfig.xml"},
+		{"https://127.0.0.1:1/.well-known/autoconfig/mail/config-v1.1.xml", "application/xml", "autoconfig.xml"},
+		{"/mail.mobileconfig?emailaddress=a%26b@customer.example", "application/x-apple-aspen-config", "mail.mobileconfig"},
+	} {
+		w := fetch(s, c.target)
+		if *update {
+			if err := os.WriteFile("testdata/"+c.file, w.Body.Bytes(), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if want, err := os.ReadFile("testdata/" + c.file); err != nil || w.Body.String() != string(want) || !strings.HasPrefix(w.Header().Get("Content-Type"), c.mediaType) {
+			t.Errorf("%s: %v, %v\n%s", c.target, err, w.Header(), w.Body)
+		}
+	}
+	policy, _ := s.cfg.Provider().FormatPolicy()
+	for target, want := range map[string]string{
+		"/.well-known/mta-sts.txt": policy, "/.well-known/acme-challenge/token": "token.key",
+		"/.well-known/acme-challenge/other": "404 page not found\n", "/other": "404 page not found\n",
+	} {
+		if got := fetch(s, target).Body.String(); got != want {
+			t.Errorf("%s: %q", target, got)
+		}
+	}
+}
+
+// addressedConn is a connection from a given address.
+type addressedConn struct {
+	net.Conn
+	from string
+}
+
+func (c addressedConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.from)} }
+
+// listedClients accepts one connection from each address.
+type listedClients struct {
+	net.Listener
+	from []string
+}
+
+func (l *listedClients) Accept() (net.Conn, error) {
+	if len(l.from) == 0 {
+		return nil, io.EOF
+	}
+	c, _ := net.Pipe()
+	from := l.from[0]
+	l.from = l.from[1:]
+	return addressedConn{c, from}, nil
+}
+
+func TestConnectionLimits(t *testing.T) {
+	s := newServer()
+	connect := func(from string, n int) (admitted []net.Conn) {
+		l := limitListener{&listedClients{from: strings.Fields(strings.Repeat(from+" ", n))}, s}
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			admitted = append(admitted, c)
+		}
+		return admitted
+	}
+	first := connect("2001:db8::1", 2*maxConnsPerClient)
+	if len(first) != maxConnsPerClient || connect("2001:db8::2", 1) != nil || connect("192.0.2.1", 1) == nil {
+		t.Errorf("one network got %d connections, or kept out another", len(first))
+	}
+	first[0].Close()
+	first[0].Close()
+	if n := len(connect("2001:db8::2", 2)); n != 1 {
+		t.Errorf("one closed connection made room for %d", n)
+	}
+	if n := len(connect("127.0.0.1", maxConns)); n != maxConns-maxConnsPerClient-1 {
+		t.Errorf("a reverse proxy got %d connections", n)
+	}
+}
+
+// FuzzProfile: an address is refused, or it appears as text and adds no element.
+func FuzzProfile(f *testing.F) {
+	for _, seed := range []string{"anna@example.org", "</string><key>x</key>@y", "å@ö.example", "a@\x00", "a@\uffff"} {
+		f.Add(seed)
+	}
+	s := newServer()
+	f.Fuzz(func(t *testing.T, address string) {
+		w := fetch(s, "/mail.mobileconfig?emailaddress="+url.QueryEscape(address))
+		if address = strings.TrimSpace(address); w.Code == http.StatusBadRequest || address == "" {
+			return
+		}
+		var profile struct {
+			Values []string `xml:"dict>array>dict>string"`
+		}
+		if err := xml.Unmarshal(w.Body.Bytes(), &profile); err != nil || len(profile.Values) != 13 || profile.Values[6] != address {
+			t.Errorf("%q, %v", profile.Values, err)
+		}
+	})
+}
