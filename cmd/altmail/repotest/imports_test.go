@@ -211,6 +211,12 @@ var rules = []rule{
 		why: "an operator should download, build and audit only the server; they belong in cmd/altmail-bench",
 	},
 	{
+		name:  "the test authority stays in tests",
+		from:  []string{"cmd/...", "crypto/...", "cluster/...", "mailstore/...", "frontend/..."},
+		never: []string{"./frontend/acme/acmetest"},
+		why:   "the server must not link a certificate authority",
+	},
+	{
 		name:  "test helpers stay in tests",
 		from:  []string{"cmd/...", "frontend/...", "bench/..."},
 		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/..."},

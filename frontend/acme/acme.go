@@ -1,0 +1,172 @@
+// Package acme obtains and renews the cluster's certificates (RFC 8555).
+//
+// Keys, certificates and open orders are sealed records of the directory. Its leader
+// orders, every node answers challenges and serves all certificates, and a new leader
+// finishes the orders of the former one. Each name has its own certificate, so that one
+// failing name spoils no other. All certificates have the same key, for DANE.
+package acme
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Settings are the cluster's settings that matter to certificates.
+type Settings struct {
+	Directory string // URL of the authority's directory; empty: no orders
+	Contact   string // a mail address, or empty
+	Domain    string // the provider's; empty: there are no shared names
+	MailHost  string
+}
+
+// Node is what a node publishes about itself. Its JSON form is stored.
+type Node struct {
+	Host      string       `json:"host"`
+	Addresses []netip.Addr `json:"addresses,omitempty"` // none: those that DNS has for Host
+	HTTP      bool         `json:"http,omitempty"`      // it answers HTTP-01
+	ALPN      bool         `json:"alpn,omitempty"`      // it answers TLS-ALPN-01
+	// FileKey is the SHA-256 digest of the public key in its certificate file, if it has one.
+	FileKey []byte `json:"file_key,omitempty"`
+}
+
+// Config connects a Manager to its node. The functions are called at the time of use.
+type Config struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Ring   *keyring.Ring
+	Log    *slog.Logger
+
+	Settings func() Settings
+	// Self is this node's id, and Describe returns its description.
+	Self     string
+	Describe func() Node
+	// Members returns the id of each member, and whether this node hears from it.
+	Members func() (map[string]bool, error)
+	// Leads reports whether this node leads the directory.
+	Leads func() bool
+	// StolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
+	StolenEpoch func() (uint32, error)
+
+	// DNS returns a resolver with an empty cache.
+	DNS func() (dns.Published, error)
+	// Dial connects to the authority, and Roots returns its trust anchors (nil: the system's).
+	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
+	Roots func() (*x509.CertPool, error)
+}
+
+// Manager is one node's part in the cluster's certificates. It is safe for concurrent use.
+type Manager struct {
+	cfg     Config
+	changed chan struct{}
+
+	keys    atomic.Pointer[parsedKeys]
+	chains  *lru.Cache[string, *parsedChain]
+	standIn atomic.Pointer[tls.Certificate]
+
+	// syncing admits one read index for unknown challenges at a time, at the rate of syncs.
+	syncing chan struct{}
+	syncs   *rate.Limiter
+}
+
+// New returns a Manager. It serves certificates at once, and orders while Run runs.
+func New(cfg Config) (*Manager, error) {
+	chains, err := lru.New[string, *parsedChain](256)
+	return &Manager{
+		cfg: cfg, changed: make(chan struct{}, 1), chains: chains,
+		syncing: make(chan struct{}, 1), syncs: rate.NewLimiter(10, 1),
+	}, err
+}
+
+// Notify reports a change of the directory. It does not block.
+func (m *Manager) Notify() {
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}
+
+// tickEvery is how often Run looks for work when the directory does not change.
+const tickEvery = time.Second
+
+// Run publishes this node's description and, while the node leads the directory, orders
+// certificates. It returns when ctx has ended.
+func (m *Manager) Run(ctx context.Context) {
+	tick := time.NewTicker(tickEvery)
+	defer tick.Stop()
+	pace := rate.NewLimiter(10, 1)
+	var l *leader
+	defer func() { l.stop() }()
+	for last := ""; ; {
+		s := m.cfg.Settings()
+		st, err := m.readState()
+		active := err == nil && (s.Directory != "" || st.Key != nil)
+		// A file is published early, so that no TLSA record is offered in ignorance of it.
+		if active || s.Domain != "" && m.cfg.Describe().FileKey != nil {
+			err = m.publishNode(ctx)
+		}
+		if leads := active && m.cfg.Leads(); l != nil && (!leads || l.isObsolete(s, st)) {
+			l.stop()
+			l = nil
+		} else if leads && err == nil {
+			if l == nil {
+				l, err = m.startLeader(ctx, s)
+			}
+			if err == nil {
+				err = l.startDueWork()
+			}
+		}
+		if err == nil {
+			last = ""
+		} else if !isPassing(ctx, err) && err.Error() != last {
+			last = err.Error()
+			m.cfg.Log.Error("could not manage the certificates", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-tick.C:
+		case <-m.changed:
+		}
+		if pace.Wait(ctx) != nil {
+			return
+		}
+	}
+}
+
+// listSharedNames returns the provider's names that every node serves.
+func (s Settings) listSharedNames() []string {
+	if s.Domain == "" {
+		return nil
+	}
+	return append([]string{s.MailHost}, listWebNames(s.Domain)...)
+}
+
+func listWebNames(domain string) []string {
+	return []string{"mta-sts." + domain, "autoconfig." + domain}
+}
+
+// listOwnNames returns the shared names and those of the nodes without a certificate file.
+func listOwnNames(s Settings, nodes map[string]Node) []string {
+	names := s.listSharedNames()
+	for _, n := range nodes {
+		if n.FileKey == nil {
+			names = append(names, n.Host)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}

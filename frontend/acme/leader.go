@@ -1,0 +1,547 @@
+package acme
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	wire "github.com/mholt/acmez/v3/acme"
+	"golang.org/x/sync/singleflight"
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// lookEvery is the pause between lookups of an own name that is not published. For a
+	// customer's name it grows to retryEvery.
+	lookEvery  = 2 * time.Second
+	retryEvery = 15 * time.Minute
+	// adviceEvery is how often the authority is asked whether to renew early.
+	adviceEvery = 6 * time.Hour
+	// The provider's own names never wait. Customers' names share these limits, which leave
+	// part of Let's Encrypt's 300 orders in 3 hours to the provider.
+	maxLookups, maxOrders = 64, 4
+	orderBurst, orderPace = 200, 40 * time.Second
+	lookupsPerSecond      = 20
+	maxFormer             = 8
+)
+
+// leader orders certificates with one set of settings and keys, while this node leads.
+type leader struct {
+	*Manager
+	ctx      context.Context
+	cancel   context.CancelFunc
+	jobs     sync.WaitGroup
+	settings Settings
+	begun    state
+
+	key, accountKey  keyPair
+	client           *wire.Client
+	account          atomic.Pointer[wire.Account]
+	registering      singleflight.Group
+	pace, lookupPace *rate.Limiter
+	// recovering and fetching are set while startChore runs their step.
+	recovering, fetching atomic.Bool
+
+	mu              sync.Mutex
+	names           map[string]*entry
+	listed          time.Time // when the domains were read
+	lookups, orders int       // running for customers
+}
+
+// entry is a name that is needed or has a record. It is guarded by leader.mu.
+type entry struct {
+	record        nameRecord
+	own, customer bool
+	busy          bool
+	published     bool          // the last lookup found it
+	lookAt        time.Time     // nothing is done before
+	pause         time.Duration // between the last two lookups
+	adviceAt      time.Time
+}
+
+// survey is the cluster as one round of work sees it.
+type survey struct {
+	nodes map[string]Node
+	alive map[string]bool
+}
+
+func (m *Manager) startLeader(ctx context.Context, s Settings) (*leader, error) {
+	if err := m.cfg.Lookup.SyncDirectory(ctx); err != nil {
+		return nil, err
+	}
+	st, err := m.ensureKeys(ctx)
+	if err != nil {
+		return nil, err
+	}
+	l := &leader{
+		Manager: m, settings: s, begun: st, client: m.newClient(s.Directory), names: map[string]*entry{},
+		pace: rate.NewLimiter(rate.Every(orderPace), orderBurst), lookupPace: rate.NewLimiter(lookupsPerSecond, maxLookups),
+	}
+	if l.key, err = parseKey(st.Key); err != nil {
+		return nil, err
+	}
+	if l.accountKey, err = parseKey(st.AccountKey); err != nil {
+		return nil, err
+	}
+	if err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) { l.names[r.Name] = &entry{record: r} }); err != nil {
+		return nil, err
+	}
+	l.ctx, l.cancel = context.WithCancel(ctx)
+	return l, nil
+}
+
+// stop ends the work of a leader, which may be nil. Its open orders stay for the next one.
+func (l *leader) stop() {
+	if l != nil {
+		l.cancel()
+		l.jobs.Wait()
+	}
+}
+
+func (l *leader) isObsolete(s Settings, st state) bool {
+	return s != l.settings || !bytes.Equal(st.Key, l.begun.Key) || !bytes.Equal(st.AccountKey, l.begun.AccountKey)
+}
+
+// startDueWork starts a job for each name that needs one, and does not wait for them.
+func (l *leader) startDueWork() error {
+	st, err := l.ensureKeys(l.ctx)
+	if err != nil || l.isObsolete(l.settings, st) {
+		return err
+	}
+	var v survey
+	if v.nodes, v.alive, err = l.readNodes(); err != nil {
+		return err
+	}
+	if err := l.listNames(v, len(st.Requests) > 0); err != nil {
+		return err
+	}
+	if st.NextKey != nil || len(st.StolenKeys)+len(st.StolenAccounts) > 0 {
+		l.startChore(&l.recovering, "could not finish replacing the stolen keys of the certificates", l.recoverFromTheft)
+	}
+	if l.settings.Directory == "" {
+		return nil
+	}
+	if st.Directory != l.settings.Directory {
+		l.startChore(&l.fetching, "could not read the directory of the certificate authority", func() error {
+			_, err := l.fetchIssuers(l.ctx, l.settings.Directory)
+			return err
+		})
+	}
+	if err := l.takeRequests(st.Requests); err != nil {
+		return err
+	}
+	orders, err := l.readOrders()
+	if err != nil {
+		return err
+	}
+	failing, abandoned := l.startJobs(v, orders)
+	for _, name := range abandoned {
+		if err := l.putOrder(l.ctx, name, openOrder{}); err != nil {
+			return err
+		}
+	}
+	if failing == st.Failing {
+		return nil
+	}
+	return l.changeState(l.ctx, func(st *state) { st.Failing = failing })
+}
+
+// startChore repeats step with growing pauses until it succeeds, unless it is running already.
+func (l *leader) startChore(busy *atomic.Bool, complaint string, step func() error) {
+	if busy.Swap(true) {
+		return
+	}
+	l.jobs.Go(func() {
+		defer busy.Store(false)
+		for pause := lookEvery; ; pause = min(2*pause, retryEvery) {
+			err := step()
+			if err != nil && !isPassing(l.ctx, err) {
+				l.cfg.Log.Warn(complaint, "err", err)
+			}
+			select {
+			case <-l.ctx.Done():
+				return
+			case <-time.After(pause):
+			}
+			if err == nil {
+				return
+			}
+		}
+	})
+}
+
+// listNames marks the names that are needed.
+func (l *leader) listNames(v survey, now bool) error {
+	if !now && time.Since(l.listed) < tickEvery {
+		return nil
+	}
+	domains, err := l.cfg.Lookup.ListDomainNames()
+	if err != nil {
+		return err
+	}
+	l.listed = time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.names {
+		e.own, e.customer = false, false
+	}
+	find := func(name string) *entry {
+		if l.names[name] == nil {
+			l.names[name] = &entry{record: nameRecord{Name: name}}
+		}
+		return l.names[name]
+	}
+	for _, name := range listOwnNames(l.settings, v.nodes) {
+		find(name).own = true
+	}
+	for _, domain := range domains {
+		for _, name := range listWebNames(domain) {
+			if l.settings.Domain != "" && !find(name).own {
+				find(name).customer = true
+			}
+		}
+	}
+	return nil
+}
+
+// takeRequests makes the names that the operator asked for due at once. A request for a name
+// whose job is running waits for its end.
+func (l *leader) takeRequests(requests []string) error {
+	var taken []string
+	for _, name := range requests {
+		l.mu.Lock()
+		e := l.names[name]
+		busy, stored := e != nil && e.busy, e != nil && (e.record.Current.Chain != nil || e.record.Failure.Count > 0)
+		if e != nil && !busy {
+			e.lookAt, e.pause = time.Time{}, 0
+		}
+		l.mu.Unlock()
+		if busy {
+			continue
+		}
+		if stored {
+			if err := l.changeName(e, func(r *nameRecord) { r.RenewAt, r.Failure.RetryAt = time.Time{}, time.Time{} }); err != nil {
+				return err
+			}
+		}
+		taken = append(taken, name)
+	}
+	if taken == nil {
+		return nil
+	}
+	return l.changeState(l.ctx, func(st *state) {
+		st.Requests = slices.DeleteFunc(st.Requests, func(name string) bool { return slices.Contains(taken, name) })
+	})
+}
+
+// changeName edits the record of a name, and the leader's copy of it.
+func (l *leader) changeName(e *entry, edit func(*nameRecord)) error {
+	l.mu.Lock()
+	name := e.record.Name
+	l.mu.Unlock()
+	record, err := l.formatRecordName(name)
+	if err != nil {
+		return err
+	}
+	var result nameRecord
+	if err := commit.ChangeRecord(l.ctx, l.cfg.Commit, record, func(r *nameRecord) error {
+		r.Name = name
+		edit(r)
+		result = *r
+		return nil
+	}); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	e.record, e.record.Name = result, name
+	return nil
+}
+
+// startJobs returns the number of customers' names that need the operator, and the names whose
+// open order nobody will finish.
+func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, abandoned []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	var due []*entry
+	for name, e := range l.names {
+		r := &e.record
+		if e.customer && r.Obstacle == "" && (r.isEndangered(now) || r.Current.Chain == nil && r.Failure.Count >= 3) {
+			failing++
+		}
+		switch needed := e.own || e.customer; {
+		case e.busy || now.Before(e.lookAt):
+		case !needed && r.Current.Chain == nil && r.Obstacle == "" && r.Failure.Count == 0:
+			delete(l.names, name)
+		case !needed:
+			if now.After(r.Current.Expires) { // until then it may have to be revoked
+				l.startJob(e, &l.lookups, maxLookups, func() error { return l.changeName(e, func(r *nameRecord) { *r = nameRecord{} }) })
+			}
+		case r.isDue(l.settings.Directory, l.key.digest, now):
+			if r.Failure.Directory != l.settings.Directory || !now.Before(r.Failure.RetryAt) {
+				due = append(due, e)
+			}
+		case e.adviceAt.IsZero() && e.customer: // spread the questions of a new leader
+			e.adviceAt = now.Add(rand.N(adviceEvery))
+		case now.After(e.adviceAt):
+			cert := r.Current
+			if l.startJob(e, &l.lookups, maxLookups, func() error { return l.followAdvice(e, cert) }) {
+				e.adviceAt = now.Add(adviceEvery)
+			}
+		}
+	}
+	// Lookups take turns. Among orders, those of names that keep failing go last.
+	rank := func(e *entry) int {
+		if e.published {
+			return e.record.Failure.Count
+		}
+		return 0
+	}
+	slices.SortFunc(due, func(a, b *entry) int { return cmp.Or(cmp.Compare(rank(a), rank(b)), a.lookAt.Compare(b.lookAt)) })
+	for _, e := range due {
+		r, own := e.record, e.own
+		if !own && !e.published {
+			if l.lookups < maxLookups && l.lookupPace.Allow() {
+				l.startJob(e, &l.lookups, maxLookups, func() error { return l.renewName(e, r, v, false, false) })
+			}
+		} else if own || l.orders < maxOrders && l.pace.Allow() {
+			l.startJob(e, &l.orders, maxOrders, func() error { return l.renewName(e, r, v, own, true) })
+		}
+	}
+	for name := range orders {
+		if e := l.names[name]; e == nil || !e.busy && !(e.customer && slices.Contains(due, e)) {
+			abandoned = append(abandoned, name)
+		}
+	}
+	return failing, abandoned
+}
+
+// startJob runs a job for a name, unless it is a customer's and the lane is full. The caller holds l.mu.
+func (l *leader) startJob(e *entry, lane *int, limit int, job func() error) bool {
+	if e.own {
+		lane = new(int)
+	}
+	if *lane >= limit {
+		return false
+	}
+	*lane++
+	e.busy = true
+	name, customer := e.record.Name, e.customer
+	l.jobs.Go(func() {
+		err := job()
+		if err != nil && !isPassing(l.ctx, err) {
+			l.cfg.Log.Warn("could not update a certificate", "name", name, "err", err)
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		*lane--
+		if e.busy = false; err != nil {
+			e.lookAt = time.Now().Add(lookEvery)
+		}
+		if customer && (e.published || lane == &l.orders) {
+			l.Notify() // the next order can start
+		}
+	})
+	return true
+}
+
+// renewName checks that a name can be proved and, if order is set, orders its certificate.
+func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) error {
+	challenges, obstacle := v.listChallenges(r.Name, slices.Contains(l.settings.listSharedNames(), r.Name), r.Challenge)
+	if obstacle == "" {
+		obstacle = l.checkDNS(r.Name, v)
+	}
+	l.mu.Lock()
+	if e.published = obstacle == ""; !e.published {
+		if e.pause = min(max(2*e.pause, lookEvery), retryEvery); own {
+			e.pause = lookEvery
+		}
+		e.lookAt = time.Now().Add(e.pause)
+	}
+	l.mu.Unlock()
+	// A customer's name that was never published gets no record, and a passing DNS failure
+	// does not end a warning about one.
+	keep := own || obstacle != lookupFails && (r.Current.Chain != nil || r.Failure.Count > 0)
+	if obstacle != r.Obstacle && keep {
+		if err := l.changeName(e, func(r *nameRecord) { r.Obstacle = obstacle }); err != nil {
+			return err
+		}
+	}
+	if obstacle != "" || !order {
+		return nil
+	}
+	var retryAfter time.Time
+	a := &attempt{leader: l, record: r, challenges: challenges}
+	cert, renewAt, failed := a.obtainCertificate(context.WithValue(l.ctx, retryAfterKey{}, &retryAfter))
+	if failed != nil && isPassing(l.ctx, failed) {
+		return failed // the order stays open
+	}
+	if isProblem(failed, wire.ProblemTypeAccountDoesNotExist) {
+		l.account.Store(nil)
+	}
+	if err := l.changeName(e, func(r *nameRecord) {
+		if failed != nil {
+			r.noteFailure(l.settings.Directory, failed, retryAfter, time.Now())
+		} else {
+			r.noteSuccess(cert, renewAt, a.open.Challenge)
+		}
+	}); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	e.published, e.adviceAt = false, time.Now().Add(adviceEvery)
+	l.mu.Unlock()
+	if failed != nil {
+		l.cfg.Log.Warn("the order of a certificate failed", "name", r.Name, "err", failed)
+	} else {
+		l.cfg.Log.Info("obtained a certificate", "name", r.Name, "until", cert.Expires)
+	}
+	return l.putOrder(l.ctx, r.Name, openOrder{})
+}
+
+func (r *nameRecord) noteSuccess(cert issued, renewAt time.Time, challenge string) {
+	if old := r.Current; old.Chain != nil {
+		old.Chain = old.Chain[:1]
+		r.Former = append(r.Former, old)
+	}
+	r.Former = slices.DeleteFunc(r.Former, func(c issued) bool { return c.Expires.Before(cert.Obtained) })
+	r.Former = r.Former[max(0, len(r.Former)-maxFormer):]
+	r.Current, r.RenewAt, r.Challenge, r.Failure = cert, renewAt, cmp.Or(challenge, r.Challenge), failure{}
+}
+
+// proofPauses follow the first failed validations, and retryEvery the later ones. No hour has
+// more than the five that Let's Encrypt allows.
+var proofPauses = []time.Duration{5 * time.Second, time.Minute, retryEvery, retryEvery, 2 * retryEvery}
+
+func (r *nameRecord) noteFailure(directory string, cause error, retryAfter, now time.Time) {
+	f := &r.Failure
+	if f.Directory != directory {
+		*f = failure{Directory: directory}
+	}
+	f.Count++
+	f.Reason = strings.ToValidUTF8(fmt.Sprintf("%.500s", strings.Join(strings.FieldsFunc(cause.Error(), func(c rune) bool { return c <= ' ' }), " ")), "?")
+	pause := min(time.Second<<min(f.Count, 10), retryEvery)
+	if proof, ok := errors.AsType[*proofError](cause); ok {
+		switch f.Validations++; {
+		case f.Validations <= len(proofPauses):
+			pause = proofPauses[f.Validations-1]
+		case f.Validations > 100: // authorities suspend a name that fails for weeks at the full rate
+			pause = 8 * retryEvery
+		default:
+			pause = retryEvery
+		}
+		if r.Challenge = wire.ChallengeTypeHTTP01; proof.challenge == r.Challenge {
+			r.Challenge = wire.ChallengeTypeTLSALPN01
+		}
+	}
+	f.RetryAt = now.Add(max(pause, min(retryAfter.Sub(now), 24*time.Hour))).UTC()
+}
+
+// listChallenges returns the challenge types that can prove a name, the best first, or why there is none.
+func (v survey) listChallenges(name string, shared bool, preferred string) (types []string, obstacle string) {
+	nodes := maps.Clone(v.nodes)
+	if !shared && slices.ContainsFunc(slices.Collect(maps.Values(nodes)), func(n Node) bool { return n.Host == name }) {
+		maps.DeleteFunc(nodes, func(_ string, n Node) bool { return n.Host != name })
+	}
+	offers, living := map[string]int{}, 0
+	for id, n := range nodes {
+		if !v.alive[id] {
+			continue
+		}
+		living++
+		if n.HTTP {
+			offers[wire.ChallengeTypeHTTP01]++
+		}
+		if n.ALPN {
+			offers[wire.ChallengeTypeTLSALPN01]++
+		}
+	}
+	if living == 0 {
+		return nil, "its node does not answer"
+	}
+	if len(offers) == 0 {
+		return nil, "the authority could not connect; set web.listen or web.plain"
+	}
+	types = slices.Sorted(maps.Keys(offers))
+	// A failure leads to the other type. At first, the one that more nodes answer is better.
+	if len(types) == 2 && (preferred == types[1] || preferred == "" && offers[types[1]] > offers[types[0]]) {
+		slices.Reverse(types)
+	}
+	return types, ""
+}
+
+const lookupFails = "the DNS lookup of the name fails"
+
+// checkDNS returns why a name does not lead to the cluster, or "". One address is enough,
+// because that of a lost node may still be published.
+func (l *leader) checkDNS(name string, v survey) string {
+	ctx, cancel := context.WithTimeout(l.ctx, 15*time.Second)
+	defer cancel()
+	resolver, err := l.cfg.DNS()
+	var addrs []netip.Addr
+	if err == nil {
+		addrs, err = resolver.Addrs(ctx, name)
+	}
+	if err != nil {
+		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
+		return lookupFails
+	}
+	if len(addrs) == 0 {
+		return "DNS has no address for the name; publish what altmail domain dns prints"
+	}
+	for _, n := range v.nodes {
+		if l.hasAddress(ctx, resolver, n, addrs) {
+			return ""
+		}
+	}
+	return "its addresses in DNS are not among the addresses of the nodes; see altmail domain dns"
+}
+
+func (l *leader) hasAddress(ctx context.Context, resolver dns.Published, n Node, addrs []netip.Addr) bool {
+	own := n.Addresses
+	if len(own) == 0 {
+		var err error
+		if own, err = resolver.Addrs(ctx, n.Host); err != nil {
+			l.cfg.Log.Debug(lookupFails, "name", n.Host, "err", err)
+		}
+	}
+	return slices.ContainsFunc(own, func(a netip.Addr) bool { return slices.Contains(addrs, a) })
+}
+
+// followAdvice brings a renewal forward if the authority asks for that, as it does before it
+// revokes a certificate (RFC 9773).
+func (l *leader) followAdvice(e *entry, cert issued) error {
+	ctx, cancel := context.WithTimeout(l.ctx, proofTime)
+	defer cancel()
+	leaf, err := x509.ParseCertificate(cert.Chain[0])
+	if err != nil {
+		return err
+	}
+	info, err := l.client.GetRenewalInfo(ctx, leaf)
+	if errors.Is(err, wire.ErrUnsupported) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return l.changeName(e, func(r *nameRecord) {
+		if r.RenewAt.After(info.SuggestedWindow.End) {
+			r.RenewAt = chooseRenewal(cert, &info)
+		}
+	})
+}

@@ -1,0 +1,272 @@
+package acme
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// fetchIssuers reads the authority's CAA names and stores them.
+func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers []string, err error) {
+	dir, err := m.newClient(directory).GetDirectory(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if dir.Meta != nil {
+		issuers = dir.Meta.CAAIdentities[:min(len(dir.Meta.CAAIdentities), 32)]
+	}
+	return issuers, m.changeState(ctx, func(st *state) { st.Directory, st.Issuers = directory, issuers })
+}
+
+// DescribeForDNS returns the content of TLSA and CAA records, and creates the key if there is
+// none yet. The result is empty without ACME and during an upgrade to the level that has it,
+// and lacks the issuers until the authority has answered once.
+func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificates, err error) {
+	s := m.cfg.Settings()
+	if s.Directory == "" {
+		return out, nil
+	}
+	st, err := m.ensureKeys(ctx)
+	// A new cluster reaches its feature level within moments.
+	for tries := 0; errors.Is(err, commit.ErrUnsupported); tries++ {
+		select {
+		case <-ctx.Done():
+			return out, ctx.Err()
+		case <-time.After(250 * time.Millisecond):
+		}
+		if tries == 12 {
+			return out, nil
+		}
+		st, err = m.ensureKeys(ctx)
+	}
+	if err != nil {
+		return out, err
+	}
+	if out.Issuers = st.Issuers; st.Directory != s.Directory {
+		short, cancel := context.WithTimeout(ctx, 3*time.Second)
+		defer cancel()
+		if out.Issuers, err = m.fetchIssuers(short, s.Directory); err != nil {
+			m.cfg.Log.Debug("could not read the directory of the certificate authority", "err", err)
+		}
+	}
+	out.Keys, err = m.listServedKeys(s, st)
+	return out, err
+}
+
+// listServedKeys returns the keys that senders may meet, or none if a certificate file has another.
+func (m *Manager) listServedKeys(s Settings, st state) (out [][sha256.Size]byte, err error) {
+	nodes, _, err := m.readNodes()
+	if err != nil {
+		return nil, err
+	}
+	add := func(digest []byte) {
+		if d := [sha256.Size]byte(digest); !slices.Contains(out, d) {
+			out = append(out, d)
+		}
+	}
+	for _, der := range [][]byte{st.Key, st.NextKey} {
+		if der != nil {
+			key, err := parseKey(der)
+			if err != nil {
+				return nil, err
+			}
+			add(key.digest)
+		}
+	}
+	for _, name := range listOwnNames(s, nodes) {
+		if c := m.FindCertificate(name); c != nil && !slices.Contains(listWebNames(s.Domain), name) {
+			digest := sha256.Sum256(c.Leaf.RawSubjectPublicKeyInfo)
+			add(digest[:])
+		}
+	}
+	others := []Node{m.cfg.Describe()}
+	for _, n := range nodes {
+		others = append(others, n)
+	}
+	for _, n := range others {
+		if n.FileKey != nil && !slices.ContainsFunc(out, func(k [sha256.Size]byte) bool { return bytes.Equal(k[:], n.FileKey) }) {
+			return nil, nil
+		}
+	}
+	return out, nil
+}
+
+// ListWarnings returns the lines of cluster status. They depend only on the directory and the time.
+func (m *Manager) ListWarnings() []string {
+	lines, err := m.listWarnings(m.cfg.Settings(), time.Now())
+	if err != nil {
+		m.cfg.Log.Warn("could not read the records of the certificates", "err", err)
+		return append(lines, "the records of the certificates cannot be read; see the log and altmail check")
+	}
+	return lines
+}
+
+func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err error) {
+	st, err := m.readState()
+	if err != nil {
+		return nil, err
+	}
+	if st.NextKey != nil && st.SwitchAt.IsZero() {
+		out = append(out, "a stolen node has the key of the certificates, and the new key waits for DNS; publish the TLSA records that altmail domain dns "+s.Domain+" prints")
+	}
+	if st.NextKey != nil || len(st.StolenKeys)+len(st.StolenAccounts) > 0 {
+		out = append(out, "the certificates that a stolen node had are not all replaced and revoked yet; see altmail certificate list")
+	}
+	if s.Directory == "" {
+		return out, nil
+	}
+	nodes, _, err := m.readNodes()
+	if err != nil {
+		return out, err
+	}
+	const help = "; altmail certificate list shows why"
+	for _, name := range listOwnNames(s, nodes) {
+		switch r, err := m.readName(name); {
+		case err != nil:
+			return out, err
+		case m.FindCertificate(name) == nil:
+			out = append(out, name+" has no certificate yet"+help)
+		case r.isEndangered(now):
+			out = append(out, fmt.Sprintf("the certificate of %s is not being renewed and is valid until %s%s", name, r.Current.Expires.Format(time.DateOnly), help))
+		}
+	}
+	if st.Failing > 0 {
+		out = append(out, fmt.Sprintf("published names of customers' domains that get no certificate: %d%s", st.Failing, help))
+	}
+	return out, nil
+}
+
+// Status describes the certificate of a name.
+type Status struct {
+	Name string
+	// Leaf is nil, and RenewAt zero, without a certificate.
+	Leaf    *x509.Certificate
+	RenewAt time.Time
+	// Due is set if a new certificate is needed, and Problem then says what delays it.
+	Due     bool
+	Problem string
+}
+
+// List returns the provider's own names, and then those of customers that were ever published.
+func (m *Manager) List() (out []Status, err error) {
+	s := m.cfg.Settings()
+	st, err := m.readState()
+	if err != nil || s.Directory == "" && st.Key == nil {
+		return nil, err
+	}
+	nodes, _, err := m.readNodes()
+	if err != nil {
+		return nil, err
+	}
+	own := listOwnNames(s, nodes)
+	records := make([]nameRecord, len(own))
+	for i, name := range own {
+		records[i].Name = name
+	}
+	if err := lookup.ScanRecords(m.cfg.Lookup, namePrefix, func(r nameRecord) {
+		if i := slices.Index(own, r.Name); i >= 0 {
+			records[i] = r
+		} else {
+			records = append(records, r)
+		}
+	}); err != nil {
+		return nil, err
+	}
+	slices.SortFunc(records[len(own):], func(a, b nameRecord) int { return strings.Compare(a.Name, b.Name) })
+	var key keyPair
+	if st.Key != nil {
+		if key, err = parseKey(st.Key); err != nil {
+			return nil, err
+		}
+	}
+	for i, r := range records {
+		if customer, err := m.isCustomerName(s, r.Name); err != nil {
+			return nil, err
+		} else if i >= len(own) && !customer {
+			continue
+		}
+		row := Status{Name: r.Name, RenewAt: r.RenewAt, Due: r.isDue(s.Directory, key.digest, time.Now())}
+		if r.Current.Chain != nil {
+			if row.Leaf, err = x509.ParseCertificate(r.Current.Chain[0]); err != nil {
+				return nil, err
+			}
+		}
+		switch {
+		case s.Directory == "":
+			row.Problem = "acme.directory is not set"
+		case r.Obstacle != "" && row.Due:
+			row.Problem = r.Obstacle
+		case r.Failure.Directory == s.Directory && r.Failure.RetryAt.IsZero():
+			row.Problem = r.Failure.Reason
+		case r.Failure.Directory == s.Directory:
+			row.Problem = fmt.Sprintf("%s (next attempt at %s)", r.Failure.Reason, r.Failure.RetryAt.Format(time.RFC3339))
+		case st.NextKey != nil && st.SwitchAt.IsZero():
+			row.Problem = "its key was stolen; the new key waits for its TLSA record in DNS"
+		case st.NextKey != nil:
+			row.Problem = "its key was stolen; the new key waits for DNS caches until " + st.SwitchAt.Format(time.RFC3339)
+		}
+		out = append(out, row)
+	}
+	return out, nil
+}
+
+func (m *Manager) isCustomerName(s Settings, name string) (bool, error) {
+	_, domain, _ := strings.Cut(name, ".")
+	if s.Domain == "" || !slices.Contains(listWebNames(domain), name) {
+		return false, nil
+	}
+	return m.cfg.Lookup.LocalDomain(domain)
+}
+
+// maxRequests bounds the names that wait for the leader.
+const maxRequests = 1000
+
+// Renew asks the leader to order now: the certificate of a name even if it is not due, those of
+// a customer's domain, or with "" all that are due. It returns the names and does not wait. An
+// unknown name gives mailstore.ErrBadName, and a cluster without ACME mailstore.ErrNotPermitted.
+func (m *Manager) Renew(ctx context.Context, name string) (names []string, err error) {
+	s := m.cfg.Settings()
+	if s.Directory == "" {
+		return nil, fmt.Errorf("%w: automatic certificates are off; run altmail config set acme.directory URL", mailstore.ErrNotPermitted)
+	}
+	all, err := m.List()
+	if err != nil {
+		return nil, err
+	}
+	if name != "" {
+		if name, err = lookup.CleanDomain(name); err != nil {
+			return nil, fmt.Errorf("%w: %v", mailstore.ErrBadName, err)
+		}
+	}
+	for _, row := range all {
+		if row.Name == name || name == "" && row.Due && len(names) < maxRequests {
+			names = append(names, row.Name)
+		}
+	}
+	if name != "" && names == nil {
+		for _, candidate := range append(listWebNames(name), name) {
+			if customer, err := m.isCustomerName(s, candidate); err != nil {
+				return nil, err
+			} else if customer {
+				names = append(names, candidate)
+			}
+		}
+		if names == nil {
+			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; give a name of altmail certificate list, or a mail domain", mailstore.ErrBadName, name)
+		}
+	}
+	return names, m.changeState(ctx, func(st *state) {
+		st.Requests = slices.Compact(slices.Sorted(slices.Values(append(st.Requests, names...))))
+	})
+}

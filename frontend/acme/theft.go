@@ -1,0 +1,176 @@
+package acme
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	wire "github.com/mholt/acmez/v3/acme"
+
+	"altmail.se/altmail/frontend/dns"
+)
+
+// replaceWithin is how long revocation waits for names that get no new certificate.
+const replaceWithin = 24 * time.Hour
+
+// recoverFromTheft takes the next steps after ensureKeys has prepared new keys: it closes the
+// stolen account, changes the key once DNS allows that, and revokes the old certificates.
+func (l *leader) recoverFromTheft() error {
+	st, err := l.readState()
+	if err != nil || l.isObsolete(l.settings, st) {
+		return err
+	}
+	// The thief could use the account's valid authorizations for new certificates.
+	for _, key := range st.StolenAccounts {
+		err = errors.Join(err, l.closeAccount(cmp.Or(l.settings.Directory, st.Directory), key))
+	}
+	switch {
+	case st.NextKey != nil:
+		return errors.Join(err, l.switchKey(st))
+	case len(st.StolenKeys) > 0:
+		return errors.Join(err, l.revokeStolen(st))
+	}
+	return err
+}
+
+func (l *leader) closeAccount(directory string, der []byte) error {
+	key, err := parseKey(der)
+	if err != nil {
+		return err
+	}
+	if directory != "" {
+		client := l.newClient(directory)
+		a, err := client.GetAccount(l.ctx, wire.Account{PrivateKey: key.signer})
+		if err == nil {
+			_, err = client.UpdateAccount(l.ctx, wire.Account{PrivateKey: key.signer, Location: a.Location, Status: wire.StatusDeactivated})
+		}
+		if err != nil && !isProblem(err, wire.ProblemTypeAccountDoesNotExist, wire.ProblemTypeUnauthorized) {
+			return fmt.Errorf("deactivate the account: %w", err)
+		}
+	}
+	return l.changeState(l.ctx, func(st *state) {
+		st.StolenAccounts = slices.DeleteFunc(st.StolenAccounts, func(k []byte) bool { return bytes.Equal(k, der) })
+	})
+}
+
+// switchKey makes the next key current once no sender can have TLSA records without it
+// (RFC 7671 section 8.1).
+func (l *leader) switchKey(st state) error {
+	next, err := parseKey(st.NextKey)
+	if err != nil {
+		return err
+	}
+	wait, ready, err := l.checkTLSA(next.digest)
+	if err != nil {
+		return err
+	}
+	now := time.Now().UTC()
+	return l.changeState(l.ctx, func(s *state) {
+		switch {
+		case !bytes.Equal(s.NextKey, st.NextKey):
+		case !ready:
+			s.SwitchAt = time.Time{}
+		case wait == 0 || !s.SwitchAt.IsZero() && now.After(s.SwitchAt):
+			s.StolenKeys, s.Key, s.NextKey, s.SwitchAt = append(s.StolenKeys, s.Key), s.NextKey, nil, now
+		case s.SwitchAt.IsZero():
+			s.SwitchAt = now.Add(min(wait, replaceWithin))
+		}
+	})
+}
+
+// checkTLSA reports whether every mail host has no TLSA record or one for the next key, and for
+// how long caches may still have only the current key.
+func (l *leader) checkTLSA(next []byte) (wait time.Duration, ready bool, err error) {
+	ctx, cancel := context.WithTimeout(l.ctx, proofTime)
+	defer cancel()
+	resolver, err := l.cfg.DNS()
+	if err != nil {
+		return 0, false, err
+	}
+	nodes, _, err := l.readNodes()
+	if err != nil {
+		return 0, false, err
+	}
+	for _, host := range listMailHosts(l.settings, nodes) {
+		records, ttl, err := resolver.TLSA(ctx, "_25._tcp."+host)
+		if err != nil {
+			return 0, false, err
+		}
+		has := func(key []byte) bool {
+			return slices.ContainsFunc(records, func(t dns.TLSA) bool { return bytes.Equal(t.Data, key) })
+		}
+		// Records of another usage name the authority, and hold for any key.
+		if !has(next) && slices.ContainsFunc(records, func(t dns.TLSA) bool { return t.Usage == 3 }) {
+			return 0, false, nil
+		}
+		if has(l.key.digest) { // otherwise waiting would prolong a mismatch
+			wait = max(wait, ttl)
+		}
+	}
+	return wait, true, nil
+}
+
+// listMailHosts returns the names that MX records lead to.
+func listMailHosts(s Settings, nodes map[string]Node) []string {
+	if s.Domain != "" {
+		return []string{s.MailHost}
+	}
+	return listOwnNames(s, nodes)
+}
+
+// revokeStolen revokes the certificates of the stolen keys and forgets those keys. It first waits
+// for the replacements, because an authority revokes all certificates of a compromised key at once.
+func (l *leader) revokeStolen(st state) error {
+	now := time.Now()
+	var old []issued
+	waiting := false
+	l.mu.Lock()
+	for _, e := range l.names {
+		r := e.record
+		inUse := (e.own || e.customer && r.Obstacle == "") && l.settings.Directory != ""
+		waiting = waiting || inUse && now.Before(r.Current.Expires) && !bytes.Equal(r.Current.Key, l.key.digest)
+		old = append(append(old, r.Former...), r.Current)
+	}
+	l.mu.Unlock()
+	if waiting && now.Sub(st.SwitchAt) < replaceWithin {
+		return nil
+	}
+	var errs []error
+	for _, der := range st.StolenKeys {
+		key, err := parseKey(der)
+		if err != nil {
+			return err
+		}
+		for _, cert := range old {
+			if bytes.Equal(cert.Key, key.digest) && now.Before(cert.Expires) {
+				errs = append(errs, l.revokeCertificate(cert, key, st))
+			}
+		}
+	}
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	l.cfg.Log.Info("revoked the certificates of the stolen key")
+	return l.changeState(l.ctx, func(s *state) { s.StolenKeys = s.StolenKeys[min(len(st.StolenKeys), len(s.StolenKeys)):] })
+}
+
+func (l *leader) revokeCertificate(cert issued, key keyPair, st state) error {
+	leaf, err := x509.ParseCertificate(cert.Chain[0])
+	if err != nil {
+		return err
+	}
+	err = l.newClient(cert.Directory).RevokeCertificate(l.ctx, wire.Account{}, leaf, key.signer, wire.ReasonKeyCompromise)
+	switch {
+	case err == nil || isProblem(err, wire.ProblemTypeAlreadyRevoked):
+		return nil
+	case l.ctx.Err() == nil && cert.Directory != st.Directory: // a former authority may be gone
+		l.cfg.Log.Error("could not revoke a certificate of a former authority; ask its operator", "names", leaf.DNSNames, "directory", cert.Directory, "err", err)
+		return nil
+	}
+	return fmt.Errorf("revoke the certificate of %v: %w", leaf.DNSNames, err)
+}
