@@ -97,6 +97,9 @@ var rules = map[string]rule{
 	adminpbconnect.AdminRotateDKIMProcedure:    auditWithChange("domain dkim rotate", "domain"),
 	adminpbconnect.AdminSetPostmasterProcedure: auditWithChange("domain postmaster", ""),
 
+	adminpbconnect.AdminListCertificatesProcedure:  auditNever("shows public certificates, and no key"),
+	adminpbconnect.AdminRenewCertificatesProcedure: auditBefore("certificate renew", "name"),
+
 	adminpbconnect.AdminBeginImportProcedure:         auditMailAccess("account import"),
 	adminpbconnect.AdminOpenImportProcedure:          auditMailAccessOnce("account import"),
 	adminpbconnect.AdminImportMessagesProcedure:      auditMailAccessOnce("account import"),

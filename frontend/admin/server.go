@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,6 +20,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/acme"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision"
@@ -56,6 +58,9 @@ type Config struct {
 	KeySource func(ctx context.Context, r *adminpb.SetKeySourceRequest) (*adminpb.SetKeySourceResponse, error)
 	// Routes holds the routes of outgoing mail.
 	Routes *route.Table
+	// Certificates are the automatic ones. CertificateFile returns that of tls.cert_file, or nil.
+	Certificates    *acme.Manager
+	CertificateFile func() *x509.Certificate
 	// Sieve tries scripts.
 	Sieve *delivery.Runner
 	// Problems, if set, returns further lines for cluster status.

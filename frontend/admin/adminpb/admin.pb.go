@@ -1853,6 +1853,267 @@ func (*RemoveRouteResponse) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{29}
 }
 
+// Certificate is the certificate of one name. Times are in RFC 3339 form, or empty.
+type Certificate struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	State         string                 `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"` // valid, renewing, expired, missing, or file for tls.cert_file
+	Issuer        string                 `protobuf:"bytes,3,opt,name=issuer,proto3" json:"issuer,omitempty"`
+	Serial        string                 `protobuf:"bytes,4,opt,name=serial,proto3" json:"serial,omitempty"` // hexadecimal
+	Expires       string                 `protobuf:"bytes,5,opt,name=expires,proto3" json:"expires,omitempty"`
+	Renews        string                 `protobuf:"bytes,6,opt,name=renews,proto3" json:"renews,omitempty"`
+	Problem       string                 `protobuf:"bytes,7,opt,name=problem,proto3" json:"problem,omitempty"` // what delays a new certificate
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Certificate) Reset() {
+	*x = Certificate{}
+	mi := &file_admin_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Certificate) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Certificate) ProtoMessage() {}
+
+func (x *Certificate) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
+func (*Certificate) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Certificate) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Certificate) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Certificate) GetIssuer() string {
+	if x != nil {
+		return x.Issuer
+	}
+	return ""
+}
+
+func (x *Certificate) GetSerial() string {
+	if x != nil {
+		return x.Serial
+	}
+	return ""
+}
+
+func (x *Certificate) GetExpires() string {
+	if x != nil {
+		return x.Expires
+	}
+	return ""
+}
+
+func (x *Certificate) GetRenews() string {
+	if x != nil {
+		return x.Renews
+	}
+	return ""
+}
+
+func (x *Certificate) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+type ListCertificatesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCertificatesRequest) Reset() {
+	*x = ListCertificatesRequest{}
+	mi := &file_admin_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCertificatesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCertificatesRequest) ProtoMessage() {}
+
+func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
+func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{31}
+}
+
+type ListCertificatesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Certificates  []*Certificate         `protobuf:"bytes,1,rep,name=certificates,proto3" json:"certificates,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCertificatesResponse) Reset() {
+	*x = ListCertificatesResponse{}
+	mi := &file_admin_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCertificatesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCertificatesResponse) ProtoMessage() {}
+
+func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
+func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
+	if x != nil {
+		return x.Certificates
+	}
+	return nil
+}
+
+type RenewCertificatesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // a name or a mail domain; empty: all that are missing or due
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificatesRequest) Reset() {
+	*x = RenewCertificatesRequest{}
+	mi := &file_admin_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificatesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificatesRequest) ProtoMessage() {}
+
+func (x *RenewCertificatesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificatesRequest.ProtoReflect.Descriptor instead.
+func (*RenewCertificatesRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *RenewCertificatesRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+type RenewCertificatesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RenewCertificatesResponse) Reset() {
+	*x = RenewCertificatesResponse{}
+	mi := &file_admin_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RenewCertificatesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RenewCertificatesResponse) ProtoMessage() {}
+
+func (x *RenewCertificatesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RenewCertificatesResponse.ProtoReflect.Descriptor instead.
+func (*RenewCertificatesResponse) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *RenewCertificatesResponse) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
 type ChangeQueueRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Filter        *QueueFilter           `protobuf:"bytes,1,opt,name=filter,proto3" json:"filter,omitempty"`
@@ -1863,7 +2124,7 @@ type ChangeQueueRequest struct {
 
 func (x *ChangeQueueRequest) Reset() {
 	*x = ChangeQueueRequest{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +2136,7 @@ func (x *ChangeQueueRequest) String() string {
 func (*ChangeQueueRequest) ProtoMessage() {}
 
 func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +2149,7 @@ func (x *ChangeQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueRequest.ProtoReflect.Descriptor instead.
 func (*ChangeQueueRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ChangeQueueRequest) GetFilter() *QueueFilter {
@@ -1915,7 +2176,7 @@ type ChangeQueueResponse struct {
 
 func (x *ChangeQueueResponse) Reset() {
 	*x = ChangeQueueResponse{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1927,7 +2188,7 @@ func (x *ChangeQueueResponse) String() string {
 func (*ChangeQueueResponse) ProtoMessage() {}
 
 func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1940,7 +2201,7 @@ func (x *ChangeQueueResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueueResponse.ProtoReflect.Descriptor instead.
 func (*ChangeQueueResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ChangeQueueResponse) GetMatched() uint32 {
@@ -1966,7 +2227,7 @@ type ShowSendingRequest struct {
 
 func (x *ShowSendingRequest) Reset() {
 	*x = ShowSendingRequest{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2239,7 @@ func (x *ShowSendingRequest) String() string {
 func (*ShowSendingRequest) ProtoMessage() {}
 
 func (x *ShowSendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2252,7 @@ func (x *ShowSendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowSendingRequest.ProtoReflect.Descriptor instead.
 func (*ShowSendingRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ShowSendingRequest) GetAccount() string {
@@ -2013,7 +2274,7 @@ type SetSendingRequest struct {
 
 func (x *SetSendingRequest) Reset() {
 	*x = SetSendingRequest{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2286,7 @@ func (x *SetSendingRequest) String() string {
 func (*SetSendingRequest) ProtoMessage() {}
 
 func (x *SetSendingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2299,7 @@ func (x *SetSendingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSendingRequest.ProtoReflect.Descriptor instead.
 func (*SetSendingRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *SetSendingRequest) GetAccount() string {
@@ -2088,7 +2349,7 @@ type Sending struct {
 
 func (x *Sending) Reset() {
 	*x = Sending{}
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2361,7 @@ func (x *Sending) String() string {
 func (*Sending) ProtoMessage() {}
 
 func (x *Sending) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[34]
+	mi := &file_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2374,7 @@ func (x *Sending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sending.ProtoReflect.Descriptor instead.
 func (*Sending) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{34}
+	return file_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Sending) GetDelaySeconds() uint32 {
@@ -2181,7 +2442,7 @@ type ShowForwardRequest struct {
 
 func (x *ShowForwardRequest) Reset() {
 	*x = ShowForwardRequest{}
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2454,7 @@ func (x *ShowForwardRequest) String() string {
 func (*ShowForwardRequest) ProtoMessage() {}
 
 func (x *ShowForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[35]
+	mi := &file_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2467,7 @@ func (x *ShowForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowForwardRequest.ProtoReflect.Descriptor instead.
 func (*ShowForwardRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{35}
+	return file_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ShowForwardRequest) GetAddress() string {
@@ -2226,7 +2487,7 @@ type SetForwardRequest struct {
 
 func (x *SetForwardRequest) Reset() {
 	*x = SetForwardRequest{}
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2238,7 +2499,7 @@ func (x *SetForwardRequest) String() string {
 func (*SetForwardRequest) ProtoMessage() {}
 
 func (x *SetForwardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[36]
+	mi := &file_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2251,7 +2512,7 @@ func (x *SetForwardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetForwardRequest.ProtoReflect.Descriptor instead.
 func (*SetForwardRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{36}
+	return file_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *SetForwardRequest) GetAddress() string {
@@ -2279,7 +2540,7 @@ type Forward struct {
 
 func (x *Forward) Reset() {
 	*x = Forward{}
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2291,7 +2552,7 @@ func (x *Forward) String() string {
 func (*Forward) ProtoMessage() {}
 
 func (x *Forward) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[37]
+	mi := &file_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2304,7 +2565,7 @@ func (x *Forward) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Forward.ProtoReflect.Descriptor instead.
 func (*Forward) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{37}
+	return file_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Forward) GetTargets() []string {
@@ -2339,7 +2600,7 @@ type Senders struct {
 
 func (x *Senders) Reset() {
 	*x = Senders{}
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2612,7 @@ func (x *Senders) String() string {
 func (*Senders) ProtoMessage() {}
 
 func (x *Senders) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[38]
+	mi := &file_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2625,7 @@ func (x *Senders) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Senders.ProtoReflect.Descriptor instead.
 func (*Senders) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{38}
+	return file_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Senders) GetAddress() string {
@@ -2402,7 +2663,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2414,7 +2675,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[39]
+	mi := &file_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2427,7 +2688,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{39}
+	return file_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Account) GetId() string {
@@ -2535,7 +2796,7 @@ type AddAccountRequest struct {
 
 func (x *AddAccountRequest) Reset() {
 	*x = AddAccountRequest{}
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2547,7 +2808,7 @@ func (x *AddAccountRequest) String() string {
 func (*AddAccountRequest) ProtoMessage() {}
 
 func (x *AddAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[40]
+	mi := &file_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2560,7 +2821,7 @@ func (x *AddAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccountRequest.ProtoReflect.Descriptor instead.
 func (*AddAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{40}
+	return file_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddAccountRequest) GetAddress() string {
@@ -2608,7 +2869,7 @@ type ListAccountsRequest struct {
 
 func (x *ListAccountsRequest) Reset() {
 	*x = ListAccountsRequest{}
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2881,7 @@ func (x *ListAccountsRequest) String() string {
 func (*ListAccountsRequest) ProtoMessage() {}
 
 func (x *ListAccountsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[41]
+	mi := &file_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2894,7 @@ func (x *ListAccountsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccountsRequest.ProtoReflect.Descriptor instead.
 func (*ListAccountsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{41}
+	return file_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ListAccountsRequest) GetAfter() string {
@@ -2660,7 +2921,7 @@ type ListAccountsResponse struct {
 
 func (x *ListAccountsResponse) Reset() {
 	*x = ListAccountsResponse{}
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2672,7 +2933,7 @@ func (x *ListAccountsResponse) String() string {
 func (*ListAccountsResponse) ProtoMessage() {}
 
 func (x *ListAccountsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[42]
+	mi := &file_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2685,7 +2946,7 @@ func (x *ListAccountsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAccountsResponse.ProtoReflect.Descriptor instead.
 func (*ListAccountsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{42}
+	return file_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ListAccountsResponse) GetAccounts() []*Account {
@@ -2711,7 +2972,7 @@ type ShowAccountRequest struct {
 
 func (x *ShowAccountRequest) Reset() {
 	*x = ShowAccountRequest{}
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2723,7 +2984,7 @@ func (x *ShowAccountRequest) String() string {
 func (*ShowAccountRequest) ProtoMessage() {}
 
 func (x *ShowAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[43]
+	mi := &file_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2736,7 +2997,7 @@ func (x *ShowAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShowAccountRequest.ProtoReflect.Descriptor instead.
 func (*ShowAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{43}
+	return file_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ShowAccountRequest) GetAddress() string {
@@ -2760,7 +3021,7 @@ type SetPasswordRequest struct {
 
 func (x *SetPasswordRequest) Reset() {
 	*x = SetPasswordRequest{}
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2772,7 +3033,7 @@ func (x *SetPasswordRequest) String() string {
 func (*SetPasswordRequest) ProtoMessage() {}
 
 func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[44]
+	mi := &file_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2785,7 +3046,7 @@ func (x *SetPasswordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordRequest.ProtoReflect.Descriptor instead.
 func (*SetPasswordRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{44}
+	return file_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetPasswordRequest) GetAddress() string {
@@ -2824,7 +3085,7 @@ type SetPasswordResponse struct {
 
 func (x *SetPasswordResponse) Reset() {
 	*x = SetPasswordResponse{}
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2836,7 +3097,7 @@ func (x *SetPasswordResponse) String() string {
 func (*SetPasswordResponse) ProtoMessage() {}
 
 func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[45]
+	mi := &file_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2849,7 +3110,7 @@ func (x *SetPasswordResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPasswordResponse.ProtoReflect.Descriptor instead.
 func (*SetPasswordResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{45}
+	return file_admin_proto_rawDescGZIP(), []int{50}
 }
 
 type SetQuotaRequest struct {
@@ -2863,7 +3124,7 @@ type SetQuotaRequest struct {
 
 func (x *SetQuotaRequest) Reset() {
 	*x = SetQuotaRequest{}
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2875,7 +3136,7 @@ func (x *SetQuotaRequest) String() string {
 func (*SetQuotaRequest) ProtoMessage() {}
 
 func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[46]
+	mi := &file_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2888,7 +3149,7 @@ func (x *SetQuotaRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuotaRequest.ProtoReflect.Descriptor instead.
 func (*SetQuotaRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{46}
+	return file_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SetQuotaRequest) GetAddress() string {
@@ -2925,7 +3186,7 @@ type SetMaskRequest struct {
 
 func (x *SetMaskRequest) Reset() {
 	*x = SetMaskRequest{}
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2937,7 +3198,7 @@ func (x *SetMaskRequest) String() string {
 func (*SetMaskRequest) ProtoMessage() {}
 
 func (x *SetMaskRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[47]
+	mi := &file_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2950,7 +3211,7 @@ func (x *SetMaskRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMaskRequest.ProtoReflect.Descriptor instead.
 func (*SetMaskRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{47}
+	return file_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SetMaskRequest) GetAddress() string {
@@ -2979,7 +3240,7 @@ type ShareMailboxRequest struct {
 
 func (x *ShareMailboxRequest) Reset() {
 	*x = ShareMailboxRequest{}
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2991,7 +3252,7 @@ func (x *ShareMailboxRequest) String() string {
 func (*ShareMailboxRequest) ProtoMessage() {}
 
 func (x *ShareMailboxRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[48]
+	mi := &file_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3004,7 +3265,7 @@ func (x *ShareMailboxRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareMailboxRequest.ProtoReflect.Descriptor instead.
 func (*ShareMailboxRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{48}
+	return file_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ShareMailboxRequest) GetAddress() string {
@@ -3047,7 +3308,7 @@ type Share struct {
 
 func (x *Share) Reset() {
 	*x = Share{}
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3320,7 @@ func (x *Share) String() string {
 func (*Share) ProtoMessage() {}
 
 func (x *Share) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[49]
+	mi := &file_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3333,7 @@ func (x *Share) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Share.ProtoReflect.Descriptor instead.
 func (*Share) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{49}
+	return file_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *Share) GetMailbox() string {
@@ -3112,7 +3373,7 @@ type ListSharesRequest struct {
 
 func (x *ListSharesRequest) Reset() {
 	*x = ListSharesRequest{}
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3124,7 +3385,7 @@ func (x *ListSharesRequest) String() string {
 func (*ListSharesRequest) ProtoMessage() {}
 
 func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[50]
+	mi := &file_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3137,7 +3398,7 @@ func (x *ListSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesRequest.ProtoReflect.Descriptor instead.
 func (*ListSharesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{50}
+	return file_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ListSharesRequest) GetAddress() string {
@@ -3156,7 +3417,7 @@ type ListSharesResponse struct {
 
 func (x *ListSharesResponse) Reset() {
 	*x = ListSharesResponse{}
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3168,7 +3429,7 @@ func (x *ListSharesResponse) String() string {
 func (*ListSharesResponse) ProtoMessage() {}
 
 func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[51]
+	mi := &file_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3181,7 +3442,7 @@ func (x *ListSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSharesResponse.ProtoReflect.Descriptor instead.
 func (*ListSharesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{51}
+	return file_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListSharesResponse) GetShares() []*Share {
@@ -3200,7 +3461,7 @@ type SuspendAccountRequest struct {
 
 func (x *SuspendAccountRequest) Reset() {
 	*x = SuspendAccountRequest{}
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3473,7 @@ func (x *SuspendAccountRequest) String() string {
 func (*SuspendAccountRequest) ProtoMessage() {}
 
 func (x *SuspendAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[52]
+	mi := &file_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3486,7 @@ func (x *SuspendAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendAccountRequest.ProtoReflect.Descriptor instead.
 func (*SuspendAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{52}
+	return file_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SuspendAccountRequest) GetAddress() string {
@@ -3244,7 +3505,7 @@ type ResumeAccountRequest struct {
 
 func (x *ResumeAccountRequest) Reset() {
 	*x = ResumeAccountRequest{}
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3256,7 +3517,7 @@ func (x *ResumeAccountRequest) String() string {
 func (*ResumeAccountRequest) ProtoMessage() {}
 
 func (x *ResumeAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[53]
+	mi := &file_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3269,7 +3530,7 @@ func (x *ResumeAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeAccountRequest.ProtoReflect.Descriptor instead.
 func (*ResumeAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{53}
+	return file_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ResumeAccountRequest) GetAddress() string {
@@ -3288,7 +3549,7 @@ type CloseAccountRequest struct {
 
 func (x *CloseAccountRequest) Reset() {
 	*x = CloseAccountRequest{}
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3300,7 +3561,7 @@ func (x *CloseAccountRequest) String() string {
 func (*CloseAccountRequest) ProtoMessage() {}
 
 func (x *CloseAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[54]
+	mi := &file_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3313,7 +3574,7 @@ func (x *CloseAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseAccountRequest.ProtoReflect.Descriptor instead.
 func (*CloseAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{54}
+	return file_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *CloseAccountRequest) GetAddress() string {
@@ -3332,7 +3593,7 @@ type CloseAccountResponse struct {
 
 func (x *CloseAccountResponse) Reset() {
 	*x = CloseAccountResponse{}
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3344,7 +3605,7 @@ func (x *CloseAccountResponse) String() string {
 func (*CloseAccountResponse) ProtoMessage() {}
 
 func (x *CloseAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[55]
+	mi := &file_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3357,7 +3618,7 @@ func (x *CloseAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseAccountResponse.ProtoReflect.Descriptor instead.
 func (*CloseAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{55}
+	return file_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CloseAccountResponse) GetNotes() []string {
@@ -3379,7 +3640,7 @@ type LockAccountRequest struct {
 
 func (x *LockAccountRequest) Reset() {
 	*x = LockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3391,7 +3652,7 @@ func (x *LockAccountRequest) String() string {
 func (*LockAccountRequest) ProtoMessage() {}
 
 func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[56]
+	mi := &file_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3404,7 +3665,7 @@ func (x *LockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountRequest.ProtoReflect.Descriptor instead.
 func (*LockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{56}
+	return file_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *LockAccountRequest) GetAddress() string {
@@ -3431,7 +3692,7 @@ type LockAccountResponse struct {
 
 func (x *LockAccountResponse) Reset() {
 	*x = LockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3443,7 +3704,7 @@ func (x *LockAccountResponse) String() string {
 func (*LockAccountResponse) ProtoMessage() {}
 
 func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[57]
+	mi := &file_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3456,7 +3717,7 @@ func (x *LockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockAccountResponse.ProtoReflect.Descriptor instead.
 func (*LockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{57}
+	return file_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LockAccountResponse) GetRecoveryCode() string {
@@ -3483,7 +3744,7 @@ type UnlockAccountRequest struct {
 
 func (x *UnlockAccountRequest) Reset() {
 	*x = UnlockAccountRequest{}
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3495,7 +3756,7 @@ func (x *UnlockAccountRequest) String() string {
 func (*UnlockAccountRequest) ProtoMessage() {}
 
 func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[58]
+	mi := &file_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3508,7 +3769,7 @@ func (x *UnlockAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountRequest.ProtoReflect.Descriptor instead.
 func (*UnlockAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{58}
+	return file_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *UnlockAccountRequest) GetAddress() string {
@@ -3534,7 +3795,7 @@ type UnlockAccountResponse struct {
 
 func (x *UnlockAccountResponse) Reset() {
 	*x = UnlockAccountResponse{}
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3546,7 +3807,7 @@ func (x *UnlockAccountResponse) String() string {
 func (*UnlockAccountResponse) ProtoMessage() {}
 
 func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[59]
+	mi := &file_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3559,7 +3820,7 @@ func (x *UnlockAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnlockAccountResponse.ProtoReflect.Descriptor instead.
 func (*UnlockAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{59}
+	return file_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UnlockAccountResponse) GetMessages() uint64 {
@@ -3581,7 +3842,7 @@ type BeginImportRequest struct {
 
 func (x *BeginImportRequest) Reset() {
 	*x = BeginImportRequest{}
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3854,7 @@ func (x *BeginImportRequest) String() string {
 func (*BeginImportRequest) ProtoMessage() {}
 
 func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[60]
+	mi := &file_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3867,7 @@ func (x *BeginImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportRequest.ProtoReflect.Descriptor instead.
 func (*BeginImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{60}
+	return file_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BeginImportRequest) GetAddress() string {
@@ -3638,7 +3899,7 @@ type BeginImportResponse struct {
 
 func (x *BeginImportResponse) Reset() {
 	*x = BeginImportResponse{}
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3650,7 +3911,7 @@ func (x *BeginImportResponse) String() string {
 func (*BeginImportResponse) ProtoMessage() {}
 
 func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[61]
+	mi := &file_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3663,7 +3924,7 @@ func (x *BeginImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImportResponse.ProtoReflect.Descriptor instead.
 func (*BeginImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{61}
+	return file_admin_proto_rawDescGZIP(), []int{66}
 }
 
 // OpenImportRequest prepares a mailbox and creates it if needed.
@@ -3684,7 +3945,7 @@ type OpenImportRequest struct {
 
 func (x *OpenImportRequest) Reset() {
 	*x = OpenImportRequest{}
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3957,7 @@ func (x *OpenImportRequest) String() string {
 func (*OpenImportRequest) ProtoMessage() {}
 
 func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[62]
+	mi := &file_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3970,7 @@ func (x *OpenImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenImportRequest.ProtoReflect.Descriptor instead.
 func (*OpenImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{62}
+	return file_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *OpenImportRequest) GetAddress() string {
@@ -3766,7 +4027,7 @@ type ImportPlace struct {
 
 func (x *ImportPlace) Reset() {
 	*x = ImportPlace{}
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3778,7 +4039,7 @@ func (x *ImportPlace) String() string {
 func (*ImportPlace) ProtoMessage() {}
 
 func (x *ImportPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[63]
+	mi := &file_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3791,7 +4052,7 @@ func (x *ImportPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportPlace.ProtoReflect.Descriptor instead.
 func (*ImportPlace) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{63}
+	return file_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ImportPlace) GetUidValidity() uint32 {
@@ -3838,7 +4099,7 @@ type ImportMessagesRequest struct {
 
 func (x *ImportMessagesRequest) Reset() {
 	*x = ImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +4111,7 @@ func (x *ImportMessagesRequest) String() string {
 func (*ImportMessagesRequest) ProtoMessage() {}
 
 func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[64]
+	mi := &file_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +4124,7 @@ func (x *ImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64}
+	return file_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ImportMessagesRequest) GetPart() isImportMessagesRequest_Part {
@@ -3932,7 +4193,7 @@ type ImportMessagesResponse struct {
 
 func (x *ImportMessagesResponse) Reset() {
 	*x = ImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4205,7 @@ func (x *ImportMessagesResponse) String() string {
 func (*ImportMessagesResponse) ProtoMessage() {}
 
 func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[65]
+	mi := &file_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4218,7 @@ func (x *ImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{65}
+	return file_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ImportMessagesResponse) GetStored() uint32 {
@@ -3983,7 +4244,7 @@ type ListImportMailboxesRequest struct {
 
 func (x *ListImportMailboxesRequest) Reset() {
 	*x = ListImportMailboxesRequest{}
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3995,7 +4256,7 @@ func (x *ListImportMailboxesRequest) String() string {
 func (*ListImportMailboxesRequest) ProtoMessage() {}
 
 func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[66]
+	mi := &file_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4008,7 +4269,7 @@ func (x *ListImportMailboxesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{66}
+	return file_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListImportMailboxesRequest) GetAddress() string {
@@ -4027,7 +4288,7 @@ type ListImportMailboxesResponse struct {
 
 func (x *ListImportMailboxesResponse) Reset() {
 	*x = ListImportMailboxesResponse{}
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4039,7 +4300,7 @@ func (x *ListImportMailboxesResponse) String() string {
 func (*ListImportMailboxesResponse) ProtoMessage() {}
 
 func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[67]
+	mi := &file_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4052,7 +4313,7 @@ func (x *ListImportMailboxesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMailboxesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMailboxesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{67}
+	return file_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListImportMailboxesResponse) GetNames() []string {
@@ -4075,7 +4336,7 @@ type ListImportMessagesRequest struct {
 
 func (x *ListImportMessagesRequest) Reset() {
 	*x = ListImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4087,7 +4348,7 @@ func (x *ListImportMessagesRequest) String() string {
 func (*ListImportMessagesRequest) ProtoMessage() {}
 
 func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[68]
+	mi := &file_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4100,7 +4361,7 @@ func (x *ListImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{68}
+	return file_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListImportMessagesRequest) GetAddress() string {
@@ -4142,7 +4403,7 @@ type ListImportMessagesResponse struct {
 
 func (x *ListImportMessagesResponse) Reset() {
 	*x = ListImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4154,7 +4415,7 @@ func (x *ListImportMessagesResponse) String() string {
 func (*ListImportMessagesResponse) ProtoMessage() {}
 
 func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[69]
+	mi := &file_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4167,7 +4428,7 @@ func (x *ListImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*ListImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{69}
+	return file_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListImportMessagesResponse) GetMessages() []*ImportedMessage {
@@ -4204,7 +4465,7 @@ type ImportedMessage struct {
 
 func (x *ImportedMessage) Reset() {
 	*x = ImportedMessage{}
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4477,7 @@ func (x *ImportedMessage) String() string {
 func (*ImportedMessage) ProtoMessage() {}
 
 func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[70]
+	mi := &file_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4490,7 @@ func (x *ImportedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportedMessage.ProtoReflect.Descriptor instead.
 func (*ImportedMessage) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{70}
+	return file_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ImportedMessage) GetUid() uint32 {
@@ -4278,7 +4539,7 @@ type HashImportMessagesRequest struct {
 
 func (x *HashImportMessagesRequest) Reset() {
 	*x = HashImportMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4290,7 +4551,7 @@ func (x *HashImportMessagesRequest) String() string {
 func (*HashImportMessagesRequest) ProtoMessage() {}
 
 func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[71]
+	mi := &file_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4303,7 +4564,7 @@ func (x *HashImportMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesRequest.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{71}
+	return file_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *HashImportMessagesRequest) GetAddress() string {
@@ -4338,7 +4599,7 @@ type HashImportMessagesResponse struct {
 
 func (x *HashImportMessagesResponse) Reset() {
 	*x = HashImportMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4350,7 +4611,7 @@ func (x *HashImportMessagesResponse) String() string {
 func (*HashImportMessagesResponse) ProtoMessage() {}
 
 func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[72]
+	mi := &file_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4363,7 +4624,7 @@ func (x *HashImportMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HashImportMessagesResponse.ProtoReflect.Descriptor instead.
 func (*HashImportMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{72}
+	return file_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *HashImportMessagesResponse) GetSha256() [][]byte {
@@ -4390,7 +4651,7 @@ type UpdateImportRequest struct {
 
 func (x *UpdateImportRequest) Reset() {
 	*x = UpdateImportRequest{}
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4663,7 @@ func (x *UpdateImportRequest) String() string {
 func (*UpdateImportRequest) ProtoMessage() {}
 
 func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[73]
+	mi := &file_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4676,7 @@ func (x *UpdateImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportRequest.ProtoReflect.Descriptor instead.
 func (*UpdateImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{73}
+	return file_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UpdateImportRequest) GetAddress() string {
@@ -4483,7 +4744,7 @@ type UpdateImportResponse struct {
 
 func (x *UpdateImportResponse) Reset() {
 	*x = UpdateImportResponse{}
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4495,7 +4756,7 @@ func (x *UpdateImportResponse) String() string {
 func (*UpdateImportResponse) ProtoMessage() {}
 
 func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[74]
+	mi := &file_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4508,7 +4769,7 @@ func (x *UpdateImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateImportResponse.ProtoReflect.Descriptor instead.
 func (*UpdateImportResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{74}
+	return file_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *UpdateImportResponse) GetDroppedKeywords() uint32 {
@@ -4530,7 +4791,7 @@ type FinishImportRequest struct {
 
 func (x *FinishImportRequest) Reset() {
 	*x = FinishImportRequest{}
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4542,7 +4803,7 @@ func (x *FinishImportRequest) String() string {
 func (*FinishImportRequest) ProtoMessage() {}
 
 func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[75]
+	mi := &file_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4555,7 +4816,7 @@ func (x *FinishImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishImportRequest.ProtoReflect.Descriptor instead.
 func (*FinishImportRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{75}
+	return file_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *FinishImportRequest) GetAddress() string {
@@ -4596,7 +4857,7 @@ type ImportSubscriptionsRequest struct {
 
 func (x *ImportSubscriptionsRequest) Reset() {
 	*x = ImportSubscriptionsRequest{}
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4608,7 +4869,7 @@ func (x *ImportSubscriptionsRequest) String() string {
 func (*ImportSubscriptionsRequest) ProtoMessage() {}
 
 func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[76]
+	mi := &file_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4621,7 +4882,7 @@ func (x *ImportSubscriptionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsRequest.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{76}
+	return file_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ImportSubscriptionsRequest) GetAddress() string {
@@ -4647,7 +4908,7 @@ type ImportSubscriptionsResponse struct {
 
 func (x *ImportSubscriptionsResponse) Reset() {
 	*x = ImportSubscriptionsResponse{}
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4659,7 +4920,7 @@ func (x *ImportSubscriptionsResponse) String() string {
 func (*ImportSubscriptionsResponse) ProtoMessage() {}
 
 func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[77]
+	mi := &file_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4672,7 +4933,7 @@ func (x *ImportSubscriptionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSubscriptionsResponse.ProtoReflect.Descriptor instead.
 func (*ImportSubscriptionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{77}
+	return file_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ImportSubscriptionsResponse) GetRefused() []string {
@@ -4691,7 +4952,7 @@ type ExportAccountRequest struct {
 
 func (x *ExportAccountRequest) Reset() {
 	*x = ExportAccountRequest{}
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4703,7 +4964,7 @@ func (x *ExportAccountRequest) String() string {
 func (*ExportAccountRequest) ProtoMessage() {}
 
 func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[78]
+	mi := &file_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4716,7 +4977,7 @@ func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountRequest.ProtoReflect.Descriptor instead.
 func (*ExportAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{78}
+	return file_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ExportAccountRequest) GetAddress() string {
@@ -4745,7 +5006,7 @@ type ExportAccountResponse struct {
 
 func (x *ExportAccountResponse) Reset() {
 	*x = ExportAccountResponse{}
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4757,7 +5018,7 @@ func (x *ExportAccountResponse) String() string {
 func (*ExportAccountResponse) ProtoMessage() {}
 
 func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[79]
+	mi := &file_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4770,7 +5031,7 @@ func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79}
+	return file_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ExportAccountResponse) GetPart() isExportAccountResponse_Part {
@@ -4885,7 +5146,7 @@ type ScriptRequest struct {
 
 func (x *ScriptRequest) Reset() {
 	*x = ScriptRequest{}
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4897,7 +5158,7 @@ func (x *ScriptRequest) String() string {
 func (*ScriptRequest) ProtoMessage() {}
 
 func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[80]
+	mi := &file_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4910,7 +5171,7 @@ func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRequest.ProtoReflect.Descriptor instead.
 func (*ScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{80}
+	return file_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ScriptRequest) GetAddress() string {
@@ -4945,7 +5206,7 @@ type Script struct {
 
 func (x *Script) Reset() {
 	*x = Script{}
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4957,7 +5218,7 @@ func (x *Script) String() string {
 func (*Script) ProtoMessage() {}
 
 func (x *Script) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[81]
+	mi := &file_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4970,7 +5231,7 @@ func (x *Script) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Script.ProtoReflect.Descriptor instead.
 func (*Script) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{81}
+	return file_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Script) GetName() string {
@@ -5003,7 +5264,7 @@ type ListScriptsResponse struct {
 
 func (x *ListScriptsResponse) Reset() {
 	*x = ListScriptsResponse{}
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5015,7 +5276,7 @@ func (x *ListScriptsResponse) String() string {
 func (*ListScriptsResponse) ProtoMessage() {}
 
 func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[82]
+	mi := &file_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5028,7 +5289,7 @@ func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82}
+	return file_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListScriptsResponse) GetScripts() []*ListScriptsResponse_Entry {
@@ -5052,7 +5313,7 @@ type TestScriptRequest struct {
 
 func (x *TestScriptRequest) Reset() {
 	*x = TestScriptRequest{}
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5325,7 @@ func (x *TestScriptRequest) String() string {
 func (*TestScriptRequest) ProtoMessage() {}
 
 func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[83]
+	mi := &file_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5338,7 @@ func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptRequest.ProtoReflect.Descriptor instead.
 func (*TestScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{83}
+	return file_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *TestScriptRequest) GetAddress() string {
@@ -5125,7 +5386,7 @@ type TestScriptResponse struct {
 
 func (x *TestScriptResponse) Reset() {
 	*x = TestScriptResponse{}
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5398,7 @@ func (x *TestScriptResponse) String() string {
 func (*TestScriptResponse) ProtoMessage() {}
 
 func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[84]
+	mi := &file_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5411,7 @@ func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84}
+	return file_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *TestScriptResponse) GetActions() []*TestScriptResponse_Action {
@@ -5179,7 +5440,7 @@ type PutScriptRequest struct {
 
 func (x *PutScriptRequest) Reset() {
 	*x = PutScriptRequest{}
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5191,7 +5452,7 @@ func (x *PutScriptRequest) String() string {
 func (*PutScriptRequest) ProtoMessage() {}
 
 func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[85]
+	mi := &file_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5204,7 +5465,7 @@ func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScriptRequest.ProtoReflect.Descriptor instead.
 func (*PutScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{85}
+	return file_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *PutScriptRequest) GetAddress() string {
@@ -5245,7 +5506,7 @@ type AddAddressRequest struct {
 
 func (x *AddAddressRequest) Reset() {
 	*x = AddAddressRequest{}
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5257,7 +5518,7 @@ func (x *AddAddressRequest) String() string {
 func (*AddAddressRequest) ProtoMessage() {}
 
 func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[86]
+	mi := &file_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5270,7 +5531,7 @@ func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressRequest.ProtoReflect.Descriptor instead.
 func (*AddAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{86}
+	return file_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *AddAddressRequest) GetAccount() string {
@@ -5296,7 +5557,7 @@ type AddAddressResponse struct {
 
 func (x *AddAddressResponse) Reset() {
 	*x = AddAddressResponse{}
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5569,7 @@ func (x *AddAddressResponse) String() string {
 func (*AddAddressResponse) ProtoMessage() {}
 
 func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[87]
+	mi := &file_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5582,7 @@ func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressResponse.ProtoReflect.Descriptor instead.
 func (*AddAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{87}
+	return file_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *AddAddressResponse) GetNotes() []string {
@@ -5341,7 +5602,7 @@ type Notes struct {
 
 func (x *Notes) Reset() {
 	*x = Notes{}
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5353,7 +5614,7 @@ func (x *Notes) String() string {
 func (*Notes) ProtoMessage() {}
 
 func (x *Notes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[88]
+	mi := &file_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5366,7 +5627,7 @@ func (x *Notes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notes.ProtoReflect.Descriptor instead.
 func (*Notes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{88}
+	return file_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Notes) GetNotes() []string {
@@ -5385,7 +5646,7 @@ type DomainRequest struct {
 
 func (x *DomainRequest) Reset() {
 	*x = DomainRequest{}
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5658,7 @@ func (x *DomainRequest) String() string {
 func (*DomainRequest) ProtoMessage() {}
 
 func (x *DomainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[89]
+	mi := &file_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5671,7 @@ func (x *DomainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRequest.ProtoReflect.Descriptor instead.
 func (*DomainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{89}
+	return file_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *DomainRequest) GetDomain() string {
@@ -5428,7 +5689,7 @@ type ListDomainsRequest struct {
 
 func (x *ListDomainsRequest) Reset() {
 	*x = ListDomainsRequest{}
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5440,7 +5701,7 @@ func (x *ListDomainsRequest) String() string {
 func (*ListDomainsRequest) ProtoMessage() {}
 
 func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[90]
+	mi := &file_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5453,7 +5714,7 @@ func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsRequest.ProtoReflect.Descriptor instead.
 func (*ListDomainsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{90}
+	return file_admin_proto_rawDescGZIP(), []int{95}
 }
 
 type ListDomainsResponse struct {
@@ -5465,7 +5726,7 @@ type ListDomainsResponse struct {
 
 func (x *ListDomainsResponse) Reset() {
 	*x = ListDomainsResponse{}
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5477,7 +5738,7 @@ func (x *ListDomainsResponse) String() string {
 func (*ListDomainsResponse) ProtoMessage() {}
 
 func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[91]
+	mi := &file_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5490,7 +5751,7 @@ func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91}
+	return file_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ListDomainsResponse) GetDomains() []*ListDomainsResponse_Domain {
@@ -5510,7 +5771,7 @@ type RotateDKIMRequest struct {
 
 func (x *RotateDKIMRequest) Reset() {
 	*x = RotateDKIMRequest{}
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5522,7 +5783,7 @@ func (x *RotateDKIMRequest) String() string {
 func (*RotateDKIMRequest) ProtoMessage() {}
 
 func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[92]
+	mi := &file_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5535,7 +5796,7 @@ func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateDKIMRequest.ProtoReflect.Descriptor instead.
 func (*RotateDKIMRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{92}
+	return file_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *RotateDKIMRequest) GetDomain() string {
@@ -5563,7 +5824,7 @@ type DomainRecordsResponse struct {
 
 func (x *DomainRecordsResponse) Reset() {
 	*x = DomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5575,7 +5836,7 @@ func (x *DomainRecordsResponse) String() string {
 func (*DomainRecordsResponse) ProtoMessage() {}
 
 func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[93]
+	mi := &file_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5588,7 +5849,7 @@ func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93}
+	return file_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *DomainRecordsResponse) GetRecords() []*DomainRecordsResponse_Record {
@@ -5621,7 +5882,7 @@ type SetPostmasterRequest struct {
 
 func (x *SetPostmasterRequest) Reset() {
 	*x = SetPostmasterRequest{}
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5633,7 +5894,7 @@ func (x *SetPostmasterRequest) String() string {
 func (*SetPostmasterRequest) ProtoMessage() {}
 
 func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[94]
+	mi := &file_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5646,7 +5907,7 @@ func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPostmasterRequest.ProtoReflect.Descriptor instead.
 func (*SetPostmasterRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{94}
+	return file_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *SetPostmasterRequest) GetAccount() string {
@@ -5665,7 +5926,7 @@ type PseudonymRequest struct {
 
 func (x *PseudonymRequest) Reset() {
 	*x = PseudonymRequest{}
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5677,7 +5938,7 @@ func (x *PseudonymRequest) String() string {
 func (*PseudonymRequest) ProtoMessage() {}
 
 func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[95]
+	mi := &file_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5690,7 +5951,7 @@ func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymRequest.ProtoReflect.Descriptor instead.
 func (*PseudonymRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{95}
+	return file_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PseudonymRequest) GetAddress() string {
@@ -5709,7 +5970,7 @@ type PseudonymResponse struct {
 
 func (x *PseudonymResponse) Reset() {
 	*x = PseudonymResponse{}
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5721,7 +5982,7 @@ func (x *PseudonymResponse) String() string {
 func (*PseudonymResponse) ProtoMessage() {}
 
 func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[96]
+	mi := &file_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5734,7 +5995,7 @@ func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymResponse.ProtoReflect.Descriptor instead.
 func (*PseudonymResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{96}
+	return file_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *PseudonymResponse) GetPseudonym() string {
@@ -5753,7 +6014,7 @@ type ListAddressesRequest struct {
 
 func (x *ListAddressesRequest) Reset() {
 	*x = ListAddressesRequest{}
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5765,7 +6026,7 @@ func (x *ListAddressesRequest) String() string {
 func (*ListAddressesRequest) ProtoMessage() {}
 
 func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[97]
+	mi := &file_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5778,7 +6039,7 @@ func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesRequest.ProtoReflect.Descriptor instead.
 func (*ListAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{97}
+	return file_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ListAddressesRequest) GetAccount() string {
@@ -5797,7 +6058,7 @@ type ListAddressesResponse struct {
 
 func (x *ListAddressesResponse) Reset() {
 	*x = ListAddressesResponse{}
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5809,7 +6070,7 @@ func (x *ListAddressesResponse) String() string {
 func (*ListAddressesResponse) ProtoMessage() {}
 
 func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[98]
+	mi := &file_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5822,7 +6083,7 @@ func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesResponse.ProtoReflect.Descriptor instead.
 func (*ListAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{98}
+	return file_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListAddressesResponse) GetAddresses() []string {
@@ -5841,7 +6102,7 @@ type RemoveAddressRequest struct {
 
 func (x *RemoveAddressRequest) Reset() {
 	*x = RemoveAddressRequest{}
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5853,7 +6114,7 @@ func (x *RemoveAddressRequest) String() string {
 func (*RemoveAddressRequest) ProtoMessage() {}
 
 func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[99]
+	mi := &file_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5866,7 +6127,7 @@ func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{99}
+	return file_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *RemoveAddressRequest) GetAddress() string {
@@ -5884,7 +6145,7 @@ type RemoveAddressResponse struct {
 
 func (x *RemoveAddressResponse) Reset() {
 	*x = RemoveAddressResponse{}
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5896,7 +6157,7 @@ func (x *RemoveAddressResponse) String() string {
 func (*RemoveAddressResponse) ProtoMessage() {}
 
 func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[100]
+	mi := &file_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5909,7 +6170,7 @@ func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{100}
+	return file_admin_proto_rawDescGZIP(), []int{105}
 }
 
 type CheckRequest struct {
@@ -5926,7 +6187,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5938,7 +6199,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[101]
+	mi := &file_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5951,7 +6212,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{101}
+	return file_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *CheckRequest) GetBodies() bool {
@@ -5990,7 +6251,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6002,7 +6263,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[102]
+	mi := &file_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6015,7 +6276,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{102}
+	return file_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *CheckResponse) GetProblems() []string {
@@ -6079,7 +6340,7 @@ type DeadPart struct {
 
 func (x *DeadPart) Reset() {
 	*x = DeadPart{}
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6091,7 +6352,7 @@ func (x *DeadPart) String() string {
 func (*DeadPart) ProtoMessage() {}
 
 func (x *DeadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[103]
+	mi := &file_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6104,7 +6365,7 @@ func (x *DeadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadPart.ProtoReflect.Descriptor instead.
 func (*DeadPart) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{103}
+	return file_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *DeadPart) GetPart() string {
@@ -6136,7 +6397,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6148,7 +6409,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[104]
+	mi := &file_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6161,7 +6422,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{104}
+	return file_admin_proto_rawDescGZIP(), []int{109}
 }
 
 type StatsResponse struct {
@@ -6173,7 +6434,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6185,7 +6446,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6198,7 +6459,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{105}
+	return file_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *StatsResponse) GetStats() []*StatsResponse_Stat {
@@ -6219,7 +6480,7 @@ type GrantBackupRequest struct {
 
 func (x *GrantBackupRequest) Reset() {
 	*x = GrantBackupRequest{}
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6231,7 +6492,7 @@ func (x *GrantBackupRequest) String() string {
 func (*GrantBackupRequest) ProtoMessage() {}
 
 func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6244,7 +6505,7 @@ func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupRequest.ProtoReflect.Descriptor instead.
 func (*GrantBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106}
+	return file_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *GrantBackupRequest) GetName() string {
@@ -6279,7 +6540,7 @@ type GrantBackupResponse struct {
 
 func (x *GrantBackupResponse) Reset() {
 	*x = GrantBackupResponse{}
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6291,7 +6552,7 @@ func (x *GrantBackupResponse) String() string {
 func (*GrantBackupResponse) ProtoMessage() {}
 
 func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6304,7 +6565,7 @@ func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupResponse.ProtoReflect.Descriptor instead.
 func (*GrantBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{107}
+	return file_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *GrantBackupResponse) GetCluster() string {
@@ -6337,7 +6598,7 @@ type RevokeBackupRequest struct {
 
 func (x *RevokeBackupRequest) Reset() {
 	*x = RevokeBackupRequest{}
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6349,7 +6610,7 @@ func (x *RevokeBackupRequest) String() string {
 func (*RevokeBackupRequest) ProtoMessage() {}
 
 func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6362,7 +6623,7 @@ func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupRequest.ProtoReflect.Descriptor instead.
 func (*RevokeBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{108}
+	return file_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *RevokeBackupRequest) GetName() string {
@@ -6380,7 +6641,7 @@ type RevokeBackupResponse struct {
 
 func (x *RevokeBackupResponse) Reset() {
 	*x = RevokeBackupResponse{}
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6392,7 +6653,7 @@ func (x *RevokeBackupResponse) String() string {
 func (*RevokeBackupResponse) ProtoMessage() {}
 
 func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6405,7 +6666,7 @@ func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupResponse.ProtoReflect.Descriptor instead.
 func (*RevokeBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109}
+	return file_admin_proto_rawDescGZIP(), []int{114}
 }
 
 type ListBackupGrantsRequest struct {
@@ -6416,7 +6677,7 @@ type ListBackupGrantsRequest struct {
 
 func (x *ListBackupGrantsRequest) Reset() {
 	*x = ListBackupGrantsRequest{}
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6428,7 +6689,7 @@ func (x *ListBackupGrantsRequest) String() string {
 func (*ListBackupGrantsRequest) ProtoMessage() {}
 
 func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6441,7 +6702,7 @@ func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{110}
+	return file_admin_proto_rawDescGZIP(), []int{115}
 }
 
 type ListBackupGrantsResponse struct {
@@ -6453,7 +6714,7 @@ type ListBackupGrantsResponse struct {
 
 func (x *ListBackupGrantsResponse) Reset() {
 	*x = ListBackupGrantsResponse{}
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6465,7 +6726,7 @@ func (x *ListBackupGrantsResponse) String() string {
 func (*ListBackupGrantsResponse) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6478,7 +6739,7 @@ func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111}
+	return file_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant {
@@ -6504,7 +6765,7 @@ type RestoreMessagesRequest struct {
 
 func (x *RestoreMessagesRequest) Reset() {
 	*x = RestoreMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6516,7 +6777,7 @@ func (x *RestoreMessagesRequest) String() string {
 func (*RestoreMessagesRequest) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6529,7 +6790,7 @@ func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112}
+	return file_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *RestoreMessagesRequest) GetStep() isRestoreMessagesRequest_Step {
@@ -6597,7 +6858,7 @@ type RestoreMessagesResponse struct {
 
 func (x *RestoreMessagesResponse) Reset() {
 	*x = RestoreMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6609,7 +6870,7 @@ func (x *RestoreMessagesResponse) String() string {
 func (*RestoreMessagesResponse) ProtoMessage() {}
 
 func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6622,7 +6883,7 @@ func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113}
+	return file_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *RestoreMessagesResponse) GetMessages() uint64 {
@@ -6648,7 +6909,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6660,7 +6921,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6673,7 +6934,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{114}
+	return file_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -6735,7 +6996,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6747,7 +7008,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6760,7 +7021,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{115}
+	return file_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -6794,7 +7055,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +7067,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +7080,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{116}
+	return file_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -6894,7 +7155,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6906,7 +7167,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6919,7 +7180,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{117}
+	return file_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -6947,7 +7208,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6959,7 +7220,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6972,7 +7233,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118}
+	return file_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -7040,7 +7301,7 @@ type KeepAuditRequest struct {
 
 func (x *KeepAuditRequest) Reset() {
 	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7052,7 +7313,7 @@ func (x *KeepAuditRequest) String() string {
 func (*KeepAuditRequest) ProtoMessage() {}
 
 func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7065,7 +7326,7 @@ func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
 func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{119}
+	return file_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *KeepAuditRequest) GetDays() uint32 {
@@ -7083,7 +7344,7 @@ type KeepAuditResponse struct {
 
 func (x *KeepAuditResponse) Reset() {
 	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7095,7 +7356,7 @@ func (x *KeepAuditResponse) String() string {
 func (*KeepAuditResponse) ProtoMessage() {}
 
 func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7108,7 +7369,7 @@ func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
 func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{120}
+	return file_admin_proto_rawDescGZIP(), []int{125}
 }
 
 type KeyStatusRequest struct {
@@ -7119,7 +7380,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7131,7 +7392,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7144,7 +7405,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{121}
+	return file_admin_proto_rawDescGZIP(), []int{126}
 }
 
 type KeyStatusResponse struct {
@@ -7157,7 +7418,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7169,7 +7430,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7182,7 +7443,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122}
+	return file_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -7207,7 +7468,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7219,7 +7480,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7232,7 +7493,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{123}
+	return file_admin_proto_rawDescGZIP(), []int{128}
 }
 
 type RotateKeysResponse struct {
@@ -7244,7 +7505,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7256,7 +7517,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7269,7 +7530,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{124}
+	return file_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -7289,7 +7550,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7301,7 +7562,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7314,7 +7575,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{125}
+	return file_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -7340,7 +7601,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7352,7 +7613,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7365,7 +7626,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{126}
+	return file_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -7384,7 +7645,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7396,7 +7657,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7409,7 +7670,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{127}
+	return file_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -7430,7 +7691,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7442,7 +7703,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7455,7 +7716,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{128}
+	return file_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -7490,7 +7751,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7502,7 +7763,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7515,7 +7776,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{129}
+	return file_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -7549,7 +7810,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7561,7 +7822,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7574,7 +7835,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{130}
+	return file_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -7604,7 +7865,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7616,7 +7877,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7629,7 +7890,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{131}
+	return file_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *Setting) GetKey() string {
@@ -7669,7 +7930,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7681,7 +7942,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7694,7 +7955,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{132}
+	return file_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -7713,7 +7974,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7725,7 +7986,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7738,7 +7999,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{133}
+	return file_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -7757,7 +8018,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7769,7 +8030,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7782,7 +8043,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{134}
+	return file_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -7801,7 +8062,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7813,7 +8074,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7826,7 +8087,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135}
+	return file_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -7848,7 +8109,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7860,7 +8121,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7873,7 +8134,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{136}
+	return file_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -7911,7 +8172,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7923,7 +8184,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7994,7 +8255,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8006,7 +8267,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8069,7 +8330,7 @@ type ImportMessagesRequest_Target struct {
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8081,7 +8342,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8094,7 +8355,7 @@ func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Target.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Target) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64, 0}
+	return file_admin_proto_rawDescGZIP(), []int{69, 0}
 }
 
 func (x *ImportMessagesRequest_Target) GetAddress() string {
@@ -8140,7 +8401,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8152,7 +8413,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8165,7 +8426,7 @@ func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportMessagesRequest_Message.ProtoReflect.Descriptor instead.
 func (*ImportMessagesRequest_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{64, 1}
+	return file_admin_proto_rawDescGZIP(), []int{69, 1}
 }
 
 func (x *ImportMessagesRequest_Message) GetUid() uint32 {
@@ -8230,7 +8491,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8242,7 +8503,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8255,7 +8516,7 @@ func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Mailbox.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79, 0}
+	return file_admin_proto_rawDescGZIP(), []int{84, 0}
 }
 
 func (x *ExportAccountResponse_Mailbox) GetName() string {
@@ -8307,7 +8568,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8319,7 +8580,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8332,7 +8593,7 @@ func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Message.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79, 1}
+	return file_admin_proto_rawDescGZIP(), []int{84, 1}
 }
 
 func (x *ExportAccountResponse_Message) GetUid() uint32 {
@@ -8386,7 +8647,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8398,7 +8659,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8411,7 +8672,7 @@ func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Messag
 
 // Deprecated: Use ExportAccountResponse_Subscriptions.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Subscriptions) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{79, 2}
+	return file_admin_proto_rawDescGZIP(), []int{84, 2}
 }
 
 func (x *ExportAccountResponse_Subscriptions) GetNames() []string {
@@ -8432,7 +8693,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8444,7 +8705,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8457,7 +8718,7 @@ func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Version.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Version) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82, 0}
+	return file_admin_proto_rawDescGZIP(), []int{87, 0}
 }
 
 func (x *ListScriptsResponse_Version) GetVersion() uint64 {
@@ -8492,7 +8753,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8504,7 +8765,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8517,7 +8778,7 @@ func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Entry.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Entry) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{82, 1}
+	return file_admin_proto_rawDescGZIP(), []int{87, 1}
 }
 
 func (x *ListScriptsResponse_Entry) GetName() string {
@@ -8553,7 +8814,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8565,7 +8826,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8578,7 +8839,7 @@ func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse_Action.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse_Action) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{84, 0}
+	return file_admin_proto_rawDescGZIP(), []int{89, 0}
 }
 
 func (x *TestScriptResponse_Action) GetAction() string {
@@ -8623,7 +8884,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8635,7 +8896,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8648,7 +8909,7 @@ func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse_Domain.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse_Domain) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{91, 0}
+	return file_admin_proto_rawDescGZIP(), []int{96, 0}
 }
 
 func (x *ListDomainsResponse_Domain) GetName() string {
@@ -8698,7 +8959,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8710,7 +8971,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8723,7 +8984,7 @@ func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse_Record.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse_Record) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{93, 0}
+	return file_admin_proto_rawDescGZIP(), []int{98, 0}
 }
 
 func (x *DomainRecordsResponse_Record) GetName() string {
@@ -8764,7 +9025,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8776,7 +9037,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8789,7 +9050,7 @@ func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse_Stat.ProtoReflect.Descriptor instead.
 func (*StatsResponse_Stat) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{105, 0}
+	return file_admin_proto_rawDescGZIP(), []int{110, 0}
 }
 
 func (x *StatsResponse_Stat) GetName() string {
@@ -8817,7 +9078,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8829,7 +9090,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8842,7 +9103,7 @@ func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse_Grant.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse_Grant) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111, 0}
+	return file_admin_proto_rawDescGZIP(), []int{116, 0}
 }
 
 func (x *ListBackupGrantsResponse_Grant) GetName() string {
@@ -8877,7 +9138,7 @@ type RestoreMessagesRequest_Account struct {
 
 func (x *RestoreMessagesRequest_Account) Reset() {
 	*x = RestoreMessagesRequest_Account{}
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8889,7 +9150,7 @@ func (x *RestoreMessagesRequest_Account) String() string {
 func (*RestoreMessagesRequest_Account) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8902,7 +9163,7 @@ func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Account.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Account) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112, 0}
+	return file_admin_proto_rawDescGZIP(), []int{117, 0}
 }
 
 func (x *RestoreMessagesRequest_Account) GetAddress() string {
@@ -8933,7 +9194,7 @@ type RestoreMessagesRequest_Begin struct {
 
 func (x *RestoreMessagesRequest_Begin) Reset() {
 	*x = RestoreMessagesRequest_Begin{}
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8945,7 +9206,7 @@ func (x *RestoreMessagesRequest_Begin) String() string {
 func (*RestoreMessagesRequest_Begin) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8958,7 +9219,7 @@ func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Begin.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Begin) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112, 1}
+	return file_admin_proto_rawDescGZIP(), []int{117, 1}
 }
 
 func (x *RestoreMessagesRequest_Begin) GetMailbox() string {
@@ -9015,7 +9276,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9027,7 +9288,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9040,7 +9301,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118, 0}
+	return file_admin_proto_rawDescGZIP(), []int{123, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -9086,7 +9347,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9098,7 +9359,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9111,7 +9372,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122, 0}
+	return file_admin_proto_rawDescGZIP(), []int{127, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -9181,7 +9442,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9193,7 +9454,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9206,7 +9467,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122, 1}
+	return file_admin_proto_rawDescGZIP(), []int{127, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -9294,7 +9555,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9306,7 +9567,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9319,7 +9580,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{128, 0}
+	return file_admin_proto_rawDescGZIP(), []int{133, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -9521,7 +9782,22 @@ const file_admin_proto_rawDesc = "" +
 	"\bpassword\x18\t \x01(\tR\bpassword\"6\n" +
 	"\x12RemoveRouteRequest\x12 \n" +
 	"\vdestination\x18\x01 \x01(\tR\vdestination\"\x15\n" +
-	"\x13RemoveRouteResponse\"]\n" +
+	"\x13RemoveRouteResponse\"\xb3\x01\n" +
+	"\vCertificate\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
+	"\x06issuer\x18\x03 \x01(\tR\x06issuer\x12\x16\n" +
+	"\x06serial\x18\x04 \x01(\tR\x06serial\x12\x18\n" +
+	"\aexpires\x18\x05 \x01(\tR\aexpires\x12\x16\n" +
+	"\x06renews\x18\x06 \x01(\tR\x06renews\x12\x18\n" +
+	"\aproblem\x18\a \x01(\tR\aproblem\"\x19\n" +
+	"\x17ListCertificatesRequest\"]\n" +
+	"\x18ListCertificatesResponse\x12A\n" +
+	"\fcertificates\x18\x01 \x03(\v2\x1d.altmail.admin.v1.CertificateR\fcertificates\".\n" +
+	"\x18RenewCertificatesRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"1\n" +
+	"\x19RenewCertificatesResponse\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\"]\n" +
 	"\x12ChangeQueueRequest\x125\n" +
 	"\x06filter\x18\x01 \x01(\v2\x1d.altmail.admin.v1.QueueFilterR\x06filter\x12\x10\n" +
 	"\x03all\x18\x02 \x01(\bR\x03all\"I\n" +
@@ -10010,7 +10286,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x16ChangeSettingsResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
-	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\x8e6\n" +
+	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xe77\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12H\n" +
@@ -10077,7 +10353,9 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"ListRoutes\x12#.altmail.admin.v1.ListRoutesRequest\x1a$.altmail.admin.v1.ListRoutesResponse\x12F\n" +
 	"\bSetRoute\x12!.altmail.admin.v1.SetRouteRequest\x1a\x17.altmail.admin.v1.Route\x12Z\n" +
-	"\vRemoveRoute\x12$.altmail.admin.v1.RemoveRouteRequest\x1a%.altmail.admin.v1.RemoveRouteResponse\x12N\n" +
+	"\vRemoveRoute\x12$.altmail.admin.v1.RemoveRouteRequest\x1a%.altmail.admin.v1.RemoveRouteResponse\x12i\n" +
+	"\x10ListCertificates\x12).altmail.admin.v1.ListCertificatesRequest\x1a*.altmail.admin.v1.ListCertificatesResponse\x12l\n" +
+	"\x11RenewCertificates\x12*.altmail.admin.v1.RenewCertificatesRequest\x1a+.altmail.admin.v1.RenewCertificatesResponse\x12N\n" +
 	"\vShowSending\x12$.altmail.admin.v1.ShowSendingRequest\x1a\x19.altmail.admin.v1.Sending\x12L\n" +
 	"\n" +
 	"SetSending\x12#.altmail.admin.v1.SetSendingRequest\x1a\x19.altmail.admin.v1.Sending\x12N\n" +
@@ -10115,7 +10393,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 158)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 163)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -10147,334 +10425,344 @@ var file_admin_proto_goTypes = []any{
 	(*SetRouteRequest)(nil),                     // 27: altmail.admin.v1.SetRouteRequest
 	(*RemoveRouteRequest)(nil),                  // 28: altmail.admin.v1.RemoveRouteRequest
 	(*RemoveRouteResponse)(nil),                 // 29: altmail.admin.v1.RemoveRouteResponse
-	(*ChangeQueueRequest)(nil),                  // 30: altmail.admin.v1.ChangeQueueRequest
-	(*ChangeQueueResponse)(nil),                 // 31: altmail.admin.v1.ChangeQueueResponse
-	(*ShowSendingRequest)(nil),                  // 32: altmail.admin.v1.ShowSendingRequest
-	(*SetSendingRequest)(nil),                   // 33: altmail.admin.v1.SetSendingRequest
-	(*Sending)(nil),                             // 34: altmail.admin.v1.Sending
-	(*ShowForwardRequest)(nil),                  // 35: altmail.admin.v1.ShowForwardRequest
-	(*SetForwardRequest)(nil),                   // 36: altmail.admin.v1.SetForwardRequest
-	(*Forward)(nil),                             // 37: altmail.admin.v1.Forward
-	(*Senders)(nil),                             // 38: altmail.admin.v1.Senders
-	(*Account)(nil),                             // 39: altmail.admin.v1.Account
-	(*AddAccountRequest)(nil),                   // 40: altmail.admin.v1.AddAccountRequest
-	(*ListAccountsRequest)(nil),                 // 41: altmail.admin.v1.ListAccountsRequest
-	(*ListAccountsResponse)(nil),                // 42: altmail.admin.v1.ListAccountsResponse
-	(*ShowAccountRequest)(nil),                  // 43: altmail.admin.v1.ShowAccountRequest
-	(*SetPasswordRequest)(nil),                  // 44: altmail.admin.v1.SetPasswordRequest
-	(*SetPasswordResponse)(nil),                 // 45: altmail.admin.v1.SetPasswordResponse
-	(*SetQuotaRequest)(nil),                     // 46: altmail.admin.v1.SetQuotaRequest
-	(*SetMaskRequest)(nil),                      // 47: altmail.admin.v1.SetMaskRequest
-	(*ShareMailboxRequest)(nil),                 // 48: altmail.admin.v1.ShareMailboxRequest
-	(*Share)(nil),                               // 49: altmail.admin.v1.Share
-	(*ListSharesRequest)(nil),                   // 50: altmail.admin.v1.ListSharesRequest
-	(*ListSharesResponse)(nil),                  // 51: altmail.admin.v1.ListSharesResponse
-	(*SuspendAccountRequest)(nil),               // 52: altmail.admin.v1.SuspendAccountRequest
-	(*ResumeAccountRequest)(nil),                // 53: altmail.admin.v1.ResumeAccountRequest
-	(*CloseAccountRequest)(nil),                 // 54: altmail.admin.v1.CloseAccountRequest
-	(*CloseAccountResponse)(nil),                // 55: altmail.admin.v1.CloseAccountResponse
-	(*LockAccountRequest)(nil),                  // 56: altmail.admin.v1.LockAccountRequest
-	(*LockAccountResponse)(nil),                 // 57: altmail.admin.v1.LockAccountResponse
-	(*UnlockAccountRequest)(nil),                // 58: altmail.admin.v1.UnlockAccountRequest
-	(*UnlockAccountResponse)(nil),               // 59: altmail.admin.v1.UnlockAccountResponse
-	(*BeginImportRequest)(nil),                  // 60: altmail.admin.v1.BeginImportRequest
-	(*BeginImportResponse)(nil),                 // 61: altmail.admin.v1.BeginImportResponse
-	(*OpenImportRequest)(nil),                   // 62: altmail.admin.v1.OpenImportRequest
-	(*ImportPlace)(nil),                         // 63: altmail.admin.v1.ImportPlace
-	(*ImportMessagesRequest)(nil),               // 64: altmail.admin.v1.ImportMessagesRequest
-	(*ImportMessagesResponse)(nil),              // 65: altmail.admin.v1.ImportMessagesResponse
-	(*ListImportMailboxesRequest)(nil),          // 66: altmail.admin.v1.ListImportMailboxesRequest
-	(*ListImportMailboxesResponse)(nil),         // 67: altmail.admin.v1.ListImportMailboxesResponse
-	(*ListImportMessagesRequest)(nil),           // 68: altmail.admin.v1.ListImportMessagesRequest
-	(*ListImportMessagesResponse)(nil),          // 69: altmail.admin.v1.ListImportMessagesResponse
-	(*ImportedMessage)(nil),                     // 70: altmail.admin.v1.ImportedMessage
-	(*HashImportMessagesRequest)(nil),           // 71: altmail.admin.v1.HashImportMessagesRequest
-	(*HashImportMessagesResponse)(nil),          // 72: altmail.admin.v1.HashImportMessagesResponse
-	(*UpdateImportRequest)(nil),                 // 73: altmail.admin.v1.UpdateImportRequest
-	(*UpdateImportResponse)(nil),                // 74: altmail.admin.v1.UpdateImportResponse
-	(*FinishImportRequest)(nil),                 // 75: altmail.admin.v1.FinishImportRequest
-	(*ImportSubscriptionsRequest)(nil),          // 76: altmail.admin.v1.ImportSubscriptionsRequest
-	(*ImportSubscriptionsResponse)(nil),         // 77: altmail.admin.v1.ImportSubscriptionsResponse
-	(*ExportAccountRequest)(nil),                // 78: altmail.admin.v1.ExportAccountRequest
-	(*ExportAccountResponse)(nil),               // 79: altmail.admin.v1.ExportAccountResponse
-	(*ScriptRequest)(nil),                       // 80: altmail.admin.v1.ScriptRequest
-	(*Script)(nil),                              // 81: altmail.admin.v1.Script
-	(*ListScriptsResponse)(nil),                 // 82: altmail.admin.v1.ListScriptsResponse
-	(*TestScriptRequest)(nil),                   // 83: altmail.admin.v1.TestScriptRequest
-	(*TestScriptResponse)(nil),                  // 84: altmail.admin.v1.TestScriptResponse
-	(*PutScriptRequest)(nil),                    // 85: altmail.admin.v1.PutScriptRequest
-	(*AddAddressRequest)(nil),                   // 86: altmail.admin.v1.AddAddressRequest
-	(*AddAddressResponse)(nil),                  // 87: altmail.admin.v1.AddAddressResponse
-	(*Notes)(nil),                               // 88: altmail.admin.v1.Notes
-	(*DomainRequest)(nil),                       // 89: altmail.admin.v1.DomainRequest
-	(*ListDomainsRequest)(nil),                  // 90: altmail.admin.v1.ListDomainsRequest
-	(*ListDomainsResponse)(nil),                 // 91: altmail.admin.v1.ListDomainsResponse
-	(*RotateDKIMRequest)(nil),                   // 92: altmail.admin.v1.RotateDKIMRequest
-	(*DomainRecordsResponse)(nil),               // 93: altmail.admin.v1.DomainRecordsResponse
-	(*SetPostmasterRequest)(nil),                // 94: altmail.admin.v1.SetPostmasterRequest
-	(*PseudonymRequest)(nil),                    // 95: altmail.admin.v1.PseudonymRequest
-	(*PseudonymResponse)(nil),                   // 96: altmail.admin.v1.PseudonymResponse
-	(*ListAddressesRequest)(nil),                // 97: altmail.admin.v1.ListAddressesRequest
-	(*ListAddressesResponse)(nil),               // 98: altmail.admin.v1.ListAddressesResponse
-	(*RemoveAddressRequest)(nil),                // 99: altmail.admin.v1.RemoveAddressRequest
-	(*RemoveAddressResponse)(nil),               // 100: altmail.admin.v1.RemoveAddressResponse
-	(*CheckRequest)(nil),                        // 101: altmail.admin.v1.CheckRequest
-	(*CheckResponse)(nil),                       // 102: altmail.admin.v1.CheckResponse
-	(*DeadPart)(nil),                            // 103: altmail.admin.v1.DeadPart
-	(*StatsRequest)(nil),                        // 104: altmail.admin.v1.StatsRequest
-	(*StatsResponse)(nil),                       // 105: altmail.admin.v1.StatsResponse
-	(*GrantBackupRequest)(nil),                  // 106: altmail.admin.v1.GrantBackupRequest
-	(*GrantBackupResponse)(nil),                 // 107: altmail.admin.v1.GrantBackupResponse
-	(*RevokeBackupRequest)(nil),                 // 108: altmail.admin.v1.RevokeBackupRequest
-	(*RevokeBackupResponse)(nil),                // 109: altmail.admin.v1.RevokeBackupResponse
-	(*ListBackupGrantsRequest)(nil),             // 110: altmail.admin.v1.ListBackupGrantsRequest
-	(*ListBackupGrantsResponse)(nil),            // 111: altmail.admin.v1.ListBackupGrantsResponse
-	(*RestoreMessagesRequest)(nil),              // 112: altmail.admin.v1.RestoreMessagesRequest
-	(*RestoreMessagesResponse)(nil),             // 113: altmail.admin.v1.RestoreMessagesResponse
-	(*ListAuditRequest)(nil),                    // 114: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 115: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 116: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 117: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 118: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 119: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 120: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 121: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 122: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 123: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 124: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 125: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 126: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 127: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 128: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 129: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 130: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 131: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 132: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 133: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 134: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 135: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 136: altmail.admin.v1.ChangeSettingsResponse
-	(*CompareReplicasResponse_Group)(nil),       // 137: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 138: altmail.admin.v1.QueueEntry.Recipient
-	(*ImportMessagesRequest_Target)(nil),        // 139: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 140: altmail.admin.v1.ImportMessagesRequest.Message
-	(*ExportAccountResponse_Mailbox)(nil),       // 141: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 142: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 143: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 144: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 145: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 146: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 147: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 148: altmail.admin.v1.DomainRecordsResponse.Record
-	(*StatsResponse_Stat)(nil),                  // 149: altmail.admin.v1.StatsResponse.Stat
-	(*ListBackupGrantsResponse_Grant)(nil),      // 150: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*RestoreMessagesRequest_Account)(nil),      // 151: altmail.admin.v1.RestoreMessagesRequest.Account
-	(*RestoreMessagesRequest_Begin)(nil),        // 152: altmail.admin.v1.RestoreMessagesRequest.Begin
-	(*VerifyAuditResponse_Copy)(nil),            // 153: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 154: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 155: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 156: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 157: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*Certificate)(nil),                         // 30: altmail.admin.v1.Certificate
+	(*ListCertificatesRequest)(nil),             // 31: altmail.admin.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),            // 32: altmail.admin.v1.ListCertificatesResponse
+	(*RenewCertificatesRequest)(nil),            // 33: altmail.admin.v1.RenewCertificatesRequest
+	(*RenewCertificatesResponse)(nil),           // 34: altmail.admin.v1.RenewCertificatesResponse
+	(*ChangeQueueRequest)(nil),                  // 35: altmail.admin.v1.ChangeQueueRequest
+	(*ChangeQueueResponse)(nil),                 // 36: altmail.admin.v1.ChangeQueueResponse
+	(*ShowSendingRequest)(nil),                  // 37: altmail.admin.v1.ShowSendingRequest
+	(*SetSendingRequest)(nil),                   // 38: altmail.admin.v1.SetSendingRequest
+	(*Sending)(nil),                             // 39: altmail.admin.v1.Sending
+	(*ShowForwardRequest)(nil),                  // 40: altmail.admin.v1.ShowForwardRequest
+	(*SetForwardRequest)(nil),                   // 41: altmail.admin.v1.SetForwardRequest
+	(*Forward)(nil),                             // 42: altmail.admin.v1.Forward
+	(*Senders)(nil),                             // 43: altmail.admin.v1.Senders
+	(*Account)(nil),                             // 44: altmail.admin.v1.Account
+	(*AddAccountRequest)(nil),                   // 45: altmail.admin.v1.AddAccountRequest
+	(*ListAccountsRequest)(nil),                 // 46: altmail.admin.v1.ListAccountsRequest
+	(*ListAccountsResponse)(nil),                // 47: altmail.admin.v1.ListAccountsResponse
+	(*ShowAccountRequest)(nil),                  // 48: altmail.admin.v1.ShowAccountRequest
+	(*SetPasswordRequest)(nil),                  // 49: altmail.admin.v1.SetPasswordRequest
+	(*SetPasswordResponse)(nil),                 // 50: altmail.admin.v1.SetPasswordResponse
+	(*SetQuotaRequest)(nil),                     // 51: altmail.admin.v1.SetQuotaRequest
+	(*SetMaskRequest)(nil),                      // 52: altmail.admin.v1.SetMaskRequest
+	(*ShareMailboxRequest)(nil),                 // 53: altmail.admin.v1.ShareMailboxRequest
+	(*Share)(nil),                               // 54: altmail.admin.v1.Share
+	(*ListSharesRequest)(nil),                   // 55: altmail.admin.v1.ListSharesRequest
+	(*ListSharesResponse)(nil),                  // 56: altmail.admin.v1.ListSharesResponse
+	(*SuspendAccountRequest)(nil),               // 57: altmail.admin.v1.SuspendAccountRequest
+	(*ResumeAccountRequest)(nil),                // 58: altmail.admin.v1.ResumeAccountRequest
+	(*CloseAccountRequest)(nil),                 // 59: altmail.admin.v1.CloseAccountRequest
+	(*CloseAccountResponse)(nil),                // 60: altmail.admin.v1.CloseAccountResponse
+	(*LockAccountRequest)(nil),                  // 61: altmail.admin.v1.LockAccountRequest
+	(*LockAccountResponse)(nil),                 // 62: altmail.admin.v1.LockAccountResponse
+	(*UnlockAccountRequest)(nil),                // 63: altmail.admin.v1.UnlockAccountRequest
+	(*UnlockAccountResponse)(nil),               // 64: altmail.admin.v1.UnlockAccountResponse
+	(*BeginImportRequest)(nil),                  // 65: altmail.admin.v1.BeginImportRequest
+	(*BeginImportResponse)(nil),                 // 66: altmail.admin.v1.BeginImportResponse
+	(*OpenImportRequest)(nil),                   // 67: altmail.admin.v1.OpenImportRequest
+	(*ImportPlace)(nil),                         // 68: altmail.admin.v1.ImportPlace
+	(*ImportMessagesRequest)(nil),               // 69: altmail.admin.v1.ImportMessagesRequest
+	(*ImportMessagesResponse)(nil),              // 70: altmail.admin.v1.ImportMessagesResponse
+	(*ListImportMailboxesRequest)(nil),          // 71: altmail.admin.v1.ListImportMailboxesRequest
+	(*ListImportMailboxesResponse)(nil),         // 72: altmail.admin.v1.ListImportMailboxesResponse
+	(*ListImportMessagesRequest)(nil),           // 73: altmail.admin.v1.ListImportMessagesRequest
+	(*ListImportMessagesResponse)(nil),          // 74: altmail.admin.v1.ListImportMessagesResponse
+	(*ImportedMessage)(nil),                     // 75: altmail.admin.v1.ImportedMessage
+	(*HashImportMessagesRequest)(nil),           // 76: altmail.admin.v1.HashImportMessagesRequest
+	(*HashImportMessagesResponse)(nil),          // 77: altmail.admin.v1.HashImportMessagesResponse
+	(*UpdateImportRequest)(nil),                 // 78: altmail.admin.v1.UpdateImportRequest
+	(*UpdateImportResponse)(nil),                // 79: altmail.admin.v1.UpdateImportResponse
+	(*FinishImportRequest)(nil),                 // 80: altmail.admin.v1.FinishImportRequest
+	(*ImportSubscriptionsRequest)(nil),          // 81: altmail.admin.v1.ImportSubscriptionsRequest
+	(*ImportSubscriptionsResponse)(nil),         // 82: altmail.admin.v1.ImportSubscriptionsResponse
+	(*ExportAccountRequest)(nil),                // 83: altmail.admin.v1.ExportAccountRequest
+	(*ExportAccountResponse)(nil),               // 84: altmail.admin.v1.ExportAccountResponse
+	(*ScriptRequest)(nil),                       // 85: altmail.admin.v1.ScriptRequest
+	(*Script)(nil),                              // 86: altmail.admin.v1.Script
+	(*ListScriptsResponse)(nil),                 // 87: altmail.admin.v1.ListScriptsResponse
+	(*TestScriptRequest)(nil),                   // 88: altmail.admin.v1.TestScriptRequest
+	(*TestScriptResponse)(nil),                  // 89: altmail.admin.v1.TestScriptResponse
+	(*PutScriptRequest)(nil),                    // 90: altmail.admin.v1.PutScriptRequest
+	(*AddAddressRequest)(nil),                   // 91: altmail.admin.v1.AddAddressRequest
+	(*AddAddressResponse)(nil),                  // 92: altmail.admin.v1.AddAddressResponse
+	(*Notes)(nil),                               // 93: altmail.admin.v1.Notes
+	(*DomainRequest)(nil),                       // 94: altmail.admin.v1.DomainRequest
+	(*ListDomainsRequest)(nil),                  // 95: altmail.admin.v1.ListDomainsRequest
+	(*ListDomainsResponse)(nil),                 // 96: altmail.admin.v1.ListDomainsResponse
+	(*RotateDKIMRequest)(nil),                   // 97: altmail.admin.v1.RotateDKIMRequest
+	(*DomainRecordsResponse)(nil),               // 98: altmail.admin.v1.DomainRecordsResponse
+	(*SetPostmasterRequest)(nil),                // 99: altmail.admin.v1.SetPostmasterRequest
+	(*PseudonymRequest)(nil),                    // 100: altmail.admin.v1.PseudonymRequest
+	(*PseudonymResponse)(nil),                   // 101: altmail.admin.v1.PseudonymResponse
+	(*ListAddressesRequest)(nil),                // 102: altmail.admin.v1.ListAddressesRequest
+	(*ListAddressesResponse)(nil),               // 103: altmail.admin.v1.ListAddressesResponse
+	(*RemoveAddressRequest)(nil),                // 104: altmail.admin.v1.RemoveAddressRequest
+	(*RemoveAddressResponse)(nil),               // 105: altmail.admin.v1.RemoveAddressResponse
+	(*CheckRequest)(nil),                        // 106: altmail.admin.v1.CheckRequest
+	(*CheckResponse)(nil),                       // 107: altmail.admin.v1.CheckResponse
+	(*DeadPart)(nil),                            // 108: altmail.admin.v1.DeadPart
+	(*StatsRequest)(nil),                        // 109: altmail.admin.v1.StatsRequest
+	(*StatsResponse)(nil),                       // 110: altmail.admin.v1.StatsResponse
+	(*GrantBackupRequest)(nil),                  // 111: altmail.admin.v1.GrantBackupRequest
+	(*GrantBackupResponse)(nil),                 // 112: altmail.admin.v1.GrantBackupResponse
+	(*RevokeBackupRequest)(nil),                 // 113: altmail.admin.v1.RevokeBackupRequest
+	(*RevokeBackupResponse)(nil),                // 114: altmail.admin.v1.RevokeBackupResponse
+	(*ListBackupGrantsRequest)(nil),             // 115: altmail.admin.v1.ListBackupGrantsRequest
+	(*ListBackupGrantsResponse)(nil),            // 116: altmail.admin.v1.ListBackupGrantsResponse
+	(*RestoreMessagesRequest)(nil),              // 117: altmail.admin.v1.RestoreMessagesRequest
+	(*RestoreMessagesResponse)(nil),             // 118: altmail.admin.v1.RestoreMessagesResponse
+	(*ListAuditRequest)(nil),                    // 119: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 120: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 121: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 122: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 123: altmail.admin.v1.VerifyAuditResponse
+	(*KeepAuditRequest)(nil),                    // 124: altmail.admin.v1.KeepAuditRequest
+	(*KeepAuditResponse)(nil),                   // 125: altmail.admin.v1.KeepAuditResponse
+	(*KeyStatusRequest)(nil),                    // 126: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 127: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 128: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 129: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 130: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 131: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 132: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 133: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 134: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 135: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 136: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 137: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 138: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 139: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 140: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 141: altmail.admin.v1.ChangeSettingsResponse
+	(*CompareReplicasResponse_Group)(nil),       // 142: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 143: altmail.admin.v1.QueueEntry.Recipient
+	(*ImportMessagesRequest_Target)(nil),        // 144: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 145: altmail.admin.v1.ImportMessagesRequest.Message
+	(*ExportAccountResponse_Mailbox)(nil),       // 146: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 147: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 148: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 149: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 150: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 151: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 152: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 153: altmail.admin.v1.DomainRecordsResponse.Record
+	(*StatsResponse_Stat)(nil),                  // 154: altmail.admin.v1.StatsResponse.Stat
+	(*ListBackupGrantsResponse_Grant)(nil),      // 155: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*RestoreMessagesRequest_Account)(nil),      // 156: altmail.admin.v1.RestoreMessagesRequest.Account
+	(*RestoreMessagesRequest_Begin)(nil),        // 157: altmail.admin.v1.RestoreMessagesRequest.Begin
+	(*VerifyAuditResponse_Copy)(nil),            // 158: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 159: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 160: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 161: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 162: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
 	4,   // 1: altmail.admin.v1.ClusterStatusResponse.groups:type_name -> altmail.admin.v1.GroupStatus
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
-	137, // 4: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	142, // 4: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	20,  // 5: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	23,  // 6: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	138, // 7: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	143, // 7: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	24,  // 8: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
-	20,  // 9: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
-	39,  // 10: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
-	49,  // 11: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
-	139, // 12: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	140, // 13: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
-	70,  // 14: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
-	70,  // 15: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
-	141, // 16: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	142, // 17: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	143, // 18: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
-	81,  // 19: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	145, // 20: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	146, // 21: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	147, // 22: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	148, // 23: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	103, // 24: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	149, // 25: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	150, // 26: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	151, // 27: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
-	152, // 28: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
-	116, // 29: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	153, // 30: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	154, // 31: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	155, // 32: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	156, // 33: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	131, // 34: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	157, // 35: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	144, // 36: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 37: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	6,   // 38: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	8,   // 39: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	10,  // 40: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	12,  // 41: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	14,  // 42: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	18,  // 43: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	16,  // 44: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	40,  // 45: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	41,  // 46: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	43,  // 47: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	44,  // 48: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	46,  // 49: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	47,  // 50: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	48,  // 51: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	50,  // 52: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	52,  // 53: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	53,  // 54: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	54,  // 55: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	56,  // 56: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	58,  // 57: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	60,  // 58: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	62,  // 59: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	64,  // 60: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	66,  // 61: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	68,  // 62: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	71,  // 63: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	73,  // 64: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	75,  // 65: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	76,  // 66: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	78,  // 67: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	80,  // 68: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	80,  // 69: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	85,  // 70: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	80,  // 71: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	83,  // 72: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	89,  // 73: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	90,  // 74: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	89,  // 75: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	89,  // 76: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	92,  // 77: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	94,  // 78: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	86,  // 79: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	95,  // 80: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	97,  // 81: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	99,  // 82: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	21,  // 83: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
-	30,  // 84: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	30,  // 85: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	30,  // 86: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	30,  // 87: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	30,  // 88: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	132, // 89: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	134, // 90: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	135, // 91: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
-	25,  // 92: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
-	27,  // 93: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
-	28,  // 94: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
-	32,  // 95: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
-	33,  // 96: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
-	35,  // 97: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
-	36,  // 98: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
-	38,  // 99: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
-	38,  // 100: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
-	106, // 101: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	108, // 102: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	110, // 103: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	112, // 104: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
-	114, // 105: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	117, // 106: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	119, // 107: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	127, // 108: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	129, // 109: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	121, // 110: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	123, // 111: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	125, // 112: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	101, // 113: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	104, // 114: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 115: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	7,   // 116: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	9,   // 117: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	11,  // 118: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	13,  // 119: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	15,  // 120: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	19,  // 121: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	17,  // 122: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	39,  // 123: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	42,  // 124: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	39,  // 125: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	45,  // 126: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	39,  // 127: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	39,  // 128: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	49,  // 129: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	51,  // 130: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	39,  // 131: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	39,  // 132: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	55,  // 133: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	57,  // 134: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	59,  // 135: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	61,  // 136: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	63,  // 137: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	65,  // 138: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	67,  // 139: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	69,  // 140: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	72,  // 141: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	74,  // 142: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	63,  // 143: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	77,  // 144: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	79,  // 145: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	82,  // 146: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	81,  // 147: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	88,  // 148: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	88,  // 149: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	84,  // 150: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	88,  // 151: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	91,  // 152: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	88,  // 153: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	93,  // 154: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	93,  // 155: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	88,  // 156: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	87,  // 157: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	96,  // 158: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	98,  // 159: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	100, // 160: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	22,  // 161: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	31,  // 162: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	31,  // 163: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	31,  // 164: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	31,  // 165: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	31,  // 166: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	133, // 167: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	136, // 168: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	136, // 169: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	26,  // 170: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	24,  // 171: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	29,  // 172: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	34,  // 173: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	34,  // 174: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	37,  // 175: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	37,  // 176: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	38,  // 177: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	38,  // 178: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	107, // 179: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	109, // 180: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	111, // 181: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	113, // 182: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
-	115, // 183: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	118, // 184: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	120, // 185: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	128, // 186: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	130, // 187: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	122, // 188: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	124, // 189: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	126, // 190: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	102, // 191: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	105, // 192: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	115, // [115:193] is the sub-list for method output_type
-	37,  // [37:115] is the sub-list for method input_type
-	37,  // [37:37] is the sub-list for extension type_name
-	37,  // [37:37] is the sub-list for extension extendee
-	0,   // [0:37] is the sub-list for field type_name
+	30,  // 9: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
+	20,  // 10: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
+	44,  // 11: altmail.admin.v1.ListAccountsResponse.accounts:type_name -> altmail.admin.v1.Account
+	54,  // 12: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
+	144, // 13: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	145, // 14: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	75,  // 15: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
+	75,  // 16: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
+	146, // 17: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	147, // 18: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	148, // 19: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	86,  // 20: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
+	150, // 21: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	151, // 22: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	152, // 23: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	153, // 24: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	108, // 25: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
+	154, // 26: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	155, // 27: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	156, // 28: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
+	157, // 29: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
+	121, // 30: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	158, // 31: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	159, // 32: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	160, // 33: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	161, // 34: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	136, // 35: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	162, // 36: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	149, // 37: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 38: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	6,   // 39: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	8,   // 40: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	10,  // 41: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	12,  // 42: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	14,  // 43: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	18,  // 44: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	16,  // 45: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	45,  // 46: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	46,  // 47: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	48,  // 48: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	49,  // 49: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	51,  // 50: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	52,  // 51: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	53,  // 52: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	55,  // 53: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	57,  // 54: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	58,  // 55: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	59,  // 56: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	61,  // 57: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	63,  // 58: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	65,  // 59: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	67,  // 60: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	69,  // 61: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	71,  // 62: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	73,  // 63: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	76,  // 64: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	78,  // 65: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	80,  // 66: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	81,  // 67: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	83,  // 68: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	85,  // 69: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	85,  // 70: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	90,  // 71: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	85,  // 72: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	88,  // 73: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	94,  // 74: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	95,  // 75: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	94,  // 76: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	94,  // 77: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	97,  // 78: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	99,  // 79: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	91,  // 80: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	100, // 81: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	102, // 82: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	104, // 83: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	21,  // 84: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
+	35,  // 85: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	35,  // 86: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	35,  // 87: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	35,  // 88: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	35,  // 89: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	137, // 90: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	139, // 91: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	140, // 92: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	25,  // 93: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
+	27,  // 94: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
+	28,  // 95: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
+	31,  // 96: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
+	33,  // 97: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
+	37,  // 98: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
+	38,  // 99: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
+	40,  // 100: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
+	41,  // 101: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
+	43,  // 102: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
+	43,  // 103: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
+	111, // 104: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	113, // 105: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	115, // 106: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	117, // 107: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
+	119, // 108: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	122, // 109: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	124, // 110: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
+	132, // 111: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	134, // 112: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	126, // 113: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	128, // 114: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	130, // 115: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	106, // 116: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	109, // 117: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 118: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	7,   // 119: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	9,   // 120: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	11,  // 121: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	13,  // 122: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	15,  // 123: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	19,  // 124: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	17,  // 125: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	44,  // 126: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	47,  // 127: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	44,  // 128: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	50,  // 129: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	44,  // 130: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	44,  // 131: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	54,  // 132: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	56,  // 133: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	44,  // 134: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	44,  // 135: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	60,  // 136: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	62,  // 137: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	64,  // 138: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	66,  // 139: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	68,  // 140: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	70,  // 141: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	72,  // 142: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	74,  // 143: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	77,  // 144: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	79,  // 145: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	68,  // 146: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	82,  // 147: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	84,  // 148: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	87,  // 149: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	86,  // 150: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	93,  // 151: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	93,  // 152: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	89,  // 153: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	93,  // 154: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	96,  // 155: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	93,  // 156: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	98,  // 157: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	98,  // 158: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	93,  // 159: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	92,  // 160: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	101, // 161: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	103, // 162: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	105, // 163: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	22,  // 164: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	36,  // 165: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	36,  // 166: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	36,  // 167: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	36,  // 168: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	36,  // 169: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	138, // 170: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	141, // 171: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	141, // 172: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	26,  // 173: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	24,  // 174: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	29,  // 175: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	32,  // 176: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	34,  // 177: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	39,  // 178: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	39,  // 179: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	42,  // 180: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	42,  // 181: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	43,  // 182: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	43,  // 183: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	112, // 184: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	114, // 185: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	116, // 186: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	118, // 187: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
+	120, // 188: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	123, // 189: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	125, // 190: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
+	133, // 191: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	135, // 192: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	127, // 193: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	129, // 194: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	131, // 195: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	107, // 196: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	110, // 197: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	118, // [118:198] is the sub-list for method output_type
+	38,  // [38:118] is the sub-list for method input_type
+	38,  // [38:38] is the sub-list for extension type_name
+	38,  // [38:38] is the sub-list for extension extendee
+	0,   // [0:38] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -10483,13 +10771,13 @@ func file_admin_proto_init() {
 		return
 	}
 	file_admin_proto_msgTypes[12].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[33].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[64].OneofWrappers = []any{
+	file_admin_proto_msgTypes[38].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[69].OneofWrappers = []any{
 		(*ImportMessagesRequest_Target_)(nil),
 		(*ImportMessagesRequest_Message_)(nil),
 		(*ImportMessagesRequest_Octets)(nil),
 	}
-	file_admin_proto_msgTypes[79].OneofWrappers = []any{
+	file_admin_proto_msgTypes[84].OneofWrappers = []any{
 		(*ExportAccountResponse_Mailbox_)(nil),
 		(*ExportAccountResponse_Message_)(nil),
 		(*ExportAccountResponse_Octets)(nil),
@@ -10497,8 +10785,8 @@ func file_admin_proto_init() {
 		(*ExportAccountResponse_Lost)(nil),
 		(*ExportAccountResponse_Script)(nil),
 	}
-	file_admin_proto_msgTypes[83].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[112].OneofWrappers = []any{
+	file_admin_proto_msgTypes[88].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[117].OneofWrappers = []any{
 		(*RestoreMessagesRequest_Account_)(nil),
 		(*RestoreMessagesRequest_Begin_)(nil),
 		(*RestoreMessagesRequest_Octets)(nil),
@@ -10509,7 +10797,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   158,
+			NumMessages:   163,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -11,14 +11,12 @@
 package adminpbconnect
 
 import (
+	adminpb "altmail.se/altmail/frontend/admin/adminpb"
+	connect "connectrpc.com/connect"
 	context "context"
 	errors "errors"
 	http "net/http"
 	strings "strings"
-
-	connect "connectrpc.com/connect"
-
-	adminpb "altmail.se/altmail/frontend/admin/adminpb"
 )
 
 // This is a compile-time assertion to ensure that this generated file and the connect package are
@@ -161,6 +159,10 @@ const (
 	AdminSetRouteProcedure = "/altmail.admin.v1.Admin/SetRoute"
 	// AdminRemoveRouteProcedure is the fully-qualified name of the Admin's RemoveRoute RPC.
 	AdminRemoveRouteProcedure = "/altmail.admin.v1.Admin/RemoveRoute"
+	// AdminListCertificatesProcedure is the fully-qualified name of the Admin's ListCertificates RPC.
+	AdminListCertificatesProcedure = "/altmail.admin.v1.Admin/ListCertificates"
+	// AdminRenewCertificatesProcedure is the fully-qualified name of the Admin's RenewCertificates RPC.
+	AdminRenewCertificatesProcedure = "/altmail.admin.v1.Admin/RenewCertificates"
 	// AdminShowSendingProcedure is the fully-qualified name of the Admin's ShowSending RPC.
 	AdminShowSendingProcedure = "/altmail.admin.v1.Admin/ShowSending"
 	// AdminSetSendingProcedure is the fully-qualified name of the Admin's SetSending RPC.
@@ -272,6 +274,8 @@ type AdminClient interface {
 	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
 	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
 	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
+	ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error)
+	RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error)
 	ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error)
 	SetSending(context.Context, *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error)
 	ShowForward(context.Context, *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error)
@@ -658,6 +662,18 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("RemoveRoute")),
 			connect.WithClientOptions(opts...),
 		),
+		listCertificates: newClient[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse](
+			httpClient,
+			baseURL+AdminListCertificatesProcedure,
+			connect.WithSchema(adminMethods.ByName("ListCertificates")),
+			connect.WithClientOptions(opts...),
+		),
+		renewCertificates: newClient[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse](
+			httpClient,
+			baseURL+AdminRenewCertificatesProcedure,
+			connect.WithSchema(adminMethods.ByName("RenewCertificates")),
+			connect.WithClientOptions(opts...),
+		),
 		showSending: newClient[adminpb.ShowSendingRequest, adminpb.Sending](
 			httpClient,
 			baseURL+AdminShowSendingProcedure,
@@ -841,6 +857,8 @@ type adminClient struct {
 	listRoutes          *client[adminpb.ListRoutesRequest, adminpb.ListRoutesResponse]
 	setRoute            *client[adminpb.SetRouteRequest, adminpb.Route]
 	removeRoute         *client[adminpb.RemoveRouteRequest, adminpb.RemoveRouteResponse]
+	listCertificates    *client[adminpb.ListCertificatesRequest, adminpb.ListCertificatesResponse]
+	renewCertificates   *client[adminpb.RenewCertificatesRequest, adminpb.RenewCertificatesResponse]
 	showSending         *client[adminpb.ShowSendingRequest, adminpb.Sending]
 	setSending          *client[adminpb.SetSendingRequest, adminpb.Sending]
 	showForward         *client[adminpb.ShowForwardRequest, adminpb.Forward]
@@ -1153,6 +1171,16 @@ func (c *adminClient) RemoveRoute(ctx context.Context, req *connect.Request[admi
 	return c.removeRoute.CallUnary(ctx, req)
 }
 
+// ListCertificates calls altmail.admin.v1.Admin.ListCertificates.
+func (c *adminClient) ListCertificates(ctx context.Context, req *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error) {
+	return c.listCertificates.CallUnary(ctx, req)
+}
+
+// RenewCertificates calls altmail.admin.v1.Admin.RenewCertificates.
+func (c *adminClient) RenewCertificates(ctx context.Context, req *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error) {
+	return c.renewCertificates.CallUnary(ctx, req)
+}
+
 // ShowSending calls altmail.admin.v1.Admin.ShowSending.
 func (c *adminClient) ShowSending(ctx context.Context, req *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error) {
 	return c.showSending.CallUnary(ctx, req)
@@ -1322,6 +1350,8 @@ type AdminHandler interface {
 	ListRoutes(context.Context, *connect.Request[adminpb.ListRoutesRequest]) (*connect.Response[adminpb.ListRoutesResponse], error)
 	SetRoute(context.Context, *connect.Request[adminpb.SetRouteRequest]) (*connect.Response[adminpb.Route], error)
 	RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error)
+	ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error)
+	RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error)
 	ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error)
 	SetSending(context.Context, *connect.Request[adminpb.SetSendingRequest]) (*connect.Response[adminpb.Sending], error)
 	ShowForward(context.Context, *connect.Request[adminpb.ShowForwardRequest]) (*connect.Response[adminpb.Forward], error)
@@ -1704,6 +1734,18 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("RemoveRoute")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminListCertificatesHandler := newUnaryHandler(
+		AdminListCertificatesProcedure,
+		svc.ListCertificates,
+		connect.WithSchema(adminMethods.ByName("ListCertificates")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRenewCertificatesHandler := newUnaryHandler(
+		AdminRenewCertificatesProcedure,
+		svc.RenewCertificates,
+		connect.WithSchema(adminMethods.ByName("RenewCertificates")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminShowSendingHandler := newUnaryHandler(
 		AdminShowSendingProcedure,
 		svc.ShowSending,
@@ -1942,6 +1984,10 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminSetRouteHandler.ServeHTTP(w, r)
 		case AdminRemoveRouteProcedure:
 			adminRemoveRouteHandler.ServeHTTP(w, r)
+		case AdminListCertificatesProcedure:
+			adminListCertificatesHandler.ServeHTTP(w, r)
+		case AdminRenewCertificatesProcedure:
+			adminRenewCertificatesHandler.ServeHTTP(w, r)
 		case AdminShowSendingProcedure:
 			adminShowSendingHandler.ServeHTTP(w, r)
 		case AdminSetSendingProcedure:
@@ -2221,6 +2267,14 @@ func (UnimplementedAdminHandler) SetRoute(context.Context, *connect.Request[admi
 
 func (UnimplementedAdminHandler) RemoveRoute(context.Context, *connect.Request[adminpb.RemoveRouteRequest]) (*connect.Response[adminpb.RemoveRouteResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveRoute is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListCertificates(context.Context, *connect.Request[adminpb.ListCertificatesRequest]) (*connect.Response[adminpb.ListCertificatesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListCertificates is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RenewCertificates(context.Context, *connect.Request[adminpb.RenewCertificatesRequest]) (*connect.Response[adminpb.RenewCertificatesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RenewCertificates is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ShowSending(context.Context, *connect.Request[adminpb.ShowSendingRequest]) (*connect.Response[adminpb.Sending], error) {
