@@ -31,6 +31,7 @@ type Node struct {
 	LMTP        string `json:"lmtp"`
 	Socket      string `json:"socket"`      // of the admin API
 	ManageSieve string `json:"managesieve"` // only in a demo
+	Web         string `json:"web"`         // HTTPS; only in a demo
 
 	Host *lan.Host `json:"-"` // set in a simulated network
 	Disk *disk.FS  `json:"-"` // under the data directory, where there is one

@@ -423,7 +423,10 @@ What altmail does not do for you:
   - DKIM keys: the thief can sign mail as any of your domains. For each, run
     altmail domain dkim rotate DOMAIN --restart, follow its steps, and then
     delete the old DKIM records from DNS at once
-  - the mail certificate, if nodes share it ([tls]): have it revoked and renewed
+  - a certificate in tls.cert_file, if nodes share it: have it revoked and renewed
+  - TLSA records: automatic certificates get a new key and are revoked, but only
+    once DNS has that key or no TLSA record. Publish what altmail domain dns DOMAIN
+    prints for your own domain now, and again when cluster status asks
   - the cluster's CA stays. Its key may be known, but a certificate lets nobody
     in: members are known by their own keys, and joining needs a token
   - disks and backups from before the change open with the keys the thief has:

@@ -47,7 +47,10 @@ func (c *configCheckCmd) Run(e *env) error {
 		}
 		p.checkFiles(c.Config)
 		if len(p.problems) > 0 {
-			return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(p.problems, "\n  "))
+			return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(slices.Concat(p.problems, p.warnings), "\n  "))
+		}
+		if len(p.warnings) > 0 {
+			return exit.Errorf(exit.Partly, "%s: the node would start, but:\n  %s", c.Config, strings.Join(p.warnings, "\n  "))
 		}
 		scope = "checked as the user " + p.user
 	}
@@ -103,6 +106,7 @@ type preflight struct {
 	running  bool
 	user     string
 	problems []string
+	warnings []string // the node would start
 }
 
 func (p *preflight) fail(format string, a ...any) {
@@ -172,6 +176,8 @@ func (p *preflight) checkFiles(configFile string) {
 				p.fail("%v", err)
 			} else if time.Now().After(c.Leaf.NotAfter) {
 				p.fail("tls.cert_file: the certificate expired on %s; renew it", c.Leaf.NotAfter.Format(time.DateOnly))
+			} else {
+				p.warnings = cfg.ListCertificateFlaws(c.Leaf, time.Now())
 			}
 		}
 	}

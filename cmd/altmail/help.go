@@ -16,7 +16,7 @@ var helpGroups = []struct {
 }{
 	{"Daily work", []string{"account", "address", "domain", "queue", "route", "sieve", "session", "audit"}},
 	{"Cluster", []string{"cluster", "config", "serve", "check", "stats"}},
-	{"Keys", []string{"key"}},
+	{"Keys", []string{"key", "certificate"}},
 	{"Backup", []string{"backup"}},
 }
 

@@ -40,9 +40,10 @@ type cli struct {
 	Config  configCmd  `cmd:"" help:"Show and change settings."`
 	Version versionCmd `cmd:"" help:"Print the version."`
 
-	Sendmail   sendmailCmd   `cmd:"" help:"Send a message from a program of this host, such as cron."`
-	Completion completionCmd `cmd:"" help:"Print the completion script for bash or zsh."`
-	Man        manCmd        `cmd:"" hidden:"" help:"Write the man pages."`
+	Sendmail    sendmailCmd    `cmd:"" help:"Send a message from a program of this host, such as cron."`
+	Completion  completionCmd  `cmd:"" help:"Print the completion script for bash or zsh."`
+	Man         manCmd         `cmd:"" hidden:"" help:"Write the man pages."`
+	Certificate certificateCmd `cmd:"" help:"Certificates for mail clients and senders."`
 }
 
 // defaultConfig is the default of --config, and the file that the systemd unit uses.

@@ -1,13 +1,16 @@
 package main
 
 import (
+	"crypto/rand"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/pem"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"regexp"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -32,10 +35,15 @@ func cmdConfigure(ts *testscript.TestScript, neg bool, args []string) {
 
 // cmdCertificate writes NAME.crt and NAME.key.
 func cmdCertificate(ts *testscript.TestScript, neg bool, args []string) {
-	if neg || len(args) != 1 {
-		ts.Fatalf("usage: certificate NAME")
+	if neg || len(args) != 3 {
+		ts.Fatalf("usage: certificate NAME HOST DAYS")
 	}
-	c, err := pki.SelfSigned([]string{"localhost"}, time.Now())
+	days, err := strconv.Atoi(args[2])
+	ts.Check(err)
+	c, err := pki.SelfSigned(args[1:2], time.Now())
+	ts.Check(err)
+	leaf := &x509.Certificate{Subject: pkix.Name{CommonName: args[1]}, DNSNames: args[1:2], NotBefore: time.Now().AddDate(0, -3, 0), NotAfter: time.Now().AddDate(0, 0, days)}
+	c.Certificate[0], err = x509.CreateCertificate(rand.Reader, leaf, leaf, c.Leaf.PublicKey, c.PrivateKey)
 	ts.Check(err)
 	key, err := x509.MarshalPKCS8PrivateKey(c.PrivateKey)
 	ts.Check(err)

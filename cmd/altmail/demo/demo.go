@@ -14,7 +14,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -45,6 +44,7 @@ type Node struct {
 	Admin       string `json:"admin"` // host:port of health, metrics and profiles
 	Socket      string `json:"socket"`
 	ManageSieve string `json:"managesieve"`
+	Web         string `json:"web"` // HTTPS
 }
 
 // Account is the demo's mail account.
@@ -166,9 +166,11 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	// An older demo wrote every setting into the file, where it would override the cluster's.
-	overridden := func(s config.Setting) bool { return s.Key == "outbound.smarthost" && cfg.Origin(s) == config.FromFile }
-	if !cfg.Outbound.LoopbackOnly || slices.ContainsFunc(config.ListSettings(), overridden) {
+	// The file is new, or from an older demo, whose settings would override the cluster's.
+	if len(cfg.Web.Listen) == 0 || !cfg.Outbound.LoopbackOnly {
+		if cfg.Web.Listen, err = d.pickUnusedPort(); err != nil {
+			return nil, err
+		}
 		unchanged := config.Default()
 		for _, s := range config.ListSettings() {
 			if _, ours := d.listSettings()[s.Key]; s.Shared && (ours || cfg.Get(s) == unchanged.Get(s)) {
@@ -182,11 +184,31 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 	}
 	n.SMTP, n.Submission, n.Submissions = cfg.SMTP.Listen[0], cfg.Submission.Listen[0], cfg.Submissions.Listen[0]
 	n.LMTP, n.IMAP, n.IMAPS = cfg.LMTP.Listen[0], cfg.IMAP.Listen[0], cfg.IMAPS.Listen[0]
-	n.Admin, n.Socket = cfg.Admin.HTTP, cfg.AdminSocket()
+	n.Admin, n.Socket, n.Web = cfg.Admin.HTTP, cfg.AdminSocket(), cfg.Web.Listen[0]
 	if l := cfg.ManageSieve.Listen; len(l) > 0 { // an older demo has none
 		n.ManageSieve = l[0]
 	}
 	return n, nil
+}
+
+// pickUnusedPort returns one free address that no node's file names, since the nodes of an
+// earlier run do not listen yet.
+func (d *Cluster) pickUnusedPort() ([]string, error) {
+	var taken []byte
+	for i := 1; ; i++ {
+		b, err := os.ReadFile(filepath.Join(d.Dir, fmt.Sprintf("node%d", i), "altmail.toml"))
+		if errors.Is(err, os.ErrNotExist) {
+			break
+		} else if err != nil {
+			return nil, err
+		}
+		taken = append(taken, b...)
+	}
+	for {
+		if p, err := ports.Free(1); err != nil || !bytes.Contains(taken, []byte(p[0])) {
+			return p, err
+		}
+	}
 }
 
 // AddNode adds a node to the cluster, unless it is a member already, and starts it.
@@ -397,7 +419,7 @@ func (d *Cluster) Explain(w io.Writer) {
 	read := func(uid int) {
 		fmt.Fprintf(w, "  curl -sSk 'imaps://%s/INBOX;UID=%d' -u %s:%s\n", last.IMAPS, uid, a.Address, a.Password)
 	}
-	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\n", last.IMAPS, last.Submissions)
+	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\nUsers of a real cluster find their settings on a page like https://%s/\n", last.IMAPS, last.Submissions, last.Web)
 	fmt.Fprintf(w, "\nIn another terminal, deliver a message to %s:\n", first.Name)
 	send(first, "one", "It works.")
 	if len(n) < 3 { // the cluster would not survive a kill

@@ -2,11 +2,14 @@ package demo
 
 import (
 	"encoding/json"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
 )
 
 // TestDemoJSON: the line demo --json prints, which fault runs and people's
@@ -17,7 +20,7 @@ func TestDemoJSON(t *testing.T) {
 			Name: "node1", PID: 4711, DataDir: "/d/node1/data", Config: "/d/node1/altmail.toml",
 			SMTP: "127.0.0.1:1", Submission: "127.0.0.1:2", Submissions: "127.0.0.1:3",
 			IMAP: "127.0.0.1:4", IMAPS: "127.0.0.1:5", LMTP: "127.0.0.1:6",
-			Admin: "127.0.0.1:7", Socket: "/d/node1/data/admin.sock", ManageSieve: "127.0.0.1:8",
+			Admin: "127.0.0.1:7", Socket: "/d/node1/data/admin.sock", ManageSieve: "127.0.0.1:8", Web: "127.0.0.1:9",
 		}},
 		Account: Account{Address: "demo@altmail.example", Password: "secret"},
 	})
@@ -27,7 +30,7 @@ func TestDemoJSON(t *testing.T) {
 	const want = `{"nodes":[{"name":"node1","pid":4711,"data_dir":"/d/node1/data","config":"/d/node1/altmail.toml",` +
 		`"smtp":"127.0.0.1:1","submission":"127.0.0.1:2","submissions":"127.0.0.1:3",` +
 		`"imap":"127.0.0.1:4","imaps":"127.0.0.1:5","lmtp":"127.0.0.1:6","admin":"127.0.0.1:7",` +
-		`"socket":"/d/node1/data/admin.sock","managesieve":"127.0.0.1:8"}],` +
+		`"socket":"/d/node1/data/admin.sock","managesieve":"127.0.0.1:8","web":"127.0.0.1:9"}],` +
 		`"account":{"address":"demo@altmail.example","password":"secret"}}`
 	if string(b) != want {
 		t.Errorf("demo --json prints\n%s\nwant\n%s", b, want)
@@ -55,5 +58,29 @@ func TestStopStarting(t *testing.T) {
 		t.Error("it runs on")
 		_ = d.procs[n.Name].cmd.Process.Kill() // which lets Stop return
 		<-stopped
+	}
+}
+
+func TestOlderDemoGainsWeb(t *testing.T) {
+	d := &Cluster{Dir: t.TempDir()}
+	first, err := d.Configure("node1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := config.Load(first.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg.Web, cfg.Provider.Domain = config.Web{}, ""
+	b, err := cfg.Encode()
+	if err := errors.Join(err, os.WriteFile(first.Config, b, 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	again, err := d.Configure("node1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if cfg, err = config.Load(first.Config); err != nil || again.IMAPS != first.IMAPS || cfg.Web.Listen[0] != again.Web || cfg.Provider.Domain != "altmail.example" {
+		t.Errorf("%+v, %v", again, err)
 	}
 }

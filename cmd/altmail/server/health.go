@@ -27,7 +27,7 @@ func (n *Node) localProblems() (out []string) {
 	} else if !hasSpace {
 		out = append(out, "its disk is nearly full; it takes no new mail")
 	}
-	if time.Now().After(n.cert.leaf("").NotAfter) {
+	if time.Now().After(n.cert.now.Load().Leaf.NotAfter) {
 		out = append(out, "its certificate for mail clients has expired; renew it")
 	}
 	if why := n.cert.failure.Load(); why != nil {

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -90,8 +89,7 @@ func (n *Node) memberHost() func(string) bool {
 
 // openFrontends creates the servers of the mail protocols and lists them in n.listeners.
 func (n *Node) openFrontends(mailLog io.Writer) error {
-	var err error
-	if n.cert, err = newMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
+	if err := n.openCertificates(); err != nil {
 		return err
 	}
 	tlsConfig := n.cert.config()
@@ -173,6 +171,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		listener{"imaps", n.cfg.IMAPS.Listen, func(l net.Listener) error { return n.imap.Serve(l, true) }, nil, nil},
 		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, nil, manageSieveMetrics(sieve)},
 	)
+	n.listeners = append(n.listeners, n.openWeb()...)
 	return nil
 }
 

@@ -35,6 +35,11 @@ type mailCert struct {
 	now  atomic.Pointer[tls.Certificate]
 	// failure is why the last load failed, or nil. The next start would fail too.
 	failure atomic.Pointer[string]
+	// check, if set, says why a reload must not replace a certificate. refusal is its last result.
+	check   func(old, next *x509.Certificate) error
+	refusal atomic.Pointer[string]
+	// choose, if set, returns the certificate for a server name, given the node's own.
+	choose func(name string, own *tls.Certificate) *tls.Certificate
 }
 
 func newMailCert(load func() (*tls.Certificate, error), log *slog.Logger) (*mailCert, error) {
@@ -52,16 +57,16 @@ func (c *mailCert) config() *tls.Config {
 	var tickets tls.Config // holds the session ticket keys
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.now.Load(), nil },
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) { return c.find(hello.ServerName), nil },
 		// A client that resumes a session binds its login to the session's original
 		// certificate, so that must still be the current one.
 		WrapSession: func(cs tls.ConnectionState, s *tls.SessionState) ([]byte, error) {
-			s.Extra = append(s.Extra, c.sessionTag())
+			s.Extra = append(s.Extra, c.sessionTag(cs.ServerName))
 			return tickets.EncryptTicket(cs, s)
 		},
 		UnwrapSession: func(ticket []byte, cs tls.ConnectionState) (*tls.SessionState, error) {
 			s, err := tickets.DecryptTicket(ticket, cs)
-			if err != nil || s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, c.sessionTag()) }) {
+			if err != nil || s == nil || !slices.ContainsFunc(s.Extra, func(b []byte) bool { return bytes.Equal(b, c.sessionTag(cs.ServerName)) }) {
 				return nil, err // forces a full handshake
 			}
 			return s, nil
@@ -69,14 +74,21 @@ func (c *mailCert) config() *tls.Config {
 	}
 }
 
-// sessionTag returns the tag that identifies the current certificate in a session.
-func (c *mailCert) sessionTag() []byte {
-	h := sha256.Sum256(c.leaf("").Raw)
+// sessionTag returns the tag that identifies the current certificate of a name in a session.
+func (c *mailCert) sessionTag(name string) []byte {
+	h := sha256.Sum256(c.leaf(name).Raw)
 	return h[:]
 }
 
-// leaf is the certificate that is served under any name.
-func (c *mailCert) leaf(string) *x509.Certificate { return c.now.Load().Leaf }
+// find returns the certificate that is served under a name, which is empty without SNI.
+func (c *mailCert) find(name string) *tls.Certificate {
+	if c.choose == nil {
+		return c.now.Load()
+	}
+	return c.choose(name, c.now.Load())
+}
+
+func (c *mailCert) leaf(name string) *x509.Certificate { return c.find(name).Leaf }
 
 // reloadPeriodically reloads the certificate periodically, and on each signal from now, until ctx
 // ends.
@@ -101,6 +113,16 @@ func (c *mailCert) reloadPeriodically(ctx context.Context, now <-chan os.Signal)
 			continue
 		}
 		c.failure.Store(nil)
+		if c.check != nil {
+			if err := c.check(c.now.Load().Leaf, next.Leaf); err != nil {
+				why := err.Error()
+				if last := c.refusal.Swap(&why); last == nil || *last != why {
+					c.log.Error("keeping the previous certificate for mail clients", "err", err)
+				}
+				continue
+			}
+		}
+		c.refusal.Store(nil)
 		if before := c.now.Swap(next); !next.Leaf.Equal(before.Leaf) {
 			c.log.Info("loaded a new certificate for mail clients", "until", next.Leaf.NotAfter)
 		}

@@ -159,3 +159,36 @@ func newRing(t *testing.T) *keyring.Ring {
 	}
 	return ring
 }
+
+// TestSessionOfOneName: a session lasts while the certificate of its own name does, and channel
+// binding uses that certificate.
+func TestSessionOfOneName(t *testing.T) {
+	issue := func() (*tls.Certificate, error) { return pki.SelfSigned([]string{"here.example"}, time.Now()) }
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		c, err := newMailCert(issue, slog.New(slog.DiscardHandler))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var shared *tls.Certificate
+		c.choose = func(name string, own *tls.Certificate) *tls.Certificate {
+			if name == "mail.here.example" {
+				return shared
+			}
+			return own
+		}
+		server := c.config()
+		//nolint:gosec // as in shown
+		client := &tls.Config{InsecureSkipVerify: true, ServerName: "mail.here.example", MaxVersion: version, ClientSessionCache: tls.NewLRUClientSessionCache(1)}
+		for range 2 {
+			if shared, err = issue(); err != nil {
+				t.Fatal(err)
+			}
+			if got := talk(t, server, client).PeerCertificates[0]; !got.Equal(shared.Leaf) || !got.Equal(c.leaf(client.ServerName)) {
+				t.Errorf("%s: client and server differ about the certificate", tls.VersionName(version))
+			}
+			if !talk(t, server, client).DidResume {
+				t.Errorf("%s: the session is not resumed", tls.VersionName(version))
+			}
+		}
+	}
+}

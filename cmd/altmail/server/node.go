@@ -31,6 +31,7 @@ import (
 	"altmail.se/altmail/crypto/cryptfs"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/crypto/pki"
+	"altmail.se/altmail/frontend/acme"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
@@ -88,6 +89,7 @@ type Node struct {
 	// throttle is shared by all frontends.
 	throttle  *auth.Throttle
 	cert      *mailCert
+	acme      *acme.Manager
 	mailLog   *maillog.Log
 	listeners []listener
 	mx, lmtp  *smtp.Server
@@ -238,7 +240,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	})
 	n.provision = &provision.Service{
 		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS,
 	}
 	n.wired.Store(true)
 	return n, nil

@@ -195,6 +195,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.bodies.Run(n.ctx) })
 	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
 	n.bg.Go(n.renewCertificate)
+	n.bg.Go(func() { n.acme.Run(n.ctx) })
 	n.bg.Go(func() {
 		// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
 		// would end the node.
@@ -232,6 +233,7 @@ func (n *Node) Start() error {
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.readinessProbes(), Problems: n.queueProblems, Listeners: listeners,
 		Settings: n.settings, MinNodes: func() int { return n.currentConfig().Cluster.MinNodes },
+		Certificates: n.acme, CertificateFile: n.findCertificateFile,
 		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Warnings: n.clusterWarnings,
 	}))

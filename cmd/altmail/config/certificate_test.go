@@ -1,0 +1,37 @@
+package config
+
+import (
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestCertificateFlaws(t *testing.T) {
+	now := time.Unix(1800000000, 0)
+	for _, c := range []struct {
+		domain, names, commonName string
+		age, left                 int // days
+		want                      string
+	}{
+		{"", "imap.example.net", "x", 30, 60, ""},
+		{"", "notexample.net", "x", 30, 60, "not valid for node1.example.net;"},
+		{"", "node1.example.net", "", 30, 60, "no common name"},
+		{"", "node1.example.net", "x", 80, 10, "expires on"},
+		{"", "node1.example.net", "x", 2, 4, ""},
+		{"", "node1.example.net", "x", 0, 2, "expires on"},
+		{"", "node1.example.net", "x", -1, 60, "not valid before"},
+		{"example.net", "*.example.net", "x", 30, 60, ""},
+		{"example.net", "node1.example.net autoconfig.example.net", "x", 30, 60, "not valid for mail.example.net, mta-sts.example.net;"},
+	} {
+		cfg := Default()
+		cfg.Hostname, cfg.Provider.Domain, cfg.Web.Listen = "node1.example.net", c.domain, []string{":443"}
+		got := cfg.ListCertificateFlaws(&x509.Certificate{
+			Subject: pkix.Name{CommonName: c.commonName}, DNSNames: strings.Fields(c.names), NotBefore: now.AddDate(0, 0, -c.age), NotAfter: now.AddDate(0, 0, c.left),
+		}, now)
+		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
+			t.Errorf("%+v: %q", c, got)
+		}
+	}
+}

@@ -1,0 +1,208 @@
+package server
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/acme"
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/web"
+	"altmail.se/altmail/mailstore/members"
+	"altmail.se/altmail/mailstore/state/directory"
+)
+
+// openCertificates loads this node's certificate and connects it to those of the cluster.
+func (n *Node) openCertificates() (err error) {
+	if n.cert, err = newMailCert(func() (*tls.Certificate, error) { return mailCertificate(n.cfg, n.ring) }, n.log); err != nil {
+		return err
+	}
+	addresses, err := n.cfg.PublicAddrs()
+	if err != nil {
+		return err
+	}
+	store := members.New(n.node, n.states.Directory())
+	n.acme, err = acme.New(acme.Config{
+		Lookup: n.lookup, Commit: n.commit, Ring: n.ring, Log: n.log, Self: n.port.Self().String(), Leads: n.leadsDirectory,
+		Settings: func() acme.Settings {
+			c := n.currentConfig()
+			return acme.Settings{Directory: c.ACME.Directory, Contact: c.Provider.Contact, Domain: c.Provider.Domain, MailHost: c.Provider.Host()}
+		},
+		Describe: func() acme.Node {
+			self := acme.Node{Host: strings.ToLower(n.cfg.Host()), Addresses: addresses, HTTP: len(n.cfg.Web.Plain) > 0, ALPN: len(n.cfg.Web.Listen) > 0}
+			if leaf := n.findCertificateFile(); leaf != nil {
+				digest := sha256.Sum256(leaf.RawSubjectPublicKeyInfo)
+				self.FileKey = digest[:]
+			}
+			return self
+		},
+		Members: func() (map[string]bool, error) {
+			nodes, err := store.Nodes()
+			alive := map[string]bool{}
+			for _, m := range nodes {
+				alive[m.ID.String()] = m.ID == n.port.Self() || time.Since(n.port.Peer(m.ID).LastContact) < 5*time.Second
+			}
+			return alive, err
+		},
+		StolenEpoch: func() (epoch uint32, err error) {
+			err = store.Read(func(r *directory.Reader) error {
+				rows, err := r.Roots()
+				for _, row := range rows {
+					if row.Stolen {
+						epoch = max(epoch, row.Epoch)
+					}
+				}
+				return err
+			})
+			return epoch, err
+		},
+		DNS: func() (dns.Published, error) {
+			r, err := n.freshResolver()
+			return dns.Published{Resolver: r, LoopbackOnly: n.currentConfig().Outbound.LoopbackOnly}, err
+		},
+		Dial:  n.dialAuthority,
+		Roots: func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },
+	})
+	n.cert.choose = n.chooseCertificate
+	if n.cfg.TLS.CertFile != "" {
+		n.cert.check = func(old, next *x509.Certificate) error {
+			return n.currentConfig().CheckReplacement(old, next, time.Now())
+		}
+	}
+	n.onDirectory = append(n.onDirectory, n.acme.Notify)
+	n.warnings = append(n.warnings, n.listCertificateWarnings)
+	n.clusterWarnings = append(n.clusterWarnings, n.acme.ListWarnings)
+	return err
+}
+
+// dialAuthority connects to the certificate authority. The operator chose it, so like a relay it
+// may have a private address.
+func (n *Node) dialAuthority(ctx context.Context, network, address string) (net.Conn, error) {
+	resolver, err := n.freshResolver()
+	if err != nil {
+		return nil, err
+	}
+	dialer := net.Dialer{Timeout: 20 * time.Second, Resolver: resolver.System()}
+	if o := n.currentConfig().Outbound; o.LoopbackOnly {
+		refusal := errors.New("outbound.loopback_only forbids other hosts")
+		dialer.Control = func(_, address string, _ syscall.RawConn) error {
+			if a, err := netip.ParseAddrPort(address); err != nil || !a.Addr().IsLoopback() {
+				return refusal
+			}
+			return nil
+		}
+		if o.Resolver == "" { // only /etc/hosts
+			dialer.Resolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) { return nil, refusal }}
+		}
+	}
+	return dialer.DialContext(ctx, network, address)
+}
+
+// chooseCertificate returns the certificate for a client that asks for a name, or for none. own
+// is the node's file or its self-signed certificate.
+func (n *Node) chooseCertificate(name string, own *tls.Certificate) *tls.Certificate {
+	hasFile := n.cfg.TLS.CertFile != ""
+	if hasFile && (name == "" || own.Leaf.VerifyHostname(name) == nil) || !n.acme.HasKey() {
+		return own
+	}
+	if c := n.acme.FindCertificate(name); c != nil {
+		return c
+	}
+	if hasFile {
+		return own
+	}
+	names := []string{n.cfg.Host()}
+	if shared := n.currentConfig().Provider.Host(); shared != "" {
+		names = append(names, shared)
+	}
+	for _, name := range names {
+		if c := n.acme.FindCertificate(name); c != nil {
+			return c
+		}
+	}
+	standIn, err := n.acme.MakeStandIn(names)
+	if err != nil {
+		n.log.Debug("could not make a certificate with the cluster's key", "err", err)
+	}
+	if standIn == nil {
+		return own
+	}
+	return standIn
+}
+
+// findCertificateFile returns the certificate that was loaded from tls.cert_file, or nil.
+func (n *Node) findCertificateFile() *x509.Certificate {
+	if n.cfg.TLS.CertFile == "" {
+		return nil
+	}
+	return n.cert.now.Load().Leaf
+}
+
+// findEarliestExpiry returns when the first of the certificates for the provider's names expires.
+func (n *Node) findEarliestExpiry() time.Time {
+	earliest := n.cert.leaf("").NotAfter
+	if p := n.currentConfig().Provider; p.Domain != "" {
+		for _, name := range []string{p.Host(), "mta-sts." + p.Domain, "autoconfig." + p.Domain} {
+			if end := n.cert.leaf(name).NotAfter; end.Before(earliest) {
+				earliest = end
+			}
+		}
+	}
+	return earliest
+}
+
+func (n *Node) listCertificateWarnings() (out []string) {
+	c, leaf := n.currentConfig(), n.cert.now.Load().Leaf
+	hasFile := n.cfg.TLS.CertFile != ""
+	if hasFile {
+		for _, flaw := range c.ListCertificateFlaws(leaf, time.Now()) {
+			out = append(out, flaw+", then run systemctl reload altmail")
+		}
+	}
+	if why := n.cert.refusal.Load(); why != nil {
+		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
+	}
+	if c.Provider.Domain == "" || c.Outbound.LoopbackOnly {
+		return out
+	}
+	if hasFile && config.IsSelfSigned(leaf) {
+		out = append(out, "its tls.cert_file is self-signed, which mail clients refuse; replace it and run systemctl reload altmail")
+	} else if !hasFile && c.ACME.Directory == "" { // otherwise the cluster's warnings name what is missing
+		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
+	}
+	return out
+}
+
+// openWeb creates the web server and returns its rows of n.listeners.
+func (n *Node) openWeb() []listener {
+	// Behind a load balancer, a listener's own port says nothing about the public one.
+	choosePort := func(l config.Listen, standard int) (port int) {
+		for _, addr := range l.Listen {
+			p, err := strconv.Atoi(addr[strings.LastIndex(addr, ":")+1:])
+			if err != nil || p == standard || len(n.cfg.Proxy.From) > 0 {
+				return standard
+			}
+			if port == 0 {
+				port = p
+			}
+		}
+		return port
+	}
+	s := web.New(web.Config{
+		Provider: n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
+		Ports: web.Ports{
+			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
+			Submissions: choosePort(n.cfg.Submissions, 465), Submission: choosePort(n.cfg.Submission, 587),
+		},
+	})
+	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil}}
+}
