@@ -2,7 +2,6 @@ package demo
 
 import (
 	"encoding/json"
-	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -71,16 +70,15 @@ func TestOlderDemoGainsWeb(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cfg.Web, cfg.Provider.Domain = config.Web{}, ""
-	b, err := cfg.Encode()
-	if err := errors.Join(err, os.WriteFile(first.Config, b, 0o600)); err != nil {
+	cfg.Web, cfg.Outbound.Smarthost = config.Web{}, "127.0.0.1:1"
+	if err := os.WriteFile(first.Config, cfg.Encode(), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	again, err := d.Configure("node1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if cfg, err = config.Load(first.Config); err != nil || again.IMAPS != first.IMAPS || cfg.Web.Listen[0] != again.Web || cfg.Provider.Domain != "altmail.example" {
+	if cfg, err = config.Load(first.Config); err != nil || again.IMAPS != first.IMAPS || cfg.Web.Listen[0] != again.Web || cfg.Outbound.Smarthost != "" {
 		t.Errorf("%+v, %v", again, err)
 	}
 }

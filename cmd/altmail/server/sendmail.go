@@ -15,7 +15,7 @@ func (n *Node) serveSendmail() {
 	if path == "" {
 		return
 	}
-	l, err := listenAddr("unix:"+path, 0)
+	l, err := listenAddr("unix:"+path, nil)
 	if err != nil {
 		n.log.Error("could not open the socket of altmail sendmail", "err", err)
 		return
