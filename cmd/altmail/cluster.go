@@ -422,7 +422,8 @@ What altmail does not do for you:
   - passwords: change them, weak ones first   altmail account passwd ADDRESS
   - DKIM keys: the thief can sign mail as any of your domains. For each, run
     altmail domain dkim rotate DOMAIN --restart, follow its steps, and then
-    delete the old DKIM records from DNS at once
+    delete the old DKIM records from DNS at once. Begin with provider.domain,
+    which also renews the domains that refer to it by CNAME
   - a certificate in tls.cert_file, if nodes share it: have it revoked and renewed
   - TLSA records: automatic certificates get a new key and are revoked, but only
     once DNS has that key or no TLSA record. Publish what altmail domain dns DOMAIN

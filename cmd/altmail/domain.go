@@ -13,7 +13,7 @@ type domainCmd struct {
 	Add        domainAddCmd        `cmd:"" help:"Accept mail for a domain, and create its DKIM keys."`
 	List       domainListCmd       `cmd:"" help:"List domains with their postmaster, abuse and catch-all accounts."`
 	Remove     domainRemoveCmd     `cmd:"" help:"Remove a domain that has no addresses, and its DKIM keys."`
-	DNS        domainDNSCmd        `cmd:"" name:"dns" help:"Print the DNS records to publish for a domain."`
+	DNS        domainDNSCmd        `cmd:"" name:"dns" help:"Print the DNS records to publish for a domain, or check them."`
 	DKIM       domainDKIMCmd       `cmd:"" name:"dkim" help:"Manage the keys that sign a domain's mail."`
 	Postmaster domainPostmasterCmd `cmd:"" help:"Choose the default account for postmaster and abuse mail."`
 }

@@ -6,17 +6,28 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision/zone"
 )
 
 type domainDNSCmd struct {
 	configFlag
 	jsonFlag
-	Domain string `arg:"" help:"The domain."`
+	Domain string `arg:"" optional:"" help:"The domain. Without one, --check checks all."`
+	Check  bool   `help:"Compare the records with the authoritative servers, and print the lines to change. Exits 3 if there are any."`
+	NoSOA  bool   `name:"no-soa" help:"Omit SOA and NS, for an include in an existing zone or for a DNS hoster."`
 }
 
 func (c *domainDNSCmd) Run(e *env) error {
+	if c.Check {
+		return c.checkRecords(e)
+	}
+	if c.Domain == "" {
+		return exit.Errorf(exit.Usage, "name a domain, as in: altmail domain dns example.org")
+	}
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -25,14 +36,76 @@ func (c *domainDNSCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+	if c.NoSOA {
+		r.Head = nil
+	}
 	if c.JSON {
 		err = printJSON(e.stdout, r)
 	} else {
 		err = printZone(e.stdout, r)
 	}
 	printNotes(e, r.Notes)
-	if err == nil && len(r.SilentNodes) > 0 {
-		return exit.Errorf(exit.Partly, "the MX and SPF records are incomplete: no answer from %s", strings.Join(r.SilentNodes, ", "))
+	if len(r.SilentNodes) > 0 {
+		r.Gaps = append(r.Gaps, "no answer from "+strings.Join(r.SilentNodes, ", "))
+	}
+	if err == nil && len(r.Gaps) > 0 {
+		return exit.Errorf(exit.Partly, "the MX and SPF records are incomplete: %s", strings.Join(r.Gaps, "; "))
+	}
+	return err
+}
+
+func (c *domainDNSCmd) checkRecords(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	domains := []*adminpb.ListDomainsResponse_Domain{{Name: c.Domain}}
+	if c.Domain == "" {
+		r, err := callAdmin(e.ctx, a.ListDomains, &adminpb.ListDomainsRequest{})
+		if err != nil {
+			return err
+		}
+		domains = r.Domains
+	}
+	all := &adminpb.DomainChecks{Domains: make([]*adminpb.CheckDomainRecordsResponse, len(domains))}
+	calls, ctx := errgroup.WithContext(e.ctx)
+	calls.SetLimit(8)
+	for i, d := range domains {
+		calls.Go(func() (err error) {
+			all.Domains[i], err = callAdmin(ctx, a.CheckDomainRecords, &adminpb.DomainRequest{Domain: d.Name})
+			return err
+		})
+	}
+	if err := calls.Wait(); err != nil {
+		return err
+	}
+	var b strings.Builder
+	findings := 0
+	for _, d := range all.Domains {
+		printNotes(e, d.Notes)
+		if findings += len(d.Findings); len(d.Findings) == 0 {
+			fmt.Fprintf(&b, "%s: the records are correct\n", d.Domain)
+		}
+		for _, f := range d.Findings {
+			if f.Optional {
+				b.WriteString("(optional) ")
+			}
+			fmt.Fprintf(&b, "%s %s: %s\n", f.Name, f.Type, f.Problem)
+			for _, line := range f.Remove {
+				fmt.Fprintf(&b, "  remove: %s\n", line)
+			}
+			for _, line := range f.Add {
+				fmt.Fprintf(&b, "  add:    %s\n", line)
+			}
+		}
+	}
+	if c.JSON {
+		err = printJSON(e.stdout, all)
+	} else {
+		_, err = io.WriteString(e.stdout, b.String())
+	}
+	if err == nil && findings > 0 {
+		return exit.Errorf(exit.Partly, "findings in DNS: %d", findings)
 	}
 	return err
 }
@@ -65,21 +138,12 @@ func (c *domainDKIMRotateCmd) Run(e *env) error {
 func printZone(w io.Writer, r *adminpb.DomainRecordsResponse) error {
 	var b strings.Builder
 	comment := ""
-	for _, rec := range r.Records {
+	for _, rec := range slices.Concat(r.Head, r.Records) {
 		if rec.Comment != comment {
 			comment = rec.Comment
 			fmt.Fprintf(&b, "; %s\n", comment)
 		}
-		fmt.Fprintf(&b, "%s. IN %s", rec.Name, rec.Type)
-		if rec.Type == "TXT" {
-			// A string has at most 255 bytes (RFC 1035 section 3.3). No value needs escapes.
-			for piece := range slices.Chunk([]byte(rec.Value), 255) {
-				fmt.Fprintf(&b, ` "%s"`, piece)
-			}
-		} else {
-			b.WriteString(" " + rec.Value)
-		}
-		b.WriteByte('\n')
+		fmt.Fprintln(&b, zone.Record{Name: rec.Name, Type: rec.Type, Value: rec.Value, TTL: rec.Ttl})
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

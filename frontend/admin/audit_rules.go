@@ -99,6 +99,7 @@ var rules = map[string]rule{
 
 	adminpbconnect.AdminListCertificatesProcedure:  auditNever("shows public certificates, and no key"),
 	adminpbconnect.AdminRenewCertificatesProcedure: auditBefore("certificate renew", "name"),
+	adminpbconnect.AdminCheckDomainRecordsProcedure: auditNever("compares public records"),
 
 	adminpbconnect.AdminBeginImportProcedure:         auditMailAccess("account import"),
 	adminpbconnect.AdminOpenImportProcedure:          auditMailAccessOnce("account import"),

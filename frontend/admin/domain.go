@@ -6,7 +6,7 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
-	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/zone"
 )
 
 // AddDomain makes the cluster accept mail for a domain. Adding it twice is no error.
@@ -47,30 +47,32 @@ func (s *Server) RotateDKIM(ctx context.Context, r *connect.Request[adminpb.Rota
 
 // DomainRecords lists the DNS records that a domain needs.
 func (s *Server) DomainRecords(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
-	var silent []string
-	z, err := s.c.Provision.ListRecords(ctx, r.Msg.Domain, func(ctx context.Context) (nodes []provision.Node, err error) {
-		members, err := s.c.Members.Store.Nodes()
-		reports := s.c.Members.Reports(ctx)
-		for _, m := range members {
-			// A node of an older version reports no names.
-			if n := reports[m.ID]; n.Public.Host != "" {
-				nodes = append(nodes, provision.Node{Name: n.Name, Host: n.Public.Host, IPv4: provision.Origin(n.Public.IPv4), IPv6: provision.Origin(n.Public.IPv6)})
-			} else {
-				silent = append(silent, m.Name)
-			}
-		}
-		return nodes, err
-	})
-	return replyZone(z, silent, err)
+	return replyZone(s.c.Provision.ListRecords(ctx, r.Msg.Domain))
 }
 
-func replyZone(z *provision.Zone, silent []string, err error) (*connect.Response[adminpb.DomainRecordsResponse], error) {
+func replyZone(z *zone.Zone, silent []string, err error) (*connect.Response[adminpb.DomainRecordsResponse], error) {
 	if err != nil {
 		return nil, apiError(err)
 	}
-	out := &adminpb.DomainRecordsResponse{Notes: z.Notes, SilentNodes: silent}
-	for _, r := range z.Records {
-		out.Records = append(out.Records, &adminpb.DomainRecordsResponse_Record{Name: r.Name, Type: r.Type, Value: r.Value, Comment: r.Comment})
+	convert := func(records []zone.Record) (out []*adminpb.DomainRecordsResponse_Record) {
+		for _, r := range records {
+			out = append(out, &adminpb.DomainRecordsResponse_Record{Name: r.Name, Type: r.Type, Value: r.Value, Comment: r.Comment, Ttl: r.TTL})
+		}
+		return out
 	}
-	return connect.NewResponse(out), nil
+	return connect.NewResponse(&adminpb.DomainRecordsResponse{
+		Head: convert(z.Head), Records: convert(z.Records), Elsewhere: convert(z.Elsewhere), Notes: z.Notes, Gaps: z.Gaps, SilentNodes: silent,
+	}), nil
+}
+
+// CheckDomainRecords compares a domain's records with its authoritative servers.
+func (s *Server) CheckDomainRecords(ctx context.Context, r *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
+	result, err := s.c.Provision.CheckRecords(ctx, r.Msg.Domain)
+	out := &adminpb.CheckDomainRecordsResponse{Domain: result.Domain, Notes: result.Notes}
+	for _, f := range result.Findings {
+		out.Findings = append(out.Findings, &adminpb.CheckDomainRecordsResponse_Finding{
+			Name: f.Name, Type: f.Type, Problem: f.Problem, Remove: f.Remove, Add: f.Add, Optional: f.Optional,
+		})
+	}
+	return reply(out, err)
 }

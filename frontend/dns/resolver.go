@@ -85,6 +85,9 @@ func New(server string) (*Resolver, error) {
 	return r, nil
 }
 
+// Servers returns the addresses of the recursive servers. The caller must not modify them.
+func (r *Resolver) Servers() []netip.AddrPort { return r.servers }
+
 // System returns a resolver for names that the operator wrote. It reads /etc/hosts and then
 // asks the server given to New, or else those of the system.
 func (r *Resolver) System() *net.Resolver { return cmp.Or(r.system, net.DefaultResolver) }

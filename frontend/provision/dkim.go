@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -61,10 +64,122 @@ func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err 
 	} else if !known {
 		return k, unknownDomain(k.domain)
 	}
-	if k.encoded, err = s.Lookup.DomainKeys(k.domain); err == nil {
+	return s.readLocalKeys(k.domain)
+}
+
+// readLocalKeys returns a domain's keys as this node knows them.
+func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
+	k.domain = domain
+	if k.encoded, err = s.Lookup.DomainKeys(domain); err == nil {
 		k.KeySet, err = sign.ParseKeySet(k.encoded)
 	}
+	if err == nil && k.Next != nil { // an older version chose no slot
+		k.Next.Slot = k.ChooseNextSlot()
+	}
 	return k, err
+}
+
+// findOwner returns the domain whose keys a domain should sign with, or "" for its own.
+func (s *Service) findOwner(ctx context.Context, domain string) (string, error) {
+	owner := s.describeProvider().Domain
+	if owner == "" || owner == domain {
+		return "", nil
+	}
+	// Nodes below the level of records would not sign. The empty change only tests for it.
+	if err := commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(*knownNodes) error { return nil }); errors.Is(err, commit.ErrUnsupported) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	usable := false
+	err := s.Commit.ChangeDomainKeys(ctx, owner, func(old []byte) ([]byte, error) {
+		set, err := sign.ParseKeySet(old)
+		if usable = err == nil && set.Active != nil && set.NextOwner == ""; !usable {
+			return old, err
+		}
+		set.Shared = true
+		return set.Encode()
+	})
+	if !usable {
+		owner = ""
+	}
+	return owner, err
+}
+
+// findBorrower returns a domain that signs with the keys of k, or is about to, or "".
+func (s *Service) findBorrower(k domainKeys) (string, error) {
+	if !k.Shared {
+		return "", nil
+	}
+	names, err := s.Lookup.DomainNames()
+	for _, name := range names {
+		if other, err := s.readLocalKeys(name); err != nil || other.Owner == k.domain || other.NextOwner == k.domain {
+			return name, err
+		}
+	}
+	return "", err
+}
+
+func (s *Service) isShared(k domainKeys) bool {
+	return k.Shared || k.domain == s.describeProvider().Domain
+}
+
+// listKeyRecords returns the records of one of k's pairs: under its own selectors, and under
+// those for other domains.
+func (s *Service) listKeyRecords(k domainKeys, p *sign.Pair) []sign.Record {
+	records, inSlot := p.Records(k.domain), k.FindSlot(p.Slot, time.Now())
+	if shared := p.InSlot(k.domain); s.isShared(k) && shared.RSA.Selector != p.RSA.Selector && inSlot != nil && bytes.Equal(inSlot.RSA.Public, p.RSA.Public) {
+		records = append(records, shared.Records(k.domain)...)
+	}
+	return records
+}
+
+const nextComment = "DKIM: the next keys, which sign after altmail domain dkim rotate has found these records"
+
+func (s *Service) addPair(z *zone.Zone, k domainKeys, p *sign.Pair, comment string, need zone.Need) {
+	for _, r := range s.listKeyRecords(k, p) {
+		z.Records = append(z.Records, zone.NewKeyRecord(r.Name, "TXT", r.Value, comment, need))
+	}
+}
+
+// addAliases adds a domain's CNAMEs to all slots of an owner.
+func addAliases(z *zone.Zone, domain, owner string, need zone.Need) {
+	for slot := range sign.Slots {
+		p := sign.Pair{Slot: slot}.InSlot(owner)
+		for i, r := range p.Records(domain) {
+			comment := "DKIM: the keys of " + owner + ", which uses these names in turn"
+			z.Records = append(z.Records, zone.NewKeyRecord(r.Name, "CNAME", p.Records(owner)[i].Name, comment, need))
+		}
+	}
+}
+
+// addKeys adds all DKIM records of a domain.
+func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
+	switch {
+	case k.Owner != "":
+		addAliases(z, k.domain, k.Owner, zone.Required)
+	case k.Active != nil:
+		s.addPair(z, k, k.Active, "DKIM: the keys that sign", zone.Required)
+	default:
+		z.AddNote("! the mail of %s is not signed; run: altmail domain dkim rotate %[1]s", k.domain)
+	}
+	if provider := s.describeProvider().Domain; k.NextOwner != "" {
+		addAliases(z, k.domain, k.NextOwner, zone.Optional)
+	} else if k.Next != nil {
+		s.addPair(z, k, k.Next, nextComment, zone.Optional)
+	} else if provider != "" && provider != k.domain && provider != k.Owner {
+		z.AddNote("to sign with the keys of %s, so that new keys need no change in this zone, run: altmail domain dkim rotate %s", provider, k.domain)
+	}
+	for _, p := range k.Published(time.Now()) {
+		s.addPair(z, k, &p, "DKIM: replaced keys; keep until "+p.Until.Format(time.RFC3339)+", unless they were stolen", zone.Tolerated)
+	}
+	for slot := range sign.Slots {
+		if s.isShared(k) && k.FindSlot(slot, time.Now()) == nil {
+			for _, r := range (sign.Pair{Slot: slot}).InSlot(k.domain).Records(k.domain) {
+				z.Vacant = append(z.Vacant, r.Name)
+			}
+		}
+	}
 }
 
 // writeKeys stores k, unless the keys have changed since readKeys.
@@ -85,35 +200,74 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 }
 
 // RotateDKIM takes the next step of a key rotation: it creates keys, or activates the
-// waiting ones if DNS shows them. With restart, it replaces waiting keys. Each step is
-// one change of the directory.
-func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (*Zone, error) {
+// waiting ones if DNS shows them. With restart, it replaces waiting keys. A customer's
+// domain gets no new keys, but moves to the provider's in the same two steps.
+func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (*zone.Zone, error) {
 	k, err := s.readKeys(ctx, domain)
 	if err != nil {
 		return nil, err
 	}
-	var out Zone
-	if k.Next == nil || restart {
-		if s.NewDKIM == nil {
-			return nil, errors.New("this node creates no DKIM keys")
-		}
-		if k.Next, err = s.NewDKIM(time.Now()); err != nil {
-			return nil, err
-		}
-		out.addPair(k.domain, k.Next, nextComment)
-		out.addNote("publish these records beside the existing ones, then run: altmail domain dkim rotate %s", k.domain)
+	var out zone.Zone
+	if k.Next == nil && k.NextOwner == "" || restart {
+		err = s.beginRotation(ctx, &out, k)
 	} else {
-		if err := s.checkPublished(ctx, k.Next.Records(k.domain)); err != nil {
-			return nil, newError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
+		err = s.finishRotation(ctx, &out, k)
+	}
+	if err == nil {
+		err = s.writeKeys(ctx, k)
+	}
+	return &out, err
+}
+
+func (s *Service) beginRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
+	borrower, err := s.findBorrower(k)
+	if k.Next, k.NextOwner = nil, ""; err == nil && borrower == "" { // an owner keeps keys of its own
+		k.NextOwner, err = s.findOwner(ctx, k.domain)
+	}
+	switch {
+	case err != nil:
+		return err
+	case k.NextOwner != "" && k.NextOwner == k.Owner:
+		k.NextOwner = ""
+		out.AddNote("%s signs with the keys of %s; to replace them for all domains, run: altmail domain dkim rotate %[2]s", k.domain, k.Owner)
+		return nil
+	case k.NextOwner != "":
+		addAliases(out, k.domain, k.NextOwner, zone.Optional)
+	case s.NewDKIM == nil:
+		return errors.New("this node creates no DKIM keys")
+	default:
+		if k.Next, err = s.NewDKIM(time.Now()); err != nil {
+			return err
 		}
-		k.Activate(time.Now())
-		out.addKeys(k)
-		out.addNote("the new keys now sign the mail of %s", k.domain)
+		if k.Next.Slot = k.ChooseNextSlot(); s.isShared(k) {
+			k.Next = k.Next.InSlot(k.domain)
+			k.Retired = slices.DeleteFunc(k.Retired, func(p sign.Pair) bool { return p.RSA.Selector == k.Next.RSA.Selector })
+			out.AddNote("if DNS has records of these names, replace them")
+		}
+		s.addPair(out, k, k.Next, nextComment, zone.Optional)
 	}
-	if err := s.writeKeys(ctx, k); err != nil {
-		return nil, err
+	out.AddNote("publish these records beside the existing ones, then run: altmail domain dkim rotate %s", k.domain)
+	return nil
+}
+
+func (s *Service) finishRotation(ctx context.Context, out *zone.Zone, k domainKeys) error {
+	var records []sign.Record
+	if k.NextOwner == "" {
+		records = s.listKeyRecords(k, k.Next)
+	} else if owner, err := s.readLocalKeys(k.NextOwner); err != nil {
+		return err
+	} else if owner.Active == nil {
+		return newError(mailstore.ErrConflict, "%s has no keys; run: altmail domain dkim rotate %s --restart", k.NextOwner, k.domain)
+	} else {
+		records = owner.Active.InSlot(owner.domain).Records(k.domain)
 	}
-	return &out, nil
+	if err := s.checkPublished(ctx, records); err != nil {
+		return newError(mailstore.ErrConflict, "%v; the new keys do not sign yet. Publish the records of altmail domain dns %s, then try again", err, k.domain)
+	}
+	k.Activate(time.Now())
+	s.addKeys(out, k)
+	out.AddNote("the new keys now sign the mail of %s", k.domain)
+	return nil
 }
 
 // checkPublished returns an error unless DNS shows all the records.

@@ -50,12 +50,21 @@ func (s *Service) addDomain(ctx context.Context, domain string, keys *sign.Pair)
 	if err := s.Commit.AddDomain(ctx, domain); err != nil || keys == nil {
 		return err
 	}
-	err := s.Commit.ChangeDomainKeys(ctx, domain, func(old []byte) ([]byte, error) {
-		if len(old) > 0 {
-			return old, nil
-		}
-		return (&sign.KeySet{Active: keys}).Encode()
-	})
+	owner, err := s.findOwner(ctx, domain)
+	set := sign.KeySet{Active: keys}
+	if owner != "" {
+		set = sign.KeySet{Owner: owner}
+	} else if domain == s.describeProvider().Domain {
+		set.Active = keys.InSlot(domain)
+	}
+	if err == nil {
+		err = s.Commit.ChangeDomainKeys(ctx, domain, func(old []byte) ([]byte, error) {
+			if len(old) > 0 {
+				return old, nil
+			}
+			return set.Encode()
+		})
+	}
 	if err != nil {
 		return fmt.Errorf("%w; the domain may lack DKIM keys, so run: altmail domain add %s", err, domain)
 	}
@@ -106,6 +115,17 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 		return nil, unknownDomain(domain)
 	case n > 0:
 		return nil, newError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them or close their accounts first; see altmail account list", domain, n)
+	case domain == s.describeProvider().Domain && len(counts) > 1:
+		return nil, newError(mailstore.ErrNotPermitted, "the DNS records of all other domains refer to %s; change provider.domain first", domain)
+	}
+	k, err := s.readLocalKeys(domain)
+	if err != nil {
+		return nil, err
+	}
+	if borrower, err := s.findBorrower(k); err != nil {
+		return nil, err
+	} else if borrower != "" {
+		return nil, newError(mailstore.ErrNotPermitted, "%s signs with the keys of %s; first run: altmail domain dkim rotate %[1]s", borrower, domain)
 	}
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -44,7 +44,10 @@ type Service struct {
 	Provider func() Provider
 	// Certificates describes the automatic certificates. If it is nil, there are none.
 	Certificates func(context.Context) (Certificates, error)
-	Log          *slog.Logger
+	// Members asks the nodes for their names. It and DNS are needed only for zones.
+	Members func(context.Context) ([]Member, error)
+	DNS     func() DNSSettings
+	Log     *slog.Logger
 }
 
 // reworded replaces the text of an error and keeps its kind.

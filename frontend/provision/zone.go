@@ -2,162 +2,229 @@ package provision
 
 import (
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strings"
-	"time"
 
 	"altmail.se/altmail/frontend/dns"
-	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-const nextComment = "DKIM: the next keys, which sign after altmail domain dkim rotate has found these records"
-
-// Zone holds DNS records to publish, and notes about them. A note that begins with "!"
-// reports a problem.
-type Zone struct {
-	Records []Record
-	Notes   []string
+// DNSSettings are the settings for checks of DNS.
+type DNSSettings struct {
+	Relayed   bool     // a smarthost sends all mail
+	Unchecked []string // domains that cluster status does not warn about
+	// Forbidden reports whether a name server's address must not be asked.
+	Forbidden func(netip.Addr) bool `json:"-"`
 }
 
-// Record is a DNS record with a comment for the operator.
-type Record struct{ Name, Type, Value, Comment string }
-
-// Node describes how a node appears to servers outside the cluster.
-type Node struct {
-	Name       string
-	Host       string // the name that they connect to
-	IPv4, IPv6 Origin
+// Member is a node of the cluster. If it does not answer, Node has only Name and Down.
+type Member struct {
+	ID string
+	zone.Node
 }
 
-// Origin is the EHLO name and the source address of a node in one address family.
-type Origin struct {
-	Name    string
-	Address netip.Addr // zero: the system chooses
+// nodesRecord names the record that holds knownNodes.
+const nodesRecord = "dns/nodes"
+
+// maxFormer bounds knownNodes.Former.
+const maxFormer = 16
+
+// knownNodes holds what each member reported last, so that a zone is complete while a node
+// is down. The JSON names are frozen.
+type knownNodes struct {
+	Members map[string]zone.Node `json:"members,omitempty"` // by node id
+	Former  []zone.Node          `json:"former,omitempty"`  // oldest first
 }
 
-func (z *Zone) addRecord(name, kind, value, comment string) {
-	z.Records = append(z.Records, Record{name, kind, value, comment})
-}
-
-func (z *Zone) addNote(format string, a ...any) { z.Notes = append(z.Notes, fmt.Sprintf(format, a...)) }
-
-func (z *Zone) addPair(domain string, p *sign.Pair, comment string) {
-	for _, r := range p.Records(domain) {
-		z.addRecord(r.Name, "TXT", r.Value, comment)
-	}
-}
-
-func (z *Zone) addKeys(k domainKeys) {
-	if k.Active != nil {
-		z.addPair(k.domain, k.Active, "DKIM: the keys that sign")
-	} else {
-		z.addNote("! the mail of %s is not signed; run: altmail domain dkim rotate %[1]s", k.domain)
-	}
-	if k.Next != nil {
-		z.addPair(k.domain, k.Next, nextComment)
-	}
-	for _, p := range k.Published(time.Now()) {
-		z.addPair(k.domain, &p, "DKIM: replaced keys; keep until "+p.Until.Format(time.RFC3339)+", unless they were stolen")
-	}
-}
-
-// addHosts adds the MX and SPF records of the nodes.
-func (z *Zone) addHosts(ctx context.Context, resolver *dns.Resolver, domain string, nodes []Node) {
-	var exchangers []string
-	var all []netip.Addr
-	byName := map[string][]netip.Addr{}
-	for _, n := range nodes {
-		if host, err := lookup.CleanDomain(n.Host); err == nil && strings.Contains(host, ".") {
-			exchangers = append(exchangers, host)
-		} else {
-			z.addNote("! %s has no MX record: set its hostname to a full DNS name", n.Name)
+// update applies the current list of members.
+func (k *knownNodes) update(members []Member) {
+	now := map[string]zone.Node{}
+	for _, m := range members {
+		if m.Host != "" {
+			now[m.ID] = m.Node
+		} else if old, ok := k.Members[m.ID]; ok {
+			now[m.ID] = old
 		}
-		before := len(all)
-		var failed error
-		for i, o := range []Origin{n.IPv4, n.IPv6} {
-			name, err := lookup.CleanDomain(o.Name)
-			addrs := []netip.Addr{o.Address.WithZone("")}
-			// Receivers see another address than a private one.
-			if !o.Address.IsValid() || o.Address.IsPrivate() || o.Address.IsUnspecified() {
-				if addrs = nil; err == nil {
-					addrs, _, err = resolver.Addrs(ctx, name)
-				}
-				if err != nil && !errors.Is(err, dns.ErrNoDomain) {
-					failed = err
-				}
-			}
-			for _, a := range addrs {
-				if a.Is4() == (i == 0) {
-					all, byName[name] = append(all, a), append(byName[name], a)
+	}
+	for _, id := range slices.Sorted(maps.Keys(k.Members)) {
+		if old := k.Members[id]; !reflect.DeepEqual(old, now[id]) {
+			k.Former = append(k.Former, old)
+		}
+	}
+	k.Members, k.Former = now, k.Former[max(0, len(k.Former)-maxFormer):]
+}
+
+func cleanHost(name string) string {
+	if host, err := lookup.CleanDomain(name); err == nil && strings.Contains(host, ".") {
+		return host
+	}
+	return ""
+}
+
+// resolveNode completes a node's addresses from DNS, where its configuration has none.
+func resolveNode(ctx context.Context, resolver *dns.Resolver, n zone.Node) (h zone.Host, failed error) {
+	h = zone.Host{Node: n.Name, Name: cleanHost(n.Host), Addrs: n.Addresses, Down: n.Down}
+	resolve := func(name string) []netip.Addr {
+		if name == "" || len(resolver.Servers()) == 0 {
+			return nil
+		}
+		addrs, _, err := resolver.Addrs(ctx, name)
+		if err != nil && !errors.Is(err, dns.ErrNoDomain) {
+			failed = fmt.Errorf("could not look up the addresses of %s: %w", n.Name, err)
+		}
+		slices.SortFunc(addrs, netip.Addr.Compare)
+		return addrs
+	}
+	if len(h.Addrs) == 0 {
+		h.Addrs = resolve(h.Name)
+	}
+	for i, o := range []zone.Origin{n.IPv4, n.IPv6} {
+		name, addrs := cleanHost(o.Name), []netip.Addr{o.Address.WithZone("")}
+		// Receivers see another address than a private one.
+		if !o.Address.IsValid() || o.Address.IsPrivate() || o.Address.IsUnspecified() {
+			if addrs = h.Addrs; name != h.Name {
+				if published := resolve(name); len(published) > 0 {
+					addrs = published
 				}
 			}
 		}
-		if len(all) == before {
-			z.addNote("! %s is missing from SPF: publish the addresses of %s, or set outbound.source_ipv4", n.Name, n.IPv4.Name)
-		}
-		if failed != nil {
-			z.addNote("! could not look up the addresses of %s: %v", n.Name, failed)
-		}
-	}
-	slices.Sort(exchangers)
-	for _, host := range slices.Compact(exchangers) {
-		z.addRecord(domain, "MX", "10 "+host+".", "every node receives mail")
-	}
-	if len(all) > 0 {
-		// With -all, some receivers refuse forwarded mail before they check its signature.
-		z.addRecord(domain, "TXT", formatSPF(all, "~all"), "SPF: the addresses of all nodes; add any smarthost or other sender")
-	}
-	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		if name != domain && strings.Contains(name, ".") {
-			// RFC 7208 section 2.4.
-			z.addRecord(name, "TXT", formatSPF(byName[name], "-all"), "SPF of the EHLO names, for bounces; these belong in the zones of those names")
+		for _, a := range addrs {
+			if a.Is4() == (i == 0) {
+				h.Senders = append(h.Senders, zone.Origin{Name: name, Address: a})
+			}
 		}
 	}
+	return h, failed
 }
 
-// formatSPF lists addresses, never names. A name without an address of the sender's family is
-// a void lookup, and three of them are a permanent error (RFC 7208 section 4.6.4).
-func formatSPF(addrs []netip.Addr, others string) string {
-	slices.SortFunc(addrs, netip.Addr.Compare)
-	terms := []string{"v=spf1"}
-	for _, a := range slices.Compact(addrs) {
-		if a.Is4() {
-			terms = append(terms, "ip4:"+a.String())
-		} else {
-			terms = append(terms, "ip6:"+a.String())
-		}
-	}
-	return strings.Join(append(terms, others), " ")
+// survey is the state of the cluster that zones are computed from.
+type survey struct {
+	zone.Cluster
+	client zone.Client
+	silent []string // members that have never reported their names
+	failed error    // of a lookup of addresses
 }
 
-// ListRecords returns the DNS records that a domain needs. It calls listNodes only for a
-// domain of this cluster.
-func (s *Service) ListRecords(ctx context.Context, domain string, listNodes func(context.Context) ([]Node, error)) (*Zone, error) {
-	k, err := s.readKeys(ctx, domain)
-	if err != nil {
-		return nil, err
+func (s *Service) describeProvider() Provider {
+	if s.Provider == nil {
+		return Provider{}
 	}
-	var z Zone
-	resolver, err := s.Resolver()
-	if err != nil {
-		z.addNote("! DNS is not available: %v", err)
-		resolver = &dns.Resolver{}
-	}
+	return s.Provider()
+}
+
+func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	nodes, err := listNodes(ctx)
+	p, settings := s.describeProvider(), s.DNS()
+	v := &survey{Cluster: zone.Cluster{Provider: p.Domain, MailHost: p.MailHost, Relayed: settings.Relayed}}
+	if _, v.PolicyID = p.FormatPolicy(); p.MTASTS == "none" {
+		v.PolicyNeed = zone.Optional
+	}
+	if s.Certificates != nil {
+		c, err := s.Certificates(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, key := range c.Keys {
+			v.Keys = append(v.Keys, hex.EncodeToString(key[:]))
+		}
+		for _, issuer := range c.Issuers {
+			if name, err := lookup.CleanDomain(issuer); err == nil {
+				v.Issuers = append(v.Issuers, name)
+			}
+		}
+	}
+	resolver, err := s.Resolver()
+	if err != nil {
+		resolver, v.failed = &dns.Resolver{}, fmt.Errorf("DNS is not available: %w", err)
+	}
+	v.client = zone.Client{Resolver: resolver, Forbidden: settings.Forbidden}
+	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 	if err != nil {
 		return nil, err
 	}
-	z.addHosts(ctx, resolver, k.domain, nodes)
-	z.addKeys(k)
-	reportsTo := "rua=mailto:postmaster@" + k.domain
-	z.addRecord("_dmarc."+k.domain, "TXT", "v=DMARC1; p=none; "+reportsTo, "DMARC: change to p=quarantine when the reports show that all your mail passes")
-	z.addRecord("_smtp._tls."+k.domain, "TXT", "v=TLSRPTv1; "+reportsTo, "reports of TLS failures (RFC 8460)")
-	return &z, nil
+	known.update(members)
+	for _, m := range slices.SortedFunc(slices.Values(members), func(a, b Member) int { return strings.Compare(a.Name, b.Name) }) {
+		n, ok := known.Members[m.ID]
+		if !ok {
+			v.silent = append(v.silent, m.Name)
+			continue
+		}
+		n.Down = m.Down
+		h, err := resolveNode(ctx, resolver, n)
+		v.Hosts, v.failed = append(v.Hosts, h), errors.Join(v.failed, err)
+	}
+	for _, n := range known.Former {
+		// Its name may be another host's by now, so only its configuration counts.
+		h, _ := resolveNode(ctx, &dns.Resolver{}, n)
+		v.Former = append(v.Former, h)
+	}
+	return v, nil
+}
+
+func (s *Service) buildZone(v *survey, k domainKeys) *zone.Zone {
+	keys := &zone.Zone{}
+	s.addKeys(keys, k)
+	z := v.Build(k.domain, keys.Records)
+	z.Notes, z.Vacant = keys.Notes, keys.Vacant
+	return z
+}
+
+// prepareZone returns the zone of a domain of this cluster, and what it was computed from.
+func (s *Service) prepareZone(ctx context.Context, domain string) (*zone.Zone, *survey, error) {
+	k, err := s.readKeys(ctx, domain)
+	if err != nil {
+		return nil, nil, err
+	}
+	members, err := s.Members(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	v, err := s.surveyCluster(ctx, members)
+	if err != nil {
+		return nil, nil, err
+	}
+	z := s.buildZone(v, k)
+	if v.Provider != "" && v.Provider != k.domain {
+		v.silent = nil // a customer's records do not name nodes
+	} else if v.failed != nil {
+		z.AddNote("! %v", v.failed)
+	}
+	return z, v, nil
+}
+
+// ListRecords returns the DNS records that a domain needs, and the names of the nodes that
+// they omit because these have never answered.
+func (s *Service) ListRecords(ctx context.Context, domain string) (z *zone.Zone, silent []string, err error) {
+	z, v, err := s.prepareZone(ctx, domain)
+	if err != nil {
+		return nil, nil, err
+	}
+	if v.Provider != "" {
+		v.client.AddHead(ctx, z)
+		if known, err := s.Lookup.LocalDomain(v.Provider); err != nil {
+			return nil, nil, err
+		} else if !known {
+			z.AddNote("! these records refer to %s, which is not a domain of this cluster; run: altmail domain add %[1]s", v.Provider)
+		}
+	}
+	for _, h := range v.Hosts {
+		if h.Down && z.Domain == v.Provider {
+			z.AddNote("! %s does not answer; to see which records to take out meanwhile, run: altmail domain dns --check %s", h.Node, z.Domain)
+		}
+	}
+	if len(z.Elsewhere) > 0 {
+		z.AddNote("these records are not part of %s; publish them in the zones of their names:", z.Domain)
+	}
+	for _, r := range z.Elsewhere {
+		z.AddNote("  %s", r)
+	}
+	return z, v.silent, nil
 }

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -20,22 +21,29 @@ func TestHostRecords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	node := func(host, source, hello6 string) Node {
+	node := func(host, source, hello6 string) zone.Node {
 		var address netip.Addr
 		if source != "" {
 			address = netip.MustParseAddr(source)
 		}
-		return Node{Name: host, Host: host, IPv4: Origin{Name: host, Address: address}, IPv6: Origin{Name: hello6}}
+		return zone.Node{Name: host, Host: host, IPv4: zone.Origin{Name: host, Address: address}, IPv6: zone.Origin{Name: hello6}}
 	}
-	var z Zone
-	z.addHosts(t.Context(), resolver, "example.net", []Node{
+	var c zone.Cluster
+	for _, n := range []zone.Node{
 		node("Fixed.example.net", "192.0.2.1", "fixed.example.net"),
 		node("example.net", "", "example.net"),
 		node("nat.example.net", "10.0.0.3", "v6.example.net"),
 		node("short", "", "short"),
-	})
+	} {
+		h, err := resolveNode(t.Context(), resolver, n)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Hosts = append(c.Hosts, h)
+	}
+	z := c.Build("example.net", nil)
 	var got []string
-	for _, r := range z.Records {
+	for _, r := range z.Records[:len(z.Records)-2] {
 		got = append(got, r.Name+" "+r.Value)
 	}
 	want := []string{
@@ -48,8 +56,8 @@ func TestHostRecords(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
 	}
-	if len(z.Notes) != 2 || !strings.Contains(z.Notes[0], "short has no MX") || !strings.Contains(z.Notes[1], "short is missing from SPF") {
-		t.Errorf("notes %q", z.Notes)
+	if len(z.Gaps) != 2 || !strings.Contains(z.Gaps[0], "short has no MX") || !strings.Contains(z.Gaps[1], "short is missing from SPF") {
+		t.Errorf("notes %q", z.Gaps)
 	}
 }
 

@@ -155,6 +155,13 @@ func (r *Reader) OpenDomainKeys(setting string, sealed []byte) ([]byte, error) {
 	return keys, nil
 }
 
+// DomainNames returns the names of all domains, sorted. Unlike Domains, it reads no account.
+func (r *Reader) DomainNames() ([]string, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	return r.domainNames(snap)
+}
+
 // domainNames returns the names of all domains, sorted.
 func (r *Reader) domainNames(snap *directory.Reader) ([]string, error) {
 	rows, err := snap.Domains()

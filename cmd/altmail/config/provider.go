@@ -16,6 +16,8 @@ type Provider struct {
 	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Empty: mail. and the domain."`
 	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
+
+	UncheckedDomains []string `toml:"unchecked_domains,omitempty" comment:"Domains whose DNS records cluster status does not warn about."`
 }
 
 // Host returns the name that all nodes share, or "" without a domain.
@@ -60,6 +62,11 @@ func (p Provider) check() error {
 		return fmt.Errorf("provider.contact: %q is not a mail address, such as you@example.org", p.Contact)
 	case p.MTASTS != "enforce" && p.MTASTS != "testing" && p.MTASTS != "none":
 		return fmt.Errorf("provider.mta_sts: %q is not one of enforce, testing, none", p.MTASTS)
+	}
+	for _, domain := range p.UncheckedDomains {
+		if !IsDNSName(domain) {
+			return fmt.Errorf("provider.unchecked_domains: %q is not a domain in lower-case ASCII form, such as example.org", domain)
+		}
 	}
 	return nil
 }

@@ -111,6 +111,7 @@ type Node struct {
 	onDirectory []func()
 
 	provision *provision.Service
+	dnsCheck  *provision.Monitor
 
 	bg sync.WaitGroup
 	// wired is set once all fields above are. The directory group starts, and may call
@@ -242,6 +243,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log,
 		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS,
 	}
+	n.dnsCheck = n.openDNSCheck()
 	n.wired.Store(true)
 	return n, nil
 }

@@ -223,6 +223,7 @@ func (n *Node) Start() error {
 		return err
 	}
 	n.startSender()
+	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
 	var listeners []string
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)

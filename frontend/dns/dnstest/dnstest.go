@@ -204,7 +204,7 @@ func (s *Server) answerQuery(query *dns.Msg) *dns.Msg {
 			h := rr.Header()
 			exists = exists || dns.IsSubDomain(name, h.Name)
 			if h.Rrtype == dns.TypeSOA && dns.IsSubDomain(h.Name, name) {
-				soa = []dns.RR{rr}
+				soa, reply.Authoritative = []dns.RR{rr}, true
 			}
 			if h.Name != name {
 				continue

@@ -29,6 +29,11 @@ type KeySet struct {
 	Active  *Pair  `json:"active,omitempty"`  // signs
 	Next    *Pair  `json:"next,omitempty"`    // waits for its DNS records
 	Retired []Pair `json:"retired,omitempty"` // oldest first
+	// Owner is the domain whose keys sign in place of Active. NextOwner waits for its CNAMEs.
+	Owner     string `json:"owner,omitempty"`
+	NextOwner string `json:"next_owner,omitempty"`
+	// Shared is set once another domain has had this one as its Owner.
+	Shared bool `json:"shared,omitempty"`
 }
 
 // Pair is an RSA key and an Ed25519 key that sign together. Many verifiers know only RSA.
@@ -37,6 +42,8 @@ type Pair struct {
 	Ed25519 Key `json:"ed25519"`
 	// Until is the time up to which a retired pair must stay published.
 	Until time.Time `json:"until,omitzero"`
+	// Slot, below Slots, gives the selectors under which the pair signs for other domains.
+	Slot int `json:"slot,omitempty"`
 }
 
 // Key is one DKIM key.
@@ -90,7 +97,7 @@ func (s *KeySet) Encode() ([]byte, error) {
 	return append([]byte{keySetVersion}, b...), err
 }
 
-// Activate makes Next the signing pair. It retires the former pair without its private keys.
+// Activate makes Next, or the keys of NextOwner, sign. It retires the former pair without its private keys.
 func (s *KeySet) Activate(now time.Time) {
 	s.Retired = s.Published(now)
 	if old := s.Active; old != nil {
@@ -98,7 +105,7 @@ func (s *KeySet) Activate(now time.Time) {
 		s.Retired = append(s.Retired, *old)
 	}
 	s.Retired = s.Retired[max(0, len(s.Retired)-maxRetired):]
-	s.Active, s.Next = s.Next, nil
+	s.Active, s.Next, s.Owner, s.NextOwner = s.Next, nil, s.NextOwner, ""
 }
 
 // Published returns the retired pairs that must still be in DNS.

@@ -55,6 +55,8 @@ type Keys struct {
 type parsed struct {
 	encoded []byte
 	keys    []mailauth.SigningKey
+	shared  []mailauth.SigningKey // keys, with the selectors for other domains
+	owner   string
 }
 
 // NewKeys returns a Keys that reads from source.
@@ -67,7 +69,12 @@ func (k *Keys) Sign(domain string, raw []byte) ([]byte, error) {
 	if domain == "" {
 		return nil, nil
 	}
-	keys, err := k.load(domain)
+	p, err := k.load(domain)
+	keys := p.keys
+	if err == nil && p.owner != "" {
+		p, err = k.load(p.owner)
+		keys = p.shared
+	}
 	if err != nil || len(keys) == 0 {
 		return nil, err
 	}
@@ -123,30 +130,35 @@ func headerKeys(raw []byte) []string {
 
 // load reads the keys for every message, so a rotation takes effect at once. It parses
 // them only when they have changed.
-func (k *Keys) load(domain string) ([]mailauth.SigningKey, error) {
+func (k *Keys) load(domain string) (parsed, error) {
 	encoded, err := k.source.DomainKeys(domain)
 	if err != nil {
-		return nil, err
+		return parsed{}, err
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if p := k.cache[domain]; bytes.Equal(p.encoded, encoded) {
-		return p.keys, nil
+		return p, nil
 	}
 	delete(k.cache, domain)
 	set, err := ParseKeySet(encoded)
-	if err != nil || set.Active == nil {
-		return nil, err
+	if err != nil {
+		return parsed{}, err
 	}
-	p := parsed{encoded: encoded}
+	p := parsed{encoded: encoded, owner: set.Owner}
+	var keys, shared []Key
+	if a := set.Active; a != nil {
+		keys, shared = []Key{a.RSA, a.Ed25519}, []Key{a.InSlot(domain).RSA, a.InSlot(domain).Ed25519}
+	}
 	// RSA comes first, because some verifiers read only one signature.
-	for _, key := range []Key{set.Active.RSA, set.Active.Ed25519} {
+	for i, key := range keys {
 		private, err := x509.ParsePKCS8PrivateKey(key.Private) // also precomputes RSA values
 		signer, ok := private.(crypto.Signer)
 		if err != nil || !ok {
-			return nil, fmt.Errorf("the DKIM key %s is malformed", key.Selector)
+			return parsed{}, fmt.Errorf("the DKIM key %s is malformed", key.Selector)
 		}
 		p.keys = append(p.keys, mailauth.SigningKey{Selector: key.Selector, Signer: signer})
+		p.shared = append(p.shared, mailauth.SigningKey{Selector: shared[i].Selector, Signer: signer})
 	}
 	for other := range k.cache {
 		if len(k.cache) < maxCached {
@@ -155,5 +167,5 @@ func (k *Keys) load(domain string) ([]mailauth.SigningKey, error) {
 		delete(k.cache, other)
 	}
 	k.cache[domain] = p
-	return p.keys, nil
+	return p, nil
 }

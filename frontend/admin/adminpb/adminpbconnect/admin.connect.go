@@ -123,6 +123,9 @@ const (
 	AdminRemoveDomainProcedure = "/altmail.admin.v1.Admin/RemoveDomain"
 	// AdminDomainRecordsProcedure is the fully-qualified name of the Admin's DomainRecords RPC.
 	AdminDomainRecordsProcedure = "/altmail.admin.v1.Admin/DomainRecords"
+	// AdminCheckDomainRecordsProcedure is the fully-qualified name of the Admin's CheckDomainRecords
+	// RPC.
+	AdminCheckDomainRecordsProcedure = "/altmail.admin.v1.Admin/CheckDomainRecords"
 	// AdminRotateDKIMProcedure is the fully-qualified name of the Admin's RotateDKIM RPC.
 	AdminRotateDKIMProcedure = "/altmail.admin.v1.Admin/RotateDKIM"
 	// AdminSetPostmasterProcedure is the fully-qualified name of the Admin's SetPostmaster RPC.
@@ -254,6 +257,7 @@ type AdminClient interface {
 	ListDomains(context.Context, *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error)
 	RemoveDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
 	DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
+	CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error)
 	RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
 	SetPostmaster(context.Context, *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error)
 	// Addresses.
@@ -554,6 +558,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("DomainRecords")),
 			connect.WithClientOptions(opts...),
 		),
+		checkDomainRecords: newClient[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse](
+			httpClient,
+			baseURL+AdminCheckDomainRecordsProcedure,
+			connect.WithSchema(adminMethods.ByName("CheckDomainRecords")),
+			connect.WithClientOptions(opts...),
+		),
 		rotateDKIM: newClient[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse](
 			httpClient,
 			baseURL+AdminRotateDKIMProcedure,
@@ -839,6 +849,7 @@ type adminClient struct {
 	listDomains         *client[adminpb.ListDomainsRequest, adminpb.ListDomainsResponse]
 	removeDomain        *client[adminpb.DomainRequest, adminpb.Notes]
 	domainRecords       *client[adminpb.DomainRequest, adminpb.DomainRecordsResponse]
+	checkDomainRecords  *client[adminpb.DomainRequest, adminpb.CheckDomainRecordsResponse]
 	rotateDKIM          *client[adminpb.RotateDKIMRequest, adminpb.DomainRecordsResponse]
 	setPostmaster       *client[adminpb.SetPostmasterRequest, adminpb.Notes]
 	addAddress          *client[adminpb.AddAddressRequest, adminpb.AddAddressResponse]
@@ -1079,6 +1090,11 @@ func (c *adminClient) RemoveDomain(ctx context.Context, req *connect.Request[adm
 // DomainRecords calls altmail.admin.v1.Admin.DomainRecords.
 func (c *adminClient) DomainRecords(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
 	return c.domainRecords.CallUnary(ctx, req)
+}
+
+// CheckDomainRecords calls altmail.admin.v1.Admin.CheckDomainRecords.
+func (c *adminClient) CheckDomainRecords(ctx context.Context, req *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
+	return c.checkDomainRecords.CallUnary(ctx, req)
 }
 
 // RotateDKIM calls altmail.admin.v1.Admin.RotateDKIM.
@@ -1330,6 +1346,7 @@ type AdminHandler interface {
 	ListDomains(context.Context, *connect.Request[adminpb.ListDomainsRequest]) (*connect.Response[adminpb.ListDomainsResponse], error)
 	RemoveDomain(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.Notes], error)
 	DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
+	CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error)
 	RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error)
 	SetPostmaster(context.Context, *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error)
 	// Addresses.
@@ -1624,6 +1641,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminDomainRecordsProcedure,
 		svc.DomainRecords,
 		connect.WithSchema(adminMethods.ByName("DomainRecords")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminCheckDomainRecordsHandler := newUnaryHandler(
+		AdminCheckDomainRecordsProcedure,
+		svc.CheckDomainRecords,
+		connect.WithSchema(adminMethods.ByName("CheckDomainRecords")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminRotateDKIMHandler := newUnaryHandler(
@@ -1948,6 +1971,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminRemoveDomainHandler.ServeHTTP(w, r)
 		case AdminDomainRecordsProcedure:
 			adminDomainRecordsHandler.ServeHTTP(w, r)
+		case AdminCheckDomainRecordsProcedure:
+			adminCheckDomainRecordsHandler.ServeHTTP(w, r)
 		case AdminRotateDKIMProcedure:
 			adminRotateDKIMHandler.ServeHTTP(w, r)
 		case AdminSetPostmasterProcedure:
@@ -2195,6 +2220,10 @@ func (UnimplementedAdminHandler) RemoveDomain(context.Context, *connect.Request[
 
 func (UnimplementedAdminHandler) DomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DomainRecords is not implemented"))
+}
+
+func (UnimplementedAdminHandler) CheckDomainRecords(context.Context, *connect.Request[adminpb.DomainRequest]) (*connect.Response[adminpb.CheckDomainRecordsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CheckDomainRecords is not implemented"))
 }
 
 func (UnimplementedAdminHandler) RotateDKIM(context.Context, *connect.Request[adminpb.RotateDKIMRequest]) (*connect.Response[adminpb.DomainRecordsResponse], error) {

@@ -1,0 +1,334 @@
+package provision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// resultsRecord names the record that holds checkResults.
+const resultsRecord = "dns/results"
+
+// maxWrong bounds the customers in checkResults, which must fit in a record.
+const maxWrong = 2000
+
+// checkResults is the result of the last checks. The JSON names are frozen.
+type checkResults struct {
+	Wrong []string `json:"wrong,omitempty"` // domains, sorted
+}
+
+type verdict uint8
+
+const (
+	correct verdict = iota
+	unsure          // only faults that often end by themselves
+	wrong
+)
+
+// judgeResult returns what a result means for cluster status. A cluster without a provider's
+// domain may have zones that were arranged by hand, or domains that receive their mail
+// elsewhere. There only the SPF record of a domain that uses the cluster counts.
+func judgeResult(r zone.Result, provider string) (v verdict) {
+	for _, f := range r.Findings {
+		switch {
+		case f.Optional:
+		case f.Transient && (provider != "" || f.Name == r.Domain):
+			v = unsure
+		case provider != "" || f.SPF && r.InUse:
+			return wrong
+		}
+	}
+	return v
+}
+
+func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord); err != nil || slices.Contains(r.Wrong, domain) == isWrong {
+		return err
+	}
+	err := commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
+		switch i, found := slices.BinarySearch(r.Wrong, domain); {
+		case found && !isWrong:
+			r.Wrong = slices.Delete(r.Wrong, i, i+1)
+		case !found && isWrong && (len(r.Wrong) < maxWrong || domain == s.describeProvider().Domain):
+			r.Wrong = slices.Insert(r.Wrong, i, domain)
+		}
+		return nil
+	})
+	if errors.Is(err, commit.ErrUnsupported) {
+		return nil // the check is repeated after the upgrade
+	}
+	return err
+}
+
+// CheckRecords compares a domain's records with its authoritative servers, and updates
+// the result in cluster status.
+func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result, error) {
+	z, v, err := s.prepareZone(ctx, domain)
+	if err != nil {
+		return zone.Result{}, err
+	}
+	if len(v.client.Resolver.Servers()) == 0 {
+		return zone.Result{}, errors.Join(v.failed, newError(mailstore.ErrNotPermitted, "this node cannot ask DNS; set outbound.resolver"))
+	}
+	r := v.client.Check(ctx, &v.Cluster, z)
+	r.Notes = append(r.Notes, z.Notes...)
+	for _, name := range v.silent {
+		r.Notes = append(r.Notes, fmt.Sprintf("! %s has never reported its addresses, so the check omits it; start it", name))
+	}
+	if verdict := judgeResult(r, v.Provider); verdict != unsure && v.failed == nil {
+		err = s.storeResult(ctx, z.Domain, verdict == wrong)
+	}
+	return r, err
+}
+
+// ListWrongDomains returns the domains whose records were wrong at the last check, without
+// those that the operator has silenced. It reads this node's state.
+func (s *Service) ListWrongDomains() (domains []string, err error) {
+	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	unchecked := s.DNS().Unchecked
+	for _, domain := range r.Wrong {
+		if known, err := s.Lookup.LocalDomain(domain); err != nil {
+			return nil, err
+		} else if known && !slices.Contains(unchecked, domain) {
+			domains = append(domains, domain)
+		}
+	}
+	return domains, err
+}
+
+// ListDNSWarnings returns the lines of cluster status about DNS: one for the provider's
+// domain, and one for all others.
+func (s *Service) ListDNSWarnings() (lines []string) {
+	domains, err := s.ListWrongDomains()
+	if err != nil {
+		return []string{"the result of the DNS check cannot be read; run: altmail check"}
+	}
+	provider := s.describeProvider().Domain
+	if i := slices.Index(domains, provider); i >= 0 {
+		lines = append(lines, fmt.Sprintf("the DNS records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %[1]s", provider))
+		domains = slices.Delete(domains, i, i+1)
+	}
+	what := "customers' domains with missing or wrong DNS records"
+	if provider == "" {
+		what = "domains whose SPF record in DNS does not fit the nodes"
+	}
+	if len(domains) > 0 {
+		lines = append(lines, fmt.Sprintf("%s: %d (such as %s); this prints the lines to change: altmail domain dns --check. To silence a domain, list it in provider.unchecked_domains",
+			what, len(domains), strings.Join(domains[:min(len(domains), 3)], ", ")))
+	}
+	return lines
+}
+
+// The pace of the regular check.
+const (
+	checkTick      = time.Second // at most one customer in each
+	firstRetry     = 3 * time.Second
+	checkEvery     = time.Minute      // the provider, and the customers of a small cluster
+	timePerDomain  = 10 * time.Second // the interval of customers grows by this for each
+	transientLimit = 30 * time.Minute // a fault that lasts longer is not transient
+)
+
+// schedule is the leader's memory of one domain.
+type schedule struct {
+	due   time.Time
+	since time.Time // of the first check in a row that was not correct
+}
+
+// advance applies a verdict. It reports whether the verdict is to be stored: a fault
+// counts only when a second check confirms it.
+func (p *schedule) advance(v verdict, now time.Time, interval time.Duration) (store bool) {
+	if v == correct {
+		*p = schedule{due: now.Add(interval)}
+		return true
+	}
+	if p.since.IsZero() {
+		p.since = now
+	}
+	age := now.Sub(p.since)
+	p.due = now.Add(min(max(age/10, firstRetry), interval))
+	return v == wrong && age > 0 || age >= transientLimit
+}
+
+// Monitor checks the DNS records of all domains while its node leads the directory.
+type Monitor struct {
+	Service *Service
+	Leads   func() bool
+
+	changes atomic.Uint64
+	members atomic.Pointer[[]Member] // nil unless this node leads
+}
+
+// Notify reports a change of the directory. It does not block.
+func (m *Monitor) Notify() { m.changes.Add(1) }
+
+// Run works until ctx ends. A slow customer never delays the provider's check.
+func (m *Monitor) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	provider, customers := &rota{Monitor: m}, &rota{Monitor: m, customers: true}
+	for _, step := range []func(context.Context) error{m.recordMembers, provider.checkNext, customers.checkNext} {
+		wg.Go(func() {
+			for pause := checkTick; ; {
+				select {
+				case <-ctx.Done():
+					return
+				case <-time.After(pause):
+				}
+				pause = checkTick
+				if err := step(ctx); err != nil && ctx.Err() == nil {
+					m.Service.Log.Info("could not check DNS; will try again", "err", err)
+					pause = 10 * checkTick
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+func (m *Monitor) recordMembers(ctx context.Context) error {
+	if !m.Leads() {
+		m.members.Store(nil)
+		return nil
+	}
+	s := m.Service
+	members, err := s.Members(ctx)
+	if err != nil {
+		return err
+	}
+	m.members.Store(&members)
+	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
+	before := formatJSON(known)
+	if known.update(members); err != nil || formatJSON(known) == before {
+		return err
+	}
+	err = commit.ChangeRecord(ctx, s.Commit, nodesRecord, func(k *knownNodes) error {
+		k.update(members)
+		return nil
+	})
+	if errors.Is(err, commit.ErrUnsupported) {
+		return nil
+	}
+	return err
+}
+
+// formatJSON returns a text by which plain values can be compared.
+func formatJSON(values ...any) string {
+	b, err := json.Marshal(values)
+	return fmt.Sprint(string(b), err)
+}
+
+// rota schedules the checks of either the provider's domain or all others.
+type rota struct {
+	*Monitor
+	customers bool
+
+	domains map[string]*schedule
+	seen    uint64 // of Monitor.changes
+	inputs  string
+}
+
+// refresh follows the list of domains, and makes all due if their records have changed.
+func (r *rota) refresh(ctx context.Context) error {
+	s, p, changes := r.Service, r.Service.describeProvider(), r.changes.Load()
+	inputs := []any{p, s.DNS()}
+	if !r.customers || p.Domain == "" {
+		known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
+		if err != nil {
+			return err
+		}
+		inputs = append(inputs, known)
+	}
+	names := []string{p.Domain}
+	if !r.customers && p.Domain != "" {
+		k, err := s.readLocalKeys(p.Domain)
+		var c Certificates
+		if err == nil && s.Certificates != nil {
+			c, err = s.Certificates(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		var keys zone.Zone
+		s.addKeys(&keys, k)
+		inputs = append(inputs, keys, c)
+	}
+	changed := formatJSON(inputs) != r.inputs
+	if !changed && changes == r.seen && r.domains != nil {
+		return nil
+	}
+	all, err := s.Lookup.DomainNames()
+	if err != nil {
+		return err
+	}
+	domains := map[string]*schedule{}
+	for _, name := range all {
+		if slices.Contains(names, name) == r.customers || slices.Contains(s.DNS().Unchecked, name) {
+			continue
+		}
+		if domains[name] = r.domains[name]; domains[name] == nil || changed {
+			domains[name] = &schedule{}
+		}
+	}
+	r.domains, r.seen, r.inputs = domains, changes, formatJSON(inputs)
+	if !r.customers {
+		return nil
+	}
+	results, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	for _, name := range results.Wrong {
+		if domains[name] == nil && name != p.Domain && err == nil {
+			err = s.storeResult(ctx, name, false)
+		}
+	}
+	return err
+}
+
+// checkNext checks the domain that has been due for longest, if there is one.
+func (r *rota) checkNext(ctx context.Context) error {
+	s, members := r.Service, r.members.Load()
+	if members == nil {
+		r.domains = nil
+		return nil
+	}
+	if err := r.refresh(ctx); err != nil || len(r.domains) == 0 {
+		return err
+	}
+	domain := slices.MinFunc(slices.Collect(maps.Keys(r.domains)), func(a, b string) int { return r.domains[a].due.Compare(r.domains[b].due) })
+	plan, interval := r.domains[domain], max(checkEvery, time.Duration(len(r.domains))*timePerDomain)
+	if time.Now().Before(plan.due) {
+		return nil
+	}
+	plan.due = time.Now().Add(checkEvery) // after an error, the others come first
+	k, err := s.readLocalKeys(domain)
+	if err != nil {
+		return err
+	}
+	v, err := s.surveyCluster(ctx, *members)
+	if err != nil {
+		return err
+	}
+	verdict := correct
+	switch {
+	case len(v.client.Resolver.Servers()) == 0:
+	case v.failed != nil && (v.Provider == "" || !r.customers):
+		verdict = unsure
+	case v.Provider != "" || slices.ContainsFunc(v.Hosts, func(h zone.Host) bool { return len(h.Senders) > 0 }):
+		verdict = judgeResult(v.client.Check(ctx, &v.Cluster, s.buildZone(v, k)), v.Provider)
+	}
+	if !plan.advance(verdict, time.Now(), interval) || verdict == unsure && v.Provider == "" || ctx.Err() != nil {
+		return nil
+	}
+	return s.storeResult(ctx, domain, verdict != correct)
+}

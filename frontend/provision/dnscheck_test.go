@@ -1,0 +1,187 @@
+package provision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/dns/dnstest"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision/zone"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+func newMember(id, name, address string) Member {
+	host := name + ".example.net"
+	return Member{id, zone.Node{Name: name, Host: host, Addresses: []netip.Addr{netip.MustParseAddr(address)}, IPv4: zone.Origin{Name: host}, IPv6: zone.Origin{Name: host}}}
+}
+
+type world struct {
+	*Service
+	t        *testing.T
+	names    *dnstest.Server
+	provider Provider
+	members  []Member
+}
+
+func newWorld(t *testing.T) *world {
+	store := storetest.New(t)
+	w := &world{t: t, names: dnstest.Start(t, ""), members: []Member{newMember("1", "n1", "127.0.0.1"), newMember("2", "n2", "127.0.0.2")}}
+	w.Service = &Service{
+		Lookup: store.Lookup, Commit: store.Commit, NewDKIM: sign.NewPair,
+		Resolver: func() (*dns.Resolver, error) { return dns.New(w.names.Addr) },
+		Provider: func() Provider { return w.provider },
+		Members:  func(context.Context) ([]Member, error) { return w.members, nil },
+		DNS:      func() DNSSettings { return DNSSettings{} },
+	}
+	return w
+}
+
+func (w *world) must(_ any, err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// publish makes DNS serve the zones of the domains, and returns the text of the last.
+func (w *world) publish(domains ...string) (text string) {
+	w.t.Helper()
+	w.names.Set("")
+	for _, domain := range domains {
+		z, _, err := w.ListRecords(w.t.Context(), domain)
+		w.must(nil, err)
+		text = ""
+		for _, r := range z.Records {
+			text += r.String() + "\n"
+		}
+		w.names.Add(text)
+	}
+	return text
+}
+
+// expectSigner requires that DNS has the active key of owner under the selector of a
+// domain's signature.
+func (w *world) expectSigner(domain, owner string) {
+	w.t.Helper()
+	fields, err := sign.NewKeys(w.Lookup).Sign(domain, []byte("From: a@"+domain+"\r\n\r\nx\r\n"))
+	w.must(nil, err)
+	k, err := w.readLocalKeys(owner)
+	w.must(nil, err)
+	signer := k.Active
+	if owner != domain {
+		signer = signer.InSlot(owner)
+	}
+	if !strings.Contains(string(fields), "s="+signer.RSA.Selector) || !strings.Contains(string(fields), "d="+domain) {
+		w.t.Fatalf("%s is not signed with the keys of %s: %s", domain, owner, fields)
+	}
+	w.must(nil, w.checkPublished(w.t.Context(), signer.Records(domain)))
+}
+
+func TestSharedKeys(t *testing.T) {
+	const provider, old, added = "example.net", "old.example", "new.example"
+	w, ctx := newWorld(t), t.Context()
+	w.must(w.AddDomain(ctx, provider))
+	w.must(w.AddDomain(ctx, old))
+	w.provider = Provider{provider, "mail." + provider, "enforce"}
+	w.must(w.AddDomain(ctx, added))
+	before := w.publish(provider, old, added)
+	w.expectSigner(added, provider)
+	w.expectSigner(old, old)
+
+	w.must(w.RotateDKIM(ctx, old, false))
+	if _, err := w.RotateDKIM(ctx, old, false); !errors.Is(err, mailstore.ErrConflict) {
+		t.Fatalf("moved without its CNAMEs: %v", err)
+	}
+	w.publish(provider, old, added)
+	w.must(w.RotateDKIM(ctx, old, false))
+	w.members = append(w.members, newMember("3", "n3", "127.0.0.3"))
+	w.provider.MTASTS = "testing"
+	for range sign.Slots {
+		w.must(w.RotateDKIM(ctx, provider, false))
+		if after := w.publish(provider, old, added); after != before {
+			t.Fatalf("the customer's zone changed:\n%s", after)
+		}
+		w.expectSigner(added, provider)
+		w.must(w.RotateDKIM(ctx, provider, false))
+		w.expectSigner(old, provider)
+		w.expectSigner(provider, provider)
+	}
+	w.provider = Provider{}
+	w.publish(provider, added)
+	w.expectSigner(added, provider)
+	if _, err := w.RemoveDomain(ctx, provider); !errors.Is(err, mailstore.ErrNotPermitted) {
+		t.Errorf("removed the owner of keys in use: %v", err)
+	}
+}
+
+// Without a provider's domain, only domains that use the cluster cause a warning.
+func TestReplacedHostOutsideSPF(t *testing.T) {
+	w, ctx := newWorld(t), t.Context()
+	w.must(w.AddDomain(ctx, "example.net"))
+	w.must(w.AddDomain(ctx, "unused.example"))
+	m := &Monitor{Service: w.Service, Leads: func() bool { return true }}
+	r := &rota{Monitor: m, customers: true}
+	expect := func(want string) {
+		t.Helper()
+		w.must(nil, m.recordMembers(ctx))
+		for range 2 {
+			w.must(nil, errors.Join(r.checkNext(ctx), r.checkNext(ctx)))
+			for _, plan := range r.domains {
+				plan.due = time.Time{}
+			}
+		}
+		if got := strings.Join(w.ListDNSWarnings(), "\n"); (got == "") != (want == "") || !strings.Contains(got, want) {
+			t.Fatalf("want %q, got %q", want, got)
+		}
+	}
+	complete := w.publish("example.net")
+	expect("")
+	w.members[1].Node = zone.Node{Name: "n2", Down: true}
+	if got := w.publish("example.net"); got != complete {
+		t.Errorf("the zone lacks a node that is down:\n%s", got)
+	}
+	w.names.Fail(".", true)
+	expect("")
+	w.names.Fail(".", false)
+	w.members[1] = newMember("3", "n2", "127.0.0.9")
+	expect(": 1 (such as example.net)")
+	w.publish("example.net")
+	expect("")
+}
+
+func TestSchedule(t *testing.T) {
+	var p schedule
+	start := time.Now()
+	for _, step := range []struct {
+		v         verdict
+		at, pause time.Duration
+		store     bool
+	}{
+		{wrong, 0, firstRetry, false}, {wrong, firstRetry, firstRetry, true}, {unsure, 200 * time.Second, 20 * time.Second, false},
+		{unsure, time.Hour, time.Minute, true}, {correct, time.Hour, time.Minute, true}, {unsure, 2 * time.Hour, firstRetry, false},
+	} {
+		if now := start.Add(step.at); p.advance(step.v, now, time.Minute) != step.store || p.due.Sub(now) != step.pause {
+			t.Errorf("%+v: next in %s", step, p.due.Sub(now))
+		}
+	}
+}
+
+func TestGoldenRecords(t *testing.T) {
+	var k knownNodes
+	k.update([]Member{newMember("1", "a", "192.0.2.1")})
+	k.update([]Member{{"2", zone.Node{Name: "b", Host: "b", IPv4: zone.Origin{Address: netip.MustParseAddr("192.0.2.2")}}}})
+	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
+	const want = `[{"members":{"2":{"name":"b","host":"b","ipv4":{"name":"","address":"192.0.2.2"},"ipv6":{"name":""}}},` +
+		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"]},` +
+		`{"next":{"rsa":{"selector":"k2-3daa-rsa","public":null},"ed25519":{"selector":"k2-3daa-ed","public":null},"slot":1},"owner":"a","next_owner":"b","shared":true}]`
+	if err != nil || string(got) != want {
+		t.Errorf("%s, %v", got, err)
+	}
+}

@@ -1,0 +1,514 @@
+package zone
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	wire "github.com/miekg/dns"
+)
+
+const checkTimeout = 40 * time.Second
+
+// Finding is a fault in DNS, with the lines of a zone file that repair it.
+type Finding struct {
+	Name, Type, Problem string
+	Remove, Add         []string
+	// Optional is set if mail works without the change.
+	Optional bool
+	// Transient is set for faults that often end by themselves, such as a failed lookup.
+	Transient bool
+	SPF       bool // it concerns the domain's own SPF record
+}
+
+// Result is the result of a check.
+type Result struct {
+	Domain   string
+	Findings []Finding
+	Notes    []string
+	// InUse is set if the domain's MX or SPF record names a node.
+	InUse bool
+}
+
+// view checks a zone against one server of each authority.
+type view struct {
+	*session
+	cluster  *Cluster
+	zone     *Zone
+	index    int
+	server   string // the one that answered last
+	err      error  // of the lookups for the current record
+	findings []Finding
+	servers  []string // for each finding
+	inUse    bool
+}
+
+// Check compares a zone with all its authoritative servers, by meaning and not by text.
+func (c Client) Check(ctx context.Context, cluster *Cluster, z *Zone) Result {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	s, out := c.newSession(ctx), Result{Domain: z.Domain}
+	var seen [][]string // for each finding, a server for each view that has it
+	views := 1
+	for i := 0; i < views; i++ {
+		v := &view{session: s, cluster: cluster, zone: z, index: i}
+		v.checkZone()
+		out.InUse = out.InUse || v.inUse
+		for j, f := range v.findings {
+			k := slices.IndexFunc(out.Findings, func(o Finding) bool { return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem })
+			if k < 0 {
+				k, out.Findings, seen = len(seen), append(out.Findings, f), append(seen, nil)
+			}
+			seen[k] = append(seen[k], v.servers[j])
+		}
+		for _, replies := range s.replies {
+			views = max(views, len(replies))
+		}
+	}
+	for k, servers := range seen {
+		if f := &out.Findings[k]; len(servers) < views {
+			slices.Sort(servers)
+			f.Problem, f.Transient = fmt.Sprintf("the name servers disagree; at %s: %s", strings.Join(slices.Compact(servers), ", "), f.Problem), true
+		}
+	}
+	// If no server answers, a firewall may keep this node from all but its resolver.
+	if a := s.findAuthority(z.Domain); len(a.servers) == 0 && len(a.lame) > 0 {
+		out.Notes = append(out.Notes, fmt.Sprintf("%s: the answers come from the resolver's cache and may be old, because %s", z.Domain, strings.Join(a.lame, " and ")))
+	} else if parentOf(a.apex) != "" {
+		for _, problem := range a.lame {
+			out.Findings = append(out.Findings, Finding{Name: a.apex, Type: "NS", Problem: problem + "; repair it, or remove its NS record here and at the registrar", Transient: true})
+		}
+	}
+	for _, gap := range z.Gaps {
+		out.Findings = append(out.Findings, Finding{Name: z.Domain, Type: "TXT", Problem: gap, SPF: !cluster.Relayed})
+	}
+	return out
+}
+
+func (v *view) report(f Finding) {
+	if v.err == nil && !slices.ContainsFunc(v.findings, func(o Finding) bool { return o.Name == f.Name && o.Type == f.Type && o.Problem == f.Problem }) {
+		v.findings, v.servers = append(v.findings, f), append(v.servers, v.server)
+	}
+}
+
+// run reports a failed lookup in place of what check would conclude from it.
+func (v *view) run(name, kind string, need Need, check func()) {
+	check()
+	if err := v.err; err != nil {
+		v.err = nil
+		v.report(Finding{Name: name, Type: kind, Problem: "the lookup failed: " + describeFailure(err), Transient: true, Optional: need != Required})
+	}
+}
+
+// describeFailure omits the ports of a network error, which differ for each question.
+func describeFailure(err error) string {
+	text := err.Error()
+	return strings.TrimSpace(text[strings.LastIndex(text, ": ")+1:])
+}
+
+// get returns the records of a type at a name itself.
+func (v *view) get(name string, kind uint16) (records []wire.RR) {
+	if _, ok := wire.IsDomainName(name); !ok || len(name) > 253 {
+		return nil
+	}
+	replies := v.askServers(question{name, kind})
+	r := replies[v.index%len(replies)]
+	if v.server = r.server; r.err != nil {
+		v.err = r.err
+		return nil
+	}
+	for _, rr := range r.Answer {
+		if (isRecord(rr, name, kind) || isRecord(rr, name, wire.TypeCNAME)) && len(records) < maxAnswers {
+			records = append(records, rr)
+		}
+	}
+	return records
+}
+
+// resolve is get, but follows aliases. It also returns the first alias.
+func (v *view) resolve(name string, kind uint16) (records []wire.RR, alias wire.RR) {
+	for range maxAliases {
+		records = v.get(name, kind)
+		i := slices.IndexFunc(records, func(rr wire.RR) bool { return rr.Header().Rrtype == wire.TypeCNAME })
+		if i < 0 {
+			return records, alias
+		}
+		name, alias = plainName(formatValue(records[i])), cmp.Or(alias, records[i])
+	}
+	return nil, alias
+}
+
+func listValues(records []wire.RR) (values []string) {
+	for _, rr := range records {
+		values = append(values, formatValue(rr))
+	}
+	slices.Sort(values)
+	return values
+}
+
+func listLines(records ...wire.RR) (lines []string) {
+	for _, rr := range records {
+		lines = append(lines, formatLine(rr))
+	}
+	return lines
+}
+
+func (v *view) checkZone() {
+	sets := map[question][]Record{}
+	var order []question
+	all := slices.Concat(v.zone.Records, v.zone.Elsewhere)
+	for _, r := range all {
+		kinds := []uint16{wire.StringToType[r.Type]}
+		if r.Type == "A" || r.Type == "AAAA" { // the other family may have stale records
+			kinds = []uint16{wire.TypeA, wire.TypeAAAA}
+		}
+		for _, kind := range kinds {
+			q := question{r.Name, kind}
+			if !slices.Contains(order, q) {
+				order = append(order, q)
+			}
+			if wire.TypeToString[kind] == r.Type {
+				sets[q] = append(sets[q], r)
+			}
+		}
+	}
+	for _, q := range order {
+		want, need := sets[q], Required
+		if len(want) > 0 {
+			need = want[0].Need
+		}
+		v.run(q.name, wire.TypeToString[q.kind], need, func() {
+			switch q.kind {
+			case wire.TypeA, wire.TypeAAAA:
+				v.checkAddresses(q, want)
+			case wire.TypeMX, wire.TypeSRV:
+				v.checkTargets(q, want)
+			case wire.TypeCNAME:
+				v.checkAlias(want[0])
+			case wire.TypeTXT:
+				v.checkText(want[0])
+			case wire.TypeTLSA:
+				v.checkTLSA(q.name, want)
+			case wire.TypeCAA:
+				if v.checkCAA(q.name, Required) && len(v.get(q.name, q.kind)) == 0 {
+					v.reportMissing(want[0])
+				}
+			}
+		})
+	}
+	for _, name := range v.zone.Vacant {
+		v.run(name, "TXT", Optional, func() {
+			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
+				v.report(Finding{Name: name, Type: "TXT", Problem: "this DKIM key is no longer in use", Remove: listLines(keys...), Optional: true})
+			}
+		})
+	}
+	if c := v.cluster; v.zone.Domain == c.Provider {
+		if name := "_25._tcp." + c.MailHost; len(c.Keys) == 0 {
+			v.run(name, "TLSA", Optional, func() { v.checkTLSA(name, nil) })
+		}
+		v.run(c.MailHost, "CAA", Optional, func() { v.checkCAA(c.MailHost, Required) })
+		v.checkFormer(all)
+		v.checkReverse()
+	}
+}
+
+// reportMissing reports a record that is absent, or published under a doubled name.
+func (v *view) reportMissing(want Record) {
+	if want.Need == Tolerated {
+		return
+	}
+	f := Finding{Name: want.Name, Type: want.Type, Problem: "the record is missing", Add: []string{want.String()}, Optional: want.Need == Optional}
+	server, err := v.server, v.err
+	doubled := want.Name + "." + v.zone.Domain
+	if found := v.get(doubled, wire.StringToType[want.Type]); len(found) > 0 && !v.isWildcard(doubled, found) {
+		f.Problem, f.Remove = "the record is missing, because its name was entered without the final dot", listLines(found...)
+	}
+	v.server, v.err = server, err
+	f.SPF = want.Name == v.zone.Domain && want.Type == "TXT"
+	v.report(f)
+}
+
+// isWildcard reports whether records come from a wildcard, and so were not meant for name.
+func (v *view) isWildcard(name string, records []wire.RR) bool {
+	return name != v.zone.Domain && slices.Equal(listValues(records), listValues(v.get("no-such-name."+parentOf(name), records[0].Header().Rrtype)))
+}
+
+func (v *view) checkAddresses(q question, want []Record) {
+	c, kind := v.cluster, wire.TypeToString[q.kind]
+	found, alias := v.resolve(q.name, q.kind)
+	if alias != nil && !v.isWildcard(q.name, []wire.RR{alias}) {
+		f := Finding{Name: q.name, Type: "CNAME", Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)", Remove: listLines(alias)}
+		for _, r := range slices.Concat(v.zone.Records, v.zone.Elsewhere) {
+			if r.Name == q.name && r.Type[0] == 'A' {
+				f.Add = append(f.Add, r.String())
+			}
+		}
+		v.report(f)
+		return
+	} else if alias != nil {
+		found = nil
+	}
+	findOwner := func(hosts []Host, value string) (Host, bool) {
+		i := slices.IndexFunc(hosts, func(h Host) bool {
+			return slices.ContainsFunc(h.Addrs, func(a netip.Addr) bool { return a.String() == value })
+		})
+		if i < 0 {
+			return Host{}, false
+		}
+		return hosts[i], true
+	}
+	for _, rr := range found {
+		value := formatValue(rr)
+		f := Finding{Name: q.name, Type: kind, Problem: value + " is not an address of this name's node", Remove: listLines(rr)}
+		if slices.ContainsFunc(want, func(r Record) bool { return r.Value == value }) {
+			h, _ := findOwner(c.Hosts, value)
+			if !h.Down || q.name != c.MailHost {
+				continue
+			}
+			f.Problem, f.Optional = h.Node+" does not answer, so clients wait for "+value+"; put the record back when the node returns", true
+		} else if h, ok := findOwner(c.Former, value); ok {
+			f.Problem = value + " is a former address of " + h.Node
+		} else if q.name == c.MailHost {
+			f.Problem = value + " is not the address of a node"
+		}
+		v.report(f)
+	}
+	for _, r := range want {
+		if h, _ := findOwner(c.Hosts, r.Value); !slices.Contains(listValues(found), r.Value) && !(h.Down && q.name == c.MailHost) {
+			v.report(Finding{Name: q.name, Type: kind, Problem: "the address " + r.Value + " is missing", Add: []string{r.String()}})
+		}
+	}
+}
+
+// splitTarget returns the host of an MX or SRV value, and the port of the latter.
+func splitTarget(value string) (host, port string) {
+	fields := strings.Fields(value)
+	if len(fields) == 4 {
+		port = fields[2]
+	}
+	if len(fields) > 0 {
+		host = plainName(fields[len(fields)-1])
+	}
+	return host, port
+}
+
+// checkTargets checks MX or SRV records. Their priorities are the operator's choice.
+func (v *view) checkTargets(q question, want []Record) {
+	found, _ := v.resolve(q.name, q.kind)
+	missing, wrong := slices.Clone(want), []Finding(nil)
+	for _, rr := range found {
+		host, port := splitTarget(formatValue(rr))
+		matches := func(r Record) bool { h, p := splitTarget(r.Value); return h == host && p == port }
+		if slices.ContainsFunc(want, matches) {
+			missing, v.inUse = slices.DeleteFunc(missing, matches), true
+			if v.cluster.Provider == "" {
+				v.checkExchanger(host)
+			}
+			continue
+		}
+		wanted, wantedPort := splitTarget(want[0].Value)
+		f := Finding{Name: q.name, Type: want[0].Type, Problem: "the target " + host + ". is wrong", Remove: listLines(rr)}
+		switch {
+		case host == wanted:
+			f.Problem = "the port is " + port + ", not " + wantedPort
+		case strings.HasPrefix(host, wanted+"."):
+			f.Problem = "the target was entered without the final dot"
+		case slices.Contains(listValues(v.get(host, wire.TypeCNAME)), wanted+"."):
+			f.Problem = "the target " + host + ". is a CNAME (RFC 2181 section 10.3)"
+		}
+		v.err = nil // a foreign target need not resolve
+		wrong = append(wrong, f)
+	}
+	for i, r := range missing {
+		switch {
+		case i < len(wrong):
+			wrong[i].Add = []string{r.String()}
+		case len(found) == 0 && len(want) == 1:
+			v.reportMissing(r)
+		default:
+			v.report(Finding{Name: q.name, Type: r.Type, Problem: r.Value + " is missing", Add: []string{r.String()}})
+		}
+	}
+	for _, f := range wrong {
+		v.report(f)
+	}
+}
+
+// checkExchanger checks a node's name in a cluster whose zones do not list addresses.
+func (v *view) checkExchanger(host string) {
+	for _, h := range v.cluster.Hosts {
+		if h.Name != host {
+			continue
+		}
+		if alias := v.get(host, wire.TypeCNAME); len(alias) > 0 {
+			v.report(Finding{Name: host, Type: "CNAME", Problem: "the name of a mail server must not be a CNAME (RFC 2181 section 10.3)", Remove: listLines(alias...)})
+			continue
+		}
+		for _, a := range h.Addrs {
+			if r := (Record{Name: host, Type: addressType(a), Value: a.String(), TTL: nodeTTL}); !slices.Contains(listValues(v.get(host, wire.StringToType[r.Type])), r.Value) {
+				v.report(Finding{Name: host, Type: r.Type, Problem: "the address " + r.Value + " is missing", Add: []string{r.String()}})
+			}
+		}
+	}
+}
+
+// checkAlias accepts any records that give the same answer as the CNAME would.
+func (v *view) checkAlias(want Record) {
+	target, kind := plainName(want.Value), wire.TypeA
+	if strings.Contains(want.Name, "_") {
+		kind = wire.TypeTXT
+	}
+	found := v.get(want.Name, wire.TypeCNAME)
+	if !slices.Equal(listValues(found), []string{want.Value}) {
+		if len(found) == 0 {
+			found = v.get(want.Name, kind)
+		}
+		if len(found) == 0 || v.isWildcard(want.Name, found) {
+			v.reportMissing(want)
+			return
+		}
+		server := v.server
+		got, _ := v.resolve(want.Name, kind)
+		if right, _ := v.resolve(target, kind); len(got) == 0 || !slices.Equal(listValues(got), listValues(right)) {
+			f := Finding{Name: want.Name, Type: "CNAME", Problem: "the name does not lead to " + want.Value, Remove: listLines(found...), Add: []string{want.String()}}
+			if strings.HasPrefix(formatValue(found[0]), want.Value) {
+				f.Problem = "the target was entered without the final dot"
+			}
+			v.server, v.err = server, nil // a wrong target need not resolve
+			v.report(f)
+			return
+		}
+	}
+	if kind == wire.TypeA {
+		v.checkCAA(want.Name, want.Need)
+	}
+}
+
+func (v *view) checkTLSA(name string, want []Record) {
+	found, _ := v.resolve(name, wire.TypeTLSA)
+	var missing []string
+	for _, r := range want {
+		if len(found) == 0 {
+			v.report(Finding{Name: name, Type: "TLSA", Problem: "the record for the key " + r.Value[6:14] + " is missing", Add: []string{r.String()}, Optional: true})
+		} else if !slices.Contains(listValues(found), r.Value) {
+			missing = append(missing, r.String())
+		}
+	}
+	for _, rr := range found {
+		t, ok := rr.(*wire.TLSA)
+		f := Finding{Name: name, Type: "TLSA", Remove: listLines(rr), Add: missing}
+		switch size := map[uint8]int{1: 32, 2: 64}; {
+		case !ok:
+			continue
+		case size[t.MatchingType] != 0 && len(t.Certificate) != 2*size[t.MatchingType]:
+			f.Problem = fmt.Sprintf("a digest has %d bytes, not %d", len(t.Certificate)/2, size[t.MatchingType])
+		case len(want) > 0 && !slices.ContainsFunc(want, func(r Record) bool { return r.Value == formatValue(rr) }):
+			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), len(missing) == 0
+		default:
+			continue
+		}
+		v.report(f)
+		missing = nil
+	}
+	if len(missing) > 0 {
+		v.report(Finding{Name: name, Type: "TLSA", Problem: "a key of the nodes is missing, so senders with DANE may refuse them", Add: missing})
+	}
+}
+
+// checkCAA reports whether our authority may issue for a name (RFC 8659 section 3).
+func (v *view) checkCAA(name string, need Need) bool {
+	issuers := v.cluster.Issuers
+	for at := name; len(issuers) > 0 && parentOf(at) != ""; at = parentOf(at) {
+		found, _ := v.resolve(at, wire.TypeCAA)
+		if len(found) == 0 {
+			continue
+		}
+		var others, critical []wire.RR
+		allowed := false
+		for _, rr := range found {
+			caa, ok := rr.(*wire.CAA)
+			if !ok {
+				continue
+			}
+			issuer, _, _ := strings.Cut(strings.ToLower(caa.Value), ";")
+			if tag := strings.ToLower(caa.Tag); tag == "issue" {
+				allowed, others = allowed || slices.Contains(issuers, strings.TrimSpace(issuer)), append(others, rr)
+			} else if caa.Flag&128 != 0 && !slices.Contains([]string{"issuewild", "iodef", "issuemail", "issuevmc"}, tag) {
+				critical = append(critical, rr)
+			}
+		}
+		if len(critical) == 0 && (allowed || len(others) == 0) {
+			break
+		}
+		owner := plainName(found[0].Header().Name)
+		f := Finding{Name: name, Type: "CAA", Problem: fmt.Sprintf("the CAA records of %s forbid our certificate authority, %s", owner, issuers[0]), Remove: listLines(critical...)}
+		// A record at our own name overrides those of a parent, and also serves our aliases.
+		if isAlias := len(v.get(name, wire.TypeCNAME)) > 0; isAlias {
+			if f.Optional = need != Required; owner == at {
+				owner = v.cluster.MailHost
+			}
+		} else {
+			owner = name
+		}
+		if !allowed {
+			f.Add = []string{Record{Name: owner, Type: "CAA", Value: formatCAA(issuers[0]), TTL: defaultTTL}.String()}
+		}
+		v.report(f)
+		return false
+	}
+	return true
+}
+
+// checkFormer names the records that remain under the names of evicted nodes.
+func (v *view) checkFormer(wanted []Record) {
+	former := map[string][]string{}
+	for _, h := range v.cluster.Former {
+		for _, a := range h.Addrs {
+			former[h.Name] = append(former[h.Name], a.String())
+		}
+		for _, s := range h.Senders {
+			former[s.Name] = append(former[s.Name], s.Address.String(), formatTerm(s.Address))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(former)) {
+		if name == "" || slices.ContainsFunc(wanted, func(r Record) bool { return r.Name == name }) {
+			continue
+		}
+		v.run(name, "A", Optional, func() {
+			left := slices.DeleteFunc(slices.Concat(v.get(name, wire.TypeA), v.get(name, wire.TypeAAAA), v.get(name, wire.TypeTXT)), func(rr wire.RR) bool {
+				return !slices.ContainsFunc(strings.Fields(formatValue(rr)), func(s string) bool { return slices.Contains(former[name], s) })
+			})
+			if len(left) > 0 {
+				left = append(left, v.get(name, wire.TypeCAA)...)
+				v.report(Finding{Name: name, Type: "A", Problem: "no node has this name any more", Remove: listLines(left...), Optional: true})
+			}
+		})
+	}
+}
+
+// checkReverse checks that each sending address has the PTR record of its EHLO name.
+func (v *view) checkReverse() {
+	for _, h := range v.cluster.Hosts {
+		for _, s := range h.Senders {
+			reverse, err := wire.ReverseAddr(s.Address.String())
+			if err != nil || s.Name == "" || v.cluster.Relayed || s.Address.IsLoopback() {
+				continue
+			}
+			want := Record{Name: plainName(reverse), Type: "PTR", Value: s.Name + ".", TTL: defaultTTL}
+			v.run(want.Name, "PTR", Required, func() {
+				found, _ := v.resolve(want.Name, wire.TypePTR)
+				if slices.Contains(listValues(found), want.Value) || len(found) == 0 && s.Address.IsPrivate() {
+					return
+				}
+				problem := fmt.Sprintf("the reverse name of %s is not %s; set it where you rent the address", s.Address, s.Name)
+				v.report(Finding{Name: want.Name, Type: "PTR", Problem: problem, Remove: listLines(found...), Add: []string{want.String()}})
+			})
+		}
+	}
+}

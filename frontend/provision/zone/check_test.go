@@ -1,0 +1,227 @@
+package zone
+
+import (
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/dns/dnstest"
+)
+
+const provider, customer = "example.net", "example.org"
+
+func newHost(n int) Host {
+	name, a := fmt.Sprintf("node%d.example.net", n), netip.AddrFrom4([4]byte{192, 0, 2, byte(n)})
+	return Host{Node: fmt.Sprint("node", n), Name: name, Addrs: []netip.Addr{a}, Senders: []Origin{{name, a}}}
+}
+
+func newCluster() *Cluster {
+	return &Cluster{
+		Provider: provider, MailHost: "mail.example.net", PolicyID: "abc", Keys: []string{strings.Repeat("ab", 32)}, Issuers: []string{"ca.example"},
+		Hosts: []Host{newHost(1), newHost(2)}, Former: []Host{newHost(3)},
+	}
+}
+
+func buildZone(c *Cluster, domain string) *Zone {
+	if domain == customer {
+		return c.Build(domain, []Record{NewKeyRecord("k._domainkey."+customer, "CNAME", "k._domainkey."+provider, "", Required)})
+	}
+	return c.Build(domain, []Record{NewKeyRecord("k._domainkey."+provider, "TXT", "v=DKIM1; k=rsa; p="+strings.Repeat("AbCd", 98), "", Required)})
+}
+
+func formatZones(c *Cluster) (text string) {
+	for _, r := range slices.Concat(buildZone(c, provider).Records, buildZone(c, customer).Records) {
+		text += r.String() + "\n"
+	}
+	return text + "1.2.0.192.in-addr.arpa. 3600 IN PTR node1.example.net.\n2.2.0.192.in-addr.arpa. 3600 IN PTR node2.example.net.\n"
+}
+
+func newClient(t testing.TB, s *dnstest.Server) Client {
+	resolver, err := dns.New(s.Addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return Client{resolver, func(a netip.Addr) bool { return !a.IsLoopback() }}
+}
+
+func checkBoth(t *testing.T, client Client, c *Cluster) []Finding {
+	return append(client.Check(t.Context(), c, buildZone(c, provider)).Findings, client.Check(t.Context(), c, buildZone(c, customer)).Findings...)
+}
+
+// Each fault must be named, and the printed lines must repair it.
+func TestFaults(t *testing.T) {
+	s, c := dnstest.Start(t, ""), newCluster()
+	client, good := newClient(t, s), formatZones(c)
+	const other = "\nother.example. TXT \"v=spf1 a mx a:a.example a:b.example a:c.example -all\"\n"
+	for _, x := range []struct{ old, new, want string }{
+		{`mail.* A 192.0.2.2`, "", "192.0.2.2 is missing"},
+		{`\z`, "mail.example.net. 60 IN A 192.0.2.9", "not the address of a node"},
+		{`\z`, "mail.example.net. 60 IN AAAA 2001:db8::9", "not the address of a node"},
+		{`\z`, "mail.example.net. 60 IN A 192.0.2.3", "former address of node3"},
+		{`\z`, "node3.example.net. 60 IN A 192.0.2.3", "no node has this name"},
+		{`(node1.* A) 192.0.2.1`, "$1 192.0.2.7", "192.0.2.1 is missing"},
+		{`mail.* A 192.0.2.1\n.*`, "mail.example.net. 60 IN CNAME node1.example.net.", "must not be a CNAME"},
+		{`example.org.* MX .*`, "", "MX: the record is missing"},
+		{`\z`, "example.org. 60 IN MX 20 old.example.com.", "old.example.com. is wrong"},
+		{`(example.org.* MX 10) .*`, "$1 .", "target . is wrong"},
+		{`(example.org.* MX 10) .*`, "$1 autoconfig.example.org.", "is a CNAME"},
+		{`(example.org.* MX .*)`, "${1}example.org.", "without the final dot"},
+		{`(_imaps._tcp.example.org.* 993) .*`, "$1 autoconfig.example.org.", "is a CNAME"},
+		{`0 1 993`, "0 1 143", "port is 143"},
+		{`_submission._tcp.example.net.*`, "", "SRV: the record is missing"},
+		{`example.org.*spf1.*`, "", "TXT: the record is missing"},
+		{`\z`, `example.org. 60 IN TXT "v=spf1 ip4:198.51.100.1 -all"`, "2 SPF records"},
+		{` ip4:192.0.2.2 ~all`, " ~all", "does not allow our address 192.0.2.2"},
+		{` ip4:192.0.2.2 ~all`, " ip4:192.0.2.2 ip4:192.0.2.3 ~all", "no longer the address"},
+		{`include:_spf.example.net`, "ip4:198.51.100.1", "does not allow"},
+		{`include:_spf.example.net ~all`, "-all include:_spf.example.net", "does not allow"},
+		{`net ~all`, "net +all", "everybody"},
+		{`net ~all"`, `net include:other.example include:other.example. ~all"`, "more than 10"},
+		{`net ~all`, "net include:gone.example ~all", "has 0 SPF records"},
+		{`net ~all`, "net ipv4:192.0.2.8 ~all", "invalid term"},
+		{`spf1 include`, `spf1" "include`, "must begin with v=spf1"},
+		{`p=AbCd`, "p=XbCd", "not our DKIM key"},
+		{`(p=AbCd[^"]*") ".*`, "$1", "truncated"},
+		{`k=rsa`, "k=dsa", "needs k=rsa"},
+		{`\z`, `k._domainkey.example.net. 60 IN TXT "v=DKIM1; p=AAAA"`, "2 DKIM records"},
+		{`CNAME k._domainkey.example.net.`, "CNAME k._domainkey.example.com.", "does not lead to"},
+		{`CNAME k._domainkey.example.net.`, "CNAME k._domainkey.example.net.example.org.", "without the final dot"},
+		{`_dmarc.example.org.`, "_dmarc.example.org.example.org.", "without the final dot"},
+		{`\z`, `_dmarc.example.org. 60 IN TXT "v=DMARC1; p=reject"`, "2 DMARC records"},
+		{`p=none`, "p=nothing", "policy must be"},
+		{`v=DMARC1; p=none`, "p=none; v=DMARC1", "must begin"},
+		{`p=none; rua=mailto:`, "p=none; rua=", "mailto:ADDRESS"},
+		{`p=none;`, "p=none; reject;", "malformed"},
+		{`TLSRPTv1; rua`, "TLSRPTv1; ruf", "rua=mailto"},
+		{`id=abc`, "id=old", "current MTA-STS policy"},
+		{`(mta-sts.example.org.* CNAME) mail.*`, "$1 www.example.com.", "does not lead to"},
+		{`3 1 1 ab`, "3 1 1 ", "31 bytes"},
+		{`3 1 1 ab`, "3 1 1 cd", "not the digest of a key"},
+		{`(mail.* issue) .*`, `$1 "other.example"`, "forbid our certificate authority"},
+		{`mail.* issue .*`, `example.net. 60 IN CAA 0 issue ";"`, "CAA records of example.net forbid"},
+		{`1.2.0.192.*`, "", "reverse name of 192.0.2.1"},
+		{`PTR node2.example.net.`, "PTR static.hoster.example.", "reverse name of 192.0.2.2"},
+		// These mean the same.
+		{`p=none; rua=[^"]*`, "P = reject ;adkim=s; pct=100; rua=mailto:a@example.com,mailto:b@example.com;", ""},
+		{`v=spf1 include:_spf.example.net ~all"`, `V=SPF1  include:other.example Include:_SPF.example.net -all"`, ""},
+		{`include:_spf.example.net`, "mx", ""},
+		{`ip4:192.0.2.1 ip4:192.0.2.2`, "ip4:192.0.2.0/24", ""},
+		{`v=DKIM1; k=rsa; p=Ab`, `h=sha256;p=" "A b`, ""},
+		{`MX 10 mail`, "MX 5 MAIL", ""},
+		{`(autoconfig.example.org.* CNAME) .*`, "$1 autoconfig.example.net.", ""},
+		{`\z`, "example.net. TXT \"site-verification=1\"\nexample.net. CAA 0 issue \"other.example\"", ""},
+	} {
+		text := regexp.MustCompile("(?m)"+x.old).ReplaceAllString(good, x.new) + other
+		if text == good+other {
+			t.Fatalf("%q matches nothing", x.old)
+		}
+		s.Set(text)
+		findings := checkBoth(t, client, c)
+		if x.want == "" && len(findings) > 0 || x.want != "" && !slices.ContainsFunc(findings, func(f Finding) bool { return strings.Contains(f.Type+": "+f.Problem, x.want) }) {
+			t.Errorf("%q: want %q, got %+v", x.new, x.want, findings)
+		}
+		for _, f := range findings {
+			for _, line := range f.Remove {
+				text = strings.Replace("\n"+text, "\n"+line+"\n", "\n", 1)
+			}
+			for _, line := range f.Add {
+				if !strings.Contains("\n"+text, "\n"+line+"\n") {
+					text += line + "\n"
+				}
+			}
+		}
+		s.Set(text)
+		if rest := checkBoth(t, client, c); len(rest) > 0 {
+			t.Errorf("%q: the repair %+v leaves %+v", x.new, findings, rest)
+		}
+	}
+}
+
+func TestDeadNode(t *testing.T) {
+	c := newCluster()
+	good, line := formatZones(c), "mail.example.net. 60 IN A 192.0.2.2"
+	s := dnstest.Start(t, good)
+	client := newClient(t, s)
+	c.Hosts[1].Down = true
+	if f := checkBoth(t, client, c); len(f) != 1 || !f[0].Optional || !slices.Equal(f[0].Remove, []string{line}) {
+		t.Errorf("while it is down: %+v", f)
+	}
+	s.Set(strings.Replace(good, line, "", 1))
+	if f := checkBoth(t, client, c); len(f) != 0 {
+		t.Errorf("after the change: %+v", f)
+	}
+	c.Hosts[1].Down = false
+	if f := checkBoth(t, client, c); len(f) != 1 || f[0].Optional || !slices.Equal(f[0].Add, []string{line}) {
+		t.Errorf("after its return: %+v", f)
+	}
+}
+
+func TestOmittedOptionalRecords(t *testing.T) {
+	c := newCluster()
+	text := regexp.MustCompile(`(?m)^(_mta-sts|mta-sts|autoconfig|.*_tcp|_smtp._tls).example.org.*`).ReplaceAllString(formatZones(c), "")
+	findings := checkBoth(t, newClient(t, dnstest.Start(t, text)), c)
+	if len(findings) != 7 || slices.ContainsFunc(findings, func(f Finding) bool { return !f.Optional }) {
+		t.Errorf("%+v", findings)
+	}
+}
+
+func TestNameServers(t *testing.T) {
+	c := newCluster()
+	const head = "example.org. SOA ns1.example.org. a.example.org. 7 1 2 3 4\nexample.org. NS ns1.example.org.\nexample.org. NS ns2.example.com.\n" +
+		"ns1.example.org. A 127.0.0.2\nns2.example.com. A 127.0.0.3\n"
+	resolver := dnstest.Start(t, head) // its cache has none of the records
+	port, good := netip.MustParseAddrPort(resolver.Addr).Port(), head+formatZones(c)
+	first, second := dnstest.StartAt(t, fmt.Sprint("127.0.0.2:", port), good), dnstest.StartAt(t, fmt.Sprint("127.0.0.3:", port), good)
+	client, z := newClient(t, resolver), buildZone(c, customer)
+	for _, x := range []struct{ zone, want string }{
+		{good, ""},
+		{strings.Replace(good, "example.org. 3600 IN MX 10 mail.example.net.", "", 1), "disagree; at ns2.example.com: the record is missing"},
+		{"", "ns2.example.com is lame"},
+	} {
+		second.Set(x.zone)
+		f := client.Check(t.Context(), c, z).Findings
+		if x.want == "" && len(f) > 0 || x.want != "" && (len(f) != 1 || !f[0].Transient || !strings.Contains(f[0].Problem, x.want)) {
+			t.Errorf("want %q, got %+v", x.want, f)
+		}
+	}
+	client.AddHead(t.Context(), z)
+	want := "[example.org. 3600 IN SOA ns1.example.org. a.example.org. 8 1 2 3 4 example.org. 3600 IN NS ns1.example.org. " +
+		"example.org. 3600 IN NS ns2.example.com. ns1.example.org. 3600 IN A 127.0.0.2]"
+	if got := fmt.Sprint(z.Head); got != want {
+		t.Errorf("head: %s", got)
+	}
+	sub := c.Build("sub."+customer, nil)
+	if client.AddHead(t.Context(), sub); len(sub.Notes) != 1 || !strings.Contains(sub.Notes[0], "part of the zone example.org") {
+		t.Errorf("notes of a subdomain: %q", sub.Notes)
+	}
+	before := first.Queries()
+	client.Forbidden = func(netip.Addr) bool { return true }
+	if r := client.Check(t.Context(), c, z); first.Queries() != before || len(r.Notes) != 1 {
+		t.Errorf("a private address was asked; notes %q", r.Notes)
+	}
+	resolver.Fail(".", true)
+	if f := client.Check(t.Context(), c, z).Findings; len(f) == 0 || slices.ContainsFunc(f, func(f Finding) bool { return !f.Transient }) {
+		t.Errorf("a failure of DNS: %+v", f)
+	}
+}
+
+func FuzzTexts(f *testing.F) {
+	for _, seed := range []string{"v=spf1 a/24//64 -ip6:::1 mx:a.example redirect=b.example ~all", "v=DMARC1; p=none; rua=mailto:a@b", "v=DKIM1; p=AA"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		c := newCluster()
+		v := &view{session: Client{Resolver: &dns.Resolver{}}.newSession(t.Context()), cluster: c, zone: buildZone(c, provider)}
+		for _, r := range v.zone.Records {
+			if !strings.HasPrefix(r.Value, "v=spf1") {
+				judgeTags(r.Value, text)
+			} else if _, repaired, _ := v.judgeSPF(r, []string{text}); !strings.HasPrefix(repaired, "v=spf1 ") {
+				t.Errorf("repaired: %q", repaired)
+			}
+		}
+	})
+}

@@ -1,0 +1,360 @@
+package zone
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	wire "github.com/miekg/dns"
+
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// selectTexts returns the TXT records that are meant to have a version, such as "v=spf1".
+func selectTexts(records []wire.RR, version string) []wire.RR {
+	return slices.DeleteFunc(slices.Clone(records), func(rr wire.RR) bool {
+		text := strings.ToLower(strings.Join(strings.Fields(formatValue(rr)), ""))
+		return rr.Header().Rrtype != wire.TypeTXT || !strings.Contains(text, strings.ToLower(version))
+	})
+}
+
+// checkText checks an SPF, DKIM, DMARC, MTA-STS or TLS-RPT record.
+func (v *view) checkText(want Record) {
+	version := want.Value[:strings.IndexAny(want.Value, "; ")]
+	found, _ := v.resolve(want.Name, wire.TypeTXT)
+	// Only SPF shares its name with other records.
+	if meant := selectTexts(found, version); version == "v=spf1" || len(meant) > 0 && version != "v=DKIM1" {
+		found = meant
+	} else if len(found) > 0 && v.isWildcard(want.Name, found) {
+		found = nil
+	}
+	if len(found) == 0 {
+		// A subdomain inherits its organisation's policy (RFC 7489 section 6.6.3).
+		if org := lookup.FindOrganization(v.zone.Domain); version == "v=DMARC1" && org != v.zone.Domain {
+			if inherited, _ := v.resolve("_dmarc."+org, wire.TypeTXT); len(selectTexts(inherited, version)) == 1 {
+				return
+			}
+		}
+		v.reportMissing(want)
+		return
+	}
+	f := Finding{Name: want.Name, Type: "TXT", Remove: listLines(found...), Optional: want.Need == Tolerated}
+	text, server := formatValue(found[0]), v.server
+	switch {
+	case version == "v=spf1":
+		f.SPF = want.Name == v.zone.Domain
+		f.Problem, want.Value, f.Optional = v.judgeSPF(want, listValues(found))
+	case len(found) > 1:
+		f.Problem = fmt.Sprintf("there are %d %s records, and there must be one", len(found), strings.TrimRight(version[2:], "v1"))
+		if i := slices.IndexFunc(found, func(rr wire.RR) bool { return judgeTags(want.Value, formatValue(rr)) == "" }); i >= 0 {
+			f.Remove = slices.Delete(f.Remove, i, i+1)
+			v.report(f)
+			return
+		}
+	default:
+		f.Problem = judgeTags(want.Value, text)
+	}
+	if f.Problem != "" {
+		f.Add, v.server = []string{want.String()}, server
+		if alias := v.get(want.Name, wire.TypeCNAME); len(alias) > 0 {
+			f.Remove = listLines(alias...)
+		}
+		v.report(f)
+	}
+}
+
+// parseTags parses a list of tags (RFC 6376 section 3.2). It drops white space in values.
+func parseTags(text string) (tags map[string]string, first string, err error) {
+	tags = map[string]string{}
+	for tag := range strings.SplitSeq(strings.ReplaceAll(text, `\009`, " "), ";") {
+		if strings.TrimSpace(tag) == "" {
+			continue
+		}
+		name, value, ok := strings.Cut(tag, "=")
+		name = strings.ToLower(strings.TrimSpace(name))
+		if _, twice := tags[name]; !ok || twice || name == "" || strings.ContainsAny(name, ` "\`) {
+			return nil, "", fmt.Errorf("the record is malformed at %.30q", strings.TrimSpace(tag))
+		}
+		if tags[name] = strings.Join(strings.Fields(value), ""); first == "" {
+			first = name
+		}
+	}
+	return tags, first, nil
+}
+
+// judgeTags returns what is wrong with a DKIM, DMARC, MTA-STS or TLS-RPT record, or "".
+func judgeTags(wanted, text string) string {
+	want, _, _ := parseTags(wanted)
+	got, first, err := parseTags(text)
+	if err != nil {
+		return err.Error()
+	}
+	version := want["v"]
+	if _, has := got["v"]; (has || version != "DKIM1") && (first != "v" || got["v"] != version) {
+		return "the record must begin with v=" + version
+	}
+	isBad := func(tag string, values ...string) bool {
+		value, has := got[tag]
+		return has && !slices.ContainsFunc(strings.Split(strings.ToLower(value), ":"), func(s string) bool { return slices.Contains(values, s) })
+	}
+	hasBadURI := func(tag string, schemes ...string) bool {
+		return got[tag] != "" && slices.ContainsFunc(strings.Split(strings.ToLower(got[tag]), ","), func(uri string) bool {
+			scheme, rest, _ := strings.Cut(uri, ":")
+			return !slices.Contains(schemes, scheme) || scheme == "mailto" && !strings.Contains(rest, "@")
+		})
+	}
+	switch version {
+	case "DKIM1":
+		switch {
+		case got["p"] == "":
+			return "the DKIM key is empty, which revokes it"
+		case got["p"] != want["p"] && strings.HasPrefix(want["p"], got["p"]):
+			return "the DKIM key is truncated"
+		case got["p"] != want["p"]:
+			return "this is not our DKIM key"
+		case isBad("k", want["k"]) || got["k"] == "" && want["k"] != "rsa":
+			return "the DKIM key needs k=" + want["k"]
+		case isBad("h", "sha256") || isBad("s", "*", "email"):
+			return "the tag h or s excludes our signatures"
+		}
+	case "DMARC1":
+		policies := []string{"none", "quarantine", "reject"}
+		percent, err := strconv.ParseUint(got["pct"], 10, 8)
+		switch {
+		case got["p"] == "" || isBad("p", policies...) || isBad("sp", policies...):
+			return "the DMARC policy must be none, quarantine or reject"
+		case isBad("adkim", "r", "s") || isBad("aspf", "r", "s") || got["pct"] != "" && (err != nil || percent > 100):
+			return "adkim, aspf or pct has an invalid value"
+		case hasBadURI("rua", "mailto") || hasBadURI("ruf", "mailto"):
+			return "an address for reports must have the form mailto:ADDRESS"
+		}
+	case "STSv1":
+		if got["id"] != want["id"] {
+			return "the id is not that of the current MTA-STS policy, so senders keep an old one"
+		}
+	case "TLSRPTv1":
+		if got["rua"] == "" || hasBadURI("rua", "mailto", "https") {
+			return "an address for reports must have the form rua=mailto:ADDRESS"
+		}
+	}
+	return ""
+}
+
+// judgeSPF returns what is wrong with a name's SPF records, and a record that repairs it
+// and keeps the operator's other senders.
+func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, optional bool) {
+	c, wanted := v.cluster, strings.Fields(want.Value)
+	var kept []string
+	last := wanted[len(wanted)-1]
+	for _, text := range texts {
+		for _, term := range strings.Fields(strings.ToLower(text)) {
+			switch t, err := parseTerm(term); {
+			case term == "v=spf1" || err != nil || slices.Contains(kept, term):
+			case t.name == "all":
+				if t.qualifier != '+' {
+					last = term
+				}
+			case t.name == "redirect":
+				kept = append(kept, "include:"+t.domain)
+			case t.network.IsSingleIP() && slices.Contains(listSenders(c.Former), t.network.Addr()) && !slices.Contains(listSenders(c.Hosts), t.network.Addr()):
+				// In a domain's own record, the address may now be that of another sender.
+				problem, optional = t.network.Addr().String()+" is no longer the address of a node", want.Name == v.zone.Domain
+			case t.qualifier == '+' || !slices.Contains(wanted, term[1:]):
+				kept = append(kept, term)
+			}
+		}
+	}
+	var missing, absent []string
+	for _, term := range wanted[1 : len(wanted)-1] {
+		addrs := listSenders(c.Hosts)
+		if t, err := parseTerm(term); err == nil && t.network.IsValid() {
+			addrs = []netip.Addr{t.network.Addr()}
+		}
+		for _, a := range addrs {
+			if result, _ := (&evaluation{view: v, addr: a}).evaluate(want.Name, texts[0]); result == '+' {
+				v.inUse = v.inUse || want.Name == v.zone.Domain
+			} else if absent = append(absent, a.String()); !slices.Contains(missing, term) {
+				missing = append(missing, term)
+			}
+		}
+	}
+	kept = slices.DeleteFunc(kept, func(term string) bool { return slices.Contains(missing, term) })
+	if len(texts) > 1 {
+		missing = slices.DeleteFunc(slices.Clone(wanted[1:len(wanted)-1]), func(term string) bool { return slices.Contains(kept, term) })
+	}
+	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
+	// No mechanism but "all" matches the zero address, so every lookup is counted.
+	result, err := (&evaluation{view: v}).evaluate(want.Name, texts[0])
+	switch {
+	case len(texts) > 1:
+		return fmt.Sprintf("there are %d SPF records, and there must be one", len(texts)), repaired, false
+	case err != nil:
+		if _, again := (&evaluation{view: v}).evaluate(want.Name, repaired); again != nil {
+			repaired = want.Value
+		}
+		return err.Error(), repaired, false
+	case result == '+':
+		return "SPF lets everybody send (+all)", repaired, false
+	case len(missing) > 0:
+		return "SPF does not allow our address " + strings.Join(absent, ", "), repaired, c.Relayed
+	}
+	return problem, repaired, optional
+}
+
+// term is a mechanism or modifier of SPF (RFC 7208 section 12).
+type term struct {
+	qualifier    byte
+	name, domain string
+	network      netip.Prefix
+	bits4, bits6 int
+}
+
+func parseTerm(text string) (t term, err error) {
+	bad := fmt.Errorf("SPF has the invalid term %.40q", text)
+	t = term{qualifier: '+', bits4: 32, bits6: 128}
+	if i := strings.IndexAny(text, "=:/"); i > 0 && text[i] == '=' && text[0] >= 'a' && text[0] <= 'z' {
+		if t.domain = text[i+1:]; text[:i] == "redirect" {
+			t.name = "redirect"
+		}
+		return t, nil
+	}
+	if text != "" && strings.IndexByte("+-~?", text[0]) >= 0 {
+		t.qualifier, text = text[0], text[1:]
+	}
+	text, bits6, has6 := strings.Cut(text, "//")
+	text, bits4, has4 := strings.Cut(text, "/")
+	t.name, t.domain, _ = strings.Cut(text, ":")
+	switch t.name {
+	case "ip4", "ip6":
+		if !has4 {
+			bits4 = map[string]string{"ip4": "32", "ip6": "128"}[t.name]
+		}
+		if t.network, err = netip.ParsePrefix(t.domain + "/" + bits4); err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
+			return t, bad
+		}
+	case "a", "mx":
+		if has4 {
+			t.bits4, err = strconv.Atoi(bits4)
+		}
+		if has6 && err == nil {
+			t.bits6, err = strconv.Atoi(bits6)
+		}
+		if err != nil || t.bits4 > 32 || t.bits6 > 128 {
+			return t, bad
+		}
+	case "include", "exists":
+		if !strings.ContainsAny(t.domain, ".%") {
+			return t, bad
+		}
+	case "all", "ptr":
+	default:
+		return t, bad
+	}
+	return t, nil
+}
+
+// evaluation is check_host (RFC 7208 section 4) for one address. Unlike a receiver, it asks
+// the zone's own servers, and trusts the provider's record, which has its own check. Terms
+// with macros, exists and ptr count as lookups and match nothing.
+type evaluation struct {
+	*view
+	addr    netip.Addr
+	lookups int
+}
+
+var errLookups = errors.New("SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
+
+func (e *evaluation) fetch(name string, kind uint16) []wire.RR {
+	if _, ok := wire.IsDomainName(name); !ok || isWithin(name, e.zone.Domain) {
+		records, _ := e.resolve(name, kind)
+		return records
+	}
+	r := e.askResolver(question{name, kind})
+	if r.err != nil {
+		e.err = r.err
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(r.Answer), func(rr wire.RR) bool { return rr.Header().Rrtype != kind })
+}
+
+// evaluate returns the qualifier of the first term that matches.
+func (e *evaluation) evaluate(name, text string) (byte, error) {
+	fields := strings.Fields(strings.ToLower(text))
+	if !strings.HasPrefix(strings.ToLower(text)+" ", "v=spf1 ") {
+		return 0, errors.New("the SPF record of " + name + " must begin with v=spf1 and a space")
+	}
+	var terms, redirect []term
+	for _, field := range fields[1:] {
+		switch t, err := parseTerm(field); {
+		case err != nil:
+			return 0, err
+		case t.name == "redirect":
+			redirect = []term{t}
+		case t.name != "":
+			terms = append(terms, t)
+		}
+	}
+	for _, t := range append(terms, redirect...) {
+		if t.name == "all" || t.network.Contains(e.addr) {
+			return t.qualifier, nil
+		}
+		if t.network.IsValid() {
+			continue
+		}
+		if e.lookups++; e.lookups > 10 {
+			return 0, errLookups
+		}
+		domain := plainName(t.domain)
+		if domain == "" {
+			domain = name
+		}
+		switch {
+		case strings.Contains(domain, "%"):
+		case t.name == "include" || t.name == "redirect":
+			if result, err := e.include(domain); err != nil || t.name == "redirect" {
+				return result, err
+			} else if result == '+' {
+				return t.qualifier, nil
+			}
+		case (t.name == "a" || t.name == "mx") && e.addr.IsValid() && e.matchHosts(t, domain):
+			return t.qualifier, nil
+		}
+	}
+	return '?', nil
+}
+
+func (e *evaluation) include(domain string) (byte, error) {
+	if c := e.cluster; c.Provider != "" && domain == c.spfName() {
+		if e.addr.IsValid() {
+			return '+', nil
+		}
+		return '~', nil
+	}
+	found := selectTexts(e.fetch(domain, wire.TypeTXT), "v=spf1")
+	if len(found) != 1 {
+		return 0, fmt.Errorf("SPF refers to %s, which has %d SPF records", domain, len(found))
+	}
+	return e.evaluate(domain, formatValue(found[0]))
+}
+
+func (e *evaluation) matchHosts(t term, domain string) bool {
+	hosts, bits := []string{domain}, t.bits4
+	if t.name == "mx" {
+		hosts = listValues(e.fetch(domain, wire.TypeMX))
+	}
+	if e.addr.Is6() {
+		bits = t.bits6
+	}
+	for _, value := range hosts[:min(len(hosts), 10)] {
+		host, _ := splitTarget(value)
+		for _, text := range listValues(e.fetch(host, wire.StringToType[addressType(e.addr)])) {
+			if a, err := netip.ParseAddr(text); err == nil && netip.PrefixFrom(a, bits).Contains(e.addr) {
+				return true
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,294 @@
+// Package zone computes the DNS records that a domain needs, and compares them with what
+// the domain's name servers publish. docs/dns.md describes both for the operator.
+package zone
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// TTLs in seconds.
+const (
+	sharedTTL  = 60  // the mail host, which a dead node must leave quickly
+	nodeTTL    = 300 // records that change with a node, a key or a setting
+	defaultTTL = 3600
+)
+
+// Need says how much the absence of a record matters.
+type Need uint8
+
+// The values of Need.
+const (
+	Required  Need = iota
+	Optional       // the check names it, but cluster status does not warn
+	Tolerated      // the operator may delete it
+)
+
+// Record is a DNS record with a comment for the operator.
+type Record struct {
+	Name, Type string // Name has no final dot
+	Value      string // of a TXT record: the whole text, without quotes
+	Comment    string
+	TTL        uint32
+	Need       Need
+}
+
+// String returns the record's line in a zone file (RFC 1035 section 5.1).
+func (r Record) String() string {
+	line := fmt.Sprintf("%s. %d IN %s", r.Name, r.TTL, r.Type)
+	if r.Type != "TXT" {
+		return line + " " + r.Value
+	}
+	// A string has at most 255 bytes (RFC 1035 section 3.3). No value needs escapes.
+	for piece := range slices.Chunk([]byte(r.Value), 255) {
+		line += ` "` + string(piece) + `"`
+	}
+	return line
+}
+
+// NewKeyRecord returns the TXT record of a DKIM key, or a CNAME to one.
+func NewKeyRecord(name, kind, value, comment string, need Need) Record {
+	if kind == "CNAME" {
+		return Record{name, kind, value + ".", comment, defaultTTL, need}
+	}
+	return Record{name, kind, value, comment, nodeTTL, need}
+}
+
+// Node describes how a node appears to servers outside the cluster. The JSON names are frozen.
+type Node struct {
+	Name      string       `json:"name"`
+	Host      string       `json:"host"` // the name that they connect to
+	Addresses []netip.Addr `json:"addresses,omitempty"`
+	IPv4      Origin       `json:"ipv4"`
+	IPv6      Origin       `json:"ipv6"`
+	Down      bool         `json:"-"` // it does not answer now
+}
+
+// Origin is the EHLO name and the source address of a node in one address family.
+type Origin struct {
+	Name    string     `json:"name"`
+	Address netip.Addr `json:"address,omitzero"` // zero: the system chooses
+}
+
+// Host is a Node whose addresses are all known, and whose names are canonical. A name that
+// is no full DNS name is empty.
+type Host struct {
+	Node    string
+	Name    string
+	Addrs   []netip.Addr
+	Senders []Origin
+	Down    bool
+}
+
+// Cluster holds the facts that all zones are computed from.
+type Cluster struct {
+	// Provider is the provider's domain. Without one, each domain names the nodes themselves.
+	Provider, MailHost string
+	PolicyID           string // of the MTA-STS policy
+	PolicyNeed         Need
+	Hosts              []Host
+	Former             []Host   // evicted nodes, and earlier names and addresses of members
+	Keys               []string // SHA-256 digests for TLSA records, in hexadecimal
+	Issuers            []string // for CAA records
+	Relayed            bool     // a smarthost sends all mail
+}
+
+// Zone holds DNS records to publish, and notes about them. A note that begins with "!"
+// reports a problem.
+type Zone struct {
+	Domain string
+	// Head has the SOA and NS records, and the addresses of name servers in the zone.
+	Head    []Record
+	Records []Record
+	// Elsewhere has the records of nodes and of the mail host that belong in other zones.
+	Elsewhere []Record
+	// Vacant lists the names that must have no DKIM key.
+	Vacant []string
+	Notes  []string
+	// Gaps are the reasons why the MX or SPF records lack a node.
+	Gaps []string
+}
+
+// AddNote appends a note.
+func (z *Zone) AddNote(format string, a ...any) { z.Notes = append(z.Notes, fmt.Sprintf(format, a...)) }
+
+func isWithin(name, domain string) bool { return name == domain || strings.HasSuffix(name, "."+domain) }
+
+// add files a record under Records or Elsewhere. A customer's zone has no records that
+// are in the provider's.
+func (z *Zone) add(c *Cluster, r Record) {
+	customer := c.Provider != "" && z.Domain != c.Provider
+	list := &z.Records
+	switch {
+	case customer && isWithin(r.Name, c.Provider) && !isWithin(z.Domain, c.Provider):
+		return
+	case isWithin(r.Name, z.Domain):
+	case customer:
+		return
+	default:
+		list = &z.Elsewhere
+	}
+	if !slices.ContainsFunc(*list, func(o Record) bool { return o.Name == r.Name && o.Type == r.Type && o.Value == r.Value }) {
+		*list = append(*list, r)
+	}
+}
+
+func (c *Cluster) spfName() string { return "_spf." + c.Provider }
+
+func listSenders(hosts []Host) (addrs []netip.Addr) {
+	for _, h := range hosts {
+		for _, s := range h.Senders {
+			addrs = append(addrs, s.Address)
+		}
+	}
+	return addrs
+}
+
+// Build returns a domain's zone, given its DKIM records.
+func (c *Cluster) Build(domain string, keys []Record) *Zone {
+	z := &Zone{Domain: domain}
+	add := func(name, kind, value string, ttl uint32, need Need, comment string) {
+		z.add(c, Record{name, kind, value, comment, ttl, need})
+	}
+	// With -all, some receivers refuse forwarded mail before they check its signature.
+	senders := formatSPF(listSenders(c.Hosts), "~all")
+	if c.Provider == "" {
+		for _, h := range c.Hosts {
+			if h.Name != "" {
+				add(domain, "MX", "10 "+h.Name+".", defaultTTL, Required, "every node receives mail")
+			}
+		}
+		slices.SortFunc(z.Records, func(a, b Record) int { return strings.Compare(a.Value, b.Value) })
+		if len(listSenders(c.Hosts)) > 0 {
+			add(domain, "TXT", senders, defaultTTL, Required, "SPF: the addresses of all nodes; add any smarthost or other sender")
+		}
+	} else {
+		c.addAddresses(z)
+		add(domain, "MX", "10 "+c.MailHost+".", defaultTTL, Required, "every node receives mail under this name")
+		add(domain, "TXT", "v=spf1 include:"+c.spfName()+" ~all", defaultTTL, Required, "SPF: add any other sender of this domain")
+		if domain == c.Provider {
+			add(c.spfName(), "TXT", senders, nodeTTL, Required, "SPF for all domains: the addresses of all nodes; add any smarthost")
+		}
+	}
+	byName := map[string][]netip.Addr{}
+	for _, h := range c.Hosts {
+		for _, s := range h.Senders {
+			byName[s.Name] = append(byName[s.Name], s.Address)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		if name != "" && name != domain && name != c.Provider { // RFC 7208 section 2.4
+			add(name, "TXT", formatSPF(byName[name], "-all"), nodeTTL, Optional, "SPF of the EHLO names, for bounces")
+		}
+	}
+	z.Records = append(z.Records, keys...)
+	reportsTo := "rua=mailto:postmaster@" + domain
+	add("_dmarc."+domain, "TXT", "v=DMARC1; p=none; "+reportsTo, defaultTTL, Required, "DMARC: change to p=quarantine when the reports show that all your mail passes")
+	add("_smtp._tls."+domain, "TXT", "v=TLSRPTv1; "+reportsTo, defaultTTL, Optional, "reports of TLS failures (RFC 8460)")
+	if c.Provider != "" {
+		c.addServices(z)
+	}
+	for _, h := range c.Hosts {
+		switch {
+		case c.Provider != "" && domain != c.Provider:
+		case h.Name == "" && c.Provider == "":
+			z.Gaps = append(z.Gaps, h.Node+" has no MX record: set its hostname to a full DNS name")
+		case h.Name == "":
+			z.Gaps = append(z.Gaps, h.Node+" has no name in DNS: set its hostname to a full DNS name")
+		case len(h.Addrs) == 0 && c.Provider != "":
+			z.Gaps = append(z.Gaps, fmt.Sprintf("%s is missing from %s: set addresses in its configuration file", h.Node, c.MailHost))
+		}
+		if len(h.Senders) == 0 && (c.Provider == "" || domain == c.Provider) {
+			z.Gaps = append(z.Gaps, h.Node+" is missing from SPF: set addresses in its configuration file, or publish those of its hostname")
+		}
+	}
+	return z
+}
+
+func addressType(a netip.Addr) string {
+	if a.Is4() {
+		return "A"
+	}
+	return "AAAA"
+}
+
+// addAddresses adds the addresses of the mail host, the nodes and their EHLO names.
+func (c *Cluster) addAddresses(z *Zone) {
+	for _, h := range c.Hosts {
+		for _, a := range h.Addrs {
+			z.add(c, Record{c.MailHost, addressType(a), a.String(), "the mail host: all nodes; take a dead one out", sharedTTL, Required})
+		}
+	}
+	for _, h := range c.Hosts {
+		names := slices.Clone(h.Senders)
+		for _, a := range h.Addrs {
+			names = append(names, Origin{h.Name, a})
+		}
+		for _, o := range names {
+			if o.Name != "" && o.Name != c.MailHost {
+				z.add(c, Record{o.Name, addressType(o.Address), o.Address.String(), "the nodes; each address also needs a PTR record with this name, from its hosting provider", nodeTTL, Required})
+			}
+		}
+	}
+}
+
+// addServices adds the records for TLS and for mail clients.
+func (c *Cluster) addServices(z *Zone) {
+	domain, host := z.Domain, c.MailHost+"."
+	add := func(name, kind, value string, ttl uint32, need Need, comment string) {
+		if kind != "CNAME" || !slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name }) {
+			z.add(c, Record{name, kind, value, comment, ttl, need})
+		}
+	}
+	const policy = "MTA-STS: senders verify our certificate (RFC 8461)"
+	need := Optional
+	if domain == c.Provider {
+		need = c.PolicyNeed
+		add("_mta-sts."+domain, "TXT", "v=STSv1; id="+c.PolicyID, nodeTTL, need, policy)
+	} else {
+		add("_mta-sts."+domain, "CNAME", "_mta-sts."+c.Provider+".", defaultTTL, need, policy)
+	}
+	add("mta-sts."+domain, "CNAME", host, defaultTTL, need, policy)
+	const clients = "mail clients find their settings (RFC 6186, RFC 8314)"
+	add("autoconfig."+domain, "CNAME", host, defaultTTL, Optional, clients)
+	// No _imap: some clients would prefer it to implicit TLS, whatever its priority.
+	add("_imaps._tcp."+domain, "SRV", "0 1 993 "+host, defaultTTL, Optional, clients)
+	add("_submissions._tcp."+domain, "SRV", "0 1 465 "+host, defaultTTL, Optional, clients)
+	add("_submission._tcp."+domain, "SRV", "10 1 587 "+host, defaultTTL, Optional, clients)
+	for _, key := range c.Keys {
+		add("_25._tcp."+c.MailHost, "TLSA", "3 1 1 "+key, nodeTTL, Optional, "DANE: takes effect if the zone has DNSSEC (RFC 7672)")
+	}
+	names := []string{c.MailHost}
+	for _, h := range c.Hosts {
+		names = append(names, h.Name)
+	}
+	for _, name := range names {
+		// A CAA record also binds all names below its own, such as the domain's web server.
+		if name != "" && len(c.Issuers) > 0 && !isWithin(domain, name) && !isWithin(c.Provider, name) {
+			add(name, "CAA", formatCAA(c.Issuers[0]), defaultTTL, Optional, "only our certificate authority may issue for these names (RFC 8659)")
+		}
+	}
+}
+
+func formatCAA(issuer string) string { return fmt.Sprintf("0 issue %q", issuer) }
+
+// formatSPF lists addresses, never names. A name without an address of the sender's family is
+// a void lookup, and three of them are a permanent error (RFC 7208 section 4.6.4).
+func formatSPF(addrs []netip.Addr, others string) string {
+	slices.SortFunc(addrs, netip.Addr.Compare)
+	terms := []string{"v=spf1"}
+	for _, a := range slices.Compact(addrs) {
+		terms = append(terms, formatTerm(a))
+	}
+	return strings.Join(append(terms, others), " ")
+}
+
+func formatTerm(a netip.Addr) string {
+	if a.Is4() {
+		return "ip4:" + a.String()
+	}
+	return "ip6:" + a.String()
+}
