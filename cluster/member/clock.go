@@ -58,7 +58,7 @@ func ClockProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 			}
 		}
 		slices.Sort(nodes)
-		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md",
+		lines = append(lines, fmt.Sprintf("the clocks differ by %s (%s): repair time synchronization; see \"Clocks\" in docs/failures.md (timedatectl)",
 			skew.Round(time.Second), strings.Join(nodes, ", ")))
 	}
 	var lag time.Duration

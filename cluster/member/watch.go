@@ -147,7 +147,7 @@ func OneWayProblems(reports map[cluster.NodeID]NodeReport) (lines []string) {
 	for _, caller := range reports {
 		for _, id := range caller.Unreachable {
 			if callee, answers := reports[id]; answers {
-				lines = append(lines, fmt.Sprintf("%s cannot reach the cluster port of %s: check the firewalls, the route and cluster.advertise", caller.Name, callee.Name))
+				lines = append(lines, fmt.Sprintf("%s cannot reach the cluster port of %s: check the firewalls, the route and cluster.advertise (altmail config check)", caller.Name, callee.Name))
 			}
 		}
 	}

@@ -97,7 +97,7 @@ func (r *replica) Report() member.GroupReport {
 	}
 	switch {
 	case s.Failed != nil:
-		rep.Alarm = "the group has stopped on this node: " + s.Failed.Error()
+		rep.Alarm = "the group has stopped on this node: " + s.Failed.Error() + "; read journalctl -u altmail, then run systemctl restart altmail"
 	case len(s.Past.Forked) > 0 && s.Leader.IsZero(): // the side with a majority keeps serving
 		rep.Alarm = "holds a different history than " + strings.Join(r.local.Names(s.Past.Forked), ", ") +
 			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md`
@@ -106,9 +106,9 @@ func (r *replica) Report() member.GroupReport {
 	case s.Past.Copied:
 		rep.Alarm = "its data directory is a copy and may be out of date; it does not vote or lead until it has caught up. " + pastAdvice
 	case s.ReadOnly:
-		rep.Alarm = "no state has a majority: read-only"
+		rep.Alarm = "no state has a majority: read-only; see altmail cluster compare"
 	case s.Repairing:
-		rep.Alarm = "the state differs from the majority's and is being replaced"
+		rep.Alarm = "the state differs from the majority's and is being replaced; afterwards run altmail check"
 	}
 	return rep
 }

@@ -155,9 +155,13 @@ func (c *backupGrantsCmd) Run(e *env) error {
 	}
 	var rows [][]string
 	for _, g := range r.Grants {
-		rows = append(rows, []string{g.Name, time.Unix(g.Created, 0).UTC().Format(time.RFC3339), strings.Join(g.Recipients, ",")})
+		last := "never"
+		if g.LastPull != 0 {
+			last = time.Unix(g.LastPull, 0).UTC().Format(time.RFC3339)
+		}
+		rows = append(rows, []string{g.Name, time.Unix(g.Created, 0).UTC().Format(time.RFC3339), strings.Join(g.Recipients, ","), last})
 	}
-	return printTable(e.stdout, []string{"NAME", "GRANTED", "RECIPIENTS"}, rows)
+	return printTable(e.stdout, []string{"NAME", "GRANTED", "RECIPIENTS", "LAST PULL"}, rows)
 }
 
 // repoFlag says where a repository is.

@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/backup/grant"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // GrantBackup lets the holder of a key pull backups, sealed to recipients.
@@ -90,9 +91,13 @@ func (s *Server) ListBackupGrants(ctx context.Context, _ *connect.Request[adminp
 	if err != nil {
 		return nil, apiError(err)
 	}
+	pulls, err := lookup.ReadRecord[grant.Pulls](s.c.Lookup, grant.PullsRecord)
+	if err != nil {
+		return nil, apiError(err)
+	}
 	out := &adminpb.ListBackupGrantsResponse{}
 	for _, g := range list {
-		out.Grants = append(out.Grants, &adminpb.ListBackupGrantsResponse_Grant{Name: g.Name, Recipients: g.Recipients, Created: g.Created / 1000})
+		out.Grants = append(out.Grants, &adminpb.ListBackupGrantsResponse_Grant{Name: g.Name, Recipients: g.Recipients, Created: g.Created / 1000, LastPull: pulls.Last[g.Name]})
 	}
 	return connect.NewResponse(out), nil
 }

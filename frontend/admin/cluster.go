@@ -30,7 +30,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	if len(nodes) == 0 {
 		nodes = id.Peers
-		out.Problems = append(out.Problems, "this node has received no data yet; if that lasts, check that the others can reach its cluster.advertise")
+		out.Problems = append(out.Problems, "this node has received no data yet; if that lasts, check that the others can reach its cluster.advertise (altmail config check)")
 	}
 	want, err := m.Store.Groups()
 	if err != nil {
@@ -66,9 +66,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
 		}
 		if !up {
-			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not answer", n.Name))
+			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not answer; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict %[1]s", n.Name))
 		} else if !ns.Whole {
-			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet", n.Name))
+			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
 		}
 		names[n.ID] = n.Name
 		byNode[n.ID] = ns
@@ -82,11 +82,11 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			return nil, apiError(err)
 		}
 		if g.Leader == "" {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %d has no leader", g.Group))
+			out.Problems = append(out.Problems, fmt.Sprintf("group %d has no leader; start the other nodes (systemctl start altmail)", g.Group))
 		}
 		g.Level = m.Levels.Level(r.ID())
 		if want := member.CommonLevel(nodes, reports); g.Level < want {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %d has not reached feature level %d yet", g.Group, want))
+			out.Problems = append(out.Problems, fmt.Sprintf("group %d has not reached feature level %d yet"+waitAdvice, g.Group, want))
 		}
 		in := map[string]bool{}
 		for _, p := range g.Replicas {
@@ -99,23 +99,23 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 				ns.VoterIn++
 			}
 			if what := replicaProblem(p); what != "" {
-				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s %s", g.Group, names[node], what))
+				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s %s"+waitAdvice, g.Group, names[node], what))
 			}
 		}
 		for _, n := range out.Nodes {
 			if !in[n.Id] && !n.Leaving && n.Reachable {
-				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s holds no replica yet", g.Group, n.Name))
+				out.Problems = append(out.Problems, fmt.Sprintf("group %d: node %s holds no replica yet"+waitAdvice, g.Group, n.Name))
 			}
 		}
 		out.Groups = append(out.Groups, g)
 	}
 	sort.Slice(out.Groups, func(i, j int) bool { return out.Groups[i].Group < out.Groups[j].Group })
 	if id.Seed != nil || len(out.Groups) < len(want)+1 || len(want) == 0 {
-		out.Problems = append(out.Problems, "not all groups run here yet")
+		out.Problems = append(out.Problems, "not all groups run here yet"+waitAdvice)
 	}
 	for _, n := range out.Nodes {
 		if !n.Reachable && !n.Leaving && !hasReplica[n.Id] && len(want) > 0 {
-			out.Problems = append(out.Problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s", n.Name, n.Address))
+			out.Problems = append(out.Problems, fmt.Sprintf("%s has joined but holds no data: start it, and check that it can be reached at %s (systemctl status altmail)", n.Name, n.Address))
 		}
 	}
 	out.Problems = slices.Concat(out.Problems, member.OneWayProblems(reports), member.ClockProblems(reports))
@@ -132,6 +132,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil
 }
+
+// waitAdvice ends the problems that normally pass.
+const waitAdvice = "; if that lasts, read the node's log: journalctl -u altmail"
 
 // farBehind is a lag, in entries, that load alone does not cause.
 const farBehind = 5000

@@ -102,8 +102,8 @@ func (p *postfix) startSigners(ctx context.Context, dir string, t *load.Target) 
 
 // readDKIMRecords returns the records of the two keys that sign for the accounts' domain.
 func (a *altmail) readDKIMRecords(ctx context.Context) (map[string]string, error) {
-	out, code, err := a.cluster.CLI(ctx, a.cluster.Nodes[0], "domain", "dns", domain, "--json")
-	if err != nil && code != 3 { // 3: the nodes have no public addresses
+	out, _, err := a.cluster.CLI(ctx, a.cluster.Nodes[0], "domain", "dns", domain, "--json")
+	if err != nil {
 		return nil, err
 	}
 	var zone struct{ Records []sign.Record }

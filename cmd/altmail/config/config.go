@@ -234,7 +234,7 @@ func (d Duration) MarshalText() ([]byte, error) {
 // Default returns the default configuration.
 func Default() *Config {
 	return &Config{
-		Provider:    Provider{MTASTS: "enforce"},
+		Provider:    Provider{MTASTS: "enforce", BackupWithin: Duration(48 * time.Hour)},
 		Key:         Key{Source: "file", File: "/etc/altmail/unlock.key"},
 		Cluster:     Cluster{Listen: ":7190", MinNodes: 3},
 		SMTP:        Listen{[]string{":25"}},

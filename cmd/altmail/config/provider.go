@@ -18,6 +18,7 @@ type Provider struct {
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
 
 	UncheckedDomains []string `toml:"unchecked_domains,omitempty" comment:"Domains whose DNS records cluster status does not warn about."`
+	BackupWithin     Duration `toml:"backup_within" comment:"cluster status warns if no backup was pulled for this long. 0s: never."`
 }
 
 // Host returns the name that all nodes share, or "" without a domain.

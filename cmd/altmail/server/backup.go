@@ -26,6 +26,7 @@ func (n *Node) newBackup(id member.Identity, dir *directory.Machine) *source.Ser
 			return m, ok
 		},
 		Referenced: n.states.Referenced, Complete: n.bodies.Complete, Entries: n.node.Entries, Directory: dir, Log: n.log, Now: n.clusterTime,
+		Finished: n.notePull,
 		Audit: func(ctx context.Context, name string, begins bool) error {
 			e := audit.Event{Who: audit.Who{Grant: name}, Verb: "backup pull"}
 			if begins {

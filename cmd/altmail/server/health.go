@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin"
+	"altmail.se/altmail/frontend/admin/alert"
 )
 
 // localProblems returns this node's problems outside its groups.
@@ -20,12 +21,12 @@ func (n *Node) localProblems() (out []string) {
 	out = append(out, n.audit.Floods()...)
 	hasSpace, reads := n.bodies.Disk()
 	if !reads {
-		out = append(out, "its disk fails reads; mail is read from other nodes")
+		out = append(out, "its disk fails reads; mail is read from other nodes. Check it (dmesg, altmail check) and replace it")
 	}
 	if n.space.Waited() > 0 || n.bodies.Full() {
-		out = append(out, "its disk is full; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
+		out = append(out, alert.DiskFull+"; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
 	} else if !hasSpace {
-		out = append(out, "its disk is nearly full; it takes no new mail")
+		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+")")
 	}
 	if time.Now().After(n.cert.now.Load().Leaf.NotAfter) {
 		out = append(out, "its certificate for mail clients has expired; renew it")
@@ -51,7 +52,7 @@ func (n *Node) intakeWarnings() (out []string) {
 		out = append(out, checker.ListWarnings()...)
 	}
 	if n.mx.Stats().Memory.Short || n.imap.AppendMemory().Short {
-		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight")
+		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight (altmail config show)")
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	if _, recent := n.commit.ReserveRefusals(); recent && low {

@@ -159,16 +159,16 @@ func (n *Node) junkWarnings() (out []string) {
 	}
 	for _, h := range s.Filters {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s does not answer, so incoming mail is %s; start the filter or change [junk]", h.Name, fate))
+			out = append(out, fmt.Sprintf("its %s does not answer, so incoming mail is %s; start the filter or change [junk] (altmail config check)", h.Name, fate))
 		}
 	}
 	for _, h := range s.Blocklists {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own or change junk.blocklists", h.Name))
+			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own or change junk.blocklists (altmail config show)", h.Name))
 		}
 	}
 	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {
-		out = append(out, "it cannot train rspamd and will catch up later; its log gives the reason")
+		out = append(out, "it cannot train rspamd and will catch up later; its log gives the reason (journalctl -u altmail)")
 	}
 	return out
 }

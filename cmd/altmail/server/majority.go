@@ -154,9 +154,9 @@ func (m *mailPorts) listWarnings() (out []string) {
 	defer m.mu.Unlock()
 	switch {
 	case errors.Is(m.lost, cluster.ErrDiskFull):
-		return []string{"its mail ports are closed until its disk has space"}
+		return []string{"its mail ports are closed until its disk has space; free some (df)"}
 	case m.lost != nil:
-		return []string{"its mail ports are closed until it reaches a majority; check the other nodes and the network"}
+		return []string{"its mail ports are closed until it reaches a majority; check the other nodes and the network (systemctl status altmail on each)"}
 	}
 	for _, p := range m.all {
 		p.mu.Lock()

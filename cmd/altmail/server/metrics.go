@@ -124,6 +124,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	c.n.intakeMetrics(gauge, count)
 	c.n.junkMetrics(gauge, count)
+	c.n.operatorMetrics(gauge)
 	clones, _ := c.n.members.Clones()
 	count("altmail_cluster_clones_refused_total", "Times that this node refused a clone of a running node.", clones)
 	gauge("altmail_cluster_clock_skew_seconds", "Largest difference between the clocks of two nodes.", c.n.members.ClockSkew().Seconds())

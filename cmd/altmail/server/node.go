@@ -244,6 +244,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS,
 	}
 	n.dnsCheck = n.openDNSCheck()
+	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings)
 	n.wired.Store(true)
 	return n, nil
 }

@@ -228,7 +228,7 @@ func (n *Node) Start() error {
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)
 	}
-	return n.serveAdmin(n.cfg, admin.New(admin.Config{
+	return n.serveAdmin(n.cfg, n.startAlerts(admin.New(admin.Config{
 		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
@@ -237,7 +237,7 @@ func (n *Node) Start() error {
 		Certificates: n.acme, CertificateFile: n.findCertificateFile,
 		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Warnings: n.clusterWarnings,
-	}))
+	})))
 }
 
 // Stop ends everything in order: clients, leadership, membership, groups,

@@ -9292,7 +9292,8 @@ type ListBackupGrantsResponse_Grant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Recipients    []string               `protobuf:"bytes,2,rep,name=recipients,proto3" json:"recipients,omitempty"`
-	Created       int64                  `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"` // seconds since the Unix epoch
+	Created       int64                  `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`                   // seconds since the Unix epoch
+	LastPull      int64                  `protobuf:"varint,4,opt,name=last_pull,json=lastPull,proto3" json:"last_pull,omitempty"` // the same, of the last complete pull from any node; 0 is never
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9344,6 +9345,13 @@ func (x *ListBackupGrantsResponse_Grant) GetRecipients() []string {
 func (x *ListBackupGrantsResponse_Grant) GetCreated() int64 {
 	if x != nil {
 		return x.Created
+	}
+	return 0
+}
+
+func (x *ListBackupGrantsResponse_Grant) GetLastPull() int64 {
+	if x != nil {
+		return x.LastPull
 	}
 	return 0
 }
@@ -10383,15 +10391,16 @@ const file_admin_proto_rawDesc = "" +
 	"\x13RevokeBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x16\n" +
 	"\x14RevokeBackupResponse\"\x19\n" +
-	"\x17ListBackupGrantsRequest\"\xbb\x01\n" +
+	"\x17ListBackupGrantsRequest\"\xd8\x01\n" +
 	"\x18ListBackupGrantsResponse\x12H\n" +
-	"\x06grants\x18\x01 \x03(\v20.altmail.admin.v1.ListBackupGrantsResponse.GrantR\x06grants\x1aU\n" +
+	"\x06grants\x18\x01 \x03(\v20.altmail.admin.v1.ListBackupGrantsResponse.GrantR\x06grants\x1ar\n" +
 	"\x05Grant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
 	"recipients\x18\x02 \x03(\tR\n" +
 	"recipients\x12\x18\n" +
-	"\acreated\x18\x03 \x01(\x03R\acreated\"\xc5\x03\n" +
+	"\acreated\x18\x03 \x01(\x03R\acreated\x12\x1b\n" +
+	"\tlast_pull\x18\x04 \x01(\x03R\blastPull\"\xc5\x03\n" +
 	"\x16RestoreMessagesRequest\x12L\n" +
 	"\aaccount\x18\x01 \x01(\v20.altmail.admin.v1.RestoreMessagesRequest.AccountH\x00R\aaccount\x12F\n" +
 	"\x05begin\x18\x02 \x01(\v2..altmail.admin.v1.RestoreMessagesRequest.BeginH\x00R\x05begin\x12\x18\n" +

@@ -78,7 +78,9 @@ type Config struct {
 	// Audit, if set, records that the holder of a grant begins or continues a pull.
 	// Nothing is served if it fails.
 	Audit func(ctx context.Context, grant string, begins bool) error
-	Log   *slog.Logger
+	// Finished, if set, is called when the holder of a grant has completed a snapshot.
+	Finished func(ctx context.Context, grant string)
+	Log      *slog.Logger
 	// Now is the clock; time.Now.
 	Now func() time.Time
 }

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"encoding/json"
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/demo"
+)
+
+// startEdited starts a demo cluster whose nodes have an edited configuration.
+func (o *outside) startEdited(d *demo.Cluster, edit func(*config.Config), names ...string) {
+	o.t.Helper()
+	for _, name := range names {
+		n, err := d.Configure(name)
+		o.must(err)
+		c, err := config.Load(n.Config)
+		o.must(err)
+		edit(c)
+		b, err := c.Encode()
+		o.must(err)
+		o.must(os.WriteFile(n.Config, b, 0o600))
+	}
+	o.must(d.Start(len(names)))
+}
+
+// Every metric of the alert rules and the dashboard exists, and the age of backups is reported.
+func TestMonitoring(t *testing.T) {
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.startEdited(d, func(c *config.Config) { c.Provider.BackupWithin = config.Duration(time.Nanosecond) }, "node1")
+	n := d.Info.Nodes[0]
+	r, err := http.Get("http://" + n.Admin + "/metrics")
+	o.must(err)
+	defer r.Body.Close()
+	metrics, err := io.ReadAll(r.Body)
+	o.must(err)
+	for _, file := range []string{"prometheus/alerts.yml", "grafana/dashboard.json"} {
+		b, err := os.ReadFile("../../deploy/" + file)
+		o.must(err)
+		names := regexp.MustCompile(`\baltmail_\w+`).FindAllString(string(b), -1)
+		if len(names) < 10 || strings.HasSuffix(file, ".json") && !json.Valid(b) {
+			t.Errorf("%s is malformed", file)
+		}
+		for _, name := range names {
+			if !strings.Contains(string(metrics), "# TYPE "+name+" ") {
+				t.Errorf("%s uses the unknown metric %s", file, name)
+			}
+		}
+	}
+	credential := o.grant(d, "outside")
+	before := o.ok("backup", "grants", "--config", n.Config)
+	o.pull(credential)
+	if after := o.ok("backup", "grants", "--config", n.Config); !strings.Contains(before, " never") || strings.Contains(after, " never") {
+		t.Errorf("before a pull:\n%s\nafter it:\n%s", before, after)
+	}
+	if out, _ := o.run("cluster", "status", "--config", n.Config); !strings.Contains(out, "no backup has been pulled") {
+		t.Errorf("no warning: %s", out)
+	}
+}

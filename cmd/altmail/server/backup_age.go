@@ -1,0 +1,78 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"altmail.se/altmail/mailstore/backup/grant"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// beginBackupPeriod stores the time from which a cluster without any backup counts.
+func (n *Node) beginBackupPeriod(ctx context.Context) {
+	for {
+		p, err := lookup.ReadRecord[grant.Pulls](n.lookup, grant.PullsRecord)
+		if p.Since != 0 {
+			return
+		}
+		if err == nil && n.leadsDirectory() {
+			err = commit.ChangeRecord(ctx, n.commit, grant.PullsRecord, func(p *grant.Pulls) error {
+				if p.Since == 0 {
+					p.Since = n.clusterTime().Unix()
+				}
+				return nil
+			})
+		}
+		if err != nil && ctx.Err() == nil && !errors.Is(err, commit.ErrUnsupported) {
+			n.log.Info("could not begin to watch the age of backups; will try again", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// notePull records a complete backup for the whole cluster.
+func (n *Node) notePull(ctx context.Context, name string) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	err := commit.ChangeRecord(ctx, n.commit, grant.PullsRecord, func(p *grant.Pulls) error {
+		p.Note(name, n.clusterTime())
+		return nil
+	})
+	if err != nil && !errors.Is(err, commit.ErrUnsupported) {
+		n.log.Warn("could not save the time of a backup; cluster status may warn of its absence", "grant", name, "err", err)
+	}
+}
+
+func (n *Node) readBackupAge() (time.Duration, error) {
+	p, err := lookup.ReadRecord[grant.Pulls](n.lookup, grant.PullsRecord)
+	return p.Age(n.clusterTime()), err
+}
+
+func (n *Node) backupWarnings() []string {
+	limit := time.Duration(n.currentConfig().Provider.BackupWithin)
+	if age, err := n.readBackupAge(); err != nil {
+		return []string{"the time of the last backup cannot be read; run: altmail check"}
+	} else if limit > 0 && age > limit {
+		return []string{fmt.Sprintf("no backup has been pulled for %.0f hours; run altmail backup pull on the backup host. "+
+			"altmail backup grants shows the last pulls, and docs/backup.md the setup", age.Hours())}
+	}
+	return nil
+}
+
+// operatorMetrics reports the numbers behind the warnings about backups and DNS.
+func (n *Node) operatorMetrics(gauge gaugeFunc) {
+	if age, err := n.readBackupAge(); err == nil {
+		gauge("altmail_backup_age_seconds", "Time since the last complete backup from any node, or since the cluster began to record backups.", age.Seconds())
+	}
+	gauge("altmail_backup_within_seconds", "Limit for that age (provider.backup_within); 0 is none.", time.Duration(n.currentConfig().Provider.BackupWithin).Seconds())
+	if domains, err := n.provision.ListWrongDomains(); err == nil {
+		gauge("altmail_dns_wrong_domains", "Domains with missing or wrong DNS records.", float64(len(domains)))
+	}
+}

@@ -1,0 +1,315 @@
+// Package alert mails each line of cluster status to the operator, once when it begins and
+// once when it ends.
+//
+// Every node watches the status. The directory's leader commits a change of the mailed
+// lines together with the mail that reports it, and then queues that mail under a stored
+// operation id, so a new leader neither loses nor repeats it. A cluster that cannot commit
+// cannot queue either: then one node sends directly, and adds its lines to the record later.
+package alert
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	tick = 3 * time.Second
+	// A line must be present or absent for the grace period, which a restart or a join is not.
+	// Lines that are within together of it join the same mail.
+	grace    = 30 * time.Second
+	together = 10 * time.Second
+	// A line that has begun flapAt times ends only after flapGrace. An ended line is
+	// forgotten after forgetAfter.
+	flapAt      = 3
+	flapGrace   = 6 * time.Hour
+	forgetAfter = 24 * time.Hour
+	retryPause  = 30 * time.Second
+
+	maxLines        = 200
+	maxLineBytes    = 900
+	maxMailsPerHour = 20
+)
+
+// recordName names the record that holds state.
+const recordName = "alerts"
+
+// state is what the contact has been told. The JSON names are frozen.
+type state struct {
+	Contact string          `json:"contact,omitempty"`
+	Lines   map[string]line `json:"lines,omitempty"`  // by makeKey
+	Outbox  *Mail           `json:"outbox,omitempty"` // committed, but perhaps not queued
+	Mailed  []int64         `json:"mailed,omitempty"` // times of the last hour's mails
+}
+
+// line is a line that was mailed. Times are in seconds since the Unix epoch.
+type line struct {
+	Text   string `json:"text"`
+	Began  int64  `json:"began"`
+	Ended  int64  `json:"ended,omitempty"`
+	Begins int    `json:"begins"`
+}
+
+func (l line) isOpen() bool { return l.Begins > 0 && l.Ended == 0 }
+
+// Outage is a node's own note of a time in which the cluster could not commit. The JSON
+// names are frozen.
+type Outage struct {
+	Lines  map[string]line `json:"lines"`
+	Mailed bool            `json:"mailed,omitempty"`
+}
+
+// Config connects a Mailer to its node.
+type Config struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	// Contact returns the address to tell, or "".
+	Contact func() string
+	Status  func(context.Context) (Status, error)
+	Leads   func() bool
+	// Queue queues a mail, once for each Mail.Op. After an error other than
+	// cluster.ErrUnavailable, it is not queued.
+	Queue func(ctx context.Context, to string, m *Mail) error
+	// SendDirectly sends a mail without the queue.
+	SendDirectly func(ctx context.Context, to string, m *Mail) error
+	// Outage is the last value that SaveOutage got. SaveOutage(nil) deletes it.
+	Outage     *Outage
+	SaveOutage func(*Outage) error
+	Log        *slog.Logger
+}
+
+// Mailer watches the status on one node.
+type Mailer struct {
+	Config
+	present map[string]time.Time // since when a line has been in the status
+	absent  map[string]time.Time // since when a mailed line has not
+	stuck   time.Time            // since when the cluster cannot commit
+	retry   time.Time            // of a mail that failed
+}
+
+// New returns a Mailer.
+func New(c Config) *Mailer { return &Mailer{Config: c} }
+
+// Run works until ctx ends.
+func (m *Mailer) Run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(tick):
+		}
+		if err := m.step(ctx, time.Now()); err != nil && ctx.Err() == nil && !errors.Is(err, commit.ErrUnsupported) {
+			m.Log.Warn("could not mail the status to provider.contact; will try again", "err", err)
+		}
+	}
+}
+
+func (m *Mailer) step(ctx context.Context, now time.Time) error {
+	contact := m.Contact()
+	if contact == "" {
+		m.present, m.absent, m.stuck = nil, nil, time.Time{}
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	status, err := m.Status(ctx)
+	if err != nil {
+		return err
+	}
+	known, err := lookup.ReadRecord[state](m.Lookup, recordName)
+	if err != nil {
+		return err
+	}
+	lines := status.indexLines()
+	if status.Stuck {
+		m.present, m.absent = nil, nil
+		return m.reportOutage(ctx, now, contact, status, known)
+	}
+	m.stuck = time.Time{}
+	if err := m.recordOutage(ctx, contact); err != nil {
+		return err
+	}
+	m.observe(now, status, lines, known)
+	if !m.Leads() || now.Before(m.retry) {
+		return nil
+	}
+	if known.Outbox == nil && m.advance(&known, now, contact, status, lines) {
+		err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
+			if s.Outbox == nil {
+				m.advance(s, now, contact, status, lines)
+			}
+			known = *s
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if known.Outbox == nil {
+		return nil
+	}
+	return m.flush(ctx, now, contact, known.Outbox)
+}
+
+// observe notes since when each line has been present or absent.
+func (m *Mailer) observe(now time.Time, status Status, lines map[string]string, known state) {
+	present, absent := map[string]time.Time{}, map[string]time.Time{}
+	carry := func(to, from map[string]time.Time, key string) {
+		if to[key] = from[key]; to[key].IsZero() {
+			to[key] = now
+		}
+	}
+	for key := range lines {
+		carry(present, m.present, key)
+	}
+	for key, l := range known.Lines {
+		// A node that is down cannot report its own lines.
+		if _, ok := lines[key]; !ok && l.isOpen() && !status.namesDownNode(l.Text) {
+			carry(absent, m.absent, key)
+		}
+	}
+	m.present, m.absent = present, absent
+}
+
+func (s *state) setContact(contact string) {
+	if s.Contact != contact { // a new contact has been told nothing
+		*s = state{Contact: contact}
+	}
+	if s.Lines == nil {
+		s.Lines = map[string]line{}
+	}
+}
+
+// open notes the beginning of a line. It reports false if there is no room.
+func (s *state) open(key, text string, began time.Time) bool {
+	if _, ok := s.Lines[key]; !ok && len(s.Lines) >= maxLines {
+		return false
+	}
+	s.Lines[key] = line{Text: text, Began: began.Unix(), Begins: s.Lines[key].Begins + 1}
+	return true
+}
+
+// advance puts the changes that are due into s and its outbox, and reports whether there are any.
+func (m *Mailer) advance(s *state, now time.Time, contact string, status Status, lines map[string]string) bool {
+	s.setContact(contact)
+	s.Mailed = slices.DeleteFunc(s.Mailed, func(at int64) bool { return now.Sub(time.Unix(at, 0)).Abs() >= time.Hour })
+	maps.DeleteFunc(s.Lines, func(_ string, l line) bool {
+		return !l.isOpen() && (now.Sub(time.Unix(l.Ended, 0)) > forgetAfter || len(s.Lines) >= maxLines)
+	})
+	listDue := func(at time.Time) (begun, ended []string) {
+		for key, since := range m.present {
+			if !s.Lines[key].isOpen() && at.Sub(since) >= grace {
+				begun = append(begun, key)
+			}
+		}
+		for key, since := range m.absent {
+			if l := s.Lines[key]; l.isOpen() && at.Sub(since) >= grace && (l.Begins < flapAt || at.Sub(since) >= flapGrace) {
+				ended = append(ended, key)
+			}
+		}
+		return begun, ended
+	}
+	if begun, ended := listDue(now); len(begun)+len(ended) == 0 || len(s.Mailed) >= maxMailsPerHour {
+		return false
+	}
+	var news, over []line
+	begun, ended := listDue(now.Add(together))
+	for _, key := range begun {
+		if s.open(key, lines[key], m.present[key]) {
+			news = append(news, s.Lines[key])
+		}
+	}
+	for _, key := range ended {
+		l := s.Lines[key]
+		l.Ended = m.absent[key].Unix()
+		s.Lines[key], over = l, append(over, l)
+	}
+	if len(news)+len(over) == 0 {
+		return false
+	}
+	s.Outbox, s.Mailed = composeMail(now, status.Self, news, over, len(lines)), append(s.Mailed, now.Unix())
+	return true
+}
+
+// flush queues the mail in the outbox, or sends it directly if the queue refuses it, as
+// it does when the disks are nearly full.
+func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail *Mail) error {
+	err := m.Queue(ctx, contact, mail)
+	if err != nil && !errors.Is(err, cluster.ErrUnavailable) && ctx.Err() == nil {
+		if direct := m.SendDirectly(ctx, contact, mail); direct == nil {
+			err = nil
+		} else {
+			err, m.retry = errors.Join(err, direct), now.Add(retryPause)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
+		if s.Outbox != nil && s.Outbox.ID == mail.ID {
+			s.Outbox = nil
+		}
+		return nil
+	})
+}
+
+const (
+	outageKey  = "outage"
+	outageText = `the cluster has lost its majority, so it accepts no mail: start the other nodes, or free space on their disks. ` +
+		`If they are gone, see "The majority is lost for good" in docs/failures.md (altmail cluster recover)`
+)
+
+// reportOutage sends one mail directly, if this is the first of the nodes that answer.
+func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string, status Status, known state) error {
+	if m.stuck.IsZero() {
+		m.stuck = now
+	}
+	if now.Sub(m.stuck) < grace || !status.isFirst() || m.Outage != nil && m.Outage.Mailed || now.Before(m.retry) {
+		return nil
+	}
+	known.setContact(contact)
+	if l := known.Lines[outageKey]; l.isOpen() && l.Begins >= flapAt {
+		return nil
+	}
+	outage := line{Text: outageText, Began: m.stuck.Unix(), Begins: 1}
+	told, lines := map[string]line{outageKey: outage}, status.indexLines()
+	for key, text := range lines {
+		if !known.Lines[key].isOpen() {
+			told[key] = line{Text: text, Began: outage.Began, Begins: 1}
+		}
+	}
+	err := m.SendDirectly(ctx, contact, composeMail(now, status.Self, slices.Collect(maps.Values(told)), nil, len(lines)+1))
+	if m.Outage = (&Outage{Lines: told, Mailed: true}); err != nil {
+		// The contact learns of the outage at least when it ends.
+		m.Outage, m.retry = &Outage{Lines: map[string]line{outageKey: outage}}, now.Add(retryPause)
+	}
+	return errors.Join(err, m.SaveOutage(m.Outage))
+}
+
+// recordOutage adds the lines of a past outage to the record, so that the leader mails their end.
+func (m *Mailer) recordOutage(ctx context.Context, contact string) error {
+	if m.Outage == nil {
+		return nil
+	}
+	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
+		s.setContact(contact)
+		for key, l := range m.Outage.Lines {
+			if !s.Lines[key].isOpen() {
+				s.open(key, l.Text, time.Unix(l.Began, 0))
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	m.Outage, m.retry = nil, time.Time{}
+	return m.SaveOutage(nil)
+}

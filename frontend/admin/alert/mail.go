@@ -1,0 +1,83 @@
+package alert
+
+import (
+	"cmp"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"mime"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Mail is a message to the contact. The JSON names are frozen.
+type Mail struct {
+	ID      string `json:"id"`
+	Date    int64  `json:"date"` // seconds since the Unix epoch
+	Subject string `json:"subject"`
+	Body    string `json:"body"` // lines end in LF
+}
+
+// Op returns the operation id under which the mail is queued.
+func (m *Mail) Op() cluster.OpID {
+	sum := sha256.Sum256([]byte(m.ID))
+	return cluster.OpID(sum[:16])
+}
+
+// Format returns the message from the postmaster of a domain. Its Auto-Submitted field
+// forbids automatic replies (RFC 3834 section 5).
+func (m *Mail) Format(domain, to string) []byte {
+	encoding := "7bit"
+	if strings.ContainsFunc(m.Body, func(r rune) bool { return r > '~' }) {
+		encoding = "8bit"
+	}
+	text := fmt.Sprintf("From: altmail <postmaster@%s>\nTo: <%s>\nSubject: %s\nDate: %s\nMessage-ID: <%s@%[1]s>\nAuto-Submitted: auto-generated\n"+
+		"MIME-Version: 1.0\nContent-Type: text/plain; charset=utf-8\nContent-Transfer-Encoding: %[6]s\n\n%[7]s",
+		domain, to, mime.BEncoding.Encode("utf-8", "["+domain+"] "+m.Subject), time.Unix(m.Date, 0).UTC().Format(time.RFC1123Z), m.ID, encoding, m.Body)
+	return []byte(strings.ReplaceAll(text, "\n", "\r\n"))
+}
+
+func formatTime(at int64) string { return time.Unix(at, 0).UTC().Format("2006-01-02 15:04 UTC") }
+
+// rank orders lines so that the subject names the cause, and not its consequences.
+func rank(l line) int {
+	switch {
+	case l.Text == outageText:
+		return 0
+	case strings.HasPrefix(l.Text, "node "):
+		return 1
+	}
+	return 2
+}
+
+// composeMail reports lines that have begun and ended; there must be at least one.
+func composeMail(now time.Time, node string, begun, ended []line, remaining int) *Mail {
+	var b strings.Builder
+	for _, lines := range [][]line{begun, ended} {
+		slices.SortFunc(lines, func(a, b line) int { return cmp.Or(rank(a)-rank(b), strings.Compare(a.Text, b.Text)) })
+	}
+	for _, l := range begun {
+		fmt.Fprintf(&b, "PROBLEM since %s:\n%s\n", formatTime(l.Began), l.Text)
+		if l.Begins >= flapAt {
+			fmt.Fprintf(&b, "This comes and goes. The next mail about it follows when it has been gone for %.0f hours.\n", flapGrace.Hours())
+		}
+		b.WriteString("\n")
+	}
+	for _, l := range ended {
+		fmt.Fprintf(&b, "RESOLVED at %s (began %s):\n%s\n\n", formatTime(l.Ended), formatTime(l.Began), l.Text)
+	}
+	fmt.Fprintf(&b, "Open problems and warnings, as %s sees them: %d. To list them, run: altmail cluster status\n", node, remaining)
+	all, subject := slices.Concat(begun, ended), "Problem: "
+	if len(begun) == 0 {
+		subject = "Resolved: "
+	}
+	first, _, _ := strings.Cut(all[0].Text, "; ")
+	first, _, _ = strings.Cut(first, ", so ")
+	if subject += fmt.Sprintf("%.70s", first); len(all) > 1 {
+		subject += fmt.Sprintf(" (and %d more)", len(all)-1)
+	}
+	return &Mail{ID: strings.ToLower(rand.Text()), Date: now.Unix(), Subject: subject, Body: b.String()}
+}

@@ -1,0 +1,104 @@
+package alert
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// DiskFull begins a node's problem while it can commit nothing for lack of space.
+const DiskFull = "its disk is full"
+
+// Status is the cluster's status as one node sees it.
+type Status struct {
+	Self     string
+	Up, Down []string // names of nodes
+	Lines    []string
+	Stuck    bool // the directory cannot commit
+}
+
+// NewStatus converts the result of cluster status.
+func NewStatus(r *adminpb.ClusterStatusResponse) Status {
+	s := Status{Lines: slices.Concat(r.Problems, r.Warnings)}
+	working, leaders := map[string]bool{}, uint32(0)
+	for _, n := range r.Nodes {
+		if n.Id == r.Self {
+			s.Self = n.Name
+		}
+		if !n.Reachable {
+			s.Down = append(s.Down, n.Name)
+			continue
+		}
+		s.Up, leaders = append(s.Up, n.Name), leaders+n.Leads
+		working[n.Id] = !slices.ContainsFunc(r.Problems, func(p string) bool { return strings.HasPrefix(p, n.Name+": "+DiskFull) })
+	}
+	for _, g := range r.Groups {
+		voters, votes := 0, 0
+		for _, p := range g.Replicas {
+			if p.Voter {
+				if voters++; working[p.Node] {
+					votes++
+				}
+			}
+		}
+		// A node that has just joined knows no voters.
+		if g.Group == uint32(cluster.Directory) && voters > 0 {
+			s.Stuck = 2*votes <= voters || leaders == 0
+		}
+	}
+	return s
+}
+
+func (s Status) isFirst() bool { return len(s.Up) > 0 && slices.Min(s.Up) == s.Self }
+
+func trimWord(word string) string { return strings.Trim(word, ".,:;()") }
+
+func (s Status) namesDownNode(text string) bool {
+	return text != outageText && slices.ContainsFunc(strings.Fields(text), func(word string) bool { return slices.Contains(s.Down, trimWord(word)) })
+}
+
+// indexLines returns the lines by key. Of lines with the same key, it keeps the first.
+func (s Status) indexLines() map[string]string {
+	lines := map[string]string{}
+	for _, text := range s.Lines {
+		if key := makeKey(text, slices.Concat(s.Up, s.Down)); lines[key] == "" && len(lines) < maxLines {
+			// A line may quote another server.
+			lines[key] = strings.Map(func(r rune) rune {
+				if unicode.IsControl(r) {
+					return ' '
+				}
+				return r
+			}, strings.ToValidUTF8(text[:min(len(text), maxLineBytes)], ""))
+		}
+	}
+	return lines
+}
+
+var (
+	details = regexp.MustCompile(`"(\\.|[^"\\])*"|\(such as [^)]*\)| and \d+ more`)
+	number  = regexp.MustCompile(`^([+-]?(\d+([.,:]\d+)*(\pL{0,3}|%))+|\d{4}-\d\d-\d\d\S*)$`)
+	unit    = regexp.MustCompile(`^([kKMGT]i?B|B|(byte|second|minute|hour|day|week|node|domain|name)s?)$`)
+)
+
+// makeKey returns the same key for lines that differ only in counts, durations, times,
+// quotations and examples. Names of nodes and IP addresses are no numbers.
+func makeKey(text string, nodes []string) string {
+	var words []string
+	for _, word := range strings.Fields(details.ReplaceAllString(text, "")) {
+		word = trimWord(word)
+		if _, err := netip.ParseAddr(word); err != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
+			word = "#"
+		} else if len(words) > 0 && words[len(words)-1] == "#" && unit.MatchString(word) {
+			continue
+		}
+		words = append(words, word)
+	}
+	return fmt.Sprintf("%.12x", sha256.Sum256([]byte(strings.Join(words, " "))))
+}
