@@ -27,6 +27,8 @@ const maxWrong = 2000
 // checkResults is the result of the last checks. The JSON names are frozen.
 type checkResults struct {
 	Wrong []string `json:"wrong,omitempty"` // domains, sorted
+	// Verified is the provider's domain once a check has found it correct.
+	Verified string `json:"verified,omitempty"`
 }
 
 type verdict uint8
@@ -53,13 +55,29 @@ func judgeResult(r zone.Result, provider string) (v verdict) {
 	return v
 }
 
+// resolveDoubt counts a failure of DNS as a fault if the provider's zone has never been correct.
+func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
+	if v != unsure || domain != s.describeProvider().Domain {
+		return v, nil
+	}
+	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	if err == nil && r.Verified != domain {
+		v = wrong
+	}
+	return v, err
+}
+
 func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord); err != nil || slices.Contains(r.Wrong, domain) == isWrong {
+	verifies := !isWrong && domain == s.describeProvider().Domain
+	if r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord); err != nil || slices.Contains(r.Wrong, domain) == isWrong && (!verifies || r.Verified == domain) {
 		return err
 	}
 	err := commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
+		if verifies {
+			r.Verified = domain
+		}
 		switch i, found := slices.BinarySearch(r.Wrong, domain); {
 		case found && !isWrong:
 			r.Wrong = slices.Delete(r.Wrong, i, i+1)
@@ -89,7 +107,11 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 	for _, name := range v.silent {
 		r.Notes = append(r.Notes, fmt.Sprintf("! %s has never reported its addresses, so the check omits it; start it", name))
 	}
-	if verdict := judgeResult(r, v.Provider); verdict != unsure && v.failed == nil {
+	verdict := judgeResult(r, v.Provider)
+	if v.failed != nil {
+		verdict = unsure
+	}
+	if verdict, err = s.resolveDoubt(verdict, z.Domain); err == nil && verdict != unsure {
 		err = s.storeResult(ctx, z.Domain, verdict == wrong)
 	}
 	return r, err
@@ -326,6 +348,9 @@ func (r *rota) checkNext(ctx context.Context) error {
 		verdict = unsure
 	case v.Provider != "" || slices.ContainsFunc(v.Hosts, func(h zone.Host) bool { return len(h.Senders) > 0 }):
 		verdict = judgeResult(v.client.Check(ctx, &v.Cluster, s.buildZone(v, k)), v.Provider)
+	}
+	if verdict, err = s.resolveDoubt(verdict, domain); err != nil {
+		return err
 	}
 	if !plan.advance(verdict, time.Now(), interval) || verdict == unsure && v.Provider == "" || ctx.Err() != nil {
 		return nil

@@ -156,6 +156,21 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 	expect("")
 }
 
+// A failure of DNS causes a warning only until the provider's zone has been correct once.
+func TestFailureOfDNS(t *testing.T) {
+	w := newWorld(t)
+	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.must(w.AddDomain(t.Context(), "example.net"))
+	w.publish("example.net")
+	for i, failing := range []bool{true, false, true} {
+		w.names.Fail(".", failing)
+		w.must(w.CheckRecords(t.Context(), "example.net"))
+		if lines := w.ListDNSWarnings(); (len(lines) > 0) != (i == 0) {
+			t.Errorf("step %d: %q", i, lines)
+		}
+	}
+}
+
 func TestSchedule(t *testing.T) {
 	var p schedule
 	start := time.Now()
@@ -177,9 +192,9 @@ func TestGoldenRecords(t *testing.T) {
 	var k knownNodes
 	k.update([]Member{newMember("1", "a", "192.0.2.1")})
 	k.update([]Member{{"2", zone.Node{Name: "b", Host: "b", IPv4: zone.Origin{Address: netip.MustParseAddr("192.0.2.2")}}}})
-	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
+	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}, "example.net"}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
 	const want = `[{"members":{"2":{"name":"b","host":"b","ipv4":{"name":"","address":"192.0.2.2"},"ipv6":{"name":""}}},` +
-		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"]},` +
+		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"],"verified":"example.net"},` +
 		`{"next":{"rsa":{"selector":"k2-3daa-rsa","public":null},"ed25519":{"selector":"k2-3daa-ed","public":null},"slot":1},"owner":"a","next_owner":"b","shared":true}]`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)

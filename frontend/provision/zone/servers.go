@@ -44,6 +44,7 @@ type authority struct {
 	apex    string
 	soa     *wire.SOA
 	names   []string
+	addrs   map[string][]netip.Addr // by name
 	servers []server
 	lame    []string
 }
@@ -111,6 +112,12 @@ func (s *session) askResolver(q question) reply {
 	if len(s.cached) >= maxQuestions {
 		return reply{err: errTooMany}
 	}
+	// The resolver takes seconds to give up on each name of a zone whose servers are dead.
+	for name := q.name; name != ""; name = parentOf(name) {
+		if r := s.cached[question{name, wire.TypeSOA}]; r.err != nil && r.Msg == nil && parentOf(name) != "" {
+			return r
+		}
+	}
 	r.err = errors.New("DNS is switched off")
 	for _, addr := range s.Resolver.Servers() {
 		if r = s.exchange(server{"the resolver", addr}, q, true); r.err == nil {
@@ -126,24 +133,22 @@ func (s *session) findAuthority(name string) *authority {
 	if a := s.owners[name]; a != nil {
 		return a
 	}
-	a := &authority{}
+	a, parent := &authority{}, &authority{}
 	if parentOf(name) != "" {
+		parent = s.findAuthority(parentOf(name))
 		r := s.askResolver(question{name, wire.TypeSOA})
 		if r.err != nil || !slices.ContainsFunc(r.Answer, func(rr wire.RR) bool { return isRecord(rr, name, wire.TypeSOA) }) {
-			a = s.findAuthority(parentOf(name))
-			s.owners[name] = a
-			return a
+			s.owners[name] = parent
+			return parent
 		}
 	}
 	if r := s.askResolver(question{name, wire.TypeNS}); r.err == nil {
 		a = s.probeServers(name, r.Answer, r.Extra)
 	}
 	// If the zone's own NS records are useless, the parent's referral may be better.
-	if len(a.servers) == 0 && parentOf(name) != "" {
-		if parent := s.findAuthority(parentOf(name)); len(parent.servers) > 0 {
-			delete(s.zones, name)
-			a = parent
-		}
+	if len(a.servers) == 0 && len(parent.servers) > 0 {
+		delete(s.zones, name)
+		a = parent
 	}
 	s.owners[name] = a
 	return a
@@ -158,7 +163,7 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 	if a := s.zones[apex]; a != nil && len(a.names) > 0 {
 		return a
 	}
-	a := &authority{apex: apex}
+	a := &authority{apex: apex, addrs: map[string][]netip.Addr{}}
 	s.zones[apex] = a
 	for _, rr := range records {
 		if ns, ok := rr.(*wire.NS); ok && plainName(ns.Hdr.Name) == apex && len(a.names) < maxNameServers {
@@ -172,7 +177,8 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 	}
 	var candidates []server
 	for _, name := range names {
-		for _, addr := range s.findAddrs(name, glue) {
+		a.addrs[name] = s.findAddrs(name, glue)
+		for _, addr := range a.addrs[name] {
 			candidates = append(candidates, server{name, netip.AddrPortFrom(addr, 53)})
 		}
 	}
@@ -216,9 +222,10 @@ func (a *authority) noteSOA(records []wire.RR) {
 }
 
 func (s *session) findAddrs(name string, glue []wire.RR) (addrs []netip.Addr) {
+	glue = slices.DeleteFunc(slices.Clone(glue), func(rr wire.RR) bool { return plainName(rr.Header().Name) != name })
 	for _, kind := range []uint16{wire.TypeA, wire.TypeAAAA} {
-		found := slices.DeleteFunc(slices.Clone(glue), func(rr wire.RR) bool { return !isRecord(rr, name, kind) })
-		if len(found) == 0 {
+		found := glue
+		if len(glue) == 0 {
 			if r := s.askResolver(question{name, kind}); r.err == nil {
 				found = r.Answer
 			}
@@ -316,7 +323,7 @@ func (c Client) AddHead(ctx context.Context, z *Zone) {
 		}
 		for _, name := range a.names {
 			if isWithin(name, z.Domain) && !slices.ContainsFunc(z.Records, func(r Record) bool { return r.Name == name && r.Type[0] == 'A' }) {
-				addrs := s.findAddrs(name, nil)
+				addrs := a.addrs[name]
 				if len(addrs) == 0 {
 					continue // BIND would refuse the zone
 				}
