@@ -83,21 +83,8 @@ func (c *domainDNSCmd) checkRecords(e *env) error {
 	findings := 0
 	for _, d := range all.Domains {
 		printNotes(e, d.Notes)
-		if findings += len(d.Findings); len(d.Findings) == 0 {
-			fmt.Fprintf(&b, "%s: the records are correct\n", d.Domain)
-		}
-		for _, f := range d.Findings {
-			if f.Optional {
-				b.WriteString("(optional) ")
-			}
-			fmt.Fprintf(&b, "%s %s: %s\n", f.Name, f.Type, f.Problem)
-			for _, line := range f.Remove {
-				fmt.Fprintf(&b, "  remove: %s\n", line)
-			}
-			for _, line := range f.Add {
-				fmt.Fprintf(&b, "  add:    %s\n", line)
-			}
-		}
+		findings += len(d.Findings)
+		b.WriteString(formatFindings(d))
 	}
 	if c.JSON {
 		err = printJSON(e.stdout, all)
@@ -108,6 +95,27 @@ func (c *domainDNSCmd) checkRecords(e *env) error {
 		return exit.Errorf(exit.Partly, "findings in DNS: %d", findings)
 	}
 	return err
+}
+
+// formatFindings returns the result of a check, with the lines to change.
+func formatFindings(d *adminpb.CheckDomainRecordsResponse) string {
+	if len(d.Findings) == 0 {
+		return d.Domain + ": the records are correct\n"
+	}
+	var b strings.Builder
+	for _, f := range d.Findings {
+		if f.Optional {
+			b.WriteString("(optional) ")
+		}
+		fmt.Fprintf(&b, "%s %s: %s\n", f.Name, f.Type, f.Problem)
+		for _, line := range f.Remove {
+			fmt.Fprintf(&b, "  remove: %s\n", line)
+		}
+		for _, line := range f.Add {
+			fmt.Fprintf(&b, "  add:    %s\n", line)
+		}
+	}
+	return b.String()
 }
 
 type domainDKIMCmd struct {

@@ -15,7 +15,7 @@ var helpGroups = []struct {
 	commands []string
 }{
 	{"Daily work", []string{"account", "address", "domain", "queue", "route", "sieve", "session", "audit"}},
-	{"Cluster", []string{"cluster", "config", "serve", "check", "stats"}},
+	{"Cluster", []string{"setup", "cluster", "config", "serve", "check"}},
 	{"Keys", []string{"key", "certificate"}},
 	{"Backup", []string{"backup"}},
 }

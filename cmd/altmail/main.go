@@ -22,7 +22,7 @@ import (
 // cli is the whole command line: one field per noun.
 type cli struct {
 	Demo    demoCmd    `cmd:"" help:"Run a cluster with one account on this machine."`
-	Setup   setupCmd   `cmd:"" help:"Make this host the first node of a provider, or a further one."`
+	Setup   setupCmd   `cmd:"" help:"Make this host the first node, or a further one."`
 	Serve   serveCmd   `cmd:"" help:"Run a node."`
 	Cluster clusterCmd `cmd:"" help:"Create a cluster, show its status, add and remove nodes."`
 	Account accountCmd `cmd:"" help:"Mail accounts."`

@@ -23,8 +23,7 @@ func (o *outside) startEdited(d *demo.Cluster, edit func(*config.Config), names 
 		c, err := config.Load(n.Config)
 		o.must(err)
 		edit(c)
-		b, err := c.Encode()
-		o.must(err)
+		b := c.Encode()
 		o.must(os.WriteFile(n.Config, b, 0o600))
 	}
 	o.must(d.Start(len(names)))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"golang.org/x/term"
@@ -49,49 +50,75 @@ func (c *setupCmd) Run(e *env) (err error) {
 		return err
 	}
 	// After a failure, the result may still have the only copy of the postmaster's password.
-	var zone strings.Builder
+	out := setupResult{Result: result}
 	if result.Domain != "" && err == nil {
-		err = c.printZone(e, &zone, result.Domain)
+		err = c.fetchRecords(e, &out)
 	}
 	if c.JSON {
 		enc := json.NewEncoder(e.stdout)
 		enc.SetIndent("", "  ")
-		return cmp.Or(err, enc.Encode(struct {
-			*setup.Result
-			Zone string `json:"zone"`
-		}{result, zone.String()}))
+		return cmp.Or(err, enc.Encode(out))
 	}
-	c.printResult(e, result, zone.String())
+	out.printText(e.stdout)
 	return err
 }
 
-func (c *setupCmd) printZone(e *env, w io.Writer, domain string) error {
+// setupResult is the output of setup.
+type setupResult struct {
+	*setup.Result
+	Zone string `json:"zone"`
+	// Changes is the output of domain dns --check, if DNS already sends the mail to the cluster.
+	Changes string `json:"changes,omitempty"`
+}
+
+func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
 	}
-	r, err := callAdmin(e.ctx, a.DomainRecords, &adminpb.DomainRequest{Domain: domain})
+	request := &adminpb.DomainRequest{Domain: out.Domain}
+	r, err := callAdmin(e.ctx, a.DomainRecords, request)
 	if err != nil {
 		return err
 	}
+	var zone strings.Builder
+	if err := printZone(&zone, r); err != nil {
+		return err
+	}
+	out.Zone = zone.String()
 	printNotes(e, r.Notes)
-	return printZone(w, r)
+	if out.Postmaster != "" { // nothing can be published yet
+		return nil
+	}
+	// If DNS cannot be asked, the whole zone is the answer.
+	if check, err := callAdmin(e.ctx, a.CheckDomainRecords, request); err == nil &&
+		!slices.ContainsFunc(check.Findings, func(f *adminpb.CheckDomainRecordsResponse_Finding) bool {
+			return f.Name == out.Domain && f.Type != "TXT"
+		}) {
+		out.Changes = formatFindings(check)
+	}
+	return nil
 }
 
-func (c *setupCmd) printResult(e *env, r *setup.Result, zone string) {
-	if zone != "" {
-		fmt.Fprintf(e.stdout, "\n%s", zone)
+func (r *setupResult) printText(w io.Writer) {
+	if r.Zone != "" {
+		fmt.Fprintf(w, "\n%s", cmp.Or(r.Changes, r.Zone))
 	}
 	if r.Password != "" {
-		fmt.Fprintf(e.stdout, "\nThe password of %s, which is shown only now: %s\n", r.Postmaster, r.Password)
+		fmt.Fprintf(w, "\nThe password of %s, which is shown only now: %s\n", r.Postmaster, r.Password)
 	}
 	if len(r.Join) > 0 {
-		fmt.Fprintf(e.stdout, "\nWithin an hour, run one of these on each further host:\n\n%s\n", strings.Join(r.Join, "\n\n"))
+		fmt.Fprintf(w, "\nWithin an hour, run one of these on each further host:\n\n%s\n", strings.Join(r.Join, "\n\n"))
 	}
-	if zone != "" {
-		fmt.Fprintf(e.stdout, "\nWhen all hosts have joined, publish the zone; altmail domain dns %s prints it again.\n"+
-			"Certificates follow by themselves, and altmail cluster status names what is missing.\n", r.Domain)
+	switch {
+	case r.Changes != "":
+		fmt.Fprintf(w, "\nMake the changes above in DNS, if there are any; altmail domain dns --check %s prints them again.\n", r.Domain)
+	case r.Zone != "":
+		fmt.Fprintf(w, "\nWhen all hosts have joined, publish the zone; altmail domain dns %s prints it again.\n", r.Domain)
+	default:
+		return
 	}
+	fmt.Fprintln(w, "altmail cluster status names what is still missing.")
 }
 
 // readToken returns nil if the input is empty.

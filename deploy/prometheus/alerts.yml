@@ -56,7 +56,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends within a week"
+          summary: "A certificate of {{ $labels.instance }} ends within a week"
           description: "Run: altmail cluster status"
       - alert: AltmailQueueStuck
         expr: max by (job) (altmail_queue_oldest_seconds) > 3600 and max by (job) (altmail_queue_entries - altmail_queue_held_entries) >= 100

@@ -210,8 +210,6 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 
 // watchHealth checks whether this node can send, and logs each new warning.
 func (r *Runner) watchHealth(ctx context.Context) {
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
 	for {
 		h := r.config().Client.Check(ctx)
 		if ctx.Err() != nil {
@@ -223,10 +221,14 @@ func (r *Runner) watchHealth(ctx context.Context) {
 				r.config().Log.Warn("outbound mail: " + w)
 			}
 		}
+		wait := checkEvery
+		if !h.CanSend { // a new node's records may be published at any moment
+			wait /= 10
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-time.After(wait):
 		case <-r.recheck:
 		}
 	}

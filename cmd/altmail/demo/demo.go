@@ -101,10 +101,10 @@ func (d *Cluster) Start(nodes int) error {
 		return err
 	}
 	d.reportProgress("creating the account")
-	if err := d.setUpAccount(); err != nil {
+	if err := d.setSettings(); err != nil {
 		return err
 	}
-	return d.setSettings()
+	return d.setUpAccount()
 }
 
 // listSettings returns the settings of the cluster that the demo sets.

@@ -13,7 +13,7 @@ func listChoices(n *kong.Node, v *kong.Value) (out []string) {
 	if v.Enum != "" {
 		return v.EnumSlice()
 	}
-	if v.Name == "key" && n.Parent.Name == "config" {
+	if strings.HasPrefix(v.Name, "key") && n.Parent.Name == "config" {
 		for _, s := range listDefaults() {
 			if s.value.IsValid() && !s.repeated {
 				out = append(out, s.key)

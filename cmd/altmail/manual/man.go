@@ -176,7 +176,8 @@ func (p *page) addOverview(root *kong.Node) {
 func (p *page) addSettings() error {
 	p.addHeading("SH", "DESCRIPTION")
 	p.addText("/etc/altmail/altmail.toml configures a node. It is a TOML file, and unknown keys are errors. " +
-		"Run altmail config check after a change, and restart the node. Sizes are written like '50MiB', and durations like '90s' or '7d'.")
+		"Run altmail config check after a change, and restart the node. The keys marked (cluster) are changed for all nodes by altmail config set; " +
+		"in this file they override that. Sizes are written like '50MiB', and durations like '90s' or '7d'.")
 	p.addHeading("SH", "SETTINGS")
 	p.addText("Each key is shown with its default.")
 	for _, s := range listDefaults() {
@@ -192,6 +193,9 @@ func (p *page) addSettings() error {
 		line, err := toml.Marshal(map[string]any{s.key[strings.LastIndexByte(s.key, '.')+1:]: s.value.Interface()})
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.key, err)
+		}
+		if found, err := config.FindSetting(s.key); err == nil && found.Shared {
+			s.comment += " (cluster)"
 		}
 		p.addItem(string(line), s.comment)
 	}

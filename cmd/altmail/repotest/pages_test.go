@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	maxPages       = 35
-	maxWords       = 53_000
+	maxPages       = 36
+	maxWords       = 52_000
 	maxReadmeLines = 120
 )
 

@@ -125,9 +125,9 @@ func (n *Node) sendAlert(ctx context.Context, to string, mail *alert.Mail) error
 	if err != nil {
 		return err
 	}
-	destination, result := n.sender.client.Resolve(ctx, domain)
+	destination, result := n.sender.client.Load().Resolve(ctx, domain)
 	if result == nil {
-		o := n.sender.client.Send(ctx, destination, &smtpclient.Message{
+		o := n.sender.client.Load().Send(ctx, destination, &smtpclient.Message{
 			To: []smtpclient.Recipient{{Address: to}}, Size: int64(len(raw)), EightBit: sign.Inspect(raw).EightBit, Attempt: 1,
 			Open:  func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(raw)), nil },
 			Claim: func(context.Context) error { return nil },

@@ -15,7 +15,7 @@ func (n *Node) openDNSCheck() *provision.Monitor {
 		cfg := n.currentConfig()
 		return provision.DNSSettings{
 			Relayed: cfg.Outbound.Smarthost != "", Unchecked: cfg.Provider.UncheckedDomains,
-			Forbidden: func(a netip.Addr) bool { return n.sender.client.Forbidden(a) },
+			Forbidden: func(a netip.Addr) bool { return n.sender.client.Load().Forbidden(a) },
 		}
 	}
 	m := &provision.Monitor{Service: n.provision, Leads: n.leadsDirectory}

@@ -234,25 +234,33 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 					key, has, given)
 			}
 		}
-		return current, nil
+	} else if _, err := s.planProvider(); err != nil {
+		return nil, err
 	}
-	planned, err := s.planProvider()
+	domains, err := s.admin.ListDomains(ctx, connect.NewRequest(&adminpb.ListDomainsRequest{}))
 	if err != nil {
 		return nil, err
+	}
+	if current.Provider.Domain == "" {
+		if current, err = s.setProvider(ctx, len(domains.Msg.Domains) > 0); err != nil {
+			return nil, err
+		}
 	}
 	accounts, err := s.admin.ListAccounts(ctx, connect.NewRequest(&adminpb.ListAccountsRequest{Limit: 1}))
-	if err != nil {
-		return nil, err
+	if err == nil && len(accounts.Msg.Accounts) == 0 { // otherwise the first account is the postmaster
+		err = s.createPostmaster(ctx, current)
 	}
-	if len(accounts.Msg.Accounts) == 0 {
-		err = s.createPostmaster(ctx, planned)
-	} else { // a cluster that was made by hand has its postmaster
-		_, err = s.admin.AddDomain(ctx, connect.NewRequest(&adminpb.DomainRequest{Domain: s.Domain}))
+	return current, err
+}
+
+// setProvider sets the provider's settings, and returns the configuration in effect. In a cluster
+// that has domains, the provider's must be one of them.
+func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Config, error) {
+	if hasDomains {
+		if _, err := s.admin.AddDomain(ctx, connect.NewRequest(&adminpb.DomainRequest{Domain: s.Domain})); err != nil {
+			return nil, err
+		}
 	}
-	if err != nil {
-		return nil, err
-	}
-	// provider.domain marks the work as done, so this step comes last.
 	r, err := s.admin.SetSettings(ctx, connect.NewRequest(&adminpb.SetSettingsRequest{Values: s.listProviderSettings()}))
 	if err != nil {
 		return nil, err
@@ -261,11 +269,15 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 		s.addWarning("%s", obstacle)
 	}
 	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
-	return s.fetchConfig(ctx)
+	current, err := s.fetchConfig(ctx)
+	if err == nil && current.Provider.Domain == "" {
+		err = exit.Errorf(exit.Config, "remove the table [provider] from %s, run systemctl reload altmail, and run this command again", s.Path)
+	}
+	return current, err
 }
 
 func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error {
-	address, made, password := "postmaster@"+s.Domain, "", s.Password
+	address, made, password := "postmaster@"+cfg.Provider.Domain, "", s.Password
 	if password == nil {
 		made = strings.ToLower(rand.Text()[:20])
 		password = []byte(made)

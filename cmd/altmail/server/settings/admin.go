@@ -130,9 +130,10 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 		}
 	}
 	if domain := merged.Provider.Domain; changed["provider.domain"] != "" && domain != "" {
-		if local, err := m.Lookup.LocalDomain(domain); err != nil {
+		// A new cluster may name it first, so that the domain begins with the shared DKIM selectors.
+		if all, err := m.Lookup.DomainNames(); err != nil {
 			return err
-		} else if !local {
+		} else if len(all) > 0 && !slices.Contains(all, domain) {
 			return invalidArgument(errors.New("provider.domain must be a domain of the cluster; first run altmail domain add " + domain))
 		}
 	}
