@@ -97,8 +97,8 @@ var rules = map[string]rule{
 	adminpbconnect.AdminRotateDKIMProcedure:    auditWithChange("domain dkim rotate", "domain"),
 	adminpbconnect.AdminSetPostmasterProcedure: auditWithChange("domain postmaster", ""),
 
-	adminpbconnect.AdminListCertificatesProcedure:  auditNever("shows public certificates, and no key"),
-	adminpbconnect.AdminRenewCertificatesProcedure: auditBefore("certificate renew", "name"),
+	adminpbconnect.AdminListCertificatesProcedure:   auditNever("shows public certificates, and no key"),
+	adminpbconnect.AdminRenewCertificatesProcedure:  auditBefore("certificate renew", "name"),
 	adminpbconnect.AdminCheckDomainRecordsProcedure: auditNever("compares public records"),
 
 	adminpbconnect.AdminBeginImportProcedure:         auditMailAccess("account import"),
