@@ -69,6 +69,7 @@ type setupResult struct {
 	Zone string `json:"zone"`
 	// Changes is the output of domain dns --check, if DNS already sends the mail to the cluster.
 	Changes string `json:"changes,omitempty"`
+	correct bool   // that check has found nothing
 }
 
 func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
@@ -95,7 +96,7 @@ func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 		!slices.ContainsFunc(check.Findings, func(f *adminpb.CheckDomainRecordsResponse_Finding) bool {
 			return f.Name == out.Domain && f.Type != "TXT"
 		}) {
-		out.Changes = formatFindings(check)
+		out.Changes, out.correct = formatFindings(check), len(check.Findings) == 0
 	}
 	return nil
 }
@@ -111,8 +112,9 @@ func (r *setupResult) printText(w io.Writer) {
 		fmt.Fprintf(w, "\nWithin an hour, run one of these on each further host:\n\n%s\n", strings.Join(r.Join, "\n\n"))
 	}
 	switch {
+	case r.correct:
 	case r.Changes != "":
-		fmt.Fprintf(w, "\nMake the changes above in DNS, if there are any; altmail domain dns --check %s prints them again.\n", r.Domain)
+		fmt.Fprintf(w, "\nMake the changes above in DNS; altmail domain dns --check %s prints them again.\n", r.Domain)
 	case r.Zone != "":
 		fmt.Fprintf(w, "\nWhen all hosts have joined, publish the zone; altmail domain dns %s prints it again.\n", r.Domain)
 	default:

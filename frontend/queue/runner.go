@@ -210,7 +210,7 @@ func (r *Runner) Run(ctx context.Context, grace time.Duration) {
 
 // watchHealth checks whether this node can send, and logs each new warning.
 func (r *Runner) watchHealth(ctx context.Context) {
-	for {
+	for fit := time.Now(); ; {
 		h := r.config().Client.Check(ctx)
 		if ctx.Err() != nil {
 			return
@@ -222,8 +222,10 @@ func (r *Runner) watchHealth(ctx context.Context) {
 			}
 		}
 		wait := checkEvery
-		if !h.CanSend { // a new node's records may be published at any moment
-			wait /= 10
+		if h.CanSend {
+			fit = time.Now()
+		} else { // a new node's records may be published at any moment
+			wait = min(max(time.Since(fit)/10, 3*time.Second), checkEvery/10)
 		}
 		select {
 		case <-ctx.Done():

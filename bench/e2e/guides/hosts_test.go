@@ -8,17 +8,15 @@ import (
 	"testing"
 )
 
-// TestThreeHosts installs a release by docs/operations.md and then works through the
-// other guides.
+// TestThreeHosts installs a provider and then works through the other guides.
 func TestThreeHosts(t *testing.T) {
 	l := enterLab(t, "node1", "node2", "node3", "backup")
 	if l == nil {
 		return
 	}
-	l.publish(providerDomain, formatAddresses(nodes...))
 	l.publish(outsideDomain, "@ MX 10 mx\n"+formatAddresses("outside")) // which is down, so mail waits
 	l.check("backup", installPackage)
-	install := slices.DeleteFunc(readGuide(t, "docs/operations.md"), func(c command) bool { return c.section == "Build a release" })
+	operations := slices.DeleteFunc(readGuide(t, "docs/operations.md"), func(c command) bool { return c.section == "Build a release" })
 	var runbook guide
 	for _, page := range []string{"backup", "failures", "keys", "accounts"} {
 		runbook = append(runbook, readGuide(t, "docs/"+page+".md")...)
@@ -44,13 +42,13 @@ func TestThreeHosts(t *testing.T) {
 		twoWork  = `grep '"healthy": true' <(altmail cluster status --json)`
 	)
 
-	l.play(install)
+	l.installProvider()
+	l.check("node1", `printf 'Subject: test\r\n\r\nIt works.\r\n' | curl -sS smtp://localhost --mail-from '' --mail-rcpt anna@example.se -T -`)
 	l.await("node3", readMail)
+	l.play(operations)
 	l.play(readGuide(t, "docs/sending.md"))
 	l.await("node1", imap+" -X 'CREATE Archive/2024'")
 	l.await("node1", imap+"INBOX -X 'COPY 1 Archive/2024'")
-
-	l.await("node3", imap+"'INBOX;UID=2' | grep 'From: .*root on node1'")
 
 	sections("Set up backups")
 	rest := until("Every day", "backup# altmail backup pull")
@@ -75,7 +73,7 @@ func TestThreeHosts(t *testing.T) {
 
 	l.destroy(nodes...)
 	sections("Restore the whole cluster")
-	l.await("node1", twoWork+"; altmail cluster open")
+	l.await("node1", "altmail queue release --reason restored; "+twoWork+"; altmail cluster open")
 	l.await("node2", readMail)
 
 	rest = until("Let the other nodes keep the unlock key", "node1# altmail key unlock")

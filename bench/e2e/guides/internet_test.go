@@ -143,7 +143,9 @@ func (w *internet) parseRecords(origin, text string) (out []dns.RR) {
 		if !dns.IsSubDomain(origin, rr.Header().Name) {
 			w.t.Fatalf("not in the zone %s: %s", origin, rr)
 		}
-		out = append(out, rr)
+		if kind := rr.Header().Rrtype; kind != dns.TypeSOA && (kind != dns.TypeNS || rr.Header().Name != origin) { // writeZone adds the hoster's
+			out = append(out, rr)
+		}
 	}
 	must(w.t, p.Err())
 	return out
@@ -175,8 +177,8 @@ func (l *lab) publish(domain, zone string) {
 	l.changeRecords(domain, "", zone)
 }
 
-// changeRecords removes and adds lines of a domain's zone. It returns when no resolver has
-// the old records.
+// changeRecords removes and adds lines of a domain's zone. Instead of waiting for the TTL of
+// removed records, it empties the resolvers' caches.
 func (l *lab) changeRecords(domain, remove, add string) {
 	l.t.Helper()
 	origin := domain + "."
@@ -192,6 +194,9 @@ func (l *lab) changeRecords(domain, remove, add string) {
 	l.writeZone(origin)
 	must(l.t, l.nsd.Process.Signal(syscall.SIGHUP))
 	l.awaitSerial(origin)
+	if remove == "" {
+		return
+	}
 	shell(l.t, "/", "unbound-control -c /run/lab/acme.conf flush_zone "+origin)
 	for host := range l.hosts {
 		l.check(host, "unbound-control flush_zone "+origin)

@@ -11,7 +11,9 @@ import (
 	"encoding/base64"
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
+	"unicode"
 )
 
 // contact is the operator's address at the outside provider.
@@ -71,45 +73,122 @@ func checkMatches(t *testing.T, text string, patterns ...string) {
 	}
 }
 
-// TestProvider exchanges authenticated mail with another provider.
+// installProvider types the numbered steps of docs/install.md, and returns the output of each command.
+func (l *lab) installProvider() (outputs []string) {
+	t := l.t
+	t.Helper()
+	for _, c := range readGuide(t, "docs/install.md") {
+		if !unicode.IsDigit(rune(c.section[0])) {
+			continue
+		}
+		outputs = append(outputs, l.play(guide{c})...)
+		if _, file, ok := strings.Cut(c.text, "domain dns "+providerDomain+" > "); ok {
+			l.publish(providerDomain, l.check(c.host, fmt.Sprintf("nsd-checkzone %s %s >/dev/null; cat %[2]s", providerDomain, file)))
+		}
+	}
+	return outputs
+}
+
+// applyChanges makes the changes in the provider's zone that a command has printed.
+func (l *lab) applyChanges(output string) {
+	l.t.Helper()
+	lines := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^  (add|remove): +(.*\n)`).FindAllStringSubmatch(output, -1) {
+		lines[m[1]] += m[2]
+	}
+	l.changeRecords(providerDomain, lines["remove"], lines["add"])
+}
+
+// exchangeMail sends one message in each direction between an address and the contact. The
+// client uses a host under the shared name and verifies its certificate, and that host sends.
+func (l *lab) exchangeMail(address, host string) {
+	t := l.t
+	t.Helper()
+	client := fmt.Sprintf("curl -sS -u %s:%s --connect-to ::%s: ", address, password, machines[host].address)
+	subject := rand.Text()
+	l.sendFromOutside(address, subject)
+	number := strings.Fields(l.await("outside", client+"imaps://mail.example.se/INBOX -X 'UID SEARCH SUBJECT "+subject+"' | grep -oE '[0-9]+'"))[0]
+	checkMatches(t, l.check("outside", client+"'imaps://mail.example.se/INBOX;UID="+number+"'"), "spf=pass", "dkim=pass", "dmarc=pass")
+
+	l.check(host, "altmail route set "+outsideDomain+" --via "+host)
+	l.check("outside", fmt.Sprintf(`printf 'From: %s\r\nSubject: %s\r\n\r\nHello.\r\n' | %s smtps://mail.example.se --mail-from %[1]s --mail-rcpt %[4]s -T -`,
+		address, subject, client, contact))
+	checkMatches(t, l.awaitOutsideMail(subject), append(passes, "^Received: from "+machines[host].fqdn)...)
+	l.check(host, "altmail route remove "+outsideDomain)
+}
+
+// passes is what the outside provider writes into the header of an authenticated message.
+var passes = []string{"spf=pass", "dkim=pass", "dmarc=pass", "using TLSv1.3"}
+
+// TestProvider follows the install guide from the package to the replacement of a dead host.
 func TestProvider(t *testing.T) {
 	l := enterLab(t, "node1", "node2", "node3", "outside")
 	if l == nil {
 		return
 	}
-	l.startOutside()
-	l.publish(providerDomain, formatAddresses(nodes...))
-	checkMatches(t, l.check("node1", "curl -fsS https://"+acmeHost+"/directory"), `"classic"`, `"https://`+acmeHost+`/`)
-
-	g := readGuide(t, "docs/operations.md")
-	l.play(g.section(t, "1. Install the program"))
-	l.play(g.section(t, "2. Configure each node"))
-	for _, node := range nodes {
-		l.check(node, `sed -i "s/^hostname = .*/hostname = '$(hostname -f)'/; s/^resolver = .*/resolver = '127.0.0.1:53'/
-			s/^contact = .*/contact = '`+contact+`'/" /etc/altmail/altmail.toml`)
+	if lines := strings.Count(shell(t, root, "cat docs/install.md"), "\n"); lines > 100 {
+		t.Errorf("the install guide has %d lines, want at most 100", lines)
 	}
-	l.play(g.section(t, "3. Start the first node"))
-	l.play(g.section(t, "4. Add the other two"))
-	l.run("node1", "altmail account add anna@example.se")
-	l.changeRecords(providerDomain, "", l.await("node1", "altmail domain dns example.se 2>/dev/null"))
-	l.await("node1", "altmail cluster status")
-
-	const login = "curl -sSk -u anna@example.se:" + password
-	l.sendFromOutside("anna@example.se", "inbound")
-	checkMatches(t, l.await("node2", login+" 'imaps://localhost/INBOX;UID=1'"), "Subject: inbound", "spf=pass", "dkim=pass", "dmarc=pass")
-	l.awaitOutsideLog("TLS connection established to node")
-
-	l.await("node3", `printf 'From: anna@example.se\r\nSubject: outbound\r\n\r\nHello.\r\n' >out.eml; `+login+
-		" smtps://localhost --mail-from anna@example.se --mail-rcpt "+contact+" -T out.eml")
-	passes := []string{"spf=pass", "dkim=pass", "dmarc=pass", "using TLSv1.3"}
-	checkMatches(t, l.awaitOutsideMail("outbound"), passes...)
+	l.startOutside()
+	outputs := l.installProvider()
+	if len(outputs) > 12 {
+		t.Errorf("the installation took %d commands, want at most 12", len(outputs))
+	}
+	for _, warning := range regexp.MustCompile(`WARNING .*`).FindAllString(strings.Join(outputs, ""), -1) {
+		if !strings.Contains(warning, "no blocklist answers") { // the lab has none
+			t.Error(warning)
+		}
+	}
+	for _, node := range nodes {
+		l.exchangeMail("anna@example.se", node)
+	}
+	l.awaitOutsideLog("Verified TLS connection established to .*example.se")
+	checkMatches(t, l.check("outside", "curl -fsS https://mta-sts.example.se/.well-known/mta-sts.txt "+
+		"https://autoconfig.example.se/mail/config-v1.1.xml https://mail.example.se/"), "^version: STSv1", "<hostname>mail.example.se<", "993")
 
 	// A local user cannot send as a customer (P11).
+	l.check("node2", "altmail route set "+outsideDomain+" --via node1")
 	l.check("node2", `printf 'From: anna@example.se\nTo: root\nSubject: local\n\nHello.\n' | runuser -u nobody -- altmail sendmail -t -f anna@example.se`)
 	checkMatches(t, l.awaitOutsideMail("local"), append(passes, `^From: .*<nobody@node2\.example\.se>$`, `^Return-Path: <nobody@node2\.`, "^Delivered-To: "+contact)...)
 
-	// A replacement sees the signed zone.
+	// Setup changes nothing when it is repeated.
+	const state = "cat /etc/altmail/*; systemctl show -P MainPID altmail; altmail config show; altmail account list --json | grep -c @"
+	for node, again := range map[string]string{
+		"node1": readGuide(t, "docs/install.md").section(t, "2. Set up the first host")[0].text,
+		"node2": "altmail setup --join --domain example.se",
+	} {
+		before := l.check(node, state)
+		if l.run(node, again); l.check(node, state) != before {
+			t.Errorf("%s has changed %s", again, node)
+		}
+	}
+
+	l.run("node2", "altmail config set limits.message_size 1MiB")
+	for _, node := range nodes {
+		l.await("outside", "swaks --quit-after EHLO --server "+machines[node].address+" | grep 'SIZE 1048576$'")
+	}
+
+	l.run("node3", "altmail domain add "+customerDomain)
+	l.run("node3", "altmail account add bo@"+customerDomain)
+	l.publish(customerDomain, l.check("node3", "altmail domain dns "+customerDomain+" 2>/dev/null"))
+	l.await("node1", "altmail domain dns --check; altmail cluster status")
+	l.exchangeMail("bo@"+customerDomain, "node1")
+	l.await("outside", "curl -fsS https://mta-sts.customer.se/.well-known/mta-sts.txt https://autoconfig.customer.se/mail/config-v1.1.xml")
+
 	l.powerOff("node3")
+	checkMatches(t, l.awaitOutsideMail(".*Problem: node node3 does not answer"), append(passes, "altmail cluster evict node3")...)
 	l.boot("node4")
-	checkMatches(t, l.check("node4", "dig +adflag example.se MX"), `flags:.* ad;`)
+	outputs = l.play(readGuide(t, "docs/install.md").section(t, "Replace a dead host"))
+	if len(outputs) > 4 {
+		t.Errorf("the replacement took %d commands, want at most 4", len(outputs))
+	}
+	l.applyChanges(outputs[len(outputs)-1])
+	l.await("node4", "altmail domain dns --check; altmail cluster status")
+	l.exchangeMail("anna@example.se", "node4")
+	l.exchangeMail("bo@"+customerDomain, "node4")
+	l.check("outside", "openssl s_client -verify_return_error -verify_hostname node4.example.se -connect node4.example.se:465 </dev/null")
+	const reports = `cat /var/mail/outside/new/* | grep -B1 '^node node3 does not answer' | grep -oE '^(PROBLEM|RESOLVED)' | sort`
+	if got := l.await("outside", reports+" | grep -z RESOLVED | tr -d '\\0'"); got != "PROBLEM\nRESOLVED\n" {
+		t.Errorf("the contact got these reports of the dead node: %q", got)
+	}
 }

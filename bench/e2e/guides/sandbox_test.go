@@ -38,6 +38,7 @@ type lab struct {
 	t      *testing.T
 	hosts  map[string]*exec.Cmd // systemd of each running host
 	values map[int]string       // the real value of each of the examples
+	joins  []string             // the commands that setup has printed, and nobody has typed yet
 	*internet
 }
 
@@ -144,8 +145,8 @@ func (l *lab) await(host, line string) string {
 	return repeat(l.t, always, "", l.on(host, line)...)
 }
 
-// play runs commands of a guide, each on the host in its prompt.
-func (l *lab) play(g guide) {
+// play runs commands of a guide, each on the host in its prompt, and returns the output of each.
+func (l *lab) play(g guide) (outputs []string) {
 	l.t.Helper()
 	for _, c := range g {
 		hosts := []string{cmp.Or(c.host, "backup")}
@@ -153,20 +154,30 @@ func (l *lab) play(g guide) {
 			hosts = nodes
 		}
 		for _, host := range hosts {
-			l.run(host, c.text)
+			outputs = append(outputs, l.run(host, c.text))
 		}
 	}
+	return outputs
 }
 
-func (l *lab) run(host, line string) {
+var joinCommand = regexp.MustCompile(`(?m)^echo \S+ \| altmail setup --join.*`)
+
+func (l *lab) run(host, line string) string {
 	l.t.Helper()
+	if strings.Contains(line, "TOKEN") {
+		if len(l.joins) == 0 || l.joins[0] != strings.Replace(line, "TOKEN", strings.Fields(l.joins[0])[1], 1) {
+			l.t.Fatalf("the guide has %q, but setup has printed %q", line, l.joins)
+		}
+		line, l.joins = l.joins[0], l.joins[1:]
+	}
 	for i, e := range examples {
 		line = e.typed.ReplaceAllLiteralString(line, l.values[i])
 	}
 	// The guides say to repeat a command that exits 69 or 75, and a status until it
 	// is good. A node that answers late causes exit 3.
 	retry := func(code int) bool {
-		return code == 3 || code == 69 || code == 75 || strings.Contains(line, "curl ")
+		// The install guide counts its commands, so setup gets one try.
+		return (code == 3 || code == 69 || code == 75 || strings.Contains(line, "curl ")) && !strings.Contains(line, "altmail setup")
 	}
 	args, input := l.on(host, line), ""
 	switch {
@@ -176,12 +187,14 @@ func (l *lab) run(host, line string) {
 		input = "node1 node2\n"
 	}
 	out := repeat(l.t, retry, input, args...)
-	l.t.Logf("%s# %s\n%.1000s", host, line, out)
+	l.t.Logf("%s# %s\n%.2000s", host, line, out)
 	for i, e := range examples {
 		if m := e.printed.FindStringSubmatch(out); m != nil {
 			l.values[i] = m[1]
 		}
 	}
+	l.joins = append(l.joins, joinCommand.FindAllString(out, -1)...)
+	return out
 }
 
 // destroy kills nodes and gives them new disks.

@@ -108,7 +108,7 @@ func TestFaults(t *testing.T) {
 		// These mean the same.
 		{`p=none; rua=[^"]*`, "P = reject ;adkim=s; pct=100; rua=mailto:a@example.com,mailto:b@example.com;", ""},
 		{`v=spf1 include:_spf.example.net ~all"`, `V=SPF1  include:other.example Include:_SPF.example.net -all"`, ""},
-		{`include:_spf.example.net`, "mx", ""},
+		{`include:_spf.example.net ~all`, "mx ~all", ""},
 		{`ip4:192.0.2.1 ip4:192.0.2.2`, "ip4:192.0.2.0/24", ""},
 		{`v=DKIM1; k=rsa; p=Ab`, `h=sha256;p=" "A b`, ""},
 		{`MX 10 mail`, "MX 5 MAIL", ""},

@@ -181,7 +181,11 @@ func (c *Cluster) Build(domain string, keys []Record) *Zone {
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		if name != "" && name != domain && name != c.Provider { // RFC 7208 section 2.4
-			add(name, "TXT", formatSPF(byName[name], "-all"), nodeTTL, Optional, "SPF of the EHLO names, for bounces")
+			value := formatSPF(byName[name], "-all")
+			if c.Provider != "" { // mail from root at one node can leave through any
+				value = "v=spf1 include:" + c.spfName() + " -all"
+			}
+			add(name, "TXT", value, nodeTTL, Optional, "SPF of the nodes' names, for bounces and mail from cron")
 		}
 	}
 	z.Records = append(z.Records, keys...)

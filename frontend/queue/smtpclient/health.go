@@ -135,7 +135,7 @@ func (c *Client) checkFamily(ctx context.Context, h *Health, outside netip.Addr)
 	case len(names) == 0 && err != nil:
 		h.warn("cannot check the reverse DNS of %s: %v", source, err)
 	case len(names) == 0:
-		h.warn("%s has no PTR record that resolves back to it; ask the address's provider to set it to %s", source, hello)
+		h.warn("%s has no PTR record that resolves back to it; ask the address's provider to set it to %s, and publish that name", source, hello)
 		return false
 	case !slices.Contains(names, hello):
 		h.warn("the PTR record of %s is %s, but EHLO says %s; set outbound.hello_ipv4 or hello_ipv6", source, names[0], hello)
