@@ -471,6 +471,14 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if need := m.Levels.Level(cluster.Directory); req.Level < need {
 		return nil, nil, fmt.Errorf("%w (it supports feature level %d, the cluster uses %d)", ErrTooOld, req.Level, need)
 	}
+	nodes, err := m.Store.Nodes()
+	if err != nil {
+		return nil, nil, err
+	}
+	// A mistaken name must not cost the token. PutNode decides if two nodes race for a name.
+	if len(tok.UsedBy) == 0 && slices.ContainsFunc(nodes, func(n Node) bool { return n.Name == req.Name && n.ID != node }) {
+		return nil, nil, ErrNameTaken
+	}
 	// The first use binds the token to this key; the same key may repeat it until it
 	// expires (H19).
 	if err := m.Store.UseToken(ctx, req.Token, pub); err != nil {
@@ -484,8 +492,7 @@ func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []by
 	if err := m.Trust(ctx, req.Name, false); err != nil {
 		return nil, nil, err
 	}
-	nodes, err := m.Store.Nodes()
-	if err != nil {
+	if nodes, err = m.Store.Nodes(); err != nil {
 		return nil, nil, err
 	}
 	n := Node{ID: node, Name: req.Name, Address: req.Address, PublicKey: pub, Level: req.Level}

@@ -141,6 +141,9 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 		return &s.result, err
 	}
 	if s.result.Domain = current.Provider.Domain; s.Join {
+		if s.Domain != "" && s.Domain != s.result.Domain {
+			s.addWarning("the cluster's domain is %q, not %s; check the hostname %s in %s", s.result.Domain, s.Domain, s.cfg.Host(), s.Path)
+		}
 		return &s.result, nil
 	}
 	return &s.result, s.createTokens(ctx, min(current.Cluster.MinNodes, maxTokens)-len(status.Nodes))
@@ -172,7 +175,7 @@ const (
 
 // awaitNode waits until the node can take commands, and for a short time until it is complete.
 func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, error) {
-	for start := time.Now(); ; {
+	for start, told := time.Now(), false; ; {
 		status, err := adminclient.FetchStatus(ctx, s.cfg.AdminSocket())
 		if err == nil {
 			g := status.Groups
@@ -188,10 +191,15 @@ func (s *Setup) awaitNode(ctx context.Context) (*adminpb.ClusterStatusResponse, 
 				s.admin, err = adminclient.Dial(s.cfg.AdminSocket())
 				return status, err
 			}
-			err = errors.New(strings.Join(status.Problems, "; "))
+			err = errors.New("it has not heard from a majority")
+		}
+		if !told && time.Since(start) > copyWait {
+			told = true
+			fmt.Fprintf(s.Progress, "waiting  for the other nodes, which must reach %s\n", s.cfg.Cluster.AdvertiseAddr())
 		}
 		if time.Since(start) > startWait {
-			return nil, exit.Errorf(exit.Unavailable, "the node is not ready: %w. Every node must reach %s. Correct that and run this command again",
+			return nil, exit.Errorf(exit.Unavailable, "the node is not ready: %w. Check that the other nodes run and that the firewall lets them reach %s, "+
+				"then run this command again. altmail cluster status has details",
 				err, s.cfg.Cluster.AdvertiseAddr())
 		}
 		select {
