@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -169,6 +170,7 @@ func waitBounded(d time.Duration, f func()) error {
 
 // Start runs everything: the port first, then the groups, then the services.
 func (n *Node) Start() error {
+	founding := n.local.Identity().Seed != nil
 	l, err := transport.Listen(n.ctx, n.cfg.Cluster.Listen)
 	if err != nil {
 		return err
@@ -228,6 +230,9 @@ func (n *Node) Start() error {
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)
 	}
+	if founding {
+		n.awaitNewCluster()
+	}
 	return n.serveAdmin(n.cfg, n.startAlerts(admin.New(admin.Config{
 		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
@@ -268,4 +273,20 @@ func (n *Node) Stop() error {
 	errs = append(errs, waitBounded(closeTime, n.bg.Wait))
 	errs = append(errs, n.sender.receipts.Close(), n.search.Close(), n.db.Close(), n.data.Close())
 	return errors.Join(errs...)
+}
+
+// awaitNewCluster waits a few seconds for a new cluster's groups to reach their feature level,
+// so that the operator's first command works.
+func (n *Node) awaitNewCluster() {
+	isBehind := func(g cluster.GroupID) bool { return n.members.Levels.Level(g) < FeatureLevel }
+	for range 250 {
+		if mail := n.node.Mail(); len(mail) > 0 && !isBehind(cluster.Directory) && !slices.ContainsFunc(mail, isBehind) {
+			return
+		}
+		select {
+		case <-n.ctx.Done():
+			return
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
 }
