@@ -107,7 +107,11 @@ func (l *Log) Write(ctx context.Context, e Event) error {
 // copyToNodeLog copies a record to the node's own log. It omits names, because the cluster
 // cannot erase them from a remote syslog server.
 func (l *Log) copyToNodeLog(e *Event) {
-	l.c.Log.Info("audit", "who", e.Who.String(), "verb", e.Verb, "account", e.Account, "outcome", string(e.Outcome))
+	var account slog.Attr // handlers omit an empty one
+	if e.Account != 0 {
+		account = slog.String("account", e.Account.String())
+	}
+	l.c.Log.Info("audit", "who", e.Who.String(), "verb", e.Verb, account, "outcome", string(e.Outcome))
 }
 
 // part identifies the calls that belong to one long action.

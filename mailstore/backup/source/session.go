@@ -510,6 +510,6 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 	if s.c.Finished != nil {
 		s.c.Finished(r.Context(), g.Name)
 	}
-	s.c.Log.Info("backup told", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
+	s.c.Log.Info("backup finished", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
 	return writeJSON(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert})
 }

@@ -94,7 +94,7 @@ const (
 	partLogs     = "logs"
 	partState    = "state"
 	partSearch   = "search"
-	partFileKeys = "freed blocks"
+	partFileKeys = "freed_blocks"
 )
 
 // ListDead returns, for each part of the disk, the earliest deletion time of data that may
