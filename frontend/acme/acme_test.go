@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
@@ -49,8 +50,8 @@ type world struct {
 	running   atomic.Bool
 }
 
-// newWorld starts a node that does not lead yet. Without http, its port 80 refuses connections.
-func newWorld(t *testing.T, http bool) *world {
+// newWorld starts a node that does not lead yet. Without plain, its port 80 refuses connections.
+func newWorld(t *testing.T, plain bool) *world {
 	w := &world{T: t, stack: storetest.New(t), dns: dnstest.Start(t, "")}
 	var listeners [2]net.Listener
 	for i := range listeners {
@@ -86,7 +87,7 @@ func newWorld(t *testing.T, http bool) *world {
 	w.check(err)
 	server := web.New(web.Config{Provider: func() provision.Provider { return provision.Provider{} }, TLS: &tls.Config{}, Challenges: w.Manager, Log: log})
 	var wg sync.WaitGroup
-	if http {
+	if plain {
 		wg.Go(func() { _ = server.ServePlain(listeners[0]) }) // a failure fails the orders
 	} else {
 		listeners[0].Close()
@@ -284,6 +285,35 @@ func TestFallbackAndTheft(t *testing.T) {
 	if w.ca.DB.GetRevokedCertificateByDER(old.Leaf.Raw) == nil || w.ca.DB.GetRevokedCertificateByDER(renewed.Leaf.Raw) == nil {
 		t.Error("a certificate of the stolen key is not revoked")
 	}
+}
+
+// Let's Encrypt issues five certificates for a name in a week, so a failed download must not
+// lead to a new order.
+func TestOrderOutlastsAnOutage(t *testing.T) {
+	w := newWorld(t, true)
+	w.publish(mailHost)
+	w.ca.Intercept(func(reply http.ResponseWriter, r *http.Request) bool {
+		download := strings.HasPrefix(r.URL.Path, acmetest.Download)
+		if download {
+			http.Error(reply, "maintenance", http.StatusBadGateway)
+		}
+		return download
+	})
+	w.running.Store(true)
+	w.awaitProblem(mailHost, "maintenance")
+	w.ca.Intercept(nil)
+	w.awaitValid(mailHost)
+	w.await("no open order", func() bool { orders, err := w.readOrders(); return err == nil && len(orders) == 0 })
+	if n := w.ca.Count(acmetest.Finalize); n != 1 {
+		t.Errorf("%d certificates were issued", n)
+	}
+
+	// A mistyped directory shows long before the certificate expires.
+	w.directory.Store(w.ca.Directory + "x")
+	w.await("a warning", func() bool {
+		_, err := w.Renew(t.Context(), "")
+		return err == nil && strings.Contains(strings.Join(w.ListWarnings(), "\n"), mailHost+" is not being renewed")
+	})
 }
 
 func TestAtMostFiveFailedValidationsAnHour(t *testing.T) {

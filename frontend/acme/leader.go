@@ -38,6 +38,8 @@ const (
 	orderBurst, orderPace = 200, 40 * time.Second
 	lookupsPerSecond      = 20
 	maxFormer             = 8
+	// maxResumes bounds the failures in a row after which an order is still resumed.
+	maxResumes = 8
 )
 
 // leader orders certificates with one set of settings and keys, while this node leads.
@@ -282,7 +284,7 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 	var due []*entry
 	for name, e := range l.names {
 		r := &e.record
-		if e.customer && r.Obstacle == "" && (r.isEndangered(now) || r.Current.Chain == nil && r.Failure.Count >= 3) {
+		if e.customer && r.Obstacle == "" && (r.isEndangered(l.settings.Directory, now) || r.Current.Chain == nil && r.Failure.Count >= warnAfter) {
 			failing++
 		}
 		switch needed := e.own || e.customer; {
@@ -325,7 +327,7 @@ func (l *leader) startJobs(v survey, orders map[string]openOrder) (failing int, 
 		}
 	}
 	for name := range orders {
-		if e := l.names[name]; e == nil || !e.busy && !(e.customer && slices.Contains(due, e)) {
+		if e := l.names[name]; e == nil || !e.busy && !((e.own || e.customer) && e.record.isDue(l.settings.Directory, l.key.digest, now)) {
 			abandoned = append(abandoned, name)
 		}
 	}
@@ -411,6 +413,10 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 		l.cfg.Log.Warn("the order of a certificate failed", "name", r.Name, "err", failed)
 	} else {
 		l.cfg.Log.Info("obtained a certificate", "name", r.Name, "until", cert.Expires)
+	}
+	// An order outlasts an outage: its certificate may be issued already, and authorities limit duplicates.
+	if failed != nil && !a.spent && !isRefusal(failed) && (r.Failure.Count+1)%maxResumes != 0 {
+		return nil
 	}
 	return l.putOrder(l.ctx, r.Name, openOrder{})
 }

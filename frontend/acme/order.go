@@ -128,6 +128,7 @@ type attempt struct {
 	challenges []string // the types that the nodes answer, the preferred one first
 	acct       wire.Account
 	open       openOrder
+	spent      bool // the open order cannot give a usable certificate
 }
 
 // obtainCertificate finishes the name's open order or a new one, and returns the certificate with its
@@ -157,6 +158,7 @@ func (a *attempt) obtainCertificate(ctx context.Context) (cert issued, renewAt t
 		return cert, renewAt, err
 	}
 	if cert, err = parseChain(chains[0].ChainPEM, a.record.Name, a.key.digest, time.Now()); err != nil {
+		a.spent = true
 		return cert, renewAt, err
 	}
 	cert.Directory = a.settings.Directory
@@ -251,6 +253,7 @@ func (a *attempt) proveName(ctx context.Context, url string) error {
 	if authz, err = a.client.PollAuthorization(ctx, a.acct, authz); err == nil {
 		return nil
 	}
+	a.spent = true
 	for _, c := range authz.Challenges {
 		if c.Error != nil {
 			return &proofError{c.Type, errors.New(cmp.Or(c.Error.Detail, c.Error.Type))}
@@ -285,6 +288,7 @@ func (a *attempt) finishOrder(ctx context.Context, order wire.Order) (_ wire.Ord
 			case <-time.After(time.Second):
 			}
 		default:
+			a.spent = true
 			return order, fmt.Errorf("the order is %s: %v", order.Status, order.Error)
 		}
 	}

@@ -216,9 +216,14 @@ func (r *nameRecord) isDue(directory string, key []byte, now time.Time) bool {
 	return r.Current.Directory != directory || !bytes.Equal(r.Current.Key, key) || !now.Before(r.RenewAt)
 }
 
-// isEndangered reports whether expiry nears although renewal, which begins with a third of the
-// lifetime left, should have happened.
-func (r *nameRecord) isEndangered(now time.Time) bool {
+// warnAfter is the number of failed orders in a row that need the operator, if a name has no
+// certificate from the authority yet.
+const warnAfter = 3
+
+// isEndangered reports whether renewal, which begins with a third of the lifetime left, is
+// overdue, or fails at the new authority at directory.
+func (r *nameRecord) isEndangered(directory string, now time.Time) bool {
 	life, left := r.Current.Expires.Sub(r.Current.Obtained), r.Current.Expires.Sub(now)
-	return r.Current.Chain != nil && (left < life/6 || left < life/4 && (r.Failure.Count > 0 || r.Obstacle != ""))
+	refused := r.Current.Directory != directory && r.Failure.Directory == directory && r.Failure.Count >= warnAfter
+	return r.Current.Chain != nil && (left < life/4 || refused)
 }

@@ -137,7 +137,7 @@ func (m *Manager) listWarnings(s Settings, now time.Time) (out []string, err err
 			return out, err
 		case m.FindCertificate(name) == nil:
 			out = append(out, name+" has no certificate yet"+help)
-		case r.isEndangered(now):
+		case r.isEndangered(s.Directory, now):
 			out = append(out, fmt.Sprintf("the certificate of %s is not being renewed and is valid until %s%s", name, r.Current.Expires.Format(time.DateOnly), help))
 		}
 	}

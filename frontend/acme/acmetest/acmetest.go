@@ -26,6 +26,7 @@ const (
 	NewOrder  = "/order-plz"
 	Challenge = "/chalZ/"
 	Finalize  = "/finalize-order/"
+	Download  = "/certZ/"
 )
 
 // Authority is a running Pebble. Only its profile "classic" gives a common name.
