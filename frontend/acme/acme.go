@@ -21,7 +21,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"altmail.se/altmail/crypto/keyring"
-	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -62,8 +62,8 @@ type Config struct {
 	// StolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
 	StolenEpoch func() (uint32, error)
 
-	// DNS returns a resolver with an empty cache.
-	DNS func() (dns.Published, error)
+	// DNS returns the client for name servers.
+	DNS func() (zone.Client, error)
 	// Dial connects to the authority, and Roots returns its trust anchors (nil: the system's).
 	Dial  func(ctx context.Context, network, address string) (net.Conn, error)
 	Roots func() (*x509.CertPool, error)

@@ -28,6 +28,7 @@ import (
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore/storetest"
 )
@@ -78,9 +79,9 @@ func newWorld(t *testing.T, plain bool) *world {
 		},
 		Members:     func() (map[string]bool, error) { return map[string]bool{"a": true}, nil },
 		StolenEpoch: func() (uint32, error) { return w.stolen.Load(), nil },
-		DNS: func() (dns.Published, error) {
+		DNS: func() (zone.Client, error) {
 			r, err := dns.New(w.dns.Addr)
-			return dns.Published{Resolver: r}, err
+			return zone.Client{Resolver: r, Forbidden: func(a netip.Addr) bool { return !a.IsLoopback() }}, err
 		},
 		Dial: new(net.Dialer).DialContext, Roots: func() (*x509.CertPool, error) { return roots, nil },
 	})

@@ -20,7 +20,7 @@ import (
 	"golang.org/x/sync/singleflight"
 	"golang.org/x/time/rate"
 
-	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -497,12 +497,13 @@ const lookupFails = "the DNS lookup of the name fails"
 // checkDNS returns why a name does not lead to the cluster, or "". One address is enough,
 // because that of a lost node may still be published.
 func (l *leader) checkDNS(name string, v survey) string {
-	ctx, cancel := context.WithTimeout(l.ctx, 15*time.Second)
+	ctx, cancel := context.WithTimeout(l.ctx, 30*time.Second)
 	defer cancel()
-	resolver, err := l.cfg.DNS()
+	client, err := l.cfg.DNS()
+	published := client.ReadPublished(ctx)
 	var addrs []netip.Addr
 	if err == nil {
-		addrs, err = resolver.Addrs(ctx, name)
+		addrs, err = published.Addrs(name)
 	}
 	if err != nil {
 		l.cfg.Log.Debug(lookupFails, "name", name, "err", err)
@@ -512,18 +513,18 @@ func (l *leader) checkDNS(name string, v survey) string {
 		return "DNS has no address for the name; publish what altmail domain dns prints"
 	}
 	for _, n := range v.nodes {
-		if l.hasAddress(ctx, resolver, n, addrs) {
+		if l.hasAddress(published, n, addrs) {
 			return ""
 		}
 	}
 	return "its addresses in DNS are not among the addresses of the nodes; see altmail domain dns"
 }
 
-func (l *leader) hasAddress(ctx context.Context, resolver dns.Published, n Node, addrs []netip.Addr) bool {
+func (l *leader) hasAddress(published zone.Published, n Node, addrs []netip.Addr) bool {
 	own := n.Addresses
 	if len(own) == 0 {
 		var err error
-		if own, err = resolver.Addrs(ctx, n.Host); err != nil {
+		if own, err = published.Addrs(n.Host); err != nil {
 			l.cfg.Log.Debug(lookupFails, "name", n.Host, "err", err)
 		}
 	}

@@ -88,7 +88,7 @@ func (l *leader) switchKey(st state) error {
 func (l *leader) checkTLSA(next []byte) (wait time.Duration, ready bool, err error) {
 	ctx, cancel := context.WithTimeout(l.ctx, proofTime)
 	defer cancel()
-	resolver, err := l.cfg.DNS()
+	client, err := l.cfg.DNS()
 	if err != nil {
 		return 0, false, err
 	}
@@ -97,7 +97,7 @@ func (l *leader) checkTLSA(next []byte) (wait time.Duration, ready bool, err err
 		return 0, false, err
 	}
 	for _, host := range listMailHosts(l.settings, nodes) {
-		records, ttl, err := resolver.TLSA(ctx, "_25._tcp."+host)
+		records, ttl, err := client.ReadPublished(ctx).TLSA("_25._tcp." + host)
 		if err != nil {
 			return 0, false, err
 		}

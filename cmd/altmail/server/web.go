@@ -15,7 +15,7 @@ import (
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/acme"
-	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore/members"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -65,9 +65,9 @@ func (n *Node) openCertificates() (err error) {
 			})
 			return epoch, err
 		},
-		DNS: func() (dns.Published, error) {
+		DNS: func() (zone.Client, error) {
 			r, err := n.freshResolver()
-			return dns.Published{Resolver: r, LoopbackOnly: n.currentConfig().Outbound.LoopbackOnly}, err
+			return zone.Client{Resolver: r, Forbidden: n.sender.client.Load().Forbidden}, err
 		},
 		Dial:  n.dialAuthority,
 		Roots: func() (*x509.CertPool, error) { return n.currentConfig().Outbound.Roots() },

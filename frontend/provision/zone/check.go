@@ -122,12 +122,7 @@ func (v *view) get(name string, kind uint16) (records []wire.RR) {
 		v.err = r.err
 		return nil
 	}
-	for _, rr := range r.Answer {
-		if (isRecord(rr, name, kind) || isRecord(rr, name, wire.TypeCNAME)) && len(records) < maxAnswers {
-			records = append(records, rr)
-		}
-	}
-	return records
+	return r.selectRecords(name, kind)
 }
 
 // resolve is get, but follows aliases. It also returns the first alias.
