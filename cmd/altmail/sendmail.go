@@ -20,7 +20,7 @@ func (*sendmailCmd) Help() string {
 
 The sender is always the calling user on this host. Another From, or -f ADDRESS, becomes the Reply-To. A user may write to 100 recipients at once, and then to one per minute. While the node is down, nothing is kept and the exit code is 69.
 
--t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. Other flags of Postfix's sendmail are ignored, but -bs, -bp and -bv are refused. There are no aliases, so newaliases does nothing.`
+-t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. -bs speaks SMTP on standard input and output. Other flags of Postfix's sendmail are ignored, but other modes than -bm are refused. There are no aliases, so newaliases does nothing.`
 }
 
 func (c *sendmailCmd) Run(e *env) error {
@@ -36,22 +36,25 @@ func (c *sendmailCmd) sendInput(e *env) error {
 	if err != nil || o.NoMessage {
 		return err
 	}
-	var text []byte
-	read := make(chan error, 1)
-	go func() {
-		var err error
-		text, err = o.ReadInput(e.stdin)
-		read <- err
+	send := func(o *sendmail.Options, text []byte) error {
+		return sendmail.Send(e.ctx, cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket), o, text)
+	}
+	done := make(chan error, 1)
+	go func() { // a signal does not end a read of standard input
+		if o.SMTP {
+			done <- o.ServeSMTP(e.stdin, e.stdout, send)
+		} else if text, err := o.ReadInput(e.stdin); err != nil {
+			done <- err
+		} else {
+			done <- send(o, text)
+		}
 	}()
 	select {
 	case <-e.ctx.Done():
-		return errors.New("interrupted; nothing was sent")
-	case err := <-read:
-		if err != nil {
-			return err
-		}
+		return errors.New("interrupted; the message is not confirmed")
+	case err := <-done:
+		return err
 	}
-	return sendmail.Send(e.ctx, cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket), o, text)
 }
 
 // expandProgramName returns the arguments of a process, preceded by the command that its name stands for.

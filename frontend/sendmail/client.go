@@ -13,7 +13,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"time"
 )
 
 const (
@@ -53,6 +52,7 @@ type Options struct {
 	HeaderRecipients bool     // -t
 	IgnoreDots       bool     // -i or -oi
 	NoMessage        bool     // -bi, -I or -q: there is nothing to do
+	SMTP             bool     // -bs
 }
 
 // ParseArgs reads the flags of Postfix's sendmail(1), which may be grouped and may follow
@@ -93,6 +93,8 @@ func ParseArgs(args []string) (*Options, error) {
 				o.IgnoreDots = true
 			case flag == 'I', flag == 'q', flag == 'b' && value == "i":
 				o.NoMessage = true
+			case flag == 'b' && value == "s":
+				o.SMTP = true
 			case flag == 'b' && value == "p":
 				return nil, refuse(exUsage, "to see the queue, run altmail queue list")
 			case flag == 'b' && value != "m":
@@ -100,7 +102,10 @@ func ParseArgs(args []string) (*Options, error) {
 			}
 		}
 	}
-	if len(o.To) == 0 && !o.HeaderRecipients && !o.NoMessage {
+	switch named := len(o.To) > 0 || o.HeaderRecipients; {
+	case named && (o.NoMessage || o.SMTP):
+		return nil, refuse(exUsage, "-bi, -bs, -I and -q take no recipients and no -t; nothing was sent")
+	case !named && !o.NoMessage && !o.SMTP:
 		return nil, refuse(exUsage, "name a recipient, such as root, or use -t")
 	}
 	return o, nil
@@ -133,7 +138,7 @@ func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
 // Send passes a message to the node behind a socket. It returns nil once a majority of the
 // nodes has the message on disk.
 func Send(ctx context.Context, socket string, o *Options, text []byte) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, sendTime)
 	defer cancel()
 	query := url.Values{"to": o.To, "from": {o.From}, "name": {o.Name}}
 	if o.HeaderRecipients {
@@ -149,7 +154,7 @@ func Send(ctx context.Context, socket string, o *Options, text []byte) error {
 		return refuse(exUnavailable, "the node is not running, so nothing was sent; see systemctl status altmail (%v)", err)
 	}
 	defer conn.Close()
-	transport := http.Transport{ExpectContinueTimeout: time.Minute, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
+	transport := http.Transport{ExpectContinueTimeout: sendTime, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
 		return refuse(exUnavailable, "the node did not confirm the message: %v", err)

@@ -3,8 +3,10 @@ package sendmail
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"net/mail"
 	"reflect"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -20,7 +22,8 @@ func TestParseArgs(t *testing.T) {
 		"-ti -ra -N never -odi -bm":            {From: "a", IgnoreDots: true, HeaderRecipients: true},
 		"a -v -B 7BIT -- -t b":                 {To: []string{"a", "-t", "b"}},
 		"-q":                                   {NoMessage: true},
-		"-bs":                                  nil, "-bp": nil, "-i": nil, "root -f": nil, "-z root": nil, "--config=x root": nil,
+		"-bs":                                  {SMTP: true},
+		"-q root":                              nil, "-bi -t": nil, "-bp": nil, "-i": nil, "root -f": nil, "-z root": nil, "--config=x root": nil,
 	} {
 		got, err := ParseArgs(strings.Fields(line))
 		if e, ok := errors.AsType[*Error](err); !reflect.DeepEqual(got, want) || want == nil && (!ok || e.Code != exUsage) {
@@ -90,6 +93,42 @@ func FuzzSender(f *testing.F) {
 		if err != nil || len(from) != 1 || from[0].Address != "www@node1.example.se" || len(message.LookupAll(raw, "From")) != 1 ||
 			message.Lookup(raw, "Sender") != nil || message.Lookup(raw, "Message-ID") == nil || bytes.IndexByte(raw, 0) >= 0 {
 			t.Errorf("%v\n%q", err, raw)
+		}
+	})
+}
+
+const dialogue = "DATA\r\nehlo x\r\nMAIL FROM:<a@b.example> BODY=8BITMIME\r\nRCPT TO:<>\r\nRCPT TO: root\r\nRCPT TO:<c@d.example>\r\nDATA\r\n..a\r\n.\r\n" +
+	"MAIL FROM:<>\nRCPT TO:<e>\nDATA\n.\nMAIL FROM:<>\nRCPT TO:<f>\nDATA\ncut off\n"
+
+func TestServeSMTP(t *testing.T) {
+	var out strings.Builder
+	var sent []string
+	err := new(Options).ServeSMTP(strings.NewReader(dialogue), &out, func(o *Options, text []byte) error {
+		if sent = append(sent, fmt.Sprintf("%s %s %s", o.From, o.To, text)); len(sent) > 1 {
+			return refuse(exUnavailable, "down")
+		}
+		return nil
+	})
+	codes := strings.Join(regexp.MustCompile(`(?m)^\d+ `).FindAllString(out.String(), -1), "")
+	if err == nil || codes != "220 503 250 250 501 250 250 354 250 250 250 354 451 250 250 354 " || !reflect.DeepEqual(sent, []string{"a@b.example [root c@d.example] .a\r\n", " [e] "}) {
+		t.Errorf("%v, %q\n%s", err, sent, &out)
+	}
+}
+
+// FuzzServeSMTP checks that each message has recipients and is confirmed once.
+func FuzzServeSMTP(f *testing.F) {
+	f.Add(dialogue)
+	f.Fuzz(func(t *testing.T, input string) {
+		var out strings.Builder
+		sent := 0
+		err := new(Options).ServeSMTP(strings.NewReader(input), &out, func(o *Options, _ []byte) error {
+			if sent++; len(o.To) == 0 || len(o.To) > maxRecipients {
+				t.Errorf("%d recipients", len(o.To))
+			}
+			return nil
+		})
+		if strings.Count(out.String(), "250 queued") != sent {
+			t.Errorf("%d messages, %v\n%s", sent, err, &out)
 		}
 	})
 }

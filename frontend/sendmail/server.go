@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -30,6 +31,15 @@ import (
 const (
 	maxRecipients  = 100
 	recipientEvery = time.Minute
+)
+
+const (
+	// maxWaiting bounds a user's requests, so that the listener has connections left for others.
+	maxWaiting = 64
+	// A request has turnTime to wait for the user's earlier ones, then readTime for its message and
+	// commitTime for the cluster. The client waits for sendTime.
+	turnTime, readTime, commitTime = 80 * time.Second, 10 * time.Second, 20 * time.Second
+	sendTime                       = 2 * time.Minute
 )
 
 // Settings are the settings that a Server reads for each message.
@@ -58,6 +68,7 @@ type Server struct {
 
 // share bounds one user: one message in memory, and a rate of recipients.
 type share struct {
+	waiting    atomic.Int32
 	turn       chan struct{}
 	recipients *rate.Limiter
 }
@@ -71,37 +82,51 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if len(user) > 32 || !userName.MatchString(user) {
 		user = "unknown"
 	}
-	err := s.acceptMessage(r, user)
+	w.Header().Set("Connection", "close")
+	conn := http.NewResponseController(w)
+	err := conn.SetWriteDeadline(time.Now().Add(sendTime))
+	if err == nil {
+		err = s.acceptMessage(conn, r, user)
+	}
 	if err == nil {
 		w.WriteHeader(http.StatusNoContent)
 		return
 	}
-	e, ok := errors.AsType[*Error](err)
+	// Otherwise net/http would wait for the rest of the message, outside the user's share.
+	e, ok := errors.AsType[*Error](errors.Join(err, conn.SetReadDeadline(time.Now())))
 	if !ok {
 		e = &Error{exUnavailable, "the cluster did not confirm the message; see altmail cluster status: " + err.Error()}
 	}
 	http.Error(w, e.Text, statuses[e.Code])
 }
 
-func (s *Server) acceptMessage(r *http.Request, user string) error {
-	ctx, cancel := context.WithTimeout(r.Context(), 20*time.Second)
-	defer cancel()
-	v, _ := s.users.LoadOrStore(user, &share{make(chan struct{}, 1), rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
+func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, user string) error {
+	v, _ := s.users.LoadOrStore(user, &share{turn: make(chan struct{}, 1), recipients: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
 	own := v.(*share)
+	busy := refuse(exUnavailable, "the node is busy with other mail of the user %s; nothing was sent", user)
+	defer own.waiting.Add(-1)
+	if own.waiting.Add(1) > maxWaiting {
+		return busy
+	}
 	select {
 	case own.turn <- struct{}{}:
 		defer func() { <-own.turn }()
-	case <-ctx.Done():
-		return refuse(exUnavailable, "the node is busy with other mail of the user %s; nothing was sent", user)
+	case <-time.After(turnTime):
+		return busy
 	}
 	cfg := s.Settings()
 	if r.ContentLength < 0 || r.ContentLength > cfg.MaxMessage {
 		return refuse(exData, "the message is larger than limits.message_size (%d bytes); nothing was sent", cfg.MaxMessage)
 	}
-	text, err := io.ReadAll(r.Body)
-	if err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(readTime)); err != nil {
 		return err
 	}
+	text, err := io.ReadAll(r.Body)
+	if err := errors.Join(err, conn.SetReadDeadline(time.Time{})); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), commitTime)
+	defer cancel()
 	q := r.URL.Query()
 	o := &Options{To: q["to"], From: q.Get("from"), Name: q.Get("name"), HeaderRecipients: q.Has("t")}
 	account, g, err := s.findOrigin(ctx, cfg, user)
@@ -109,12 +134,15 @@ func (s *Server) acceptMessage(r *http.Request, user string) error {
 		return err
 	}
 	raw := normalizeText(text)
-	to, err := s.resolveRecipients(ctx, g, listRecipients(o, raw))
+	to, err := g.resolveRecipients(listRecipients(o, raw))
 	if err != nil {
 		return err
 	}
 	if !own.recipients.AllowN(time.Now(), len(to)) {
 		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
+	}
+	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
+		return refuse(exNoUser, "%s does not exist; nothing was sent", to[0].Address)
 	}
 	if raw, err = g.rewriteHeader(raw, o, time.Now()); err != nil {
 		return refuse(exData, "%v; nothing was sent", err)
@@ -152,7 +180,7 @@ func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ m
 }
 
 // resolveRecipients returns the distinct recipients of the envelope.
-func (s *Server) resolveRecipients(ctx context.Context, g origin, list []mail.Address) (to []mailstore.Addressee, err error) {
+func (g origin) resolveRecipients(list []mail.Address) (to []mailstore.Addressee, err error) {
 	if len(list) == 0 || len(list) > maxRecipients {
 		return nil, refuse(exUsage, "the message has %d recipients; name 1 to %d", len(list), maxRecipients)
 	}
@@ -165,20 +193,22 @@ func (s *Server) resolveRecipients(ctx context.Context, g origin, list []mail.Ad
 		if parsed, err := mail.ParseAddress(address); err != nil || parsed.Address != address || len(address) > 254 || !isPlain(address) {
 			return nil, refuse(exData, "%q is not a mail address; nothing was sent", a.Address)
 		}
-		ours, err := s.Lookup.LocalDomain(domain)
-		if ours && err == nil {
-			_, err = s.Directory.Route(ctx, local, domain, 0)
-		}
-		if errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName) {
-			return nil, refuse(exNoUser, "%s does not exist; nothing was sent", address)
-		} else if err != nil {
-			return nil, refuse(exUnavailable, "%s cannot receive mail now, so nothing was sent: %v", address, err)
-		}
 		if !slices.ContainsFunc(to, func(b mailstore.Addressee) bool { return b.Address == address }) {
 			to = append(to, mailstore.Addressee{Address: address})
 		}
 	}
 	return to, nil
+}
+
+// isUnknown reports whether the cluster certainly lacks an address of its own domains. The queue
+// retries or returns what cannot be delivered, so one recipient does not keep mail from the others.
+func (s *Server) isUnknown(ctx context.Context, address string) bool {
+	at := strings.LastIndexByte(address, '@')
+	ours, err := s.Lookup.LocalDomain(address[at+1:])
+	if ours && err == nil {
+		_, err = s.Directory.Route(ctx, address[:at], address[at+1:], 0)
+	}
+	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
 }
 
 func (s *Server) queueMessage(ctx context.Context, account mailstore.AccountID, g origin, to []mailstore.Addressee, raw []byte) error {
