@@ -4,6 +4,7 @@
 package web
 
 import (
+	"container/list"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -23,6 +24,7 @@ import (
 const (
 	// maxConns bounds the connections of a node, and maxConnsPerClient those of one IPv4 address
 	// or IPv6 /64. Loopback is exempt from the second, because a reverse proxy comes from there.
+	// On a full node a new connection replaces the oldest, so idle ones cannot keep out an authority.
 	maxConns          = 4096
 	maxConnsPerClient = 64
 	// requestTime bounds the handshake, the request and the response, each. A connection
@@ -62,7 +64,7 @@ type Server struct {
 	http *http.Server
 
 	mu      sync.Mutex
-	conns   int
+	conns   list.List // of net.Conn, the oldest first
 	clients map[netip.Addr]int
 }
 
@@ -135,31 +137,38 @@ func (l limitListener) Accept() (net.Conn, error) {
 		}
 		client, known := auth.Origin(c.RemoteAddr())
 		exempt := !known || c.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
-		if l.s.admitClient(client, exempt) {
-			return &countedConn{c, sync.OnceFunc(func() { l.s.releaseClient(client) })}, nil
+		if admitted, oldest := l.s.admitConn(c, client, exempt); admitted != nil {
+			if oldest != nil {
+				oldest.Close()
+			}
+			return admitted, nil
 		}
 		c.Close()
 	}
 }
 
-func (s *Server) admitClient(client netip.Addr, exempt bool) bool {
+// admitConn returns the counted connection or nil, and one that the caller must close to make room.
+func (s *Server) admitConn(c net.Conn, client netip.Addr, exempt bool) (admitted, oldest net.Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.conns >= maxConns || !exempt && s.clients[client] >= maxConnsPerClient {
-		return false
+	if !exempt && s.clients[client] >= maxConnsPerClient {
+		return nil, nil
 	}
-	s.conns++
+	if s.conns.Len() >= maxConns {
+		oldest = s.conns.Remove(s.conns.Front()).(net.Conn)
+	}
 	s.clients[client]++
-	return true
-}
-
-func (s *Server) releaseClient(client netip.Addr) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.conns--
-	if s.clients[client]--; s.clients[client] == 0 {
-		delete(s.clients, client)
-	}
+	counted := &countedConn{Conn: c}
+	e := s.conns.PushBack(counted)
+	counted.release = sync.OnceFunc(func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.conns.Remove(e)
+		if s.clients[client]--; s.clients[client] == 0 {
+			delete(s.clients, client)
+		}
+	})
+	return counted, oldest
 }
 
 type countedConn struct {

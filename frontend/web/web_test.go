@@ -15,6 +15,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/frontend/provision"
 )
@@ -117,8 +118,11 @@ func TestConnectionLimits(t *testing.T) {
 	if n := len(connect("2001:db8::2", 2)); n != 1 {
 		t.Errorf("one closed connection made room for %d", n)
 	}
-	if n := len(connect("127.0.0.1", maxConns)); n != maxConns-maxConnsPerClient-1 {
-		t.Errorf("a reverse proxy got %d connections", n)
+	if n := len(connect("127.0.0.1", maxConns)); n != maxConns || connect("192.0.2.2", 1) == nil {
+		t.Errorf("a reverse proxy got %d connections, or kept out another client", n)
+	}
+	if err := first[1].SetDeadline(time.Time{}); !errors.Is(err, io.ErrClosedPipe) || s.conns.Len() != maxConns || len(s.clients) != 2 {
+		t.Errorf("the oldest connection: %v; %d connections of %d clients", err, s.conns.Len(), len(s.clients))
 	}
 }
 
