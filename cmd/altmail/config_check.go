@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"os/user"
@@ -22,6 +23,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/smtp/junk"
 )
 
@@ -39,6 +41,7 @@ func (c *configCheckCmd) Run(e *env) error {
 	scope := "syntax only"
 	if !c.SyntaxOnly {
 		p := &preflight{e: e, cfg: cfg, running: isListening(cfg.AdminSocket())}
+		p.mergeClusterSettings()
 		// Ports come first: the service may bind low ones, but its user alone may not.
 		p.checkPorts()
 		p.checkName()
@@ -113,8 +116,38 @@ func (p *preflight) fail(format string, a ...any) {
 	p.problems = append(p.problems, fmt.Sprintf(format, a...))
 }
 
+func (p *preflight) warn(format string, a ...any) {
+	p.warnings = append(p.warnings, fmt.Sprintf(format, a...))
+}
+
 func (p *preflight) note(format string, a ...any) {
 	fmt.Fprintf(p.e.stderr, "note: "+format+"\n", a...)
+}
+
+// mergeClusterSettings makes the checks see the settings that a restart would apply.
+func (p *preflight) mergeClusterSettings() {
+	ctx, cancel := context.WithTimeout(p.e.ctx, 3*time.Second)
+	defer cancel()
+	var live *adminpb.ListSettingsResponse
+	a, err := adminclient.Dial(p.cfg.AdminSocket())
+	if err == nil {
+		live, err = callAdmin(ctx, a.ListSettings, &adminpb.ListSettingsRequest{})
+	}
+	if err != nil {
+		p.note("the cluster's settings were not checked: %s", formatError(err))
+		return
+	}
+	values := map[string]string{}
+	for _, s := range live.Settings {
+		if s.Origin == config.FromCluster {
+			values[s.Key] = s.Value
+		}
+	}
+	var refused map[string]error
+	p.cfg, refused = p.cfg.Merge(values)
+	for _, key := range slices.Sorted(maps.Keys(refused)) {
+		p.warn("it would ignore the cluster's %s (%v); correct the file, or run altmail config unset %[1]s", key, refused[key])
+	}
 }
 
 // checkPorts binds all TCP addresses at once, which also finds duplicates.
@@ -144,8 +177,12 @@ func (p *preflight) checkPorts() {
 		case err == nil:
 			defer l.Close()
 		case errors.Is(err, syscall.EADDRINUSE):
+			report := p.fail
+			if config.IsWebListener(a.Key) {
+				report = p.warn
+			}
 			if !slices.ContainsFunc(own, func(o string) bool { return port(o) == port(a.Addr) }) {
-				p.fail("%s: %s is in use; stop the program that listens there, or choose another port", a.Key, a.Addr)
+				report("%s: %s is in use; stop the program that listens there, or choose another port", a.Key, a.Addr)
 			}
 		case errors.Is(err, os.ErrPermission):
 			p.note("%s: %s was not checked; that needs root", a.Key, a.Addr)
@@ -177,7 +214,7 @@ func (p *preflight) checkFiles(configFile string) {
 			} else if time.Now().After(c.Leaf.NotAfter) {
 				p.fail("tls.cert_file: the certificate expired on %s; renew it", c.Leaf.NotAfter.Format(time.DateOnly))
 			} else {
-				p.warnings = cfg.ListCertificateFlaws(c.Leaf, time.Now())
+				p.warnings = append(p.warnings, cfg.ListCertificateFlaws(c.Leaf, time.Now())...)
 			}
 		}
 	}

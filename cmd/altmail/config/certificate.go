@@ -39,6 +39,9 @@ func (c *Config) ListCertificateFlaws(leaf *x509.Certificate, now time.Time) (ou
 	if leaf.Subject.CommonName == "" {
 		out = append(out, "tls.cert_file has no common name, so fetchmail, offlineimap and alpine refuse it; get a certificate with one")
 	}
+	if c.Provider.Domain != "" && !c.Outbound.LoopbackOnly && isSelfSigned(leaf) {
+		out = append(out, "tls.cert_file is self-signed, so mail clients refuse it; get a certificate from an authority")
+	}
 	notice := 14 * 24 * time.Hour
 	if leaf.NotAfter.Sub(leaf.NotBefore) < 21*24*time.Hour { // renewed every few days
 		notice = 60 * time.Hour
@@ -63,13 +66,13 @@ func (c *Config) CheckReplacement(old, next *x509.Certificate, now time.Time) er
 		return fmt.Errorf("the new one is valid only from %s to %s", next.NotBefore.Format(time.DateOnly), next.NotAfter.Format(time.DateOnly))
 	case len(lost) > 0:
 		return fmt.Errorf("the new one is not valid for %s", strings.Join(lost, ", "))
-	case IsSelfSigned(next) && !IsSelfSigned(old) && len(lacked) == 0:
+	case isSelfSigned(next) && !isSelfSigned(old) && len(lacked) == 0:
 		return errors.New("the new one is self-signed")
 	}
 	return nil
 }
 
-// IsSelfSigned reports whether a certificate is signed by its own key.
-func IsSelfSigned(leaf *x509.Certificate) bool {
+// isSelfSigned reports whether a certificate is signed by its own key.
+func isSelfSigned(leaf *x509.Certificate) bool {
 	return leaf.CheckSignature(leaf.SignatureAlgorithm, leaf.RawTBSCertificate, leaf.Signature) == nil
 }

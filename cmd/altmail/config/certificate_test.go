@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"altmail.se/altmail/crypto/pki"
 )
 
 func TestCertificateFlaws(t *testing.T) {
@@ -33,5 +35,17 @@ func TestCertificateFlaws(t *testing.T) {
 		if c.want == "" && got != nil || c.want != "" && (len(got) != 1 || !strings.Contains(got[0], c.want)) {
 			t.Errorf("%+v: %q", c, got)
 		}
+	}
+}
+
+func TestSelfSignedFile(t *testing.T) {
+	cfg := Default()
+	cfg.Provider.Domain = "example.net"
+	c, err := pki.SelfSigned([]string{"mail.example.net"}, time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got := cfg.ListCertificateFlaws(c.Leaf, time.Now()); !strings.Contains(strings.Join(got, "\n"), "self-signed") {
+		t.Errorf("%q", got)
 	}
 }

@@ -40,6 +40,10 @@ type Web struct {
 	Plain  []string `toml:"plain" comment:"HTTP: port 80, or a port on loopback behind another web server."`
 }
 
+// IsWebListener reports whether a key or service belongs to Web. A node starts even if another
+// program has such a port, because a web server may win it at boot and mail does not need it.
+func IsWebListener(key string) bool { return key == "web" || strings.HasPrefix(key, "web.") }
+
 var dnsName = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 // IsDNSName reports whether s is a host name of two or more labels, in lower-case ASCII.

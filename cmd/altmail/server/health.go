@@ -29,10 +29,10 @@ func (n *Node) localProblems() (out []string) {
 		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+")")
 	}
 	if time.Now().After(n.cert.now.Load().Leaf.NotAfter) {
-		out = append(out, "its certificate for mail clients has expired; renew it")
+		out = append(out, "its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail")
 	}
 	if why := n.cert.failure.Load(); why != nil {
-		out = append(out, "it WILL NOT START AGAIN until its certificate is fixed: "+*why)
+		out = append(out, "it WILL NOT START AGAIN until its certificate is fixed: "+*why+"; repair the files until altmail config check passes")
 	}
 	return out
 }

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -208,7 +209,9 @@ func (n *Node) serveListeners() error {
 	for _, s := range n.listeners {
 		for _, addr := range s.addrs {
 			port, err := openMailPort(s.name, func() (net.Listener, error) { return listenAddr(addr, keepAlive) })
-			if err != nil {
+			if config.IsWebListener(s.name) && errors.Is(err, syscall.EADDRINUSE) {
+				n.log.Error("another program has a web port; serving mail without it", "service", s.name, "err", err)
+			} else if err != nil {
 				for _, p := range ports {
 					p.Close()
 				}

@@ -36,14 +36,14 @@ type mailPort struct {
 	closed  bool
 }
 
+// openMailPort returns a port also with an error. watchMajority then keeps trying to open it.
 func openMailPort(name string, bind func() (net.Listener, error)) (*mailPort, error) {
-	l, err := bind()
-	if err != nil {
-		return nil, err
-	}
-	p := &mailPort{name: name, addr: l.Addr(), bind: bind, socket: l}
+	p := &mailPort{name: name, addr: &net.TCPAddr{}, bind: bind}
 	p.changed.L = &p.mu
-	return p, nil
+	if p.socket, p.failure = bind(); p.failure == nil {
+		p.addr = p.socket.Addr()
+	}
+	return p, p.failure
 }
 
 // Accept implements net.Listener.
@@ -161,7 +161,7 @@ func (m *mailPorts) listWarnings() (out []string) {
 	for _, p := range m.all {
 		p.mu.Lock()
 		if p.failure != nil {
-			out = append(out, fmt.Sprintf("it cannot reopen its %s port and keeps trying: %v; ss -lp shows who holds the port", p.name, p.failure))
+			out = append(out, fmt.Sprintf("it cannot open its %s port and keeps trying: %v; ss -lp shows who holds the port", p.name, p.failure))
 		}
 		p.mu.Unlock()
 	}

@@ -101,7 +101,7 @@ func followMajority(t *testing.T, fail func(context.Context) error) {
 	after(time.Second, false, "until it reaches a majority")
 	taken.Store(true)
 	majority.Store(true)
-	after(closeAfter, false, "cannot reopen its imap port")
+	after(closeAfter, false, "cannot open its imap port")
 	taken.Store(false)
 	after(majorityEvery, true, "")
 	clients <- nil

@@ -171,12 +171,8 @@ func (n *Node) listCertificateWarnings() (out []string) {
 	if why := n.cert.refusal.Load(); why != nil {
 		out = append(out, "it keeps its previous certificate until its next start, because "+*why+"; replace tls.cert_file and run altmail config check")
 	}
-	if c.Provider.Domain == "" || c.Outbound.LoopbackOnly {
-		return out
-	}
-	if hasFile && config.IsSelfSigned(leaf) {
-		out = append(out, "its tls.cert_file is self-signed, which mail clients refuse; replace it and run systemctl reload altmail")
-	} else if !hasFile && c.ACME.Directory == "" { // otherwise the cluster's warnings name what is missing
+	// With an authority, the cluster's warnings name what is missing.
+	if !hasFile && c.ACME.Directory == "" && !c.Outbound.LoopbackOnly && (c.Provider.Domain != "" || n.acme.HasKey()) {
 		out = append(out, "it has only a self-signed certificate, or one that nobody renews; set tls.cert_file, or run altmail config set acme.directory "+config.LetsEncrypt)
 	}
 	return out
