@@ -317,6 +317,25 @@ func TestOrderOutlastsAnOutage(t *testing.T) {
 	})
 }
 
+// A backup from before a theft has an account that was deactivated since, and a revoked key.
+func TestRestoreOfStolenKeys(t *testing.T) {
+	w := newWorld(t, true)
+	w.publish(mailHost)
+	w.running.Store(true)
+	w.awaitValid(mailHost)
+	old := w.FindCertificate(mailHost)
+	st, err := w.readState()
+	w.check(err)
+	w.check((&leader{Manager: w.Manager, ctx: t.Context()}).closeAccount(w.ca.Directory, st.AccountKey))
+	w.await("a certificate with a new key", func() bool {
+		if st, err := w.readState(); err != nil || st.SwitchAt.IsZero() {
+			_, err = w.Renew(t.Context(), mailHost)
+			w.check(err)
+		}
+		return digestKey(w.FindCertificate(mailHost)) != digestKey(old)
+	})
+}
+
 func TestAtMostFiveFailedValidationsAnHour(t *testing.T) {
 	var r nameRecord
 	times := []time.Time{time.Unix(0, 0)}

@@ -394,7 +394,7 @@ func (l *leader) renewName(e *entry, r nameRecord, v survey, own, order bool) er
 	if failed != nil && isPassing(l.ctx, failed) {
 		return failed // the order stays open
 	}
-	if isProblem(failed, wire.ProblemTypeAccountDoesNotExist) {
+	if isProblem(failed, wire.ProblemTypeAccountDoesNotExist, wire.ProblemTypeUnauthorized) {
 		l.account.Store(nil)
 	}
 	if err := l.changeName(e, func(r *nameRecord) {

@@ -14,6 +14,7 @@ import (
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	wire "github.com/mholt/acmez/v3/acme"
@@ -106,6 +107,9 @@ func (l *leader) openAccount(ctx context.Context) (wire.Account, error) {
 			l.cfg.Log.Warn("the certificate authority refuses provider.contact; registering without it", "err", err)
 			want.Contact = nil
 			a, err = l.client.NewAccount(ctx, want)
+		}
+		if isProblem(err, wire.ProblemTypeUnauthorized) && strings.Contains(err.Error(), "deactivated") {
+			err = errors.Join(err, l.abandonKeys(ctx))
 		}
 		if err != nil {
 			return a, fmt.Errorf("register the account: %w", err)

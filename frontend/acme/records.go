@@ -201,14 +201,20 @@ func (m *Manager) ensureKeys(ctx context.Context) (state, error) {
 		case now.Key == nil:
 			now.Key, now.AccountKey, err = generateKeys()
 		case now.StolenEpoch < stolen:
-			now.StolenAccounts, now.SwitchAt = append(now.StolenAccounts, now.AccountKey), time.Time{}
-			now.NextKey, now.AccountKey, err = generateKeys()
+			err = now.replaceKeys()
 		}
 		now.StolenEpoch = max(now.StolenEpoch, stolen)
 		st = *now
 		return err
 	})
 	return st, err
+}
+
+// replaceKeys prepares new keys, for which recoverFromTheft does the rest.
+func (st *state) replaceKeys() (err error) {
+	st.StolenAccounts, st.SwitchAt = append(st.StolenAccounts, st.AccountKey), time.Time{}
+	st.NextKey, st.AccountKey, err = generateKeys()
+	return err
 }
 
 // isDue reports whether the name needs a new certificate from directory for the key with a digest.

@@ -13,6 +13,7 @@ import (
 	wire "github.com/mholt/acmez/v3/acme"
 
 	"altmail.se/altmail/frontend/dns"
+	"altmail.se/altmail/mailstore/commit"
 )
 
 // replaceWithin is how long revocation waits for names that get no new certificate.
@@ -36,6 +37,18 @@ func (l *leader) recoverFromTheft() error {
 		return errors.Join(err, l.revokeStolen(st))
 	}
 	return err
+}
+
+// abandonKeys treats a deactivated account as a theft: either the keys come from a backup that
+// is older than one, or somebody else has them. The authority would refuse them for ever.
+func (l *leader) abandonKeys(ctx context.Context) error {
+	l.cfg.Log.Warn("the account at the certificate authority is deactivated; replacing the keys as after a theft")
+	return commit.ChangeRecord(ctx, l.cfg.Commit, stateRecord, func(st *state) error {
+		if !bytes.Equal(st.AccountKey, l.begun.AccountKey) {
+			return nil
+		}
+		return st.replaceKeys()
+	})
 }
 
 func (l *leader) closeAccount(directory string, der []byte) error {
