@@ -20,7 +20,7 @@ func (*sendmailCmd) Help() string {
 
 The sender is always the calling user on this host. Another From, or -f ADDRESS, becomes the Reply-To. A user may write to 100 recipients at once, and then to one per minute. While the node is down, nothing is kept and the exit code is 69.
 
--t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. -bs speaks SMTP on standard input and output. Other flags of Postfix's sendmail are ignored, but other modes than -bm are refused. There are no aliases, so newaliases does nothing.`
+-t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. -bs speaks SMTP on standard input and output. Other flags of Postfix's sendmail are ignored, but -bd, -bp and -bv are refused. There are no aliases, so newaliases does nothing.`
 }
 
 func (c *sendmailCmd) Run(e *env) error {
