@@ -15,6 +15,10 @@ import (
 
 const checkTimeout = 40 * time.Second
 
+// maxSharedTTL is the longest TTL of the mail host that causes no finding, in seconds. Some
+// hosters allow no less.
+const maxSharedTTL = 3600
+
 // Finding is a fault in DNS, with the lines of a zone file that repair it.
 type Finding struct {
 	Name, Type, Problem string
@@ -231,7 +235,7 @@ func (v *view) reportMissing(want Record) {
 
 // isWildcard reports whether records come from a wildcard, and so were not meant for name.
 func (v *view) isWildcard(name string, records []wire.RR) bool {
-	return name != v.zone.Domain && slices.Equal(listValues(records), listValues(v.get("no-such-name."+parentOf(name), records[0].Header().Rrtype)))
+	return name != v.zone.Domain && len(records) > 0 && slices.Equal(listValues(records), listValues(v.get("no-such-name."+parentOf(name), records[0].Header().Rrtype)))
 }
 
 func (v *view) checkAddresses(q question, want []Record) {
@@ -261,12 +265,16 @@ func (v *view) checkAddresses(q question, want []Record) {
 	for _, rr := range found {
 		value := formatValue(rr)
 		f := Finding{Name: q.name, Type: kind, Problem: value + " is not an address of this name's node", Remove: listLines(rr)}
-		if slices.ContainsFunc(want, func(r Record) bool { return r.Value == value }) {
-			h, _ := findOwner(c.Hosts, value)
-			if !h.Down || q.name != c.MailHost {
+		if i := slices.IndexFunc(want, func(r Record) bool { return r.Value == value }); i >= 0 {
+			switch h, _ := findOwner(c.Hosts, value); {
+			case q.name == c.MailHost && h.Down:
+				f.Problem = h.Node + " does not answer, so clients wait for " + value + "; put the record back when the node returns"
+			case q.name == c.MailHost && rr.Header().Ttl > maxSharedTTL:
+				f.Problem, f.Add = "the TTL of "+value+" exceeds an hour, so clients would try a dead node for that long", []string{want[i].String()}
+			default:
 				continue
 			}
-			f.Problem, f.Optional = h.Node+" does not answer, so clients wait for "+value+"; put the record back when the node returns", true
+			f.Optional = true
 		} else if h, ok := findOwner(c.Former, value); ok {
 			f.Problem = value + " is a former address of " + h.Node
 		} else if q.name == c.MailHost {
@@ -355,22 +363,33 @@ func (v *view) checkExchanger(host string) {
 
 // checkAlias accepts any records that give the same answer as the CNAME would.
 func (v *view) checkAlias(want Record) {
-	target, kind := plainName(want.Value), wire.TypeA
-	if strings.Contains(want.Name, "_") {
-		kind = wire.TypeTXT
+	isHost, kinds := !strings.Contains(want.Name, "_"), []uint16{wire.TypeTXT}
+	if isHost {
+		kinds = []uint16{wire.TypeA, wire.TypeAAAA}
+	}
+	resolve := func(name string) (all []wire.RR) {
+		for _, kind := range kinds {
+			records, _ := v.resolve(name, kind)
+			all = append(all, records...)
+		}
+		return all
 	}
 	found := v.get(want.Name, wire.TypeCNAME)
 	if !slices.Equal(listValues(found), []string{want.Value}) {
 		if len(found) == 0 {
-			found = v.get(want.Name, kind)
+			found = resolve(want.Name)
 		}
-		if len(found) == 0 || v.isWildcard(want.Name, found) {
+		// A wildcard is recognised by the records of one type.
+		if len(found) == 0 || v.isWildcard(want.Name, v.get(want.Name, found[0].Header().Rrtype)) {
 			v.reportMissing(want)
 			return
 		}
 		server := v.server
-		got, _ := v.resolve(want.Name, kind)
-		if right, _ := v.resolve(target, kind); len(got) == 0 || !slices.Equal(listValues(got), listValues(right)) {
+		right := resolve(plainName(want.Value))
+		if v.err != nil {
+			return
+		}
+		if got := resolve(want.Name); len(got) == 0 || !slices.Equal(listValues(got), listValues(right)) {
 			f := Finding{Name: want.Name, Type: "CNAME", Problem: "the name does not lead to " + want.Value, Remove: listLines(found...), Add: []string{want.String()}}
 			if strings.HasPrefix(formatValue(found[0]), want.Value) {
 				f.Problem = "the target was entered without the final dot"
@@ -380,7 +399,7 @@ func (v *view) checkAlias(want Record) {
 			return
 		}
 	}
-	if kind == wire.TypeA {
+	if isHost {
 		v.checkCAA(want.Name, want.Need)
 	}
 }
@@ -395,6 +414,7 @@ func (v *view) checkTLSA(name string, want []Record) {
 			missing = append(missing, r.String())
 		}
 	}
+	complete := len(missing) == 0
 	for _, rr := range found {
 		t, ok := rr.(*wire.TLSA)
 		f := Finding{Name: name, Type: "TLSA", Remove: listLines(rr), Add: missing}
@@ -403,10 +423,14 @@ func (v *view) checkTLSA(name string, want []Record) {
 			continue
 		case size[t.MatchingType] != 0 && len(t.Certificate) != 2*size[t.MatchingType]:
 			f.Problem = fmt.Sprintf("a digest has %d bytes, not %d", len(t.Certificate)/2, size[t.MatchingType])
-		case len(want) > 0 && !slices.ContainsFunc(want, func(r Record) bool { return r.Value == formatValue(rr) }):
-			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), len(missing) == 0
-		default:
+		case len(want) == 0 || slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)) && strings.HasPrefix(formatValue(rr), "3 1 1 "):
 			continue
+		case slices.Contains(v.cluster.Keys, strings.ToLower(t.Certificate)):
+			f.Problem, f.Optional = "the usage, selector and matching type must be 3 1 1", complete
+		case t.Usage == 2 && complete: // a trust anchor beside our keys (RFC 7672 section 3.1.2)
+			continue
+		default:
+			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), complete
 		}
 		v.report(f)
 		missing = nil
@@ -431,7 +455,11 @@ func (v *view) checkCAA(name string, need Need) bool {
 			if !ok {
 				continue
 			}
-			issuer, _, _ := strings.Cut(strings.ToLower(caa.Value), ";")
+			issuer, parameters, _ := strings.Cut(strings.ToLower(caa.Value), ";")
+			// RFC 8657 section 4. The nodes cannot answer a challenge in DNS.
+			if _, methods, ok := strings.Cut(parameters, "validationmethods"); ok && !strings.Contains(methods, "http-01") && !strings.Contains(methods, "tls-alpn-01") {
+				issuer = ""
+			}
 			if tag := strings.ToLower(caa.Tag); tag == "issue" {
 				allowed, others = allowed || slices.Contains(issuers, strings.TrimSpace(issuer)), append(others, rr)
 			} else if caa.Flag&128 != 0 && !slices.Contains([]string{"issuewild", "iodef", "issuemail", "issuevmc"}, tag) {

@@ -56,7 +56,8 @@ func checkBoth(t *testing.T, client Client, c *Cluster) []Finding {
 func TestFaults(t *testing.T) {
 	s, c := dnstest.Start(t, ""), newCluster()
 	client, good := newClient(t, s), formatZones(c)
-	const other = "\nother.example. TXT \"v=spf1 a mx a:a.example a:b.example a:c.example -all\"\n"
+	const other = "\nother.example. TXT \"v=spf1 a mx a:a.example a:b.example a:c.example -all\"\n" +
+		"a.example. A 198.51.100.1\nb.example. A 198.51.100.1\nc.example. A 198.51.100.1\n"
 	for _, x := range []struct{ old, new, want string }{
 		{`mail.* A 192.0.2.2`, "", "192.0.2.2 is missing"},
 		{`\z`, "mail.example.net. 60 IN A 192.0.2.9", "not the address of a node"},
@@ -105,7 +106,21 @@ func TestFaults(t *testing.T) {
 		{`mail.* issue .*`, `example.net. 60 IN CAA 0 issue ";"`, "CAA records of example.net forbid"},
 		{`1.2.0.192.*`, "", "reverse name of 192.0.2.1"},
 		{`PTR node2.example.net.`, "PTR static.hoster.example.", "reverse name of 192.0.2.2"},
+		{`net ~all`, "net ip4:0.0.0.0/0 ~all", "everybody"},
+		{`net ~all`, "net ip6:::/0 ~all", "everybody"},
+		{`spf1 include`, "spf1 a:a.gone.example mx:b.gone.example a:c.gone.example include", "more than 2 names"},
+		{`ip4:192.0.2.1 ip4:192.0.2.2`, "include:_spf.example.net", "more than 10"},
+		{`k=rsa`, "t=s:y", "t=y"},
+		{`3 1 1 ab`, "3 0 1 ab", "must be 3 1 1"},
+		{`(mail.* issue) .*`, `$1 "ca.example; validationmethods=dns-01"`, "forbid our certificate authority"},
+		{`mail.example.net. 60 IN A`, "mail.example.net. 86400 IN A", "TTL"},
+		{`(mta-sts.example.org.) \d+ IN CNAME mail.*`, "$1 60 IN A 192.0.2.1\n$1 60 IN A 192.0.2.2\n$1 60 IN AAAA 2001:db8::9", "does not lead to"},
+		{`(autoconfig.example.org.) .*`, "$1 60 IN AAAA 2001:db8::9", "does not lead to"},
 		// These mean the same.
+		{`\z`, "_25._tcp.mail.example.net. TLSA 2 1 1 " + strings.Repeat("cd", 32), ""},
+		{`(mail.* issue) .*`, `$1 "ca.example; validationmethods=dns-01,http-01"`, ""},
+		{`(mta-sts.example.org.) \d+ IN CNAME mail.*`, "$1 60 IN A 192.0.2.1\n$1 60 IN A 192.0.2.2", ""},
+		{`spf1 include`, "spf1 a:a.gone.example a:node1.example.net include", ""},
 		{`p=none; rua=[^"]*`, "P = reject ;adkim=s; pct=100; rua=mailto:a@example.com,mailto:b@example.com;", ""},
 		{`v=spf1 include:_spf.example.net ~all"`, `V=SPF1  include:other.example Include:_SPF.example.net -all"`, ""},
 		{`include:_spf.example.net ~all`, "mx ~all", ""},
@@ -138,6 +153,50 @@ func TestFaults(t *testing.T) {
 		if rest := checkBoth(t, client, c); len(rest) > 0 {
 			t.Errorf("%q: the repair %+v leaves %+v", x.new, findings, rest)
 		}
+	}
+}
+
+func TestRepairKeepsDMARCPolicy(t *testing.T) {
+	c := newCluster()
+	for published, want := range map[string]string{
+		"v=DMARC1; p=reject; sp=quarantine; rua=me@example.org": `"v=DMARC1; p=reject; sp=quarantine; rua=mailto:`,
+		"v=DMARC1 p=Quarantine":                                 `"v=DMARC1; p=quarantine; rua=mailto:`,
+		"v=DMARC1; p=rejected":                                  `"v=DMARC1; p=none; rua=mailto:`,
+	} {
+		text := strings.Replace(formatZones(c), "v=DMARC1; p=none; rua=mailto:postmaster@"+customer, published, 1)
+		if f := checkBoth(t, newClient(t, dnstest.Start(t, text)), c); len(f) != 1 || !strings.Contains(f[0].Add[0], want) {
+			t.Errorf("%s: %+v", published, f)
+		}
+	}
+}
+
+// A failed lookup must not change the verdict on a zone, or cluster status would flap.
+func TestFailedLookups(t *testing.T) {
+	c := newCluster()
+	good := formatZones(c)
+	s := dnstest.Start(t, strings.Replace(good, "CNAME k._domainkey.example.net.", "CNAME k.example.org.", 1)+"k.example.org. CNAME k._domainkey.example.net.")
+	client := newClient(t, s)
+	s.Fail("_domainkey."+provider, true)
+	if f := client.Check(t.Context(), c, buildZone(c, customer)).Findings; len(f) != 1 || !f[0].Transient {
+		t.Errorf("the target of a correct alias fails: %+v", f)
+	}
+	c.Hosts = []Host{{Node: "node1", Name: "node1.example.net"}}
+	for term, want := range map[string]int{"include:_spf.example.net": 0, "redirect=_spf.example.net": 0, "ip4:198.51.100.1": 1} {
+		s.Set(strings.ReplaceAll(good, "include:_spf.example.net ~all", term))
+		if f := client.Check(t.Context(), c, buildZone(c, customer)).Findings; len(f) != want {
+			t.Errorf("%s, while the addresses of the nodes are unknown: %+v", term, f)
+		}
+	}
+}
+
+// Many hosters add a wildcard, which then answers for the omitted records.
+func TestWildcardAlias(t *testing.T) {
+	c := newCluster()
+	text := regexp.MustCompile(`(?m)^(_dmarc|_smtp._tls)(.example.org).*`).ReplaceAllString(formatZones(c), "$1$2. CNAME example.org.")
+	text += "no-such-name.example.org. CNAME example.org.\nno-such-name._tls.example.org. CNAME example.org."
+	f := checkBoth(t, newClient(t, dnstest.Start(t, text)), c)
+	if len(f) != 2 || f[0].Optional || !f[1].Optional || f[0].Remove != nil || f[1].Remove != nil {
+		t.Errorf("%+v", f)
 	}
 }
 

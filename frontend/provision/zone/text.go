@@ -1,9 +1,11 @@
 package zone
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,11 +26,11 @@ func selectTexts(records []wire.RR, version string) []wire.RR {
 // checkText checks an SPF, DKIM, DMARC, MTA-STS or TLS-RPT record.
 func (v *view) checkText(want Record) {
 	version := want.Value[:strings.IndexAny(want.Value, "; ")]
-	found, _ := v.resolve(want.Name, wire.TypeTXT)
+	found, alias := v.resolve(want.Name, wire.TypeTXT)
 	// Only SPF shares its name with other records.
 	if meant := selectTexts(found, version); version == "v=spf1" || len(meant) > 0 && version != "v=DKIM1" {
 		found = meant
-	} else if len(found) > 0 && v.isWildcard(want.Name, found) {
+	} else if len(found) > 0 && v.isWildcard(want.Name, v.get(want.Name, wire.TypeTXT)) {
 		found = nil
 	}
 	if len(found) == 0 {
@@ -58,12 +60,33 @@ func (v *view) checkText(want Record) {
 		f.Problem = judgeTags(want.Value, text)
 	}
 	if f.Problem != "" {
-		f.Add, v.server = []string{want.String()}, server
-		if alias := v.get(want.Name, wire.TypeCNAME); len(alias) > 0 {
-			f.Remove = listLines(alias...)
+		if version == "v=DMARC1" {
+			want.Value = keepPolicy(want.Value, text)
+		}
+		if f.Add, v.server = []string{want.String()}, server; alias != nil {
+			f.Remove = listLines(alias)
 		}
 		v.report(f)
 	}
+}
+
+var policyTag = regexp.MustCompile(`\b(s?p *= *(none|quarantine|reject)|(adkim|aspf) *= *[rs]|pct *= *(100|\d\d?))\b`)
+
+// keepPolicy gives a DMARC record the valid tags of a faulty one, so that the repair keeps
+// the owner's policy.
+func keepPolicy(record, faulty string) string {
+	tags, _, _ := parseTags(record)
+	text := ""
+	for _, tag := range policyTag.FindAllString(strings.ToLower(faulty), -1) {
+		name, value, _ := strings.Cut(strings.ReplaceAll(tag, " ", ""), "=")
+		tags[name] = value
+	}
+	for _, name := range []string{"v", "p", "sp", "adkim", "aspf", "pct", "rua"} {
+		if tags[name] != "" {
+			text += "; " + name + "=" + tags[name]
+		}
+	}
+	return text[2:]
 }
 
 // parseTags parses a list of tags (RFC 6376 section 3.2). It drops white space in values.
@@ -119,6 +142,8 @@ func judgeTags(wanted, text string) string {
 			return "the DKIM key needs k=" + want["k"]
 		case isBad("h", "sha256") || isBad("s", "*", "email"):
 			return "the tag h or s excludes our signatures"
+		case slices.Contains(strings.Split(got["t"], ":"), "y"):
+			return "with t=y, receivers treat our mail as unsigned (RFC 6376 section 3.6.1)"
 		}
 	case "DMARC1":
 		policies := []string{"none", "quarantine", "reject"}
@@ -167,16 +192,24 @@ func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, 
 			}
 		}
 	}
+	evaluate := func(a netip.Addr, text string) (byte, error) {
+		return (&evaluation{view: v, addr: a, top: want.Name}).evaluate(want.Name, text)
+	}
+	// No mechanism but "all" matches the zero address, so every lookup is counted.
+	result, err := evaluate(netip.Addr{}, texts[0])
 	var missing, absent []string
 	for _, term := range wanted[1 : len(wanted)-1] {
 		addrs := listSenders(c.Hosts)
 		if t, err := parseTerm(term); err == nil && t.network.IsValid() {
 			addrs = []netip.Addr{t.network.Addr()}
 		}
+		if len(addrs) == 0 && !slices.Contains(kept, term) { // the lookup of the nodes' names has failed
+			missing, absent = append(missing, term), append(absent, "("+term+")")
+		}
 		for _, a := range addrs {
-			if result, _ := (&evaluation{view: v, addr: a}).evaluate(want.Name, texts[0]); result == '+' {
+			if result, failed := evaluate(a, texts[0]); result == '+' {
 				v.inUse = v.inUse || want.Name == v.zone.Domain
-			} else if absent = append(absent, a.String()); !slices.Contains(missing, term) {
+			} else if absent, err = append(absent, a.String()), cmp.Or(err, failed); !slices.Contains(missing, term) {
 				missing = append(missing, term)
 			}
 		}
@@ -186,13 +219,11 @@ func (v *view) judgeSPF(want Record, texts []string) (problem, repaired string, 
 		missing = slices.DeleteFunc(slices.Clone(wanted[1:len(wanted)-1]), func(term string) bool { return slices.Contains(kept, term) })
 	}
 	repaired = strings.Join(slices.Concat([]string{"v=spf1"}, missing, kept, []string{last}), " ")
-	// No mechanism but "all" matches the zero address, so every lookup is counted.
-	result, err := (&evaluation{view: v}).evaluate(want.Name, texts[0])
 	switch {
 	case len(texts) > 1:
 		return fmt.Sprintf("there are %d SPF records, and there must be one", len(texts)), repaired, false
 	case err != nil:
-		if _, again := (&evaluation{view: v}).evaluate(want.Name, repaired); again != nil {
+		if _, again := evaluate(netip.Addr{}, repaired); again != nil {
 			repaired = want.Value
 		}
 		return err.Error(), repaired, false
@@ -235,6 +266,9 @@ func parseTerm(text string) (t term, err error) {
 		if t.network, err = netip.ParsePrefix(t.domain + "/" + bits4); err != nil || has6 || t.network.Addr().Is4() != (t.name == "ip4") {
 			return t, bad
 		}
+		if t.network.Bits() == 0 && t.qualifier == '+' {
+			t.name = "all"
+		}
 	case "a", "mx":
 		if has4 {
 			t.bits4, err = strconv.Atoi(bits4)
@@ -261,11 +295,17 @@ func parseTerm(text string) (t term, err error) {
 // with macros, exists and ptr count as lookups and match nothing.
 type evaluation struct {
 	*view
+	top     string // the name whose record is checked
 	addr    netip.Addr
 	lookups int
+	voids   int // lookups without an answer
 }
 
-var errLookups = errors.New("SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
+// The limits of RFC 7208 section 4.6.4.
+var (
+	errLookups = errors.New("SPF needs more than 10 DNS lookups, so receivers ignore it; remove other senders or list their addresses")
+	errVoids   = errors.New("SPF refers to more than 2 names without an address before it allows ours, so receivers ignore it")
+)
 
 func (e *evaluation) fetch(name string, kind uint16) []wire.RR {
 	if _, ok := wire.IsDomainName(name); !ok || isWithin(name, e.zone.Domain) {
@@ -321,13 +361,15 @@ func (e *evaluation) evaluate(name, text string) (byte, error) {
 			}
 		case (t.name == "a" || t.name == "mx") && e.addr.IsValid() && e.matchHosts(t, domain):
 			return t.qualifier, nil
+		case e.voids > 2:
+			return 0, errVoids
 		}
 	}
 	return '?', nil
 }
 
 func (e *evaluation) include(domain string) (byte, error) {
-	if c := e.cluster; c.Provider != "" && domain == c.spfName() {
+	if c := e.cluster; c.Provider != "" && domain == c.spfName() && e.top != domain {
 		if e.addr.IsValid() {
 			return '+', nil
 		}
@@ -341,16 +383,19 @@ func (e *evaluation) include(domain string) (byte, error) {
 }
 
 func (e *evaluation) matchHosts(t term, domain string) bool {
-	hosts, bits := []string{domain}, t.bits4
+	hosts, bits, kind := []string{domain}, t.bits4, wire.StringToType[addressType(e.addr)]
 	if t.name == "mx" {
 		hosts = listValues(e.fetch(domain, wire.TypeMX))
+	}
+	if len(hosts) == 0 || t.name == "a" && len(e.fetch(domain, kind)) == 0 {
+		e.voids++
 	}
 	if e.addr.Is6() {
 		bits = t.bits6
 	}
 	for _, value := range hosts[:min(len(hosts), 10)] {
 		host, _ := splitTarget(value)
-		for _, text := range listValues(e.fetch(host, wire.StringToType[addressType(e.addr)])) {
+		for _, text := range listValues(e.fetch(host, kind)) {
 			if a, err := netip.ParseAddr(text); err == nil && netip.PrefixFrom(a, bits).Contains(e.addr) {
 				return true
 			}
