@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -157,7 +158,8 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 
 // The pace of the regular check.
 const (
-	checkTick      = time.Second // at most one customer in each
+	checkTick      = time.Second     // at most one customer in each
+	pollMembers    = 6 * time.Second // unless the directory changes
 	firstRetry     = 3 * time.Second
 	checkEvery     = time.Minute      // the provider, and the customers of a small cluster
 	timePerDomain  = 10 * time.Second // the interval of customers grows by this for each
@@ -191,7 +193,9 @@ type Monitor struct {
 	Leads   func() bool
 
 	changes atomic.Uint64
-	members atomic.Pointer[[]Member] // nil unless this node leads
+	// Only recordMembers uses these two.
+	seen   uint64 // of changes
+	polled time.Time
 }
 
 // Notify reports a change of the directory. It does not block.
@@ -207,7 +211,7 @@ func (m *Monitor) Run(ctx context.Context) {
 				select {
 				case <-ctx.Done():
 					return
-				case <-time.After(pause):
+				case <-cluster.Tick(pause):
 				}
 				pause = checkTick
 				if err := step(ctx); err != nil && ctx.Err() == nil {
@@ -221,16 +225,15 @@ func (m *Monitor) Run(ctx context.Context) {
 }
 
 func (m *Monitor) recordMembers(ctx context.Context) error {
-	if !m.Leads() {
-		m.members.Store(nil)
+	s, changes := m.Service, m.changes.Load()
+	if !m.Leads() || changes == m.seen && time.Since(m.polled) < pollMembers {
 		return nil
 	}
-	s := m.Service
+	m.seen, m.polled = changes, time.Now()
 	members, err := s.Members(ctx)
 	if err != nil {
 		return err
 	}
-	m.members.Store(&members)
 	known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 	before := formatJSON(known)
 	if known.update(members); err != nil || formatJSON(known) == before {
@@ -257,15 +260,19 @@ type rota struct {
 	*Monitor
 	customers bool
 
-	domains map[string]*schedule
-	seen    uint64 // of Monitor.changes
-	inputs  string
+	domains          map[string]*schedule
+	seen             uint64 // of Monitor.changes
+	settings, inputs string
 }
 
 // refresh follows the list of domains, and makes all due if their records have changed.
 func (r *rota) refresh(ctx context.Context) error {
 	s, p, changes := r.Service, r.Service.describeProvider(), r.changes.Load()
-	inputs := []any{p, s.DNS()}
+	settings := formatJSON(p, s.DNS())
+	if changes == r.seen && settings == r.settings && r.domains != nil {
+		return nil // all other inputs are in the directory
+	}
+	inputs := []any{settings}
 	if !r.customers || p.Domain == "" {
 		known, err := lookup.ReadRecord[knownNodes](s.Lookup, nodesRecord)
 		if err != nil {
@@ -288,9 +295,6 @@ func (r *rota) refresh(ctx context.Context) error {
 		inputs = append(inputs, keys, c)
 	}
 	changed := formatJSON(inputs) != r.inputs
-	if !changed && changes == r.seen && r.domains != nil {
-		return nil
-	}
 	all, err := s.Lookup.DomainNames()
 	if err != nil {
 		return err
@@ -304,7 +308,7 @@ func (r *rota) refresh(ctx context.Context) error {
 			domains[name] = &schedule{}
 		}
 	}
-	r.domains, r.seen, r.inputs = domains, changes, formatJSON(inputs)
+	r.domains, r.seen, r.settings, r.inputs = domains, changes, settings, formatJSON(inputs)
 	if !r.customers {
 		return nil
 	}
@@ -319,8 +323,8 @@ func (r *rota) refresh(ctx context.Context) error {
 
 // checkNext checks the domain that has been due for longest, if there is one.
 func (r *rota) checkNext(ctx context.Context) error {
-	s, members := r.Service, r.members.Load()
-	if members == nil {
+	s := r.Service
+	if !r.Leads() {
 		r.domains = nil
 		return nil
 	}
@@ -337,7 +341,11 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	v, err := s.surveyCluster(ctx, *members)
+	members, err := s.Members(ctx)
+	if err != nil {
+		return err
+	}
+	v, err := s.surveyCluster(ctx, members)
 	if err != nil {
 		return err
 	}

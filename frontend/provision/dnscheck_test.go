@@ -130,6 +130,7 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 	r := &rota{Monitor: m, customers: true}
 	expect := func(want string) {
 		t.Helper()
+		m.Notify()
 		w.must(nil, m.recordMembers(ctx))
 		for range 2 {
 			w.must(nil, errors.Join(r.checkNext(ctx), r.checkNext(ctx)))
@@ -154,6 +155,41 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 	expect(": 1 (such as example.net)")
 	w.publish("example.net")
 	expect("")
+}
+
+func TestIdleMonitor(t *testing.T) {
+	w, ctx, calls := newWorld(t), t.Context(), 0
+	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.must(w.AddDomain(ctx, "example.net"))
+	w.publish("example.net")
+	w.Certificates = func(context.Context) (Certificates, error) { calls++; return Certificates{}, nil }
+	r := &rota{Monitor: &Monitor{Service: w.Service, Leads: func() bool { return true }}}
+	w.must(nil, r.checkNext(ctx))
+	calls = 0
+	if w.must(nil, r.refresh(ctx)); calls > 0 {
+		t.Error("read the certificates although nothing has changed")
+	}
+	w.provider.MTASTS = "testing"
+	if w.must(nil, r.refresh(ctx)); !r.domains["example.net"].due.IsZero() {
+		t.Error("a new policy is not checked at once")
+	}
+}
+
+// Customers below and above the provider's domain, and one with an international name.
+func TestRelatedDomains(t *testing.T) {
+	w, ctx := newWorld(t), t.Context()
+	w.provider = Provider{"post.example.net", "mail.post.example.net", "enforce"}
+	domains := []string{"post.example.net", "shop.post.example.net", "example.net", "räksmörgås.example"}
+	for _, domain := range domains {
+		w.must(w.AddDomain(ctx, domain))
+	}
+	w.publish(domains...)
+	for _, domain := range domains {
+		if r, err := w.CheckRecords(ctx, domain); err != nil || len(r.Findings) > 0 {
+			t.Errorf("%s: %+v, %v", domain, r.Findings, err)
+		}
+	}
+	w.expectSigner("xn--rksmrgs-5wao1o.example", domains[0])
 }
 
 // A failure of DNS causes a warning only until the provider's zone has been correct once.
