@@ -201,7 +201,8 @@ func (m *Manager) Clones() (count uint64, warning string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.clones > 0 && m.now().Sub(m.cloneSeen) < cloneShown {
-		warning = fmt.Sprintf("a clone of %s was started at %s and refused: find the copy of its data directory and empty it",
+		warning = fmt.Sprintf("a clone of %s was started at %s and refused: find the copy of its data directory and empty it. "+
+			"To make that host a node, then run there: altmail cluster join",
 			m.cloneName, m.cloneSeen.Format(time.RFC3339))
 	}
 	return m.clones, warning

@@ -80,7 +80,7 @@ func (r *replica) Transfer(ctx context.Context, to cluster.NodeID) error {
 	return r.TransferLeadership(ctx, to)
 }
 
-const pastAdvice = `Start all other nodes; if one is lost, follow "A data directory from the past" in docs/failures.md`
+const pastAdvice = `Start all other nodes; if one is lost, follow "A data directory from the past" in docs/failures.md (systemctl start altmail)`
 
 func (r *replica) Report() member.GroupReport {
 	s := r.Status()
@@ -100,7 +100,7 @@ func (r *replica) Report() member.GroupReport {
 		rep.Alarm = "the group has stopped on this node: " + s.Failed.Error() + "; read journalctl -u altmail, then run systemctl restart altmail"
 	case len(s.Past.Forked) > 0 && s.Leader.IsZero(): // the side with a majority keeps serving
 		rep.Alarm = "holds a different history than " + strings.Join(r.local.Names(s.Past.Forked), ", ") +
-			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md`
+			` and may have the only copy of some mail. Do not wipe or evict it: follow "Two histories" in docs/failures.md (altmail cluster status on each node)`
 	case s.Past.RolledBack:
 		rep.Alarm = "its data directory is older than what it had acknowledged; it does not vote or lead until it has caught up. " + pastAdvice
 	case s.Past.Copied:

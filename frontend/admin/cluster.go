@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -66,7 +67,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 			out.Warnings = append(out.Warnings, fmt.Sprintf("%s: %s", n.Name, what))
 		}
 		if !up {
-			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not answer; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict %[1]s", n.Name))
+			out.Problems = append(out.Problems, alert.DescribeSilence(n.Name)+"; run there: systemctl status altmail. To take it out of DNS: altmail domain dns --check. If it is lost: altmail cluster evict "+n.Name)
 		} else if !ns.Whole {
 			out.Problems = append(out.Problems, fmt.Sprintf("node %s does not hold all mail yet"+waitAdvice, n.Name))
 		}

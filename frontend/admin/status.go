@@ -47,7 +47,7 @@ func redundancyWarnings(nodes []*adminpb.NodeStatus, minNodes int) []string {
 		if len(nodes) >= 3 {
 			w += fmt.Sprintf(". cluster.min_nodes is %d; add a node: altmail cluster token", minNodes)
 		}
-		out = append(out, w)
+		out = append(out, fmt.Sprintf("%s. If that is intended: altmail config set cluster.min_nodes %d", w, len(nodes)))
 	}
 	for _, n := range nodes {
 		if n.Whole {

@@ -93,7 +93,7 @@ func (c *Checker) CheckUnconfirmed(ctx context.Context, e Envelope, raw []byte) 
 }
 
 const unconfirmedWarning = "mail from loopback is trusted by default, but some of it fails DMARC; if a proxy hides the senders, " +
-	"set proxy.from and inbound.trusted = [], or list the address in inbound.trusted if it is your own relay (altmail config show)"
+	"set proxy.from and inbound.trusted = [], or list the address in inbound.trusted if it is your own relay (altmail config set)"
 
 // ListWarnings returns a line for cluster status if CheckUnconfirmed has met a forgery in the last day.
 func (c *Checker) ListWarnings() []string {

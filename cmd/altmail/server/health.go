@@ -52,7 +52,7 @@ func (n *Node) intakeWarnings() (out []string) {
 		out = append(out, checker.ListWarnings()...)
 	}
 	if n.mx.Stats().Memory.Short || n.imap.AppendMemory().Short {
-		out = append(out, "it defers some incoming messages for lack of memory; block the senders or raise limits.memory_in_flight (altmail config show)")
+		out = append(out, "it defers some incoming messages for lack of memory; block the senders, or raise limits.memory_in_flight in its file and run systemctl restart altmail")
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	if _, recent := n.commit.ReserveRefusals(); recent && low {

@@ -159,12 +159,12 @@ func (n *Node) junkWarnings() (out []string) {
 	}
 	for _, h := range s.Filters {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s does not answer, so incoming mail is %s; start the filter or change [junk] (altmail config check)", h.Name, fate))
+			out = append(out, fmt.Sprintf("its %s does not answer, so incoming mail is %s; start the filter, or change junk.rspamd or junk.milters (altmail config set)", h.Name, fate))
 		}
 	}
 	for _, h := range s.Blocklists {
 		if h.Failing {
-			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own or change junk.blocklists (altmail config show)", h.Name))
+			out = append(out, fmt.Sprintf("its %s gives no usable answers; use a resolver of your own, or change junk.blocklists (altmail config set)", h.Name))
 		}
 	}
 	if t := n.junk.trainer.Load(); t != nil && t.Stats().Err != nil {

@@ -160,14 +160,14 @@ func (n *Node) bounce(ctx context.Context, e *lookup.Entry) error {
 // connectivity are only logged, so that a cluster that never sends stays healthy.
 func (n *Node) senderWarnings() (out []string) {
 	if warnings, blocked := n.sender.runner.Blocked(); blocked {
-		out = append(out, "it leaves outgoing mail to the other nodes: "+strings.Join(warnings, "; "))
+		out = append(out, "it leaves outgoing mail to the other nodes; "+strings.Join(warnings, "; ")+". Run altmail config check there; altmail queue list shows what waits")
 	}
 	if all := n.sender.runner.Blocklistings(); len(all) > 0 {
 		b, others := all[0], ""
 		if len(all) > 1 {
 			others = fmt.Sprintf(" and %d more", len(all)-1)
 		}
-		out = append(out, fmt.Sprintf("its address is refused as blocklisted by %s%s (%q), so that mail waits for a node that is accepted. Ask for delisting; "+
+		out = append(out, fmt.Sprintf("its address is refused as blocklisted (such as by %s%s: %q), so that mail waits for a node that is accepted. Ask for delisting; "+
 			"until then: altmail route set %s --via NODE, or --relay HOST:PORT", b.Host, others, b.Reply, b.Domain))
 	}
 	return out

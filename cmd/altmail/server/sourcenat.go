@@ -113,5 +113,5 @@ func (s *sources) listWarnings() []string {
 
 func describeHiding(a netip.Addr) string {
 	return fmt.Sprintf("most SMTP clients have the private address %s, so senders cannot be checked; "+
-		"turn off source NAT, set proxy.from for a proxy, or list this address in inbound.trusted if it is your own relay (altmail config show)", a)
+		"turn off source NAT, set proxy.from for a proxy, or list this address in inbound.trusted if it is your own relay (altmail config set)", a)
 }

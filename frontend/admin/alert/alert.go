@@ -103,7 +103,7 @@ func (m *Mailer) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(tick):
+		case <-cluster.Tick(tick):
 		}
 		if err := m.step(ctx, time.Now()); err != nil && ctx.Err() == nil && !errors.Is(err, commit.ErrUnsupported) {
 			m.Log.Warn("could not mail the status to provider.contact; will try again", "err", err)
@@ -133,7 +133,7 @@ func (m *Mailer) step(ctx context.Context, now time.Time) error {
 		return m.reportOutage(ctx, now, contact, status, known)
 	}
 	m.stuck = time.Time{}
-	if err := m.recordOutage(ctx, contact); err != nil {
+	if err := m.recordOutage(ctx, contact, status); err != nil {
 		return err
 	}
 	m.observe(now, status, lines, known)
@@ -263,7 +263,7 @@ func (m *Mailer) flush(ctx context.Context, now time.Time, contact string, mail 
 const (
 	outageKey  = "outage"
 	outageText = `the cluster has lost its majority, so it accepts no mail: start the other nodes, or free space on their disks. ` +
-		`If they are gone, see "The majority is lost for good" in docs/failures.md (altmail cluster recover)`
+		`If they work, only the node that sent this mail is cut off. If they are gone, see "The majority is lost for good" in docs/failures.md (altmail cluster recover)`
 )
 
 // reportOutage sends one mail directly, if this is the first of the nodes that answer.
@@ -294,12 +294,17 @@ func (m *Mailer) reportOutage(ctx context.Context, now time.Time, contact string
 }
 
 // recordOutage adds the lines of a past outage to the record, so that the leader mails their end.
-func (m *Mailer) recordOutage(ctx context.Context, contact string) error {
+func (m *Mailer) recordOutage(ctx context.Context, contact string, status Status) error {
 	if m.Outage == nil {
 		return nil
 	}
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(s *state) error {
 		s.setContact(contact)
+		// If the others have reported this node, they had a majority without it.
+		missed := s.Lines[makeKey(DescribeSilence(status.Self), status.Up)]
+		if !m.Outage.Mailed && (missed.isOpen() || missed.Ended > m.Outage.Lines[outageKey].Began) {
+			return nil
+		}
 		for key, l := range m.Outage.Lines {
 			if !s.Lines[key].isOpen() {
 				s.open(key, l.Text, time.Unix(l.Began, 0))

@@ -3,6 +3,7 @@ package alert
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -22,7 +23,9 @@ type world struct {
 	leader  int
 	configs [2]Config
 	nodes   [2]*Mailer
-	refusal error // of the queue; with ErrUnavailable it takes the mail nevertheless
+	refusal error   // of the queue; with ErrUnavailable it takes the mail nevertheless
+	offline error   // of direct mail
+	cutOff  *Status // what n0 sees in place of status
 	ops     map[cluster.OpID]bool
 	mails   []string
 }
@@ -37,6 +40,9 @@ func newWorld(t *testing.T) *world {
 			Leads:   func() bool { return w.leader == i },
 			Status: func(context.Context) (Status, error) {
 				s := w.status
+				if i == 0 && w.cutOff != nil {
+					s = *w.cutOff
+				}
 				s.Self = fmt.Sprint("n", i)
 				return s, nil
 			},
@@ -47,8 +53,10 @@ func newWorld(t *testing.T) *world {
 				return w.refusal
 			},
 			SendDirectly: func(_ context.Context, _ string, m *Mail) error {
-				w.mails = append(w.mails, "direct "+m.Subject)
-				return nil
+				if w.offline == nil {
+					w.mails = append(w.mails, "direct "+m.Subject)
+				}
+				return w.offline
 			},
 			SaveOutage: func(o *Outage) error { w.configs[i].Outage = o; return nil },
 		}
@@ -65,7 +73,7 @@ func (w *world) pass(d time.Duration, lines ...string) {
 	w.status.Lines = lines
 	for end := w.now.Add(d); w.now.Before(end); w.now = w.now.Add(max(tick, d/100)) {
 		for _, m := range w.nodes {
-			if err := m.step(w.t.Context(), w.now); err != nil && w.refusal == nil {
+			if err := m.step(w.t.Context(), w.now); err != nil && w.refusal == nil && w.offline == nil {
 				w.t.Fatal(err)
 			}
 		}
@@ -136,6 +144,21 @@ func TestLostMajority(t *testing.T) {
 	w.expect("Resolved: node n3")
 }
 
+// A node without a network takes that for an outage of the cluster, and can mail nobody.
+func TestUnmailedOutage(t *testing.T) {
+	w := newWorld(t)
+	w.leader, w.offline, w.cutOff = 1, errors.New("no route"), &Status{Up: []string{"n0"}, Down: []string{"n1", "n2"}, Stuck: true}
+	w.pass(5*time.Minute, "node n0 does not answer; advice")
+	w.cutOff = nil
+	w.pass(5 * time.Minute)
+	w.expect("Problem: node n0", "Resolved: node n0 does not answer")
+	w.status.Stuck = true
+	w.pass(5 * time.Minute)
+	w.status.Stuck = false
+	w.pass(5 * time.Minute)
+	w.expect("Resolved: the cluster has lost its majority")
+}
+
 func TestStuck(t *testing.T) {
 	for _, x := range []struct {
 		up       int
@@ -163,6 +186,10 @@ func TestKeys(t *testing.T) {
 		{"ends in 2 days, at 2030-01-02T03:04:05Z", "ends in 1 hour, at 2031-01-02T03:04:05Z", true},
 		{`refused by a ("no")`, `refused by a and 2 more ("say \"no\"")`, true},
 		{"wrong: 1 (such as a.example);", "wrong: 2 (such as b.example, c.example);", true},
+		{`n1: refused (such as by a.example: "no (see x)"); set a.example`, `n1: refused (such as by b.example and 1 more: "go"); set b.example`, true},
+		{"fails: read udp 10.0.0.1:4001->10.0.0.2:53: timeout", "fails: read udp 10.0.0.1:5102->10.0.0.2:53: timeout", true},
+		{"fails: read tcp [::1]:4001->[::1]:53: timeout", "fails: read tcp [::1]:5102->[::1]:53: timeout", true},
+		{"milter 10.0.0.1:11 fails", "milter 10.0.0.1:12 fails", false},
 		{"node node2 does not answer", "node node3 does not answer", false},
 		{"node 7 does not answer", "node 8 does not answer", false},
 		{"address 10.0.0.1,", "address 10.0.0.2,", false},

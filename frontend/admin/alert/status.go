@@ -16,6 +16,9 @@ import (
 // DiskFull begins a node's problem while it can commit nothing for lack of space.
 const DiskFull = "its disk is full"
 
+// DescribeSilence returns the beginning of the problem of a node that is down.
+func DescribeSilence(node string) string { return "node " + node + " does not answer" }
+
 // Status is the cluster's status as one node sees it.
 type Status struct {
 	Self     string
@@ -82,18 +85,22 @@ func (s Status) indexLines() map[string]string {
 }
 
 var (
-	details = regexp.MustCompile(`"(\\.|[^"\\])*"|\(such as [^)]*\)| and \d+ more`)
+	quotation = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+	// Examples, the local port in a network error, and the advice.
+	details = regexp.MustCompile(`\(such as [^)]*\)| and \d+ more|\S+->|(?s:; .*)`)
 	number  = regexp.MustCompile(`^([+-]?(\d+([.,:]\d+)*(\pL{0,3}|%))+|\d{4}-\d\d-\d\d\S*)$`)
 	unit    = regexp.MustCompile(`^([kKMGT]i?B|B|(byte|second|minute|hour|day|week|node|domain|name)s?)$`)
 )
 
 // makeKey returns the same key for lines that differ only in counts, durations, times,
-// quotations and examples. Names of nodes and IP addresses are no numbers.
+// quotations, examples and what follows a semicolon. Names of nodes and IP addresses, also
+// with a port, are no numbers.
 func makeKey(text string, nodes []string) string {
 	var words []string
-	for _, word := range strings.Fields(details.ReplaceAllString(text, "")) {
+	for _, word := range strings.Fields(details.ReplaceAllString(quotation.ReplaceAllString(text, ""), "")) {
 		word = trimWord(word)
-		if _, err := netip.ParseAddr(word); err != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
+		_, notEndpoint := netip.ParseAddrPort(word)
+		if _, err := netip.ParseAddr(word); err != nil && notEndpoint != nil && !slices.Contains(nodes, word) && number.MatchString(word) {
 			word = "#"
 		} else if len(words) > 0 && words[len(words)-1] == "#" && unit.MatchString(word) {
 			continue
