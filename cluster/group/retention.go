@@ -173,7 +173,7 @@ func (g *Group) minTrailingEntries(low uint64) (uint64, error) {
 
 // keepFor is the maximum time that an entry stays in the log. The rest of the erasure
 // deadline is needed to make a marker, rewrite the file and destroy the key.
-func (t *Tuning) keepFor() time.Duration { return t.EraseWithin * 3 / 8 }
+func (t *Tuning) keepFor() time.Duration { return t.EraseWithin / 8 * 3 }
 
 // firstRetainable returns the first entry from an index on that may stay, last+1 if
 // there is none.

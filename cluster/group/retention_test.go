@@ -2,6 +2,7 @@ package group
 
 import (
 	"testing"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -169,5 +170,12 @@ func TestKeptAlone(t *testing.T) {
 	}
 	if kept > minTrailing+2 {
 		t.Fatalf("%d entries of 64 KiB are kept for nobody", kept)
+	}
+}
+
+func TestKeepForCentury(t *testing.T) {
+	const century = 36500 * 24 * time.Hour // the most that store.erase_within takes in days
+	if got := (&Tuning{EraseWithin: century}).keepFor(); got < century/4 {
+		t.Errorf("got %s", got)
 	}
 }

@@ -448,7 +448,7 @@ func (g *group) rescueRecords(ctx context.Context, seg *segment, entries []index
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if lost && age(time.Now(), seg.deadSince) < g.s.erasureDelay()*3/2 {
+	if lost && age(time.Now(), seg.deadSince) < g.s.erasureDelay()/2*3 {
 		return errLastCopy
 	}
 	return nil
