@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strconv"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -29,6 +30,21 @@ type configSetCmd struct {
 	configFlag
 	jsonFlag
 	Pairs []string `arg:"" name:"key value" sep:"none" help:"A key such as limits.message_size, and its value; further pairs change with it. A list has commas between its elements. The value - is read from standard input."`
+}
+
+// quoteValues quotes the values of config set that begin with a hyphen, so that they are not
+// taken for flags. A flag of the command in that place stays one.
+func quoteValues(args []string) []string {
+	if len(args) < 2 || args[0] != "config" || args[1] != "set" {
+		return args
+	}
+	args = slices.Clone(args)
+	for i := 3; i < len(args); i++ {
+		if v := args[i]; len(v) > 1 && v[0] == '-' && v[1] != '-' && v != "-h" && !strings.HasPrefix(args[i-1], "-") {
+			args[i] = strconv.Quote(v)
+		}
+	}
+	return args
 }
 
 func (c *configSetCmd) Run(e *env) error {
@@ -172,6 +188,12 @@ func (c *configShowCmd) Run(e *env) error {
 	byKey, list, err := c.fetchSettings(e)
 	if err != nil {
 		return err
+	}
+	// This output is pasted into questions and reports.
+	for _, s := range config.ListSettings() {
+		if v := byKey[s.Key]; v != nil && s.Secret && config.FormatPlain(v.Value) != "" {
+			v.Value = "'(hidden; see altmail config get " + s.Key + ")'"
+		}
 	}
 	if c.JSON {
 		return printJSON(e.stdout, list)

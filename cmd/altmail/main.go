@@ -117,7 +117,7 @@ func parseArgs(p *kong.Kong, args []string) (verb, error) {
 	if len(args) > 0 && args[0] == "sendmail" && !slices.Equal(args[1:], []string{"--help"}) {
 		return &sendmailCmd{args[1:]}, nil
 	}
-	ctx, err := kong.Trace(p, args)
+	ctx, err := kong.Trace(p, quoteValues(args))
 	if err != nil {
 		return nil, err
 	}

@@ -147,8 +147,8 @@ func notASCIIName(s string) bool {
 }
 
 func (r Route) check() error {
-	if err := hostPort(r.settingName("host"), r.Host); err != nil {
-		return err
+	if hostPort("", r.Host) != nil || strings.HasSuffix(r.Host, ":0") {
+		return fmt.Errorf("%s: %q is not host:port, such as smtp.example.net:587", r.settingName("host"), r.Host)
 	}
 	switch {
 	case strings.HasPrefix(r.Host, ":") || strings.ContainsFunc(r.Host, func(c rune) bool { return c <= ' ' }):

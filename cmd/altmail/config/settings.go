@@ -24,7 +24,7 @@ type Setting struct {
 	// Shared is set for a setting of the whole cluster, which a node's file may override.
 	// The others, tagged scope:"node" or in a section so tagged, are only in the file.
 	Shared bool
-	// Secret is set if the value may contain an access key, and so is not logged or mailed.
+	// Secret is set if the value may contain an access key, and so is not logged, mailed or listed.
 	Secret bool
 
 	sectionComment string

@@ -117,6 +117,8 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 			plain.RemoveOverride(s)
 		}
 	}
+	// A node whose memory is below the default size has its own size, and must not refuse other keys for that.
+	plain.Limits.MessageSize = min(plain.Limits.MessageSize, plain.Limits.MemoryInFlight)
 	_, before := plain.Merge(old)
 	merged, refused := plain.Merge(next)
 	for _, key := range slices.Sorted(maps.Keys(refused)) {

@@ -51,6 +51,7 @@ type Manager struct {
 	syncs    chan chan<- error // each gets the result of an update
 	merged   atomic.Pointer[config.Config]
 	applied  atomic.Pointer[state] // follows merged when the appliers have returned
+	badFile  atomic.Bool           // the last reload failed
 }
 
 // New returns a Manager whose configuration is the file alone.
@@ -145,7 +146,7 @@ func (m *Manager) Run(ctx context.Context, reload <-chan os.Signal) {
 			done <- m.update(file, false)
 		case <-reload:
 			next, restart, err := file.Reload()
-			if err != nil {
+			if m.badFile.Store(err != nil); err != nil {
 				m.Log.Error("could not reload the configuration; the old one stays in effect", "err", err)
 				continue
 			}
@@ -169,7 +170,13 @@ func (m *Manager) Report() *member.Settings {
 }
 
 // ListWarnings returns the lines of cluster status about settings that this node cannot apply.
-func (m *Manager) ListWarnings() []string { return m.applied.Load().warnings }
+func (m *Manager) ListWarnings() []string {
+	lines := m.applied.Load().warnings
+	if m.badFile.Load() { // the reason may quote a secret from the file
+		return append(slices.Clone(lines), "it could not reload its file, and may not start again; run there: altmail config check && systemctl reload altmail")
+	}
+	return lines
+}
 
 // Compare returns a line of cluster status for each setting on which the nodes disagree with
 // each other, or with the value that was set for the cluster.

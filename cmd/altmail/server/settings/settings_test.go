@@ -3,8 +3,10 @@ package settings
 import (
 	"context"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"altmail.se/altmail/cluster"
@@ -12,6 +14,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -36,6 +39,35 @@ func TestRecordFormat(t *testing.T) {
 	plain, err := store.Ring.OpenRoot(keyring.Kind(49), []byte("record/settings"), sealed)
 	if want := `{"version":1,"values":{"limits.message_size":"'1000KiB'","stale_reads":"true"}}`; err != nil || string(plain) != want {
 		t.Errorf("got %s, %v", plain, err)
+	}
+}
+
+// A node with little memory needs a small limits.message_size in its file.
+func TestChangeOnSmallNode(t *testing.T) {
+	m := newManager(t, storetest.New(t))
+	m.Current().Limits.MemoryInFlight, m.Current().Limits.MessageSize = 16<<20, 8<<20
+	if _, err := m.Change(t.Context(), map[string]string{"stale_reads": "true"}, nil); err != nil {
+		t.Error(err)
+	}
+	if _, err := m.Change(t.Context(), map[string]string{"limits.message_size": "20MiB"}, nil); err == nil {
+		t.Error("accepted messages that exceed the memory")
+	}
+}
+
+func TestConcurrentChanges(t *testing.T) {
+	store := storetest.New(t)
+	want := map[string]string{"stale_reads": "true", "limits.recipients": "200", "junk.builtin": "false", "cluster.min_nodes": "1"}
+	var wg sync.WaitGroup
+	for key, value := range want {
+		wg.Go(func() {
+			if _, err := newManager(t, store).Change(t.Context(), map[string]string{key: value}, nil); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	if r, err := lookup.ReadRecord[record](store.Lookup, recordName); err != nil || r.Version != 4 || !maps.Equal(r.Values, want) {
+		t.Errorf("%+v, %v", r, err)
 	}
 }
 
