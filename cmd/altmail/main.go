@@ -175,6 +175,9 @@ func (r *result) failed() error {
 // formatError formats an error for the operator.
 func formatError(err error) string {
 	var ce *connect.Error
+	if errors.As(err, &ce) && ce.Code() == connect.CodeUnimplemented && !connect.IsWireError(err) {
+		return "the running node is too old for this command; finish the upgrade: systemctl restart altmail"
+	}
 	if errors.As(err, &ce) && ce.Message() != "" { // without the name of its code
 		return strings.Replace(err.Error(), ce.Error(), ce.Message(), 1)
 	}
