@@ -256,14 +256,16 @@ func TestListsOnce(t *testing.T) {
 	defer x.Close()
 	w := newWorld(t, 1)
 	in := newIndexer(x, w)
-	in.o.Batch, in.o.Sweep = 4, time.Hour
+	in.o.Batch = 4
+	in.SetSweep(time.Hour)
 	for n := range 4 {
 		w.put(n, []string{"OLD"}, nil)
 	}
 	noErr(t, in.Round(t.Context()))
 	w.put(4, []string{"LOST"}, nil).late = true
 	in = newIndexer(x, w) // after a restart
-	in.o.Batch, in.o.Sweep, w.whole = 4, time.Hour, 0
+	in.o.Batch, w.whole = 4, 0
+	in.SetSweep(time.Hour)
 	for n := 5; n < 20; n++ {
 		w.put(n, []string{"NEW"}, nil)
 		in.Changed(1)
