@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -30,12 +31,12 @@ func (m *Manager) fetchIssuers(ctx context.Context, directory string) (issuers [
 }
 
 // DescribeForDNS returns the content of TLSA and CAA records, and creates the key if there is
-// none yet. The result is empty without ACME and during an upgrade to the level that has it,
+// none yet. The result has only Served without ACME, is empty during an upgrade to the level that has it,
 // and lacks the issuers until the authority has answered once.
 func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificates, err error) {
 	s := m.cfg.Settings()
-	if s.Directory == "" {
-		return out, nil
+	if out.Served, err = m.listKeysWithFiles(); err != nil || s.Directory == "" {
+		return out, err
 	}
 	st, err := m.ensureKeys(ctx)
 	// A new cluster reaches its feature level within moments.
@@ -62,6 +63,28 @@ func (m *Manager) DescribeForDNS(ctx context.Context) (out provision.Certificate
 	}
 	out.Keys, err = m.listServedKeys(s, st)
 	return out, err
+}
+
+// listKeysWithFiles returns the key that each node serves, or none unless one has a certificate file.
+func (m *Manager) listKeysWithFiles() (out [][sha256.Size]byte, err error) {
+	nodes, _, err := m.readNodes()
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range slices.Sorted(maps.Keys(nodes)) {
+		if key := nodes[id].FileKey; len(key) == sha256.Size {
+			out = append(out, [sha256.Size]byte(key))
+		}
+	}
+	st, err := m.readState()
+	if err != nil || len(out) == 0 || len(out) == len(nodes) || st.Key == nil {
+		return out, err
+	}
+	key, err := parseKey(st.Key)
+	if err != nil {
+		return nil, err
+	}
+	return append(out, [sha256.Size]byte(key.digest)), nil
 }
 
 // listServedKeys returns the keys that senders may meet, or none if a certificate file has another.
@@ -229,12 +252,15 @@ func (m *Manager) isCustomerName(s Settings, name string) (bool, error) {
 	return m.cfg.Lookup.LocalDomain(domain)
 }
 
+// ErrUnknownName is returned by Renew.
+var ErrUnknownName = errors.New("unknown name")
+
 // maxRequests bounds the names that wait for the leader.
 const maxRequests = 1000
 
 // Renew asks the leader to order now: the certificate of a name even if it is not due, those of
 // a customer's domain, or with "" all that are due. It returns the names and does not wait. An
-// unknown name gives mailstore.ErrBadName, and a cluster without ACME mailstore.ErrNotPermitted.
+// unknown name gives ErrUnknownName, and a cluster without ACME mailstore.ErrNotPermitted.
 func (m *Manager) Renew(ctx context.Context, name string) (names []string, err error) {
 	s := m.cfg.Settings()
 	if s.Directory == "" {
@@ -263,7 +289,7 @@ func (m *Manager) Renew(ctx context.Context, name string) (names []string, err e
 			}
 		}
 		if names == nil {
-			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; give a name of altmail certificate list, or a mail domain", mailstore.ErrBadName, name)
+			return nil, fmt.Errorf("%w: the cluster needs no certificate for %s; give a name of altmail certificate list, or a mail domain", ErrUnknownName, name)
 		}
 	}
 	return names, m.changeState(ctx, func(st *state) {

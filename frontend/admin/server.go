@@ -211,7 +211,7 @@ func apiError(err error) error {
 		code = connect.CodeNotFound
 	case errors.Is(err, mailstore.ErrExists), errors.Is(err, member.ErrNameTaken):
 		code = connect.CodeAlreadyExists
-	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat):
+	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat), errors.Is(err, acme.ErrUnknownName):
 		code = connect.CodeInvalidArgument
 	case errors.Is(err, cluster.ErrQuorum), errors.Is(err, mailstore.ErrNotPermitted), errors.Is(err, cluster.ErrRefused),
 		errors.Is(err, mailstore.ErrSuspended), errors.Is(err, mailstore.ErrLocked), errors.Is(err, member.ErrRemoved),

@@ -30,6 +30,9 @@ type checkResults struct {
 	Wrong []string `json:"wrong,omitempty"` // domains, sorted
 	// Verified is the provider's domain once a check has found it correct.
 	Verified string `json:"verified,omitempty"`
+	// Types are the types of the provider's wrong records, sorted. Each has its own line in
+	// cluster status, so that a lasting fault hides no new one.
+	Types []string `json:"types,omitempty"`
 }
 
 type verdict uint8
@@ -68,23 +71,46 @@ func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
 	return v, err
 }
 
-func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool) error {
+// update applies the result for one domain.
+func (r *checkResults) update(domain, provider string, isWrong bool, findings []zone.Finding) {
+	switch i, found := slices.BinarySearch(r.Wrong, domain); {
+	case found && !isWrong:
+		r.Wrong = slices.Delete(r.Wrong, i, i+1)
+	case !found && isWrong && (len(r.Wrong) < maxWrong || domain == provider):
+		r.Wrong = slices.Insert(r.Wrong, i, domain)
+	}
+	if domain != provider {
+		return
+	}
+	if !isWrong {
+		r.Verified, r.Types = domain, nil
+		return
+	}
+	var types []string
+	for _, f := range findings {
+		if f.Transient { // it may hide a known fault
+			types = append(types, r.Types...)
+		} else if !f.Optional {
+			types = append(types, f.Type)
+		}
+	}
+	slices.Sort(types)
+	if r.Types = slices.Compact(types); r.Verified != domain && slices.Contains(r.Types, "MX") {
+		r.Types = nil // the zone is not published yet
+	}
+}
+
+func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, findings []zone.Finding) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	verifies := !isWrong && domain == s.describeProvider().Domain
-	if r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord); err != nil || slices.Contains(r.Wrong, domain) == isWrong && (!verifies || r.Verified == domain) {
+	provider := s.describeProvider().Domain
+	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	before := formatJSON(r)
+	if r.update(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
 		return err
 	}
-	err := commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
-		if verifies {
-			r.Verified = domain
-		}
-		switch i, found := slices.BinarySearch(r.Wrong, domain); {
-		case found && !isWrong:
-			r.Wrong = slices.Delete(r.Wrong, i, i+1)
-		case !found && isWrong && (len(r.Wrong) < maxWrong || domain == s.describeProvider().Domain):
-			r.Wrong = slices.Insert(r.Wrong, i, domain)
-		}
+	err = commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
+		r.update(domain, provider, isWrong, findings)
 		return nil
 	})
 	if errors.Is(err, commit.ErrUnsupported) {
@@ -113,7 +139,7 @@ func (s *Service) CheckRecords(ctx context.Context, domain string) (zone.Result,
 		verdict = unsure
 	}
 	if verdict, err = s.resolveDoubt(verdict, z.Domain); err == nil && verdict != unsure {
-		err = s.storeResult(ctx, z.Domain, verdict == wrong)
+		err = s.storeResult(ctx, z.Domain, verdict == wrong, r.Findings)
 	}
 	return r, err
 }
@@ -133,16 +159,23 @@ func (s *Service) ListWrongDomains() (domains []string, err error) {
 	return domains, err
 }
 
-// ListDNSWarnings returns the lines of cluster status about DNS: one for the provider's
-// domain, and one for all others.
+// ListDNSWarnings returns the lines of cluster status about DNS: one for each type of the
+// provider's records, and one for all other domains.
 func (s *Service) ListDNSWarnings() (lines []string) {
 	domains, err := s.ListWrongDomains()
-	if err != nil {
+	r, failed := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
+	if err != nil || failed != nil {
 		return []string{"the result of the DNS check cannot be read; run: altmail check"}
 	}
 	provider := s.describeProvider().Domain
 	if i := slices.Index(domains, provider); i >= 0 {
-		lines = append(lines, fmt.Sprintf("the DNS records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %[1]s", provider))
+		if len(r.Types) == 0 {
+			r.Types = []string{""}
+		}
+		for _, kind := range r.Types {
+			lines = append(lines, fmt.Sprintf("the %s records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %[2]s",
+				strings.TrimSpace("DNS "+kind), provider))
+		}
 		domains = slices.Delete(domains, i, i+1)
 	}
 	what := "customers' domains with missing or wrong DNS records"
@@ -315,7 +348,7 @@ func (r *rota) refresh(ctx context.Context) error {
 	results, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
 	for _, name := range results.Wrong {
 		if domains[name] == nil && name != p.Domain && err == nil {
-			err = s.storeResult(ctx, name, false)
+			err = s.storeResult(ctx, name, false, nil)
 		}
 	}
 	return err
@@ -349,13 +382,14 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	verdict := correct
+	verdict, result := correct, zone.Result{}
 	switch {
 	case len(v.client.Resolver.Servers()) == 0:
 	case v.failed != nil && (v.Provider == "" || !r.customers):
 		verdict = unsure
 	case v.Provider != "" || slices.ContainsFunc(v.Hosts, func(h zone.Host) bool { return len(h.Senders) > 0 }):
-		verdict = judgeResult(v.client.Check(ctx, &v.Cluster, s.buildZone(v, k)), v.Provider)
+		result = v.client.Check(ctx, &v.Cluster, s.buildZone(v, k))
+		verdict = judgeResult(result, v.Provider)
 	}
 	if verdict, err = s.resolveDoubt(verdict, domain); err != nil {
 		return err
@@ -363,5 +397,5 @@ func (r *rota) checkNext(ctx context.Context) error {
 	if !plan.advance(verdict, time.Now(), interval) || verdict == unsure && v.Provider == "" || ctx.Err() != nil {
 		return nil
 	}
-	return s.storeResult(ctx, domain, verdict != correct)
+	return s.storeResult(ctx, domain, verdict != correct, result.Findings)
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"net/netip"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -228,11 +230,27 @@ func TestGoldenRecords(t *testing.T) {
 	var k knownNodes
 	k.update([]Member{newMember("1", "a", "192.0.2.1")})
 	k.update([]Member{{"2", zone.Node{Name: "b", Host: "b", IPv4: zone.Origin{Address: netip.MustParseAddr("192.0.2.2")}}}})
-	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}, "example.net"}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
+	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}, "example.net", []string{"MX"}}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
 	const want = `[{"members":{"2":{"name":"b","host":"b","ipv4":{"name":"","address":"192.0.2.2"},"ipv6":{"name":""}}},` +
-		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"],"verified":"example.net"},` +
+		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"],"verified":"example.net","types":["MX"]},` +
 		`{"next":{"rsa":{"selector":"k2-3daa-rsa","public":null},"ed25519":{"selector":"k2-3daa-ed","public":null},"slot":1},"owner":"a","next_owner":"b","shared":true}]`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)
+	}
+}
+
+func TestLastingFaultHidesNoOther(t *testing.T) {
+	w := newWorld(t)
+	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.must(w.AddDomain(t.Context(), "example.net"))
+	good := w.publish("example.net")
+	for _, step := range []struct{ removed, want string }{
+		{" IN ", "[DNS]"}, {"_dmarc", "[DNS TXT]"}, {"^$", "[]"}, {"_dmarc", "[DNS TXT]"}, {"_dmarc| MX ", "[DNS MX DNS TXT]"},
+	} {
+		w.names.Set(regexp.MustCompile("(?m)^.*("+step.removed+").*$").ReplaceAllString(good, ""))
+		w.must(w.CheckRecords(t.Context(), "example.net"))
+		if got := regexp.MustCompile(`DNS( [A-Z]+)?`).FindAllString(strings.Join(w.ListDNSWarnings(), "\n"), -1); fmt.Sprint(got) != step.want {
+			t.Errorf("without %q: got %v, want %s", step.removed, got, step.want)
+		}
 	}
 }

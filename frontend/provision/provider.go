@@ -28,6 +28,8 @@ type Certificates struct {
 	// Keys are the SHA-256 digests of the SubjectPublicKeyInfo of each key that nodes serve
 	// or are about to serve. It is empty unless TLSA records for them are safe to publish.
 	Keys [][sha256.Size]byte
+	// Served has the digests in use if Keys is empty because nodes have certificate files.
+	Served [][sha256.Size]byte
 	// Issuers are the authority's names for CAA records (RFC 8555 section 7.1.1).
 	Issuers []string
 }

@@ -135,6 +135,9 @@ func (s *Service) surveyCluster(ctx context.Context, members []Member) (*survey,
 		for _, key := range c.Keys {
 			v.Keys = append(v.Keys, hex.EncodeToString(key[:]))
 		}
+		for _, key := range c.Served {
+			v.Served = append(v.Served, hex.EncodeToString(key[:]))
+		}
 		for _, issuer := range c.Issuers {
 			if name, err := lookup.CleanDomain(issuer); err == nil {
 				v.Issuers = append(v.Issuers, name)

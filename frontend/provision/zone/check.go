@@ -209,7 +209,7 @@ func (v *view) checkZone() {
 	}
 	if c := v.cluster; v.zone.Domain == c.Provider {
 		if name := "_25._tcp." + c.MailHost; len(c.Keys) == 0 {
-			v.run(name, "TLSA", Optional, func() { v.checkTLSA(name, nil) })
+			v.run(name, "TLSA", Optional, func() { v.checkTLSA(name, nil); v.checkServedKeys(name) })
 		}
 		v.run(c.MailHost, "CAA", Optional, func() { v.checkCAA(c.MailHost, Required) })
 		v.checkFormer(all)
@@ -437,6 +437,20 @@ func (v *view) checkTLSA(name string, want []Record) {
 	}
 	if len(missing) > 0 {
 		v.report(Finding{Name: name, Type: "TLSA", Problem: "a key of the nodes is missing, so senders with DANE may refuse them", Add: missing})
+	}
+}
+
+// checkServedKeys reports TLSA records that the certificate of a node cannot match. Records of
+// other kinds than ours are the operator's own, and may match.
+func (v *view) checkServedKeys(name string) {
+	found, _ := v.resolve(name, wire.TypeTLSA)
+	values := listValues(found)
+	if len(found) == 0 || slices.ContainsFunc(values, func(s string) bool { return !strings.HasPrefix(s, "3 1 1 ") }) {
+		return
+	}
+	if i := slices.IndexFunc(v.cluster.Served, func(key string) bool { return !slices.Contains(values, "3 1 1 "+key) }); i >= 0 {
+		v.report(Finding{Name: name, Type: "TLSA", Remove: listLines(found...),
+			Problem: "no record matches a node's certificate, so senders with DANE refuse it; remove them, or add 3 1 1 " + v.cluster.Served[i]})
 	}
 }
 

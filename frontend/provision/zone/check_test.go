@@ -284,3 +284,19 @@ func FuzzTexts(f *testing.F) {
 		}
 	})
 }
+
+// The TLSA record of the automatic certificates must go when a node serves a file with another key.
+func TestKeysOfFiles(t *testing.T) {
+	s, c := dnstest.Start(t, ""), newCluster()
+	client, good := newClient(t, s), formatZones(c)
+	own, other := c.Keys[0], strings.Repeat("cd", 32)
+	c.Keys, c.Served = nil, []string{own, other}
+	for extra, want := range map[string]int{"": 1, "3 1 1 " + other: 0, "2 1 1 " + other: 0} {
+		if s.Set(good); extra != "" {
+			s.Add("_25._tcp.mail.example.net. TLSA " + extra)
+		}
+		if got := checkBoth(t, client, c); len(got) != want || want > 0 && (got[0].Optional || !strings.Contains(got[0].Remove[0], own)) {
+			t.Errorf("with %q: %+v", extra, got)
+		}
+	}
+}

@@ -92,6 +92,7 @@ type Cluster struct {
 	Hosts              []Host
 	Former             []Host   // evicted nodes, and earlier names and addresses of members
 	Keys               []string // SHA-256 digests for TLSA records, in hexadecimal
+	Served             []string // the digests in use, if Keys is empty because of certificate files
 	Issuers            []string // for CAA records
 	Relayed            bool     // a smarthost sends all mail
 }
