@@ -135,3 +135,14 @@ func TestPackageLife(t *testing.T) {
 	check(upgrade + "; " + stopped + "; systemctl start altmail")
 	l.await("node1", hasMail)
 }
+
+// TestOtherDataDir sets a node up outside the directory that the unit may write to.
+func TestOtherDataDir(t *testing.T) {
+	l := enterLab(t, "node1")
+	if l == nil {
+		return
+	}
+	const setup = "altmail setup --domain example.se --contact postmaster@example.se --data-dir "
+	checkMatches(t, l.check("node1", "dpkg -i altmail_*.deb; "+setup+"/home/mail || ls -A /etc/altmail | wc -l"), "such as /srv/altmail\n0$")
+	l.check("node1", setup+"'/srv/my mail'; systemctl is-active altmail")
+}

@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"os/user"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -128,16 +129,46 @@ func (s *Setup) createNode(isNew bool) error {
 	})
 }
 
+// runsSystemd reports whether the host was booted with systemd; see sd_booted(3).
+func runsSystemd() bool {
+	_, err := os.Stat("/run/systemd/system")
+	return err == nil
+}
+
+// hiddenDirs matches the places that ProtectHome and PrivateTmp in the unit hide.
+var hiddenDirs = regexp.MustCompile(`^/(home|root|run/user|tmp|var/tmp)(/|$)`)
+
+// allowDataDir lets the unit write to a data directory other than the default, unless a drop-in
+// for that exists.
+func (s *Setup) allowDataDir(ctx context.Context) error {
+	const path = "/etc/systemd/system/altmail.service.d/data-dir.conf"
+	if _, err := os.Stat(path); err == nil || s.cfg.DataDir == defaultDataDir {
+		return nil
+	}
+	text := fmt.Sprintf("[Unit]\nRequiresMountsFor=%q\n\n[Service]\nReadWritePaths=%[1]q\n", strings.ReplaceAll(s.cfg.DataDir, "%", "%%"))
+	if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+		return err
+	}
+	s.reportStep("wrote %s", path)
+	if !runsSystemd() {
+		return nil
+	}
+	return exec.CommandContext(ctx, "systemctl", "daemon-reload").Run()
+}
+
 // startService enables and starts the unit. Without systemd, it starts the node in the background.
 func (s *Setup) startService(ctx context.Context) error {
 	_, noProgram := exec.LookPath("systemctl")
 	if s.Packaged && noProgram == nil {
+		if err := s.allowDataDir(ctx); err != nil {
+			return fmt.Errorf("let the service write to %s: %w", s.cfg.DataDir, err)
+		}
 		out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", "altmail").CombinedOutput()
 		if err == nil {
 			s.reportStep("the service runs, and starts at boot")
 			return nil
 		}
-		if _, notBooted := os.Stat("/run/systemd/system"); notBooted == nil { // see sd_booted(3)
+		if runsSystemd() {
 			return fmt.Errorf("systemctl enable --now altmail: %w: %s; altmail config check and journalctl -u altmail tell why", err, strings.TrimSpace(string(out)))
 		}
 	}

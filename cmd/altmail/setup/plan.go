@@ -178,6 +178,9 @@ func (s *Setup) planNode(ctx context.Context) (isNew bool, err error) {
 	c := config.Default()
 	s.cfg, c.Inbound.TrustedByDefault = c, true
 	c.DataDir, c.Key.File = cmp.Or(s.DataDir, defaultDataDir), filepath.Join(filepath.Dir(s.Path), "unlock.key")
+	if s.Packaged && runsSystemd() && hiddenDirs.MatchString(c.DataDir) {
+		return false, exit.Errorf(exit.Usage, "--data-dir: systemd hides %s from the service; type one such as /srv/altmail", c.DataDir)
+	}
 	c.ManageSieve.Listen, c.Web = []string{":4190"}, config.Web{Listen: []string{":443"}, Plain: []string{":80"}}
 	resolver, err := s.chooseResolver(ctx)
 	if err != nil {
@@ -312,7 +315,7 @@ func (s *Setup) chooseSources() {
 	}
 }
 
-// guessHostname returns the host's name in the provider's domain, or else the system's.
+// guessHostname returns the host's name in the provider's domain, or else in its own.
 func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local []netip.Addr) string {
 	if s.Hostname != "" {
 		return s.Hostname
@@ -330,6 +333,10 @@ func (s *Setup) guessHostname(ctx context.Context, resolver *dns.Resolver, local
 		if s.Domain != "" && strings.HasSuffix(name, "."+s.Domain) || s.Domain == "" && strings.HasPrefix(name, short+".") {
 			return name
 		}
+	}
+	// The PTR record knows better than a mistyped domain.
+	if i := slices.IndexFunc(names[1:], func(name string) bool { return strings.HasPrefix(name, short+".") }); i >= 0 {
+		return names[1+i]
 	}
 	if s.Domain == "" || short == "localhost" {
 		return ""

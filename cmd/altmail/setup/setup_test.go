@@ -81,6 +81,7 @@ func TestGuessHostname(t *testing.T) {
 		{"osl.example.net", "192.0.2.1", "example.net", "osl.example.net"},
 		{"debian", "192.0.2.1", "example.net", "sto.example.net"},
 		{"osl", "192.0.2.2", "example.net", "osl.example.net"},
+		{"sto", "192.0.2.1", "exampel.net", "sto.example.net"},
 		{"sto", "192.0.2.1", "", "sto.example.net"},
 		{"osl", "192.0.2.2", "", ""},
 		{"localhost", "192.0.2.3", "example.net", ""},
