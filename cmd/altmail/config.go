@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
@@ -73,7 +74,7 @@ func (c *configSetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	return printChange(e, c.JSON, r)
+	return printChange(e, c.JSON, r, c.Pairs)
 }
 
 type configUnsetCmd struct {
@@ -91,10 +92,13 @@ func (c *configUnsetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	return printChange(e, c.JSON, r)
+	return printChange(e, c.JSON, r, c.Keys)
 }
 
-func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse) (err error) {
+// keysInDNS are the settings that a zone depends on.
+var keysInDNS = []string{"provider.domain", "provider.mail_host", "provider.mta_sts", "acme.directory"}
+
+func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []string) (err error) {
 	if asJSON {
 		err = printJSON(e.stdout, r)
 	} else {
@@ -102,6 +106,9 @@ func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse) (err er
 	}
 	if len(r.Behind) > 0 {
 		fmt.Fprintln(e.stderr, "note: not yet received by", strings.Join(r.Behind, ", "))
+	}
+	if slices.ContainsFunc(args, func(key string) bool { return slices.Contains(keysInDNS, key) }) {
+		fmt.Fprintln(e.stderr, "note: DNS records may have to change too; altmail domain dns --check prints the lines")
 	}
 	if err == nil && len(r.Obstacles) > 0 {
 		return exit.Errorf(exit.Partly, "the settings are not in effect everywhere:\n  %s", strings.Join(r.Obstacles, "\n  "))
@@ -215,12 +222,16 @@ func (c *configShowCmd) Run(e *env) error {
 type configSampleCmd struct {
 	Name      string `help:"Name of the node." default:"node1"`
 	Advertise string `help:"Address at which the other nodes reach it." default:"node1.example.net:7190"`
+	jsonFlag
 }
 
 func (c *configSampleCmd) Run(e *env) error {
 	b, err := config.Sample(c.Name, c.Advertise)
 	if err != nil {
 		return exit.With(exit.Usage, err)
+	}
+	if c.JSON {
+		return json.NewEncoder(e.stdout).Encode(map[string]string{"file": string(b)})
 	}
 	_, err = e.stdout.Write(b)
 	return err

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -29,6 +30,7 @@ import (
 
 type configCheckCmd struct {
 	configFlag
+	jsonFlag
 	User       string `help:"User that runs the node. Default, when run by root: the owner of data_dir." placeholder:"NAME"`
 	SyntaxOnly bool   `help:"Check only the file's contents, for example on another host."`
 }
@@ -38,9 +40,9 @@ func (c *configCheckCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	scope := "syntax only"
+	scope, p := "syntax only", &preflight{e: e, cfg: cfg, problems: []string{}, warnings: []string{}}
 	if !c.SyntaxOnly {
-		p := &preflight{e: e, cfg: cfg, running: isListening(cfg.AdminSocket())}
+		p.running = isListening(cfg.AdminSocket())
 		p.mergeClusterSettings()
 		// Ports come first: the service may bind low ones, but its user alone may not.
 		p.checkPorts()
@@ -49,15 +51,19 @@ func (c *configCheckCmd) Run(e *env) error {
 			return err
 		}
 		p.checkFiles(c.Config)
-		if len(p.problems) > 0 {
-			return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(slices.Concat(p.problems, p.warnings), "\n  "))
-		}
-		if len(p.warnings) > 0 {
-			return exit.Errorf(exit.Partly, "%s: the node would start, but:\n  %s", c.Config, strings.Join(p.warnings, "\n  "))
-		}
 		scope = "checked as the user " + p.user
 	}
-	_, err = fmt.Fprintf(e.stdout, "%s: good (%s)\n", c.Config, scope)
+	if c.JSON {
+		err = json.NewEncoder(e.stdout).Encode(map[string][]string{"problems": p.problems, "warnings": p.warnings})
+	}
+	switch {
+	case len(p.problems) > 0:
+		return exit.Errorf(exit.Config, "%s: the node would not start or not work:\n  %s", c.Config, strings.Join(slices.Concat(p.problems, p.warnings), "\n  "))
+	case len(p.warnings) > 0:
+		return exit.Errorf(exit.Partly, "%s: the node would start, but:\n  %s", c.Config, strings.Join(p.warnings, "\n  "))
+	case !c.JSON:
+		_, err = fmt.Fprintf(e.stdout, "%s: good (%s)\n", c.Config, scope)
+	}
 	return err
 }
 

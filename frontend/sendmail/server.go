@@ -1,7 +1,6 @@
 package sendmail
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -46,7 +45,7 @@ const (
 type Settings struct {
 	Host       string // the node's host name
 	Domain     string // signs; if empty or not a domain of the cluster, the postmaster's
-	Contact    string // receives the mail for local names; if empty, the postmaster
+	Contact    string // receives the mail for local names; if empty or unknown, the postmaster
 	MaxMessage int64  // bytes
 }
 
@@ -174,7 +173,9 @@ func (s *Server) findOrigin(ctx context.Context, cfg Settings, user string) (_ m
 	} else if ours {
 		g.domain = cfg.Domain
 	}
-	g.operator = cmp.Or(cfg.Contact, "postmaster@"+g.domain)
+	if g.operator = cfg.Contact; g.operator == "" || s.isUnknown(ctx, g.operator) {
+		g.operator = "postmaster@" + g.domain
+	}
 	g.hostIsOurs, err = s.Lookup.HasDomain(ctx, g.host)
 	return t.Account, g, err
 }

@@ -65,7 +65,10 @@ func FindSetting(key string) (Setting, error) {
 			return s, nil
 		}
 		section, name := s.splitKey()
-		d := min(countEdits(key, s.Key), countEdits(key[strings.IndexByte(key, '.')+1:], name)+1)
+		d := countEdits(key, s.Key)
+		if edits := countEdits(key[strings.IndexByte(key, '.')+1:], name); edits <= len(name)/3 {
+			d = min(d, edits+1)
+		}
 		if key == section {
 			d = 0
 		}

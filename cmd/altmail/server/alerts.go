@@ -102,6 +102,9 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
+	if n.isUnknown(ctx, to) { // its account was closed, or never made
+		to = from
+	}
 	raw, err := n.signAlert(lookup.RecipientDomain(from), to, mail)
 	if err != nil {
 		return err

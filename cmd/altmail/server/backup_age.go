@@ -60,10 +60,17 @@ func (n *Node) backupWarnings() []string {
 	if age, err := n.readBackupAge(); err != nil {
 		return []string{"the time of the last backup cannot be read; run: altmail check"}
 	} else if limit > 0 && age > limit {
-		return []string{fmt.Sprintf("no backup has been pulled for %.0f hours; run altmail backup pull on the backup host. "+
-			"altmail backup grants shows the last pulls, and docs/backup.md the setup", age.Hours())}
+		return []string{fmt.Sprintf("no backup has been pulled for %s; run systemctl start altmail-backup on the backup host. "+
+			"altmail backup grants shows the last pulls, and docs/backup.md the setup", formatAge(age))}
 	}
 	return nil
+}
+
+func formatAge(age time.Duration) string {
+	if age < 2*time.Hour {
+		return age.Round(time.Second).String()
+	}
+	return fmt.Sprintf("%.0f hours", age.Hours())
 }
 
 // operatorMetrics reports the numbers behind the warnings about backups and DNS.

@@ -1,13 +1,18 @@
 package server
 
 import (
+	"context"
+	"errors"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/mailstore"
 )
 
 // currentConfig returns the configuration in effect. The caller must not modify it.
@@ -18,6 +23,7 @@ func (n *Node) currentConfig() *config.Config { return n.settings.Current() }
 func (n *Node) loadSettings() {
 	m := n.settings
 	m.Lookup, m.Commit, m.Reports, m.Log = n.lookup, n.commit, n.members.Reports, n.log
+	m.Members, m.IsUnknown = n.members.Store.Nodes, n.isUnknown
 	if err := m.Load(); err != nil {
 		// A damaged directory is replaced once the node runs, and then read again.
 		n.log.Error("could not read the cluster's settings; starting with the file alone", "err", err)
@@ -45,4 +51,14 @@ func (n *Node) eraseWithin() time.Duration { return time.Duration(n.currentConfi
 func (n *Node) describeProvider() provision.Provider {
 	p := n.currentConfig().Provider
 	return provision.Provider{Domain: p.Domain, MailHost: p.Host(), MTASTS: p.MTASTS}
+}
+
+// isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.
+func (n *Node) isUnknown(ctx context.Context, address string) bool {
+	local, domain, _ := strings.Cut(address, "@")
+	ours, err := n.lookup.LocalDomain(strings.ToLower(domain))
+	if ours && err == nil {
+		_, err = smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain).Route(ctx, local, domain, 0)
+	}
+	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
 }

@@ -8230,7 +8230,7 @@ func (x *UnsetSettingsRequest) GetKeys() []string {
 type ChangeSettingsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Applied       []string               `protobuf:"bytes,1,rep,name=applied,proto3" json:"applied,omitempty"`     // names of nodes
-	Behind        []string               `protobuf:"bytes,2,rep,name=behind,proto3" json:"behind,omitempty"`       // nodes that answer, but have not received the change yet
+	Behind        []string               `protobuf:"bytes,2,rep,name=behind,proto3" json:"behind,omitempty"`       // nodes that have not confirmed the change yet
 	Obstacles     []string               `protobuf:"bytes,3,rep,name=obstacles,proto3" json:"obstacles,omitempty"` // why the change has no effect on a node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -70,9 +70,9 @@ func composeMail(now time.Time, node string, begun, ended []line, remaining int)
 		fmt.Fprintf(&b, "RESOLVED at %s (began %s):\n%s\n\n", formatTime(l.Ended), formatTime(l.Began), l.Text)
 	}
 	fmt.Fprintf(&b, "Open problems and warnings, as %s sees them: %d. To list them, run: altmail cluster status\n", node, remaining)
-	all, subject := slices.Concat(begun, ended), "Problem: "
+	all, subject := begun, "Problem: "
 	if len(begun) == 0 {
-		subject = "Resolved: "
+		all, subject = ended, "Resolved: "
 	}
 	first, _, _ := strings.Cut(all[0].Text, "; ")
 	first, _, _ = strings.Cut(first, ", so ")

@@ -84,6 +84,9 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 		}
 		audited = append(audited, key)
 	}
+	if contact := parsed.Provider.Contact; config.IsAddress(contact) && m.IsUnknown(ctx, contact) {
+		return nil, invalidArgument(fmt.Errorf("provider.contact: %s does not exist; type an address at another provider, or first run altmail account add %[1]s", contact))
+	}
 	var rec record
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(r *record) error {
 		next := map[string]string{}
@@ -105,7 +108,14 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	if err != nil {
 		return nil, err
 	}
-	return m.awaitNodes(ctx, rec, keys), nil
+	out := m.awaitNodes(ctx, rec, keys)
+	nodes, err := m.Members()
+	for _, n := range nodes {
+		if !slices.Contains(out.Applied, n.Name) && !slices.Contains(out.Behind, n.Name) {
+			out.Behind = append(out.Behind, n.Name)
+		}
+	}
+	return out, err
 }
 
 // checkValues returns an error unless a node with this node's own settings could use next. It
@@ -119,7 +129,7 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 	}
 	// A node whose memory is below the default size has its own size, and must not refuse other keys for that.
 	plain.Limits.MessageSize = min(plain.Limits.MessageSize, plain.Limits.MemoryInFlight)
-	_, before := plain.Merge(old)
+	former, before := plain.Merge(old)
 	merged, refused := plain.Merge(next)
 	for _, key := range slices.Sorted(maps.Keys(refused)) {
 		if changed[key] != "" || before[key] == nil {
@@ -130,6 +140,10 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 		if _, err := (config.Route{User: o.SmarthostUser, PasswordFile: o.SmarthostPasswordFile}).Password(); err != nil {
 			return invalidArgument(err)
 		}
+	}
+	if was, is := former.Provider.Host(), merged.Provider.Host(); was != "" && is != "" && is != was && merged.Provider.MTASTS == "enforce" {
+		return invalidArgument(fmt.Errorf("the MTA-STS policy would make senders refuse %s while MX records still name it; run altmail config set provider.mta_sts testing, "+
+			"repeat this command, change all zones, and then set enforce again", was))
 	}
 	if domain := merged.Provider.Domain; changed["provider.domain"] != "" && domain != "" {
 		// A new cluster may name it first, so that the domain begins with the shared DKIM selectors.

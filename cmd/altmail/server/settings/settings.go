@@ -44,7 +44,10 @@ type Manager struct {
 	Commit *commit.Writer
 	// Reports returns the reports of the members that answer.
 	Reports func(context.Context) map[cluster.NodeID]member.NodeReport
-	Log     *slog.Logger
+	Members func() ([]member.Node, error)
+	// IsUnknown reports whether an address is in a domain of the cluster and does not exist.
+	IsUnknown func(ctx context.Context, address string) bool
+	Log       *slog.Logger
 
 	appliers []func(*config.Config) error
 	wake     chan struct{}

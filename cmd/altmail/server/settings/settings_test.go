@@ -24,6 +24,7 @@ func newManager(t *testing.T, store *storetest.Stack) *Manager {
 	m := New(file)
 	m.Lookup, m.Commit, m.Log = store.Lookup, store.Commit, slog.New(slog.DiscardHandler)
 	m.Reports = func(context.Context) map[cluster.NodeID]member.NodeReport { return nil }
+	m.Members = func() ([]member.Node, error) { return nil, nil }
 	return m
 }
 
