@@ -88,6 +88,10 @@ func (c *setupCmd) fetchRecords(e *env, out *setupResult) error {
 	}
 	out.Zone = zone.String()
 	printNotes(e, r.Notes)
+	for _, gap := range r.Gaps {
+		out.Warnings = append(out.Warnings, gap)
+		fmt.Fprintln(e.stderr, "WARNING  "+gap)
+	}
 	if out.Postmaster != "" { // nothing can be published yet
 		return nil
 	}

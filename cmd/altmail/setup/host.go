@@ -142,7 +142,7 @@ var hiddenDirs = regexp.MustCompile(`^/(home|root|run/user|tmp|var/tmp)(/|$)`)
 // for that exists.
 func (s *Setup) allowDataDir(ctx context.Context) error {
 	const path = "/etc/systemd/system/altmail.service.d/data-dir.conf"
-	if _, err := os.Stat(path); err == nil || s.cfg.DataDir == defaultDataDir {
+	if _, err := os.Stat(path); err == nil || !s.Packaged || s.cfg.DataDir == defaultDataDir {
 		return nil
 	}
 	text := fmt.Sprintf("[Unit]\nRequiresMountsFor=%q\n\n[Service]\nReadWritePaths=%[1]q\n", strings.ReplaceAll(s.cfg.DataDir, "%", "%%"))
@@ -160,9 +160,6 @@ func (s *Setup) allowDataDir(ctx context.Context) error {
 func (s *Setup) startService(ctx context.Context) error {
 	_, noProgram := exec.LookPath("systemctl")
 	if s.Packaged && noProgram == nil {
-		if err := s.allowDataDir(ctx); err != nil {
-			return fmt.Errorf("let the service write to %s: %w", s.cfg.DataDir, err)
-		}
 		out, err := exec.CommandContext(ctx, "systemctl", "enable", "--now", "altmail").CombinedOutput()
 		if err == nil {
 			s.reportStep("the service runs, and starts at boot")

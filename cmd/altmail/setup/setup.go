@@ -116,8 +116,13 @@ func (s *Setup) Run(ctx context.Context) (*Result, error) {
 			return nil, err
 		}
 	}
-	if err := s.createNode(isNew); err != nil || s.FileOnly {
+	if err := s.createNode(isNew); err != nil {
 		return &s.result, err
+	}
+	if err := s.allowDataDir(ctx); err != nil {
+		return nil, fmt.Errorf("let the service write to %s: %w", s.cfg.DataDir, err)
+	} else if s.FileOnly {
+		return &s.result, nil
 	}
 	if err := s.startService(ctx); err != nil {
 		return nil, err
@@ -275,6 +280,10 @@ func (s *Setup) setProvider(ctx context.Context, hasDomains bool) (*config.Confi
 	}
 	for _, obstacle := range r.Msg.Obstacles {
 		s.addWarning("%s", obstacle)
+	}
+	if web := s.cfg.Web; len(web.Listen)+len(web.Plain) == 0 {
+		s.addWarning("without a web listener there is no MTA-STS policy and no automatic certificate; under [web] in each node's file, set listen = [':443'] and plain = [':80'], "+
+			"restart, and run altmail config set acme.directory %s", config.LetsEncrypt)
 	}
 	s.reportStep("the cluster serves %s, and tells %s of problems", s.Domain, s.Contact)
 	current, err := s.fetchConfig(ctx)
