@@ -96,7 +96,7 @@ func (c *configUnsetCmd) Run(e *env) error {
 }
 
 // keysInDNS are the settings that a zone depends on.
-var keysInDNS = []string{"provider.domain", "provider.mail_host", "provider.mta_sts", "acme.directory"}
+var keysInDNS = []string{"provider.domain", "provider.mail_host", "provider.mta_sts", "provider.former_hosts", "acme.directory"}
 
 func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []string) (err error) {
 	if asJSON {

@@ -47,7 +47,11 @@ type domainKeys struct {
 	*sign.KeySet
 	domain  string
 	encoded []byte
+	stolen  uint32 // see Service.StolenEpoch
 }
+
+// isStolen reports whether a stolen node may have had a pair.
+func (k domainKeys) isStolen(p *sign.Pair) bool { return k.stolen > 0 && p.Epoch <= k.stolen }
 
 // readKeys returns the keys of a domain of this cluster.
 func (s *Service) readKeys(ctx context.Context, name string) (k domainKeys, err error) {
@@ -72,6 +76,9 @@ func (s *Service) readLocalKeys(domain string) (k domainKeys, err error) {
 	k.domain = domain
 	if k.encoded, err = s.Lookup.DomainKeys(domain); err == nil {
 		k.KeySet, err = sign.ParseKeySet(k.encoded)
+	}
+	if err == nil && s.StolenEpoch != nil {
+		k.stolen, err = s.StolenEpoch()
 	}
 	if err == nil && k.Next != nil { // an older version chose no slot
 		k.Next.Slot = k.ChooseNextSlot()
@@ -160,6 +167,10 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 		addAliases(z, k.domain, k.Owner, zone.Required)
 	case k.Active != nil:
 		s.addPair(z, k, k.Active, "DKIM: the keys that sign", zone.Required)
+		if k.isStolen(k.Active) {
+			z.Faults = append(z.Faults, zone.Finding{Name: "_domainkey." + k.domain, Type: "TXT",
+				Problem: "a stolen node had the keys that sign; run altmail domain dkim rotate " + k.domain + " --restart and follow its steps"})
+		}
 	default:
 		z.AddNote("! the mail of %s is not signed; run: altmail domain dkim rotate %[1]s", k.domain)
 	}
@@ -171,7 +182,13 @@ func (s *Service) addKeys(z *zone.Zone, k domainKeys) {
 		z.AddNote("to sign with the keys of %s, so that new keys need no change in this zone, run: altmail domain dkim rotate %s", provider, k.domain)
 	}
 	for _, p := range k.Published(time.Now()) {
-		s.addPair(z, k, &p, "DKIM: replaced keys; keep until "+p.Until.Format(time.RFC3339)+", unless they were stolen", zone.Tolerated)
+		if k.isStolen(&p) {
+			for _, r := range s.listKeyRecords(k, &p) {
+				z.Stolen = append(z.Stolen, r.Name)
+			}
+			continue
+		}
+		s.addPair(z, k, &p, "DKIM: replaced keys; keep until "+p.Until.Format(time.RFC3339), zone.Tolerated)
 	}
 	for slot := range sign.Slots {
 		if s.isShared(k) && k.FindSlot(slot, time.Now()) == nil {
@@ -200,7 +217,7 @@ func (s *Service) writeKeys(ctx context.Context, k domainKeys) error {
 }
 
 // RotateDKIM takes the next step of a key rotation: it creates keys, or activates the
-// waiting ones if DNS shows them. With restart, it replaces waiting keys. A customer's
+// waiting ones if DNS shows them. With restart or after a theft, it replaces waiting keys. A customer's
 // domain gets no new keys, but moves to the provider's in the same two steps.
 func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (*zone.Zone, error) {
 	k, err := s.readKeys(ctx, domain)
@@ -208,7 +225,7 @@ func (s *Service) RotateDKIM(ctx context.Context, domain string, restart bool) (
 		return nil, err
 	}
 	var out zone.Zone
-	if k.Next == nil && k.NextOwner == "" || restart {
+	if k.Next == nil && k.NextOwner == "" || restart || k.Next != nil && k.isStolen(k.Next) {
 		err = s.beginRotation(ctx, &out, k)
 	} else {
 		err = s.finishRotation(ctx, &out, k)

@@ -25,14 +25,17 @@ const resultsRecord = "dns/results"
 // maxWrong bounds the customers in checkResults, which must fit in a record.
 const maxWrong = 2000
 
+// maxRecords bounds checkResults.Records.
+const maxRecords = 20
+
 // checkResults is the result of the last checks. The JSON names are frozen.
 type checkResults struct {
 	Wrong []string `json:"wrong,omitempty"` // domains, sorted
 	// Verified is the provider's domain once a check has found it correct.
 	Verified string `json:"verified,omitempty"`
-	// Types are the types of the provider's wrong records, sorted. Each has its own line in
+	// Records are the provider's wrong records as "TYPE NAME", sorted. Each has its own line in
 	// cluster status, so that a lasting fault hides no new one.
-	Types []string `json:"types,omitempty"`
+	Records []string `json:"records,omitempty"`
 }
 
 type verdict uint8
@@ -83,20 +86,20 @@ func (r *checkResults) update(domain, provider string, isWrong bool, findings []
 		return
 	}
 	if !isWrong {
-		r.Verified, r.Types = domain, nil
+		r.Verified, r.Records = domain, nil
 		return
 	}
-	var types []string
+	var records []string
 	for _, f := range findings {
 		if f.Transient { // it may hide a known fault
-			types = append(types, r.Types...)
+			records = append(records, r.Records...)
 		} else if !f.Optional {
-			types = append(types, f.Type)
+			records = append(records, f.Type+" "+f.Name)
 		}
 	}
-	slices.Sort(types)
-	if r.Types = slices.Compact(types); r.Verified != domain && slices.Contains(r.Types, "MX") {
-		r.Types = nil // the zone is not published yet
+	slices.Sort(records)
+	if r.Records = slices.Compact(records); len(r.Records) > maxRecords || r.Verified != domain && slices.Contains(r.Records, "MX "+domain) {
+		r.Records = nil // one line for a zone that is gone, or not published yet
 	}
 }
 
@@ -159,7 +162,7 @@ func (s *Service) ListWrongDomains() (domains []string, err error) {
 	return domains, err
 }
 
-// ListDNSWarnings returns the lines of cluster status about DNS: one for each type of the
+// ListDNSWarnings returns the lines of cluster status about DNS: one for each of the
 // provider's records, and one for all other domains.
 func (s *Service) ListDNSWarnings() (lines []string) {
 	domains, err := s.ListWrongDomains()
@@ -169,12 +172,12 @@ func (s *Service) ListDNSWarnings() (lines []string) {
 	}
 	provider := s.describeProvider().Domain
 	if i := slices.Index(domains, provider); i >= 0 {
-		if len(r.Types) == 0 {
-			r.Types = []string{""}
+		if len(r.Records) == 0 {
+			r.Records = []string{"DNS " + provider}
 		}
-		for _, kind := range r.Types {
-			lines = append(lines, fmt.Sprintf("the %s records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %[2]s",
-				strings.TrimSpace("DNS "+kind), provider))
+		for _, record := range r.Records {
+			kind, name, _ := strings.Cut(record, " ")
+			lines = append(lines, fmt.Sprintf("the %s records of %s are missing or wrong; this prints the lines to change: altmail domain dns --check %s", kind, name, provider))
 		}
 		domains = slices.Delete(domains, i, i+1)
 	}

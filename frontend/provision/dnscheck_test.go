@@ -91,7 +91,7 @@ func TestSharedKeys(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
 	w.must(w.AddDomain(ctx, provider))
 	w.must(w.AddDomain(ctx, old))
-	w.provider = Provider{provider, "mail." + provider, "enforce"}
+	w.provider = Provider{provider, "mail." + provider, "enforce", nil}
 	w.must(w.AddDomain(ctx, added))
 	before := w.publish(provider, old, added)
 	w.expectSigner(added, provider)
@@ -161,7 +161,7 @@ func TestReplacedHostOutsideSPF(t *testing.T) {
 
 func TestIdleMonitor(t *testing.T) {
 	w, ctx, calls := newWorld(t), t.Context(), 0
-	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.provider = Provider{"example.net", "mail.example.net", "enforce", nil}
 	w.must(w.AddDomain(ctx, "example.net"))
 	w.publish("example.net")
 	w.Certificates = func(context.Context) (Certificates, error) { calls++; return Certificates{}, nil }
@@ -180,7 +180,7 @@ func TestIdleMonitor(t *testing.T) {
 // Customers below and above the provider's domain, and one with an international name.
 func TestRelatedDomains(t *testing.T) {
 	w, ctx := newWorld(t), t.Context()
-	w.provider = Provider{"post.example.net", "mail.post.example.net", "enforce"}
+	w.provider = Provider{"post.example.net", "mail.post.example.net", "enforce", nil}
 	domains := []string{"post.example.net", "shop.post.example.net", "example.net", "räksmörgås.example"}
 	for _, domain := range domains {
 		w.must(w.AddDomain(ctx, domain))
@@ -197,7 +197,7 @@ func TestRelatedDomains(t *testing.T) {
 // A failure of DNS causes a warning only until the provider's zone has been correct once.
 func TestFailureOfDNS(t *testing.T) {
 	w := newWorld(t)
-	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.provider = Provider{"example.net", "mail.example.net", "enforce", nil}
 	w.must(w.AddDomain(t.Context(), "example.net"))
 	w.publish("example.net")
 	for i, failing := range []bool{true, false, true} {
@@ -230,9 +230,9 @@ func TestGoldenRecords(t *testing.T) {
 	var k knownNodes
 	k.update([]Member{newMember("1", "a", "192.0.2.1")})
 	k.update([]Member{{"2", zone.Node{Name: "b", Host: "b", IPv4: zone.Origin{Address: netip.MustParseAddr("192.0.2.2")}}}})
-	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}, "example.net", []string{"MX"}}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
+	got, err := json.Marshal([]any{k, checkResults{[]string{"example.org"}, "example.net", []string{"MX example.net"}}, sign.KeySet{Owner: "a", NextOwner: "b", Shared: true, Next: sign.Pair{Slot: 1}.InSlot("example.net")}})
 	const want = `[{"members":{"2":{"name":"b","host":"b","ipv4":{"name":"","address":"192.0.2.2"},"ipv6":{"name":""}}},` +
-		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"],"verified":"example.net","types":["MX"]},` +
+		`"former":[{"name":"a","host":"a.example.net","addresses":["192.0.2.1"],"ipv4":{"name":"a.example.net"},"ipv6":{"name":"a.example.net"}}]},{"wrong":["example.org"],"verified":"example.net","records":["MX example.net"]},` +
 		`{"next":{"rsa":{"selector":"k2-3daa-rsa","public":null},"ed25519":{"selector":"k2-3daa-ed","public":null},"slot":1},"owner":"a","next_owner":"b","shared":true}]`
 	if err != nil || string(got) != want {
 		t.Errorf("%s, %v", got, err)
@@ -241,16 +241,48 @@ func TestGoldenRecords(t *testing.T) {
 
 func TestLastingFaultHidesNoOther(t *testing.T) {
 	w := newWorld(t)
-	w.provider = Provider{"example.net", "mail.example.net", "enforce"}
+	w.provider = Provider{"example.net", "mail.example.net", "enforce", nil}
 	w.must(w.AddDomain(t.Context(), "example.net"))
 	good := w.publish("example.net")
 	for _, step := range []struct{ removed, want string }{
-		{" IN ", "[DNS]"}, {"_dmarc", "[DNS TXT]"}, {"^$", "[]"}, {"_dmarc", "[DNS TXT]"}, {"_dmarc| MX ", "[DNS MX DNS TXT]"},
+		{" IN ", "[DNS example]"}, {"_dmarc", "[TXT _dmarc]"}, {"^$", "[]"}, {"_dmarc", "[TXT _dmarc]"}, {"_dmarc|STSv1| MX ", "[MX example TXT _dmarc TXT _mta-sts]"},
 	} {
 		w.names.Set(regexp.MustCompile("(?m)^.*("+step.removed+").*$").ReplaceAllString(good, ""))
 		w.must(w.CheckRecords(t.Context(), "example.net"))
-		if got := regexp.MustCompile(`DNS( [A-Z]+)?`).FindAllString(strings.Join(w.ListDNSWarnings(), "\n"), -1); fmt.Sprint(got) != step.want {
+		if got := regexp.MustCompile(`the (\w+) records of ([^.]+).*?check example.net`).ReplaceAllString(fmt.Sprint(w.ListDNSWarnings()), "$1 $2"); got != step.want {
 			t.Errorf("without %q: got %v, want %s", step.removed, got, step.want)
 		}
 	}
+}
+
+// After a theft, the status asks for new DKIM keys and then for the removal of the old ones.
+func TestStolenKeys(t *testing.T) {
+	const domain = "example.net"
+	w, ctx, stolen := newWorld(t), t.Context(), uint32(0)
+	w.provider = Provider{domain, "mail." + domain, "enforce", nil}
+	w.StolenEpoch = func() (uint32, error) { return stolen, nil }
+	w.NewDKIM = func(now time.Time) (*sign.Pair, error) {
+		p, err := sign.NewPair(now)
+		w.must(nil, err)
+		p.Epoch = stolen + 1
+		return p, nil
+	}
+	expect := func(want string) {
+		t.Helper()
+		r, err := w.CheckRecords(ctx, domain)
+		if w.must(nil, err); !strings.Contains(fmt.Sprint(r.Findings), want) || (want == "[]") != (len(w.ListDNSWarnings()) == 0) {
+			t.Fatalf("want %q, got %+v and %q", want, r.Findings, w.ListDNSWarnings())
+		}
+	}
+	w.must(w.AddDomain(ctx, domain))
+	w.must(w.RotateDKIM(ctx, domain, false))
+	w.publish(domain)
+	stolen = 1
+	expect("--restart")
+	w.must(w.RotateDKIM(ctx, domain, false)) // the waiting keys are stolen too
+	w.publish(domain)
+	w.must(w.RotateDKIM(ctx, domain, false))
+	expect("a stolen node had this DKIM key")
+	w.publish(domain)
+	expect("[]")
 }

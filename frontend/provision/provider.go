@@ -3,6 +3,7 @@ package provision
 import (
 	"crypto/sha256"
 	"fmt"
+	"strings"
 )
 
 // Provider is the provider's identity, from the settings of that name. Without a Domain,
@@ -14,12 +15,14 @@ type Provider struct {
 	MailHost string
 	// MTASTS is the mode of the MTA-STS policy: enforce, testing or none.
 	MTASTS string
+	// FormerHosts are earlier values of MailHost, which some MX records may still have.
+	FormerHosts []string
 }
 
 // FormatPolicy returns the MTA-STS policy of all domains (RFC 8461 section 3.2), and the
 // id for its TXT record, which changes whenever the policy does.
 func (p Provider) FormatPolicy() (policy, id string) {
-	policy = fmt.Sprintf("version: STSv1\r\nmode: %s\r\nmx: %s\r\nmax_age: 604800\r\n", p.MTASTS, p.MailHost)
+	policy = fmt.Sprintf("version: STSv1\r\nmode: %s\r\nmx: %s\r\nmax_age: 604800\r\n", p.MTASTS, strings.Join(append([]string{p.MailHost}, p.FormerHosts...), "\r\nmx: "))
 	return policy, fmt.Sprintf("%.8x", sha256.Sum256([]byte(policy)))
 }
 

@@ -38,6 +38,8 @@ type Service struct {
 	Clients *session.Cluster
 	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
 	NewDKIM func(now time.Time) (*sign.Pair, error)
+	// StolenEpoch, if set, returns the epoch of the newest root key that a stolen node had, or 0.
+	StolenEpoch func() (uint32, error)
 	// Resolver returns a DNS resolver with an empty cache.
 	Resolver func() (*dns.Resolver, error)
 	// Provider returns the provider's current identity. If it is nil, there is none.

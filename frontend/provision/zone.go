@@ -176,7 +176,7 @@ func (s *Service) buildZone(v *survey, k domainKeys) *zone.Zone {
 	keys := &zone.Zone{}
 	s.addKeys(keys, k)
 	z := v.Build(k.domain, keys.Records)
-	z.Notes, z.Vacant = keys.Notes, keys.Vacant
+	z.Notes, z.Vacant, z.Stolen, z.Faults = keys.Notes, keys.Vacant, keys.Stolen, keys.Faults
 	return z
 }
 

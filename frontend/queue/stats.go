@@ -19,10 +19,11 @@ type counters struct {
 
 // Stats describes the queue as this node sees it, and this node's work since its start.
 type Stats struct {
-	Entries int                  // unfinished, in the whole cluster
-	Held    [mailstore.Holds]int // entries by hold; index 0 counts those not held
-	Oldest  time.Duration        // the longest wait of an entry that is not held
-	Down    int                  // destinations that this node has paused
+	Entries  int                  // unfinished, in the whole cluster
+	Held     [mailstore.Holds]int // entries by hold; index 0 counts those not held
+	Oldest   time.Duration        // the longest wait of an entry that is not held
+	Deferred time.Duration        // the same among entries that were tried
+	Down     int                  // destinations that this node has paused
 
 	// Results counts recipients by the result of an attempt; Pending means deferred.
 	Results [mailstore.Failed + 1]uint64
@@ -46,7 +47,10 @@ func (r *Runner) Stats() Stats {
 		}
 		s.Entries++
 		if s.Held[it.Hold]++; it.Hold == mailstore.NotHeld {
-			s.Oldest = max(s.Oldest, now.Sub(r.toLocalTime(it.group, it.Since())))
+			wait := now.Sub(r.toLocalTime(it.group, it.Since()))
+			if s.Oldest = max(s.Oldest, wait); it.Attempts > 0 {
+				s.Deferred = max(s.Deferred, wait)
+			}
 		}
 	}
 	for _, d := range r.dests {

@@ -17,6 +17,7 @@ type Provider struct {
 	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
 
+	FormerHosts      []string `toml:"former_hosts,omitempty" comment:"Earlier mail hosts, which the MTA-STS policy still allows. config set adds them; unset this when no MX record names them."`
 	UncheckedDomains []string `toml:"unchecked_domains,omitempty" comment:"Domains whose DNS records cluster status does not warn about."`
 	BackupWithin     Duration `toml:"backup_within" comment:"cluster status warns if no backup was pulled for this long. 0s: never."`
 }
@@ -71,6 +72,11 @@ func (p Provider) check() error {
 	for _, domain := range p.UncheckedDomains {
 		if !IsDNSName(domain) {
 			return fmt.Errorf("provider.unchecked_domains: %q is not a domain in lower-case ASCII form, such as example.org", domain)
+		}
+	}
+	for _, host := range p.FormerHosts {
+		if !IsDNSName(host) {
+			return fmt.Errorf("provider.former_hosts: %q is not a host name in lower-case ASCII form, such as mail.example.net", host)
 		}
 	}
 	return nil

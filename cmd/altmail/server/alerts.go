@@ -91,8 +91,8 @@ func (n *Node) signAlert(fallback, to string, m *alert.Mail) ([]byte, error) {
 	return slices.Concat(fields, raw), err
 }
 
-// queueAlert queues a mail as sendReport does: outside the sending limits, and with the null
-// sender, so that it causes no bounce.
+// queueAlert queues a mail outside the sending limits. If the contact's server refuses it, the
+// postmaster gets the bounce.
 func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) error {
 	from, err := n.reportFrom()
 	if err != nil {
@@ -113,7 +113,7 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
-	e := mailstore.Envelope{Report: true, EightBit: sign.Inspect(raw).EightBit, To: []mailstore.Addressee{{Address: to}}}
+	e := mailstore.Envelope{From: from, Report: true, EightBit: sign.Inspect(raw).EightBit, To: []mailstore.Addressee{{Address: to}}}
 	_, _, err = n.commit.Send(ctx, mail.Op(), &m, n.sender.runner.Outgoing(t.Account, e), nil)
 	return err
 }

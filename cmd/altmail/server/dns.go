@@ -3,7 +3,9 @@ package server
 import (
 	"context"
 	"net/netip"
+	"time"
 
+	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/zone"
 )
@@ -36,4 +38,14 @@ func (n *Node) listPublicMembers(ctx context.Context) (out []provision.Member, e
 		}})
 	}
 	return out, err
+}
+
+// newDKIMPair returns new keys with the epoch that tells them from stolen ones.
+func (n *Node) newDKIMPair(now time.Time) (*sign.Pair, error) {
+	epoch := uint32(n.ring.CurrentRoot())
+	p, err := sign.NewPair(now)
+	if err == nil {
+		p.Epoch = epoch
+	}
+	return p, err
 }

@@ -33,7 +33,6 @@ import (
 	"altmail.se/altmail/crypto/pki"
 	"altmail.se/altmail/frontend/acme"
 	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/provision"
@@ -240,8 +239,8 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Self: id.Node, Server: n.imap, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
 	n.provision = &provision.Service{
-		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: sign.NewPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS,
+		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
 	}
 	n.dnsCheck = n.openDNSCheck()
 	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings)

@@ -181,6 +181,9 @@ func (n *Node) queueProblems() (out []string) {
 			out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
 		}
 	}
+	if host := n.currentConfig().Outbound.Smarthost; host != "" && s.Deferred > 4*time.Minute {
+		out = append(out, "mail waits for the smarthost "+host+"; altmail queue list shows the replies, and altmail config set outbound.smarthost changes it")
+	}
 	// One dead domain is normal. Old mail together with a long queue is not.
 	if waiting := s.Held[mailstore.NotHeld]; waiting >= 100 && s.Oldest > time.Hour {
 		out = append(out, fmt.Sprintf("%d entries wait in the outbound queue, the oldest for %s; altmail queue list shows the replies", waiting, s.Oldest.Round(time.Minute)))

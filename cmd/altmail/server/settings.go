@@ -50,7 +50,7 @@ func (n *Node) eraseWithin() time.Duration { return time.Duration(n.currentConfi
 
 func (n *Node) describeProvider() provision.Provider {
 	p := n.currentConfig().Provider
-	return provision.Provider{Domain: p.Domain, MailHost: p.Host(), MTASTS: p.MTASTS}
+	return provision.Provider{Domain: p.Domain, MailHost: p.Host(), MTASTS: p.MTASTS, FormerHosts: p.FormerHosts}
 }
 
 // isUnknown reports whether an address is in a domain of the cluster and certainly does not exist.

@@ -53,18 +53,7 @@ func (n *Node) openCertificates() (err error) {
 			}
 			return alive, err
 		},
-		StolenEpoch: func() (epoch uint32, err error) {
-			err = store.Read(func(r *directory.Reader) error {
-				rows, err := r.Roots()
-				for _, row := range rows {
-					if row.Stolen {
-						epoch = max(epoch, row.Epoch)
-					}
-				}
-				return err
-			})
-			return epoch, err
-		},
+		StolenEpoch: n.findStolenEpoch,
 		DNS: func() (zone.Client, error) {
 			r, err := n.freshResolver()
 			return zone.Client{Resolver: r, Forbidden: n.sender.client.Load().Forbidden}, err
@@ -201,4 +190,18 @@ func (n *Node) openWeb() []listener {
 		},
 	})
 	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil}}
+}
+
+// findStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.
+func (n *Node) findStolenEpoch() (epoch uint32, err error) {
+	err = members.New(n.node, n.states.Directory()).Read(func(r *directory.Reader) error {
+		rows, err := r.Roots()
+		for _, row := range rows {
+			if row.Stolen {
+				epoch = max(epoch, row.Epoch)
+			}
+		}
+		return err
+	})
+	return epoch, err
 }

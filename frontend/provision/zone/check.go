@@ -207,6 +207,16 @@ func (v *view) checkZone() {
 			}
 		})
 	}
+	for _, name := range v.zone.Stolen {
+		v.run(name, "TXT", Required, func() {
+			if keys := selectTexts(v.get(name, wire.TypeTXT), "v=DKIM1"); len(keys) > 0 {
+				v.report(Finding{Name: name, Type: "TXT", Problem: "a stolen node had this DKIM key", Remove: listLines(keys...)})
+			}
+		})
+	}
+	for _, f := range v.zone.Faults {
+		v.report(f)
+	}
 	if c := v.cluster; v.zone.Domain == c.Provider {
 		if name := "_25._tcp." + c.MailHost; len(c.Keys) == 0 {
 			v.run(name, "TLSA", Optional, func() { v.checkTLSA(name, nil); v.checkServedKeys(name) })
@@ -430,7 +440,7 @@ func (v *view) checkTLSA(name string, want []Record) {
 		case t.Usage == 2 && complete: // a trust anchor beside our keys (RFC 7672 section 3.1.2)
 			continue
 		default:
-			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), complete
+			f.Problem, f.Optional = fmt.Sprintf("%.8s is not the digest of a key that the nodes serve", t.Certificate), complete && t.Usage != 3 // it may be a stolen key
 		}
 		v.report(f)
 		missing = nil

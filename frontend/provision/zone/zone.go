@@ -106,8 +106,10 @@ type Zone struct {
 	Records []Record
 	// Elsewhere has the records of nodes and of the mail host that belong in other zones.
 	Elsewhere []Record
-	// Vacant lists the names that must have no DKIM key.
-	Vacant []string
+	// Vacant lists the names that should have no DKIM key, and Stolen those that must have none.
+	Vacant, Stolen []string
+	// Faults are findings that do not depend on DNS.
+	Faults []Finding
 	Notes  []string
 	// Gaps are the reasons why the MX or SPF records lack a node.
 	Gaps []string

@@ -119,7 +119,7 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 }
 
 // checkValues returns an error unless a node with this node's own settings could use next. It
-// ignores the faults that old has too, unless changed names them.
+// ignores the faults that old has too, unless changed names them. It adds a replaced mail host to next.
 func (m *Manager) checkValues(old, next, changed map[string]string) error {
 	plain := *m.applied.Load().file
 	for _, s := range config.ListSettings() {
@@ -141,9 +141,19 @@ func (m *Manager) checkValues(old, next, changed map[string]string) error {
 			return invalidArgument(err)
 		}
 	}
-	if was, is := former.Provider.Host(), merged.Provider.Host(); was != "" && is != "" && is != was && merged.Provider.MTASTS == "enforce" {
-		return invalidArgument(fmt.Errorf("the MTA-STS policy would make senders refuse %s while MX records still name it; run altmail config set provider.mta_sts testing, "+
-			"repeat this command, change all zones, and then set enforce again", was))
+	// Senders refuse an MX that the MTA-STS policy does not name.
+	switch was, is := former.Provider.Host(), merged.Provider.Host(); {
+	case was == "" || is == was:
+	case is == "" && former.Provider.MTASTS == "enforce":
+		return invalidArgument(errors.New("senders have cached the MTA-STS policy; run altmail config set provider.mta_sts none, change DNS, and repeat this command after a week"))
+	default:
+		s, err := config.FindSetting("provider.former_hosts")
+		if err != nil {
+			return err
+		}
+		hosts := slices.DeleteFunc(slices.Clone(merged.Provider.FormerHosts), func(h string) bool { return h == was || h == is })
+		merged.Provider.FormerHosts = append(hosts, was)
+		next[s.Key] = merged.Get(s)
 	}
 	if domain := merged.Provider.Domain; changed["provider.domain"] != "" && domain != "" {
 		// A new cluster may name it first, so that the domain begins with the shared DKIM selectors.
