@@ -520,7 +520,7 @@ func (v *view) checkFormer(wanted []Record) {
 			former[h.Name] = append(former[h.Name], a.String())
 		}
 		for _, s := range h.Senders {
-			former[s.Name] = append(former[s.Name], s.Address.String(), formatTerm(s.Address))
+			former[s.Name] = append(former[s.Name], s.Address.String(), formatTerm(s.Address), "include:"+v.cluster.spfName())
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(former)) {

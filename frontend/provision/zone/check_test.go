@@ -64,6 +64,7 @@ func TestFaults(t *testing.T) {
 		{`\z`, "mail.example.net. 60 IN AAAA 2001:db8::9", "not the address of a node"},
 		{`\z`, "mail.example.net. 60 IN A 192.0.2.3", "former address of node3"},
 		{`\z`, "node3.example.net. 60 IN A 192.0.2.3", "no node has this name"},
+		{`\z`, `node3.example.net. 60 IN TXT "v=spf1 include:_spf.example.net -all"`, "no node has this name"},
 		{`(node1.* A) 192.0.2.1`, "$1 192.0.2.7", "192.0.2.1 is missing"},
 		{`mail.* A 192.0.2.1\n.*`, "mail.example.net. 60 IN CNAME node1.example.net.", "must not be a CNAME"},
 		{`example.org.* MX .*`, "", "MX: the record is missing"},
