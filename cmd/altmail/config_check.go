@@ -122,7 +122,7 @@ func (p *preflight) fail(format string, a ...any) {
 	p.problems = append(p.problems, fmt.Sprintf(format, a...))
 }
 
-func (p *preflight) warn(format string, a ...any) {
+func (p *preflight) addWarning(format string, a ...any) {
 	p.warnings = append(p.warnings, fmt.Sprintf(format, a...))
 }
 
@@ -152,7 +152,7 @@ func (p *preflight) mergeClusterSettings() {
 	var refused map[string]error
 	p.cfg, refused = p.cfg.Merge(values)
 	for _, key := range slices.Sorted(maps.Keys(refused)) {
-		p.warn("it would ignore the cluster's %s (%v); correct the file, or run altmail config unset %[1]s", key, refused[key])
+		p.addWarning("it would ignore the cluster's %s (%v); correct the file, or run altmail config unset %[1]s", key, refused[key])
 	}
 }
 
@@ -185,7 +185,7 @@ func (p *preflight) checkPorts() {
 		case errors.Is(err, syscall.EADDRINUSE):
 			report := p.fail
 			if config.IsWebListener(a.Key) {
-				report = p.warn
+				report = p.addWarning
 			}
 			if !slices.ContainsFunc(own, func(o string) bool { return port(o) == port(a.Addr) }) {
 				report("%s: %s is in use; stop the program that listens there, or choose another port", a.Key, a.Addr)

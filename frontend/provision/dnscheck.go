@@ -74,8 +74,8 @@ func (s *Service) resolveDoubt(v verdict, domain string) (verdict, error) {
 	return v, err
 }
 
-// update applies the result for one domain.
-func (r *checkResults) update(domain, provider string, isWrong bool, findings []zone.Finding) {
+// applyResult notes the result of one domain's check.
+func (r *checkResults) applyResult(domain, provider string, isWrong bool, findings []zone.Finding) {
 	switch i, found := slices.BinarySearch(r.Wrong, domain); {
 	case found && !isWrong:
 		r.Wrong = slices.Delete(r.Wrong, i, i+1)
@@ -109,11 +109,11 @@ func (s *Service) storeResult(ctx context.Context, domain string, isWrong bool, 
 	provider := s.describeProvider().Domain
 	r, err := lookup.ReadRecord[checkResults](s.Lookup, resultsRecord)
 	before := formatJSON(r)
-	if r.update(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
+	if r.applyResult(domain, provider, isWrong, findings); err != nil || formatJSON(r) == before {
 		return err
 	}
 	err = commit.ChangeRecord(ctx, s.Commit, resultsRecord, func(r *checkResults) error {
-		r.update(domain, provider, isWrong, findings)
+		r.applyResult(domain, provider, isWrong, findings)
 		return nil
 	})
 	if errors.Is(err, commit.ErrUnsupported) {
