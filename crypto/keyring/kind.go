@@ -36,7 +36,7 @@ const (
 	KindScript      Kind = 40 // the name or text of a Sieve script; never locked
 	KindRemote      Kind = 45 // MTA-STS policies and TLS results of other domains
 	KindQueue       Kind = 48 // a part of an outbound queue entry; never locked
-	KindRecord      Kind = 49 // a record of the cluster, such as its settings or a certificate
+	KindRecord      Kind = 49 // a record of the cluster, such as its settings, or of an account; never locked
 )
 
 // isProtectedByLock reports whether an account's lock protects values of this kind.

@@ -126,6 +126,8 @@ func samples() map[string]*pb.Command {
 		"set_credential":          {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true}}},
 		"set_credential_imported": {Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Existing: true, Version: new(uint64(0))}}},
 		"remove_credential":       {Op: &pb.Command_RemoveCredential{RemoveCredential: &pb.RemoveCredential{Account: 1, Id: fillBytes(1, 16)}}},
+		"put_record":              {Level: LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "terms", Value: []byte("sealed"), Version: 2}}},
+		"set_credential_labeled":  {Level: LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
 		"add_address":             {Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: 1, Address: sampleName(2)}}},
 		"remove_address":          {Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: 1, Hash: fillBytes(2, 16)}}},
 		"put_group":               {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
@@ -155,7 +157,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)

@@ -12,7 +12,7 @@ import (
 // Level is the newest feature level this build understands. A command carries
 // the level a machine needs to execute it; a machine that meets a higher one
 // stops rather than guess (R22).
-const Level = 6
+const Level = 7
 
 // LevelQueue is the feature level of the outbound queue and its commands.
 const LevelQueue = 3
@@ -27,6 +27,10 @@ const LevelRefusals = 5
 // LevelRecords is the feature level at which all members apply and reseal the cluster's
 // records, such as its settings and certificates. It adds no command.
 const LevelRecords = 6
+
+// LevelAccounts is the feature level of an account's records, app passwords, held addresses,
+// undelete and the trace.
+const LevelAccounts = 7
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.

@@ -158,6 +158,9 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_SetQuota, *pb.Command_ShredAccount:
 		return nil
 	case *pb.Command_SetCredential:
+		if o.SetCredential.GetKeepLabeled() && c.Level < LevelAccounts {
+			return invalidError("level")
+		}
 		return checkCredential(o.SetCredential.GetCredential())
 	case *pb.Command_RemoveCredential:
 		return checkLength("credential id", o.RemoveCredential.GetId(), 16)
@@ -173,8 +176,10 @@ func checkDirectoryCommand(c *pb.Command) error {
 		return checkShare(o.RemoveShare.GetOwner(), o.RemoveShare.GetGrantee())
 	case *pb.Command_PutSetting:
 		return firstError(checkBetween("setting name", len(o.PutSetting.GetName()), 1, MaxText), atMost("setting", o.PutSetting.GetValue(), MaxBlob))
+	case *pb.Command_PutRecord:
+		return checkRecord(c.Level, o.PutRecord)
 	case *pb.Command_Audit:
-		return checkAudit(o.Audit)
+		return checkAudit(c.Level, o.Audit)
 	case *pb.Command_KeepAudit:
 		return checkBetween("days", int(o.KeepAudit.GetDays()), MinAuditDays, MaxAuditDays)
 	case *pb.Command_BeginRoot:
@@ -191,7 +196,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 
 // checkAudit checks a record and its wrapped command, which must be a directory command and
 // takes the outer command's level.
-func checkAudit(a *pb.Audit) error {
+func checkAudit(level uint32, a *pb.Audit) error {
 	if err := firstError(checkLength("node id", a.GetNode(), 16), checkBetween("record", len(a.GetSealed()), 1, MaxRecord)); err != nil {
 		return err
 	}
@@ -202,7 +207,7 @@ func checkAudit(a *pb.Audit) error {
 	if _, again := c.Op.(*pb.Command_Audit); again || c.Level != 0 || c.As != nil {
 		return invalidError("audited command")
 	}
-	return checkDirectoryCommand(c)
+	return checkDirectoryCommand(&pb.Command{Level: level, Op: c.Op})
 }
 
 func rootEpoch(e uint32) error { return checkBetween("root epoch", int(e), 1, 1<<31-1) }

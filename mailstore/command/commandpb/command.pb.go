@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64, 0}
+	return file_command_proto_rawDescGZIP(), []int{65, 0}
 }
 
 // Command is what one log entry carries.
@@ -497,6 +497,7 @@ type Command struct {
 	//	*Command_UseRoot
 	//	*Command_Reseal
 	//	*Command_DropRoot
+	//	*Command_PutRecord
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1066,6 +1067,15 @@ func (x *Command) GetDropRoot() *DropRoot {
 	return nil
 }
 
+func (x *Command) GetPutRecord() *PutRecord {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PutRecord); ok {
+			return x.PutRecord
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -1305,6 +1315,11 @@ type Command_DropRoot struct {
 	DropRoot *DropRoot `protobuf:"bytes,83,opt,name=drop_root,json=dropRoot,proto3,oneof"`
 }
 
+type Command_PutRecord struct {
+	// Directory (level 7).
+	PutRecord *PutRecord `protobuf:"bytes,84,opt,name=put_record,json=putRecord,proto3,oneof"`
+}
+
 func (*Command_OpenAccount) isCommand_Op() {}
 
 func (*Command_UpdateAccount) isCommand_Op() {}
@@ -1418,6 +1433,8 @@ func (*Command_UseRoot) isCommand_Op() {}
 func (*Command_Reseal) isCommand_Op() {}
 
 func (*Command_DropRoot) isCommand_Op() {}
+
+func (*Command_PutRecord) isCommand_Op() {}
 
 // Actor is a user to whom mailboxes of the command's account are shared. The
 // command is executed only if the user has the rights it needs when it is
@@ -4855,12 +4872,14 @@ func (x *SetQuota) GetQuotaMessages() uint64 {
 // removed. With existing, the id must exist. With version, the account must be
 // unchanged, because the replaced credential may be the only way to open its mail.
 type SetCredential struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
-	Credential    *Credential            `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
-	Only          bool                   `protobuf:"varint,3,opt,name=only,proto3" json:"only,omitempty"`
-	Existing      bool                   `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
-	Version       *uint64                `protobuf:"varint,5,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Account    uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Credential *Credential            `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
+	Only       bool                   `protobuf:"varint,3,opt,name=only,proto3" json:"only,omitempty"`
+	Existing   bool                   `protobuf:"varint,4,opt,name=existing,proto3" json:"existing,omitempty"`
+	Version    *uint64                `protobuf:"varint,5,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	// Level 7, with only: credentials that have a label (app passwords) stay.
+	KeepLabeled   bool `protobuf:"varint,6,opt,name=keep_labeled,json=keepLabeled,proto3" json:"keep_labeled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4928,6 +4947,13 @@ func (x *SetCredential) GetVersion() uint64 {
 		return *x.Version
 	}
 	return 0
+}
+
+func (x *SetCredential) GetKeepLabeled() bool {
+	if x != nil {
+		return x.KeepLabeled
+	}
+	return false
 }
 
 type RemoveCredential struct {
@@ -5086,7 +5112,76 @@ func (x *RemoveAddress) GetHash() []byte {
 	return nil
 }
 
-// ShredAccount destroys a closed account's wrapped keys and addresses.
+// PutRecord replaces a named, sealed record of an account, if that still has the version.
+type PutRecord struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // 0: there is none
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutRecord) Reset() {
+	*x = PutRecord{}
+	mi := &file_command_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutRecord) ProtoMessage() {}
+
+func (x *PutRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
+func (*PutRecord) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *PutRecord) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *PutRecord) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PutRecord) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *PutRecord) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// ShredAccount destroys a closed account's wrapped keys, addresses and records.
 type ShredAccount struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -5096,7 +5191,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5203,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5216,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5140,7 +5235,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5152,7 +5247,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5165,7 +5260,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5188,7 +5283,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5200,7 +5295,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5213,7 +5308,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5242,7 +5337,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5254,7 +5349,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5267,7 +5362,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5304,7 +5399,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5411,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5424,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5368,7 +5463,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5380,7 +5475,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5393,7 +5488,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5427,7 +5522,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5439,7 +5534,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5452,7 +5547,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -5480,7 +5575,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5492,7 +5587,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5505,7 +5600,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -5554,7 +5649,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5566,7 +5661,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5579,7 +5674,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -5600,7 +5695,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5612,7 +5707,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5625,7 +5720,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -5646,7 +5741,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5658,7 +5753,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5671,7 +5766,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -5707,7 +5802,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5719,7 +5814,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5732,7 +5827,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Result) GetCode() Code {
@@ -5853,7 +5948,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5865,7 +5960,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5878,7 +5973,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Stored) GetCode() Code {
@@ -5925,7 +6020,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5937,7 +6032,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5950,7 +6045,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -5970,7 +6065,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5982,7 +6077,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6029,7 +6124,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6041,7 +6136,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6106,7 +6201,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6118,7 +6213,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6169,7 +6264,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6181,7 +6276,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6244,7 +6339,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6256,7 +6351,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6303,7 +6398,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6315,7 +6410,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6356,7 +6451,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6368,7 +6463,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6415,7 +6510,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6427,7 +6522,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6564,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6481,7 +6576,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6537,7 +6632,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6549,7 +6644,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6606,7 +6701,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6713,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6676,7 +6771,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6688,7 +6783,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6744,7 +6839,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6756,7 +6851,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6769,7 +6864,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64, 0}
+	return file_command_proto_rawDescGZIP(), []int{65, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -6804,7 +6899,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xc2\x1d\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\x82\x1e\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -6876,7 +6971,9 @@ const file_command_proto_rawDesc = "" +
 	"begin_root\x18P \x01(\v2\x1d.altmail.command.v1.BeginRootH\x00R\tbeginRoot\x128\n" +
 	"\buse_root\x18Q \x01(\v2\x1b.altmail.command.v1.UseRootH\x00R\auseRoot\x124\n" +
 	"\x06reseal\x18R \x01(\v2\x1a.altmail.command.v1.ResealH\x00R\x06reseal\x12;\n" +
-	"\tdrop_root\x18S \x01(\v2\x1c.altmail.command.v1.DropRootH\x00R\bdropRootB\x04\n" +
+	"\tdrop_root\x18S \x01(\v2\x1c.altmail.command.v1.DropRootH\x00R\bdropRoot\x12>\n" +
+	"\n" +
+	"put_record\x18T \x01(\v2\x1d.altmail.command.v1.PutRecordH\x00R\tputRecordB\x04\n" +
 	"\x02opJ\x04\b)\x10*\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x124\n" +
@@ -7233,7 +7330,7 @@ const file_command_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1f\n" +
 	"\vquota_bytes\x18\x02 \x01(\x04R\n" +
 	"quotaBytes\x12%\n" +
-	"\x0equota_messages\x18\x03 \x01(\x04R\rquotaMessages\"\xc4\x01\n" +
+	"\x0equota_messages\x18\x03 \x01(\x04R\rquotaMessages\"\xe7\x01\n" +
 	"\rSetCredential\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12>\n" +
 	"\n" +
@@ -7241,7 +7338,8 @@ const file_command_proto_rawDesc = "" +
 	"credential\x12\x12\n" +
 	"\x04only\x18\x03 \x01(\bR\x04only\x12\x1a\n" +
 	"\bexisting\x18\x04 \x01(\bR\bexisting\x12\x1d\n" +
-	"\aversion\x18\x05 \x01(\x04H\x00R\aversion\x88\x01\x01B\n" +
+	"\aversion\x18\x05 \x01(\x04H\x00R\aversion\x88\x01\x01\x12!\n" +
+	"\fkeep_labeled\x18\x06 \x01(\bR\vkeepLabeledB\n" +
 	"\n" +
 	"\b_version\"<\n" +
 	"\x10RemoveCredential\x12\x18\n" +
@@ -7253,7 +7351,12 @@ const file_command_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\"=\n" +
 	"\rRemoveAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\x1e\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"i\n" +
+	"\tPutRecord\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\x1e\n" +
 	"\fShredAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\" \n" +
 	"\bPutGroup\x12\x14\n" +
@@ -7370,7 +7473,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 82)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -7434,33 +7537,34 @@ var file_command_proto_goTypes = []any{
 	(*RemoveCredential)(nil),     // 59: altmail.command.v1.RemoveCredential
 	(*AddAddress)(nil),           // 60: altmail.command.v1.AddAddress
 	(*RemoveAddress)(nil),        // 61: altmail.command.v1.RemoveAddress
-	(*ShredAccount)(nil),         // 62: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 63: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 64: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 65: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 66: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 67: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 68: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 69: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 70: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 71: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 72: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 73: altmail.command.v1.Result
-	(*Stored)(nil),               // 74: altmail.command.v1.Stored
-	(*Changed)(nil),              // 75: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 76: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 77: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 78: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 79: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 80: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 81: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 82: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 83: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 84: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 85: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 86: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 87: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 88: altmail.command.v1.Reseal.Item
+	(*PutRecord)(nil),            // 62: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),         // 63: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 64: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 65: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 66: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 67: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 68: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 69: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 70: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 71: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 72: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 73: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 74: altmail.command.v1.Result
+	(*Stored)(nil),               // 75: altmail.command.v1.Stored
+	(*Changed)(nil),              // 76: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 77: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 78: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 79: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 80: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 81: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 82: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 83: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 84: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 85: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 86: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 87: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 88: altmail.command.v1.Finish.Recipient
+	(*Reseal_Item)(nil),          // 89: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -7509,76 +7613,77 @@ var file_command_proto_depIdxs = []int32{
 	59,  // 43: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
 	60,  // 44: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
 	61,  // 45: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	63,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	66,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	62,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	64,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	67,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	63,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
 	57,  // 49: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	64,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	65,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	67,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	68,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	69,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	70,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	71,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	72,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	76,  // 58: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 59: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 60: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 61: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	77,  // 62: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	78,  // 63: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 64: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	79,  // 65: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	80,  // 66: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 67: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 68: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 69: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 70: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 71: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 72: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 73: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 74: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	81,  // 75: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 76: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	82,  // 77: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	83,  // 78: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 79: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	84,  // 80: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	85,  // 81: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	86,  // 82: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	87,  // 83: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 84: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 85: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 86: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 87: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 88: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	55,  // 89: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	0,   // 90: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 91: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	55,  // 92: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 93: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	7,   // 94: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	88,  // 95: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 96: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	74,  // 97: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	75,  // 98: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 99: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	73,  // 100: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 101: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 102: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 103: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	24,  // 104: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 105: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	78,  // 106: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	39,  // 107: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	79,  // 108: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 109: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 110: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	111, // [111:111] is the sub-list for method output_type
-	111, // [111:111] is the sub-list for method input_type
-	111, // [111:111] is the sub-list for extension type_name
-	111, // [111:111] is the sub-list for extension extendee
-	0,   // [0:111] is the sub-list for field type_name
+	65,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	66,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	68,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	69,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	70,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	71,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	72,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	73,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	62,  // 58: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	77,  // 59: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 60: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 61: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 62: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	78,  // 63: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	79,  // 64: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 65: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	80,  // 66: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	81,  // 67: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 68: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 69: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 70: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 71: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 72: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 73: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 74: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 75: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	82,  // 76: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 77: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	83,  // 78: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	84,  // 79: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 80: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	85,  // 81: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	86,  // 82: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	87,  // 83: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	88,  // 84: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 85: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 86: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	5,   // 87: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 88: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 89: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	55,  // 90: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	0,   // 91: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 92: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	55,  // 93: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 94: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	7,   // 95: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	89,  // 96: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 97: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	75,  // 98: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	76,  // 99: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 100: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	74,  // 101: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 102: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 103: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 104: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	24,  // 105: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 106: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	79,  // 107: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	39,  // 108: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	80,  // 109: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 110: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 111: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	112, // [112:112] is the sub-list for method output_type
+	112, // [112:112] is the sub-list for method input_type
+	112, // [112:112] is the sub-list for extension type_name
+	112, // [112:112] is the sub-list for extension extendee
+	0,   // [0:112] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -7644,6 +7749,7 @@ func file_command_proto_init() {
 		(*Command_UseRoot)(nil),
 		(*Command_Reseal)(nil),
 		(*Command_DropRoot)(nil),
+		(*Command_PutRecord)(nil),
 	}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_command_proto_msgTypes[14].OneofWrappers = []any{}
@@ -7652,16 +7758,16 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[37].OneofWrappers = []any{}
 	file_command_proto_msgTypes[51].OneofWrappers = []any{}
-	file_command_proto_msgTypes[59].OneofWrappers = []any{}
-	file_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_command_proto_msgTypes[60].OneofWrappers = []any{}
 	file_command_proto_msgTypes[71].OneofWrappers = []any{}
+	file_command_proto_msgTypes[72].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   82,
+			NumMessages:   83,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"altmail.se/altmail/cluster"
-	"altmail.se/altmail/mailstore"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -66,7 +65,8 @@ func (m *Machine) Reset() {
 // Execute implements machine.Executor.
 func (m *Machine) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Result, error) {
 	res, err := m.dispatchCommand(t, e, c)
-	if err == nil && res.Code == pb.Code_OK {
+	// Logins write records, and nobody waits for one.
+	if err == nil && res.Code == pb.Code_OK && c.GetPutRecord() == nil {
 		m.changed = true
 	}
 	return res, err
@@ -93,6 +93,8 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.putRow(t, m.groupKey(o.PutGroup.Group), nil)
 	case *pb.Command_PutSetting:
 		return m.putSetting(t, o.PutSetting)
+	case *pb.Command_PutRecord:
+		return m.putRecord(t, o.PutRecord)
 	case *pb.Command_AddAccount:
 		return m.addAccount(t, o.AddAccount)
 	case *pb.Command_SetAccountStatus:
@@ -310,256 +312,6 @@ func (m *Machine) putSetting(t *machine.Tx, c *pb.PutSetting) (*pb.Result, error
 	row.Value = c.Value
 	_, err = t.Put(key, at, row.encode(nil))
 	return &pb.Result{Version: row.Version}, err
-}
-
-// fetchAccount reads an account for an update. at is absent if there is none.
-func (m *Machine) fetchAccount(t *machine.Tx, id uint64) (row AccountRow, at machine.Sum, found bool, err error) {
-	row.ID = mailstore.AccountID(id)
-	at, found, err = t.Fetch(m.NumberKey(nil, tabDirAccount, id), func(v []byte) error { return row.decode(bytes.Clone(v)) })
-	return row, at, found, err
-}
-
-// putAccount writes an account back; caches compare the version.
-func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) error {
-	row.Version++
-	_, err := t.Put(m.AccountKey(nil, tabDirAccount, row.ID), at, row.encode(nil))
-	return err
-}
-
-// addAccount makes an account in status OPENING. Repeating the same one is no
-// error, so that the plan over both groups can be taken up again (H14).
-func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
-	row, _, found, err := m.fetchAccount(t, c.Id)
-	if err != nil {
-		return nil, err
-	}
-	owner, taken, err := m.addressOwner(t, c.Address.Hash)
-	if err != nil {
-		return nil, err
-	}
-	if found {
-		if taken && owner == row.ID && row.Group == cluster.GroupID(c.Group) && row.Status != pb.AccountStatus_CLOSED {
-			return machine.Code(pb.Code_OK), nil
-		}
-		return machine.Code(pb.Code_EXISTS), nil
-	}
-	if taken {
-		return machine.Code(pb.Code_EXISTS), nil
-	}
-	row.Group = cluster.GroupID(c.Group)
-	row.Status = pb.AccountStatus_OPENING
-	row.WrappedKeys = c.WrappedKeys
-	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
-	row.Created = m.EntryTime()
-	row.Main = mailstore.Hash(c.Address.Hash)
-	row.Credentials, row.Addresses = 1, 1
-	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
-		return nil, err
-	}
-	if _, err := t.Put(m.HashKey(nil, tabCredential, row.ID, c.Credential.Id), machine.Absent, credentialOf(c.Credential).encode(nil)); err != nil {
-		return nil, err
-	}
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, machine.Absent)
-}
-
-// addressOwner returns the account an address belongs to.
-func (m *Machine) addressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountID, taken bool, err error) {
-	var row AddressRow
-	_, taken, err = t.Fetch(m.IDKey(nil, tabAddress, hash), row.decode)
-	return row.Account, taken, err
-}
-
-func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
-	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
-		return err
-	}
-	_, err := t.Put(m.HashKey(nil, tabAccAddress, a, n.Hash), machine.Absent, nil)
-	return err
-}
-
-func (m *Machine) unbindAddress(t *machine.Tx, a mailstore.AccountID, hash []byte) error {
-	key := m.IDKey(nil, tabAddress, hash)
-	at, found, err := t.Fetch(key, nil)
-	if err != nil {
-		return err
-	}
-	if !found {
-		return machine.Corrupt("address of an account")
-	}
-	if err := t.Delete(key, at); err != nil {
-		return err
-	}
-	key = m.HashKey(nil, tabAccAddress, a, hash)
-	return t.Delete(key, t.Hash(key, nil))
-}
-
-// openAccount is fetchAccount for commands on accounts that are not closed.
-func (m *Machine) openAccount(t *machine.Tx, id uint64) (AccountRow, machine.Sum, pb.Code, error) {
-	row, at, found, err := m.fetchAccount(t, id)
-	switch {
-	case err != nil:
-		return row, at, 0, err
-	case !found:
-		return row, at, pb.Code_NO_ACCOUNT, nil
-	case row.Status >= pb.AccountStatus_CLOSING:
-		return row, at, pb.Code_GONE, nil
-	}
-	return row, at, pb.Code_OK, nil
-}
-
-// setStatus changes an account's status. Setting the current status succeeds
-// regardless of from, because plans are repeated.
-func (m *Machine) setStatus(t *machine.Tx, c *pb.SetAccountStatus) (*pb.Result, error) {
-	row, at, found, err := m.fetchAccount(t, c.Id)
-	switch {
-	case err != nil:
-		return nil, err
-	case !found:
-		return machine.Code(pb.Code_NO_ACCOUNT), nil
-	case row.Status == c.Status:
-		return machine.Code(pb.Code_OK), nil
-	case len(c.From) > 0 && !slices.Contains(c.From, row.Status):
-		return machine.Code(pb.Code_CONFLICT), nil
-	case row.Status >= pb.AccountStatus_CLOSING && c.Status < row.Status:
-		return machine.Code(pb.Code_GONE), nil // closing is irreversible
-	}
-	row.Status = c.Status
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
-func (m *Machine) setQuota(t *machine.Tx, c *pb.SetQuota) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Id)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	row.QuotaBytes, row.QuotaMessages = c.QuotaBytes, c.QuotaMessages
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
-func (m *Machine) setCredential(t *machine.Tx, c *pb.SetCredential) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	if c.Version != nil && *c.Version != row.Version {
-		return machine.Code(pb.Code_CONFLICT), nil
-	}
-	key := m.HashKey(nil, tabCredential, row.ID, c.Credential.Id)
-	old, found, err := t.Fetch(key, nil)
-	if err != nil {
-		return nil, err
-	}
-	if !found && c.Existing {
-		return machine.Code(pb.Code_NO_SUCH), nil
-	}
-	if !found && !c.Only && row.Credentials >= MaxCredentials {
-		return machine.Code(pb.Code_LIMIT), nil
-	}
-	if c.Only {
-		if err := m.dropRows(t, m.AccountKey(nil, tabCredential, row.ID)); err != nil {
-			return nil, err
-		}
-		old, found, row.Credentials = machine.Absent, false, 0
-	}
-	if !found {
-		row.Credentials++
-	}
-	if _, err := t.Put(key, old, credentialOf(c.Credential).encode(nil)); err != nil {
-		return nil, err
-	}
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
-func (m *Machine) removeCredential(t *machine.Tx, c *pb.RemoveCredential) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	res, err := m.deleteRow(t, m.HashKey(nil, tabCredential, row.ID, c.Id))
-	if err != nil || res.Code != pb.Code_OK {
-		return res, err
-	}
-	row.Credentials--
-	return res, m.putAccount(t, &row, at)
-}
-
-func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	owner, taken, err := m.addressOwner(t, c.Address.Hash)
-	switch {
-	case err != nil:
-		return nil, err
-	case taken && owner == row.ID:
-		return machine.Code(pb.Code_OK), nil
-	case taken:
-		return machine.Code(pb.Code_EXISTS), nil
-	case row.Addresses >= MaxAddresses:
-		return machine.Code(pb.Code_LIMIT), nil
-	}
-	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
-		return nil, err
-	}
-	row.Addresses++
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
-func (m *Machine) removeAddress(t *machine.Tx, c *pb.RemoveAddress) (*pb.Result, error) {
-	row, at, cd, err := m.openAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
-		return machine.Code(cd), err
-	}
-	owner, taken, err := m.addressOwner(t, c.Hash)
-	switch {
-	case err != nil:
-		return nil, err
-	case !taken || owner != row.ID:
-		return machine.Code(pb.Code_NO_SUCH), nil
-	case string(row.Main[:]) == string(c.Hash):
-		return machine.Code(pb.Code_NOT_PERMITTED), nil // an account keeps its main address
-	}
-	if err := m.unbindAddress(t, row.ID, c.Hash); err != nil {
-		return nil, err
-	}
-	row.Addresses--
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
-}
-
-// shredAccount destroys a closing account's keys, credentials, addresses and share
-// records. The row stays, because ids are never reused.
-func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, error) {
-	row, at, found, err := m.fetchAccount(t, c.Id)
-	switch {
-	case err != nil:
-		return nil, err
-	case !found:
-		return machine.Code(pb.Code_NO_ACCOUNT), nil
-	case row.Status < pb.AccountStatus_CLOSING:
-		return machine.Code(pb.Code_NOT_PERMITTED), nil
-	}
-	p := m.AccountKey(nil, tabAccAddress, row.ID)
-	var hashes [][]byte
-	if err := t.Scan(p, func(k, _ []byte) (bool, error) {
-		hashes = append(hashes, bytes.Clone(k[len(p):]))
-		return true, nil
-	}); err != nil {
-		return nil, err
-	}
-	for _, h := range hashes {
-		if err := m.unbindAddress(t, row.ID, h); err != nil {
-			return nil, err
-		}
-	}
-	if err := m.dropRows(t, m.AccountKey(nil, tabCredential, row.ID)); err != nil {
-		return nil, err
-	}
-	if err := m.dropShares(t, row.ID); err != nil {
-		return nil, err
-	}
-	row.WrappedKeys, row.Credentials, row.Addresses, row.Main = nil, 0, 0, mailstore.Hash{}
-	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }
 
 func (m *Machine) dropRows(t *machine.Tx, prefix []byte) error {

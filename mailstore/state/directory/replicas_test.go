@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 	"altmail.se/altmail/mailstore/state/statetest"
@@ -17,7 +18,10 @@ func TestDirectoryReplicas(t *testing.T) {
 		statetest.Replicas(t, seed, func(i int) (*Machine, error) { return Open(dbs[i]) }, func(rng *rand.Rand) *pb.Command {
 			c := directoryCommand(rng)
 			if c.GetPurge() == nil && rng.IntN(3) == 0 {
-				c = &pb.Command{Op: &pb.Command_Audit{Audit: &pb.Audit{Node: statetest.ID(1), Sealed: []byte("x"), Command: c}}}
+				c = &pb.Command{Level: c.Level, Op: &pb.Command_Audit{Audit: &pb.Audit{Node: statetest.ID(1), Sealed: []byte("x"), Command: &pb.Command{Op: c.Op}}}}
+			}
+			if rng.IntN(20) == 0 {
+				c = &pb.Command{Op: &pb.Command_SetLevel{SetLevel: &pb.SetLevel{Level: command.Level}}}
 			}
 			return c
 		})
@@ -31,7 +35,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	addr := string('a' + rune(rng.IntN(5)))
 	epoch := uint32(few())
 	sealed := func() []byte { return under(uint32(few()), fmt.Sprint(rng.IntN(3))) }
-	switch rng.IntN(24) {
+	switch rng.IntN(26) {
 	case 0, 1:
 		return &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{Id: id, Group: 1, WrappedKeys: sealed(), Address: statetest.Name(addr), Credential: cred(b)}}}
 	case 2, 3:
@@ -70,6 +74,10 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 		return &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{Id: statetest.ID(b), Stolen: rng.IntN(3) == 0}}}
 	case 21:
 		return &pb.Command{Op: &pb.Command_PutToken{PutToken: &pb.PutToken{Id: statetest.ID(b), Verifier: sealed(), Expires: statetest.StartTime + uint64(rng.IntN(100_000))}}}
+	case 23:
+		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: id, Name: addr, Value: []byte{b}, Version: other - 1}}}
+	case 24:
+		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
 	case 22:
 		return &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(b), PublicKey: []byte{b}}}}
 	}

@@ -24,12 +24,13 @@ const (
 	tabShared     = 0x4b // owner, grantee → nothing
 	tabAudit      = 0x4c // number u64: records of the audit log
 	tabAuditHead  = 0x4d // where it begins and ends
+	tabRecord     = 0x4e // account, name → as a setting
 	tabRoot       = 0x50 // root key's epoch u32
 )
 
 var tables = []byte{
 	tabNode, tabNodeName, tabToken, tabDomain, tabDirAccount, tabAddress, tabAccAddress, tabGroup,
-	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRoot,
+	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRecord, tabRoot,
 }
 
 // Domain is a domain that mail is taken for: a keyed hash and the sealed name.

@@ -1,0 +1,49 @@
+package directory
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// putRecord leaves the account's version alone, so a record ends no cached login. An empty
+// record keeps its row, because its version must not repeat.
+func (m *Machine) putRecord(t *machine.Tx, c *pb.PutRecord) (*pb.Result, error) {
+	account, _, cd, err := m.openAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	key := append(m.AccountKey(nil, tabRecord, account.ID), c.Name...)
+	var row SettingRow
+	at, _, err := t.Fetch(key, row.decode)
+	if err != nil || row.Version != c.Version {
+		return machine.Code(pb.Code_CONFLICT), err
+	}
+	row = SettingRow{Version: row.Version + 1, Value: c.Value}
+	_, err = t.Put(key, at, row.encode(nil))
+	return machine.Code(pb.Code_OK), err
+}
+
+// Record returns a named record of an account. One that was never written has version 0.
+func (r *Reader) Record(a mailstore.AccountID, name string) (SettingRow, error) {
+	row := SettingRow{Name: name}
+	_, err := r.Get(append(r.AccountKey(nil, tabRecord, a), name...), func(v []byte) error { return row.decode(bytes.Clone(v)) })
+	return row, err
+}
+
+func (c *checker) checkRecords(r *Reader) error {
+	return c.Scan(c.TableKey(nil, tabRecord), func(k, v []byte) error {
+		if len(k) <= 8 {
+			return machine.Corrupt("record key")
+		}
+		a, _, err := r.Account(mailstore.AccountID(binary.BigEndian.Uint64(k)))
+		if err != nil {
+			return err
+		}
+		c.Want(5, len(a.WrappedKeys) > 0, "account %s is gone and has the record %q", a.ID, k[8:])
+		return new(SettingRow).decode(v)
+	})
+}
