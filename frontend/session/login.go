@@ -85,8 +85,9 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 	if err == nil {
 		a, err = l.admitAccount(c, d, last)
 	}
-	l.Counts.Add(c.protocol, err)
-	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange, err)
+	id, _ := d.Exchange.Identity()
+	l.Counts.Add(c.protocol, c.Raw.RemoteAddr(), id, err)
+	auth.LogLogin(l.MailLog, c.protocol, c.Raw.RemoteAddr(), d.Exchange.User(), id, err)
 	return a, err
 }
 
@@ -97,7 +98,7 @@ func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge 
 		// The time limit starts after the throttle's pause.
 		ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
 		defer cancel()
-		challenge, done, err = x.Next(auth.WithRank(ctx, rank), msg)
+		challenge, done, err = x.Next(auth.WithRank(auth.WithProtocol(ctx, c.protocol), rank), msg)
 		return err
 	}
 	claim, ok := x.Claim(msg)

@@ -192,7 +192,7 @@ func (a *authentication) stepExchange(response []byte) (challenge []byte, done b
 	check := func(rank auth.Rank) (err error) {
 		ctx, cancel := context.WithTimeout(srv.ctx, srv.config().RouteTimeout)
 		defer cancel()
-		challenge, done, err = a.x.Next(auth.WithRank(ctx, rank), response)
+		challenge, done, err = a.x.Next(auth.WithRank(auth.WithProtocol(ctx, "submission"), rank), response)
 		return err
 	}
 	if claim, ok := a.x.Claim(response); ok && srv.config().Throttle != nil {
@@ -201,8 +201,9 @@ func (a *authentication) stepExchange(response []byte) (challenge []byte, done b
 		err = check(auth.Known)
 	}
 	if done || err != nil {
-		srv.config().Logins.Add("submission", err)
-		auth.LogLogin(srv.config().MailLog, "submission", remote, a.x, err)
+		id, _ := a.x.Identity()
+		srv.config().Logins.Add("submission", remote, id, err)
+		auth.LogLogin(srv.config().MailLog, "submission", remote, a.x.User(), id, err)
 	}
 	return challenge, done, err
 }

@@ -286,28 +286,11 @@ func (w *Writer) setCredential(ctx context.Context, a mailstore.AccountID, passw
 	if l.Lock != nil {
 		return mailstore.ErrLocked
 	}
-	return w.replaceCredential(ctx, acc, l.Version, password, verifier)
-}
-
-// replaceCredential replaces every credential of an account that is still at a
-// version (lookup.Login); else it is mailstore.ErrConflict.
-func (w *Writer) replaceCredential(ctx context.Context, a *lookup.Account, version uint64, password []byte, verifier string) error {
-	cred, err := w.makeCredential(a.Keys(), password, verifier)
+	cred, err := w.makeCredential(acc.Keys(), password, verifier)
 	if err != nil {
 		return err
 	}
-	return w.onlyCredential(ctx, a, version, cred)
-}
-
-// putCredential is replaceCredential for a credential with this text.
-func (w *Writer) putCredential(ctx context.Context, a *lookup.Account, version uint64, text string) error {
-	return w.onlyCredential(ctx, a, version, w.sealCredential(a.Keys(), text))
-}
-
-func (w *Writer) onlyCredential(ctx context.Context, a *lookup.Account, version uint64, cred *commandpb.Credential) error {
-	c := &commandpb.SetCredential{Account: uint64(a.ID()), Credential: cred, Only: true, Version: &version}
-	_, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_SetCredential{SetCredential: c}})
-	return err
+	return w.putPassword(ctx, l, cred, false)
 }
 
 // AddAddress gives an account a further address. mailstore.ErrExists: it is

@@ -23,15 +23,20 @@ const (
 	tidyEvery = 10 * time.Minute
 )
 
+var errRevoked = fmt.Errorf("%w: the user must first choose a new password", mailstore.ErrNotPermitted)
+
 // LockAccount locks an account's mail with its password, so that neither the cluster's
 // keys nor the operator can read it while the user is logged out. It reseals existing
 // messages and returns their number. The returned recovery code also opens the mail
 // and is stored nowhere. A repeated call completes an interrupted one and returns a
-// new code. A wrong password is mailstore.ErrNotPermitted.
+// new code. App passwords open the lock too. A wrong password is mailstore.ErrNotPermitted.
 func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, password []byte) (code string, n int, err error) {
 	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return "", 0, err
+	}
+	if l.Revoked {
+		return "", 0, errRevoked
 	}
 	if !l.Check(password) {
 		return "", 0, fmt.Errorf("%w: wrong password", mailstore.ErrNotPermitted)
@@ -47,10 +52,6 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 	if err != nil {
 		return "", 0, err
 	}
-	byCode, err := k.Wrap(uint64(id), secret)
-	if err != nil {
-		return "", 0, err
-	}
 	keys := a.Keys().Account
 	if !a.Locked() {
 		if keys, err = keys.Lock(k); errors.Is(err, keyring.ErrTooLarge) {
@@ -60,7 +61,14 @@ func (w *Writer) LockAccount(ctx context.Context, id mailstore.AccountID, passwo
 		}
 	}
 	// Store the key before sealing any message to it.
-	if err := w.lockCredential(ctx, a, l.Version, k, password, byCode); err != nil {
+	next := *l
+	for _, p := range l.Apps {
+		if err := w.putAppPassword(ctx, a, next.Version, p, k); err != nil {
+			return "", 0, err
+		}
+		next.Version++
+	}
+	if _, err := w.ReplacePassword(ctx, a, &next, NewPassword{Password: password, Key: k, Code: secret, KeepApps: true}); err != nil {
 		return "", 0, err
 	}
 	if err := w.replaceKeys(ctx, a, keys); err != nil {
@@ -76,6 +84,9 @@ func (w *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secr
 	a, l, err := w.readCredentials(ctx, id)
 	if err != nil {
 		return 0, err
+	}
+	if l.Revoked {
+		return 0, errRevoked
 	}
 	k, err := l.LockKey(secret)
 	if err != nil {
@@ -98,10 +109,15 @@ func (w *Writer) UnlockAccount(ctx context.Context, id mailstore.AccountID, secr
 	}
 	// The account's keys now open anything that other nodes still seal to the lock.
 	// Remove the other means of opening it last.
-	if l.Check(secret) {
-		return n, w.replaceCredential(ctx, a, l.Version, secret, "")
+	verifier := ""
+	if !l.Check(secret) {
+		verifier = l.Checkers[0].Encode()
 	}
-	return n, w.replaceCredential(ctx, a, l.Version, nil, l.Checkers[0].Encode())
+	cred, err := w.makeCredential(a.Keys(), secret, verifier)
+	if err != nil {
+		return n, err
+	}
+	return n, w.putPassword(ctx, l, cred, true)
 }
 
 // ChangePassword replaces a locked account's password, given the old password or the
@@ -116,10 +132,8 @@ func (w *Writer) ChangePassword(ctx context.Context, id mailstore.AccountID, sec
 	if err != nil {
 		return err
 	}
-	if k == nil {
-		return w.replaceCredential(ctx, a, l.Version, password, "")
-	}
-	return w.lockCredential(ctx, a, l.Version, k, password, l.Lock.ByCode)
+	_, err = w.ReplacePassword(ctx, a, l, NewPassword{Password: password, Key: k})
+	return err
 }
 
 // readCredentials returns an account and its credentials from this node's state. A change based
@@ -133,19 +147,19 @@ func (w *Writer) readCredentials(ctx context.Context, id mailstore.AccountID) (*
 	return a, l, err
 }
 
-// lockCredential makes a password the one that opens an account's lock.
-func (w *Writer) lockCredential(ctx context.Context, a *lookup.Account, version uint64, k *keyring.LockKey, password, byCode []byte) error {
+// makeLockCredential returns the credential of a password that opens an account's lock.
+func (w *Writer) makeLockCredential(a *lookup.Account, k *keyring.LockKey, password, byCode []byte) (*commandpb.Credential, error) {
 	v, err := passwd.NewLockVerifier(password)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	client, _ := v.ClientKey(password)
 	defer clear(client[:])
 	byPassword, err := k.Wrap(uint64(a.ID()), client[:])
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return w.putCredential(ctx, a, version, lookup.Credential(v.Encode(), &lookup.Lock{ByPassword: byPassword, ByCode: byCode}))
+	return w.sealCredential(a.Keys(), lookup.Credential(v.Encode(), &lookup.Lock{ByPassword: byPassword, ByCode: byCode})), nil
 }
 
 // replaceKeys replaces the keys that an account was opened with, or returns

@@ -29,6 +29,9 @@ type Login struct {
 	Verifiers   []*passwd.Verifier
 	Checkers    []passwd.Checker
 	Credentials [][16]byte
+	// Revoked means that the password does not log in; the user must choose a new one.
+	Revoked bool
+	Apps    []AppPassword
 	// Lock opens the account's mail given its password; nil if the account is not
 	// locked.
 	Lock *Lock
@@ -266,6 +269,15 @@ func (c *remembered[T]) put(h mailstore.Hash, at directoryAt, v T) {
 func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) error {
 	for i := range creds {
 		c := &creds[i]
+		if len(c.Label) > 0 {
+			p, err := a.openAppPassword(c)
+			if err != nil {
+				return err
+			}
+			l.Apps = append(l.Apps, p)
+			continue
+		}
+		l.Revoked = c.Scope == ScopeNone
 		text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"time"
 
@@ -49,6 +50,19 @@ func New(d *lookup.Reader, parallel int, upgrade Upgrade, log *slog.Logger) (*Au
 // CacheStats returns the counters of the cache of correct passwords.
 func (a *Authenticator) CacheStats() passwd.CacheStats { return a.cache.Stats() }
 
+// scopes maps each protocol that takes app passwords to its name among their scopes.
+var scopes = map[string]string{"imap": "imap", "submission": "smtp", "managesieve": "sieve"}
+
+// ListScopes returns the scopes that an app password can have, sorted.
+func ListScopes() []string { return slices.Sorted(maps.Values(scopes)) }
+
+type scopeKey struct{}
+
+// WithProtocol returns a context in which Plain also takes the app passwords of a protocol.
+func WithProtocol(ctx context.Context, protocol string) context.Context {
+	return context.WithValue(ctx, scopeKey{}, scopes[protocol])
+}
+
 // Plain checks a name and a password. It caches a correct password under the version
 // of the account's credentials, so a changed password, a removed credential or a
 // suspension takes effect at once on every node.
@@ -68,11 +82,19 @@ func (a *Authenticator) Plain(ctx context.Context, user, password string) (sasl.
 	if lerr != nil && !errors.Is(lerr, mailstore.ErrSuspended) {
 		return sasl.Identity{}, lerr
 	}
+	scope, _ := ctx.Value(scopeKey{}).(string)
+	if app, key, err := login.FindAppPassword(password, scope); err != nil {
+		return sasl.Identity{}, err
+	} else if app != nil {
+		id := loginIdentity(login)
+		id.Credentials, id.App, id.Key = [][16]byte{app.ID}, app.Name, key
+		return id, lerr
+	}
 	client, ok, err := a.checkPassword(ctx, login, pw)
 	if err != nil {
 		return sasl.Identity{}, err
 	}
-	if !ok {
+	if !ok || login.Revoked {
 		return sasl.Identity{}, sasl.ErrCredentials
 	}
 	id := loginIdentity(login)
@@ -152,7 +174,7 @@ func (a *Authenticator) Scram(ctx context.Context, user string) (*passwd.Verifie
 	switch {
 	case err != nil && !errors.Is(err, mailstore.ErrSuspended) && !errors.Is(err, mailstore.ErrNoAccount):
 		return nil, nil, sasl.Identity{}, err
-	case login == nil || len(login.Verifiers) == 0:
+	case login == nil || len(login.Verifiers) == 0 || login.Revoked:
 		address, err := a.lookup.LoginAddress(user)
 		if err == nil || errors.Is(err, mailstore.ErrNoAccount) {
 			err = sasl.ErrCredentials
@@ -198,7 +220,7 @@ func (a *Authenticator) StillValid(ctx context.Context, id sasl.Identity) (bool,
 }
 
 func hasIdentity(l *lookup.Login, id sasl.Identity) bool {
-	return !slices.ContainsFunc(id.Credentials, func(c [16]byte) bool { return !slices.Contains(l.Credentials, c) })
+	return !slices.ContainsFunc(id.Credentials, func(c [16]byte) bool { return !l.HasCredential(c) })
 }
 
 // Confirm rechecks a login once its session can be found and kicked. An exchange may

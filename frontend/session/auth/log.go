@@ -30,12 +30,11 @@ var reasons = []struct {
 	{mailstore.ErrLimit, "too-many-sessions"},
 }
 
-// LogLogin writes the mail log line for an exchange that ended with err, which is
+// LogLogin writes the mail log line for an attempt that ended with err, which is
 // nil for a successful login. The user name, which the client chose, comes last.
-func LogLogin(l *maillog.Log, protocol string, remote net.Addr, x *sasl.Exchange, err error) {
-	from, by, user := maillog.Remote(remote), slog.String("protocol", protocol), l.Address("user", x.User())
+func LogLogin(l *maillog.Log, protocol string, remote net.Addr, name string, id sasl.Identity, err error) {
+	from, by, user := maillog.Remote(remote), slog.String("protocol", protocol), l.Address("user", name)
 	if err == nil {
-		id, _ := x.Identity()
 		l.Line("login", from, by, l.Account(id.Account), user)
 		return
 	}
@@ -60,14 +59,20 @@ type LoginResult struct{ Protocol, Result string }
 // LoginCounts counts the logins of all protocols. It is safe for concurrent use, and its
 // zero value is empty.
 type LoginCounts struct {
+	// Record, if set, is called for each successful login and must not block.
+	Record func(protocol string, remote net.Addr, id sasl.Identity)
+
 	mu     sync.Mutex
 	counts map[LoginResult]uint64
 }
 
 // Add counts an exchange that ended with err. It does nothing if c is nil.
-func (c *LoginCounts) Add(protocol string, err error) {
+func (c *LoginCounts) Add(protocol string, remote net.Addr, id sasl.Identity, err error) {
 	if c == nil {
 		return
+	}
+	if err == nil && c.Record != nil {
+		c.Record(protocol, remote, id)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -28,10 +28,10 @@ func TestFail2banFilter(t *testing.T) {
 	for _, mode := range []maillog.Addresses{maillog.Plain, maillog.Pseudonymous, maillog.Off} {
 		var out strings.Builder
 		log := maillog.New(&out, mode, nil)
-		LogLogin(log, "imap", addr(office), x, sasl.ErrCredentials)
-		LogLogin(log, "submission", addr("2001:db8::1"), x, sasl.ErrCredentials)
+		LogLogin(log, "imap", addr(office), x.User(), sasl.Identity{}, sasl.ErrCredentials)
+		LogLogin(log, "submission", addr("2001:db8::1"), x.User(), sasl.Identity{}, sasl.ErrCredentials)
 		for _, err := range []error{nil, errRepeated, ErrThrottled, errBusy, cluster.ErrUnavailable} {
-			LogLogin(log, "imap", addr("192.0.2.9"), x, err)
+			LogLogin(log, "imap", addr("192.0.2.9"), x.User(), sasl.Identity{}, err)
 		}
 		log.Flush()
 		var banned []string

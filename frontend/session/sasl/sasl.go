@@ -41,6 +41,8 @@ type Identity struct {
 	// Credentials lists the ids of the account's credentials at login. If one
 	// disappears, the password was changed.
 	Credentials [][16]byte
+	// App names the app password that was used, if any. Credentials has only its id then.
+	App string
 	// Key reads the account's mail, where that is locked with the password.
 	Key *keyring.LockKey
 }

@@ -1,0 +1,76 @@
+package lookup
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/mailstore/rowseal"
+	"altmail.se/altmail/mailstore/state/directory"
+)
+
+// ScopeNone is the scope of a password that logs in nowhere. Frozen.
+const ScopeNone = "none"
+
+// AppPassword is a further credential of an account, for some protocols only. Its row has the
+// name as its label, and the JSON as its verifier. Frozen.
+type AppPassword struct {
+	ID      [16]byte  `json:"-"`
+	Created time.Time `json:"-"`
+	Name    string    `json:"-"`
+	Scopes  []string  `json:"scopes"`
+	// Public is that of the keyring.AppKey, and Lock the account's lock key sealed to it.
+	Public []byte `json:"public"`
+	Lock   []byte `json:"lock,omitempty"`
+}
+
+func (a *Account) openAppPassword(c *directory.CredentialRow) (AppPassword, error) {
+	p := AppPassword{ID: c.ID, Created: time.UnixMilli(int64(c.Created))}
+	name, nameErr := a.keys.OpenVerifier(c.ID[:], c.Label)
+	text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
+	if p.Name, err = name, errors.Join(nameErr, err); err != nil {
+		return p, err
+	}
+	if err := json.Unmarshal([]byte(text), &p); err != nil {
+		return p, rowseal.Damaged("an app password", err)
+	}
+	return p, nil
+}
+
+// FindAppPassword returns the app password that was typed, if it has the scope, or nil. For a
+// locked account it also returns the key of the lock.
+func (l *Login) FindAppPassword(typed, scope string) (*AppPassword, *keyring.LockKey, error) {
+	secret, ok := passwd.ParseAppPassword(typed)
+	if !ok {
+		return nil, nil, nil
+	}
+	key, err := keyring.DeriveAppKey(secret)
+	if err != nil {
+		return nil, nil, err
+	}
+	public := key.Public()
+	i := slices.IndexFunc(l.Apps, func(p AppPassword) bool { return bytes.Equal(p.Public, public) && slices.Contains(p.Scopes, scope) })
+	if i < 0 {
+		return nil, nil, nil
+	}
+	if l.Lock == nil {
+		return &l.Apps[i], nil, nil
+	}
+	lock, err := key.OpenLockKey(uint64(l.Account), l.Apps[i].Lock)
+	return &l.Apps[i], lock, err
+}
+
+// FindAppName returns the index in Apps of a name in any case, or -1.
+func (l *Login) FindAppName(name string) int {
+	return slices.IndexFunc(l.Apps, func(p AppPassword) bool { return strings.EqualFold(p.Name, name) })
+}
+
+// HasCredential reports whether an id is that of the password or of an app password.
+func (l *Login) HasCredential(id [16]byte) bool {
+	return slices.Contains(l.Credentials, id) || slices.ContainsFunc(l.Apps, func(p AppPassword) bool { return p.ID == id })
+}
