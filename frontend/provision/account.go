@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -145,9 +146,11 @@ func (s *Service) AddAccount(ctx context.Context, a commit.AddAccount) (notes []
 // account needs its former password or recovery code. Connected clients must log in again.
 func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
-		switch {
+		switch weak := passwd.CheckStrength(password, address); {
 		case verifier != "":
 			return s.Commit.SetVerifier(ctx, a, verifier)
+		case weak != nil:
+			return weak
 		case len(former) > 0:
 			return s.Commit.ChangePassword(ctx, a, former, password)
 		}

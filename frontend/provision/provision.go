@@ -71,3 +71,11 @@ func invalidName(name string, err error) error {
 	why := strings.TrimPrefix(err.Error(), mailstore.ErrNoAddress.Error()+": ")
 	return newError(mailstore.ErrBadName, "%q is not valid: %s", name, why)
 }
+
+// NewError is newError for the packages below this one.
+func NewError(kind error, format string, a ...any) error { return newError(kind, format, a...) }
+
+// Disconnect ends the connections of an account on all nodes, even if ctx has ended.
+func (s *Service) Disconnect(ctx context.Context, a mailstore.AccountID) {
+	s.disconnect(context.WithoutCancel(ctx), a)
+}

@@ -1,0 +1,164 @@
+// Package access holds the rules for getting into an account: passwords, app passwords,
+// one-time links, recovery codes, and the sessions and second factor of the user's page. The
+// command line, the API and the page all call it.
+//
+// Links, codes and sessions name the credential of the password that they were made for. A new
+// password has a new credential, so it ends all of them in the same log entry.
+//
+// The methods read linearizably. Errors that a user can cause are sentences for that user.
+package access
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// callTimeout bounds a call of the operator.
+const callTimeout = 30 * time.Second
+
+// Service applies the rules to a cluster. It is safe for concurrent use.
+type Service struct {
+	*provision.Service
+	// Auth checks passwords.
+	Auth sasl.Authenticator
+	// Now returns the cluster's time.
+	Now func() time.Time
+	// PageURL returns the address of the user's page, with a final slash, or an error that
+	// says how to turn the page on.
+	PageURL func() (string, error)
+}
+
+// recordName names the account's record of this package. Frozen, as is its JSON.
+const recordName = "access"
+
+type record struct {
+	// Password is the credential that Link, Code and Sessions belong to.
+	Password []byte    `json:"password,omitempty"`
+	Link     string    `json:"link,omitempty"`
+	Expires  time.Time `json:"expires,omitzero"` // of the link
+	Code     []byte    `json:"code,omitempty"`   // SHA-256 of the recovery code's secret
+	Sessions []Session `json:"sessions,omitempty"`
+	TOTP     factor    `json:"totp,omitzero"`
+}
+
+// bindRecord drops what was made for another password.
+func (r *record) bindRecord(password [16]byte) {
+	if string(r.Password) != string(password[:]) {
+		*r = record{Password: password[:], TOTP: r.TOTP}
+	}
+}
+
+// User is an account with its credentials at one moment.
+type User struct {
+	// Account has the key of its lock if the user is logged in.
+	Account *lookup.Account
+	Login   *lookup.Login
+	record  record
+	key     *keyring.LockKey
+	session []byte // the hash of the session's secret
+}
+
+// HasTOTP reports whether the page asks for a code.
+func (u *User) HasTOTP() bool { return u.record.TOTP.Secret != "" }
+
+// HasRecoveryCode reports whether the user can recover the account without the operator.
+func (u *User) HasRecoveryCode() bool { return u.record.Code != nil }
+
+// readUser reads an account from this node's state, whatever its status.
+func (s *Service) readUser(ctx context.Context, id mailstore.AccountID) (u *User, err error) {
+	u = new(User)
+	if u.Account, err = s.Lookup.Open(ctx, id); err != nil {
+		return nil, err
+	}
+	if u.Login, err = s.Lookup.Credentials(u.Account); err != nil {
+		return nil, err
+	}
+	if len(u.Login.Credentials) == 0 {
+		return nil, mailstore.ErrNoAccount
+	}
+	u.record, _, err = lookup.ReadAccountRecord[record](u.Account, recordName)
+	u.record.bindRecord(u.Login.Credentials[0])
+	return u, err
+}
+
+// findUser is readUser for the operator, who names the account by an address.
+func (s *Service) findUser(ctx context.Context, address string) (*User, error) {
+	i, err := s.Find(ctx, address)
+	if err != nil {
+		return nil, err
+	}
+	return s.readUser(ctx, i.ID)
+}
+
+// checkStatus returns the error that an IMAP login with the right password would get.
+func (s *Service) checkStatus(ctx context.Context, u *User) error {
+	i, err := s.Lookup.AccountByID(u.Account.ID())
+	if err != nil {
+		return err
+	}
+	if len(i.Addresses) == 0 {
+		return mailstore.ErrNoAccount
+	}
+	l, err := s.Lookup.Login(ctx, i.Addresses[0])
+	if err == nil && l.Account != i.ID {
+		err = mailstore.ErrNoAccount
+	}
+	return err
+}
+
+// changeRecord edits the record of a user whose password is still the one that u has.
+func (s *Service) changeRecord(ctx context.Context, u *User, edit func(*record) error) error {
+	return commit.ChangeAccountRecord(ctx, s.Commit, u.Account.ID(), recordName, func(r *record) error {
+		now, err := s.Lookup.Credentials(u.Account)
+		if err != nil {
+			return err
+		}
+		if !now.HasCredential(u.Login.Credentials[0]) {
+			return mailstore.ErrConflict
+		}
+		r.bindRecord(u.Login.Credentials[0])
+		return edit(r)
+	})
+}
+
+// newToken returns a token for a link or cookie: the account's id and 130 random bits.
+func newToken(id mailstore.AccountID) string {
+	return fmt.Sprintf("%016x%s", uint64(id), strings.ToLower(rand.Text()))
+}
+
+// openToken reads the account that a token names, or returns invalid. The caller checks the secret.
+func (s *Service) openToken(ctx context.Context, token string, invalid error) (*User, error) {
+	id, err := strconv.ParseUint(token[:min(16, len(token))], 16, 64)
+	if err != nil {
+		return nil, invalid
+	}
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return nil, err
+	}
+	u, err := s.readUser(ctx, mailstore.AccountID(id))
+	if errors.Is(err, mailstore.ErrNoAccount) {
+		err = invalid
+	}
+	return u, err
+}
+
+func hashSecret(secret []byte) []byte {
+	h := sha256.Sum256(secret)
+	return h[:]
+}
+
+func isSame(a, b []byte) bool { return len(a) > 0 && subtle.ConstantTimeCompare(a, b) == 1 }

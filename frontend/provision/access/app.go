@@ -1,0 +1,107 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	maxApps    = 50
+	maxAppName = 64 // characters
+)
+
+// App describes an app password.
+type App struct {
+	Name    string    `json:"name"`
+	Scopes  []string  `json:"scopes"`
+	Created time.Time `json:"created"`
+	// LastUse is exact to an hour, and zero if there was none.
+	LastUse time.Time `json:"last_use,omitzero"`
+}
+
+// WithUser runs f for the operator on the account of an address. The audit record names the
+// app, if there is one. The password or recovery code of a locked account, if given, opens its lock.
+func (s *Service) WithUser(ctx context.Context, address, app string, secret []byte, f func(context.Context, *User) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	u, err := s.findUser(ctx, address)
+	if err == nil && app != "" {
+		err = audit.About(ctx, u.Account.ID(), address+" "+app)
+	}
+	if err == nil && len(secret) > 0 {
+		u.key, err = u.Login.LockKey(secret)
+	}
+	if err != nil {
+		return err
+	}
+	return f(ctx, u)
+}
+
+// AddApp creates an app password and returns it; it cannot be shown again. Without scopes it has
+// all. Errors are mailstore.ErrBadName, ErrExists, ErrLimit and ErrLocked.
+func (s *Service) AddApp(ctx context.Context, u *User, name string, scopes []string) (password string, app App, err error) {
+	name = strings.TrimSpace(name)
+	if n := utf8.RuneCountInString(name); n == 0 || n > maxAppName || !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		return "", app, provision.NewError(mailstore.ErrBadName, "the name of an app password has 1 to %d printable characters", maxAppName)
+	}
+	known := auth.ListScopes()
+	if scopes = slices.Compact(slices.Sorted(slices.Values(scopes))); len(scopes) == 0 {
+		scopes = known
+	}
+	for _, scope := range scopes {
+		if !slices.Contains(known, scope) {
+			return "", app, provision.NewError(mailstore.ErrBadName, "%.20q is not one of the scopes %s", scope, strings.Join(known, ", "))
+		}
+	}
+	err = s.retryOnConflict(ctx, u, func(l *lookup.Login) (err error) {
+		switch {
+		case l.FindAppName(name) >= 0:
+			return provision.NewError(mailstore.ErrExists, "there is already an app password named %q; remove it, or choose another name", name)
+		case len(l.Apps) >= maxApps:
+			return provision.NewError(mailstore.ErrLimit, "an account has at most %d app passwords", maxApps)
+		}
+		password, err = s.Commit.AddAppPassword(ctx, u.Account, l, u.key, name, scopes)
+		return err
+	})
+	if errors.Is(err, mailstore.ErrLocked) {
+		err = provision.NewError(err, "the mail is locked, so an app password needs the password or the recovery code")
+	}
+	return password, App{Name: name, Scopes: scopes, Created: s.Now()}, err
+}
+
+// RemoveApp removes an app password, and reports whether there was one. It ends all connections
+// of the account; the other clients log in again.
+func (s *Service) RemoveApp(ctx context.Context, u *User, name string) (bool, error) {
+	i := u.Login.FindAppName(name)
+	if i < 0 {
+		return false, nil
+	}
+	defer s.Disconnect(ctx, u.Account.ID())
+	return true, s.Commit.RemoveAppPassword(ctx, u.Account.ID(), &u.Login.Apps[i])
+}
+
+// ListApps returns an account's app passwords as this node knows them, by name.
+func (s *Service) ListApps(a *lookup.Account) ([]App, error) {
+	l, err := s.Lookup.Credentials(a)
+	if err != nil {
+		return nil, err
+	}
+	h, err := ReadHistory(a)
+	apps := []App{}
+	for _, p := range l.Apps {
+		apps = append(apps, App{p.Name, p.Scopes, p.Created.UTC(), h.Apps[formatAppID(p.ID)]})
+	}
+	slices.SortFunc(apps, func(a, b App) int { return strings.Compare(a.Name, b.Name) })
+	return apps, err
+}

@@ -1,0 +1,164 @@
+package access
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"net"
+	"slices"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// historyName names the account's record that holds its History. Frozen, as is the JSON.
+	historyName = "logins"
+	maxRecent   = 20
+	// Mail clients log in every few minutes, so one client is recorded once in recordEvery.
+	recordEvery = time.Hour
+	// A node writes at most writesPerSecond logins, and an account may use accountBurst of them
+	// at once and then one a minute. Beyond maxWaiting, logins go unrecorded until they recur.
+	writesPerSecond = 10
+	accountBurst    = 20
+	maxWaiting      = 1000
+	maxRemembered   = 20_000
+)
+
+// Client is one way in which somebody logs in to an account.
+type Client struct {
+	Protocol string `json:"protocol"`
+	Remote   string `json:"remote"`        // IP address
+	App      string `json:"app,omitempty"` // the name of the app password
+}
+
+// Login is the latest recorded login of a client.
+type Login struct {
+	Client
+	Time time.Time `json:"time"`
+}
+
+// History is what an account keeps about its logins.
+type History struct {
+	Recent []Login `json:"recent,omitempty"` // newest first
+	// Apps has the last use of each app password by its id in hexadecimal.
+	Apps map[string]time.Time `json:"apps,omitempty"`
+}
+
+// ReadHistory returns an account's history as this node knows it.
+func ReadHistory(a *lookup.Account) (History, error) {
+	h, _, err := lookup.ReadAccountRecord[History](a, historyName)
+	return h, err
+}
+
+func formatAppID(id [16]byte) string { return hex.EncodeToString(id[:]) }
+
+type loginKey struct {
+	account    mailstore.AccountID
+	credential [16]byte
+	Client
+}
+
+type loginEvent struct {
+	loginKey
+	time time.Time
+}
+
+// Recorder writes logins to the accounts' histories in the background.
+type Recorder struct {
+	s       *Service
+	waiting chan loginEvent
+	seen    *lru.Cache[loginKey, time.Time]
+	limits  *lru.Cache[mailstore.AccountID, *rate.Limiter]
+}
+
+// NewRecorder returns a Recorder that waits for Run.
+func (s *Service) NewRecorder() (*Recorder, error) {
+	seen, err1 := lru.New[loginKey, time.Time](maxRemembered)
+	limits, err2 := lru.New[mailstore.AccountID, *rate.Limiter](maxRemembered)
+	return &Recorder{s, make(chan loginEvent, maxWaiting), seen, limits}, errors.Join(err1, err2)
+}
+
+// RecordLogin notes a successful login. It does not block.
+func (r *Recorder) RecordLogin(protocol string, remote net.Addr, id sasl.Identity) {
+	e := loginEvent{loginKey{account: id.Account, Client: Client{Protocol: protocol, App: id.App}}, r.s.Now().UTC().Truncate(time.Second)}
+	if tcp, ok := remote.(*net.TCPAddr); ok {
+		e.Remote = tcp.IP.String()
+	}
+	if id.App != "" {
+		e.credential = id.Credentials[0]
+	}
+	if last, ok := r.seen.Get(e.loginKey); ok && e.time.Sub(last) < recordEvery {
+		return
+	}
+	limit := rate.NewLimiter(rate.Every(time.Minute), accountBurst)
+	if old, ok, _ := r.limits.PeekOrAdd(id.Account, limit); ok {
+		limit = old
+	}
+	if !limit.AllowN(e.time, 1) {
+		return
+	}
+	r.seen.Add(e.loginKey, e.time)
+	select {
+	case r.waiting <- e:
+	default:
+		r.seen.Remove(e.loginKey)
+	}
+}
+
+// Run writes until ctx ends.
+func (r *Recorder) Run(ctx context.Context) {
+	pace := rate.NewLimiter(writesPerSecond, accountBurst)
+	for pace.Wait(ctx) == nil {
+		select {
+		case <-ctx.Done():
+		case e := <-r.waiting:
+			if err := r.writeLogin(ctx, e); err != nil {
+				r.seen.Remove(e.loginKey)
+				r.s.Log.Debug("could not record a login", "account", e.account, "err", err)
+			}
+		}
+	}
+}
+
+func (r *Recorder) writeLogin(ctx context.Context, e loginEvent) error {
+	a, err := r.s.Lookup.Open(ctx, e.account)
+	if err != nil {
+		return err
+	}
+	return commit.ChangeAccountRecord(ctx, r.s.Commit, e.account, historyName, func(h *History) error {
+		l, err := r.s.Lookup.Credentials(a)
+		if err == nil {
+			h.addLogin(e, l)
+		}
+		return err
+	})
+}
+
+// addLogin changes nothing if another node has recorded the client within recordEvery.
+func (h *History) addLogin(e loginEvent, l *lookup.Login) {
+	if i := slices.IndexFunc(h.Recent, func(l Login) bool { return l.Client == e.Client }); i >= 0 {
+		_, used := h.Apps[formatAppID(e.credential)]
+		if e.time.Sub(h.Recent[i].Time) < recordEvery && (e.App == "" || used) {
+			return
+		}
+		h.Recent = slices.Delete(h.Recent, i, i+1)
+	}
+	h.Recent = slices.Insert(h.Recent, 0, Login{e.Client, e.time})
+	h.Recent = h.Recent[:min(len(h.Recent), maxRecent)]
+	apps := map[string]time.Time{}
+	for _, p := range l.Apps {
+		if id := formatAppID(p.ID); p.ID == e.credential {
+			apps[id] = e.time
+		} else if last, ok := h.Apps[id]; ok {
+			apps[id] = last
+		}
+	}
+	h.Apps = apps
+}

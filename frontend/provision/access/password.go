@@ -1,0 +1,309 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// How long a link is valid. A new customer may not read the invitation at once.
+const (
+	invitationTime = 7 * 24 * time.Hour
+	resetTime      = 24 * time.Hour
+)
+
+// ErrNoLink means that a link was never valid, or no longer is.
+var ErrNoLink = errors.New("this link was used or has expired; ask your provider for a new one")
+
+// Link lets its holder choose an account's password, once.
+type Link struct {
+	URL     string
+	Expires time.Time
+}
+
+// Renewal is what a user gets with a new password.
+type Renewal struct {
+	Cookie       string // of a new session
+	RecoveryCode string
+	User         sasl.Identity
+}
+
+// CreateLink returns a link with which the user chooses a new password. The present password
+// works until then. A repeated call returns the same link, while half of its time is left.
+func (s *Service) CreateLink(ctx context.Context, address string) (Link, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	u, err := s.findUser(ctx, address)
+	if err != nil {
+		return Link{}, err
+	}
+	return s.issueLink(ctx, u, resetTime)
+}
+
+// CreateInvitation is CreateLink for a new account. It returns the zero Link once the user has
+// chosen a password.
+func (s *Service) CreateInvitation(ctx context.Context, address string) (Link, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	u, err := s.findUser(ctx, address)
+	if err != nil || !u.Login.Revoked || u.Login.Lock != nil {
+		return Link{}, err
+	}
+	return s.issueLink(ctx, u, invitationTime)
+}
+
+func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (link Link, err error) {
+	page, err := s.PageURL()
+	if err != nil {
+		return link, err
+	}
+	err = s.changeRecord(ctx, u, func(r *record) error {
+		if r.Link == "" || r.Expires.Sub(s.Now()) < valid/2 {
+			r.Link, r.Expires = newToken(u.Account.ID()), s.Now().Add(valid).UTC().Truncate(time.Second)
+		}
+		link = Link{page + "link/" + r.Link, r.Expires}
+		return nil
+	})
+	return link, err
+}
+
+// OpenLink returns the user of the token at the end of a link, and changes nothing. Errors are
+// ErrNoLink and those of lookup.Reader.Login.
+func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
+	u, err := s.openToken(ctx, token, ErrNoLink)
+	if err != nil {
+		return nil, err
+	}
+	if !isSame([]byte(u.record.Link), []byte(token)) || !s.Now().Before(u.record.Expires) {
+		return nil, ErrNoLink
+	}
+	if err = s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {
+		err = ErrNoLink
+	}
+	return u, err
+}
+
+// UseLink sets the password of a user whom OpenLink returned, and removes the app passwords and
+// TOTP. A locked account needs its recovery code or former password as secret; a wrong one is
+// sasl.ErrCredentials.
+func (s *Service) UseLink(ctx context.Context, u *User, secret, password, remote string) (r Renewal, err error) {
+	if u.key, err = u.Login.LockKey([]byte(secret)); errors.Is(err, mailstore.ErrNotPermitted) {
+		return r, sasl.ErrCredentials
+	} else if err != nil {
+		return r, err
+	}
+	return s.renewPassword(ctx, u, password, remote, false, false)
+}
+
+// UseRecoveryCode is UseLink for a user who has the recovery code. A wrong name or code is
+// sasl.ErrCredentials. The caller throttles the attempts.
+func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, remote string) (Renewal, error) {
+	l, status := s.Lookup.Login(ctx, name)
+	if errors.Is(status, mailstore.ErrNoAccount) {
+		return Renewal{}, sasl.ErrCredentials
+	} else if l == nil {
+		return Renewal{}, status
+	}
+	u, err := s.readUser(ctx, l.Account)
+	if err != nil {
+		return Renewal{}, err
+	}
+	secret, ok := passwd.ParseCode(code)
+	if !ok || !isSame(u.record.Code, hashSecret(secret)) {
+		return Renewal{}, sasl.ErrCredentials
+	}
+	if status != nil {
+		return Renewal{}, status
+	}
+	return s.UseLink(ctx, u, code, password, remote)
+}
+
+// ChangePassword sets the password of a user who is logged in, and ends all other logins. The
+// caller has confirmed the former password.
+func (s *Service) ChangePassword(ctx context.Context, u *User, password, remote string, keepApps bool) (Renewal, error) {
+	return s.renewPassword(ctx, u, password, remote, keepApps, true)
+}
+
+// RenewRecoveryCode replaces the recovery code of a user whose password the caller has confirmed.
+// The code of a locked account is part of its credential, so that is replaced too.
+func (s *Service) RenewRecoveryCode(ctx context.Context, u *User, password, remote string) (Renewal, error) {
+	return s.replacePassword(ctx, u, password, remote, true, true)
+}
+
+func (s *Service) renewPassword(ctx context.Context, u *User, password, remote string, keepApps, keepTOTP bool) (Renewal, error) {
+	if err := passwd.CheckStrength([]byte(password), u.Login.Address); err != nil {
+		return Renewal{}, err
+	}
+	return s.replacePassword(ctx, u, password, remote, keepApps, keepTOTP)
+}
+
+// replacePassword also makes a new recovery code, because a thief may have made the last one.
+func (s *Service) replacePassword(ctx context.Context, u *User, password, remote string, keepApps, keepTOTP bool) (r Renewal, err error) {
+	code, secret, err := passwd.NewCode()
+	if err != nil {
+		return r, err
+	}
+	var credential [16]byte
+	err = s.retryOnConflict(ctx, u, func(l *lookup.Login) (err error) {
+		credential, err = s.Commit.ReplacePassword(ctx, u.Account, l, commit.NewPassword{Password: []byte(password), Key: u.key, Code: secret, KeepApps: keepApps})
+		return err
+	})
+	// An unknown outcome may be a success.
+	if s.Disconnect(ctx, u.Account.ID()); err != nil {
+		return r, err
+	}
+	next := &User{Account: u.Account, Login: &lookup.Login{Credentials: [][16]byte{credential}}, key: u.key}
+	r.User = sasl.Identity{Account: u.Account.ID(), Address: u.Login.Address}
+	r.Cookie, err = s.beginSession(ctx, next, remote, func(r *record) {
+		if r.Code = hashSecret(secret); !keepTOTP {
+			r.TOTP = factor{}
+		}
+	})
+	if err != nil {
+		s.Log.Warn("could not store a recovery code", "account", u.Account.ID(), "err", err)
+		return Renewal{}, provision.NewError(mailstore.ErrConflict, "the new password is set, but the rest failed; log in and make a new recovery code")
+	}
+	r.RecoveryCode = code
+	return r, nil
+}
+
+// LockAccount is that of provision, but the code also works on the user's page.
+func (s *Service) LockAccount(ctx context.Context, address string, password []byte) (code string, messages int, err error) {
+	if code, messages, err = s.Service.LockAccount(ctx, address, password); err != nil {
+		return code, messages, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	secret, _ := passwd.ParseCode(code)
+	u, err := s.findUser(ctx, address)
+	if err == nil && u.Login.Lock != nil {
+		// It fails if the credential has been replaced again.
+		if _, err = keyring.OpenLockKey(uint64(u.Account.ID()), secret, u.Login.Lock.ByCode); err == nil {
+			err = s.changeRecord(ctx, u, func(r *record) error { r.Code = hashSecret(secret); return nil })
+		}
+	}
+	if err != nil && !errors.Is(err, commit.ErrUnsupported) { // the user must get the code anyway
+		s.Log.Warn("a recovery code works only with a link from altmail account reset", "err", err)
+	}
+	return code, messages, nil
+}
+
+// ReclaimAccount takes an account away from a thief. It revokes every credential and login, and
+// turns off all that the thief may have set up to keep receiving mail. It returns a link for the
+// user, and notes on what it found. After an error, repeat the call.
+func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link, notes []string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	u, err := s.revokeAccess(ctx, address)
+	if err != nil {
+		return link, nil, err
+	}
+	notes = []string{"the password, app passwords, recovery code and all logins are revoked"}
+	var failures []error
+	for _, step := range []func(context.Context, *lookup.Account) ([]string, error){s.holdQueue, s.stopForwards, s.stopScript, s.stopShares} {
+		found, err := step(ctx, u.Account)
+		notes, failures = append(notes, found...), append(failures, err)
+	}
+	if err := errors.Join(failures...); err != nil {
+		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this, after altmail account resume if the account is suspended: %w", err)
+	}
+	if _, err := s.PageURL(); err != nil {
+		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
+	}
+	link, err = s.issueLink(ctx, u, resetTime)
+	return link, notes, err
+}
+
+// revokeAccess does not give up if the thief changes the password meanwhile.
+func (s *Service) revokeAccess(ctx context.Context, address string) (*User, error) {
+	for {
+		u, err := s.findUser(ctx, address)
+		if err != nil {
+			return nil, err
+		}
+		if err = s.Commit.RevokePassword(ctx, u.Account, u.Login); errors.Is(err, mailstore.ErrConflict) {
+			continue
+		}
+		if s.Disconnect(ctx, u.Account.ID()); err == nil {
+			err = u.Account.Sync(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+		return s.readUser(ctx, u.Account.ID())
+	}
+}
+
+func (s *Service) holdQueue(ctx context.Context, a *lookup.Account) (notes []string, err error) {
+	n, _, err := s.Commit.ChangeQueue(ctx, commit.QueueHold, lookup.QueueFilter{Account: a.ID()})
+	if n > 0 {
+		notes = append(notes, fmt.Sprintf("queued mail is held (entries: %d); see altmail queue list --account %s, then use queue delete or queue release", n, a.Address()))
+	}
+	st, serr := a.Sending(s.Now())
+	if st.Frozen != 0 {
+		notes = append(notes, fmt.Sprintf("sending is frozen until you run altmail account sending %s --resume", a.Address()))
+	}
+	return notes, errors.Join(err, serr)
+}
+
+func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []string, err error) {
+	i, err := s.Lookup.AccountByID(a.ID())
+	if err != nil {
+		return nil, err
+	}
+	for _, address := range i.Addresses {
+		targets, err := a.Forwards(address)
+		if err == nil && len(targets) > 0 {
+			notes = append(notes, fmt.Sprintf("%s no longer forwards to %v", address, targets))
+			err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil)
+		}
+		if err != nil {
+			return notes, err
+		}
+	}
+	return notes, nil
+}
+
+func (s *Service) stopScript(ctx context.Context, a *lookup.Account) (notes []string, err error) {
+	name, _, _, err := a.ActiveScript()
+	if err != nil || name == "" {
+		return nil, err
+	}
+	return []string{fmt.Sprintf("the Sieve script %q is kept, but no longer active", name)}, s.Commit.ActivateScript(ctx, a, "")
+}
+
+func (s *Service) stopShares(ctx context.Context, a *lookup.Account) (notes []string, err error) {
+	users, err := s.Lookup.SharesOf(a.ID())
+	if err != nil {
+		return nil, err
+	}
+	for _, id := range users {
+		user, err := s.Lookup.Open(ctx, id)
+		if errors.Is(err, mailstore.ErrNoAccount) {
+			continue
+		} else if err != nil {
+			return notes, err
+		}
+		boxes, err := a.As(id).Granted()
+		if err != nil {
+			return notes, err
+		}
+		for _, box := range boxes {
+			if err := s.Commit.SetACL(ctx, a, box.ID, id, commit.Set, 0); err != nil {
+				return notes, err
+			}
+			notes = append(notes, fmt.Sprintf("%q is no longer shared with %s", box.Name, user.Address()))
+		}
+	}
+	return notes, nil
+}

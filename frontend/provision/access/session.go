@@ -1,0 +1,163 @@
+package access
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// SessionTime is how long a login to the page lasts.
+const SessionTime = 12 * time.Hour
+
+// maxSessions bounds the sessions of an account; a further one ends the oldest.
+const maxSessions = 10
+
+// ErrNoSession means that a cookie belongs to no session, or no longer does.
+var ErrNoSession = errors.New("you are not logged in")
+
+// Session is a login to the user's page. All nodes know it.
+type Session struct {
+	Hash   []byte    `json:"hash"` // SHA-256 of the cookie
+	Began  time.Time `json:"began"`
+	Remote string    `json:"remote"`
+	// Lock is the key of a locked account, sealed under the cookie, which only the browser has.
+	Lock []byte `json:"lock,omitempty"`
+}
+
+// ID names the session for EndSession. It does not give access.
+func (s Session) ID() string { return hex.EncodeToString(s.Hash[:8]) }
+
+func (s *Service) dropExpired(sessions []Session) []Session {
+	return slices.DeleteFunc(sessions, func(x Session) bool { return s.Now().Sub(x.Began) >= SessionTime })
+}
+
+// LogIn checks a password, and the code if the account has TOTP, and begins a session. It
+// returns the session's cookie. A wrong name, password or code is sasl.ErrCredentials. The
+// caller throttles the attempts. App passwords are not valid here.
+func (s *Service) LogIn(ctx context.Context, name, password, code, remote string) (cookie string, id sasl.Identity, err error) {
+	if id, err = s.Auth.Plain(ctx, name, password); err != nil {
+		return "", id, err
+	}
+	u, err := s.readUser(ctx, id.Account)
+	if err != nil {
+		return "", id, err
+	}
+	if !slices.Equal(id.Credentials, u.Login.Credentials) {
+		return "", id, sasl.ErrCredentials
+	}
+	if u.key = id.Key; u.HasTOTP() {
+		if err := s.checkCode(ctx, u, code); err != nil {
+			return "", id, err
+		}
+	}
+	cookie, err = s.beginSession(ctx, u, remote, func(*record) {})
+	return cookie, id, err
+}
+
+// beginSession stores a new session together with the changes of edit.
+func (s *Service) beginSession(ctx context.Context, u *User, remote string, edit func(*record)) (cookie string, err error) {
+	cookie = newToken(u.Account.ID())
+	session := Session{Hash: hashSecret([]byte(cookie)), Began: s.Now().UTC().Truncate(time.Second), Remote: remote}
+	if u.key != nil {
+		if session.Lock, err = u.key.Wrap(uint64(u.Account.ID()), []byte(cookie)); err != nil {
+			return "", err
+		}
+	}
+	return cookie, s.changeRecord(ctx, u, func(r *record) error {
+		edit(r)
+		r.Sessions = append(s.dropExpired(r.Sessions), session)
+		r.Sessions = r.Sessions[max(0, len(r.Sessions)-maxSessions):]
+		return nil
+	})
+}
+
+// ResumeSession returns the user of a cookie. Errors are ErrNoSession and those of
+// lookup.Reader.Login.
+func (s *Service) ResumeSession(ctx context.Context, cookie string) (*User, error) {
+	u, err := s.openToken(ctx, cookie, ErrNoSession)
+	if err != nil {
+		return nil, err
+	}
+	u.session, u.record.Sessions = hashSecret([]byte(cookie)), s.dropExpired(u.record.Sessions)
+	i := slices.IndexFunc(u.record.Sessions, u.IsCurrent)
+	if i < 0 {
+		return nil, ErrNoSession
+	}
+	if err := s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, ErrNoSession
+	} else if err != nil {
+		return nil, err
+	}
+	if lock := u.record.Sessions[i].Lock; lock != nil {
+		if u.key, err = keyring.OpenLockKey(uint64(u.Account.ID()), []byte(cookie), lock); err != nil {
+			return nil, err
+		}
+		u.Account, err = u.Account.With(u.key)
+	}
+	return u, err
+}
+
+// ListSessions returns the user's logins to the page, oldest first.
+func (u *User) ListSessions() []Session { return u.record.Sessions }
+
+// IsCurrent reports whether u was resumed from a session.
+func (u *User) IsCurrent(s Session) bool { return isSame(s.Hash, u.session) }
+
+func (u *User) keepCurrent(all []Session) []Session {
+	return slices.DeleteFunc(all, func(s Session) bool { return !u.IsCurrent(s) })
+}
+
+// EndSession ends the user's session with the given ID, or the current one for "".
+func (s *Service) EndSession(ctx context.Context, u *User, id string) error {
+	return s.changeRecord(ctx, u, func(r *record) error {
+		r.Sessions = slices.DeleteFunc(r.Sessions, func(x Session) bool { return x.ID() == id || id == "" && u.IsCurrent(x) })
+		return nil
+	})
+}
+
+// EndOtherSessions ends the user's other sessions, and the connections of all mail clients.
+func (s *Service) EndOtherSessions(ctx context.Context, u *User) error {
+	defer s.Disconnect(ctx, u.Account.ID())
+	return s.changeRecord(ctx, u, func(r *record) error {
+		r.Sessions = u.keepCurrent(r.Sessions)
+		return nil
+	})
+}
+
+// ConfirmPassword returns sasl.ErrCredentials unless password is the user's. The caller
+// throttles the attempts.
+func (s *Service) ConfirmPassword(ctx context.Context, u *User, password string) error {
+	id, err := s.Auth.Plain(ctx, u.Login.Address, password)
+	if err == nil && id.Account != u.Account.ID() {
+		err = sasl.ErrCredentials
+	}
+	return err
+}
+
+// retryOnConflict runs change with the account's latest credentials until nothing else has
+// changed the account in between. A new password in between is mailstore.ErrConflict.
+func (s *Service) retryOnConflict(ctx context.Context, u *User, change func(*lookup.Login) error) error {
+	for l := u.Login; ; {
+		err := change(l)
+		if !errors.Is(err, mailstore.ErrConflict) || ctx.Err() != nil {
+			return err
+		}
+		if err = s.Lookup.SyncDirectory(ctx); err == nil {
+			l, err = s.Lookup.Credentials(u.Account)
+		}
+		if err != nil {
+			return err
+		}
+		if !l.HasCredential(u.Login.Credentials[0]) {
+			return provision.NewError(mailstore.ErrConflict, "the password was changed meanwhile")
+		}
+	}
+}

@@ -1,0 +1,105 @@
+package access
+
+import (
+	"cmp"
+	"context"
+	"encoding/base32"
+	"strings"
+	"time"
+
+	"github.com/pquerna/otp"
+	"github.com/pquerna/otp/hotp"
+	"github.com/pquerna/otp/totp"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+)
+
+const (
+	// stepSeconds and secretSize are the values that all authenticator apps take (RFC 6238).
+	stepSeconds = 30
+	secretSize  = 20
+	// An account takes maxTries wrong codes in triesTime, from all addresses together. Only
+	// somebody who has the password can use them up.
+	maxTries  = 10
+	triesTime = time.Hour
+)
+
+// factor is the TOTP state of an account.
+type factor struct {
+	Secret string    `json:"secret"`          // base32
+	Step   int64     `json:"step"`            // of the last code that was taken
+	Tries  int       `json:"tries,omitempty"` // wrong codes after Since
+	Since  time.Time `json:"since,omitzero"`
+}
+
+// acceptCode takes the code of this time step or a neighbor, each once (RFC 6238 section 5.2).
+func (f *factor) acceptCode(code string, now time.Time) bool {
+	step := now.Unix() / stepSeconds
+	for n := max(step-1, f.Step+1); n <= step+1; n++ {
+		if hotp.Validate(strings.ReplaceAll(code, " ", ""), uint64(n), f.Secret) {
+			*f = factor{Secret: f.Secret, Step: n}
+			return true
+		}
+	}
+	return false
+}
+
+// checkCode commits the attempt before it answers, so parallel guesses all count.
+func (s *Service) checkCode(ctx context.Context, u *User, code string) error {
+	if code == "" {
+		return sasl.ErrCredentials
+	}
+	right := false
+	err := s.changeRecord(ctx, u, func(r *record) error {
+		f, now := &r.TOTP, s.Now()
+		if now.Sub(f.Since) >= triesTime {
+			f.Tries, f.Since = 0, now.UTC()
+		}
+		if f.Tries >= maxTries {
+			return provision.NewError(mailstore.ErrLimit, "there were too many wrong codes; try again in an hour")
+		}
+		f.Tries++
+		right = f.Secret != "" && f.acceptCode(code, now)
+		return nil
+	})
+	if err == nil && !right {
+		err = sasl.ErrCredentials
+	}
+	return err
+}
+
+var base32Bare = base32.StdEncoding.WithPadding(base32.NoPadding)
+
+// ProposeTOTP returns a key for the user's authenticator app. It has the given secret if that is
+// valid, or else a new one. Nothing is stored before EnableTOTP.
+func (u *User) ProposeTOTP(secret string) (*otp.Key, error) {
+	raw, err := base32Bare.DecodeString(secret)
+	if err != nil || len(raw) != secretSize {
+		raw = nil
+	}
+	address := u.Login.Address
+	return totp.Generate(totp.GenerateOpts{Issuer: cmp.Or(address[strings.LastIndex(address, "@")+1:], "altmail"), AccountName: address, Secret: raw})
+}
+
+// EnableTOTP makes the page ask for a code, if the code shows that the user's app has the
+// secret. It ends the user's other sessions.
+func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) error {
+	f := factor{Secret: secret}
+	if raw, err := base32Bare.DecodeString(secret); err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
+		return provision.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
+	}
+	return s.changeRecord(ctx, u, func(r *record) error {
+		if r.TOTP.Secret != "" && r.TOTP.Secret != secret {
+			return provision.NewError(mailstore.ErrExists, "two-step login is already on")
+		}
+		r.TOTP, r.Sessions = f, u.keepCurrent(r.Sessions)
+		return nil
+	})
+}
+
+// DisableTOTP makes the page ask for the password alone.
+func (s *Service) DisableTOTP(ctx context.Context, u *User) error {
+	return s.changeRecord(ctx, u, func(r *record) error { r.TOTP = factor{}; return nil })
+}

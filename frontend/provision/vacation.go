@@ -1,0 +1,189 @@
+package provision
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// An account has one active script. While its vacation reply is on, that is vacationScript,
+// which includes the user's own. Its first line is vacationMark and the JSON of the Vacation. Frozen.
+const (
+	vacationScript = "altmail-vacation"
+	vacationMark   = "# altmail-vacation "
+	// ownScript names the script of a user who had none.
+	ownScript = "main"
+)
+
+// The limits of a vacation reply, in characters.
+const (
+	MaxVacationSubject = 200
+	MaxVacationText    = 2000
+)
+
+// Vacation is an automatic reply (RFC 5230).
+type Vacation struct {
+	On      bool   `json:"-"`
+	Subject string `json:"subject"` // "" refers to that of the message
+	Text    string `json:"text"`
+	// First and Last are days in UTC, as 2006-01-02, or "" for no limit.
+	First string `json:"first"`
+	Last  string `json:"last"`
+	// Script names the user's own script, or is "" if none runs. SetVacation ignores it.
+	Script string `json:"script"`
+}
+
+// ReadVacation returns the account's vacation reply; one that is off keeps its text.
+func ReadVacation(a *lookup.Account) (v Vacation, err error) {
+	active, _, _, err := a.ActiveScript()
+	if err != nil {
+		return v, err
+	}
+	src, err := GetScript(a, vacationScript, 0)
+	if err != nil && !errors.Is(err, lookup.ErrNoScript) {
+		return v, err
+	}
+	line, _, _ := bytes.Cut(src, []byte("\r\n"))
+	text, ours := bytes.CutPrefix(line, []byte(vacationMark))
+	// A script that the user has rewritten is the user's own.
+	if !ours || json.Unmarshal(text, &v) != nil || !bytes.Equal(src, v.formatScript()) {
+		return Vacation{Script: active}, nil
+	}
+	if v.On = active == vacationScript; !v.On {
+		v.Script = active
+	}
+	return v, nil
+}
+
+var sieveEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\r\n", "\r\n", "\n", "\r\n")
+
+func (v Vacation) formatScript() []byte {
+	quote := func(s string) string { return `"` + sieveEscapes.Replace(s) + `"` }
+	fields, _ := json.Marshal(v) // strings cannot fail
+	tests, subject := "true", ""
+	for _, limit := range [][2]string{{"ge", v.First}, {"le", v.Last}} {
+		if limit[1] != "" {
+			tests += fmt.Sprintf(`, currentdate :zone "+0000" :value "%s" "date" %s`, limit[0], quote(limit[1]))
+		}
+	}
+	if v.Subject != "" {
+		subject = ":subject " + quote(v.Subject) + " "
+	}
+	src := fmt.Appendf(nil, "%s%s\r\n# The account's web page wrote this script.\r\nrequire [\"date\", \"include\", \"relational\", \"vacation\"];\r\n"+
+		"if allof(%s) {\r\n  vacation %s%s;\r\n}\r\n", vacationMark, fields, tests, subject, quote(v.Text))
+	if v.Script != "" {
+		src = fmt.Appendf(src, "include :personal :optional %s;\r\n", quote(v.Script))
+	}
+	return src
+}
+
+func (v Vacation) checkFields() error {
+	isText := func(s, controls string, limit int) bool {
+		return utf8.ValidString(s) && utf8.RuneCountInString(s) <= limit &&
+			!strings.ContainsFunc(s, func(r rune) bool { return unicode.IsControl(r) && !strings.ContainsRune(controls, r) })
+	}
+	for _, day := range []string{v.First, v.Last} {
+		if _, err := time.Parse(time.DateOnly, day); day != "" && err != nil {
+			return NewError(mailstore.ErrBadName, "write a day as YYYY-MM-DD")
+		}
+	}
+	switch {
+	case !isText(v.Subject, "", MaxVacationSubject):
+		return NewError(mailstore.ErrBadName, "the subject is one line of at most %d characters", MaxVacationSubject)
+	case !isText(v.Text, "\n\t", MaxVacationText), v.On && strings.TrimSpace(v.Text) == "":
+		return NewError(mailstore.ErrBadName, "the reply needs a text of at most %d characters", MaxVacationText)
+	case v.Last != "" && v.Last < v.First:
+		return NewError(mailstore.ErrBadName, "the last day is before the first")
+	}
+	return nil
+}
+
+// SetVacation stores a vacation reply and turns it on or off. The user's own script keeps running.
+func SetVacation(ctx context.Context, w *commit.Writer, a *lookup.Account, v Vacation) error {
+	v.Text = strings.ReplaceAll(v.Text, "\r\n", "\n")
+	if err := v.checkFields(); err != nil {
+		return err
+	}
+	old, err := ReadVacation(a)
+	if err != nil {
+		return err
+	}
+	if v.Script = old.Script; lookup.IncludeKey(v.Script) == vacationScript {
+		return NewError(mailstore.ErrExists, "your own filter has the name %s; rename it in your mail program first", vacationScript)
+	}
+	if _, err := PutScript(ctx, w, a, vacationScript, v.formatScript()); err != nil || v.On == old.On {
+		return err
+	}
+	if v.On {
+		return ActivateScript(ctx, w, a, vacationScript)
+	}
+	if err = w.ActivateScript(ctx, a, v.Script); errors.Is(err, lookup.ErrNoScript) {
+		err = w.ActivateScript(ctx, a, "")
+	}
+	return err
+}
+
+// Filter is the user's own Sieve script.
+type Filter struct {
+	Name string
+	Text []byte
+	On   bool
+}
+
+// ReadFilter returns the user's script of a name. For "" it returns the one that runs, or else
+// the first that there is, or else an empty one.
+func ReadFilter(a *lookup.Account, name string) (f Filter, names []string, err error) {
+	v, err := ReadVacation(a)
+	if err != nil {
+		return f, nil, err
+	}
+	scripts, err := ListScripts(a)
+	if err != nil {
+		return f, nil, err
+	}
+	for _, s := range scripts {
+		if s.Name != vacationScript || s.Name == v.Script {
+			names = append(names, s.Name)
+		}
+	}
+	f.Name = cmp.Or(name, v.Script, append(names[:len(names):len(names)], ownScript)[0])
+	if f.Text, err = GetScript(a, f.Name, 0); errors.Is(err, lookup.ErrNoScript) {
+		return Filter{Name: f.Name, On: v.Script == ""}, names, lookup.CheckScriptName(f.Name)
+	}
+	f.On = f.Name == v.Script
+	return f, names, err
+}
+
+// SetFilter stores the user's script, and makes it the one that runs or stops it. A vacation reply
+// stays as it is.
+func SetFilter(ctx context.Context, w *commit.Writer, a *lookup.Account, f Filter) (warnings []string, err error) {
+	v, err := ReadVacation(a)
+	if err != nil {
+		return nil, err
+	}
+	if lookup.IncludeKey(f.Name) == vacationScript && f.Name != v.Script {
+		return nil, NewError(mailstore.ErrBadName, "the name %s is for the vacation reply", vacationScript)
+	}
+	if warnings, err = PutScript(ctx, w, a, f.Name, f.Text); err != nil || f.On == (f.Name == v.Script) {
+		return warnings, err
+	}
+	if v.Script = ""; f.On {
+		v.Script = f.Name
+	}
+	if !v.On {
+		return warnings, ActivateScript(ctx, w, a, v.Script)
+	}
+	_, err = PutScript(ctx, w, a, vacationScript, v.formatScript())
+	return warnings, err
+}
