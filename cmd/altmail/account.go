@@ -23,7 +23,8 @@ type accountCmd struct {
 	Add     accountAddCmd     `cmd:"" help:"Create an account, and its domain if that is new."`
 	List    accountListCmd    `cmd:"" help:"List accounts."`
 	Show    accountShowCmd    `cmd:"" help:"Show one account."`
-	Passwd  accountPasswdCmd  `cmd:"" help:"Set an account's password."`
+	Passwd  accountPasswdCmd  `cmd:"" help:"Set an account's password, and remove its app passwords."`
+	Reset   accountResetCmd   `cmd:"" help:"Print a one-time link with which the user chooses a password."`
 	Quota   accountQuotaCmd   `cmd:"" help:"Set an account's quota."`
 	Mask    accountMaskCmd    `cmd:"" help:"Hide IMAP capabilities from an account's clients, or turn optional ones on."`
 	Share   accountShareCmd   `cmd:"" help:"Share a mailbox with another account, or list an account's shares."`
@@ -35,6 +36,7 @@ type accountCmd struct {
 	Import  accountImportCmd  `cmd:"" help:"Import mail from another IMAP server, a Maildir, or mbox files."`
 	Export  accountExportCmd  `cmd:"" help:"Write an account's mail to a Maildir or to mbox files, with a manifest."`
 
+	AppPassword  appPasswordCmd         `cmd:"" help:"Manage passwords for single devices and programs."`
 	ImportPasswd accountImportPasswdCmd `cmd:"" help:"Create accounts from a Dovecot passwd-file, with their hashed passwords."`
 
 	Close accountCloseCmd `cmd:"" help:"Delete an account: destroys its keys and with them all its mail."`

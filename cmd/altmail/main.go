@@ -110,9 +110,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 type verb interface{ Run(*env) error }
 
 // parseArgs returns the verb that args select. It does the steps of kong's Parse without
-// the hooks. Parse and Context.Run look up methods by name, which makes the linker
-// keep every exported method in the program: 7 MiB. Since kong 1.16 Validate does so
-// too, so go.mod stays at 1.15. .ci/analyze finds such lookups.
+// the hooks, so that --help ends no process.
 func parseArgs(p *kong.Kong, args []string) (verb, error) {
 	if len(args) > 0 && args[0] == "sendmail" && !slices.Equal(args[1:], []string{"--help"}) {
 		return &sendmailCmd{args[1:]}, nil

@@ -169,7 +169,7 @@ func (s *Server) CloseAccount(ctx context.Context, r *connect.Request[adminpb.Cl
 
 // LockAccount locks an account's mail with its password.
 func (s *Server) LockAccount(ctx context.Context, r *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
-	code, n, err := s.c.Provision.LockAccount(ctx, r.Msg.Address, r.Msg.Password)
+	code, n, err := s.c.Access.LockAccount(ctx, r.Msg.Address, r.Msg.Password)
 	return reply(&adminpb.LockAccountResponse{RecoveryCode: code, Messages: uint64(n)}, err)
 }
 

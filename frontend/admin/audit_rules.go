@@ -81,6 +81,11 @@ var rules = map[string]rule{
 	adminpbconnect.AdminAddAddressProcedure:     auditWithChange("address add", ""),
 	adminpbconnect.AdminRemoveAddressProcedure:  auditWithChange("address remove", ""),
 
+	adminpbconnect.AdminResetAccountProcedure:      auditMailAccess("account reset"),
+	adminpbconnect.AdminAddAppPasswordProcedure:    auditWithChange("account app-password add", ""),
+	adminpbconnect.AdminRemoveAppPasswordProcedure: auditWithChange("account app-password remove", ""),
+	adminpbconnect.AdminListAppPasswordsProcedure:  auditNever("shows names, and no password"),
+
 	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
 	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
 

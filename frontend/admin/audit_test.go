@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -96,10 +97,12 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	t.Helper()
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
+	rules := &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)}
 	srv := New(Config{
 		Lookup: s.Lookup, Commit: s.Commit, Audit: s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring}),
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
-		Clients: clients, Provision: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)},
+		Clients: clients, Provision: rules,
+		Access: &access.Service{Service: rules, Now: s.Now, PageURL: func() (string, error) { return "https://example.org/account/", nil }},
 	})
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(path)

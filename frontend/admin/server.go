@@ -24,6 +24,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
@@ -50,6 +51,8 @@ type Config struct {
 	Clients *session.Cluster
 	// Provision has the rules for accounts, addresses and domains.
 	Provision *provision.Service
+	// Access has the rules for passwords and logins.
+	Access *access.Service
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
 	// Check checks this node's stores, and repairs them if asked.
@@ -211,7 +214,8 @@ func apiError(err error) error {
 		code = connect.CodeNotFound
 	case errors.Is(err, mailstore.ErrExists), errors.Is(err, member.ErrNameTaken):
 		code = connect.CodeAlreadyExists
-	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat), errors.Is(err, acme.ErrUnknownName):
+	case errors.Is(err, mailstore.ErrBadName), errors.Is(err, mailstore.ErrTooBig), errors.Is(err, passwd.ErrFormat), errors.Is(err, acme.ErrUnknownName),
+		errors.Is(err, passwd.ErrWeak), errors.Is(err, passwd.ErrPassword):
 		code = connect.CodeInvalidArgument
 	case errors.Is(err, cluster.ErrQuorum), errors.Is(err, mailstore.ErrNotPermitted), errors.Is(err, cluster.ErrRefused),
 		errors.Is(err, mailstore.ErrSuspended), errors.Is(err, mailstore.ErrLocked), errors.Is(err, member.ErrRemoved),

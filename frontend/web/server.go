@@ -1,6 +1,6 @@
 // Package web serves what other programs fetch from a mail provider by HTTP: the answers to
-// ACME challenges, the MTA-STS policy, and the settings of mail clients. No answer depends on
-// an account or needs JavaScript.
+// ACME challenges, the MTA-STS policy, and the settings of mail clients. Package userpage and
+// the billing API use its listeners. No answer needs JavaScript.
 package web
 
 import (
@@ -54,13 +54,18 @@ type Config struct {
 	Ports      Ports
 	TLS        *tls.Config
 	Challenges Challenges
-	Log        *slog.Logger
+	// HasUserPage reports whether the first page links to the user's page.
+	HasUserPage func() bool
+	// BehindProxy trusts the X-Forwarded-For and X-Forwarded-Proto of requests from loopback.
+	BehindProxy bool
+	Log         *slog.Logger
 }
 
 // Server serves HTTP and HTTPS. The Host of a request does not change its answer, so it works
 // behind any reverse proxy.
 type Server struct {
 	cfg  Config
+	mux  *http.ServeMux
 	http *http.Server
 
 	mu      sync.Mutex
@@ -70,8 +75,8 @@ type Server struct {
 
 // New returns a server without listeners.
 func New(cfg Config) *Server {
-	s := &Server{cfg: cfg, clients: map[netip.Addr]int{}}
 	mux := http.NewServeMux()
+	s := &Server{cfg: cfg, mux: mux, clients: map[netip.Addr]int{}}
 	mux.HandleFunc("GET /{$}", s.servePage)
 	mux.HandleFunc("GET /.well-known/acme-challenge/{token}", s.serveChallenge)
 	mux.HandleFunc("GET /.well-known/mta-sts.txt", s.servePolicy)

@@ -12,9 +12,6 @@ import (
 	"unicode/utf8"
 )
 
-// The documents are written with fmt, because the template packages would make the linker keep
-// every exported method of the program.
-
 // service is one way for a client to connect.
 type service struct {
 	port     int
@@ -144,13 +141,17 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 	if port := s.cfg.Ports.ManageSieve; port != 0 {
 		write("Filters (ManageSieve)", service{port, "STARTTLS"})
 	}
+	link := ""
+	if s.cfg.HasUserPage() {
+		link = "\n<p><a href=\"/account/\">Log in to your account</a> for passwords, aliases, vacation replies and more."
+	}
 	s.writeDocument(w, "text/html; charset=utf-8", fmt.Sprintf(`<!DOCTYPE html>
 <html lang="en">
 <meta charset="utf-8">
 <meta name="viewport" content="width=device-width, initial-scale=1">
 <title>Mail settings for %[1]s</title>
-<style>body{font-family:sans-serif;max-width:42em;margin:2em auto;padding:0 1em}th,td{text-align:left;padding:.2em 1em .2em 0}</style>
-<h1>Mail settings for %[1]s</h1>
+<style>:root{color-scheme:light dark}body{font-family:sans-serif;max-width:42em;margin:2em auto;padding:0 1em}th,td{text-align:left;padding:.2em 1em .2em 0}</style>
+<h1>Mail settings for %[1]s</h1>%[3]s
 <p>Thunderbird and many other programs need only your address and password. For the rest:
 <table>
 <tr><td><th>Server<th>Port<th>Security
@@ -163,5 +164,5 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 </form>
 <p>Then open Settings and install the profile.
 </html>
-`, c.provider, rows.String()))
+`, c.provider, rows.String(), link))
 }

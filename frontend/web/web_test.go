@@ -6,6 +6,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -37,7 +38,8 @@ func newServer() *Server {
 		Provider: func() provision.Provider {
 			return provision.Provider{Domain: "example.net", MailHost: "mail.example.net", MTASTS: "enforce"}
 		},
-		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),
+		Ports: Ports{IMAPS: 993, IMAP: 143, Submission: 587, ManageSieve: 4190}, HasUserPage: func() bool { return true },
+		Challenges: oneChallenge{}, Log: slog.New(slog.DiscardHandler),
 	})
 }
 
@@ -144,4 +146,31 @@ func FuzzProfile(f *testing.F) {
 			t.Errorf("%q, %v", profile.Values, err)
 		}
 	})
+}
+
+func TestHandleSecure(t *testing.T) {
+	for _, c := range []struct {
+		proxy                             bool
+		method, scheme, peer, from, proto string
+		want                              string
+	}{
+		{false, "POST", "https", "192.0.2.1:5", "198.51.100.1", "", "200 192.0.2.1:5"},
+		{false, "GET", "http", "192.0.2.1:5", "", "", "302 https://mail.example.net/account/x"},
+		{false, "POST", "http", "192.0.2.1:5", "", "", "403 "},
+		{false, "POST", "http", "127.0.0.1:5", "198.51.100.1", "https", "403 "},
+		{true, "POST", "http", "192.0.2.1:5", "198.51.100.1", "https", "403 "},
+		{true, "POST", "http", "127.0.0.1:5", "198.51.100.1", "http", "403 "},
+		{true, "POST", "http", "127.0.0.1:5", "", "https", "403 "},
+		{true, "POST", "http", "127.0.0.1:5", "203.0.113.9, 198.51.100.1", "https", "200 198.51.100.1:0"},
+	} {
+		s, seen := newServer(), ""
+		s.cfg.BehindProxy = c.proxy
+		s.HandleSecure("/account/", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { seen = r.RemoteAddr }))
+		w, r := httptest.NewRecorder(), httptest.NewRequest(c.method, c.scheme+"://other.example/account/x", nil)
+		r.RemoteAddr, r.Header = c.peer, http.Header{"X-Forwarded-For": {c.from}, "X-Forwarded-Proto": {c.proto}}
+		s.mux.ServeHTTP(w, r)
+		if got := fmt.Sprintf("%d %s%s", w.Code, seen, w.Header().Get("Location")); got != c.want {
+			t.Errorf("%+v: %s", c, got)
+		}
+	}
 }

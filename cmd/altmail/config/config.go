@@ -47,7 +47,7 @@ type Config struct {
 	IMAP        Listen  `toml:"imap" scope:"node" comment:"IMAP, STARTTLS."`
 	IMAPS       Listen  `toml:"imaps" scope:"node" comment:"IMAP, implicit TLS."`
 	ManageSieve Listen  `toml:"managesieve" scope:"node" comment:"Editing of Sieve scripts by mail clients, STARTTLS. Off if this section is missing."`
-	Web         Web     `toml:"web" scope:"node" comment:"ACME challenges, the MTA-STS policy and settings for mail clients. Off if this section is missing."`
+	Web         Web     `toml:"web" scope:"node" comment:"ACME challenges, the MTA-STS policy, settings for mail clients and the user's page. Off if this section is missing."`
 	Admin       Admin   `toml:"admin" scope:"node" comment:"The operator's socket, health checks and metrics."`
 	Proxy       Proxy   `toml:"proxy" scope:"node" comment:"Load balancers in front of the mail ports that pass on the client's address (PROXY protocol, version 1 or 2)."`
 	Limits      Limits  `toml:"limits" comment:"Limits for clients and messages."`
@@ -234,7 +234,7 @@ func (d Duration) MarshalText() ([]byte, error) {
 // Default returns the default configuration.
 func Default() *Config {
 	return &Config{
-		Provider:    Provider{MTASTS: "enforce", BackupWithin: Duration(48 * time.Hour)},
+		Provider:    Provider{MTASTS: "enforce", UserPage: true, BackupWithin: Duration(48 * time.Hour)},
 		Key:         Key{Source: "file", File: "/etc/altmail/unlock.key"},
 		Cluster:     Cluster{Listen: ":7190", MinNodes: 3},
 		SMTP:        Listen{[]string{":25"}},

@@ -16,6 +16,7 @@ type Provider struct {
 	MailHost string `toml:"mail_host" comment:"The name that has the addresses of all nodes, for mail clients and MX records. Empty: mail. and the domain."`
 	Contact  string `toml:"contact" comment:"Address that is told of problems, best at another provider. The certificate authority gets it too."`
 	MTASTS   string `toml:"mta_sts" comment:"Mode of the MTA-STS policy (RFC 8461): enforce, testing or none."`
+	UserPage bool   `toml:"user_page" comment:"Serve the page on which users look after their accounts, at /account/ of the web listener."`
 
 	FormerHosts      []string `toml:"former_hosts,omitempty" comment:"Earlier mail hosts, which the MTA-STS policy still allows. config set adds them; unset this when no MX record names them."`
 	UncheckedDomains []string `toml:"unchecked_domains,omitempty" comment:"Domains whose DNS records cluster status does not warn about."`
@@ -39,6 +40,8 @@ type ACME struct {
 type Web struct {
 	Listen []string `toml:"listen" comment:"HTTPS."`
 	Plain  []string `toml:"plain" comment:"HTTP: port 80, or a port on loopback behind another web server."`
+
+	BehindProxy bool `toml:"behind_proxy" comment:"A web server on this host sets X-Forwarded-For and X-Forwarded-Proto in every request that it passes on."`
 }
 
 // IsWebListener reports whether a key or service belongs to Web. A node starts even if another

@@ -36,10 +36,12 @@ import (
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/fulltext"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/queue/receipt"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/backup/source"
@@ -97,6 +99,9 @@ type Node struct {
 	junk      filtering
 	imap      *imap.Server
 	logins    auth.LoginCounts
+	access    *access.Service
+	recorder  *access.Recorder
+	web       *web.Server
 	ports     mailPorts
 	sources   sources
 	admin     []*http.Server
@@ -243,6 +248,9 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
 	}
 	n.dnsCheck = n.openDNSCheck()
+	if err = n.openUserPage(); err != nil {
+		return nil, err
+	}
 	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings)
 	n.wired.Store(true)
 	return n, nil

@@ -197,6 +197,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.bodies.Run(n.ctx) })
 	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
 	n.bg.Go(n.renewCertificate)
+	n.bg.Go(func() { n.recorder.Run(n.ctx) })
 	n.bg.Go(func() { n.acme.Run(n.ctx) })
 	n.bg.Go(func() {
 		// A renewal tool may send SIGHUP to reload the certificate. Unhandled, the signal
@@ -239,7 +240,7 @@ func (n *Node) Start() error {
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.readinessProbes(), Problems: n.queueProblems, Listeners: listeners,
 		Settings: n.settings, MinNodes: func() int { return n.currentConfig().Cluster.MinNodes },
-		Certificates: n.acme, CertificateFile: n.findCertificateFile,
+		Certificates: n.acme, CertificateFile: n.findCertificateFile, Access: n.access,
 		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Warnings: n.clusterWarnings,
 	})))

@@ -183,12 +183,14 @@ func (n *Node) openWeb() []listener {
 		return port
 	}
 	s := web.New(web.Config{
+		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage }, BehindProxy: n.cfg.Web.BehindProxy,
 		Provider: n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
 		Ports: web.Ports{
 			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
 			Submissions: choosePort(n.cfg.Submissions, 465), Submission: choosePort(n.cfg.Submission, 587),
 		},
 	})
+	n.web = s
 	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil}}
 }
 

@@ -63,6 +63,14 @@ const (
 	AdminShowAccountProcedure = "/altmail.admin.v1.Admin/ShowAccount"
 	// AdminSetPasswordProcedure is the fully-qualified name of the Admin's SetPassword RPC.
 	AdminSetPasswordProcedure = "/altmail.admin.v1.Admin/SetPassword"
+	// AdminResetAccountProcedure is the fully-qualified name of the Admin's ResetAccount RPC.
+	AdminResetAccountProcedure = "/altmail.admin.v1.Admin/ResetAccount"
+	// AdminAddAppPasswordProcedure is the fully-qualified name of the Admin's AddAppPassword RPC.
+	AdminAddAppPasswordProcedure = "/altmail.admin.v1.Admin/AddAppPassword"
+	// AdminListAppPasswordsProcedure is the fully-qualified name of the Admin's ListAppPasswords RPC.
+	AdminListAppPasswordsProcedure = "/altmail.admin.v1.Admin/ListAppPasswords"
+	// AdminRemoveAppPasswordProcedure is the fully-qualified name of the Admin's RemoveAppPassword RPC.
+	AdminRemoveAppPasswordProcedure = "/altmail.admin.v1.Admin/RemoveAppPassword"
 	// AdminSetQuotaProcedure is the fully-qualified name of the Admin's SetQuota RPC.
 	AdminSetQuotaProcedure = "/altmail.admin.v1.Admin/SetQuota"
 	// AdminSetMaskProcedure is the fully-qualified name of the Admin's SetMask RPC.
@@ -226,6 +234,11 @@ type AdminClient interface {
 	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
 	ShowAccount(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error)
 	SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error)
+	// ResetAccount returns a one-time link with which the user chooses a password.
+	ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error)
+	AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error)
+	ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error)
+	RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error)
 	SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error)
 	SetMask(context.Context, *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error)
 	ShareMailbox(context.Context, *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error)
@@ -388,6 +401,30 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminSetPasswordProcedure,
 			connect.WithSchema(adminMethods.ByName("SetPassword")),
+			connect.WithClientOptions(opts...),
+		),
+		resetAccount: newClient[adminpb.ResetAccountRequest, adminpb.Link](
+			httpClient,
+			baseURL+AdminResetAccountProcedure,
+			connect.WithSchema(adminMethods.ByName("ResetAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		addAppPassword: newClient[adminpb.AppPasswordRequest, adminpb.AppPassword](
+			httpClient,
+			baseURL+AdminAddAppPasswordProcedure,
+			connect.WithSchema(adminMethods.ByName("AddAppPassword")),
+			connect.WithClientOptions(opts...),
+		),
+		listAppPasswords: newClient[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse](
+			httpClient,
+			baseURL+AdminListAppPasswordsProcedure,
+			connect.WithSchema(adminMethods.ByName("ListAppPasswords")),
+			connect.WithClientOptions(opts...),
+		),
+		removeAppPassword: newClient[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse](
+			httpClient,
+			baseURL+AdminRemoveAppPasswordProcedure,
+			connect.WithSchema(adminMethods.ByName("RemoveAppPassword")),
 			connect.WithClientOptions(opts...),
 		),
 		setQuota: newClient[adminpb.SetQuotaRequest, adminpb.Account](
@@ -821,6 +858,10 @@ type adminClient struct {
 	listAccounts        *client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
 	showAccount         *client[adminpb.ShowAccountRequest, adminpb.Account]
 	setPassword         *client[adminpb.SetPasswordRequest, adminpb.SetPasswordResponse]
+	resetAccount        *client[adminpb.ResetAccountRequest, adminpb.Link]
+	addAppPassword      *client[adminpb.AppPasswordRequest, adminpb.AppPassword]
+	listAppPasswords    *client[adminpb.ShowAccountRequest, adminpb.ListAppPasswordsResponse]
+	removeAppPassword   *client[adminpb.AppPasswordRequest, adminpb.RemoveAppPasswordResponse]
 	setQuota            *client[adminpb.SetQuotaRequest, adminpb.Account]
 	setMask             *client[adminpb.SetMaskRequest, adminpb.Account]
 	shareMailbox        *client[adminpb.ShareMailboxRequest, adminpb.Share]
@@ -950,6 +991,26 @@ func (c *adminClient) ShowAccount(ctx context.Context, req *connect.Request[admi
 // SetPassword calls altmail.admin.v1.Admin.SetPassword.
 func (c *adminClient) SetPassword(ctx context.Context, req *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error) {
 	return c.setPassword.CallUnary(ctx, req)
+}
+
+// ResetAccount calls altmail.admin.v1.Admin.ResetAccount.
+func (c *adminClient) ResetAccount(ctx context.Context, req *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error) {
+	return c.resetAccount.CallUnary(ctx, req)
+}
+
+// AddAppPassword calls altmail.admin.v1.Admin.AddAppPassword.
+func (c *adminClient) AddAppPassword(ctx context.Context, req *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error) {
+	return c.addAppPassword.CallUnary(ctx, req)
+}
+
+// ListAppPasswords calls altmail.admin.v1.Admin.ListAppPasswords.
+func (c *adminClient) ListAppPasswords(ctx context.Context, req *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error) {
+	return c.listAppPasswords.CallUnary(ctx, req)
+}
+
+// RemoveAppPassword calls altmail.admin.v1.Admin.RemoveAppPassword.
+func (c *adminClient) RemoveAppPassword(ctx context.Context, req *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error) {
+	return c.removeAppPassword.CallUnary(ctx, req)
 }
 
 // SetQuota calls altmail.admin.v1.Admin.SetQuota.
@@ -1315,6 +1376,11 @@ type AdminHandler interface {
 	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
 	ShowAccount(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.Account], error)
 	SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error)
+	// ResetAccount returns a one-time link with which the user chooses a password.
+	ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error)
+	AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error)
+	ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error)
+	RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error)
 	SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error)
 	SetMask(context.Context, *connect.Request[adminpb.SetMaskRequest]) (*connect.Response[adminpb.Account], error)
 	ShareMailbox(context.Context, *connect.Request[adminpb.ShareMailboxRequest]) (*connect.Response[adminpb.Share], error)
@@ -1473,6 +1539,30 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminSetPasswordProcedure,
 		svc.SetPassword,
 		connect.WithSchema(adminMethods.ByName("SetPassword")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminResetAccountHandler := newUnaryHandler(
+		AdminResetAccountProcedure,
+		svc.ResetAccount,
+		connect.WithSchema(adminMethods.ByName("ResetAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminAddAppPasswordHandler := newUnaryHandler(
+		AdminAddAppPasswordProcedure,
+		svc.AddAppPassword,
+		connect.WithSchema(adminMethods.ByName("AddAppPassword")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminListAppPasswordsHandler := newUnaryHandler(
+		AdminListAppPasswordsProcedure,
+		svc.ListAppPasswords,
+		connect.WithSchema(adminMethods.ByName("ListAppPasswords")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRemoveAppPasswordHandler := newUnaryHandler(
+		AdminRemoveAppPasswordProcedure,
+		svc.RemoveAppPassword,
+		connect.WithSchema(adminMethods.ByName("RemoveAppPassword")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminSetQuotaHandler := newUnaryHandler(
@@ -1915,6 +2005,14 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminShowAccountHandler.ServeHTTP(w, r)
 		case AdminSetPasswordProcedure:
 			adminSetPasswordHandler.ServeHTTP(w, r)
+		case AdminResetAccountProcedure:
+			adminResetAccountHandler.ServeHTTP(w, r)
+		case AdminAddAppPasswordProcedure:
+			adminAddAppPasswordHandler.ServeHTTP(w, r)
+		case AdminListAppPasswordsProcedure:
+			adminListAppPasswordsHandler.ServeHTTP(w, r)
+		case AdminRemoveAppPasswordProcedure:
+			adminRemoveAppPasswordHandler.ServeHTTP(w, r)
 		case AdminSetQuotaProcedure:
 			adminSetQuotaHandler.ServeHTTP(w, r)
 		case AdminSetMaskProcedure:
@@ -2108,6 +2206,22 @@ func (UnimplementedAdminHandler) ShowAccount(context.Context, *connect.Request[a
 
 func (UnimplementedAdminHandler) SetPassword(context.Context, *connect.Request[adminpb.SetPasswordRequest]) (*connect.Response[adminpb.SetPasswordResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetPassword is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ResetAccount(context.Context, *connect.Request[adminpb.ResetAccountRequest]) (*connect.Response[adminpb.Link], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResetAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) AddAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.AppPassword], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAppPassword is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListAppPasswords(context.Context, *connect.Request[adminpb.ShowAccountRequest]) (*connect.Response[adminpb.ListAppPasswordsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAppPasswords is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RemoveAppPassword(context.Context, *connect.Request[adminpb.AppPasswordRequest]) (*connect.Response[adminpb.RemoveAppPasswordResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveAppPassword is not implemented"))
 }
 
 func (UnimplementedAdminHandler) SetQuota(context.Context, *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error) {

@@ -1,0 +1,125 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type accountResetCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+	Stolen  bool   `help:"First revoke the password, app passwords and logins, hold queued mail, and turn off forwarding, the Sieve script and shares."`
+}
+
+func (c *accountResetCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ResetAccount, &adminpb.ResetAccountRequest{Address: c.Address, Stolen: c.Stolen})
+	if err != nil {
+		return err
+	}
+	if printNotes(e, r.Notes); c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	if r.Link != "" {
+		fmt.Fprintf(e.stderr, "Give this link to the user alone. It works once, until %s.\n", r.Expires)
+		_, err = fmt.Fprintln(e.stdout, r.Link)
+	}
+	return err
+}
+
+// appPasswordCmd groups the commands for app passwords.
+type appPasswordCmd struct {
+	Add    appPasswordAddCmd    `cmd:"" help:"Create a password for one device or program, and print it. It works with PLAIN and LOGIN."`
+	List   appPasswordListCmd   `cmd:"" help:"List an account's app passwords with their last use."`
+	Remove appPasswordRemoveCmd `cmd:"" help:"Remove an app password, and end the account's connections."`
+}
+
+type appPasswordAddCmd struct {
+	configFlag
+	jsonFlag
+	Address      string   `arg:"" help:"Any address of the account."`
+	Name         string   `arg:"" help:"What it is for, such as phone."`
+	Scope        []string `help:"Where it logs in: imap, smtp, sieve. Default: all." placeholder:"SCOPE"`
+	PasswordFile string   `help:"For a locked account: file whose first line is its password or recovery code; - is standard input." placeholder:"FILE"`
+}
+
+func (c *appPasswordAddCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	q := &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name, Scopes: c.Scope}
+	// The next call reports any problem with the address.
+	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil && shown.Locked {
+		if q.Secret, err = readSecret(e, c.PasswordFile, "Password or recovery code: "); err != nil {
+			return exit.Errorf(exit.NotAllowed, "the mail of %s is locked, so the user must add the app password on the account's page, or give the password or recovery code (%v)", c.Address, err)
+		}
+	}
+	r, err := callAdmin(e.ctx, a.AddAppPassword, q)
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	_, err = fmt.Fprintln(e.stdout, r.Password)
+	return err
+}
+
+type appPasswordListCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+}
+
+func (c *appPasswordListCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListAppPasswords, &adminpb.ShowAccountRequest{Address: c.Address})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	var rows [][]string
+	for _, p := range r.AppPasswords {
+		rows = append(rows, []string{p.Name, strings.Join(p.Scopes, ","), p.Created, cmp.Or(p.LastUse, "never")})
+	}
+	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "LAST USE"}, rows)
+}
+
+type appPasswordRemoveCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+	Name    string `arg:"" help:"Name of the app password."`
+}
+
+func (c *appPasswordRemoveCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.RemoveAppPassword, &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name})
+	if err != nil {
+		return err
+	}
+	if !r.Removed {
+		fmt.Fprintf(e.stderr, "! %s has no app password named %q; see altmail account app-password list\n", c.Address, c.Name)
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	return nil
+}

@@ -1,0 +1,205 @@
+package userpage
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"errors"
+	"html/template"
+	"image/png"
+	"strings"
+
+	"altmail.se/altmail/crypto/passwd"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+)
+
+var (
+	errLogin  = errors.New("the address, the password or the code is wrong")
+	errCode   = errors.New("the address or the recovery code is wrong")
+	errSecret = errors.New("that is neither your recovery code nor your former password")
+	// errInput is the kind of the errors that this package finds in a form.
+	errInput = errors.New("wrong input")
+)
+
+// maxName is the longest user name that SASL takes.
+const maxName = 1024
+
+func (q *request) readField(name string) string { return strings.TrimSpace(q.r.PostFormValue(name)) }
+
+func (q *request) readName() string {
+	name := q.readField("address")
+	return strings.ToValidUTF8(name[:min(len(name), maxName)], "?")
+}
+
+func (q *request) readNewPassword() (string, error) {
+	password := q.r.PostFormValue("new")
+	if password != q.r.PostFormValue("again") {
+		return "", provision.NewError(errInput, "the two new passwords differ")
+	}
+	return password, nil
+}
+
+// rewordRefusal replaces sasl.ErrCredentials.
+func rewordRefusal(err, with error) error {
+	if errors.Is(err, sasl.ErrCredentials) {
+		return with
+	}
+	return err
+}
+
+func logIn(q *request) error {
+	name, password, code := q.readName(), q.r.PostFormValue("password"), q.readField("code")
+	var cookie string
+	var id sasl.Identity
+	// The throttle counts a repeated guess once, so the code is part of the guess.
+	err := q.throttleGuess(name, password+code, func(ctx context.Context) (err error) {
+		cookie, id, err = q.Access.LogIn(ctx, name, password, code, q.remote.IP.String())
+		return err
+	})
+	if q.recordLogin(name, id, err); err != nil {
+		return rewordRefusal(err, errLogin)
+	}
+	q.setCookie(cookie)
+	q.redirectTo("")
+	return nil
+}
+
+func logOut(q *request) error {
+	if err := q.Access.EndSession(q.ctx, q.User, ""); err != nil {
+		return err
+	}
+	q.setCookie("")
+	q.redirectTo("login?done=logout")
+	return nil
+}
+
+// showRenewal moves the browser to its new session and shows the recovery code.
+func (q *request) showRenewal(r access.Renewal, err error) error {
+	if err == nil {
+		q.setCookie(r.Cookie)
+		q.Secret = &secret{"Your recovery code", r.RecoveryCode,
+			"Write it down and keep it safe. If you forget your password or lose your phone, it lets you choose a new password. It is not shown again."}
+	}
+	return err
+}
+
+// recoverAccount runs use, which tests a guess and sets the new password of the form.
+func (q *request) recoverAccount(name, guess string, use func(ctx context.Context, password string) (access.Renewal, error)) error {
+	password, err := q.readNewPassword()
+	if err != nil {
+		return err
+	}
+	var r access.Renewal
+	err = q.throttleGuess(name, guess, func(ctx context.Context) (err error) {
+		r, err = use(ctx, password)
+		return err
+	})
+	if !errors.Is(err, passwd.ErrWeak) && !errors.Is(err, passwd.ErrPassword) {
+		q.recordLogin(name, r.User, err)
+	}
+	return q.showRenewal(r, err)
+}
+
+func useRecoveryCode(q *request) error {
+	name, code := q.readName(), q.readField("code")
+	return rewordRefusal(q.recoverAccount(name, code, func(ctx context.Context, password string) (access.Renewal, error) {
+		return q.Access.UseRecoveryCode(ctx, name, code, password, q.remote.IP.String())
+	}), errCode)
+}
+
+func loadLink(q *request) (any, error) { return q.Access.OpenLink(q.ctx, q.r.PathValue("token")) }
+
+func useLink(q *request) error {
+	u, err := q.Access.OpenLink(q.ctx, q.r.PathValue("token"))
+	if err != nil {
+		return err
+	}
+	former := q.r.PostFormValue("secret")
+	return rewordRefusal(q.recoverAccount(u.Login.Address, former, func(ctx context.Context, password string) (access.Renewal, error) {
+		return q.Access.UseLink(ctx, u, former, password, q.remote.IP.String())
+	}), errSecret)
+}
+
+func changePassword(q *request) error {
+	password, err := q.readNewPassword()
+	if err != nil {
+		return err
+	}
+	return q.showRenewal(q.Access.ChangePassword(q.ctx, q.User, password, q.remote.IP.String(), q.r.PostForm.Has("keep")))
+}
+
+func renewRecoveryCode(q *request) error {
+	return q.showRenewal(q.Access.RenewRecoveryCode(q.ctx, q.User, q.r.PostFormValue("password"), q.remote.IP.String()))
+}
+
+func loadApps(q *request) (any, error) {
+	apps, err := q.Access.ListApps(q.User.Account)
+	return struct {
+		Apps   []access.App
+		Scopes []string
+	}{apps, auth.ListScopes()}, err
+}
+
+func addApp(q *request) error {
+	scopes := q.r.PostForm["scope"]
+	if len(scopes) == 0 {
+		return provision.NewError(errInput, "choose what the app may do")
+	}
+	password, app, err := q.Access.AddApp(q.ctx, q.User, q.readField("name"), scopes)
+	if err == nil {
+		q.Secret = &secret{"The password for " + app.Name, password,
+			"Enter it in the app, with your address as the user name and “normal password” (PLAIN or LOGIN) as the method. It is not shown again."}
+	}
+	return err
+}
+
+func removeApp(q *request) error {
+	_, err := q.Access.RemoveApp(q.ctx, q.User, q.readField("app"))
+	return err
+}
+
+func loadTOTP(q *request) (any, error) {
+	if q.User.HasTOTP() {
+		return nil, nil
+	}
+	key, err := q.User.ProposeTOTP(q.readField("secret"))
+	if err != nil {
+		return nil, err
+	}
+	picture, err := key.Image(228, 228)
+	if err != nil {
+		return nil, err
+	}
+	var b bytes.Buffer
+	err = png.Encode(&b, picture)
+	return struct {
+		Secret string
+		QR     template.URL
+	}{key.Secret(), template.URL("data:image/png;base64," + base64.StdEncoding.EncodeToString(b.Bytes()))}, err
+}
+
+func enableTOTP(q *request) error {
+	return q.Access.EnableTOTP(q.ctx, q.User, q.readField("secret"), q.readField("code"))
+}
+
+func disableTOTP(q *request) error { return q.Access.DisableTOTP(q.ctx, q.User) }
+
+func loadLogins(q *request) (any, error) {
+	history, err := access.ReadHistory(q.User.Account)
+	if err != nil {
+		return nil, err
+	}
+	_, connections, _, err := q.Access.Clients.List(q.ctx, session.Filter{Account: q.User.Account.ID()})
+	return struct {
+		Recent      []access.Login
+		Connections int
+	}{history.Recent, connections}, err
+}
+
+func endSession(q *request) error { return q.Access.EndSession(q.ctx, q.User, q.readField("session")) }
+
+func endOtherSessions(q *request) error { return q.Access.EndOtherSessions(q.ctx, q.User) }

@@ -1,0 +1,109 @@
+package userpage
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+)
+
+const (
+	// A node sends maxDownloads archives at a time, and one for each account.
+	maxDownloads = 8
+	// The client must take each chunk within chunkTime.
+	chunkSize = 256 << 10
+	chunkTime = time.Minute
+	// recheckEvery bounds how long a download outlasts its session.
+	recheckEvery = 5 * time.Second
+)
+
+var errDownloading = errors.New("another download is running; try again when it has ended")
+
+// downloads holds the accounts whose archive is being sent.
+type downloads struct {
+	mu      sync.Mutex
+	running map[mailstore.AccountID]bool
+}
+
+func (d *downloads) admitAccount(id mailstore.AccountID) (release func(), ok bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.running[id] || len(d.running) >= maxDownloads {
+		return nil, false
+	}
+	if d.running == nil {
+		d.running = map[mailstore.AccountID]bool{}
+	}
+	d.running[id] = true
+	return func() {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		delete(d.running, id)
+	}, true
+}
+
+func (q *request) beginFile(mediaType, name string) {
+	q.answered = true
+	q.w.Header().Set("Content-Type", mediaType)
+	q.w.Header().Set("Content-Disposition", `attachment; filename="`+name+`"`)
+}
+
+// archiveWriter passes an archive to the client for as long as its session lasts.
+type archiveWriter struct {
+	q       *request
+	checked time.Time
+}
+
+func (w *archiveWriter) Write(b []byte) (int, error) {
+	q := w.q
+	if time.Since(w.checked) >= recheckEvery {
+		ctx, cancel := context.WithTimeout(q.r.Context(), requestTime)
+		defer cancel()
+		if _, err := q.Access.ResumeSession(ctx, q.cookie); err != nil {
+			return 0, err
+		}
+		w.checked = time.Now()
+	}
+	if !q.answered {
+		q.beginFile("application/zip", "account-"+q.Access.Now().UTC().Format(time.DateOnly)+".zip")
+	}
+	q.extendDeadline(chunkTime * time.Duration(1+len(b)/chunkSize))
+	return q.w.Write(b)
+}
+
+func sendArchive(q *request) error {
+	release, ok := q.downloads.admitAccount(q.User.Account.ID())
+	if !ok {
+		return errDownloading
+	}
+	defer release()
+	out := bufio.NewWriterSize(&archiveWriter{q, time.Now()}, chunkSize)
+	err := q.Access.WriteArchive(q.r.Context(), q.User.Account, out)
+	if err == nil {
+		err = out.Flush()
+	}
+	if err != nil && q.answered {
+		q.Log.Info("the download of an account's data was cut off", "account", q.User.Account.ID(), "err", err)
+		panic(http.ErrAbortHandler) // the browser must not take the part for the whole
+	}
+	return err
+}
+
+func closeAccount(q *request) error {
+	if !strings.EqualFold(q.readField("address"), q.User.Login.Address) {
+		return provision.NewError(errInput, "type your address exactly to close the account")
+	}
+	erasure, err := q.Access.CloseOwnAccount(q.ctx, q.User.Account.ID())
+	if err == nil {
+		q.setCookie("")
+		q.User, q.Data, q.answered = nil, erasure, true
+		q.writePage(http.StatusOK, "closed")
+	}
+	return err
+}

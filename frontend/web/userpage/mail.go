@@ -1,0 +1,194 @@
+package userpage
+
+import (
+	"cmp"
+	"fmt"
+	"html"
+	"io"
+	"regexp"
+	"strings"
+	"time"
+	"unicode"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// maxEdited bounds the escaped text of a script that is edited on the page. A larger one is
+	// downloaded and uploaded.
+	maxEdited = 16_000
+	// maxListed bounds the events and queue entries that are read for one page.
+	maxListed = 1000
+)
+
+func loadStanding(q *request) (any, error) { return q.Access.ReadStanding(q.ctx, q.User.Account.ID()) }
+
+func loadOverview(q *request) (any, error) {
+	standing, err := q.Access.ReadStanding(q.ctx, q.User.Account.ID())
+	if err != nil {
+		return nil, err
+	}
+	quota, err := q.User.Account.Quota()
+	if err != nil {
+		return nil, err
+	}
+	vacation, err := provision.ReadVacation(q.User.Account)
+	return struct {
+		provision.Standing
+		Quota    lookup.Quota
+		Vacation provision.Vacation
+	}{standing, quota, vacation}, err
+}
+
+type aliasList struct {
+	provision.Standing
+	List, Forwarded []provision.Alias
+	Domains         []string
+}
+
+func loadAliases(q *request) (_ any, err error) {
+	var d aliasList
+	id := q.User.Account.ID()
+	if d.Standing, err = q.Access.ReadStanding(q.ctx, id); err != nil {
+		return nil, err
+	}
+	if d.Domains, err = q.Access.ListAliasDomains(q.ctx, id); err != nil {
+		return nil, err
+	}
+	d.List, err = q.Access.ListAliases(q.ctx, id)
+	for _, a := range d.List {
+		if len(a.Forward) > 0 {
+			d.Forwarded = append(d.Forwarded, a)
+		}
+	}
+	return d, err
+}
+
+func addAlias(q *request) error {
+	address := q.readField("name")
+	if !strings.Contains(address, "@") {
+		address += "@" + q.readField("domain")
+	}
+	return q.Access.ClaimAlias(q.ctx, q.User.Account.ID(), address, q.readField("note"))
+}
+
+func changeAlias(q *request) error {
+	if q.r.PostForm.Has("remove") {
+		err := q.Access.ReleaseAlias(q.ctx, q.User.Account.ID(), q.readField("alias"))
+		if err == nil {
+			q.Notice = "The alias is removed."
+		}
+		return err
+	}
+	return q.Access.ChangeAlias(q.ctx, q.User.Account.ID(), q.readField("alias"), q.readField("text"), q.r.PostForm.Has("off"))
+}
+
+func saveForward(q *request) error {
+	targets := strings.FieldsFunc(q.readField("targets"), func(r rune) bool { return r == ',' || unicode.IsSpace(r) })
+	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("address"), targets)
+}
+
+func stopForward(q *request) error {
+	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("alias"), nil)
+}
+
+var rejectCommand = regexp.MustCompile(`(?i)\be?reject\b`)
+
+func loadVacation(q *request) (any, error) {
+	v, err := provision.ReadVacation(q.User.Account)
+	if err != nil {
+		return nil, err
+	}
+	f, _, err := provision.ReadFilter(q.User.Account, "")
+	return struct {
+		provision.Vacation
+		Rejects bool
+	}{v, f.On && rejectCommand.Match(f.Text)}, err
+}
+
+func saveVacation(q *request) error {
+	return provision.SetVacation(q.ctx, q.Access.Commit, q.User.Account, provision.Vacation{
+		On: q.r.PostForm.Has("on"), Subject: q.readField("subject"), Text: q.readField("text"), First: q.readField("first"), Last: q.readField("last"),
+	})
+}
+
+func loadFilter(q *request) (any, error) {
+	f, names, err := provision.ReadFilter(q.User.Account, q.r.FormValue("name"))
+	// html/template also escapes the plus sign.
+	fits := func(text string) bool { return len(html.EscapeString(text))+4*strings.Count(text, "+") <= maxEdited }
+	text := string(f.Text)
+	if typed := q.r.PostForm["script"]; len(typed) > 0 && fits(typed[0]) {
+		text = typed[0]
+	}
+	return struct {
+		provision.Filter
+		Names    []string
+		Shown    string
+		Editable bool
+	}{f, names, text, fits(text)}, err
+}
+
+func saveFilter(q *request) error {
+	f, _, err := provision.ReadFilter(q.User.Account, q.r.PostFormValue("name"))
+	if err != nil {
+		return err
+	}
+	if f.On = q.r.PostForm.Has("on"); q.r.PostForm.Has("script") {
+		f.Text = []byte(q.r.PostFormValue("script"))
+	}
+	if file, header, err := q.r.FormFile("file"); err == nil && header.Size > 0 {
+		defer file.Close()
+		if f.Text, err = io.ReadAll(file); err != nil {
+			return err
+		}
+	}
+	warnings, err := provision.SetFilter(q.ctx, q.Access.Commit, q.User.Account, f)
+	if err == nil {
+		if q.Notice = "The filter is saved."; len(warnings) > 0 {
+			q.Notice += " Warning: " + clipText(strings.Join(warnings, "; ")) + "."
+		}
+	}
+	return err
+}
+
+func sendFilter(q *request) (any, error) {
+	f, _, err := provision.ReadFilter(q.User.Account, q.r.FormValue("name"))
+	if err != nil {
+		return nil, err
+	}
+	q.beginFile("application/sieve", "filter.sieve")
+	if _, err := q.w.Write(f.Text); err != nil {
+		q.Log.Debug("could not answer a web client", "err", err)
+	}
+	return nil, nil
+}
+
+func loadTrace(q *request) (any, error) {
+	search := clipText(strings.TrimSpace(q.r.FormValue("search")))
+	events, err := q.Access.TraceAccount(q.ctx, q.User.Account, search, maxListed)
+	return struct {
+		Search string
+		Events []provision.TraceEvent
+	}{search, events}, err
+}
+
+func loadQueue(q *request) (any, error) {
+	return q.Access.ListOwnQueue(q.ctx, q.User.Account, maxListed)
+}
+
+func loadDeleted(q *request) (any, error) { return q.Access.ListDeleted(q.ctx, q.User.Account) }
+
+func undeleteMail(q *request) error {
+	since, err := time.ParseDuration(cmp.Or(q.readField("since"), "0s"))
+	if err != nil || since < 0 {
+		return errForm
+	}
+	n, err := q.Access.Undelete(q.ctx, q.User.Account, since, q.r.PostFormValue("mailbox"))
+	if err == nil {
+		q.Notice = fmt.Sprintf("Messages brought back: %d. Folders brought back: %d.", n.Messages, n.Mailboxes)
+	}
+	return err
+}
+
+func purgeDeleted(q *request) error { return q.Access.PurgeDeleted(q.ctx, q.User.Account) }

@@ -1,0 +1,262 @@
+// Package userpage serves the page on which users look after their own account. It is HTML
+// with forms, without scripts, and shows no mail.
+//
+// A request names no account: it acts on that of its session. Each handler reads the form,
+// calls package provision or access, and shows the result. docs/design/receiving.md has the
+// reasons.
+package userpage
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/frontend/maillog"
+	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Path is where the page is served.
+const Path = "/account/"
+
+const (
+	// The prefix makes browsers refuse the cookie from plain HTTP and from sibling hosts.
+	cookieName = "__Host-altmail"
+	protocol   = "web" // in logs and metrics
+	// requestTime includes the pause of the throttle.
+	requestTime = 40 * time.Second
+	maxForm     = 64 << 10
+	// An account may make requestBurst requests at a node, and then requestsPerSecond.
+	requestBurst      = 200
+	requestsPerSecond = 2
+	maxLimiters       = 10_000
+)
+
+// Config holds the dependencies of the page.
+type Config struct {
+	Access *access.Service
+	// Provider returns the name that the page shows.
+	Provider func() string
+	// Throttle, Counts and MailLog are those of the mail protocols. The last two may be nil.
+	Throttle session.Throttle
+	Counts   *auth.LoginCounts
+	MailLog  *maillog.Log
+	Log      *slog.Logger
+}
+
+type server struct {
+	Config
+	limiters  *lru.Cache[mailstore.AccountID, *rate.Limiter]
+	downloads downloads
+}
+
+// New returns the handler for all paths below Path. Serve it only by HTTPS.
+func New(cfg Config) (http.Handler, error) {
+	limiters, err := lru.New[mailstore.AccountID, *rate.Limiter](maxLimiters)
+	if err != nil {
+		return nil, err
+	}
+	s := &server{Config: cfg, limiters: limiters}
+	mux := http.NewServeMux()
+	for _, p := range pages {
+		mux.HandleFunc("GET "+formatPattern(p.path), func(w http.ResponseWriter, r *http.Request) { s.serveRequest(w, r, p, nil) })
+		for _, a := range p.actions {
+			mux.HandleFunc("POST "+formatPattern(a.path), func(w http.ResponseWriter, r *http.Request) { s.serveRequest(w, r, p, &a) })
+			if a.path != p.path { // for a reload, or a bookmark
+				mux.Handle("GET "+Path+a.path, http.RedirectHandler(p.URL(), http.StatusSeeOther))
+			}
+		}
+	}
+	mux.HandleFunc("GET "+Path+"style.css", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Cache-Control", "max-age=3600")
+		http.ServeFileFS(w, r, files, "style.css")
+	})
+	protected := http.NewCrossOriginProtection().Handler(mux)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		h := w.Header()
+		h.Set("Content-Security-Policy", "default-src 'none'; style-src 'self'; img-src data:; form-action 'self'; frame-ancestors 'none'; base-uri 'none'")
+		h.Set("X-Content-Type-Options", "nosniff")
+		h.Set("Cache-Control", "no-store")
+		h.Set("Cross-Origin-Opener-Policy", "same-origin")
+		// With no-referrer, browsers would send "Origin: null".
+		h.Set("Referrer-Policy", "same-origin")
+		protected.ServeHTTP(w, r)
+	}), nil
+}
+
+// request is one request with its answer. The templates read its exported fields.
+type request struct {
+	*server
+	ctx    context.Context
+	w      http.ResponseWriter
+	r      *http.Request
+	remote *net.TCPAddr
+	cookie string
+	// answered means that a handler has written the response itself.
+	answered bool
+
+	Page *page
+	User *access.User // nil on public pages
+	Data any          // the result of Page.load
+	// Error and Notice are sentences about the last action.
+	Error, Notice string
+	Secret        *secret
+	window
+}
+
+// secret is something that is shown once.
+type secret struct{ Title, Value, Advice string }
+
+var (
+	errTooFast = errors.New("there were too many requests for this account; wait a minute")
+	errForm    = errors.New("the form is damaged or too large")
+)
+
+func (s *server) serveRequest(w http.ResponseWriter, r *http.Request, p *page, a *action) {
+	ctx, cancel := context.WithTimeout(r.Context(), requestTime)
+	defer cancel()
+	addr, _ := netip.ParseAddrPort(r.RemoteAddr)
+	q := &request{server: s, ctx: ctx, w: w, r: r, remote: net.TCPAddrFromAddrPort(addr), Page: p}
+	q.extendDeadline(requestTime + 10*time.Second)
+	// The form is read before the session, so a slow request cannot outlast a revocation.
+	err := q.readForm(a)
+	if err == nil && !p.public {
+		err = q.resumeSession()
+	}
+	switch {
+	case errors.Is(err, access.ErrNoSession):
+		target := Path + "login"
+		if q.cookie != "" {
+			target += "?done=ended"
+			q.setCookie("")
+		}
+		http.Redirect(w, r, target, http.StatusSeeOther)
+	case err != nil:
+		q.renderFailure(err)
+	case a == nil:
+		q.Notice = p.findNotice(r.FormValue("done"))
+		q.renderPage(nil)
+	default:
+		q.runAction(a)
+	}
+}
+
+func (q *request) extendDeadline(d time.Duration) {
+	if err := http.NewResponseController(q.w).SetWriteDeadline(time.Now().Add(d)); err != nil {
+		q.Log.Debug("could not extend the deadline of a web request", "err", err)
+	}
+}
+
+func (q *request) readForm(a *action) error {
+	limit := int64(maxForm)
+	if _, err := q.r.Cookie(cookieName); err == nil && a != nil && a.large {
+		limit += lookup.MaxScriptSize
+	}
+	q.r.Body = http.MaxBytesReader(q.w, q.r.Body, limit)
+	// ParseMultipartForm hides the error of ParseForm. Within the limit it writes no file.
+	if q.r.ParseForm() != nil {
+		return errForm
+	}
+	if err := q.r.ParseMultipartForm(limit); err != nil && !errors.Is(err, http.ErrNotMultipart) {
+		return errForm
+	}
+	return nil
+}
+
+func (q *request) resumeSession() error {
+	c, err := q.r.Cookie(cookieName)
+	if err != nil {
+		return access.ErrNoSession
+	}
+	q.cookie = c.Value
+	u, err := q.Access.ResumeSession(q.ctx, q.cookie)
+	if err != nil {
+		return err
+	}
+	limiter := rate.NewLimiter(requestsPerSecond, requestBurst)
+	if old, ok, _ := q.limiters.PeekOrAdd(u.Account.ID(), limiter); ok {
+		limiter = old
+	}
+	if !limiter.Allow() {
+		return errTooFast
+	}
+	q.User = u
+	return u.Account.Sync(q.ctx)
+}
+
+// setCookie gives the browser a session, or takes it away. The cookie names no port, and the
+// nodes share a host name, so it is valid at all of them.
+func (q *request) setCookie(value string) {
+	c := &http.Cookie{Name: cookieName, Value: value, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteLaxMode}
+	if q.cookie = value; value == "" {
+		c.MaxAge = -1
+	}
+	http.SetCookie(q.w, c)
+}
+
+func (q *request) runAction(a *action) {
+	var err error
+	if a.confirm {
+		err = q.confirmPassword()
+	}
+	if err == nil {
+		err = a.run(q)
+	}
+	switch {
+	case q.answered:
+	case err != nil:
+		q.renderPage(err)
+	case q.Secret != nil:
+		q.Notice = a.done
+		q.writePage(http.StatusOK, "secret")
+	case q.Notice != "":
+		q.r.PostForm = nil
+		q.renderPage(nil)
+	default:
+		http.Redirect(q.w, q.r, q.Page.URL()+"?done="+a.path, http.StatusSeeOther)
+	}
+}
+
+func (q *request) redirectTo(path string) {
+	q.answered = true
+	http.Redirect(q.w, q.r, Path+path, http.StatusSeeOther)
+}
+
+// throttleGuess runs check, which tests a secret, as an attempt to log in.
+func (q *request) throttleGuess(name, guess string, check func(context.Context) error) error {
+	return q.Throttle.Try(q.ctx, q.remote, sasl.Claim{User: name, Password: []byte(guess)}, func(rank auth.Rank) error {
+		return check(auth.WithRank(q.ctx, rank))
+	})
+}
+
+// recordLogin logs and counts an attempt, like those of the mail protocols.
+func (q *request) recordLogin(name string, id sasl.Identity, err error) {
+	q.Counts.Add(protocol, q.remote, id, err)
+	auth.LogLogin(q.MailLog, protocol, q.remote, name, id, err)
+}
+
+var errPassword = errors.New("your password is wrong")
+
+// confirmPassword guards the actions that would let the thief of a session keep or destroy the account.
+func (q *request) confirmPassword() error {
+	name, password := q.User.Login.Address, q.r.PostFormValue("password")
+	err := q.throttleGuess(name, password, func(ctx context.Context) error { return q.Access.ConfirmPassword(ctx, q.User, password) })
+	if err != nil {
+		q.recordLogin(name, sasl.Identity{}, err)
+	}
+	if errors.Is(err, sasl.ErrCredentials) {
+		return errPassword
+	}
+	return err
+}
