@@ -1,6 +1,9 @@
 package mailstore
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 // Reasons for refusing a mail operation. The read and write APIs return these
 // (wrapped); each protocol maps them to its own replies in one place.
@@ -8,6 +11,7 @@ var (
 	ErrNoAccount     = errors.New("no such account")
 	ErrNoAddress     = errors.New("no such address")
 	ErrSuspended     = errors.New("account suspended")
+	ErrReadOnly      = fmt.Errorf("%w: the account is unpaid and read-only, or closed", ErrNotPermitted)
 	ErrLoginsClosed  = errors.New("logins are closed until the operator opens them")
 	ErrLocked        = errors.New("locked with its owner's password")
 	ErrNoMailbox     = errors.New("no such mailbox")

@@ -14,3 +14,34 @@ func checkRecord(level uint32, c *pb.PutRecord) error {
 	}
 	return firstError(checkBetween("record name", len(c.GetName()), 1, maxRecordName), atMost("record", c.GetValue(), MaxAccountRecord))
 }
+
+// The bounds of a ChangeAccount.
+const (
+	MaxStep          = 4
+	maxChangeRecords = 4
+	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
+)
+
+func checkAccountChange(level uint32, c *pb.ChangeAccount) error {
+	switch {
+	case level < LevelAccounts:
+		return invalidError("level")
+	case c == nil || c.GetStep() > MaxStep || c.Hold > maxHold || len(c.Records) > maxChangeRecords:
+		return invalidError("step, hold or number of records")
+	case c.Add != nil && checkName(c.Add) != nil, len(c.Main) != 0 && len(c.Main) != 16, len(c.Remove) != 0 && len(c.Remove) != 16:
+		return invalidError("address")
+	}
+	for _, r := range c.Records {
+		if err := checkRecord(level, r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkRelease(level uint32, c *pb.ReleaseHold) error {
+	if level < LevelAccounts {
+		return invalidError("level")
+	}
+	return checkLength("address hash", c.GetHash(), 16)
+}

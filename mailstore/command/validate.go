@@ -148,6 +148,11 @@ func checkDirectoryCommand(c *pb.Command) error {
 		if a.GetId() == 0 || a.GetGroup() == 0 {
 			return invalidError("account id or group")
 		}
+		if a.Record != nil {
+			if err := checkRecord(c.Level, a.Record); err != nil {
+				return err
+			}
+		}
 		return firstError(checkBetween("wrapped keys", len(a.GetWrappedKeys()), 1, MaxBlob), checkName(a.GetAddress()), checkCredential(a.GetCredential()))
 	case *pb.Command_SetAccountStatus:
 		s := o.SetAccountStatus
@@ -168,6 +173,10 @@ func checkDirectoryCommand(c *pb.Command) error {
 		return checkName(o.AddAddress.GetAddress())
 	case *pb.Command_RemoveAddress:
 		return checkLength("address hash", o.RemoveAddress.GetHash(), 16)
+	case *pb.Command_ChangeAccount:
+		return checkAccountChange(c.Level, o.ChangeAccount)
+	case *pb.Command_ReleaseHold:
+		return checkRelease(c.Level, o.ReleaseHold)
 	case *pb.Command_PutGroup:
 		return checkBetween("group", int(o.PutGroup.GetGroup()), 1, 1<<20)
 	case *pb.Command_PutShare:

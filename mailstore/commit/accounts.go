@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/rowseal"
@@ -159,7 +160,13 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 	if err := audit.About(ctx, id, shown); err != nil {
 		return 0, err
 	}
-	if _, err := w.proposeToDirectory(ctx, &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}); err != nil {
+	cmd := &commandpb.Command{Op: &commandpb.Command_AddAccount{AddAccount: c}}
+	if c.Record, err = sealChangedRecord(k, lookup.RecordTerms, 0, lookup.Terms{}, add.Terms); err != nil {
+		return 0, err
+	} else if c.Record != nil {
+		cmd.Level = command.LevelAccounts
+	}
+	if _, err := w.proposeToDirectory(ctx, cmd); err != nil {
 		return 0, err
 	}
 	w.countAccount(group)

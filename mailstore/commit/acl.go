@@ -46,8 +46,11 @@ func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *comman
 }
 
 // mayChange stops a suspended user from changing another account, whose mail group
-// does not know of the suspension.
+// does not know of the suspension. It also refuses changes by and of a read-only account.
 func (w *Writer) mayChange(a *lookup.Account) error {
+	if err := a.CheckWritable(); err != nil {
+		return err
+	}
 	if a.User() == a.ID() {
 		return nil // decided when it is executed
 	}

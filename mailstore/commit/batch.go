@@ -67,6 +67,9 @@ func (b *Batch) IsFull() bool {
 
 // mayQueue reports whether a change to so many messages can share a log entry.
 func (b *Batch) mayQueue(a *lookup.Account, messages uint64) bool {
+	if a.CheckWritable() != nil {
+		return false // alone, the change gets the error
+	}
 	return a == b.account && messages <= maxBatched && b.w.featureLevel(a.Group()) >= command.LevelBatch
 }
 

@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,9 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 		return nil, err
 	}
 	if n == 0 { // a recipient that forwards was checked as a recipient
+		if err := a.CheckWritable(); err != nil && !out.Report {
+			return nil, err
+		}
 		if err := w.CheckReserve(ctx, a.Group(), a.ID()); err != nil {
 			return nil, err
 		}
@@ -131,7 +135,12 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s *sealed,
 		}
 		byDomain[domain] = append(byDomain[domain], to)
 	}
+	allowed, err := a.ReadAllowance()
+	if err != nil {
+		return nil, err
+	}
 	l := out.Limits
+	l.Recipients, l.NewRecipients = cmp.Or(allowed.Recipients, l.Recipients), cmp.Or(allowed.NewRecipients, l.NewRecipients)
 	c := &commandpb.Enqueue{
 		Account: uint64(a.ID()), Body: s.ref.ID[:], BodySize: s.ref.Size, Size: uint32(len(s.m.Raw)),
 		Limits: &commandpb.Enqueue_Limits{Recipients: l.Recipients, NewRecipients: l.NewRecipients, Entries: l.Entries, Bytes: l.Bytes},
@@ -380,6 +389,12 @@ const MaxForwards = 10
 // failures have ended. Errors are mailstore.ErrNoAddress, ErrBadName, ErrLimit and
 // ErrUnsupported.
 func (w *Writer) SetForward(ctx context.Context, address string, targets []string) error {
+	return w.SetOwnForward(ctx, 0, address, targets)
+}
+
+// SetOwnForward is SetForward, but returns mailstore.ErrNoAddress unless the address belongs to
+// the given account. 0 stands for any.
+func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	if len(targets) > MaxForwards {
@@ -400,7 +415,7 @@ func (w *Writer) SetForward(ctx context.Context, address string, targets []strin
 		clean[i] = shown
 	}
 	slices.Sort(clean)
-	owner, err := w.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Forward = slices.Compact(slices.Clone(clean)) })
+	owner, err := w.changeRules(ctx, id, address, func(r *rowseal.AddressRules) { r.Forward = slices.Compact(slices.Clone(clean)) })
 	if err != nil {
 		return err
 	}
@@ -418,16 +433,18 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 	}
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
-	_, err := w.changeRules(ctx, address, func(r *rowseal.AddressRules) { r.Senders = slices.Compact(slices.Sorted(slices.Values(senders))) })
+	_, err := w.changeRules(ctx, 0, address, func(r *rowseal.AddressRules) { r.Senders = slices.Compact(slices.Sorted(slices.Values(senders))) })
 	return err
 }
 
-// changeRules changes the rules of an address and returns its account.
-func (w *Writer) changeRules(ctx context.Context, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
+// changeRules changes the rules of an address, which belongs to id unless that is 0, and returns its account.
+func (w *Writer) changeRules(ctx context.Context, id mailstore.AccountID, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
 	local, domain, _ := lookup.SplitAddress(address)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
-	if err != nil {
+	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) {
 		return 0, err
+	} else if id != 0 && id != t.Account {
+		return 0, mailstore.ErrNoAddress
 	}
 	a, err := w.cfg.Lookup.Open(ctx, t.Account)
 	if err != nil {

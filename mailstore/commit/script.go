@@ -73,6 +73,9 @@ func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *comman
 		return mailstore.ErrNotPermitted
 	}
 	c.Level = command.LevelQueue
+	if err := a.CheckWritable(); err != nil {
+		return err
+	}
 	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
 	switch {
 	case errors.Is(err, ErrNoSuch):

@@ -5,6 +5,7 @@ import (
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Message is what a front end wants stored: raw bytes, indexed once.
@@ -111,5 +112,6 @@ type AddAccount struct {
 	// Verifier is a stored password record in the text of crypto/passwd, in
 	// place of Password (import).
 	Verifier                  string
-	QuotaBytes, QuotaMessages uint64 // 0: none
+	QuotaBytes, QuotaMessages uint64       // 0: none
+	Terms                     lookup.Terms // any but the zero value need command.LevelAccounts
 }

@@ -30,13 +30,16 @@ type opened struct {
 	mail    *state.Mail
 	wrapped []byte // the keys as the directory has them
 	address string
+	main    mailstore.Hash // of address
 	inbox   mailstore.Hash
 	checked uint64 // under Reader.mu: a directory index at which these keys were current
 
 	replicated atomic.Bool // this node's replica of the mail group has had the account's row
 
-	active atomic.Pointer[activeScript]
-	rules  atomic.Pointer[addressRules]
+	active    atomic.Pointer[activeScript]
+	rules     atomic.Pointer[addressRules]
+	step      atomic.Pointer[cached[Step]]
+	allowance atomic.Pointer[cached[Allowance]]
 
 	mu    sync.RWMutex
 	born  uint64                    // the Reader.generation of words and sets

@@ -59,6 +59,9 @@ func (v *View) Rights(box mailstore.MailboxID) (mailstore.Rights, error) {
 	if v.a.actor == nil {
 		return mailstore.AllRights, nil
 	}
+	if step, err := v.a.ReadStep(); err != nil || step == StepClosed {
+		return 0, err
+	}
 	return v.r.Rights(v.a.id, box, v.a.actor.hash)
 }
 
@@ -79,6 +82,9 @@ type Granted struct {
 // has any right, sorted by name.
 func (v *View) Granted() ([]Granted, error) {
 	if _, err := v.accountRow(); err != nil || v.a.actor == nil {
+		return nil, err
+	}
+	if step, err := v.a.ReadStep(); err != nil || step == StepClosed {
 		return nil, err
 	}
 	var ids []mailstore.MailboxID

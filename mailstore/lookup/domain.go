@@ -27,11 +27,13 @@ const SettingPostmaster = "postmaster"
 // reported unknown. In this order: for abuse the domain's postmaster; the domain's
 // catch-all; for postmaster and abuse the default postmaster. Otherwise it returns
 // mailstore.ErrNoAddress. A fallback grants no right to log in or send as the address.
+// A catch-all gets no mail for an address that is switched off, closed, or held from it.
 func (r *Reader) Fallback(local, domain string) (Target, error) {
 	domain, err := CleanDomain(domain)
 	if err != nil {
 		return Target{}, err
 	}
+	whole := local
 	local, _, _ = strings.Cut(strings.ToLower(local), "+")
 	if local == "abuse" {
 		if t, err := r.resolveRoute("postmaster@" + domain); !errors.Is(err, mailstore.ErrNoAddress) {
@@ -39,6 +41,12 @@ func (r *Reader) Fallback(local, domain string) (Target, error) {
 		}
 	}
 	t, err := r.resolveRoute(CatchAll + "@" + domain)
+	if err == nil {
+		err = cmp.Or(r.checkCatchable(t.Account, whole, domain), r.checkCatchable(t.Account, local, domain))
+	}
+	if err != nil {
+		t = Target{}
+	}
 	if !errors.Is(err, mailstore.ErrNoAddress) || local != "postmaster" && local != "abuse" {
 		return t, err
 	}
@@ -70,7 +78,7 @@ func (r *Reader) Postmaster() (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	return Target{Account: i.ID, Group: i.Group, Status: i.Status, Address: i.Addresses[0]}, nil
+	return Target{Account: i.ID, Group: i.Group, Status: i.Status, Step: i.Step, Address: i.Addresses[0]}, nil
 }
 
 // Domains returns the number of addresses in each domain, as this node knows it. It

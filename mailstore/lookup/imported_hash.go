@@ -43,7 +43,7 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	defer r.close(snap)
 	var found mailstore.AccountID
 	check := func(row *directory.AccountRow) error {
-		if version, ok := s.native[row.ID]; ok && version == row.Version || Status(row.Status) != Active {
+		if version, ok := s.native[row.ID]; ok && version == row.Version || findStatus(row) != Active {
 			return nil
 		}
 		// openAccount would push the accounts in use out of the cache.

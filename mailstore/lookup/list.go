@@ -2,6 +2,7 @@ package lookup
 
 import (
 	"errors"
+	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
@@ -13,6 +14,8 @@ type AccountInfo struct {
 	ID                        mailstore.AccountID
 	Group                     cluster.GroupID
 	Status                    Status
+	Step                      Step
+	Created                   time.Time
 	Addresses                 []string // the main one first; none when closed
 	QuotaBytes, QuotaMessages uint64   // 0: none
 	Locked                    bool     // its mail opens with its password alone
@@ -94,7 +97,7 @@ func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 
 func (r *Reader) accountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
-		ID: row.ID, Group: row.Group, Status: Status(row.Status),
+		ID: row.ID, Group: row.Group, Status: findStatus(row), Step: Step(row.Step), Created: time.UnixMilli(int64(row.Created)),
 		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages,
 	}
 	if len(row.WrappedKeys) == 0 {
@@ -133,7 +136,7 @@ func (s Status) String() string {
 		return "suspended"
 	case Closing:
 		return "closing"
-	case Closed:
+	case Closed, Reopenable:
 		return "closed"
 	}
 	return "unknown"

@@ -174,7 +174,7 @@ func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, er
 	if err != nil {
 		return nil, err
 	}
-	if !ok || Status(row.Status) >= Closing {
+	if !ok || findStatus(&row) >= Closing {
 		return nil, mailstore.ErrNoAccount
 	}
 	if Status(row.Status) == Opening {

@@ -218,14 +218,14 @@ func (r *Reader) isFresh(id cluster.GroupID) bool {
 // Route finds the account that an address belongs to. A match may be Config.MaxAge old, so
 // an address removed a moment ago may still receive mail (H14). mailstore.ErrNoAddress is
 // returned only after this node has caught up (H8). If it cannot, the error is
-// cluster.ErrUnavailable.
+// cluster.ErrUnavailable. With ErrSwitchedOff it also returns the Target.
 func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
 		return Target{}, err
 	}
 	if r.isFresh(cluster.Directory) {
-		if t, err := r.resolveRoute(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) {
+		if t, err := r.resolveRoute(key); !errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, errOpening) && t.Step < StepReadOnly {
 			return t, err
 		}
 	}
@@ -258,7 +258,7 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	if !ok || Status(row.Status) >= Closing {
+	if !ok || findStatus(&row) >= Closing {
 		return Target{}, mailstore.ErrNoAddress
 	}
 	if Status(row.Status) == Opening {
@@ -272,7 +272,15 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	t := Target{Account: row.ID, Group: row.Group, Status: Status(row.Status), Address: shown}
+	t := Target{Account: row.ID, Group: row.Group, Status: Status(row.Status), Step: Step(row.Step), Address: shown}
+	if h != row.Main {
+		switch aliases, _, err := ReadAccountRecord[Aliases](a, RecordAliases); {
+		case err != nil:
+			return Target{}, err
+		case aliases[key].Off:
+			return t, ErrSwitchedOff
+		}
+	}
 	at.index = snap.Index()
 	r.routes.put(h, at, t)
 	return t, nil
@@ -362,7 +370,7 @@ func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) 
 		return nil, mailstore.ErrNoAccount // shredded
 	}
 	r.mu.Lock()
-	if a, ok := r.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group {
+	if a, ok := r.open.Get(row.ID); ok && bytes.Equal(a.wrapped, row.WrappedKeys) && a.group == row.Group && a.main == row.Main {
 		r.mu.Unlock()
 		r.stats.hits.Add(1)
 		return a, nil
@@ -376,7 +384,7 @@ func (r *Reader) openAccount(snap *directory.Reader, row *directory.AccountRow) 
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if first, ok := r.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) {
+	if first, ok := r.open.Get(row.ID); ok && bytes.Equal(first.wrapped, a.wrapped) && first.main == a.main {
 		// Another goroutine opened it meanwhile; sessions had better share.
 		return first, nil
 	}
@@ -397,8 +405,8 @@ func (r *Reader) unwrapKeys(snap *directory.Reader, row *directory.AccountRow) (
 	k.Follow(func(e keyring.Epoch) (*keyring.Account, error) { return r.currentKeys(row.ID, e) })
 	a := &Account{keys: rowseal.Keys{Account: k}, opened: &opened{
 		reader: r, id: row.ID, group: row.Group, mail: mail,
-		wrapped: bytes.Clone(row.WrappedKeys),
-		names:   map[mailstore.Hash]string{}, words: map[uint16]keyword{}, sets: map[string][]string{},
+		wrapped: bytes.Clone(row.WrappedKeys), main: row.Main,
+		names: map[mailstore.Hash]string{}, words: map[uint16]keyword{}, sets: map[string][]string{},
 	}}
 	a.inbox = a.keys.NameHash(Inbox)
 	main, ok, err := snap.AddressByHash(row.Main)

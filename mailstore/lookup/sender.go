@@ -15,7 +15,7 @@ import (
 // that lists it as a sender, or to nobody in a domain whose catch-all the account has.
 //
 // It returns false only after catching up (H8), and mailstore.ErrSuspended if the account
-// or the address's owner is suspended.
+// or the address's owner is suspended, or mailstore.ErrReadOnly.
 func (r *Reader) MaySendAs(ctx context.Context, id mailstore.AccountID, address string) (bool, error) {
 	return r.checkSender(ctx, id, address, true)
 }
@@ -72,9 +72,13 @@ func (r *Reader) checkSender(ctx context.Context, id mailstore.AccountID, addres
 		if sender.Status != Active {
 			return false, mailstore.ErrSuspended
 		}
+		t.Step = max(t.Step, sender.Step)
 	}
 	if t.Status == Suspended { // a session can outlive a suspension
 		return false, mailstore.ErrSuspended
+	}
+	if t.Step >= StepReadOnly {
+		return false, mailstore.ErrReadOnly
 	}
 	return true, nil
 }
@@ -92,7 +96,7 @@ func (r *Reader) findOwner(ctx context.Context, expected mailstore.AccountID, ad
 	local, domain, _ := SplitAddress(address)
 	find := func() (Target, error) {
 		t, err := r.Route(ctx, local, domain)
-		if user, _, tagged := strings.Cut(local, "+"); tagged && errors.Is(err, mailstore.ErrNoAddress) {
+		if user, _, tagged := strings.Cut(local, "+"); tagged && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, ErrSwitchedOff) {
 			t, err = r.Route(ctx, user, domain)
 		}
 		if errors.Is(err, mailstore.ErrNoAddress) || strings.HasPrefix(t.Address, CatchAll+"@") {
@@ -117,7 +121,7 @@ func (a *Account) ChooseSender(ctx context.Context, address string) (string, err
 	switch allowed, err := a.reader.checkSender(ctx, a.id, address, false); {
 	case allowed:
 		return address, nil
-	case err != nil && !errors.Is(err, mailstore.ErrSuspended):
+	case err != nil && !errors.Is(err, mailstore.ErrSuspended) && !errors.Is(err, mailstore.ErrReadOnly):
 		return "", err
 	}
 	return a.Address(), nil

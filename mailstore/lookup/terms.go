@@ -1,14 +1,108 @@
 package lookup
 
-import "time"
+import (
+	"encoding/json"
+	"sync/atomic"
+	"time"
 
-// RecordTerms names the account's record that holds its Terms. Frozen.
-const RecordTerms = "terms"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/rowseal"
+	"altmail.se/altmail/mailstore/state/directory"
+)
+
+// The names of records. Frozen.
+const (
+	RecordTerms = "terms" // of an account: Terms
+	RecordPlans = "plans" // of the cluster: Plans
+)
+
+// Step is how far an account is restricted. Each step includes the earlier ones. The values
+// are stored.
+type Step uint8
+
+// The steps.
+const (
+	StepNone     Step = 0
+	StepReminder Step = 1 // restricts nothing
+	StepReadOnly Step = 2 // nothing is changed or sent
+	StepDeferred Step = 3 // incoming mail gets a temporary failure
+	StepClosed   Step = 4 // see Reopenable
+)
+
+func (s Step) String() string {
+	return [...]string{"", "reminder", "read-only", "deferred", "closed"}[min(s, StepClosed)]
+}
+
+func findStatus(row *directory.AccountRow) Status {
+	if s := Status(row.Status); s >= Closing || Step(row.Step) != StepClosed {
+		return s
+	}
+	return Reopenable
+}
+
+// Plan is what a group of accounts may use. The JSON is frozen.
+type Plan struct {
+	Quota   uint64 `json:"quota,omitempty"`   // bytes; 0 is no limit
+	Aliases int    `json:"aliases,omitempty"` // that the user may make
+	// Recipients and NewRecipients are daily limits. With 0, those of the cluster apply.
+	Recipients    uint32        `json:"recipients,omitempty"`
+	NewRecipients uint32        `json:"new_recipients,omitempty"`
+	Undelete      time.Duration `json:"undelete,omitempty"`
+	Forwarding    bool          `json:"forwarding,omitempty"`
+	Redirects     bool          `json:"redirects,omitempty"` // also Sieve notifications
+}
+
+// Plans holds the cluster's plans by name.
+type Plans map[string]Plan
 
 // Terms are what the provider has agreed with an account's user. The JSON is frozen.
 type Terms struct {
 	// Undelete, if set, replaces the undelete time of the plan.
 	Undelete *time.Duration `json:"undelete,omitempty"`
+
+	Plan     string `json:"plan,omitempty"`
+	Copied   Copied `json:"copied,omitzero"`
+	Customer string `json:"customer,omitempty"` // the billing system's reference
+	// PaidUntil is the last day that is paid for, at 00:00 UTC, or zero.
+	PaidUntil time.Time `json:"paid_until,omitzero"`
+	Unpaid    Unpaid    `json:"unpaid,omitzero"`
+	Closure   Closure   `json:"closure,omitzero"`
+}
+
+// Copied holds the values of a plan that were last copied to an account.
+type Copied struct {
+	Quota    uint64        `json:"quota,omitempty"`
+	Undelete time.Duration `json:"undelete,omitempty"`
+}
+
+// Unpaid is the step of non-payment that an account has reached.
+type Unpaid struct {
+	Step Step `json:"step,omitempty"`
+	// Notice identifies the mail that announces the step. Announced is zero until it is stored.
+	Notice    string    `json:"notice,omitempty"`
+	Announced time.Time `json:"announced,omitzero"`
+	// Next and NextAt are the following step and its time, as the mail gave them.
+	Next   Step      `json:"next,omitempty"`
+	NextAt time.Time `json:"next_at,omitzero"`
+	// Incarnation is that of the cluster at Announced.
+	Incarnation string `json:"incarnation,omitempty"`
+}
+
+// Closure describes a close that can still be undone.
+type Closure struct {
+	By      string    `json:"by,omitempty"` // operator, user or non-payment
+	Erasure time.Time `json:"erasure,omitzero"`
+	// Incarnation is that of the cluster when Erasure was set.
+	Incarnation string `json:"incarnation,omitempty"`
+}
+
+// FindStep returns the step that the terms put an account in.
+func (t *Terms) FindStep() Step {
+	if t.Closure.By != "" {
+		return StepClosed
+	}
+	return t.Unpaid.Step
 }
 
 // ReadTerms returns the account's terms as this node knows them.
@@ -17,11 +111,116 @@ func (a *Account) ReadTerms() (Terms, error) {
 	return t, err
 }
 
+// ListTerms returns the terms of all accounts that have some and whose erasure has not begun, as
+// this node knows them. It bypasses the cache of open accounts. If some are damaged, it returns
+// the others with the error.
+func (r *Reader) ListTerms() (map[mailstore.AccountID]Terms, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	all := map[mailstore.AccountID]Terms{}
+	var damaged error
+	if err := snap.Accounts(func(row *directory.AccountRow) error {
+		record, err := snap.Record(row.ID, RecordTerms)
+		if err != nil || len(record.Value) == 0 || Status(row.Status) >= Closing {
+			return err
+		}
+		var t Terms
+		var plain []byte
+		keys, err := r.cfg.Ring.UnwrapAccount(uint64(row.ID), row.WrappedKeys)
+		if err == nil {
+			plain, err = keys.Open(nil, keyring.KindRecord, []byte(RecordTerms), record.Value)
+		}
+		if err == nil {
+			err = json.Unmarshal(plain, &t)
+		}
+		if err != nil {
+			damaged = rowseal.Damaged("the terms of account "+row.ID.String(), err)
+		} else {
+			all[row.ID] = t
+		}
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	return all, damaged
+}
+
+// cached is a value at one state of the directory.
+type cached[T any] struct {
+	at    directoryAt
+	value T
+}
+
+func readCached[T any](r *Reader, p *atomic.Pointer[cached[T]], read func() (T, error)) (T, error) {
+	at := r.currentState()
+	if c := p.Load(); c != nil && c.at == at {
+		return c.value, nil
+	}
+	value, err := read()
+	if err == nil {
+		p.Store(&cached[T]{at, value})
+	}
+	return value, err
+}
+
+func (r *Reader) readStep(id mailstore.AccountID) (Step, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, _, err := snap.Account(id)
+	return Step(row.Step), err
+}
+
+// ReadStep returns the account's step as this node knows it.
+func (a *Account) ReadStep() (Step, error) {
+	return readCached(a.reader, &a.step, func() (Step, error) { return a.reader.readStep(a.id) })
+}
+
+// CheckWritable returns mailstore.ErrReadOnly if the step of the account, or of the user who
+// acts on it, forbids changes.
+func (a *Account) CheckWritable() error {
+	step, err := a.ReadStep()
+	if err == nil && step < StepReadOnly && a.actor != nil {
+		step, err = a.reader.readStep(a.actor.id)
+	}
+	if err == nil && step >= StepReadOnly {
+		err = mailstore.ErrReadOnly
+	}
+	return err
+}
+
+// Allowance is an account's plan, as changed by its own terms and its step. Without a plan,
+// forwarding and redirects are allowed.
+type Allowance struct {
+	Plan
+	HasPlan, ReadOnly bool
+}
+
+// ReadAllowance returns the account's allowance as this node knows it.
+func (a *Account) ReadAllowance() (Allowance, error) {
+	return readCached(a.reader, &a.allowance, func() (out Allowance, err error) {
+		t, err := a.ReadTerms()
+		var plans Plans
+		if err == nil && t.Plan != "" {
+			plans, err = ReadRecord[Plans](a.reader, RecordPlans)
+		}
+		if err != nil {
+			return out, err
+		}
+		if out.Plan, out.HasPlan = plans[t.Plan]; !out.HasPlan {
+			out.Forwarding, out.Redirects = true, true
+		}
+		if t.Undelete != nil {
+			out.Undelete = *t.Undelete
+		}
+		if out.ReadOnly = t.FindStep() >= StepReadOnly; out.ReadOnly {
+			out.Forwarding, out.Redirects = false, false
+		}
+		return out, nil
+	})
+}
+
 // FindUndeleteTime returns how long the account's deleted mail stays recoverable; 0 is off.
 func (a *Account) FindUndeleteTime() (time.Duration, error) {
-	t, err := a.ReadTerms()
-	if err != nil || t.Undelete == nil {
-		return 0, err
-	}
-	return *t.Undelete, nil
+	allowed, err := a.ReadAllowance()
+	return allowed.Undelete, err
 }

@@ -8,13 +8,16 @@ import (
 // Status is the lifecycle stage of an account.
 type Status uint8
 
-// The statuses of an account, in lifecycle order. Only Suspended is reversible.
+// The statuses of an account. From Closing on, it has no logins and takes no mail.
 const (
 	Opening   Status = 1 // its mail group does not know it yet
 	Active    Status = 2
 	Suspended Status = 3 // takes mail; no logins, no changes
-	Closing   Status = 4
+	Closing   Status = 4 // its erasure has begun
 	Closed    Status = 5
+	// Reopenable is closed and not yet erased. The directory stores it as StepClosed, beside
+	// the status that the account returns to.
+	Reopenable Status = 6
 )
 
 // Target is where mail to an address goes.
@@ -22,6 +25,7 @@ type Target struct {
 	Account mailstore.AccountID
 	Group   cluster.GroupID
 	Status  Status
+	Step    Step
 	Address string // as it was added, not as it was asked for
 }
 

@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65, 0}
+	return file_command_proto_rawDescGZIP(), []int{67, 0}
 }
 
 // Command is what one log entry carries.
@@ -498,6 +498,8 @@ type Command struct {
 	//	*Command_Reseal
 	//	*Command_DropRoot
 	//	*Command_PutRecord
+	//	*Command_ChangeAccount
+	//	*Command_ReleaseHold
 	Op            isCommand_Op `protobuf_oneof:"op"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1076,6 +1078,24 @@ func (x *Command) GetPutRecord() *PutRecord {
 	return nil
 }
 
+func (x *Command) GetChangeAccount() *ChangeAccount {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ChangeAccount); ok {
+			return x.ChangeAccount
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetReleaseHold() *ReleaseHold {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ReleaseHold); ok {
+			return x.ReleaseHold
+		}
+	}
+	return nil
+}
+
 type isCommand_Op interface {
 	isCommand_Op()
 }
@@ -1320,6 +1340,14 @@ type Command_PutRecord struct {
 	PutRecord *PutRecord `protobuf:"bytes,84,opt,name=put_record,json=putRecord,proto3,oneof"`
 }
 
+type Command_ChangeAccount struct {
+	ChangeAccount *ChangeAccount `protobuf:"bytes,85,opt,name=change_account,json=changeAccount,proto3,oneof"`
+}
+
+type Command_ReleaseHold struct {
+	ReleaseHold *ReleaseHold `protobuf:"bytes,86,opt,name=release_hold,json=releaseHold,proto3,oneof"`
+}
+
 func (*Command_OpenAccount) isCommand_Op() {}
 
 func (*Command_UpdateAccount) isCommand_Op() {}
@@ -1435,6 +1463,10 @@ func (*Command_Reseal) isCommand_Op() {}
 func (*Command_DropRoot) isCommand_Op() {}
 
 func (*Command_PutRecord) isCommand_Op() {}
+
+func (*Command_ChangeAccount) isCommand_Op() {}
+
+func (*Command_ReleaseHold) isCommand_Op() {}
 
 // Actor is a user to whom mailboxes of the command's account are shared. The
 // command is executed only if the user has the rights it needs when it is
@@ -4585,6 +4617,7 @@ type AddAccount struct {
 	Credential    *Credential            `protobuf:"bytes,5,opt,name=credential,proto3" json:"credential,omitempty"`
 	QuotaBytes    uint64                 `protobuf:"varint,6,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
 	QuotaMessages uint64                 `protobuf:"varint,7,opt,name=quota_messages,json=quotaMessages,proto3" json:"quota_messages,omitempty"`
+	Record        *PutRecord             `protobuf:"bytes,12,opt,name=record,proto3" json:"record,omitempty"` // level 7: its first record; account and version are ignored
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4666,6 +4699,13 @@ func (x *AddAccount) GetQuotaMessages() uint64 {
 		return x.QuotaMessages
 	}
 	return 0
+}
+
+func (x *AddAccount) GetRecord() *PutRecord {
+	if x != nil {
+		return x.Record
+	}
+	return nil
 }
 
 // Credential is one way to log in to an account.
@@ -5112,6 +5152,171 @@ func (x *RemoveAddress) GetHash() []byte {
 	return nil
 }
 
+// ChangeAccount makes several changes of an account, or none. It is CONFLICT if the
+// account or one of the records has another version.
+type ChangeAccount struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	Version    *uint64                `protobuf:"varint,2,opt,name=version,proto3,oneof" json:"version,omitempty"`
+	Records    []*PutRecord           `protobuf:"bytes,3,rep,name=records,proto3" json:"records,omitempty"`  // account fields are ignored
+	Step       *uint32                `protobuf:"varint,4,opt,name=step,proto3,oneof" json:"step,omitempty"` // 0 to 4; see lookup.Step
+	QuotaBytes *uint64                `protobuf:"varint,5,opt,name=quota_bytes,json=quotaBytes,proto3,oneof" json:"quota_bytes,omitempty"`
+	Add        *Name                  `protobuf:"bytes,6,opt,name=add,proto3" json:"add,omitempty"`       // a new address; EXISTS if it is taken, or held for another account
+	Main       []byte                 `protobuf:"bytes,7,opt,name=main,proto3" json:"main,omitempty"`     // the hash of the new main address, which may be that of add
+	Remove     []byte                 `protobuf:"bytes,8,opt,name=remove,proto3" json:"remove,omitempty"` // the hash of an address other than the main one
+	Erase      bool                   `protobuf:"varint,9,opt,name=erase,proto3" json:"erase,omitempty"`  // the status becomes CLOSING
+	// hold is for how many ms the removed address, or with erase every address, is kept from
+	// other accounts.
+	Hold          uint64 `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeAccount) Reset() {
+	*x = ChangeAccount{}
+	mi := &file_command_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeAccount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeAccount) ProtoMessage() {}
+
+func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
+func (*ChangeAccount) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *ChangeAccount) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *ChangeAccount) GetVersion() uint64 {
+	if x != nil && x.Version != nil {
+		return *x.Version
+	}
+	return 0
+}
+
+func (x *ChangeAccount) GetRecords() []*PutRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *ChangeAccount) GetStep() uint32 {
+	if x != nil && x.Step != nil {
+		return *x.Step
+	}
+	return 0
+}
+
+func (x *ChangeAccount) GetQuotaBytes() uint64 {
+	if x != nil && x.QuotaBytes != nil {
+		return *x.QuotaBytes
+	}
+	return 0
+}
+
+func (x *ChangeAccount) GetAdd() *Name {
+	if x != nil {
+		return x.Add
+	}
+	return nil
+}
+
+func (x *ChangeAccount) GetMain() []byte {
+	if x != nil {
+		return x.Main
+	}
+	return nil
+}
+
+func (x *ChangeAccount) GetRemove() []byte {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+func (x *ChangeAccount) GetErase() bool {
+	if x != nil {
+		return x.Erase
+	}
+	return false
+}
+
+func (x *ChangeAccount) GetHold() uint64 {
+	if x != nil {
+		return x.Hold
+	}
+	return 0
+}
+
+// ReleaseHold ends the hold of an address.
+type ReleaseHold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleaseHold) Reset() {
+	*x = ReleaseHold{}
+	mi := &file_command_proto_msgTypes[56]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleaseHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleaseHold) ProtoMessage() {}
+
+func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[56]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
+func (*ReleaseHold) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{56}
+}
+
+func (x *ReleaseHold) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
 // PutRecord replaces a named, sealed record of an account, if that still has the version.
 type PutRecord struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5125,7 +5330,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5342,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5355,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -5191,7 +5396,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5408,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5421,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5235,7 +5440,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5452,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5465,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5283,7 +5488,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +5500,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +5513,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5337,7 +5542,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5349,7 +5554,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5362,7 +5567,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5399,7 +5604,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5411,7 +5616,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5424,7 +5629,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5463,7 +5668,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5475,7 +5680,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5488,7 +5693,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5522,7 +5727,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5534,7 +5739,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5547,7 +5752,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -5575,7 +5780,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5792,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5805,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -5649,7 +5854,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5661,7 +5866,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5674,7 +5879,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -5695,7 +5900,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5707,7 +5912,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5720,7 +5925,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -5741,7 +5946,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5958,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5971,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -5802,7 +6007,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5814,7 +6019,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5827,7 +6032,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Result) GetCode() Code {
@@ -5948,7 +6153,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5960,7 +6165,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5973,7 +6178,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Stored) GetCode() Code {
@@ -6020,7 +6225,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6032,7 +6237,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6045,7 +6250,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -6065,7 +6270,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6077,7 +6282,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6124,7 +6329,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6136,7 +6341,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6201,7 +6406,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6213,7 +6418,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6264,7 +6469,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6276,7 +6481,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6339,7 +6544,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6351,7 +6556,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6398,7 +6603,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6410,7 +6615,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6451,7 +6656,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6463,7 +6668,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +6715,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6522,7 +6727,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6564,7 +6769,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6576,7 +6781,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6632,7 +6837,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6644,7 +6849,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6701,7 +6906,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6713,7 +6918,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6771,7 +6976,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6783,7 +6988,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6839,7 +7044,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6851,7 +7056,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6864,7 +7069,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65, 0}
+	return file_command_proto_rawDescGZIP(), []int{67, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -6899,7 +7104,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\x82\x1e\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\x94\x1f\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -6973,7 +7178,9 @@ const file_command_proto_rawDesc = "" +
 	"\x06reseal\x18R \x01(\v2\x1a.altmail.command.v1.ResealH\x00R\x06reseal\x12;\n" +
 	"\tdrop_root\x18S \x01(\v2\x1c.altmail.command.v1.DropRootH\x00R\bdropRoot\x12>\n" +
 	"\n" +
-	"put_record\x18T \x01(\v2\x1d.altmail.command.v1.PutRecordH\x00R\tputRecordB\x04\n" +
+	"put_record\x18T \x01(\v2\x1d.altmail.command.v1.PutRecordH\x00R\tputRecord\x12J\n" +
+	"\x0echange_account\x18U \x01(\v2!.altmail.command.v1.ChangeAccountH\x00R\rchangeAccount\x12D\n" +
+	"\frelease_hold\x18V \x01(\v2\x1f.altmail.command.v1.ReleaseHoldH\x00R\vreleaseHoldB\x04\n" +
 	"\x02opJ\x04\b)\x10*\"\x8b\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\fR\x04hash\x124\n" +
@@ -7302,7 +7509,7 @@ const file_command_proto_rawDesc = "" +
 	"\tPutDomain\x120\n" +
 	"\x06domain\x18\x01 \x01(\v2\x18.altmail.command.v1.NameR\x06domain\"\"\n" +
 	"\fRemoveDomain\x12\x12\n" +
-	"\x04hash\x18\x01 \x01(\fR\x04hash\"\x91\x02\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\"\xc8\x02\n" +
 	"\n" +
 	"AddAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x14\n" +
@@ -7314,7 +7521,8 @@ const file_command_proto_rawDesc = "" +
 	"credential\x12\x1f\n" +
 	"\vquota_bytes\x18\x06 \x01(\x04R\n" +
 	"quotaBytes\x12%\n" +
-	"\x0equota_messages\x18\a \x01(\x04R\rquotaMessages\"~\n" +
+	"\x0equota_messages\x18\a \x01(\x04R\rquotaMessages\x125\n" +
+	"\x06record\x18\f \x01(\v2\x1d.altmail.command.v1.PutRecordR\x06record\"~\n" +
 	"\n" +
 	"Credential\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
@@ -7351,7 +7559,26 @@ const file_command_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\"=\n" +
 	"\rRemoveAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"i\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xdd\x02\n" +
+	"\rChangeAccount\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
+	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
+	"\arecords\x18\x03 \x03(\v2\x1d.altmail.command.v1.PutRecordR\arecords\x12\x17\n" +
+	"\x04step\x18\x04 \x01(\rH\x01R\x04step\x88\x01\x01\x12$\n" +
+	"\vquota_bytes\x18\x05 \x01(\x04H\x02R\n" +
+	"quotaBytes\x88\x01\x01\x12*\n" +
+	"\x03add\x18\x06 \x01(\v2\x18.altmail.command.v1.NameR\x03add\x12\x12\n" +
+	"\x04main\x18\a \x01(\fR\x04main\x12\x16\n" +
+	"\x06remove\x18\b \x01(\fR\x06remove\x12\x14\n" +
+	"\x05erase\x18\t \x01(\bR\x05erase\x12\x12\n" +
+	"\x04hold\x18\n" +
+	" \x01(\x04R\x04holdB\n" +
+	"\n" +
+	"\b_versionB\a\n" +
+	"\x05_stepB\x0e\n" +
+	"\f_quota_bytes\"!\n" +
+	"\vReleaseHold\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\fR\x04hash\"i\n" +
 	"\tPutRecord\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -7473,7 +7700,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 83)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -7537,34 +7764,36 @@ var file_command_proto_goTypes = []any{
 	(*RemoveCredential)(nil),     // 59: altmail.command.v1.RemoveCredential
 	(*AddAddress)(nil),           // 60: altmail.command.v1.AddAddress
 	(*RemoveAddress)(nil),        // 61: altmail.command.v1.RemoveAddress
-	(*PutRecord)(nil),            // 62: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),         // 63: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 64: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 65: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 66: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 67: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 68: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 69: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 70: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 71: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 72: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 73: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 74: altmail.command.v1.Result
-	(*Stored)(nil),               // 75: altmail.command.v1.Stored
-	(*Changed)(nil),              // 76: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 77: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 78: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 79: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 80: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 81: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 82: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 83: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 84: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 85: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 86: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 87: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 88: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 89: altmail.command.v1.Reseal.Item
+	(*ChangeAccount)(nil),        // 62: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),          // 63: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),            // 64: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),         // 65: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 66: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 67: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 68: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 69: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 70: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 71: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 72: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 73: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 74: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 75: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 76: altmail.command.v1.Result
+	(*Stored)(nil),               // 77: altmail.command.v1.Stored
+	(*Changed)(nil),              // 78: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 79: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 80: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 81: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 82: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 83: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 84: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 85: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 86: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 87: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 88: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 89: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 90: altmail.command.v1.Finish.Recipient
+	(*Reseal_Item)(nil),          // 91: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -7613,77 +7842,82 @@ var file_command_proto_depIdxs = []int32{
 	59,  // 43: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
 	60,  // 44: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
 	61,  // 45: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	64,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	67,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	63,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	66,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	69,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	65,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
 	57,  // 49: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	65,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	66,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	68,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	69,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	70,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	71,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	72,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	73,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	62,  // 58: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	77,  // 59: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 60: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 61: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 62: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	78,  // 63: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	79,  // 64: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 65: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	80,  // 66: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	81,  // 67: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 68: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 69: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 70: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 71: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 72: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 73: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 74: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 75: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	82,  // 76: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 77: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	83,  // 78: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	84,  // 79: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 80: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	85,  // 81: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	86,  // 82: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	87,  // 83: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	88,  // 84: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 85: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 86: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 87: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 88: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 89: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	55,  // 90: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	0,   // 91: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 92: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	55,  // 93: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 94: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	7,   // 95: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	89,  // 96: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 97: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	75,  // 98: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	76,  // 99: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 100: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	74,  // 101: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 102: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 103: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 104: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	24,  // 105: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 106: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	79,  // 107: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	39,  // 108: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	80,  // 109: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 110: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 111: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	112, // [112:112] is the sub-list for method output_type
-	112, // [112:112] is the sub-list for method input_type
-	112, // [112:112] is the sub-list for extension type_name
-	112, // [112:112] is the sub-list for extension extendee
-	0,   // [0:112] is the sub-list for field type_name
+	67,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	68,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	70,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	71,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	72,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	73,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	74,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	75,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	64,  // 58: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	62,  // 59: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	63,  // 60: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	79,  // 61: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 62: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 63: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 64: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	80,  // 65: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	81,  // 66: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 67: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	82,  // 68: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	83,  // 69: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 70: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 71: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 72: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 73: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 74: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 75: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 76: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 77: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	84,  // 78: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 79: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	85,  // 80: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	86,  // 81: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 82: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	87,  // 83: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	88,  // 84: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	89,  // 85: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	90,  // 86: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 87: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 88: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	5,   // 89: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 90: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 91: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	55,  // 92: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	64,  // 93: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 94: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 95: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	55,  // 96: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 97: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	64,  // 98: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	9,   // 99: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	7,   // 100: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	91,  // 101: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 102: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	77,  // 103: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	78,  // 104: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 105: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	76,  // 106: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 107: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 108: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 109: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	24,  // 110: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 111: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	81,  // 112: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	39,  // 113: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	82,  // 114: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 115: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 116: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	117, // [117:117] is the sub-list for method output_type
+	117, // [117:117] is the sub-list for method input_type
+	117, // [117:117] is the sub-list for extension type_name
+	117, // [117:117] is the sub-list for extension extendee
+	0,   // [0:117] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -7750,6 +7984,8 @@ func file_command_proto_init() {
 		(*Command_Reseal)(nil),
 		(*Command_DropRoot)(nil),
 		(*Command_PutRecord)(nil),
+		(*Command_ChangeAccount)(nil),
+		(*Command_ReleaseHold)(nil),
 	}
 	file_command_proto_msgTypes[8].OneofWrappers = []any{}
 	file_command_proto_msgTypes[14].OneofWrappers = []any{}
@@ -7758,16 +7994,17 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[37].OneofWrappers = []any{}
 	file_command_proto_msgTypes[51].OneofWrappers = []any{}
-	file_command_proto_msgTypes[60].OneofWrappers = []any{}
-	file_command_proto_msgTypes[71].OneofWrappers = []any{}
-	file_command_proto_msgTypes[72].OneofWrappers = []any{}
+	file_command_proto_msgTypes[55].OneofWrappers = []any{}
+	file_command_proto_msgTypes[62].OneofWrappers = []any{}
+	file_command_proto_msgTypes[73].OneofWrappers = []any{}
+	file_command_proto_msgTypes[74].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   83,
+			NumMessages:   85,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

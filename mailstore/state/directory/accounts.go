@@ -41,8 +41,13 @@ func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error
 		}
 		return machine.Code(pb.Code_EXISTS), nil
 	}
-	if taken {
-		return machine.Code(pb.Code_EXISTS), nil
+	if held, err := m.isHeldFrom(t, row.ID, c.Address.Hash); err != nil || held || taken {
+		return machine.Code(pb.Code_EXISTS), err
+	}
+	if c.Record != nil {
+		if err := m.writeRecord(t, row.ID, c.Record); err != nil {
+			return nil, err
+		}
 	}
 	row.Group = cluster.GroupID(c.Group)
 	row.Status = pb.AccountStatus_OPENING
@@ -68,6 +73,9 @@ func (m *Machine) addressOwner(t *machine.Tx, hash []byte) (a mailstore.AccountI
 }
 
 func (m *Machine) bindAddress(t *machine.Tx, a mailstore.AccountID, n *pb.Name) error {
+	if err := m.dropHold(t, n.Hash); err != nil {
+		return err
+	}
 	if _, err := t.Put(m.IDKey(nil, tabAddress, n.Hash), machine.Absent, (&AddressRow{Account: a, Sealed: n.Sealed}).encode(nil)); err != nil {
 		return err
 	}
@@ -212,6 +220,9 @@ func (m *Machine) addAddress(t *machine.Tx, c *pb.AddAddress) (*pb.Result, error
 	case row.Addresses >= MaxAddresses:
 		return machine.Code(pb.Code_LIMIT), nil
 	}
+	if held, err := m.isHeldFrom(t, row.ID, c.Address.Hash); err != nil || held {
+		return machine.Code(pb.Code_EXISTS), err
+	}
 	if err := m.bindAddress(t, row.ID, c.Address); err != nil {
 		return nil, err
 	}
@@ -274,6 +285,6 @@ func (m *Machine) shredAccount(t *machine.Tx, c *pb.ShredAccount) (*pb.Result, e
 	if err := m.dropShares(t, row.ID); err != nil {
 		return nil, err
 	}
-	row.WrappedKeys, row.Credentials, row.Addresses, row.Main = nil, 0, 0, mailstore.Hash{}
+	row.WrappedKeys, row.Credentials, row.Addresses, row.Main, row.Step = nil, 0, 0, mailstore.Hash{}, 0
 	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
 }

@@ -207,10 +207,14 @@ func (m *Machine) keepAudit(t *machine.Tx, c *pb.KeepAudit) (*pb.Result, error) 
 	return machine.Code(pb.Code_OK), err
 }
 
-// purgeOld forgets old operations and drops old records of the audit log.
+// purgeOld forgets old operations, and drops ended holds and old records of the audit log.
 func (m *Machine) purgeOld(t *machine.Tx, limit int) (*pb.Result, error) {
 	more, err := m.Forget(t, limit)
 	if err != nil {
+		return nil, err
+	}
+	holds, err := m.purgeHolds(t, limit)
+	if more = more || holds; err != nil {
 		return nil, err
 	}
 	h, at, err := m.auditHead(t)
@@ -231,8 +235,11 @@ func (r *Reader) AuditHead() (h AuditHead, err error) {
 	return h, err
 }
 
-// NeedsPurge reports whether records of the audit log are left for Purge.
+// NeedsPurge reports whether holds or records of the audit log are left for Purge.
 func (r *Reader) NeedsPurge() (old bool, err error) {
+	if old, err = r.hasEndedHold(); err != nil || old {
+		return old, err
+	}
 	h, err := r.AuditHead()
 	if err != nil || h.Records < 2 {
 		return false, err

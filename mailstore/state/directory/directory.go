@@ -109,6 +109,10 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 		return m.addAddress(t, o.AddAddress)
 	case *pb.Command_RemoveAddress:
 		return m.removeAddress(t, o.RemoveAddress)
+	case *pb.Command_ChangeAccount:
+		return m.changeAccount(t, o.ChangeAccount)
+	case *pb.Command_ReleaseHold:
+		return machine.Code(pb.Code_OK), m.dropHold(t, o.ReleaseHold.Hash)
 	case *pb.Command_ShredAccount:
 		return m.shredAccount(t, o.ShredAccount)
 	case *pb.Command_PutShare:

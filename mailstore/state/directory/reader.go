@@ -171,7 +171,8 @@ func (r *Reader) Settings(prefix string, fn func(*SettingRow) error) error {
 //  2. the digest of all rows is the running digest;
 //  3. node names and nodes match one to one;
 //  4. addresses and accounts' address lists match one to one, every one
-//     belongs to an account that is not shredded, and counts are right;
+//     belongs to an account that is not shredded, and counts are right; holds match
+//     their two indexes;
 //  5. credentials and records belong to accounts, and counts are right;
 //  6. shares and owners' lists of them match one to one, and both accounts are
 //     there;
@@ -186,6 +187,7 @@ func (m *Machine) Check(ctx context.Context) ([]machine.Problem, error) {
 		func() error { return c.checkNodes(r) },
 		func() error { return c.directoryAccounts(r) },
 		func() error { return c.checkRecords(r) },
+		func() error { return c.checkHolds(r) },
 		func() error { return c.checkShares(r) },
 		func() error { return c.checkAudit(r) },
 		func() error { return c.checkRoots(r) },

@@ -16,15 +16,26 @@ func (m *Machine) putRecord(t *machine.Tx, c *pb.PutRecord) (*pb.Result, error) 
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
 	}
-	key := append(m.AccountKey(nil, tabRecord, account.ID), c.Name...)
-	var row SettingRow
-	at, _, err := t.Fetch(key, row.decode)
-	if err != nil || row.Version != c.Version {
+	if current, err := m.isRecordCurrent(t, account.ID, c); err != nil || !current {
 		return machine.Code(pb.Code_CONFLICT), err
 	}
-	row = SettingRow{Version: row.Version + 1, Value: c.Value}
-	_, err = t.Put(key, at, row.encode(nil))
-	return machine.Code(pb.Code_OK), err
+	return machine.Code(pb.Code_OK), m.writeRecord(t, account.ID, c)
+}
+
+func (m *Machine) isRecordCurrent(t *machine.Tx, a mailstore.AccountID, c *pb.PutRecord) (bool, error) {
+	var row SettingRow
+	_, err := t.Get(append(m.AccountKey(nil, tabRecord, a), c.Name...), row.decode)
+	return row.Version == c.Version, err
+}
+
+func (m *Machine) writeRecord(t *machine.Tx, a mailstore.AccountID, c *pb.PutRecord) error {
+	key := append(m.AccountKey(nil, tabRecord, a), c.Name...)
+	var row SettingRow
+	at, _, err := t.Fetch(key, row.decode)
+	if err == nil {
+		_, err = t.Put(key, at, (&SettingRow{Version: row.Version + 1, Value: c.Value}).encode(nil))
+	}
+	return err
 }
 
 // Record returns a named record of an account. One that was never written has version 0.

@@ -3,6 +3,7 @@ package directory
 import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -25,12 +26,16 @@ const (
 	tabAudit      = 0x4c // number u64: records of the audit log
 	tabAuditHead  = 0x4d // where it begins and ends
 	tabRecord     = 0x4e // account, name → as a setting
+	tabHold       = 0x4f // address hash → former account, end
 	tabRoot       = 0x50 // root key's epoch u32
+	tabHoldEnd    = 0x51 // end u64, address hash → nothing
+	tabAccHold    = 0x52 // former account, address hash → nothing
 )
 
 var tables = []byte{
 	tabNode, tabNodeName, tabToken, tabDomain, tabDirAccount, tabAddress, tabAccAddress, tabGroup,
 	tabSetting, tabCredential, tabShare, tabShared, tabAudit, tabAuditHead, tabRecord, tabRoot,
+	tabHold, tabHoldEnd, tabAccHold,
 }
 
 // Domain is a domain that mail is taken for: a keyed hash and the sealed name.
@@ -122,6 +127,7 @@ type AccountRow struct {
 	Version       uint64         // raised by every change of the account, its credentials or addresses
 	Credentials   uint32
 	Addresses     uint32
+	Step          uint32 // see lookup.Step; stored only if it is not 0
 }
 
 func (r *AccountRow) encode(b []byte) []byte {
@@ -134,7 +140,11 @@ func (r *AccountRow) encode(b []byte) []byte {
 	b = append(b, r.Main[:]...)
 	b = machine.PutUint(b, r.Version)
 	b = machine.PutUint(b, uint64(r.Credentials))
-	return machine.PutUint(b, uint64(r.Addresses))
+	b = machine.PutUint(b, uint64(r.Addresses))
+	if r.Step != 0 {
+		b = machine.PutUint(b, uint64(r.Step))
+	}
+	return b
 }
 
 func (r *AccountRow) decode(v []byte) error {
@@ -153,6 +163,11 @@ func (r *AccountRow) decode(v []byte) error {
 	r.Version = d.Uint()
 	r.Credentials = d.Uint32()
 	r.Addresses = d.Uint32()
+	if r.Step = 0; len(d.Rest) > 0 {
+		if r.Step = d.Uint32(); r.Step == 0 || r.Step > command.MaxStep {
+			d.Fail()
+		}
+	}
 	return d.Done("directory account")
 }
 

@@ -1,0 +1,87 @@
+package lookup
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+)
+
+// RecordAliases names the account's record that holds its Aliases. Frozen.
+const RecordAliases = "aliases"
+
+// Aliases describes an account's addresses, by the key of CleanAddress. An address with the
+// zero Alias is left out.
+type Aliases map[string]Alias
+
+// Alias describes one address. The JSON is frozen.
+type Alias struct {
+	Note    string `json:"note,omitempty"`
+	Off     bool   `json:"off,omitempty"`
+	Claimed bool   `json:"claimed,omitempty"` // the user made it, and it counts against the plan
+}
+
+// ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off. Its mail must not go to
+// another address instead.
+var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
+
+// HashAddress returns the key of a whole address (see CleanAddress) and its hash.
+func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err error) {
+	local, domain, _ := SplitAddress(address)
+	if _, key, err = CleanAddress(local, domain); err == nil {
+		h, err = r.AddressHash(key)
+	}
+	return key, h, err
+}
+
+// Hold keeps a former address from other accounts.
+type Hold struct {
+	Account mailstore.AccountID // the former owner; 0 if there is no hold
+	End     time.Time
+}
+
+// FindHold returns the hold of an address as this node knows it, or the zero Hold.
+func (r *Reader) FindHold(address string) (Hold, error) {
+	_, h, err := r.HashAddress(address)
+	if err != nil {
+		return Hold{}, err
+	}
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, found, err := snap.Hold(h)
+	if err != nil || !found || row.End <= r.cfg.Directory.Time() {
+		return Hold{}, err
+	}
+	return Hold{row.Account, time.UnixMilli(int64(row.End)).UTC()}, nil
+}
+
+// CountHolds returns the number of an account's former addresses that are held.
+func (r *Reader) CountHolds(id mailstore.AccountID) (int, error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	return snap.CountHolds(id)
+}
+
+// checkCatchable returns mailstore.ErrNoAddress if an address that has no route belongs to
+// some account, or is held from the catch-all's owner.
+func (r *Reader) checkCatchable(owner mailstore.AccountID, local, domain string) error {
+	_, key, err := CleanAddress(local, domain)
+	if err != nil || local == CatchAll {
+		return nil // nobody else can have had it
+	}
+	h, err := r.AddressHash(key)
+	if err != nil {
+		return err
+	}
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	if _, taken, err := snap.AddressByHash(h); err != nil || taken {
+		return cmp.Or(err, mailstore.ErrNoAddress)
+	}
+	hold, held, err := snap.Hold(h)
+	if err == nil && held && hold.Account != owner && hold.End > r.cfg.Directory.Time() {
+		err = mailstore.ErrNoAddress
+	}
+	return err
+}

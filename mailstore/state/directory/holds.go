@@ -1,0 +1,243 @@
+package directory
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// HoldRow keeps a former address from other accounts. Only its keyed hash is stored.
+type HoldRow struct {
+	Account mailstore.AccountID // the former owner
+	End     uint64              // state time in ms
+}
+
+func (r *HoldRow) encode(b []byte) []byte {
+	return machine.PutUint(machine.PutUint(append(b, machine.RowVersion), uint64(r.Account)), r.End)
+}
+
+func (r *HoldRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	r.Account, r.End = mailstore.AccountID(d.Uint()), d.Uint()
+	return d.Done("hold")
+}
+
+func (r *HoldRow) listIndexKeys(k *machine.Keys, hash []byte) [][]byte {
+	return [][]byte{append(k.NumberKey(nil, tabHoldEnd, r.End), hash...), k.HashKey(nil, tabAccHold, r.Account, hash)}
+}
+
+// isHeldFrom reports whether a hold keeps an address from an account.
+func (m *Machine) isHeldFrom(t *machine.Tx, a mailstore.AccountID, hash []byte) (bool, error) {
+	var row HoldRow
+	found, err := t.Get(m.IDKey(nil, tabHold, hash), row.decode)
+	return found && row.End > m.EntryTime() && row.Account != a, err
+}
+
+// putHold holds an address for some milliseconds, or not at all for 0.
+func (m *Machine) putHold(t *machine.Tx, a mailstore.AccountID, hash []byte, ms uint64) error {
+	if err := m.dropHold(t, hash); err != nil || ms == 0 {
+		return err
+	}
+	row := HoldRow{Account: a, End: m.EntryTime() + ms}
+	for _, key := range row.listIndexKeys(&m.Keys, hash) {
+		if _, err := t.Put(key, machine.Absent, nil); err != nil {
+			return err
+		}
+	}
+	_, err := t.Put(m.IDKey(nil, tabHold, hash), machine.Absent, row.encode(nil))
+	return err
+}
+
+// dropHold removes the hold of an address, if it has one.
+func (m *Machine) dropHold(t *machine.Tx, hash []byte) error {
+	var row HoldRow
+	key := m.IDKey(nil, tabHold, hash)
+	at, found, err := t.Fetch(key, row.decode)
+	if err != nil || !found {
+		return err
+	}
+	for _, index := range row.listIndexKeys(&m.Keys, hash) {
+		if err := t.Delete(index, t.Hash(index, nil)); err != nil {
+			return err
+		}
+	}
+	return t.Delete(key, at)
+}
+
+// purgeHolds removes up to limit holds that have ended, and reports whether there are more.
+func (m *Machine) purgeHolds(t *machine.Tx, limit int) (more bool, err error) {
+	prefix := m.TableKey(nil, tabHoldEnd)
+	err = t.Scan(prefix, func(k, _ []byte) (bool, error) {
+		if k = k[len(prefix):]; len(k) != 8+16 {
+			return false, machine.Corrupt("hold key")
+		}
+		if binary.BigEndian.Uint64(k) > m.EntryTime() {
+			return false, nil
+		}
+		if limit--; limit < 0 {
+			more = true
+			return false, nil
+		}
+		return true, m.dropHold(t, k[8:])
+	})
+	return more, err
+}
+
+// Hold returns the hold of an address, which may have ended.
+func (r *Reader) Hold(h mailstore.Hash) (row HoldRow, found bool, err error) {
+	found, err = r.Get(r.IDKey(nil, tabHold, h[:]), row.decode)
+	return row, found, err
+}
+
+// CountHolds returns the number of an account's former addresses that are held.
+func (r *Reader) CountHolds(a mailstore.AccountID) (n int, err error) {
+	err = r.Scan(r.AccountKey(nil, tabAccHold, a), func(_, _ []byte) error { n++; return nil })
+	return n, err
+}
+
+func (r *Reader) hasEndedHold() (ended bool, err error) {
+	now, err := r.Time()
+	if err != nil {
+		return false, err
+	}
+	first := errors.New("the first")
+	err = r.Scan(r.TableKey(nil, tabHoldEnd), func(k, _ []byte) error {
+		ended = len(k) == 8+16 && binary.BigEndian.Uint64(k) <= now
+		return first
+	})
+	if errors.Is(err, first) {
+		err = nil
+	}
+	return ended, err
+}
+
+func (c *checker) checkHolds(r *Reader) error {
+	holds := 0
+	if err := c.Scan(c.TableKey(nil, tabHold), func(k, v []byte) error {
+		var row HoldRow
+		if err := row.decode(v); err != nil {
+			return err
+		}
+		holds++
+		for _, key := range row.listIndexKeys(&r.Keys, k) {
+			found, err := c.Get(key, func([]byte) error { return nil })
+			if err != nil {
+				return err
+			}
+			c.Want(4, found, "account %s: a hold is missing from an index", row.Account)
+		}
+		return nil
+	}); err != nil {
+		return err
+	}
+	for _, table := range []byte{tabHoldEnd, tabAccHold} {
+		n := 0
+		if err := c.Scan(c.TableKey(nil, table), func(_, _ []byte) error { n++; return nil }); err != nil {
+			return err
+		}
+		c.Want(4, n == holds, "table %#x has %d rows for %d holds", table, n, holds)
+	}
+	return nil
+}
+
+// changeAccount leaves the account's version alone if only records change.
+func (m *Machine) changeAccount(t *machine.Tx, c *pb.ChangeAccount) (*pb.Result, error) {
+	row, at, cd, err := m.openAccount(t, c.Id)
+	if err == nil && cd == pb.Code_OK {
+		cd, err = m.checkAccountChange(t, &row, c)
+	}
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	for _, r := range c.Records {
+		if err := m.writeRecord(t, row.ID, r); err != nil {
+			return nil, err
+		}
+	}
+	before := row.encode(nil)
+	if c.Step != nil {
+		row.Step = *c.Step
+	}
+	if c.QuotaBytes != nil {
+		row.QuotaBytes = *c.QuotaBytes
+	}
+	if err := m.changeAddresses(t, &row, c); err != nil {
+		return nil, err
+	}
+	if c.Erase {
+		row.Status = pb.AccountStatus_CLOSING
+	}
+	if c.Add == nil && bytes.Equal(before, row.encode(nil)) {
+		return machine.Code(pb.Code_OK), nil
+	}
+	return machine.Code(pb.Code_OK), m.putAccount(t, &row, at)
+}
+
+// checkAccountChange decides every condition of a change, before anything is written.
+func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) (pb.Code, error) {
+	if c.Version != nil && *c.Version != row.Version {
+		return pb.Code_CONFLICT, nil
+	}
+	for _, r := range c.Records {
+		if current, err := m.isRecordCurrent(t, row.ID, r); err != nil || !current {
+			return pb.Code_CONFLICT, err
+		}
+	}
+	if c.Add != nil {
+		if _, taken, err := m.addressOwner(t, c.Add.Hash); err != nil || taken {
+			return pb.Code_EXISTS, err
+		}
+		if held, err := m.isHeldFrom(t, row.ID, c.Add.Hash); err != nil || held {
+			return pb.Code_EXISTS, err
+		}
+		if row.Addresses >= MaxAddresses && len(c.Remove) == 0 {
+			return pb.Code_LIMIT, nil
+		}
+	}
+	for _, hash := range [][]byte{c.Main, c.Remove} {
+		if len(hash) == 0 || bytes.Equal(hash, c.Add.GetHash()) {
+			continue
+		}
+		if owner, taken, err := m.addressOwner(t, hash); err != nil || !taken || owner != row.ID {
+			return pb.Code_NO_SUCH, err
+		}
+	}
+	main := row.Main[:]
+	if len(c.Main) > 0 {
+		main = c.Main
+	}
+	if bytes.Equal(c.Remove, main) {
+		return pb.Code_NOT_PERMITTED, nil
+	}
+	return pb.Code_OK, nil
+}
+
+func (m *Machine) changeAddresses(t *machine.Tx, row *AccountRow, c *pb.ChangeAccount) error {
+	if c.Add != nil {
+		if err := m.bindAddress(t, row.ID, c.Add); err != nil {
+			return err
+		}
+		row.Addresses++
+	}
+	if len(c.Main) > 0 {
+		row.Main = mailstore.Hash(c.Main)
+	}
+	if len(c.Remove) > 0 {
+		if err := errors.Join(m.unbindAddress(t, row.ID, c.Remove), m.putHold(t, row.ID, c.Remove, c.Hold)); err != nil {
+			return err
+		}
+		row.Addresses--
+	}
+	if !c.Erase {
+		return nil
+	}
+	// The holds begin now, so there is no gap when ShredAccount frees the addresses.
+	prefix := m.AccountKey(nil, tabAccAddress, row.ID)
+	return t.Scan(prefix, func(k, _ []byte) (bool, error) {
+		return true, m.putHold(t, row.ID, k[len(prefix):], c.Hold)
+	})
+}
