@@ -12,7 +12,6 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/config"
-	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/lookup"
@@ -20,11 +19,13 @@ import (
 
 // accountCmd groups the account commands.
 type accountCmd struct {
-	Add     accountAddCmd     `cmd:"" help:"Create an account, and its domain if that is new."`
+	Add     accountAddCmd     `cmd:"" help:"Create an account."`
 	List    accountListCmd    `cmd:"" help:"List accounts."`
 	Show    accountShowCmd    `cmd:"" help:"Show one account."`
 	Passwd  accountPasswdCmd  `cmd:"" help:"Set an account's password, and remove its app passwords."`
 	Reset   accountResetCmd   `cmd:"" help:"Print a one-time link with which the user chooses a password."`
+	Set     accountSetCmd     `cmd:"" help:"Set an account's plan, paid-until date or customer reference."`
+	Rename  accountRenameCmd  `cmd:"" help:"Change an account's main address."`
 	Quota   accountQuotaCmd   `cmd:"" help:"Set an account's quota."`
 	Mask    accountMaskCmd    `cmd:"" help:"Hide IMAP capabilities from an account's clients, or turn optional ones on."`
 	Share   accountShareCmd   `cmd:"" help:"Share a mailbox with another account, or list an account's shares."`
@@ -39,7 +40,10 @@ type accountCmd struct {
 	AppPassword  appPasswordCmd         `cmd:"" help:"Manage passwords for single devices and programs."`
 	ImportPasswd accountImportPasswdCmd `cmd:"" help:"Create accounts from a Dovecot passwd-file, with their hashed passwords."`
 
-	Close accountCloseCmd `cmd:"" help:"Delete an account: destroys its keys and with them all its mail."`
+	Broadcast accountBroadcastCmd `cmd:"" help:"Put a mail into the INBOX of all accounts, or those of a plan or domain."`
+
+	Close  accountCloseCmd  `cmd:"" help:"Stop an account's logins and mail, and erase it after accounts.undo_close."`
+	Reopen accountReopenCmd `cmd:"" help:"Undo a close before the account is erased."`
 }
 
 type accountAddCmd struct {
@@ -48,8 +52,9 @@ type accountAddCmd struct {
 	Address       string       `arg:"" help:"Main address."`
 	PasswordFile  string       `help:"File with the password on its first line; - is standard input." placeholder:"FILE" xor:"password"`
 	HashFile      string       `help:"File with the hashed password on its first line, as in a Dovecot passwd-file: {SCHEME}hash. Must have mode 600." placeholder:"FILE" type:"path" xor:"password"`
-	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit. Default: limits.default_quota."`
+	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit. Default: that of the plan, or limits.default_quota."`
 	QuotaMessages uint64       `help:"Messages the account may hold; 0 is no limit."`
+	termsFlags
 }
 
 func (c *accountAddCmd) Run(e *env) error {
@@ -74,6 +79,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
 		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: quota, QuotaMessages: c.QuotaMessages,
+		DefaultQuota: c.Quota == nil, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
 	})
 	if err != nil {
 		return err
@@ -85,6 +91,8 @@ func (c *accountAddCmd) Run(e *env) error {
 type accountListCmd struct {
 	configFlag
 	jsonFlag
+	Customer string `help:"Only accounts with this customer reference." placeholder:"REF"`
+	Plan     string `help:"Only accounts with this plan." placeholder:"NAME"`
 }
 
 func (c *accountListCmd) Run(e *env) error {
@@ -92,7 +100,7 @@ func (c *accountListCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	all, err := listAccounts(e.ctx, a)
+	all, err := listMatchingAccounts(e.ctx, a, c.Customer, c.Plan)
 	if err != nil {
 		return err
 	}
@@ -101,7 +109,13 @@ func (c *accountListCmd) Run(e *env) error {
 	}
 	var rows [][]string
 	imported := 0
+	head := []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}
+	hasTerms := slices.ContainsFunc(all.Accounts, func(a *adminpb.Account) bool { return a.Plan+a.PaidUntil+a.Customer != "" })
+	if hasTerms {
+		head = append(head, "PLAN", "PAID-UNTIL", "CUSTOMER")
+	}
 	for _, a := range all.Accounts {
+		a.Status = formatStatus(a)
 		if a.ImportedHash {
 			a.Status += ",imported-hash"
 			imported++
@@ -110,9 +124,13 @@ func (c *accountListCmd) Run(e *env) error {
 			cmp.Or(strings.Join(a.Addresses, ","), "-"), a.Status, fmt.Sprint(a.Group),
 			fmt.Sprint(a.UsedMessages), humanize.IBytes(a.UsedBytes), sizeLimit(a.QuotaBytes), accountID(a.Id),
 		})
+		if hasTerms {
+			last := &rows[len(rows)-1]
+			*last = append(*last, cmp.Or(a.Plan, "-"), cmp.Or(a.PaidUntil, "-"), cmp.Or(a.Customer, "-"))
+		}
 	}
 	slices.SortFunc(rows, slices.Compare)
-	err = printTable(e.stdout, []string{"ADDRESSES", "STATUS", "GROUP", "MESSAGES", "SIZE", "QUOTA", "ID"}, rows)
+	err = printTable(e.stdout, head, rows)
 	if err == nil && imported > 0 {
 		_, err = fmt.Fprintf(e.stdout, "\nImported password hashes: %d. SCRAM is not offered while an active account has one; a login or altmail account passwd replaces it.\n", imported)
 	}
@@ -166,6 +184,7 @@ func (c *accountPasswdCmd) Run(e *env) error {
 
 type accountQuotaCmd struct {
 	configFlag
+	jsonFlag
 	Address  string      `arg:"" help:"Any address of the account."`
 	Bytes    config.Size `arg:"" help:"Storage limit, such as 500MB or 2GiB; 0 is no limit."`
 	Messages *uint64     `arg:"" optional:"" help:"Message limit; 0 is no limit. Unchanged if omitted."`
@@ -186,8 +205,9 @@ func (c *accountQuotaCmd) Run(e *env) error {
 		}
 		q.QuotaMessages = was.QuotaMessages
 	}
-	if _, err = callAdmin(e.ctx, a.SetQuota, q); err != nil {
-		return err
+	r, err := callAdmin(e.ctx, a.SetQuota, q)
+	if err != nil || c.JSON {
+		return c.printResult(e, r, err)
 	}
 	if q.QuotaBytes > 0 && q.QuotaBytes < 1e6 {
 		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
@@ -217,6 +237,7 @@ func (c *accountMaskCmd) Run(e *env) error {
 
 type accountSuspendCmd struct {
 	configFlag
+	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
 }
 
@@ -225,12 +246,13 @@ func (c *accountSuspendCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = callAdmin(e.ctx, a.SuspendAccount, &adminpb.SuspendAccountRequest{Address: c.Address})
-	return err
+	r, err := callAdmin(e.ctx, a.SuspendAccount, &adminpb.SuspendAccountRequest{Address: c.Address})
+	return c.printResult(e, r, err)
 }
 
 type accountResumeCmd struct {
 	configFlag
+	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
 }
 
@@ -239,37 +261,15 @@ func (c *accountResumeCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if _, err = callAdmin(e.ctx, a.ResumeAccount, &adminpb.ResumeAccountRequest{Address: c.Address}); err != nil {
+	resumed, err := callAdmin(e.ctx, a.ResumeAccount, &adminpb.ResumeAccountRequest{Address: c.Address})
+	if err != nil {
 		return err
 	}
 	r, err := callAdmin(e.ctx, a.ShowSending, &adminpb.ShowSendingRequest{Account: c.Address})
 	if err == nil && r.QueuedEntries > 0 {
 		fmt.Fprintf(e.stderr, staysHeld, c.Address)
 	}
-	return err
-}
-
-type accountCloseCmd struct {
-	configFlag
-	Address string `arg:"" help:"Any address of the account."`
-	Yes     bool   `help:"Do not ask for confirmation."`
-}
-
-func (c *accountCloseCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	if !c.Yes {
-		fmt.Fprintf(e.stderr, "All mail of %s will be destroyed. Type the address to confirm: ", c.Address)
-		var typed string
-		if _, err := fmt.Fscanln(e.stdin, &typed); err != nil || typed != c.Address {
-			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
-		}
-	}
-	r, err := callAdmin(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address})
-	printNotes(e, r.GetNotes())
-	return err
+	return c.printResult(e, resumed, err)
 }
 
 func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
@@ -285,6 +285,7 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"size", humanize.IBytes(a.UsedBytes) + " of " + sizeLimit(a.QuotaBytes)},
 		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, formatLimit(a.QuotaBytes))},
 	}
+	rows = append(rows, listTerms(a)...)
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})
 	}
@@ -319,9 +320,13 @@ func formatLimit(n uint64) string {
 }
 
 func listAccounts(ctx context.Context, a adminpbconnect.AdminClient) (*adminpb.ListAccountsResponse, error) {
+	return listMatchingAccounts(ctx, a, "", "")
+}
+
+func listMatchingAccounts(ctx context.Context, a adminpbconnect.AdminClient, customer, plan string) (*adminpb.ListAccountsResponse, error) {
 	all := &adminpb.ListAccountsResponse{}
 	for after := ""; ; {
-		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after})
+		r, err := callAdmin(ctx, a.ListAccounts, &adminpb.ListAccountsRequest{After: after, Customer: customer, Plan: plan})
 		if err != nil {
 			return nil, err
 		}

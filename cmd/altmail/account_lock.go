@@ -70,6 +70,7 @@ func (c *accountUnlockCmd) Run(e *env) error {
 func lockedOut(address string) error {
 	return exit.Errorf(exit.NotAllowed, `the mail of %[1]s is locked: a new password needs the former one or the recovery code (--former-file).
 Without either, the mail cannot be recovered. To start over with an empty account:
-  altmail account close %[1]s
+  altmail account close --now %[1]s
+  altmail address release %[1]s
   altmail account add %[1]s`, address)
 }

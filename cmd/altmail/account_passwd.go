@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -156,13 +157,17 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 	if err != nil {
 		return "", err
 	}
-	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: quota})
-	if err == nil {
+	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: quota, DefaultQuota: c.Quota == nil})
+	if err == nil && !r.Existed {
 		printNotes(e, r.Notes)
 		return "made", nil
 	}
-	if connect.CodeOf(err) != connect.CodeAlreadyExists {
+	if err != nil && connect.CodeOf(err) != connect.CodeAlreadyExists {
 		return "", err
+	}
+	// The address may be held, and not in use.
+	if _, showErr := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: u.address}); showErr != nil {
+		return "", cmp.Or(err, showErr)
 	}
 	if !slices.Contains(c.AcceptRisk, riskReplace) {
 		return "kept", nil

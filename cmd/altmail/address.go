@@ -10,9 +10,11 @@ import (
 
 // addressCmd groups the address commands.
 type addressCmd struct {
-	Add    addressAddCmd    `cmd:"" help:"Add an alias to an account; creates its domain if that is new."`
-	List   addressListCmd   `cmd:"" help:"List the addresses of an account."`
-	Remove addressRemoveCmd `cmd:"" help:"Remove an alias."`
+	Add     addressAddCmd     `cmd:"" help:"Add an alias to an account."`
+	List    addressListCmd    `cmd:"" help:"List the addresses of an account."`
+	Remove  addressRemoveCmd  `cmd:"" help:"Remove an alias, and hold it for accounts.hold."`
+	Set     addressSetCmd     `cmd:"" help:"Set the note of an alias, or switch it off or on."`
+	Release addressReleaseCmd `cmd:"" help:"End the hold of a former address, so that any account can get it."`
 
 	Forward   addressForwardCmd   `cmd:"" help:"Forward the mail of an address to other providers; the account keeps a copy."`
 	Senders   addressSendersCmd   `cmd:"" help:"Let other accounts send as an address."`
@@ -21,6 +23,7 @@ type addressCmd struct {
 
 type addressAddCmd struct {
 	configFlag
+	jsonFlag
 	Account string `arg:"" help:"Any address of the account."`
 	Address string `arg:"" help:"The new address. '*@DOMAIN' receives the domain's mail for unknown addresses."`
 }
@@ -32,7 +35,7 @@ func (c *addressAddCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.AddAddress, &adminpb.AddAddressRequest{Account: c.Account, Address: c.Address})
 	printNotes(e, r.GetNotes())
-	return err
+	return c.printResult(e, r, err)
 }
 
 type addressListCmd struct {
@@ -53,7 +56,10 @@ func (c *addressListCmd) Run(e *env) error {
 	if c.JSON {
 		return printJSON(e.stdout, r)
 	}
-	for _, x := range r.Addresses {
+	for n, x := range r.Addresses {
+		if n < len(r.Details) {
+			x = formatAlias(r.Details[n])
+		}
 		if _, err := fmt.Fprintln(e.stdout, x); err != nil {
 			return err
 		}
@@ -63,6 +69,7 @@ func (c *addressListCmd) Run(e *env) error {
 
 type addressRemoveCmd struct {
 	configFlag
+	jsonFlag
 	Address string `arg:"" help:"The address."`
 }
 
@@ -71,7 +78,67 @@ func (c *addressRemoveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	_, err = callAdmin(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
+	r, err := callAdmin(e.ctx, a.RemoveAddress, &adminpb.RemoveAddressRequest{Address: c.Address})
+	return c.printResult(e, r, err)
+}
+
+func formatAlias(a *adminpb.Alias) string {
+	text := a.Address
+	if a.Off {
+		text += "  (off)"
+	}
+	if a.Note != "" {
+		text += fmt.Sprintf("  %q", a.Note)
+	}
+	return text
+}
+
+type addressSetCmd struct {
+	configFlag
+	jsonFlag
+	Address string  `arg:"" help:"The alias."`
+	Note    *string `help:"What it is for; the user sees this." placeholder:"TEXT"`
+	Off     bool    `help:"Refuse its mail as for an unknown address, and let nobody send as it." xor:"switch"`
+	On      bool    `help:"Undo --off." xor:"switch"`
+}
+
+func (c *addressSetCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	set := &adminpb.SetAliasRequest{Address: c.Address, Note: c.Note}
+	if c.Off || c.On {
+		set.Off = &c.Off
+	}
+	r, err := callAdmin(e.ctx, a.SetAlias, set)
+	if err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	_, err = fmt.Fprintln(e.stdout, formatAlias(r))
+	return err
+}
+
+type addressReleaseCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"A removed alias, or an address of an erased account."`
+}
+
+func (c *addressReleaseCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ReleaseHold, &adminpb.ReleaseHoldRequest{Address: c.Address})
+	switch {
+	case err != nil || c.JSON:
+		return c.printResult(e, r, err)
+	case r.WasHeld:
+		_, err = fmt.Fprintf(e.stdout, "%s is free; its next owner gets any mail that is meant for the former one\n", c.Address)
+	default:
+		_, err = fmt.Fprintf(e.stdout, "%s is not held\n", c.Address)
+	}
 	return err
 }
 
@@ -99,6 +166,9 @@ func (c *addressForwardCmd) Run(e *env) error {
 	}
 	if err != nil {
 		return err
+	}
+	if r.Forbidden && len(r.Targets) > 0 {
+		fmt.Fprintln(e.stderr, "! nothing is forwarded, because the account's plan or state does not allow it")
 	}
 	if r.Stopped {
 		fmt.Fprintln(e.stderr, "! forwarding to", strings.Join(r.StoppedTargets, ", "), "has", forwardingStopped)

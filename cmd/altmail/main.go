@@ -27,6 +27,7 @@ type cli struct {
 	Cluster clusterCmd `cmd:"" help:"Create a cluster, show its status, add and remove nodes."`
 	Account accountCmd `cmd:"" help:"Mail accounts."`
 	Address addressCmd `cmd:"" help:"Aliases and catch-all addresses."`
+	Plan    planCmd    `cmd:"" help:"Limits and features that accounts share."`
 	Domain  domainCmd  `cmd:"" help:"Domains that the cluster accepts mail for."`
 	Queue   queueCmd   `cmd:"" help:"Mail on its way to the outside."`
 	Route   routeCmd   `cmd:"" help:"The node, relay, rate and TLS exception for a destination."`

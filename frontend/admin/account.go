@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strconv"
@@ -9,8 +10,8 @@ import (
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -23,11 +24,14 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 		Id: i.ID.String(), Addresses: i.Addresses, Status: i.Status.String(), Group: uint32(i.Group),
 		QuotaBytes: i.QuotaBytes, QuotaMessages: i.QuotaMessages, Locked: i.Locked,
 	}
-	if i.Status != lookup.Active && i.Status != lookup.Suspended {
+	if i.Status != lookup.Active && i.Status != lookup.Suspended && i.Status != lookup.Reopenable {
 		return a, nil
 	}
 	acct, err := s.c.Lookup.Open(ctx, i.ID)
 	if err != nil {
+		return nil, err
+	}
+	if err := s.addStanding(a, acct); err != nil {
 		return nil, err
 	}
 	q, err := acct.Quota()
@@ -48,12 +52,16 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	return a, err
 }
 
-// AddAccount creates an account, and its domain if that is new.
+// AddAccount creates an account.
 func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	notes, err := s.c.Provision.AddAccount(ctx, commit.AddAccount{
-		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier,
-		QuotaBytes: r.Msg.QuotaBytes, QuotaMessages: r.Msg.QuotaMessages,
-	})
+	n := provision.NewAccount{
+		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaMessages: r.Msg.QuotaMessages, Operator: true,
+		Terms: provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
+	}
+	if !r.Msg.DefaultQuota && (r.Msg.QuotaBytes > 0 || r.Msg.Plan == "") {
+		n.QuotaBytes = &r.Msg.QuotaBytes
+	}
+	existed, notes, err := s.c.Provision.AddAccount(ctx, n)
 	if err != nil {
 		return nil, apiError(err)
 	}
@@ -61,7 +69,7 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 	defer cancel()
 	resp, err := s.accountResponse(ctx, r.Msg.Address)
 	if err == nil {
-		resp.Msg.Notes = notes
+		resp.Msg.Notes, resp.Msg.Existed = notes, existed
 	}
 	return resp, err
 }
@@ -103,7 +111,9 @@ func (s *Server) ListAccounts(ctx context.Context, r *connect.Request[adminpb.Li
 		if err != nil {
 			return nil, apiError(err)
 		}
-		out.Accounts = append(out.Accounts, a)
+		if cmp.Or(r.Msg.Customer, a.Customer) == a.Customer && cmp.Or(r.Msg.Plan, a.Plan) == a.Plan {
+			out.Accounts = append(out.Accounts, a)
+		}
 	}
 	if len(infos) == limit {
 		out.Next = infos[limit-1].ID.String()
@@ -161,10 +171,10 @@ func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.R
 	return s.accountResponse(ctx, r.Msg.Address)
 }
 
-// CloseAccount destroys the account's keys, unless the account has queued mail.
+// CloseAccount closes or erases an account, unless it has queued mail.
 func (s *Server) CloseAccount(ctx context.Context, r *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	notes, err := s.c.Provision.CloseAccount(ctx, r.Msg.Address)
-	return reply(&adminpb.CloseAccountResponse{Notes: notes}, err)
+	erasure, notes, err := s.c.Provision.CloseAccount(ctx, r.Msg.Address, r.Msg.Now)
+	return reply(&adminpb.CloseAccountResponse{Notes: notes, Erasure: formatOptionalTime(erasure, time.RFC3339)}, err)
 }
 
 // LockAccount locks an account's mail with its password.

@@ -1,14 +1,15 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 
 	"connectrpc.com/connect"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 // Pseudonym returns the name of any address in the mail log.
@@ -16,16 +17,49 @@ func (s *Server) Pseudonym(_ context.Context, r *connect.Request[adminpb.Pseudon
 	return connect.NewResponse(&adminpb.PseudonymResponse{Pseudonym: s.c.Pseudonym(r.Msg.Address)}), nil
 }
 
-// AddAddress gives an account a further address; its domain becomes one of ours.
+// AddAddress gives an account a further address.
 func (s *Server) AddAddress(ctx context.Context, r *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error) {
-	notes, err := s.c.Provision.AddAddress(ctx, r.Msg.Account, r.Msg.Address)
+	notes, err := s.c.Provision.AddAddress(ctx, r.Msg.Account, r.Msg.Address, true)
 	return reply(&adminpb.AddAddressResponse{Notes: notes}, err)
 }
 
 // ListAddresses lists an account's addresses, the main one first.
 func (s *Server) ListAddresses(ctx context.Context, r *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error) {
 	i, err := s.c.Provision.Find(ctx, r.Msg.Account)
-	return reply(&adminpb.ListAddressesResponse{Addresses: i.Addresses}, err)
+	if err != nil {
+		return nil, apiError(err)
+	}
+	all, err := s.c.Provision.DescribeAliases(ctx, i)
+	out := &adminpb.ListAddressesResponse{}
+	for _, a := range all {
+		out.Addresses = append(out.Addresses, a.Address)
+		out.Details = append(out.Details, &adminpb.Alias{Address: a.Address, Note: a.Note, Off: a.Off, MadeByUser: a.Removable})
+	}
+	return reply(out, err)
+}
+
+// SetAlias sets the note of an address, or switches it off or on.
+func (s *Server) SetAlias(ctx context.Context, r *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
+	if err := s.c.Provision.SetAlias(ctx, r.Msg.Address, r.Msg.Note, r.Msg.Off); err != nil {
+		return nil, apiError(err)
+	}
+	all, err := s.ListAddresses(ctx, connect.NewRequest(&adminpb.ListAddressesRequest{Account: r.Msg.Address}))
+	if err != nil {
+		return nil, err
+	}
+	key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
+	for _, a := range all.Msg.Details {
+		if strings.ToLower(a.Address) == key {
+			return connect.NewResponse(a), nil
+		}
+	}
+	return nil, apiError(cmp.Or(err, mailstore.ErrNoAddress))
+}
+
+// ReleaseHold lets any account have a held address.
+func (s *Server) ReleaseHold(ctx context.Context, r *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
+	held, err := s.c.Provision.ReleaseHold(ctx, r.Msg.Address)
+	return reply(&adminpb.ReleaseHoldResponse{WasHeld: held}, err)
 }
 
 // RemoveAddress takes an address away from its account.
@@ -41,10 +75,14 @@ func (s *Server) ShowForward(ctx context.Context, r *connect.Request[adminpb.Sho
 		if err != nil {
 			return err
 		}
-		local, domain, _ := lookup.SplitAddress(r.Msg.Address)
-		t, err := s.c.Lookup.Route(ctx, local, domain)
+		allowed, err := a.ReadAllowance()
+		if err != nil {
+			return err
+		}
+		out.Forbidden = !allowed.Forwarding
+		key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
 		if err == nil {
-			out.Targets, err = a.Forwards(t.Address)
+			out.Targets, err = a.Forwards(key)
 		}
 		if err == nil {
 			out.StoppedTargets, err = a.StoppedTargets(out.Targets)
@@ -73,12 +111,11 @@ func (s *Server) ShowSenders(ctx context.Context, r *connect.Request[adminpb.Sen
 		if err != nil {
 			return err
 		}
-		local, domain, _ := lookup.SplitAddress(r.Msg.Address)
-		t, err := s.c.Lookup.Route(ctx, local, domain)
+		key, _, err := s.c.Lookup.HashAddress(r.Msg.Address)
 		if err != nil {
 			return err
 		}
-		senders, err := a.Senders(t.Address)
+		senders, err := a.Senders(key)
 		for _, id := range senders {
 			i, err := s.c.Lookup.AccountByID(id)
 			if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {

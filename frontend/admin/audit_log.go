@@ -3,6 +3,8 @@ package admin
 import (
 	"context"
 	"errors"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -39,11 +41,10 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 		return nil, apiError(err)
 	}
 	q := r.Msg
-	var account mailstore.AccountID
+	concerns := func(*audit.Record) bool { return true }
 	if q.Account != "" {
-		// A closed account can be found only by the address in its records.
-		if i, err := s.c.Provision.Find(ctx, q.Account); err == nil {
-			account = i.ID
+		if concerns, err = s.matchAccount(ctx, q.Account); err != nil {
+			return nil, apiError(err)
 		}
 	}
 	limit := int(q.Limit)
@@ -52,7 +53,7 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 	}
 	wanted := func(x *audit.Record) bool {
 		return (q.Since == 0 || !x.Time.Before(time.Unix(q.Since, 0))) && (q.Until == 0 || x.Time.Before(time.Unix(q.Until, 0))) &&
-			(q.Account == "" || account != 0 && x.Account == account || strings.EqualFold(x.Object, q.Account)) &&
+			concerns(x) &&
 			(q.Node == "" || name(x.Node) == q.Node || strings.HasPrefix(x.Node.String(), q.Node)) &&
 			(q.Verb == "" || x.Verb == q.Verb || strings.HasPrefix(x.Verb, q.Verb+" "))
 	}
@@ -83,6 +84,40 @@ func (s *Server) ListAudit(ctx context.Context, r *connect.Request[adminpb.ListA
 		return nil, apiError(err)
 	}
 	return connect.NewResponse(out), nil
+}
+
+// matchAccount returns a test for the records of one account, given its id or an address. An address
+// stands for its present owner, or else for the last one in the log.
+func (s *Server) matchAccount(ctx context.Context, name string) (func(*audit.Record) bool, error) {
+	var id mailstore.AccountID
+	if n, err := strconv.ParseUint(name, 16, 64); err == nil {
+		id = mailstore.AccountID(n)
+	} else if i, err := s.c.Provision.Resolve(ctx, name); err == nil {
+		id = i.ID
+	} else if !errors.Is(err, mailstore.ErrNoAddress) {
+		return nil, err
+	} else if hold, err := s.c.Lookup.FindHold(name); err == nil && hold.Account != 0 {
+		id = hold.Account
+	} else if err := s.c.Audit.List(ctx, 0, func(x *audit.Record) bool {
+		if x.Account != 0 && strings.EqualFold(x.Object, name) {
+			id = x.Account
+		}
+		return true
+	}); err != nil {
+		return nil, err
+	}
+	i, err := s.c.Lookup.AccountByID(id)
+	if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, err
+	}
+	names := append(i.Addresses, name)
+	return func(x *audit.Record) bool {
+		if x.Account != 0 {
+			return x.Account == id
+		}
+		// Some calls are recorded by the address alone.
+		return !x.Time.Before(i.Created) && slices.ContainsFunc(names, func(n string) bool { return strings.EqualFold(x.Object, n) })
+	}, nil
 }
 
 // VerifyAudit verifies the audit log on every node.

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"context"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -85,6 +86,15 @@ var rules = map[string]rule{
 	adminpbconnect.AdminAddAppPasswordProcedure:    auditWithChange("account app-password add", ""),
 	adminpbconnect.AdminRemoveAppPasswordProcedure: auditWithChange("account app-password remove", ""),
 	adminpbconnect.AdminListAppPasswordsProcedure:  auditNever("shows names, and no password"),
+	adminpbconnect.AdminReopenAccountProcedure: auditWithChange("account reopen", ""),
+	adminpbconnect.AdminSetTermsProcedure:      auditWithChange("account set", ""),
+	adminpbconnect.AdminRenameAccountProcedure: auditWithChange("account rename", ""),
+	adminpbconnect.AdminBroadcastProcedure:     auditWithChange("account broadcast", ""),
+	adminpbconnect.AdminSetAliasProcedure:      auditWithChange("address set", ""),
+	adminpbconnect.AdminReleaseHoldProcedure:   auditWithChange("address release", ""),
+	adminpbconnect.AdminSetPlanProcedure:       auditWithChange("plan set", "name"),
+	adminpbconnect.AdminRemovePlanProcedure:    auditWithChange("plan remove", "name"),
+	adminpbconnect.AdminListPlansProcedure:     auditNever("shows limits"),
 
 	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
 	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
@@ -190,13 +200,17 @@ func requestField(msg proto.Message, field string) string {
 	return ""
 }
 
-// acceptedRisks lists a request's accepted risks and enabled options.
+// acceptedRisks lists a request's accepted risks, its options and new terms.
 func acceptedRisks(msg proto.Message) string {
 	var out []string
 	msg.ProtoReflect().Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.Kind() == protoreflect.BoolKind && !f.IsList():
-			out = append(out, string(f.Name()))
+			if f.Name() != "default_quota" {
+				out = append(out, string(f.Name())+map[bool]string{false: "=false"}[v.Bool()])
+			}
+		case slices.Contains([]protoreflect.Name{"plan", "paid_until", "step"}, f.Name()):
+			out = append(out, fmt.Sprintf("%s=%.40s", f.Name(), v.String()))
 		case f.Name() == "accept_risk" && f.IsList():
 			for i := range v.List().Len() {
 				out = append(out, "accept-risk="+v.List().Get(i).String())

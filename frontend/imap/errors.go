@@ -100,6 +100,7 @@ var answers = []struct {
 	{mailstore.ErrLimit, goimap.ResponseCodeLimit, "A server limit was reached"},
 	{cluster.ErrTooLarge, goimap.ResponseCodeLimit, "Too much for one command"},
 	{mailstore.ErrExpunged, codeExpungeIssued, "Message was expunged"},
+	{mailstore.ErrReadOnly, goimap.ResponseCodeNoPerm, "Account is read-only until it is paid for"},
 	{mailstore.ErrNotPermitted, goimap.ResponseCodeNoPerm, "Not permitted"},
 	{mailstore.ErrLoginsClosed, goimap.ResponseCodeUnavailable, "Logins are closed until the operator opens them"},
 	{mailstore.ErrSuspended, goimap.ResponseCodeContactAdmin, "Account is suspended"},

@@ -122,10 +122,14 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if err != nil {
 		return err
 	}
+	unpaid := owner.CheckWritable()
+	if unpaid != nil && !errors.Is(unpaid, mailstore.ErrReadOnly) {
+		return unpaid
+	}
 	box := &o.box
 	b := &view{
 		owner: owner, rights: o.rights, sub: sub,
-		id: box.ID, uidValidity: box.UIDValidity, readOnly: readOnly || stale || o.rights&writable == 0,
+		id: box.ID, uidValidity: box.UIDValidity, readOnly: readOnly || stale || unpaid != nil || o.rights&writable == 0,
 		list: newUIDList(o.uids), next: box.UIDNext, modseq: box.HighestModSeq, recentFrom: box.RecentFrom,
 	}
 	w := s.w

@@ -2,6 +2,7 @@ package imap
 
 import (
 	"altmail.se/altmail/frontend/imap/imapwire"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // command is one row of the table of commands. An extension that brings a
@@ -115,6 +116,11 @@ func init() {
 // findCommand looks up a command and checks that it is allowed now, before any argument is
 // parsed.
 func (s *clientSession) findCommand(name string) (*command, error) {
+	if s.account != nil { // the request to disconnect may not have reached this node (H2)
+		if step, err := s.account.ReadStep(); err == nil && step == lookup.StepClosed {
+			return nil, errKicked
+		}
+	}
 	c, ok := commands[name]
 	switch {
 	case !ok:

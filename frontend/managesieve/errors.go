@@ -46,6 +46,7 @@ var answers = []struct {
 	{mailstore.ErrOverQuota, response{"NO", "QUOTA", "The scripts of this account are too large together"}},
 	{mailstore.ErrLoginsClosed, response{"NO", "TRYLATER", "Logins are closed until the operator opens them"}},
 	{mailstore.ErrSuspended, response{"NO", "", "Account is suspended"}},
+	{mailstore.ErrReadOnly, response{"NO", "", "Account is read-only until it is paid for"}},
 	{mailstore.ErrNotPermitted, response{"NO", "", "Not permitted"}},
 	{mailstore.ErrNoAccount, response{"NO", "", "Account does not exist any more"}},
 	{mailstore.ErrExpired, tryLater},

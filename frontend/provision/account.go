@@ -1,9 +1,11 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -103,32 +105,55 @@ func (s *Service) disconnect(ctx context.Context, a mailstore.AccountID) {
 	}
 }
 
-// AddAccount creates an account, and its domain if that is new. A cluster's first
-// account becomes the default postmaster.
-func (s *Service) AddAccount(ctx context.Context, a commit.AddAccount) (notes []string, err error) {
-	keys, err := s.generateKeysForAddress(a.Address)
-	if err != nil {
-		return nil, err
-	}
-	if strings.HasPrefix(a.Address, lookup.CatchAll+"@") {
-		return nil, invalidName(a.Address, errors.New("a catch-all cannot be a main address; use altmail address add"))
+// NewAccount asks for an account.
+type NewAccount struct {
+	Address  string
+	Password []byte
+	Verifier string // a stored password record in the text of crypto/passwd, in place of Password
+	// QuotaBytes, if not nil, replaces the quota of the plan or Policy.DefaultQuota. 0 is no limit.
+	QuotaBytes    *uint64
+	QuotaMessages uint64
+	Terms         TermsChange
+	// Operator allows reserved and unusual names, a cluster's first domain, and errors that name
+	// other accounts.
+	Operator bool
+}
+
+// AddAccount creates an account. A cluster's first account becomes the default postmaster. If
+// the account exists with this main address, password and customer reference, AddAccount changes
+// nothing and sets existed.
+func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
+	if notes, err = s.checkMainAddress(n.Address, n.Operator); err != nil {
+		return false, nil, err
 	}
 	if err := s.checkMajority(ctx); err != nil {
-		return nil, err
+		return false, nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
 	defer cancel()
+	policy := s.readPolicy()
+	a := commit.AddAccount{Address: n.Address, Password: n.Password, Verifier: n.Verifier, QuotaBytes: policy.DefaultQuota, QuotaMessages: n.QuotaMessages}
+	n.Terms.Plan = cmp.Or(n.Terms.Plan, policy.DefaultPlan)
+	if err := s.editTerms(TermsChange{Plan: n.Terms.Plan, Customer: n.Terms.Customer, PaidUntil: n.Terms.PaidUntil}, &a.Terms, &a.QuotaBytes); err != nil {
+		return false, nil, err
+	}
+	if n.QuotaBytes != nil {
+		a.QuotaBytes = *n.QuotaBytes
+	}
 	first := false
-	notes, err = s.withDomain(ctx, a.Address, keys, func() error {
-		if err := s.Lookup.SyncDirectory(ctx); err != nil {
-			return err
-		}
+	created, err := s.withDomain(ctx, a.Address, n.Operator, func() error {
 		others, err := s.Lookup.Accounts(0, 1)
 		if err != nil {
 			return err
 		}
 		id, err := s.Commit.AddAccount(ctx, a)
-		if first = len(others) == 0; err != nil || !first {
+		if errors.Is(err, mailstore.ErrExists) {
+			if existed, err = s.isSameAccount(ctx, a); !existed && err == nil {
+				err = cmp.Or(s.explainTaken(a.Address, 0, n.Operator), errUnavailable)
+			}
+			return err
+		}
+		if first = len(others) == 0 && n.Operator; err != nil || !first {
 			return err
 		}
 		if err := s.Commit.SetPostmaster(ctx, id); err != nil {
@@ -136,10 +161,43 @@ func (s *Service) AddAccount(ctx context.Context, a commit.AddAccount) (notes []
 		}
 		return nil
 	})
-	if err == nil && first {
-		notes = append(notes, a.Address+" is the first account, so it receives postmaster and abuse mail for all domains; to change that: altmail domain postmaster ADDRESS")
+	switch {
+	case err != nil:
+		return false, nil, err
+	case existed:
+		return true, []string{a.Address + " exists already; nothing was changed"}, nil
+	case first:
+		created = append(created, a.Address+" is the first account, so it receives postmaster and abuse mail for all domains; to change that: altmail domain postmaster ADDRESS")
+		if strings.HasPrefix(a.Address, "postmaster@") {
+			notes = nil
+		}
 	}
-	return notes, err
+	return false, slices.Concat(created, notes, s.listDateNotes(a.Terms)), nil
+}
+
+// isSameAccount reports whether an earlier call has made the account, and completes that call.
+func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount) (bool, error) {
+	i, err := s.Lookup.AccountByAddress(add.Address)
+	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && (i.Status >= lookup.Closing || !isMain(i, add.Address)) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return false, err
+	}
+	login, loginErr := s.Lookup.Credentials(a)
+	terms, termsErr := a.ReadTerms()
+	if err := errors.Join(loginErr, termsErr, audit.About(ctx, i.ID, add.Address)); err != nil || terms.Customer != add.Terms.Customer {
+		return false, err
+	}
+	same := add.Verifier == "" && login.Check(add.Password) ||
+		slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier })
+	if same && i.Status == lookup.Opening {
+		return true, s.Commit.UpdateMailGroup(ctx, i.ID)
+	}
+	return same, nil
 }
 
 // SetPassword replaces an account's password, with a verifier if one is given. A locked
@@ -161,34 +219,6 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 // SuspendAccount stops logins and changes, and ends connections; mail still arrives.
 func (s *Service) SuspendAccount(ctx context.Context, address string) error {
 	return s.changeAndDisconnect(ctx, address, s.Commit.SuspendAccount)
-}
-
-// CloseAccount destroys the account's keys, unless the account has queued mail.
-func (s *Service) CloseAccount(ctx context.Context, address string) (notes []string, err error) {
-	err = s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
-		if err := s.refuseIfQueued(ctx, a, address); err != nil {
-			return err
-		}
-		if t, err := s.Lookup.Postmaster(); err == nil && t.Account == a {
-			notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
-		}
-		return s.Commit.CloseAccount(ctx, a)
-	})
-	return notes, err
-}
-
-// refuseIfQueued returns an error if closing an account would lose mail that it has sent.
-// An account that cannot be opened, because it is damaged or half closed, may be closed.
-func (s *Service) refuseIfQueued(ctx context.Context, id mailstore.AccountID, address string) error {
-	_, st, err := s.OpenSending(ctx, id)
-	switch {
-	case errors.Is(err, cluster.ErrUnavailable), ctx.Err() != nil:
-		return errors.Join(err, ctx.Err())
-	case st.Entries > 0:
-		return newError(mailstore.ErrNotPermitted,
-			"%[1]s has queued mail (entries: %[2]d); wait until it is sent, or discard it with: altmail queue delete --account %[1]s", address, st.Entries)
-	}
-	return nil
 }
 
 // LockAccount locks an account's mail with its password, and returns the recovery code

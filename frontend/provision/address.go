@@ -7,39 +7,84 @@ import (
 	"fmt"
 	"strings"
 
-	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/provision/spelling"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// AddAddress gives an account a further address (an alias, or the catch-all *@DOMAIN);
-// its domain becomes one of ours.
-func (s *Service) AddAddress(ctx context.Context, account, address string) (notes []string, err error) {
-	keys, err := s.generateKeysForAddress(address)
-	if err != nil {
+// AddAddress gives an account a further address: an alias, or the catch-all *@DOMAIN. See
+// NewAccount for operator.
+func (s *Service) AddAddress(ctx context.Context, account, address string, operator bool) (notes []string, err error) {
+	if notes, err = s.checkAddress(address, operator); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	i, err := s.Find(ctx, account)
-	if err != nil {
-		return nil, err
-	}
-	return s.withDomain(ctx, address, keys, func() error { return s.Commit.AddAddress(ctx, i.ID, address) })
-}
-
-// RemoveAddress takes an address away from its account.
-func (s *Service) RemoveAddress(ctx context.Context, address string) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
-		return s.Commit.RemoveAddress(ctx, a, address)
+	return notes, s.WithAccount(ctx, account, func(ctx context.Context, id mailstore.AccountID) error {
+		err := s.checkDomain(ctx, address)
+		if err == nil {
+			err = s.Commit.AddAddress(ctx, id, address)
+		}
+		if errors.Is(err, mailstore.ErrExists) {
+			err = cmp.Or(s.explainTaken(address, id, operator), err)
+		}
+		return err
 	})
 }
 
-// withDomain runs add, which creates an address, after creating the address's domain
-// if that is new. keys is the result of generateKeysForAddress. A new domain is
-// reported in the notes, or in the error.
-func (s *Service) withDomain(ctx context.Context, address string, keys *sign.Pair, add func() error) (notes []string, err error) {
+// RemoveAddress takes an alias away from its account, and holds it.
+func (s *Service) RemoveAddress(ctx context.Context, address string) error {
+	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+			stored, _, err := findOwn(c.Info, address)
+			if err != nil {
+				return mailstore.ErrNoAddress
+			} else if stored == c.Info.Addresses[0] {
+				return newError(mailstore.ErrNotPermitted, "%s is the account's main address and can't be removed; see altmail account rename", address)
+			}
+			return s.removeAlias(ctx, c, stored)
+		})
+		if errors.Is(err, commit.ErrUnsupported) {
+			return s.Commit.RemoveAddress(ctx, id, address)
+		}
+		return err
+	})
+}
+
+// SetAlias sets those of an address's note and off switch that are not nil.
+func (s *Service) SetAlias(ctx context.Context, address string, note *string, off *bool) error {
+	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error { return editAlias(c, address, note, off) })
+	})
+}
+
+// ReleaseHold lets any account have a held address, and reports whether it was held.
+func (s *Service) ReleaseHold(ctx context.Context, address string) (held bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if _, err := s.checkAddress(address, true); err != nil {
+		return false, err
+	}
+	switch i, err := s.Resolve(ctx, address); {
+	case err == nil && i.Status == lookup.Reopenable:
+		return false, newError(mailstore.ErrNotPermitted, "%[1]s belongs to a closed account that is not erased yet; first run: altmail account close --now %[1]s", address)
+	case err == nil:
+		return false, newError(mailstore.ErrNotPermitted, "%s is not held, but in use by %s", address, i.Addresses[0])
+	case !errors.Is(err, mailstore.ErrNoAddress):
+		return false, err
+	}
+	hold, err := s.Lookup.FindHold(address)
+	if err == nil {
+		err = audit.About(ctx, hold.Account, address)
+	}
+	if err != nil {
+		return false, err
+	}
+	return hold.Account != 0, s.Commit.ReleaseHold(ctx, address)
+}
+
+// checkAddress checks the form of a new address, and whether the caller may give it out.
+func (s *Service) checkAddress(address string, operator bool) (notes []string, err error) {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
 		return nil, newError(mailstore.ErrBadName, "an account needs a whole address, like anna@example.org")
@@ -50,33 +95,81 @@ func (s *Service) withDomain(ctx context.Context, address string, keys *sign.Pai
 	if local != lookup.CatchAll && strings.Contains(local, lookup.CatchAll) {
 		return nil, invalidName(address, errors.New("the only pattern is *@DOMAIN"))
 	}
-	known, err := s.Lookup.HasDomain(ctx, domain)
-	if err == nil && !known {
+	return s.readPolicy().checkName(address, operator)
+}
+
+// explainTaken returns mailstore.ErrExists, with the reason for the operator, if another account
+// than id has an address or its hold.
+func (s *Service) explainTaken(address string, id mailstore.AccountID, operator bool) error {
+	owner, err := s.Lookup.AccountByAddress(address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		err = nil
+	}
+	hold, holdErr := s.Lookup.FindHold(address)
+	switch other := cmp.Or(owner.ID, hold.Account); {
+	case err != nil || holdErr != nil:
+		return errors.Join(err, holdErr)
+	case other == 0 || other == id:
+		return nil
+	case !operator:
+		return errUnavailable
+	case owner.ID == 0:
+		return newError(mailstore.ErrExists, "%[1]s is held until %[2]s, because a new owner would get the former one's mail; to give it out anyway, first run: altmail address release %[1]s",
+			address, formatTime(hold.End))
+	case owner.Status == lookup.Reopenable:
+		return newError(mailstore.ErrExists, "%[1]s belongs to a closed account, and is held after its erasure; to undo the close: altmail account reopen %[1]s", address)
+	}
+	return newError(mailstore.ErrExists, "%s belongs to the account %s already", address, owner.Addresses[0])
+}
+
+// checkDomain refuses a valid address whose domain the cluster lacks, and names a similar one.
+func (s *Service) checkDomain(ctx context.Context, address string) error {
+	domain := lookup.RecipientDomain(address)
+	if known, err := s.Lookup.HasDomain(ctx, domain); err != nil || known {
+		return err
+	}
+	names, err := s.Lookup.ListDomainNames()
+	if err != nil {
+		return err
+	}
+	similar, best := "", len(domain)/2
+	for _, name := range names {
+		if n := spelling.CountEdits(domain, name); n < best {
+			similar, best = " (did you mean "+name+"?)", n
+		}
+	}
+	return newError(mailstore.ErrBadName, "%[1]s is not a domain of this cluster%[2]s; to add it, run: altmail domain add %[1]s", domain, similar)
+}
+
+// withDomain runs add, which creates a valid address, if the address's domain exists. The
+// operator's first address also creates its domain, which is reported in the notes or the error.
+func (s *Service) withDomain(ctx context.Context, address string, operator bool, add func() error) (notes []string, err error) {
+	names, err := s.Lookup.ListDomainNames()
+	if err != nil {
+		return nil, err
+	}
+	if len(names) > 0 || !operator {
+		if err := s.checkDomain(ctx, address); err != nil {
+			return nil, err
+		}
+		return nil, add()
+	}
+	domain := lookup.RecipientDomain(address)
+	keys, err := s.generateFirstKeys(domain)
+	if err == nil {
 		err = s.addDomain(audit.Step(ctx, "domain add", domain), domain, keys)
 	}
 	if err != nil {
 		return nil, err
 	}
-	if err = add(); errors.Is(err, mailstore.ErrExists) {
-		if owner, lerr := s.findReceiver(local, domain); lerr == nil && owner != "" {
-			err = newError(err, "%s belongs to the account %s already", address, owner)
-		}
-	}
-	if known {
-		return nil, err
-	}
 	created := domain + " is a new domain: mail for it is now accepted here"
-	if err != nil {
+	if err := add(); err != nil {
 		return nil, fmt.Errorf("%w; %s", err, created)
 	}
 	return []string{created, s.postmasterNote(domain), recordsNote(domain)}, nil
 }
 
-// SetForward replaces the targets of an address. The audit record names them, because
-// forwarding gives them the account's mail.
-func (s *Service) SetForward(ctx context.Context, address string, targets []string) error {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
+func checkTargets(targets []string) error {
 	for _, target := range targets {
 		local, domain, ok := lookup.SplitAddress(target)
 		if !ok {
@@ -86,11 +179,38 @@ func (s *Service) SetForward(ctx context.Context, address string, targets []stri
 			return invalidName(target, err)
 		}
 	}
+	return nil
+}
+
+// checkForwarding returns an error for the operator if an account's plan or step forbids forwarding.
+func (s *Service) checkForwarding(ctx context.Context, id mailstore.AccountID) error {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	allowed, err := a.ReadAllowance()
+	if err == nil && !allowed.Forwarding {
+		err = newError(mailstore.ErrNotPermitted, "the account's plan or state does not allow forwarding; see altmail account show %s", a.Address())
+	}
+	return err
+}
+
+// SetForward replaces the targets of an address. The audit record names them, because
+// forwarding gives them the account's mail.
+func (s *Service) SetForward(ctx context.Context, address string, targets []string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if err := checkTargets(targets); err != nil {
+		return err
+	}
 	object := address + " off"
 	if len(targets) > 0 {
 		object = address + " to " + strings.Join(targets, " ")
 	}
 	i, err := s.Resolve(ctx, address)
+	if err == nil && len(targets) > 0 {
+		err = s.checkForwarding(ctx, i.ID)
+	}
 	if err == nil {
 		err = audit.About(ctx, i.ID, object)
 	}

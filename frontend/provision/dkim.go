@@ -13,7 +13,6 @@ import (
 	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
-	"altmail.se/altmail/mailstore/lookup"
 )
 
 // generateFirstKeys generates DKIM keys if a domain has none. Callers do so before their
@@ -26,20 +25,6 @@ func (s *Service) generateFirstKeys(domain string) (*sign.Pair, error) {
 		return nil, err
 	}
 	return s.NewDKIM(time.Now())
-}
-
-// generateKeysForAddress is generateFirstKeys for the domain of an address, if that
-// domain is new.
-func (s *Service) generateKeysForAddress(address string) (*sign.Pair, error) {
-	_, name, _ := lookup.SplitAddress(address)
-	domain, err := lookup.CleanDomain(name)
-	if err != nil {
-		return nil, nil // withDomain reports a malformed address
-	}
-	if known, err := s.Lookup.LocalDomain(domain); err != nil || known {
-		return nil, err
-	}
-	return s.generateFirstKeys(domain)
 }
 
 // domainKeys is the current state of a domain's DKIM keys.

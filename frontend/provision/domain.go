@@ -114,7 +114,7 @@ func (s *Service) RemoveDomain(ctx context.Context, name string) (notes []string
 	case !ok:
 		return nil, unknownDomain(domain)
 	case n > 0:
-		return nil, newError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them or close their accounts first; see altmail account list", domain, n)
+		return nil, newError(mailstore.ErrNotPermitted, "%s still has addresses (%d): remove them, or erase their accounts with altmail account close --now; see altmail account list", domain, n)
 	case domain == s.describeProvider().Domain && len(counts) > 1:
 		return nil, newError(mailstore.ErrNotPermitted, "the DNS records of all other domains refer to %s; change provider.domain first", domain)
 	}

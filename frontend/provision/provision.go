@@ -3,8 +3,8 @@
 // depends on no protocol.
 //
 // The methods of [Service] read linearizably. Their errors match those of mailstore and
-// cluster, and both errors and notes are sentences for the operator. The functions for
-// scripts read this node's state, so their caller takes a read index first; their
+// cluster, and both errors and notes are sentences for the operator, or for the user
+// if the method takes an account's id. The functions for scripts read this node's state, so their caller takes a read index first; their
 // warnings are sentences for the script's author.
 package provision
 
@@ -13,12 +13,15 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -50,6 +53,18 @@ type Service struct {
 	Members func(context.Context) ([]Member, error)
 	DNS     func() DNSSettings
 	Log     *slog.Logger
+
+	// Policy returns the current settings for accounts. If it is nil, they are zero.
+	Policy func() Policy
+	// Clock returns the cluster's time (H21), and its incarnation, which a restore or recovery
+	// changes. If it is nil, the wall clock is used.
+	Clock func() (now time.Time, incarnation string)
+	// Relay, if set, signs a notice and queues it for outside addresses, once for each op.
+	Relay func(ctx context.Context, op cluster.OpID, raw []byte, to []string) error
+	// Audit, if set, records what Sweep does.
+	Audit *audit.Log
+
+	changed atomic.Bool // the directory, since the last sweep
 }
 
 // reworded replaces the text of an error and keeps its kind.

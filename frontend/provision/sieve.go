@@ -33,6 +33,12 @@ func CheckScript(ctx context.Context, a *lookup.Account, name string, src []byte
 		return nil, scriptError{s.Err}
 	}
 	warnings, err = listBrokenIncludes(ctx, a, name, s)
+	if err == nil && s.Sends {
+		var allowed lookup.Allowance
+		if allowed, err = a.ReadAllowance(); !allowed.Redirects {
+			warnings = slices.Insert(warnings, 0, "this account's plan does not allow redirect and notify; they do nothing, and the message is kept")
+		}
+	}
 	warnings = append(warnings, s.Warnings...)
 	return warnings[:min(len(warnings), maxWarnings)], err
 }

@@ -196,7 +196,8 @@ func mustAddress(line int, s string) string {
 	return address
 }
 
-func checkRedirect(_ *compiler, n *node) {
+func checkRedirect(c *compiler, n *node) {
+	c.sends = true
 	for _, s := range constantStrings(&n.args[0]) {
 		mustAddress(n.line, s)
 	}

@@ -19,6 +19,7 @@ type Script struct {
 	includes []string
 	warnings []string
 	weight   int
+	sends    bool
 }
 
 // Warnings returns remarks on parts that are valid but probably not meant, each with its
@@ -27,6 +28,9 @@ func (s *Script) Warnings() []string { return slices.Clone(s.warnings) }
 
 // Includes returns the names of the personal scripts that must exist at run time.
 func (s *Script) Includes() []string { return slices.Clone(s.includes) }
+
+// Sends reports whether the script has a redirect or notify command.
+func (s *Script) Sends() bool { return s.sends }
 
 // Weight estimates the script's memory in bytes.
 func (s *Script) Weight() int { return s.weight }

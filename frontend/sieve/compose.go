@@ -308,6 +308,7 @@ func mustMailto(line int, uri string) *mailto {
 var importances = map[string]string{"1": "high", "2": "normal", "3": "low"}
 
 func checkNotify(c *compiler, n *node) {
+	c.sends = true
 	checkVacation(c, n)
 	for _, uri := range constantStrings(&n.args[0]) {
 		mustMailto(n.line, uri)

@@ -110,7 +110,7 @@ func (r *spaceCache) recordSpace(id mailstore.AccountID, until time.Time) {
 // the local part.
 func (d *storeDirectory) findAddress(ctx context.Context, local, domain string) (lookup.Target, error) {
 	t, err := d.store.Route(ctx, local, domain)
-	if user, _, tagged := strings.Cut(local, "+"); tagged && user != "" && errors.Is(err, mailstore.ErrNoAddress) {
+	if user, _, tagged := strings.Cut(local, "+"); tagged && user != "" && errors.Is(err, mailstore.ErrNoAddress) && !errors.Is(err, lookup.ErrSwitchedOff) {
 		t, err = d.store.Route(ctx, user, domain)
 	}
 	return t, err
@@ -159,6 +159,9 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		return Recipient{}, fmt.Errorf("account is being opened: %w", cluster.ErrUnavailable)
 	case lookup.Closing, lookup.Closed:
 		return Recipient{}, mailstore.ErrNoAddress
+	}
+	if t.Step >= lookup.StepDeferred {
+		return Recipient{}, errDeferred
 	}
 	if err := d.checkQuota(ctx, t.Account, size); err != nil {
 		return Recipient{}, err

@@ -182,6 +182,13 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		return nil
 	}
 	cfg := s.srv.config()
+	if allowed, err := first.owner.ReadAllowance(); err != nil || !allowed.Forwarding {
+		if err != nil {
+			cfg.Log.Error("smtp: could not read the plan of an account", "id", id, "err", err)
+		}
+		s.logNotForwarded(id, first.Account, "not allowed by the account's plan or state")
+		return nil
+	}
 	mark := first.owner.LoopMark()
 	// The account's script gets one share of the remaining copies.
 	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
@@ -231,6 +238,8 @@ func (s *session) storeAndQueue(op cluster.OpID, m *commit.Message, tx *transact
 	switch {
 	case errors.Is(err, mailstore.ErrOverQuota):
 		return nil, errQueueFull
+	case errors.Is(err, mailstore.ErrReadOnly):
+		return nil, errReadOnly
 	case errors.Is(err, mailstore.ErrNotPermitted):
 		return nil, errDisabled
 	case errors.Is(err, commit.ErrUnsupported):

@@ -48,6 +48,8 @@ var (
 	errAuthOut   = newReply(454, 4, 7, 0, "the server can't check passwords just now. Yours is not wrong: try again in a few minutes")
 	errThrottled = newReply(454, 4, 7, 0, "too many failed logins, try again later")
 	errDisabled  = newReply(525, 5, 7, 13, "account is disabled")
+	errReadOnly  = newReply(550, 5, 7, 13, "your account is read-only until it is paid for")
+	errDeferred  = newReply(450, 4, 2, 1, "this mailbox takes no mail at present, try again later")
 	errMechanism = newReply(504, 5, 5, 4, "unknown authentication mechanism")
 	errTooMany   = newReply(452, 4, 5, 3, "too many recipients")
 
@@ -82,6 +84,8 @@ func routeReply(role Role, err error) *gosmtp.SMTPError {
 		return errTooBigFor
 	case errors.Is(err, mailstore.ErrSuspended):
 		return errDisabled
+	case errors.Is(err, mailstore.ErrReadOnly):
+		return errReadOnly
 	}
 	return errLocal
 }

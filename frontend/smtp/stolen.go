@@ -62,7 +62,7 @@ func (s *session) isFrozen(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	sending, err := a.Sending(s.srv.config().now())
-	return sending.Frozen != mailstore.NotHeld || info.Status == lookup.Suspended, err
+	return sending.Frozen != mailstore.NotHeld || info.Status == lookup.Suspended || info.Step >= lookup.StepReadOnly, err
 }
 
 // recordSpam counts a submitted message that the filter has refused, so that a thief cannot try

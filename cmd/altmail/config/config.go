@@ -56,6 +56,8 @@ type Config struct {
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
 	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login."`
 
+	Accounts Accounts `toml:"accounts" comment:"Aliases, non-payment and closing. See docs/accounts.md."`
+
 	Junk Junk `toml:"junk" comment:"Judgement of mail on port 25. Junk goes to the Junk mailbox or is refused; nothing is dropped. See docs/filtering.md."`
 
 	Outbound Outbound `toml:"outbound" comment:"Mail to other servers. To send one domain to a relay, add [[outbound.route]] with domain, host, tls, user and password_file."`
@@ -246,6 +248,7 @@ func Default() *Config {
 		Web:         Web{Listen: []string{}, Plain: []string{}},
 		Proxy:       Proxy{From: []string{}},
 		Inbound:     defaultInbound(),
+		Accounts:    defaultAccounts(),
 		Junk:        defaultJunk(),
 		Outbound:    defaultOutbound(),
 		Log:         Log{Addresses: "pseudonymous"},
@@ -382,7 +385,7 @@ func (c *Config) Check() error {
 	if err := cmp.Or(c.Provider.check(), c.ACME.check()); err != nil {
 		return err
 	}
-	if err := c.Inbound.check(); err != nil {
+	if err := cmp.Or(c.Accounts.check(), c.Inbound.check()); err != nil {
 		return err
 	}
 	if err := c.Junk.check(); err != nil {

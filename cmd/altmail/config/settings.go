@@ -15,6 +15,8 @@ import (
 	"unicode"
 
 	"github.com/pelletier/go-toml/v2"
+
+	"altmail.se/altmail/frontend/provision/spelling"
 )
 
 // Setting describes one key of Config.
@@ -65,8 +67,8 @@ func FindSetting(key string) (Setting, error) {
 			return s, nil
 		}
 		section, name := s.splitKey()
-		d := countEdits(key, s.Key)
-		if edits := countEdits(key[strings.IndexByte(key, '.')+1:], name); edits <= len(name)/3 {
+		d := spelling.CountEdits(key, s.Key)
+		if edits := spelling.CountEdits(key[strings.IndexByte(key, '.')+1:], name); edits <= len(name)/3 {
 			d = min(d, edits+1)
 		}
 		if key == section {
@@ -83,25 +85,6 @@ func FindSetting(key string) (Setting, error) {
 		return Setting{}, fmt.Errorf("there is no setting %.80q; did you mean %s?", key, strings.Join(similar, " or "))
 	}
 	return Setting{}, fmt.Errorf("there is no setting %.80q; altmail config show lists them", key)
-}
-
-// countEdits returns the Levenshtein distance of two strings.
-func countEdits(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		diagonal := row[0]
-		row[0]++
-		for j := range len(b) {
-			if a[i] != b[j] {
-				diagonal++
-			}
-			diagonal, row[j+1] = row[j+1], min(diagonal, row[j]+1, row[j+1]+1)
-		}
-	}
-	return row[len(b)]
 }
 
 func (s Setting) splitKey() (section, name string) {

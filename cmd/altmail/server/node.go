@@ -247,6 +247,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
 		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
 	}
+	n.connectAccountRules()
 	n.dnsCheck = n.openDNSCheck()
 	if err = n.openUserPage(); err != nil {
 		return nil, err

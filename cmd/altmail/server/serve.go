@@ -227,6 +227,7 @@ func (n *Node) Start() error {
 	}
 	n.startSender()
 	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
+	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.leadsDirectory) })
 	var listeners []string
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)

@@ -163,10 +163,15 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	a, m, cfg := d.account, f.Message, &f.Runner.cfg
 	d.loader = scriptcache.NewLoader(d.ctx, a.ID())
 	defer d.loader.Close()
+	d.out = &sieve.Outcome{}
+	allowed, err := a.ReadAllowance()
+	if err != nil {
+		return err
+	}
 	mark := a.LoopMark()
 	in := &sieve.Input{
 		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
-		NoRedirect: f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark)),
+		NoRedirect: !allowed.Redirects || f.Returned || m.Impostor || m.Hops > maxHops || bytes.Contains(m.header(), []byte(mark)),
 		// The only copy that the account has sent on has come back.
 		Declined:    f.NotForwarded || bytes.Contains(m.header(), []byte(mark+soleParameter)),
 		Fingerprint: sync.OnceValue(m.fingerprint),
@@ -186,7 +191,6 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 			in.Default = f.Mailbox // apply decides whether it exists
 		}
 	}
-	d.out = &sieve.Outcome{}
 	script, err := d.compile(src)
 	if err == nil {
 		d.out, err = script.Run(in)
@@ -200,6 +204,7 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 		in.To, in.Budget = f.Others[i], max(1, budget-d.out.Cost)
 		err = script.RunAlso(in, d.out)
 	}
+	d.out.Mails = slices.DeleteFunc(d.out.Mails, func(m sieve.Mail) bool { return allowed.ReadOnly || !allowed.Redirects && !m.Vacation })
 	f.limitCopies(d.out, cmp.Or(in.Default, lookup.Inbox))
 	if fault, ok := errors.AsType[*sieve.Error](err); ok {
 		d.fault, err = fault, nil

@@ -44,6 +44,7 @@ type digest = [sha256.Size]byte
 type Info struct {
 	Err                error // why the script is not valid
 	Includes, Warnings []string
+	Sends              bool // see sieve.Script.Sends
 }
 
 // entry is the result of a compilation. Only users changes.
@@ -67,7 +68,7 @@ func newEntry(src []byte, limit int) *entry {
 		e.size += len(err.Error())
 		return e
 	}
-	e.Includes, e.Warnings, e.weight = s.Includes(), s.Warnings(), s.Weight()
+	e.Includes, e.Warnings, e.Sends, e.weight = s.Includes(), s.Warnings(), s.Sends(), s.Weight()
 	for _, text := range slices.Concat(e.Includes, e.Warnings) {
 		e.size += 32 + len(text)
 	}

@@ -85,6 +85,20 @@ const (
 	AdminResumeAccountProcedure = "/altmail.admin.v1.Admin/ResumeAccount"
 	// AdminCloseAccountProcedure is the fully-qualified name of the Admin's CloseAccount RPC.
 	AdminCloseAccountProcedure = "/altmail.admin.v1.Admin/CloseAccount"
+	// AdminReopenAccountProcedure is the fully-qualified name of the Admin's ReopenAccount RPC.
+	AdminReopenAccountProcedure = "/altmail.admin.v1.Admin/ReopenAccount"
+	// AdminSetTermsProcedure is the fully-qualified name of the Admin's SetTerms RPC.
+	AdminSetTermsProcedure = "/altmail.admin.v1.Admin/SetTerms"
+	// AdminRenameAccountProcedure is the fully-qualified name of the Admin's RenameAccount RPC.
+	AdminRenameAccountProcedure = "/altmail.admin.v1.Admin/RenameAccount"
+	// AdminBroadcastProcedure is the fully-qualified name of the Admin's Broadcast RPC.
+	AdminBroadcastProcedure = "/altmail.admin.v1.Admin/Broadcast"
+	// AdminSetPlanProcedure is the fully-qualified name of the Admin's SetPlan RPC.
+	AdminSetPlanProcedure = "/altmail.admin.v1.Admin/SetPlan"
+	// AdminListPlansProcedure is the fully-qualified name of the Admin's ListPlans RPC.
+	AdminListPlansProcedure = "/altmail.admin.v1.Admin/ListPlans"
+	// AdminRemovePlanProcedure is the fully-qualified name of the Admin's RemovePlan RPC.
+	AdminRemovePlanProcedure = "/altmail.admin.v1.Admin/RemovePlan"
 	// AdminLockAccountProcedure is the fully-qualified name of the Admin's LockAccount RPC.
 	AdminLockAccountProcedure = "/altmail.admin.v1.Admin/LockAccount"
 	// AdminUnlockAccountProcedure is the fully-qualified name of the Admin's UnlockAccount RPC.
@@ -146,6 +160,10 @@ const (
 	AdminListAddressesProcedure = "/altmail.admin.v1.Admin/ListAddresses"
 	// AdminRemoveAddressProcedure is the fully-qualified name of the Admin's RemoveAddress RPC.
 	AdminRemoveAddressProcedure = "/altmail.admin.v1.Admin/RemoveAddress"
+	// AdminSetAliasProcedure is the fully-qualified name of the Admin's SetAlias RPC.
+	AdminSetAliasProcedure = "/altmail.admin.v1.Admin/SetAlias"
+	// AdminReleaseHoldProcedure is the fully-qualified name of the Admin's ReleaseHold RPC.
+	AdminReleaseHoldProcedure = "/altmail.admin.v1.Admin/ReleaseHold"
 	// AdminListQueueProcedure is the fully-qualified name of the Admin's ListQueue RPC.
 	AdminListQueueProcedure = "/altmail.admin.v1.Admin/ListQueue"
 	// AdminTryQueueProcedure is the fully-qualified name of the Admin's TryQueue RPC.
@@ -246,6 +264,13 @@ type AdminClient interface {
 	SuspendAccount(context.Context, *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error)
 	ResumeAccount(context.Context, *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error)
 	CloseAccount(context.Context, *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error)
+	ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error)
+	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
+	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
+	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
+	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
+	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
 	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
 	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
 	// Import and export. Each call names the account by an address.
@@ -278,6 +303,8 @@ type AdminClient interface {
 	Pseudonym(context.Context, *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error)
 	ListAddresses(context.Context, *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error)
 	RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error)
+	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
+	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
 	// Mail to the outside.
 	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
 	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
@@ -469,6 +496,48 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("CloseAccount")),
 			connect.WithClientOptions(opts...),
 		),
+		reopenAccount: newClient[adminpb.ReopenAccountRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminReopenAccountProcedure,
+			connect.WithSchema(adminMethods.ByName("ReopenAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		setTerms: newClient[adminpb.SetTermsRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminSetTermsProcedure,
+			connect.WithSchema(adminMethods.ByName("SetTerms")),
+			connect.WithClientOptions(opts...),
+		),
+		renameAccount: newClient[adminpb.RenameAccountRequest, adminpb.Account](
+			httpClient,
+			baseURL+AdminRenameAccountProcedure,
+			connect.WithSchema(adminMethods.ByName("RenameAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		broadcast: newClient[adminpb.BroadcastRequest, adminpb.BroadcastResponse](
+			httpClient,
+			baseURL+AdminBroadcastProcedure,
+			connect.WithSchema(adminMethods.ByName("Broadcast")),
+			connect.WithClientOptions(opts...),
+		),
+		setPlan: newClient[adminpb.SetPlanRequest, adminpb.Plan](
+			httpClient,
+			baseURL+AdminSetPlanProcedure,
+			connect.WithSchema(adminMethods.ByName("SetPlan")),
+			connect.WithClientOptions(opts...),
+		),
+		listPlans: newClient[adminpb.ListPlansRequest, adminpb.ListPlansResponse](
+			httpClient,
+			baseURL+AdminListPlansProcedure,
+			connect.WithSchema(adminMethods.ByName("ListPlans")),
+			connect.WithClientOptions(opts...),
+		),
+		removePlan: newClient[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse](
+			httpClient,
+			baseURL+AdminRemovePlanProcedure,
+			connect.WithSchema(adminMethods.ByName("RemovePlan")),
+			connect.WithClientOptions(opts...),
+		),
 		lockAccount: newClient[adminpb.LockAccountRequest, adminpb.LockAccountResponse](
 			httpClient,
 			baseURL+AdminLockAccountProcedure,
@@ -635,6 +704,18 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminRemoveAddressProcedure,
 			connect.WithSchema(adminMethods.ByName("RemoveAddress")),
+			connect.WithClientOptions(opts...),
+		),
+		setAlias: newClient[adminpb.SetAliasRequest, adminpb.Alias](
+			httpClient,
+			baseURL+AdminSetAliasProcedure,
+			connect.WithSchema(adminMethods.ByName("SetAlias")),
+			connect.WithClientOptions(opts...),
+		),
+		releaseHold: newClient[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse](
+			httpClient,
+			baseURL+AdminReleaseHoldProcedure,
+			connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 			connect.WithClientOptions(opts...),
 		),
 		listQueue: newClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
@@ -869,6 +950,13 @@ type adminClient struct {
 	suspendAccount      *client[adminpb.SuspendAccountRequest, adminpb.Account]
 	resumeAccount       *client[adminpb.ResumeAccountRequest, adminpb.Account]
 	closeAccount        *client[adminpb.CloseAccountRequest, adminpb.CloseAccountResponse]
+	reopenAccount       *client[adminpb.ReopenAccountRequest, adminpb.Account]
+	setTerms            *client[adminpb.SetTermsRequest, adminpb.Account]
+	renameAccount       *client[adminpb.RenameAccountRequest, adminpb.Account]
+	broadcast           *client[adminpb.BroadcastRequest, adminpb.BroadcastResponse]
+	setPlan             *client[adminpb.SetPlanRequest, adminpb.Plan]
+	listPlans           *client[adminpb.ListPlansRequest, adminpb.ListPlansResponse]
+	removePlan          *client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
 	lockAccount         *client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
 	unlockAccount       *client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
 	beginImport         *client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
@@ -897,6 +985,8 @@ type adminClient struct {
 	pseudonym           *client[adminpb.PseudonymRequest, adminpb.PseudonymResponse]
 	listAddresses       *client[adminpb.ListAddressesRequest, adminpb.ListAddressesResponse]
 	removeAddress       *client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
+	setAlias            *client[adminpb.SetAliasRequest, adminpb.Alias]
+	releaseHold         *client[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse]
 	listQueue           *client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
 	tryQueue            *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
 	holdQueue           *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
@@ -1048,6 +1138,41 @@ func (c *adminClient) CloseAccount(ctx context.Context, req *connect.Request[adm
 	return c.closeAccount.CallUnary(ctx, req)
 }
 
+// ReopenAccount calls altmail.admin.v1.Admin.ReopenAccount.
+func (c *adminClient) ReopenAccount(ctx context.Context, req *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	return c.reopenAccount.CallUnary(ctx, req)
+}
+
+// SetTerms calls altmail.admin.v1.Admin.SetTerms.
+func (c *adminClient) SetTerms(ctx context.Context, req *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
+	return c.setTerms.CallUnary(ctx, req)
+}
+
+// RenameAccount calls altmail.admin.v1.Admin.RenameAccount.
+func (c *adminClient) RenameAccount(ctx context.Context, req *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	return c.renameAccount.CallUnary(ctx, req)
+}
+
+// Broadcast calls altmail.admin.v1.Admin.Broadcast.
+func (c *adminClient) Broadcast(ctx context.Context, req *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
+	return c.broadcast.CallUnary(ctx, req)
+}
+
+// SetPlan calls altmail.admin.v1.Admin.SetPlan.
+func (c *adminClient) SetPlan(ctx context.Context, req *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
+	return c.setPlan.CallUnary(ctx, req)
+}
+
+// ListPlans calls altmail.admin.v1.Admin.ListPlans.
+func (c *adminClient) ListPlans(ctx context.Context, req *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
+	return c.listPlans.CallUnary(ctx, req)
+}
+
+// RemovePlan calls altmail.admin.v1.Admin.RemovePlan.
+func (c *adminClient) RemovePlan(ctx context.Context, req *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
+	return c.removePlan.CallUnary(ctx, req)
+}
+
 // LockAccount calls altmail.admin.v1.Admin.LockAccount.
 func (c *adminClient) LockAccount(ctx context.Context, req *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
 	return c.lockAccount.CallUnary(ctx, req)
@@ -1186,6 +1311,16 @@ func (c *adminClient) ListAddresses(ctx context.Context, req *connect.Request[ad
 // RemoveAddress calls altmail.admin.v1.Admin.RemoveAddress.
 func (c *adminClient) RemoveAddress(ctx context.Context, req *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error) {
 	return c.removeAddress.CallUnary(ctx, req)
+}
+
+// SetAlias calls altmail.admin.v1.Admin.SetAlias.
+func (c *adminClient) SetAlias(ctx context.Context, req *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
+	return c.setAlias.CallUnary(ctx, req)
+}
+
+// ReleaseHold calls altmail.admin.v1.Admin.ReleaseHold.
+func (c *adminClient) ReleaseHold(ctx context.Context, req *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
+	return c.releaseHold.CallUnary(ctx, req)
 }
 
 // ListQueue calls altmail.admin.v1.Admin.ListQueue.
@@ -1388,6 +1523,13 @@ type AdminHandler interface {
 	SuspendAccount(context.Context, *connect.Request[adminpb.SuspendAccountRequest]) (*connect.Response[adminpb.Account], error)
 	ResumeAccount(context.Context, *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error)
 	CloseAccount(context.Context, *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error)
+	ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error)
+	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
+	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
+	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
+	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
+	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
 	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
 	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
 	// Import and export. Each call names the account by an address.
@@ -1420,6 +1562,8 @@ type AdminHandler interface {
 	Pseudonym(context.Context, *connect.Request[adminpb.PseudonymRequest]) (*connect.Response[adminpb.PseudonymResponse], error)
 	ListAddresses(context.Context, *connect.Request[adminpb.ListAddressesRequest]) (*connect.Response[adminpb.ListAddressesResponse], error)
 	RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error)
+	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
+	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
 	// Mail to the outside.
 	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
 	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
@@ -1607,6 +1751,48 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("CloseAccount")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminReopenAccountHandler := newUnaryHandler(
+		AdminReopenAccountProcedure,
+		svc.ReopenAccount,
+		connect.WithSchema(adminMethods.ByName("ReopenAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetTermsHandler := newUnaryHandler(
+		AdminSetTermsProcedure,
+		svc.SetTerms,
+		connect.WithSchema(adminMethods.ByName("SetTerms")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRenameAccountHandler := newUnaryHandler(
+		AdminRenameAccountProcedure,
+		svc.RenameAccount,
+		connect.WithSchema(adminMethods.ByName("RenameAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminBroadcastHandler := newUnaryHandler(
+		AdminBroadcastProcedure,
+		svc.Broadcast,
+		connect.WithSchema(adminMethods.ByName("Broadcast")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetPlanHandler := newUnaryHandler(
+		AdminSetPlanProcedure,
+		svc.SetPlan,
+		connect.WithSchema(adminMethods.ByName("SetPlan")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminListPlansHandler := newUnaryHandler(
+		AdminListPlansProcedure,
+		svc.ListPlans,
+		connect.WithSchema(adminMethods.ByName("ListPlans")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRemovePlanHandler := newUnaryHandler(
+		AdminRemovePlanProcedure,
+		svc.RemovePlan,
+		connect.WithSchema(adminMethods.ByName("RemovePlan")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminLockAccountHandler := newUnaryHandler(
 		AdminLockAccountProcedure,
 		svc.LockAccount,
@@ -1773,6 +1959,18 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminRemoveAddressProcedure,
 		svc.RemoveAddress,
 		connect.WithSchema(adminMethods.ByName("RemoveAddress")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetAliasHandler := newUnaryHandler(
+		AdminSetAliasProcedure,
+		svc.SetAlias,
+		connect.WithSchema(adminMethods.ByName("SetAlias")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminReleaseHoldHandler := newUnaryHandler(
+		AdminReleaseHoldProcedure,
+		svc.ReleaseHold,
+		connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminListQueueHandler := newUnaryHandler(
@@ -2027,6 +2225,20 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminResumeAccountHandler.ServeHTTP(w, r)
 		case AdminCloseAccountProcedure:
 			adminCloseAccountHandler.ServeHTTP(w, r)
+		case AdminReopenAccountProcedure:
+			adminReopenAccountHandler.ServeHTTP(w, r)
+		case AdminSetTermsProcedure:
+			adminSetTermsHandler.ServeHTTP(w, r)
+		case AdminRenameAccountProcedure:
+			adminRenameAccountHandler.ServeHTTP(w, r)
+		case AdminBroadcastProcedure:
+			adminBroadcastHandler.ServeHTTP(w, r)
+		case AdminSetPlanProcedure:
+			adminSetPlanHandler.ServeHTTP(w, r)
+		case AdminListPlansProcedure:
+			adminListPlansHandler.ServeHTTP(w, r)
+		case AdminRemovePlanProcedure:
+			adminRemovePlanHandler.ServeHTTP(w, r)
 		case AdminLockAccountProcedure:
 			adminLockAccountHandler.ServeHTTP(w, r)
 		case AdminUnlockAccountProcedure:
@@ -2083,6 +2295,10 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminListAddressesHandler.ServeHTTP(w, r)
 		case AdminRemoveAddressProcedure:
 			adminRemoveAddressHandler.ServeHTTP(w, r)
+		case AdminSetAliasProcedure:
+			adminSetAliasHandler.ServeHTTP(w, r)
+		case AdminReleaseHoldProcedure:
+			adminReleaseHoldHandler.ServeHTTP(w, r)
 		case AdminListQueueProcedure:
 			adminListQueueHandler.ServeHTTP(w, r)
 		case AdminTryQueueProcedure:
@@ -2252,6 +2468,34 @@ func (UnimplementedAdminHandler) CloseAccount(context.Context, *connect.Request[
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.CloseAccount is not implemented"))
 }
 
+func (UnimplementedAdminHandler) ReopenAccount(context.Context, *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReopenAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetTerms is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RenameAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Broadcast is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetPlan is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListPlans is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemovePlan is not implemented"))
+}
+
 func (UnimplementedAdminHandler) LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.LockAccount is not implemented"))
 }
@@ -2362,6 +2606,14 @@ func (UnimplementedAdminHandler) ListAddresses(context.Context, *connect.Request
 
 func (UnimplementedAdminHandler) RemoveAddress(context.Context, *connect.Request[adminpb.RemoveAddressRequest]) (*connect.Response[adminpb.RemoveAddressResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RemoveAddress is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetAlias is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseHold is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {

@@ -1,0 +1,188 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"unicode/utf8"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
+)
+
+// termsFlags are the flags of account add and account set.
+type termsFlags struct {
+	Plan      string `help:"The plan, which also sets the quota; or none." placeholder:"NAME"`
+	PaidUntil string `help:"The last paid day (UTC), such as 2027-01-31; or none. A new date ends all steps of non-payment." placeholder:"DATE"`
+	Customer  string `help:"The billing system's reference; or none." placeholder:"REF"`
+}
+
+// formatStatus returns an account's status for a list.
+func formatStatus(a *adminpb.Account) string {
+	switch {
+	case a.ClosedBy != "":
+		return a.Status + ",not-erased"
+	case a.Step != "":
+		return a.Status + "," + a.Step
+	}
+	return a.Status
+}
+
+// listTerms returns the rows of account show for the terms that an account has.
+func listTerms(a *adminpb.Account) (rows [][]string) {
+	next := ""
+	if a.NextStep != "" {
+		next = a.NextStep + " at " + a.NextStepAt
+	}
+	for _, row := range [][]string{
+		{"plan", a.Plan}, {"customer", a.Customer}, {"paid until", a.PaidUntil}, {"step", a.Step}, {"closed by", a.ClosedBy}, {"next step", next},
+	} {
+		if row[1] != "" {
+			rows = append(rows, row)
+		}
+	}
+	return rows
+}
+
+// printChanged returns err, or prints a changed account with its notes.
+func (f jsonFlag) printChanged(e *env, a *adminpb.Account, err error) error {
+	if err != nil {
+		return err
+	}
+	printNotes(e, a.Notes)
+	return printAccount(e, a, f.JSON)
+}
+
+type accountSetCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+	termsFlags
+	Step string `help:"Put the account into a step of non-payment now, and tell its user: reminder, read-only, deferred, closed; or none." placeholder:"STEP"`
+}
+
+func (c *accountSetCmd) Run(e *env) error {
+	if c.termsFlags == (termsFlags{}) && c.Step == "" {
+		return exit.Errorf(exit.Usage, "give at least one of --plan, --paid-until, --customer and --step; the value none removes one")
+	}
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.SetTerms, &adminpb.SetTermsRequest{Address: c.Address, Plan: c.Plan, PaidUntil: c.PaidUntil, Customer: c.Customer, Step: c.Step})
+	return c.printChanged(e, r, err)
+}
+
+type accountRenameCmd struct {
+	configFlag
+	jsonFlag
+	Old       string `arg:"" help:"Any address of the account."`
+	New       string `arg:"" help:"The new main address: a free one, or an alias of the account."`
+	RemoveOld bool   `help:"Remove and hold the former main address. Otherwise it stays as an alias."`
+}
+
+func (c *accountRenameCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.RenameAccount, &adminpb.RenameAccountRequest{Address: c.Old, NewAddress: c.New, RemoveOld: c.RemoveOld})
+	return c.printChanged(e, r, err)
+}
+
+type accountCloseCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+	Now     bool   `help:"Erase it at once: destroy its keys, and with them all its mail. This cannot be undone." aliases:"erase"`
+	Yes     bool   `help:"Do not ask for confirmation."`
+}
+
+func (c *accountCloseCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	when := "now"
+	if !c.Now {
+		// This also fails at a node of an earlier version, which would erase at once.
+		s, err := c.fetchSetting(&env{ctx: e.ctx, stderr: io.Discard}, "accounts.undo_close")
+		if err != nil {
+			return err
+		}
+		when = "after " + config.FormatPlain(s.Value)
+	}
+	if !c.Yes {
+		fmt.Fprintf(e.stderr, "All mail of %s will be destroyed %s. Type the address to confirm: ", c.Address, when)
+		var typed string
+		if _, err := fmt.Fscanln(e.stdin, &typed); err != nil || typed != c.Address {
+			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
+		}
+	}
+	r, err := callAdmin(e.ctx, a.CloseAccount, &adminpb.CloseAccountRequest{Address: c.Address, Now: c.Now})
+	printNotes(e, r.GetNotes())
+	switch {
+	case err != nil || c.JSON:
+		return c.printResult(e, r, err)
+	case r.Erasure == "":
+		_, err = fmt.Fprintf(e.stdout, "%s is erased; its data leaves the disks within store.erase_within, and backups when they are pruned\n", c.Address)
+	default:
+		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed; erasure begins at %[2]s. To undo it until then: altmail account reopen %[1]s\n", c.Address, r.Erasure)
+	}
+	return err
+}
+
+type accountReopenCmd struct {
+	configFlag
+	jsonFlag
+	Address string `arg:"" help:"Any address of the account."`
+}
+
+func (c *accountReopenCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ReopenAccount, &adminpb.ReopenAccountRequest{Address: c.Address})
+	return c.printChanged(e, r, err)
+}
+
+type accountBroadcastCmd struct {
+	configFlag
+	jsonFlag
+	File    string `arg:"" optional:"" default:"-" help:"File with the plain text, in UTF-8; - or none is standard input."`
+	Subject string `required:"" help:"The subject." placeholder:"TEXT"`
+	Plan    string `help:"Only accounts with this plan." placeholder:"NAME"`
+	Domain  string `help:"Only accounts with an address in this domain." placeholder:"DOMAIN"`
+}
+
+func (c *accountBroadcastCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	in := e.stdin
+	if c.File != "-" {
+		f, err := os.Open(c.File)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		in = f
+	}
+	text, err := io.ReadAll(io.LimitReader(in, provision.MaxBroadcast+1))
+	if err != nil {
+		return err
+	}
+	if len(text) > provision.MaxBroadcast || !utf8.Valid(text) {
+		return exit.Errorf(exit.Data, "the text must be UTF-8, and at most %d KiB", provision.MaxBroadcast>>10)
+	}
+	r, err := callAdmin(e.ctx, a.Broadcast, &adminpb.BroadcastRequest{Subject: c.Subject, Text: string(text), Plan: c.Plan, Domain: c.Domain})
+	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	_, err = fmt.Fprintln(e.stdout, "stored in", formatCount(r.Accounts, "account", "accounts"))
+	return err
+}

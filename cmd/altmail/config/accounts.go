@@ -1,0 +1,55 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+)
+
+// Accounts holds the rules for aliases, non-payment and closing.
+type Accounts struct {
+	DefaultPlan  string   `toml:"default_plan" comment:"Plan of accounts that are added without --plan. Empty: none."`
+	Aliases      int      `toml:"aliases" comment:"Aliases that a user without a plan may make."`
+	AliasDomains []string `toml:"alias_domains,omitempty" comment:"Domains in which all users may make aliases, beside that of their main address."`
+	Reserved     []string `toml:"reserved,omitempty" comment:"Further names, without a domain, that only the operator can give out."`
+	Hold         Duration `toml:"hold" comment:"How long the addresses of an erased account, and removed aliases, are kept from other accounts."`
+	UndoClose    Duration `toml:"undo_close" comment:"Time between the close of an account and its erasure."`
+
+	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: when it ends, or never if all later steps are off."`
+	ReadOnlyAfter Duration `toml:"read_only_after" comment:"An account becomes read-only this long after the paid time ends. 0s: never."`
+	DeferAfter    Duration `toml:"defer_after" comment:"Its incoming mail is also deferred after this long. 0s: never."`
+	CloseAfter    Duration `toml:"close_after" comment:"It is closed after this long. 0s: never."`
+}
+
+func defaultAccounts() Accounts {
+	const day = Duration(24 * time.Hour)
+	return Accounts{Aliases: 5, Hold: 365 * day, UndoClose: 7 * day, RemindBefore: 7 * day, ReadOnlyAfter: 14 * day, DeferAfter: 30 * day, CloseAfter: 60 * day}
+}
+
+func (a Accounts) check() error {
+	if a.Aliases < 0 || a.Aliases > 900 {
+		return errors.New("accounts.aliases: must be between 0 and 900")
+	}
+	if time.Duration(max(a.Hold, a.UndoClose, a.RemindBefore, a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter)) > 36500*24*time.Hour {
+		return errors.New("accounts: no time may exceed 36500d")
+	}
+	for _, domain := range a.AliasDomains {
+		if !IsDNSName(domain) {
+			return fmt.Errorf("accounts.alias_domains: %q is not a domain in lower-case ASCII form, such as example.org", domain)
+		}
+	}
+	for _, name := range a.Reserved {
+		if name == "" || strings.ContainsAny(name, "@* ") {
+			return fmt.Errorf("accounts.reserved: %q is not a name without a domain, such as ceo", name)
+		}
+	}
+	var last Duration
+	for _, after := range []Duration{a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter} {
+		if after > 0 && after <= last {
+			return errors.New("accounts: read_only_after, defer_after and close_after must rise in this order; 0s leaves a step out")
+		}
+		last = max(last, after)
+	}
+	return nil
+}

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// planCmd groups the plan commands.
+type planCmd struct {
+	Set    planSetCmd    `cmd:"" help:"Create a plan, or change it for all its accounts. A new plan begins with what accounts without a plan get."`
+	List   planListCmd   `cmd:"" help:"List the plans."`
+	Remove planRemoveCmd `cmd:"" help:"Remove a plan that no account has."`
+}
+
+type planSetCmd struct {
+	configFlag
+	jsonFlag
+	Name          string       `arg:"" help:"The plan's name."`
+	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit." placeholder:"SIZE"`
+	Aliases       *uint32      `help:"Aliases that a user may make." placeholder:"N"`
+	Recipients    *uint32      `help:"Outside recipients per day; 0 is outbound.recipients_per_day." placeholder:"N"`
+	NewRecipients *uint32      `help:"New outside recipients per day; 0 is outbound.new_recipients_per_day." placeholder:"N"`
+	Undelete      *duration    `help:"How long deleted mail stays recoverable, such as 7d; 0 is off." placeholder:"TIME"`
+	Forwarding    *bool        `help:"Allow or stop forwarding to other providers." negatable:""`
+	Redirects     *bool        `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
+}
+
+func (c *planSetCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	set := &adminpb.SetPlanRequest{Name: c.Name, Aliases: c.Aliases, Recipients: c.Recipients, NewRecipients: c.NewRecipients, Forwarding: c.Forwarding, Redirects: c.Redirects}
+	if c.Quota != nil {
+		set.QuotaBytes = new(uint64(*c.Quota))
+	}
+	if c.Undelete != nil {
+		set.UndeleteSeconds = new(uint32(min(math.Ceil(time.Duration(*c.Undelete).Seconds()), math.MaxUint32)))
+	}
+	r, err := callAdmin(e.ctx, a.SetPlan, set)
+	if printNotes(e, r.GetNotes()); err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	if r.QuotaBytes > 0 && r.QuotaBytes < 1e6 {
+		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
+	}
+	return printPlans(e, r)
+}
+
+type planListCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *planListCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListPlans, &adminpb.ListPlansRequest{})
+	if err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	return printPlans(e, r.Plans...)
+}
+
+func printPlans(e *env, plans ...*adminpb.Plan) error {
+	formatDaily := func(n uint32) string {
+		if n == 0 {
+			return "default"
+		}
+		return fmt.Sprint(n)
+	}
+	yes := map[bool]string{true: "yes", false: "no"}
+	var rows [][]string
+	for _, p := range plans {
+		undelete, err := config.Duration(time.Duration(p.UndeleteSeconds) * time.Second).MarshalText()
+		if err != nil {
+			return err
+		} else if p.UndeleteSeconds == 0 {
+			undelete = []byte("off")
+		}
+		rows = append(rows, []string{
+			p.Name, sizeLimit(p.QuotaBytes), fmt.Sprint(p.Aliases), formatDaily(p.Recipients), formatDaily(p.NewRecipients),
+			string(undelete), yes[p.Forwarding], yes[p.Redirects], fmt.Sprint(p.Accounts),
+		})
+	}
+	return printTable(e.stdout, []string{"PLAN", "QUOTA", "ALIASES", "RECIPIENTS", "NEW-RECIPIENTS", "UNDELETE", "FORWARDING", "REDIRECTS", "ACCOUNTS"}, rows)
+}
+
+type planRemoveCmd struct {
+	configFlag
+	jsonFlag
+	Name string `arg:"" help:"The plan's name."`
+}
+
+func (c *planRemoveCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.RemovePlan, &adminpb.RemovePlanRequest{Name: c.Name})
+	return c.printResult(e, r, err)
+}

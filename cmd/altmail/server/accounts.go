@@ -1,0 +1,64 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+)
+
+// connectAccountRules gives the rules for accounts their settings and clock.
+func (n *Node) connectAccountRules() {
+	s := n.provision
+	s.Audit, s.Relay = n.audit, n.relayNotice
+	s.Policy = func() provision.Policy {
+		c := n.currentConfig()
+		a := c.Accounts
+		return provision.Policy{
+			DefaultPlan: a.DefaultPlan, DefaultQuota: uint64(c.Limits.DefaultQuota), Aliases: a.Aliases, AliasDomains: a.AliasDomains,
+			Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose),
+			Schedule: provision.Schedule{
+				RemindBefore: time.Duration(a.RemindBefore), ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
+				DeferAfter: time.Duration(a.DeferAfter), CloseAfter: time.Duration(a.CloseAfter),
+			},
+		}
+	}
+	s.Clock = func() (time.Time, string) {
+		// A clock that is behind would shorten the waits that begin now.
+		now := max(n.clusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
+		return time.UnixMilli(now), n.local.Identity().Cluster
+	}
+	n.onDirectory = append(n.onDirectory, s.NoteChange)
+}
+
+// relayNotice queues a notice to a user as mail of the default postmaster, outside the sending limits.
+func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, raw []byte, to []string) error {
+	from, err := n.reportFrom()
+	if err != nil {
+		return err
+	}
+	t, err := n.lookup.Postmaster()
+	if err != nil {
+		return err
+	}
+	facts := sign.Inspect(raw)
+	fields, err := n.sender.keys.Sign(facts.Domain, raw)
+	if err != nil {
+		return err
+	}
+	m, err := ingest.Message(slices.Concat(fields, raw))
+	if err != nil {
+		return err
+	}
+	e := mailstore.Envelope{From: from, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8}
+	for _, address := range to {
+		e.To = append(e.To, mailstore.Addressee{Address: address})
+	}
+	_, _, err = n.commit.Send(ctx, op, &m, n.sender.runner.Outgoing(t.Account, e), nil)
+	return err
+}

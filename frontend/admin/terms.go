@@ -1,0 +1,125 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+func formatOptionalTime(t time.Time, layout string) string {
+	if t.IsZero() {
+		return ""
+	}
+	return t.UTC().Format(layout)
+}
+
+// addStanding adds an account's terms to its description. Damaged terms must not hide the account.
+func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
+	st, err := s.c.Provision.DescribeStanding(a)
+	if errors.Is(err, mailstore.ErrDamaged) {
+		out.Notes, err = []string{"! " + err.Error()}, nil
+	}
+	out.Plan, out.Customer, out.PaidUntil = st.Plan, st.Customer, formatOptionalTime(st.PaidUntil, time.DateOnly)
+	out.Step, out.NextStep, out.NextStepAt, out.ClosedBy = st.Step, st.NextStep, formatOptionalTime(st.NextStepAt, time.RFC3339), st.ClosedBy
+	return err
+}
+
+// describeChanged returns an account with the notes of a change, or the change's error.
+func (s *Server) describeChanged(ctx context.Context, address string, notes []string, err error) (*connect.Response[adminpb.Account], error) {
+	if err != nil {
+		return nil, apiError(err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	resp, err := s.accountResponse(ctx, address)
+	if err == nil {
+		resp.Msg.Notes = append(resp.Msg.Notes, notes...)
+	}
+	return resp, err
+}
+
+// SetTerms changes an account's plan, paid-until date, customer reference or step.
+func (s *Server) SetTerms(ctx context.Context, r *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
+	m := r.Msg
+	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step})
+	return s.describeChanged(ctx, m.Address, notes, err)
+}
+
+// ReopenAccount undoes a close.
+func (s *Server) ReopenAccount(ctx context.Context, r *connect.Request[adminpb.ReopenAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	return s.describeChanged(ctx, r.Msg.Address, nil, s.c.Provision.ReopenAccount(ctx, r.Msg.Address))
+}
+
+// RenameAccount changes an account's main address.
+func (s *Server) RenameAccount(ctx context.Context, r *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
+	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Msg.Address, New: r.Msg.NewAddress, RemoveOld: r.Msg.RemoveOld, Operator: true})
+	return s.describeChanged(ctx, r.Msg.NewAddress, notes, err)
+}
+
+// Broadcast stores a mail in many accounts.
+func (s *Server) Broadcast(ctx context.Context, r *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
+	n, notes, err := s.c.Provision.SendBroadcast(ctx, provision.Broadcast{Subject: r.Msg.Subject, Text: r.Msg.Text, Plan: r.Msg.Plan, Domain: r.Msg.Domain})
+	return reply(&adminpb.BroadcastResponse{Accounts: uint32(n), Notes: notes}, err)
+}
+
+func describePlan(name string, p lookup.Plan, accounts int) *adminpb.Plan {
+	return &adminpb.Plan{
+		Name: name, QuotaBytes: p.Quota, Aliases: uint32(p.Aliases), Recipients: p.Recipients, NewRecipients: p.NewRecipients,
+		UndeleteSeconds: uint32(p.Undelete / time.Second), Forwarding: p.Forwarding, Redirects: p.Redirects, Accounts: uint32(accounts),
+	}
+}
+
+func copyIfSet[T any](to, from *T) {
+	if from != nil {
+		*to = *from
+	}
+}
+
+// SetPlan creates or changes a plan.
+func (s *Server) SetPlan(ctx context.Context, r *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {
+	m := r.Msg
+	notes, err := s.c.Provision.SetPlan(ctx, m.Name, func(p *lookup.Plan) {
+		copyIfSet(&p.Quota, m.QuotaBytes)
+		copyIfSet(&p.Recipients, m.Recipients)
+		copyIfSet(&p.NewRecipients, m.NewRecipients)
+		copyIfSet(&p.Forwarding, m.Forwarding)
+		copyIfSet(&p.Redirects, m.Redirects)
+		if m.Aliases != nil {
+			p.Aliases = int(min(*m.Aliases, provision.MaxAliases+1))
+		}
+		if m.UndeleteSeconds != nil {
+			p.Undelete = time.Duration(*m.UndeleteSeconds) * time.Second
+		}
+	})
+	if err != nil {
+		return nil, apiError(err)
+	}
+	plans, counts, err := s.c.Provision.ListPlans(ctx)
+	out := describePlan(m.Name, plans[m.Name], counts[m.Name])
+	out.Notes = notes
+	return reply(out, err)
+}
+
+// ListPlans lists the plans by name.
+func (s *Server) ListPlans(ctx context.Context, _ *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error) {
+	plans, counts, err := s.c.Provision.ListPlans(ctx)
+	out := &adminpb.ListPlansResponse{}
+	for _, name := range slices.Sorted(maps.Keys(plans)) {
+		out.Plans = append(out.Plans, describePlan(name, plans[name], counts[name]))
+	}
+	return reply(out, err)
+}
+
+// RemovePlan removes a plan that nothing uses.
+func (s *Server) RemovePlan(ctx context.Context, r *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error) {
+	return reply(&adminpb.RemovePlanResponse{}, s.c.Provision.RemovePlan(ctx, r.Msg.Name))
+}

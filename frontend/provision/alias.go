@@ -1,0 +1,308 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	maxNote = 200 // bytes
+	// spareHolds is how many more removed aliases than its plan has aliases an account may have on hold.
+	spareHolds = 20
+)
+
+// The errors of a user's own calls. They reveal nothing about other accounts.
+var (
+	errUnavailable = newError(mailstore.ErrExists, "this address is not available")
+	errNotOwn      = newError(mailstore.ErrNoAddress, "this is not one of your addresses")
+	errReadOnly    = newError(mailstore.ErrReadOnly, "your account is read-only until it is paid for")
+	errDisabled    = newError(mailstore.ErrSuspended, "your account is suspended or closed")
+)
+
+// Alias is an address of an account.
+type Alias struct {
+	Address, Note string
+	// Removable is set for an alias that the user made.
+	Main, Off, Removable bool
+	Forward              []string
+}
+
+// openOwn opens an account for its user, with the directory up to date.
+func (s *Service) openOwn(ctx context.Context, id mailstore.AccountID) (*lookup.Account, lookup.AccountInfo, error) {
+	if err := s.checkMajority(ctx); err != nil {
+		return nil, lookup.AccountInfo{}, err
+	}
+	i, err := s.Lookup.AccountByID(id)
+	if err == nil && i.Status != lookup.Active {
+		err = errDisabled
+	}
+	if err != nil {
+		return nil, i, err
+	}
+	a, err := s.Lookup.Open(ctx, id)
+	return a, i, err
+}
+
+// changeOwn changes an account for its user, if its state allows changes.
+func (s *Service) changeOwn(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		if c.Info.Status != lookup.Active {
+			return errDisabled
+		} else if c.Info.Step >= lookup.StepReadOnly {
+			return errReadOnly
+		}
+		return edit(c)
+	})
+}
+
+// findOwn returns one of an account's addresses as it is stored, and its key in lookup.Aliases.
+func findOwn(i lookup.AccountInfo, address string) (stored, key string, err error) {
+	local, domain, _ := lookup.SplitAddress(address)
+	if _, key, err = lookup.CleanAddress(local, domain); err == nil {
+		for _, stored := range i.Addresses {
+			if strings.ToLower(stored) == key {
+				return stored, key, nil
+			}
+		}
+	}
+	return "", "", errNotOwn
+}
+
+// ListAliases returns an account's addresses: the main one, then the others by name.
+func (s *Service) ListAliases(ctx context.Context, id mailstore.AccountID) ([]Alias, error) {
+	_, i, err := s.openOwn(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return s.DescribeAliases(ctx, i)
+}
+
+// DescribeAliases is ListAliases for the operator, whatever the account's state.
+func (s *Service) DescribeAliases(ctx context.Context, i lookup.AccountInfo) ([]Alias, error) {
+	a, err := s.Lookup.Open(ctx, i.ID)
+	if err != nil {
+		return nil, err
+	}
+	all, _, err := lookup.ReadAccountRecord[lookup.Aliases](a, lookup.RecordAliases)
+	if err != nil {
+		return nil, err
+	}
+	out := make([]Alias, len(i.Addresses))
+	for n, address := range i.Addresses {
+		targets, err := a.Forwards(address)
+		if err != nil {
+			return nil, err
+		}
+		x := all[strings.ToLower(address)]
+		out[n] = Alias{Address: address, Note: x.Note, Main: n == 0, Off: x.Off, Removable: x.Claimed, Forward: slices.Clone(targets)}
+	}
+	slices.SortFunc(out[min(1, len(out)):], func(x, y Alias) int { return strings.Compare(x.Address, y.Address) })
+	return out, nil
+}
+
+// ListAliasDomains returns the domains in which a user may make aliases, that of the main
+// address first.
+func (s *Service) ListAliasDomains(ctx context.Context, id mailstore.AccountID) ([]string, error) {
+	_, i, err := s.openOwn(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	return s.listAliasDomains(i)
+}
+
+func (s *Service) listAliasDomains(i lookup.AccountInfo) (out []string, err error) {
+	for _, domain := range append([]string{lookup.RecipientDomain(i.Addresses[0])}, s.readPolicy().AliasDomains...) {
+		served, err := s.Lookup.LocalDomain(domain)
+		if err != nil {
+			return nil, err
+		}
+		catcher, err := s.Lookup.AccountByAddress(lookup.CatchAll + "@" + domain)
+		if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+			return nil, err
+		}
+		if served && (err != nil || catcher.ID == i.ID) && !slices.Contains(out, domain) {
+			out = append(out, domain)
+		}
+	}
+	return out, nil
+}
+
+func checkNote(note string) error {
+	if len(note) > maxNote || !utf8.ValidString(note) || strings.ContainsFunc(note, unicode.IsControl) {
+		return newError(mailstore.ErrBadName, "a note is one line of at most %d bytes", maxNote)
+	}
+	return nil
+}
+
+func (s *Service) findAliasLimit(allowed lookup.Allowance) int {
+	if allowed.HasPlan {
+		return allowed.Aliases
+	}
+	return s.readPolicy().Aliases
+}
+
+// ClaimAlias gives a user an alias, in lower case. Claiming an own address changes nothing. An
+// address that is taken or held is mailstore.ErrExists.
+func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, address, note string) error {
+	local, domain, _ := lookup.SplitAddress(address)
+	_, key, err := lookup.CleanAddress(local, domain)
+	if err != nil {
+		return newError(mailstore.ErrBadName, "this is not a valid address")
+	}
+	if _, err := s.readPolicy().checkName(address, false); err != nil {
+		return err
+	}
+	if err := checkNote(note); err != nil {
+		return err
+	}
+	err = s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+		if _, _, err := findOwn(c.Info, key); err == nil {
+			return nil
+		}
+		if err := s.checkClaim(c, key); err != nil {
+			return err
+		}
+		c.Add, c.Aliases[key] = key, lookup.Alias{Note: note, Claimed: true}
+		return nil
+	})
+	if errors.Is(err, mailstore.ErrExists) {
+		return errUnavailable
+	}
+	return err
+}
+
+// checkClaim applies the rules for a user's new alias. Apply decides whether it is free.
+func (s *Service) checkClaim(c *commit.AccountChange, address string) error {
+	local, domain, _ := lookup.SplitAddress(address)
+	domains, domainsErr := s.listAliasDomains(c.Info)
+	allowed, allowedErr := c.Account.ReadAllowance()
+	holds, holdsErr := s.Lookup.CountHolds(c.Info.ID)
+	hold, holdErr := s.Lookup.FindHold(address)
+	if err := errors.Join(domainsErr, allowedErr, holdsErr, holdErr); err != nil {
+		return err
+	}
+	claimed, limit := 0, s.findAliasLimit(allowed)
+	for _, x := range c.Aliases {
+		if x.Claimed {
+			claimed++
+		}
+	}
+	switch {
+	case !slices.Contains(domains, domain):
+		return newError(mailstore.ErrNotPermitted, "you cannot make aliases in this domain")
+	case claimed >= limit:
+		return newError(mailstore.ErrLimit, "your plan allows no more aliases (the limit is %d)", limit)
+	case holds >= limit+spareHolds && hold.Account != c.Info.ID:
+		return newError(mailstore.ErrLimit, "you have removed too many aliases lately; you can still take one of those back")
+	}
+	// The same name in a second domain would stop its owner from logging in without the domain.
+	full, err := s.Lookup.LoginAddress(local)
+	if err == nil {
+		var other lookup.AccountInfo
+		if other, err = s.Lookup.AccountByAddress(full); err == nil && other.ID != c.Info.ID {
+			return errUnavailable
+		}
+	}
+	if errors.Is(err, mailstore.ErrNoAccount) || errors.Is(err, mailstore.ErrNoAddress) {
+		return nil
+	}
+	return err
+}
+
+// ChangeAlias sets the note of one of a user's addresses, and switches it off or on. The main
+// address and reserved names stay on.
+func (s *Service) ChangeAlias(ctx context.Context, id mailstore.AccountID, address, note string, off bool) error {
+	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+		if _, key, err := findOwn(c.Info, address); err == nil && !c.Aliases[key].Claimed && off != c.Aliases[key].Off && s.readPolicy().isReserved(key) {
+			return newError(mailstore.ErrNotPermitted, "only your provider can switch this address off or on")
+		}
+		return editAlias(c, address, &note, &off)
+	})
+}
+
+// editAlias sets those of an address's properties that are not nil.
+func editAlias(c *commit.AccountChange, address string, note *string, off *bool) error {
+	stored, key, err := findOwn(c.Info, address)
+	if err != nil {
+		return err
+	}
+	x := c.Aliases[key]
+	if note != nil {
+		x.Note = *note
+	}
+	if off != nil {
+		x.Off = *off
+	}
+	if x.Off && stored == c.Info.Addresses[0] {
+		return newError(mailstore.ErrNotPermitted, "the main address cannot be switched off")
+	}
+	c.Aliases[key] = x
+	return checkNote(x.Note)
+}
+
+// ReleaseAlias removes an alias that the user made. It is held, so only this user can claim it
+// again. Removing it a second time succeeds during the hold.
+func (s *Service) ReleaseAlias(ctx context.Context, id mailstore.AccountID, address string) error {
+	return s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
+		stored, key, err := findOwn(c.Info, address)
+		if err != nil {
+			if hold, holdErr := s.Lookup.FindHold(address); holdErr == nil && hold.Account == id {
+				return nil
+			}
+			return err
+		}
+		if !c.Aliases[key].Claimed {
+			return newError(mailstore.ErrNotPermitted, "only your provider can remove this address")
+		}
+		return s.removeAlias(ctx, c, stored)
+	})
+}
+
+// removeAlias also ends the address's forwarding, which must not return with the address.
+func (s *Service) removeAlias(ctx context.Context, c *commit.AccountChange, stored string) error {
+	c.Remove, c.Hold = stored, s.readPolicy().Hold
+	return s.Commit.CopyAddressRules(ctx, c.Account, "", stored)
+}
+
+// SetOwnForward replaces the targets of one of a user's addresses. Ending a forward is allowed
+// by every plan and step.
+func (s *Service) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	a, i, err := s.openOwn(ctx, id)
+	if err != nil {
+		return err
+	}
+	stored, _, err := findOwn(i, address)
+	if err != nil {
+		return err
+	}
+	switch allowed, err := a.ReadAllowance(); {
+	case err != nil:
+		return err
+	case len(targets) == 0:
+	case allowed.ReadOnly:
+		return errReadOnly
+	case !allowed.Forwarding:
+		return newError(mailstore.ErrNotPermitted, "your plan does not include forwarding")
+	case len(targets) > commit.MaxForwards:
+		return newError(mailstore.ErrLimit, "an address forwards to at most %d others", commit.MaxForwards)
+	}
+	if err := checkTargets(targets); err != nil {
+		return err
+	}
+	if err = s.Commit.SetOwnForward(ctx, id, stored, targets); errors.Is(err, mailstore.ErrBadName) {
+		return newError(err, "mail can be forwarded only to addresses at other providers")
+	}
+	return err
+}

@@ -1,0 +1,189 @@
+package provision
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// recordBroadcasts names the cluster's record that holds a list of broadcast. Frozen.
+const recordBroadcasts = "broadcasts"
+
+const (
+	// MaxBroadcast bounds the text of a broadcast, in bytes.
+	MaxBroadcast   = 32 << 10
+	maxSubject     = 200 // bytes
+	maxBroadcasts  = 100 // that are remembered
+	broadcastBatch = 250 // accounts that share one body
+	// broadcastMemory is how long the same broadcast is not sent again.
+	broadcastMemory = 7 * 24 * time.Hour
+	// abandonedAfter is the time without progress after which Run continues a broadcast.
+	abandonedAfter = 20 * time.Second
+)
+
+// Broadcast is a mail to all accounts that are not closed. The JSON is frozen.
+type Broadcast struct {
+	Subject string `json:"subject,omitempty"`
+	Text    string `json:"text,omitempty"`
+	// Plan and Domain, if set, select accounts by their plan and by any of their addresses.
+	Plan   string `json:"plan,omitempty"`
+	Domain string `json:"domain,omitempty"`
+}
+
+// broadcast is the progress of a Broadcast. The JSON is frozen.
+type broadcast struct {
+	Broadcast           // zero once it is done
+	ID        string    `json:"id"`
+	Began     time.Time `json:"began"`
+	Updated   time.Time `json:"updated"`
+	// Batch holds the accounts that get it next. They are fixed before the delivery, so that any
+	// node can repeat that under the same operation id.
+	Batch []mailstore.AccountID `json:"batch,omitempty"`
+	Count int                   `json:"count,omitempty"` // of the accounts before Batch
+}
+
+// SendBroadcast stores a mail in the INBOX of accounts, as NotifyUser does, and returns their
+// number. Run completes it if it is interrupted. For a week, the same broadcast is not sent again.
+func (s *Service) SendBroadcast(ctx context.Context, b Broadcast) (accounts int, notes []string, err error) {
+	if b, err = s.checkBroadcast(ctx, b); err != nil {
+		return 0, nil, err
+	}
+	now, _ := s.readClock()
+	id := fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{b.Subject, b.Text, b.Plan, b.Domain})))
+	if err := commit.ChangeAccountsRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) error {
+		*all = slices.DeleteFunc(*all, func(x broadcast) bool { return len(x.Batch) == 0 && now.Sub(x.Began) > broadcastMemory })
+		if i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id }); i >= 0 {
+			notes = []string{"this broadcast began at " + formatTime((*all)[i].Began) + "; no account gets it twice"}
+			return nil
+		}
+		if len(*all) >= maxBroadcasts || slices.ContainsFunc(*all, func(x broadcast) bool { return len(x.Batch) > 0 }) {
+			return newError(mailstore.ErrLimit, "another broadcast is being sent, or there were %d in the last week; try again later", maxBroadcasts)
+		}
+		batch, err := s.selectBatch(ctx, b, 0)
+		if err == nil && len(batch) == 0 {
+			err = newError(mailstore.ErrNoAccount, "no account matches; see altmail account list")
+		}
+		*all = append(*all, broadcast{Broadcast: b, ID: id, Began: now, Updated: now, Batch: batch})
+		return err
+	}); err != nil {
+		return 0, nil, err
+	}
+	if accounts, err = s.finishBroadcast(ctx, id); err != nil {
+		err = fmt.Errorf("the broadcast has begun and will be finished automatically: %w", err)
+	}
+	return accounts, notes, err
+}
+
+func (s *Service) checkBroadcast(ctx context.Context, b Broadcast) (_ Broadcast, err error) {
+	if strings.TrimSpace(b.Subject) == "" || len(b.Subject) > maxSubject || strings.TrimSpace(b.Text) == "" || len(b.Text) > MaxBroadcast ||
+		!utf8.ValidString(b.Subject+b.Text) || strings.ContainsRune(b.Subject+b.Text, 0) {
+		return b, newError(mailstore.ErrBadName, "a broadcast needs a subject of at most %d bytes and a text of at most %d KiB, in UTF-8", maxSubject, MaxBroadcast>>10)
+	}
+	if err = s.checkMajority(ctx); err == nil && b.Plan != "" {
+		_, err = s.findPlan(b.Plan)
+	}
+	if err == nil && b.Domain != "" {
+		b.Domain, err = CleanDomain(b.Domain)
+	}
+	return b, err
+}
+
+// selectBatch returns the next recipients of a broadcast, in the order of their ids.
+func (s *Service) selectBatch(ctx context.Context, b Broadcast, after mailstore.AccountID) (batch []mailstore.AccountID, err error) {
+	for {
+		page, err := s.Lookup.Accounts(after, broadcastBatch)
+		if err != nil || len(page) == 0 {
+			return batch, err
+		}
+		for _, i := range page {
+			after = i.ID
+			if i.Status != lookup.Active && i.Status != lookup.Suspended ||
+				b.Domain != "" && !slices.ContainsFunc(i.Addresses, func(a string) bool { return lookup.RecipientDomain(a) == b.Domain }) {
+				continue
+			}
+			if b.Plan != "" {
+				if t, err := s.readTerms(ctx, i.ID); err != nil {
+					return nil, err
+				} else if t.Plan != b.Plan {
+					continue
+				}
+			}
+			if batch = append(batch, i.ID); len(batch) == broadcastBatch {
+				return batch, nil
+			}
+		}
+	}
+}
+
+func (s *Service) readTerms(ctx context.Context, id mailstore.AccountID) (lookup.Terms, error) {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return lookup.Terms{}, err
+	}
+	return a.ReadTerms()
+}
+
+// finishBroadcast delivers the remaining batches of a broadcast, and returns its number of accounts.
+func (s *Service) finishBroadcast(ctx context.Context, id string) (accounts int, err error) {
+	for more := true; more && err == nil; {
+		ctx, cancel := context.WithTimeout(ctx, addTimeout)
+		err = commit.ChangeAccountsRecord(ctx, s.Commit, recordBroadcasts, func(all *[]broadcast) (err error) {
+			i := slices.IndexFunc(*all, func(x broadcast) bool { return x.ID == id })
+			if more = i >= 0; !more {
+				return nil
+			}
+			b := &(*all)[i]
+			if len(b.Batch) > 0 {
+				err = s.deliverBatch(ctx, b)
+			}
+			accounts, more = b.Count, len(b.Batch) > 0
+			return err
+		})
+		cancel()
+	}
+	return accounts, err
+}
+
+// deliverBatch delivers a broadcast's batch and selects the next.
+func (s *Service) deliverBatch(ctx context.Context, b *broadcast) error {
+	domains, err := s.Lookup.ListDomainNames()
+	if err != nil {
+		return err
+	}
+	fallback := append(domains, "invalid")[0]
+	if t, err := s.Lookup.Postmaster(); err == nil {
+		fallback = lookup.RecipientDomain(t.Address)
+	}
+	m, err := s.composeNotice(fallback, "undisclosed-recipients:;", b.Subject, b.Text)
+	if err != nil {
+		return err
+	}
+	to := make([]commit.Recipient, len(b.Batch))
+	for n, id := range b.Batch {
+		to[n] = commit.Recipient{Account: id, Prefix: []byte(noticePrefix)}
+	}
+	for n, err := range s.Commit.Deliver(ctx, deriveOp(fmt.Sprint(b.ID, b.Began.Unix(), b.Batch[0])), &m, to) {
+		switch {
+		case err == nil:
+			b.Count++
+		case errors.Is(err, mailstore.ErrDamaged), errors.Is(err, mailstore.ErrLimit):
+			s.Log.Warn("an account cannot take a broadcast", "account", b.Batch[n], "err", err)
+		case !errors.Is(err, mailstore.ErrNoAccount):
+			return err
+		}
+	}
+	b.Updated, _ = s.readClock()
+	if b.Batch, err = s.selectBatch(ctx, b.Broadcast, b.Batch[len(b.Batch)-1]); len(b.Batch) == 0 {
+		b.Broadcast = Broadcast{}
+	}
+	return err
+}

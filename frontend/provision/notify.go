@@ -1,0 +1,64 @@
+package provision
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"strings"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/sieve"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+func deriveOp(id string) cluster.OpID {
+	sum := sha256.Sum256([]byte("notice " + id))
+	return cluster.OpID(sum[:16])
+}
+
+// noticePrefix gives a notice the null sender (RFC 3834 section 3.3).
+const noticePrefix = "Return-Path: <>\r\n"
+
+// composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
+func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
+	now, _ := s.readClock()
+	from := "Postmaster <postmaster@" + cmp.Or(s.describeProvider().Domain, fallback) + ">"
+	return ingest.Message(sieve.Compose(from, to, strings.Join(strings.Fields(subject), " "), "Auto-Submitted: auto-generated\r\n", text, now))
+}
+
+// NotifyUser puts a mail from the postmaster into an account's INBOX, whatever its quota, step
+// and Sieve script. The mail is not forwarded.
+func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subject, text string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
+		return err
+	}
+	return s.deliverNotice(ctx, commit.NewOp(), a, subject, text, false)
+}
+
+// deliverNotice stores a notice, once for each op. With forward, the targets of the main address
+// get it too, because their user may never look into the INBOX.
+func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool) error {
+	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
+	if err != nil {
+		return err
+	}
+	if err := s.Commit.Deliver(ctx, op, &m, []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}})[0]; err != nil || !forward || s.Relay == nil {
+		return err
+	}
+	targets, err := a.Forwards(a.Address())
+	if err == nil && len(targets) > 0 {
+		err = s.Relay(ctx, op, m.Raw, targets)
+	}
+	if err != nil && !errors.Is(err, cluster.ErrUnavailable) { // a repetition would fail too
+		s.Log.Warn("could not forward a notice; the account has it", "account", a.ID(), "err", err)
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,132 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// The bounds of plans.
+const (
+	maxPlans = 200
+	// MaxAliases is the most aliases that users can be allowed to make.
+	MaxAliases  = 900
+	maxUndelete = 365 * 24 * time.Hour
+)
+
+var planName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,39}$`)
+
+func newNoPlanError(name string) error {
+	return newError(mailstore.ErrBadName, "there is no plan %.50q; see altmail plan list, or create it with altmail plan set", name)
+}
+
+// findPlan returns a plan as this node knows it.
+func (s *Service) findPlan(name string) (lookup.Plan, error) {
+	plans, err := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
+	p, ok := plans[name]
+	if err == nil && !ok {
+		err = newNoPlanError(name)
+	}
+	return p, err
+}
+
+// ListPlans returns the plans and the number of accounts that have each.
+func (s *Service) ListPlans(ctx context.Context) (lookup.Plans, map[string]int, error) {
+	if err := s.checkMajority(ctx); err != nil {
+		return nil, nil, err
+	}
+	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
+	all, err := s.Lookup.ListTerms()
+	counts := map[string]int{}
+	for _, t := range all {
+		counts[t.Plan]++
+	}
+	return plans, counts, errors.Join(plansErr, err)
+}
+
+// SetPlan creates or changes a plan. A new plan begins with what accounts without a plan get.
+// SetPlan then updates the plan's accounts; Run completes that if it takes too long or fails.
+func (s *Service) SetPlan(ctx context.Context, name string, edit func(*lookup.Plan)) (notes []string, err error) {
+	if !planName.MatchString(name) || name == None {
+		return nil, newError(mailstore.ErrBadName, "a plan's name has at most 40 letters, digits, dots, hyphens and underscores, and is not %q", None)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	policy := s.readPolicy()
+	if err := s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
+		p, ok := plans[name]
+		if !ok {
+			p = lookup.Plan{Quota: policy.DefaultQuota, Aliases: policy.Aliases, Forwarding: true, Redirects: true}
+		}
+		edit(&p)
+		plans[name] = p
+		if len(plans) > maxPlans || p.Aliases > MaxAliases || p.Undelete < 0 || p.Undelete > maxUndelete {
+			return newError(mailstore.ErrTooBig, "there are at most %d plans, each with at most %d aliases and an undelete time of at most 365d", maxPlans, MaxAliases)
+		}
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	all, err := s.Lookup.ListTerms()
+	for id, t := range all {
+		if t.Plan == name && err == nil {
+			err = s.applyPlan(ctx, id, t)
+		}
+	}
+	if err != nil {
+		notes = []string{fmt.Sprintf("the plan is changed; the cluster updates its remaining accounts in the background (%v)", err)}
+	}
+	return notes, nil
+}
+
+// applyPlan copies the changed values of an account's plan to the account.
+func (s *Service) applyPlan(ctx context.Context, id mailstore.AccountID, t lookup.Terms) error {
+	p, err := s.findPlan(t.Plan)
+	if err != nil || t.Copied == listCopied(p) {
+		return err
+	}
+	// The mail group comes first, because nothing would repeat this step later.
+	if p.Undelete != t.Copied.Undelete {
+		if err := s.Commit.UpdateMailGroup(ctx, id); err != nil {
+			return err
+		}
+	}
+	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		if c.Terms.Plan != t.Plan {
+			return nil
+		}
+		p, err := s.findPlan(t.Plan)
+		if c.QuotaBytes == c.Terms.Copied.Quota { // otherwise the operator has set the account's own
+			c.QuotaBytes = p.Quota
+		}
+		c.Terms.Copied = listCopied(p)
+		return err
+	})
+}
+
+func listCopied(p lookup.Plan) lookup.Copied {
+	return lookup.Copied{Quota: p.Quota, Undelete: p.Undelete}
+}
+
+// RemovePlan removes a plan that nothing uses. Removing it twice is no error.
+func (s *Service) RemovePlan(ctx context.Context, name string) error {
+	if name == s.readPolicy().DefaultPlan {
+		return newError(mailstore.ErrNotPermitted, "new accounts get the plan %s; first run: altmail config unset accounts.default_plan", name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.Commit.ChangePlans(ctx, func(plans lookup.Plans) error {
+		_, counts, err := s.ListPlans(ctx)
+		if _, ok := plans[name]; ok && counts[name] > 0 {
+			return newError(mailstore.ErrNotPermitted, "the plan %[1]s is in use (accounts: %[2]d); see altmail account list --plan %[1]s, and move them with altmail account set", name, counts[name])
+		}
+		delete(plans, name)
+		return err
+	})
+}

@@ -1,0 +1,41 @@
+package provision
+
+import (
+	"time"
+)
+
+// Policy holds the cluster's settings for accounts. The zero Policy has no steps of
+// non-payment, no time to undo a close, no holds, and no aliases for users without a plan.
+type Policy struct {
+	DefaultPlan  string // of new accounts
+	DefaultQuota uint64 // of new accounts without a plan, and of new plans
+	Aliases      int    // that a user without a plan may make
+	AliasDomains []string
+	Reserved     []string // local parts, beside the built-in ones
+	Hold         time.Duration
+	UndoClose    time.Duration
+	Schedule     Schedule
+}
+
+// Schedule holds the times of the steps of non-payment, counted from the end of the last paid
+// day. A step with 0 is left out. If any step is on, a reminder precedes it.
+type Schedule struct {
+	RemindBefore, ReadOnlyAfter, DeferAfter, CloseAfter time.Duration
+}
+
+func (s *Service) readPolicy() Policy {
+	if s.Policy == nil {
+		return Policy{}
+	}
+	return s.Policy()
+}
+
+// readClock returns the cluster's time and incarnation.
+func (s *Service) readClock() (now time.Time, incarnation string) {
+	if now = time.Now(); s.Clock != nil {
+		now, incarnation = s.Clock()
+	}
+	return now.UTC().Truncate(time.Second), incarnation
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }

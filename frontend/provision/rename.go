@@ -1,0 +1,90 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Rename asks for a new main address.
+type Rename struct {
+	// Old is any address of the account, and New a free address or one of its aliases.
+	Old, New string
+	// RemoveOld removes and holds the former main address, which otherwise becomes an alias.
+	RemoveOld bool
+	Operator  bool // see NewAccount
+}
+
+// RenameAccount changes an account's main address in one step, and ends its connections. A new
+// address gets the forwarding targets and senders of the former main address.
+func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, err error) {
+	if notes, err = s.checkMainAddress(r.New, r.Operator); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	i, err := s.Resolve(ctx, r.Old)
+	if errors.Is(err, mailstore.ErrNoAddress) { // an earlier call may have removed it
+		if former, ferr := s.findFormerOwner(r.Old); ferr == nil && isMain(former, r.New) {
+			return nil, audit.About(ctx, former.ID, r.Old+" to "+r.New)
+		}
+	}
+	if err == nil {
+		err = audit.About(ctx, i.ID, r.Old+" to "+r.New)
+	}
+	if err == nil {
+		err = s.checkDomain(ctx, r.New)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var account *lookup.Account
+	var old string
+	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
+		if account = nil; isMain(c.Info, r.New) {
+			return nil
+		}
+		account, old, c.Main = c.Account, c.Info.Addresses[0], r.New
+		if r.RemoveOld {
+			c.Remove, c.Hold = old, s.readPolicy().Hold
+		}
+		if _, key, err := findOwn(c.Info, r.New); err == nil {
+			c.Aliases[key] = lookup.Alias{Note: c.Aliases[key].Note}
+			return nil
+		}
+		if err := s.explainTaken(r.New, i.ID, r.Operator); err != nil {
+			return err
+		}
+		c.Add = r.New
+		key, _, err := s.Lookup.HashAddress(r.New)
+		if err != nil {
+			return err
+		}
+		return s.Commit.CopyAddressRules(audit.Step(ctx, "address forward", r.New+" as "+old), c.Account, old, key)
+	})
+	if err != nil || account == nil {
+		return nil, err
+	}
+	if r.RemoveOld {
+		return notes, s.Commit.CopyAddressRules(ctx, account, "", old)
+	}
+	return append(notes, old+" stays as an alias, which also logs in; to end that: altmail address remove "+old), nil
+}
+
+func isMain(i lookup.AccountInfo, address string) bool {
+	stored, _, err := findOwn(i, address)
+	return err == nil && stored == i.Addresses[0]
+}
+
+// checkMainAddress is checkAddress for a main address.
+func (s *Service) checkMainAddress(address string, operator bool) (notes []string, err error) {
+	if strings.HasPrefix(address, lookup.CatchAll+"@") {
+		return nil, invalidName(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
+	}
+	return s.checkAddress(address, operator)
+}

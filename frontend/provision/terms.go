@@ -1,0 +1,191 @@
+package provision
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// None, as a value of a TermsChange, removes what the account has.
+const None = "none"
+
+const maxCustomer = 100 // bytes
+
+// TermsChange holds new terms of an account. An empty field changes nothing.
+type TermsChange struct {
+	Plan, Customer string
+	PaidUntil      string // the last paid day, as 2027-01-31
+	Step           string // a name of lookup.Step
+}
+
+// editTerms applies a change to an account's terms and quota. The directory is up to date.
+func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+	if ch.Plan == None {
+		t.Plan, t.Copied = "", lookup.Copied{}
+	} else if ch.Plan != "" && ch.Plan != t.Plan {
+		p, err := s.findPlan(ch.Plan)
+		if err != nil {
+			return err
+		}
+		t.Plan, t.Copied, *quota = ch.Plan, listCopied(p), p.Quota
+	}
+	if c := ch.Customer; len(c) > maxCustomer || !utf8.ValidString(c) || strings.ContainsFunc(c, unicode.IsControl) {
+		return newError(mailstore.ErrBadName, "a customer reference is one line of at most %d bytes", maxCustomer)
+	} else if c == None {
+		t.Customer = ""
+	} else if c != "" {
+		t.Customer = c
+	}
+	if ch.PaidUntil != "" {
+		var day time.Time
+		if ch.PaidUntil != None {
+			var err error
+			if day, err = time.Parse(time.DateOnly, ch.PaidUntil); err != nil || day.Year() < 2000 || day.Year() > 2200 {
+				return newError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", ch.PaidUntil, None)
+			}
+		}
+		if !day.Equal(t.PaidUntil) {
+			t.PaidUntil = day
+			s.enterStep(t, lookup.StepNone)
+		}
+	}
+	if ch.Step == "" {
+		return nil
+	}
+	for step := lookup.StepNone; step <= lookup.StepClosed; step++ {
+		if ch.Step == step.String() || ch.Step == None && step == lookup.StepNone {
+			s.enterStep(t, step)
+			return nil
+		}
+	}
+	return newError(mailstore.ErrBadName, "%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
+}
+
+// enterStep moves an account to a step of non-payment, which is yet to be announced. It leaves a
+// close by the operator or the user as it is.
+func (s *Service) enterStep(t *lookup.Terms, step lookup.Step) {
+	if t.Unpaid.Step == step {
+		return
+	}
+	if t.Unpaid = (lookup.Unpaid{}); step != lookup.StepNone {
+		t.Unpaid = lookup.Unpaid{Step: step, Notice: rand.Text()}
+	}
+	if step == lookup.StepClosed {
+		s.recordClosure(t, byNonPayment)
+	} else if t.Closure.By == byNonPayment {
+		t.Closure = lookup.Closure{}
+	}
+}
+
+// SetTerms changes an account's terms. Another plan replaces the quota. Another paid-until date
+// ends all steps of non-payment.
+func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) (notes []string, err error) {
+	err = s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		var t lookup.Terms
+		if err := s.changeAccount(ctx, id, func(c *commit.AccountChange) error {
+			err := s.editTerms(ch, &c.Terms, &c.QuotaBytes)
+			if t = c.Terms; err == nil && ch.Step != "" && t.Unpaid.Step > lookup.StepReminder && s.isPostmaster(id) {
+				err = newError(mailstore.ErrNotPermitted, "this account is the default postmaster; first choose another with: altmail domain postmaster ADDRESS")
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+		if ch.PaidUntil != "" {
+			notes = s.listDateNotes(t)
+		}
+		if by := t.Closure.By; by != "" && by != byNonPayment {
+			notes = append(notes, "! the account was closed by the "+by+" and stays so; to undo that: altmail account reopen "+address)
+		}
+		if t.Plan != "" { // it may have been removed or changed meanwhile
+			if err := s.applyPlan(ctx, id, t); err != nil {
+				return err
+			}
+		}
+		if ch.Step == "" {
+			return nil
+		}
+		return s.announceStep(ctx, id)
+	})
+	return notes, err
+}
+
+func (s *Service) listDateNotes(t lookup.Terms) []string {
+	if now, _ := s.readClock(); !t.PaidUntil.IsZero() && findPaidEnd(t).Before(now) {
+		return []string{"! " + t.PaidUntil.Format(time.DateOnly) + " is in the past; the steps of non-payment begin with a reminder, and each gets its full time"}
+	}
+	return nil
+}
+
+// changeAccount is commit.Writer.ChangeAccount. If the account's clients lose or regain rights, or its
+// name changes, it also ends their connections, even if the outcome is unknown.
+func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange) error) error {
+	disconnect := false
+	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		err := edit(c)
+		before, after := c.Info.Step, c.Terms.FindStep()
+		disconnect = err == nil && (c.Main != "" || before != after && max(before, after) >= lookup.StepReadOnly)
+		return err
+	})
+	if disconnect && !errors.Is(err, commit.ErrUnsupported) && !errors.Is(err, mailstore.ErrExists) {
+		s.disconnect(context.WithoutCancel(ctx), id)
+	}
+	return err
+}
+
+func (s *Service) isPostmaster(id mailstore.AccountID) bool {
+	t, err := s.Lookup.Postmaster()
+	// In doubt it is, because that answer restricts nobody.
+	return t.Account == id || err != nil && !errors.Is(err, mailstore.ErrNoAddress)
+}
+
+// Standing describes an account's plan and payment.
+type Standing struct {
+	Plan, Customer string
+	PaidUntil      time.Time // the last paid day, at 00:00 UTC; zero if there is none
+	// Step is the step of non-payment: reminder, read-only, deferred, closed, or empty.
+	// NextStep is empty if none will follow, and "erasure" for a closed account.
+	Step, NextStep string
+	NextStepAt     time.Time
+	Aliases        int // how many the user may make
+	// Forwarding and Redirects are set if plan and step allow them.
+	Forwarding, Redirects, ReadOnly bool
+	UndoClose                       time.Duration // the time between a close and erasure
+	// ClosedBy is operator, user or non-payment while a close can be undone.
+	ClosedBy string
+}
+
+// ReadStanding returns the standing of a user's account.
+func (s *Service) ReadStanding(ctx context.Context, id mailstore.AccountID) (Standing, error) {
+	a, _, err := s.openOwn(ctx, id)
+	if err != nil {
+		return Standing{}, err
+	}
+	return s.DescribeStanding(a)
+}
+
+// DescribeStanding is ReadStanding from this node's state, whatever the account's status.
+func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
+	t, termsErr := a.ReadTerms()
+	allowed, err := a.ReadAllowance()
+	out := Standing{
+		Plan: t.Plan, Customer: t.Customer, PaidUntil: t.PaidUntil, Step: t.Unpaid.Step.String(), ClosedBy: t.Closure.By,
+		Aliases: s.findAliasLimit(allowed), Forwarding: allowed.Forwarding, Redirects: allowed.Redirects, ReadOnly: allowed.ReadOnly,
+		UndoClose: s.readPolicy().UndoClose,
+	}
+	now, _ := s.readClock()
+	if t.Closure.By != "" {
+		out.NextStep, out.NextStepAt = "erasure", t.Closure.Erasure
+	} else if next, at := s.findNextStep(a.ID(), t, now); next != lookup.StepNone {
+		out.NextStep, out.NextStepAt = next.String(), at
+	}
+	return out, errors.Join(termsErr, err)
+}

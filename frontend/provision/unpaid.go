@@ -1,0 +1,147 @@
+package provision
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// minNotice is the least time between a step and the next.
+const minNotice = time.Second
+
+func findPaidEnd(t lookup.Terms) time.Time { return t.PaidUntil.AddDate(0, 0, 1) }
+
+func findLatest(times ...time.Time) time.Time { return slices.MaxFunc(times, time.Time.Compare) }
+
+// findOffset returns the time of a step after the end of the paid time. A step that is off, but
+// was entered by hand or before, has that of the step before it.
+func (c Schedule) findOffset(step lookup.Step) (offset time.Duration, on bool) {
+	after := [...]time.Duration{lookup.StepReadOnly: c.ReadOnlyAfter, lookup.StepDeferred: c.DeferAfter, lookup.StepClosed: c.CloseAfter}
+	switch {
+	case step <= lookup.StepReminder:
+		return -c.RemindBefore, c != Schedule{}
+	case after[step] > 0:
+		return after[step], true
+	}
+	offset, _ = c.findOffset(step - 1)
+	return offset, false
+}
+
+// findNext returns the step after one that was announced at a time, and when it is due: at its
+// time in the schedule, but not before the user has had the whole interval between the two.
+func (c Schedule) findNext(step lookup.Step, paidEnd, announced time.Time) (lookup.Step, time.Time) {
+	from, _ := c.findOffset(step)
+	for next := step + 1; next <= lookup.StepClosed; next++ {
+		if offset, on := c.findOffset(next); on && step == lookup.StepNone {
+			return next, paidEnd.Add(offset)
+		} else if on {
+			return next, findLatest(paidEnd.Add(offset), announced.Add(max(offset-from, minNotice)))
+		}
+	}
+	return lookup.StepNone, time.Time{}
+}
+
+// findNextStep returns an account's next step of non-payment and its time, or StepNone. It is never
+// earlier than the user was told.
+func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.Time) (lookup.Step, time.Time) {
+	if t.PaidUntil.IsZero() {
+		return lookup.StepNone, time.Time{}
+	}
+	announced := t.Unpaid.Announced
+	if announced.IsZero() {
+		announced = now
+	}
+	next, at := s.readPolicy().Schedule.findNext(t.Unpaid.Step, findPaidEnd(t), announced)
+	if next > lookup.StepReminder && s.isPostmaster(id) {
+		return lookup.StepNone, time.Time{}
+	}
+	if next == t.Unpaid.Next {
+		at = findLatest(at, t.Unpaid.NextAt)
+	}
+	return next, at
+}
+
+// advanceStep makes the change that is due in the terms of an account, if there is one.
+// Otherwise it returns when the next is due, or zero.
+func (s *Service) advanceStep(id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
+	now, incarnation := s.readClock()
+	u := t.Unpaid
+	next, at := s.findNextStep(id, *t, now)
+	if t.Closure.By != "" || next == lookup.StepNone || u.Step != lookup.StepNone && u.Announced.IsZero() {
+		return time.Time{}
+	}
+	// A new mail is needed if the last one no longer holds: a restore may have lost a payment,
+	// or the settings now have another step or an earlier time.
+	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), now)
+	switch {
+	case u.Step != lookup.StepNone && (u.Incarnation != incarnation || u.Next != next || fresh.Before(u.NextAt)):
+		t.Unpaid = lookup.Unpaid{Step: u.Step, Notice: rand.Text()}
+	case now.Before(at):
+		return at
+	default:
+		s.enterStep(t, next)
+	}
+	return time.Time{}
+}
+
+// announceStep mails an account's step of non-payment to its user, unless that is done. The wait
+// for the next step begins only then.
+func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) error {
+	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		u := &c.Terms.Unpaid
+		if u.Step == lookup.StepNone || !u.Announced.IsZero() {
+			return nil
+		}
+		u.Announced, u.Incarnation = s.readClock()
+		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
+		subject, text := s.composeStep(c.Account.Address(), c.Terms)
+		// The operation id is in the terms, so a repetition by any node stores no second mail.
+		return s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+	})
+}
+
+// stepTexts holds each step's subject, and what it means.
+var stepTexts = [...]struct{ subject, effect string }{
+	lookup.StepReminder: {"Your mail account needs payment", ""},
+	lookup.StepReadOnly: {"Your mail account is read-only", "you can read and receive mail, but not send, forward, move or delete any"},
+	lookup.StepDeferred: {"Your mail account receives no mail", "you can only read your mail; new mail waits with its senders, who give up after some days"},
+	lookup.StepClosed:   {"Your mail account is closed", "you cannot log in, and mail to you is refused"},
+}
+
+// composeStep returns the mail for terms whose step is being announced.
+func (s *Service) composeStep(address string, t lookup.Terms) (subject, text string) {
+	var b strings.Builder
+	if t.PaidUntil.IsZero() {
+		fmt.Fprintf(&b, "A payment for your account %s is missing.\n", address)
+	} else {
+		fmt.Fprintf(&b, "The last paid day of your account %s is %s.\n", address, t.PaidUntil.Format(time.DateOnly))
+	}
+	if t.Customer != "" {
+		fmt.Fprintf(&b, "Your customer reference is %s.\n", t.Customer)
+	}
+	if effect := stepTexts[t.Unpaid.Step].effect; effect != "" {
+		fmt.Fprintf(&b, "\nFrom now on, %s.\n", effect)
+	}
+	policy, erasure := s.readPolicy(), t.Closure.Erasure
+	if t.Unpaid.Next != lookup.StepNone || !erasure.IsZero() {
+		b.WriteString("\nWithout a payment:\n")
+	}
+	for step, at := t.Unpaid.Next, t.Unpaid.NextAt; step != lookup.StepNone; step, at = policy.Schedule.findNext(step, findPaidEnd(t), at) {
+		fmt.Fprintf(&b, "\n- From %s, %s.\n", formatTime(at), stepTexts[step].effect)
+		if step == lookup.StepClosed {
+			erasure = at.Add(policy.UndoClose)
+		}
+	}
+	if !erasure.IsZero() {
+		fmt.Fprintf(&b, "\n- On %s, your account and all its mail are erased for good.\n", formatTime(erasure))
+	}
+	b.WriteString("\nA payment lifts all restrictions at once. If you have paid already, reply to this mail.\n")
+	return stepTexts[t.Unpaid.Step].subject, b.String()
+}
