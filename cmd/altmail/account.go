@@ -52,6 +52,7 @@ type accountAddCmd struct {
 	Address       string       `arg:"" help:"Main address."`
 	PasswordFile  string       `help:"File with the password on its first line; - is standard input." placeholder:"FILE" xor:"password"`
 	HashFile      string       `help:"File with the hashed password on its first line, as in a Dovecot passwd-file: {SCHEME}hash. Must have mode 600." placeholder:"FILE" type:"path" xor:"password"`
+	Invite        bool         `help:"Print a one-time link with which the user chooses the password." xor:"password"`
 	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit. Default: that of the plan, or limits.default_quota."`
 	QuotaMessages uint64       `help:"Messages the account may hold; 0 is no limit."`
 	termsFlags
@@ -63,7 +64,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	var err error
 	if c.HashFile != "" {
 		verifier, err = readHash(e, c.HashFile)
-	} else {
+	} else if !c.Invite {
 		pw, err = readPassword(e, c.PasswordFile)
 	}
 	if err != nil {
@@ -79,7 +80,7 @@ func (c *accountAddCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
 		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: quota, QuotaMessages: c.QuotaMessages,
-		DefaultQuota: c.Quota == nil, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
+		Invite: c.Invite, DefaultQuota: c.Quota == nil, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
 	})
 	if err != nil {
 		return err
@@ -286,6 +287,12 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		{"bytes", fmt.Sprintf("%d of %s", a.UsedBytes, formatLimit(a.QuotaBytes))},
 	}
 	rows = append(rows, listTerms(a)...)
+	rows = append(rows, []string{"last login", cmp.Or(a.LastLogin, "none recorded")})
+	if a.Link != "" {
+		rows = append(rows, []string{"invitation", a.Link}, []string{"valid until", a.LinkExpires})
+	} else if a.NeedsPassword {
+		rows = append(rows, []string{"password", "none; for a link, run altmail account reset " + a.Addresses[0]})
+	}
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})
 	}

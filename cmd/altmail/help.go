@@ -16,7 +16,7 @@ var helpGroups = []struct {
 }{
 	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "route", "sieve", "session", "audit"}},
 	{"Cluster", []string{"setup", "cluster", "config", "serve", "check"}},
-	{"Keys", []string{"key", "certificate"}},
+	{"Keys", []string{"key", "certificate", "token"}},
 	{"Backup", []string{"backup"}},
 }
 
@@ -89,7 +89,7 @@ func verbsOrHelp(n *kong.Node) string {
 // synonyms maps commands that people know from other programs to ours.
 var synonyms = map[string]string{
 	"status": "cluster status", "init": "cluster init", "join": "cluster join",
-	"passwd": "account passwd", "restore": "backup restore",
+	"account invite": "account add --invite", "passwd": "account passwd", "restore": "backup restore",
 	"user": "account", "user add": "account add", "user list": "account list", "user delete": "account close",
 	"account delete": "account close", "account remove": "account close", "account create": "account add",
 	"alias": "address", "alias add": "address add", "cluster remove": "cluster evict",

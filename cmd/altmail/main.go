@@ -34,6 +34,7 @@ type cli struct {
 	Sieve   sieveCmd   `cmd:"" help:"Rules that sort an account's incoming mail."`
 	Session sessionCmd `cmd:"" help:"List and end the connections of mail clients."`
 	Backup  backupCmd  `cmd:"" help:"Grant, pull, verify and restore backups."`
+	Token   tokenCmd   `cmd:"" help:"Tokens for the API that a billing system calls."`
 	Audit   auditCmd   `cmd:"" help:"List and verify the audit log."`
 	Key     keyCmd     `cmd:"" help:"Manage the keys that encrypt the mail."`
 	Check   checkCmd   `cmd:"" help:"Check the consistency of a node's stores."`

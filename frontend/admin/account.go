@@ -11,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -48,6 +49,14 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 	if a.ImportedHash, err = acct.HasImportedHash(); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err
 	}
+	if login, err := s.c.Lookup.Credentials(acct); err == nil {
+		a.NeedsPassword = login.Revoked
+	}
+	if history, err := access.ReadHistory(acct); len(history.Recent) > 0 {
+		a.LastLogin = formatMoment(history.Recent[0].Time)
+	} else if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		return nil, err
+	}
 	a.MaskedCapabilities, err = s.c.Lookup.Mask(acct)
 	return a, err
 }
@@ -55,11 +64,16 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 // AddAccount creates an account.
 func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	n := provision.NewAccount{
-		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaMessages: r.Msg.QuotaMessages, Operator: true,
+		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaMessages: r.Msg.QuotaMessages, Invite: r.Msg.Invite, Operator: isOperator(ctx),
 		Terms: provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
 	}
-	if !r.Msg.DefaultQuota && (r.Msg.QuotaBytes > 0 || r.Msg.Plan == "") {
+	if !r.Msg.DefaultQuota && (r.Msg.QuotaBytes > 0 || r.Msg.Plan == "" && n.Operator) {
 		n.QuotaBytes = &r.Msg.QuotaBytes
+	}
+	if n.Invite {
+		if _, err := s.c.Access.PageURL(); err != nil {
+			return nil, apiError(err)
+		}
 	}
 	existed, notes, err := s.c.Provision.AddAccount(ctx, n)
 	if err != nil {
@@ -68,10 +82,15 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	resp, err := s.accountResponse(ctx, r.Msg.Address)
-	if err == nil {
-		resp.Msg.Notes, resp.Msg.Existed = notes, existed
+	if err != nil {
+		return nil, err
 	}
-	return resp, err
+	if resp.Msg.Notes, resp.Msg.Existed = notes, existed; n.Invite {
+		link, err := s.c.Access.CreateInvitation(ctx, r.Msg.Address)
+		resp.Msg.Link, resp.Msg.LinkExpires = link.URL, formatMoment(link.Expires)
+		return reply(resp.Msg, err)
+	}
+	return resp, nil
 }
 
 func (s *Server) accountResponse(ctx context.Context, address string) (*connect.Response[adminpb.Account], error) {

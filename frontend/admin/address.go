@@ -19,7 +19,7 @@ func (s *Server) Pseudonym(_ context.Context, r *connect.Request[adminpb.Pseudon
 
 // AddAddress gives an account a further address.
 func (s *Server) AddAddress(ctx context.Context, r *connect.Request[adminpb.AddAddressRequest]) (*connect.Response[adminpb.AddAddressResponse], error) {
-	notes, err := s.c.Provision.AddAddress(ctx, r.Msg.Account, r.Msg.Address, true)
+	notes, err := s.c.Provision.AddAddress(ctx, r.Msg.Account, r.Msg.Address, isOperator(ctx))
 	return reply(&adminpb.AddAddressResponse{Notes: notes}, err)
 }
 

@@ -25,6 +25,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/sieve/delivery"
@@ -53,6 +54,7 @@ type Config struct {
 	Provision *provision.Service
 	// Access has the rules for passwords and logins.
 	Access *access.Service
+	Tokens token.Table
 	// Pseudonym returns the name of an address in the mail log.
 	Pseudonym func(address string) string
 	// Check checks this node's stores, and repairs them if asked.

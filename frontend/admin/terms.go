@@ -50,7 +50,7 @@ func (s *Server) describeChanged(ctx context.Context, address string, notes []st
 // SetTerms changes an account's plan, paid-until date, customer reference or step.
 func (s *Server) SetTerms(ctx context.Context, r *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error) {
 	m := r.Msg
-	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step})
+	notes, err := s.c.Provision.SetTerms(ctx, m.Address, provision.TermsChange{Plan: m.Plan, Customer: m.Customer, PaidUntil: m.PaidUntil, Step: m.Step, OnlyLater: m.OnlyLater})
 	return s.describeChanged(ctx, m.Address, notes, err)
 }
 
@@ -61,7 +61,7 @@ func (s *Server) ReopenAccount(ctx context.Context, r *connect.Request[adminpb.R
 
 // RenameAccount changes an account's main address.
 func (s *Server) RenameAccount(ctx context.Context, r *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Msg.Address, New: r.Msg.NewAddress, RemoveOld: r.Msg.RemoveOld, Operator: true})
+	notes, err := s.c.Provision.RenameAccount(ctx, provision.Rename{Old: r.Msg.Address, New: r.Msg.NewAddress, RemoveOld: r.Msg.RemoveOld, Operator: isOperator(ctx)})
 	return s.describeChanged(ctx, r.Msg.NewAddress, notes, err)
 }
 

@@ -110,6 +110,8 @@ type NewAccount struct {
 	Address  string
 	Password []byte
 	Verifier string // a stored password record in the text of crypto/passwd, in place of Password
+	// Invite, in place of both, leaves the account without a password until its user chooses one.
+	Invite bool
 	// QuotaBytes, if not nil, replaces the quota of the plan or Policy.DefaultQuota. 0 is no limit.
 	QuotaBytes    *uint64
 	QuotaMessages uint64
@@ -119,11 +121,24 @@ type NewAccount struct {
 	Operator bool
 }
 
+func (n *NewAccount) checkPassword() error {
+	switch given := len(n.Password) > 0 || n.Verifier != ""; {
+	case given == n.Invite:
+		return newError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
+	case len(n.Password) > 0 && n.Verifier == "":
+		return passwd.CheckStrength(n.Password, n.Address)
+	}
+	return nil
+}
+
 // AddAccount creates an account. A cluster's first account becomes the default postmaster. If
 // the account exists with this main address, password and customer reference, AddAccount changes
-// nothing and sets existed.
+// nothing and sets existed. For a token or an invitation, a customer reference is enough.
 func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
 	if notes, err = s.checkMainAddress(n.Address, n.Operator); err != nil {
+		return false, nil, err
+	}
+	if err := n.checkPassword(); err != nil {
 		return false, nil, err
 	}
 	if err := s.checkMajority(ctx); err != nil {
@@ -132,7 +147,7 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)
 	defer cancel()
 	policy := s.readPolicy()
-	a := commit.AddAccount{Address: n.Address, Password: n.Password, Verifier: n.Verifier, QuotaBytes: policy.DefaultQuota, QuotaMessages: n.QuotaMessages}
+	a := commit.AddAccount{Address: n.Address, Password: n.Password, Verifier: n.Verifier, Invite: n.Invite, QuotaBytes: policy.DefaultQuota, QuotaMessages: n.QuotaMessages}
 	n.Terms.Plan = cmp.Or(n.Terms.Plan, policy.DefaultPlan)
 	if err := s.editTerms(TermsChange{Plan: n.Terms.Plan, Customer: n.Terms.Customer, PaidUntil: n.Terms.PaidUntil}, &a.Terms, &a.QuotaBytes); err != nil {
 		return false, nil, err
@@ -148,7 +163,7 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 		}
 		id, err := s.Commit.AddAccount(ctx, a)
 		if errors.Is(err, mailstore.ErrExists) {
-			if existed, err = s.isSameAccount(ctx, a); !existed && err == nil {
+			if existed, err = s.isSameAccount(ctx, a, n.Operator); !existed && err == nil {
 				err = cmp.Or(s.explainTaken(a.Address, 0, n.Operator), errUnavailable)
 			}
 			return err
@@ -176,7 +191,7 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 }
 
 // isSameAccount reports whether an earlier call has made the account, and completes that call.
-func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount) (bool, error) {
+func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, operator bool) (bool, error) {
 	i, err := s.Lookup.AccountByAddress(add.Address)
 	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && (i.Status >= lookup.Closing || !isMain(i, add.Address)) {
 		return false, nil
@@ -192,8 +207,15 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount) (boo
 	if err := errors.Join(loginErr, termsErr, audit.About(ctx, i.ID, add.Address)); err != nil || terms.Customer != add.Terms.Customer {
 		return false, err
 	}
-	same := add.Verifier == "" && login.Check(add.Password) ||
-		slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier })
+	same := terms.Customer != ""
+	switch {
+	case !operator: // a token must not test passwords, or get another customer's invitation
+	case add.Invite:
+		same = same || login.Invited
+	default:
+		same = add.Verifier == "" && login.Check(add.Password) ||
+			slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier })
+	}
 	if same && i.Status == lookup.Opening {
 		return true, s.Commit.UpdateMailGroup(ctx, i.ID)
 	}

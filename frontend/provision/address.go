@@ -32,9 +32,10 @@ func (s *Service) AddAddress(ctx context.Context, account, address string, opera
 	})
 }
 
-// RemoveAddress takes an alias away from its account, and holds it.
+// RemoveAddress takes an alias away from its account, and holds it. During the hold, a repeated
+// call succeeds.
 func (s *Service) RemoveAddress(ctx context.Context, address string) error {
-	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+	err := s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
 		err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 			stored, _, err := findOwn(c.Info, address)
 			if err != nil {
@@ -49,6 +50,12 @@ func (s *Service) RemoveAddress(ctx context.Context, address string) error {
 		}
 		return err
 	})
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		if former, ferr := s.findFormerOwner(address); ferr == nil {
+			return audit.About(ctx, former.ID, address)
+		}
+	}
+	return err
 }
 
 // SetAlias sets those of an address's note and off switch that are not nil.

@@ -1,6 +1,8 @@
 package provision
 
 import (
+	"context"
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -52,4 +54,23 @@ func (p Policy) checkName(address string, operator bool) (notes []string, err er
 		return nil, newError(mailstore.ErrNotPermitted, "the name %s is reserved", local)
 	}
 	return nil, nil
+}
+
+// CheckCustomer returns mailstore.ErrNotPermitted if an address belongs to one of the provider's
+// own accounts, which only the operator may change. Those are the default postmaster, and the
+// owners of reserved names and of the catch-all in provider.domain.
+func (s *Service) CheckCustomer(ctx context.Context, address string) error {
+	i, err := s.Resolve(ctx, address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	speaksForProvider := func(a string) bool {
+		return s.Provider != nil && lookup.RecipientDomain(a) == s.Provider().Domain && (s.readPolicy().isReserved(a) || strings.HasPrefix(a, lookup.CatchAll+"@"))
+	}
+	if s.isPostmaster(i.ID) || slices.ContainsFunc(i.Addresses, speaksForProvider) {
+		return newError(mailstore.ErrNotPermitted, "only the operator can change the account of %s", address)
+	}
+	return nil
 }

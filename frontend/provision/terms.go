@@ -24,10 +24,15 @@ type TermsChange struct {
 	Plan, Customer string
 	PaidUntil      string // the last paid day, as 2027-01-31
 	Step           string // a name of lookup.Step
+	// OnlyLater makes the change void if the account is paid until PaidUntil or later.
+	OnlyLater bool
 }
 
 // editTerms applies a change to an account's terms and quota. The directory is up to date.
 func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
+	if day, err := time.Parse(time.DateOnly, ch.PaidUntil); ch.OnlyLater && err == nil && !day.After(t.PaidUntil) {
+		return nil
+	}
 	if ch.Plan == None {
 		t.Plan, t.Copied = "", lookup.Copied{}
 	} else if ch.Plan != "" && ch.Plan != t.Plan {

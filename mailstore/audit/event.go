@@ -35,12 +35,16 @@ type Who struct {
 	Login string `json:"login,omitempty"`
 	// Grant is the name of the backup grant that was shown.
 	Grant string `json:"grant,omitempty"`
+	// Token is the name of the API token that was shown.
+	Token string `json:"token,omitempty"`
 }
 
 func (w Who) String() string {
 	switch {
 	case w.Grant != "":
 		return "grant " + w.Grant
+	case w.Token != "":
+		return "token " + w.Token
 	case w.User == "":
 		return "node"
 	case w.Login != "":

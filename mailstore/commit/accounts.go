@@ -2,6 +2,7 @@ package commit
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -147,6 +148,9 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 		return 0, err
 	}
 	k := rowseal.Keys{Account: keys}
+	if add.Invite {
+		add.Password = []byte(rand.Text())
+	}
 	cred, err := w.makeCredential(k, add.Password, add.Verifier)
 	if err != nil {
 		return 0, err
@@ -165,6 +169,9 @@ func (w *Writer) AddAccount(ctx context.Context, add AddAccount) (mailstore.Acco
 		return 0, err
 	} else if c.Record != nil {
 		cmd.Level = command.LevelAccounts
+	}
+	if add.Invite {
+		cred.Scope, cmd.Level = lookup.ScopeInvited, command.LevelAccounts
 	}
 	if _, err := w.proposeToDirectory(ctx, cmd); err != nil {
 		return 0, err

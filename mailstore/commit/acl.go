@@ -150,7 +150,13 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	}}}
 	admin := need{box, mailstore.RightAdminister}
 	if mode == Remove || rights == 0 {
-		if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
+		var err error
+		if _, shared := a.Actor(); shared {
+			_, err = w.proposeAsUser(ctx, a, c, admin)
+		} else { // the owner can take rights away even while the account is read-only
+			_, err = w.propose(ctx, a.Group(), NewOp(), c, nil)
+		}
+		if err != nil {
 			return err
 		}
 		w.settleShares(ctx, a, who)

@@ -73,7 +73,9 @@ func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *comman
 		return mailstore.ErrNotPermitted
 	}
 	c.Level = command.LevelQueue
-	if err := a.CheckWritable(); err != nil {
+	// A script that a thief has left can always be turned off.
+	off := c.GetChangeScript().GetAction() == commandpb.ChangeScript_ACTIVATE && c.GetChangeScript().GetHash() == nil
+	if err := a.CheckWritable(); err != nil && !off {
 		return err
 	}
 	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)

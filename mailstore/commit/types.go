@@ -112,6 +112,8 @@ type AddAccount struct {
 	// Verifier is a stored password record in the text of crypto/passwd, in
 	// place of Password (import).
 	Verifier                  string
-	QuotaBytes, QuotaMessages uint64       // 0: none
-	Terms                     lookup.Terms // any but the zero value need command.LevelAccounts
+	QuotaBytes, QuotaMessages uint64 // 0: none
+	// Invite, in place of a password, makes one that logs in nowhere. It needs command.LevelAccounts.
+	Invite bool
+	Terms  lookup.Terms // any but the zero value need command.LevelAccounts
 }

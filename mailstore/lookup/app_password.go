@@ -14,8 +14,11 @@ import (
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
-// ScopeNone is the scope of a password that logs in nowhere. Frozen.
-const ScopeNone = "none"
+// The scopes of a password that logs in nowhere. Frozen.
+const (
+	ScopeNone    = "none"    // it was revoked
+	ScopeInvited = "invited" // the account has never had one
+)
 
 // AppPassword is a further credential of an account, for some protocols only. Its row has the
 // name as its label, and the JSON as its verifier. Frozen.

@@ -30,8 +30,9 @@ type Login struct {
 	Checkers    []passwd.Checker
 	Credentials [][16]byte
 	// Revoked means that the password does not log in; the user must choose a new one.
-	Revoked bool
-	Apps    []AppPassword
+	// Invited means that it is also the first.
+	Revoked, Invited bool
+	Apps             []AppPassword
 	// Lock opens the account's mail given its password; nil if the account is not
 	// locked.
 	Lock *Lock
@@ -277,7 +278,7 @@ func (l *Login) setCredentials(a *Account, creds []directory.CredentialRow) erro
 			l.Apps = append(l.Apps, p)
 			continue
 		}
-		l.Revoked = c.Scope == ScopeNone
+		l.Revoked, l.Invited = c.Scope != "", c.Scope == ScopeInvited
 		text, err := a.keys.OpenVerifier(c.ID[:], c.Verifier)
 		if err != nil {
 			return err

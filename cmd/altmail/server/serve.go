@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/provision/token"
 )
 
 // Times of an orderly stop.
@@ -222,29 +223,31 @@ func (n *Node) Start() error {
 	if n.local.Identity().Removed {
 		return removedError(n.cfg)
 	}
-	if err := n.serveListeners(); err != nil {
-		return err
-	}
-	n.startSender()
-	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
-	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.leadsDirectory) })
 	var listeners []string
 	for _, l := range n.cfg.Listeners() {
 		listeners = append(listeners, l.Addr)
 	}
-	if founding {
-		n.awaitNewCluster()
-	}
-	return n.serveAdmin(n.cfg, n.startAlerts(admin.New(admin.Config{
+	api := admin.New(admin.Config{
 		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.readinessProbes(), Problems: n.queueProblems, Listeners: listeners,
 		Settings: n.settings, MinNodes: func() int { return n.currentConfig().Cluster.MinNodes },
 		Certificates: n.acme, CertificateFile: n.findCertificateFile, Access: n.access,
-		Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
+		Tokens: token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime}, Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Warnings: n.clusterWarnings,
-	})))
+	})
+	n.web.HandleSecure(admin.RemotePath, api.Remote())
+	if err := n.serveListeners(); err != nil {
+		return err
+	}
+	n.startSender()
+	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
+	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.leadsDirectory) })
+	if founding {
+		n.awaitNewCluster()
+	}
+	return n.serveAdmin(n.cfg, n.startAlerts(api))
 }
 
 // Stop ends everything in order: clients, leadership, membership, groups,

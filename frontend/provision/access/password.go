@@ -56,7 +56,7 @@ func (s *Service) CreateInvitation(ctx context.Context, address string) (Link, e
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	u, err := s.findUser(ctx, address)
-	if err != nil || !u.Login.Revoked || u.Login.Lock != nil {
+	if err != nil || !u.Login.Invited {
 		return Link{}, err
 	}
 	return s.issueLink(ctx, u, invitationTime)

@@ -3,50 +3,20 @@ package userpage
 import (
 	"bufio"
 	"context"
-	"errors"
 	"net/http"
 	"strings"
-	"sync"
 	"time"
 
 	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/mailstore"
 )
 
 const (
-	// A node sends maxDownloads archives at a time, and one for each account.
-	maxDownloads = 8
 	// The client must take each chunk within chunkTime.
 	chunkSize = 256 << 10
 	chunkTime = time.Minute
 	// recheckEvery bounds how long a download outlasts its session.
 	recheckEvery = 5 * time.Second
 )
-
-var errDownloading = errors.New("another download is running; try again when it has ended")
-
-// downloads holds the accounts whose archive is being sent.
-type downloads struct {
-	mu      sync.Mutex
-	running map[mailstore.AccountID]bool
-}
-
-func (d *downloads) admitAccount(id mailstore.AccountID) (release func(), ok bool) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.running[id] || len(d.running) >= maxDownloads {
-		return nil, false
-	}
-	if d.running == nil {
-		d.running = map[mailstore.AccountID]bool{}
-	}
-	d.running[id] = true
-	return func() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		delete(d.running, id)
-	}, true
-}
 
 func (q *request) beginFile(mediaType, name string) {
 	q.answered = true
@@ -78,11 +48,6 @@ func (w *archiveWriter) Write(b []byte) (int, error) {
 }
 
 func sendArchive(q *request) error {
-	release, ok := q.downloads.admitAccount(q.User.Account.ID())
-	if !ok {
-		return errDownloading
-	}
-	defer release()
 	out := bufio.NewWriterSize(&archiveWriter{q, time.Now()}, chunkSize)
 	err := q.Access.WriteArchive(q.r.Context(), q.User.Account, out)
 	if err == nil {

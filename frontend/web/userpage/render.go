@@ -178,7 +178,7 @@ var failures = []struct {
 	{[]error{commit.ErrUnsupported}, http.StatusServiceUnavailable, "the service is being upgraded; try again later"},
 	{[]error{mailstore.ErrLoginsClosed}, http.StatusServiceUnavailable, "logins are closed for maintenance; try again later"},
 	{[]error{auth.ErrThrottled}, http.StatusTooManyRequests, "there were too many failed logins from your network; wait 15 minutes"},
-	{[]error{errTooFast, errDownloading}, http.StatusTooManyRequests, ""},
+	{[]error{errTooFast}, http.StatusTooManyRequests, ""},
 	{[]error{errPassword, errLogin, errCode, errSecret}, http.StatusForbidden, ""},
 	{[]error{sasl.ErrCredentials}, http.StatusForbidden, "the password is wrong"},
 	{[]error{mailstore.ErrSuspended}, http.StatusForbidden, "the account is suspended; write to your provider"},
@@ -187,7 +187,7 @@ var failures = []struct {
 	{[]error{errForm}, http.StatusBadRequest, ""},
 	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity, "the new password is empty, too long, or has characters that mail programs cannot send"},
 	{[]error{
-		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript, mailstore.ErrNotPermitted, mailstore.ErrLimit,
+		errInput, mailstore.ErrReadOnly, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript, mailstore.ErrNotPermitted, mailstore.ErrLimit,
 		mailstore.ErrExists, mailstore.ErrBadName, mailstore.ErrTooBig, mailstore.ErrOverQuota, mailstore.ErrNoAddress, mailstore.ErrNoMailbox, mailstore.ErrConflict,
 	}, http.StatusUnprocessableEntity, ""},
 }

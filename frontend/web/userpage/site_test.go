@@ -22,6 +22,7 @@ import (
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -67,8 +68,11 @@ func newSite(t *testing.T) *site {
 	s.AddAccount(bo, password)
 	clients := session.NewCluster(session.ClusterConfig{Self: cluster.NodeID{1}, Server: &s.kicks, Peers: noPeers{}, Members: func() []cluster.NodeID { return nil }})
 	s.rules = &access.Service{
-		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: log},
-		Auth:    must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
+		Service: &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: log,
+			Audit:  s.Commit.NewAudit(audit.Config{Self: cluster.NodeID{1}, Ring: s.Ring}),
+			Policy: func() provision.Policy { return provision.Policy{Aliases: 5, UndoClose: time.Hour, Hold: time.Hour} },
+		},
+		Auth: must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
 		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
 	}
 	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "example.org" }, Throttle: noThrottle{}, Log: log}))

@@ -57,8 +57,7 @@ type Config struct {
 
 type server struct {
 	Config
-	limiters  *lru.Cache[mailstore.AccountID, *rate.Limiter]
-	downloads downloads
+	limiters *lru.Cache[mailstore.AccountID, *rate.Limiter]
 }
 
 // New returns the handler for all paths below Path. Serve it only by HTTPS.

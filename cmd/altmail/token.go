@@ -1,0 +1,92 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+// tokenCmd groups the commands for API tokens.
+type tokenCmd struct {
+	Add    tokenAddCmd    `cmd:"" help:"Create a token for a billing system, and print it."`
+	List   tokenListCmd   `cmd:"" help:"List the tokens."`
+	Revoke tokenRevokeCmd `cmd:"" help:"End a token at all nodes."`
+}
+
+type tokenAddCmd struct {
+	configFlag
+	jsonFlag
+	Name  string          `arg:"" help:"Name of the token in the audit log."`
+	Scope []string        `required:"" help:"What it allows: read, accounts (add, change, close), reset (password links), erase (close --now)." placeholder:"SCOPE"`
+	TTL   config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME"`
+}
+
+func (c *tokenAddCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	seconds := (time.Duration(c.TTL) + time.Second - 1) / time.Second
+	r, err := callAdmin(e.ctx, a.AddAPIToken, &adminpb.APITokenRequest{Name: c.Name, Scopes: c.Scope, TtlSeconds: uint32(min(seconds, math.MaxUint32))})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	_, err = fmt.Fprintln(e.stdout, r.Token)
+	return err
+}
+
+type tokenListCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *tokenListCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListAPITokens, &adminpb.ListAPITokensRequest{})
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	var rows [][]string
+	for _, t := range r.Tokens {
+		rows = append(rows, []string{t.Name, strings.Join(t.Scopes, ","), t.Created, cmp.Or(t.Expires, "never")})
+	}
+	return printTable(e.stdout, []string{"NAME", "SCOPE", "CREATED", "EXPIRES"}, rows)
+}
+
+type tokenRevokeCmd struct {
+	configFlag
+	jsonFlag
+	Name string `arg:"" help:"Name of the token."`
+}
+
+func (c *tokenRevokeCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.RevokeAPIToken, &adminpb.APITokenRequest{Name: c.Name})
+	if err != nil {
+		return err
+	}
+	if !r.Revoked {
+		fmt.Fprintf(e.stderr, "! there is no token named %q; see altmail token list\n", c.Name)
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	return nil
+}

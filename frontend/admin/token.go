@@ -1,0 +1,179 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"connectrpc.com/connect"
+	"golang.org/x/time/rate"
+	"google.golang.org/protobuf/proto"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore/audit"
+)
+
+// RemotePath is where the web listener serves the API.
+const RemotePath = "/" + adminpbconnect.AdminName + "/"
+
+// scopes has the calls that a token can make, each with the scope that it needs.
+var scopes = map[string]string{
+	adminpbconnect.AdminListAccountsProcedure:  token.Read,
+	adminpbconnect.AdminShowAccountProcedure:   token.Read,
+	adminpbconnect.AdminListAddressesProcedure: token.Read,
+	adminpbconnect.AdminListPlansProcedure:     token.Read,
+	adminpbconnect.AdminListDomainsProcedure:   token.Read,
+
+	adminpbconnect.AdminAddAccountProcedure:     token.Accounts,
+	adminpbconnect.AdminSetTermsProcedure:       token.Accounts,
+	adminpbconnect.AdminSetQuotaProcedure:       token.Accounts,
+	adminpbconnect.AdminSuspendAccountProcedure: token.Accounts,
+	adminpbconnect.AdminResumeAccountProcedure:  token.Accounts,
+	adminpbconnect.AdminCloseAccountProcedure:   token.Accounts,
+	adminpbconnect.AdminReopenAccountProcedure:  token.Accounts,
+	adminpbconnect.AdminRenameAccountProcedure:  token.Accounts,
+	adminpbconnect.AdminAddAddressProcedure:     token.Accounts,
+	adminpbconnect.AdminSetAliasProcedure:       token.Accounts,
+	adminpbconnect.AdminRemoveAddressProcedure:  token.Accounts,
+
+	adminpbconnect.AdminResetAccountProcedure: token.Reset,
+}
+
+// At each node a token may spend callBurst at once, and then callRate a second. A read costs 1.
+// A change costs more, because its record stays in the audit log.
+const (
+	callBurst  = 10_000
+	callRate   = 20
+	changeCost = 20
+	// remoteTime exceeds the timeout of each call.
+	remoteTime = 90 * time.Second
+)
+
+type tokenKey struct{}
+
+// isOperator reports whether a call came through the admin socket.
+func isOperator(ctx context.Context) bool { return ctx.Value(tokenKey{}) == nil }
+
+func denyCall(format string, a ...any) error {
+	return connect.NewError(connect.CodePermissionDenied, fmt.Errorf(format, a...))
+}
+
+// Remote returns the handler for the holders of tokens (RFC 6750 section 2.1). Serve it only by
+// HTTPS. It checks the token before it reads the request.
+func (s *Server) Remote() http.Handler {
+	_, api := adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(64<<10),
+		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests()))
+	var limiters tokenLimiters
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), remoteTime)
+		defer cancel()
+		if err := http.NewResponseController(w).SetWriteDeadline(time.Now().Add(remoteTime)); err != nil {
+			s.c.Log.Debug("could not extend the deadline of an API call", "err", err)
+		}
+		w.Header().Set("Cache-Control", "no-store")
+		t, err := s.admitCall(ctx, r, &limiters)
+		if err == nil {
+			ctx = context.WithValue(context.WithValue(ctx, tokenKey{}, t), peerKey{}, audit.Who{Token: t.Name})
+			api.ServeHTTP(w, r.WithContext(ctx))
+			return
+		}
+		if connect.CodeOf(err) == connect.CodeUnauthenticated {
+			w.Header().Set("WWW-Authenticate", "Bearer")
+		}
+		if err := connect.NewErrorWriter().Write(w, r, err); err != nil {
+			s.c.Log.Debug("could not answer an API client", "err", err)
+		}
+	})
+}
+
+// tokenLimiters has a limiter for each name of a token that was used. Only the operator makes names.
+type tokenLimiters struct{ byName sync.Map }
+
+func (l *tokenLimiters) allowCall(name string, cost int) bool {
+	limiter, _ := l.byName.LoadOrStore(name, rate.NewLimiter(callRate, callBurst))
+	return limiter.(*rate.Limiter).AllowN(time.Now(), cost)
+}
+
+func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *tokenLimiters) (token.Token, error) {
+	scheme, secret, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	if !strings.EqualFold(scheme, "Bearer") {
+		return token.Token{}, connect.NewError(connect.CodeUnauthenticated, errors.New("send the header Authorization: Bearer TOKEN; see altmail token add"))
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	t, err := s.c.Tokens.Find(ctx, strings.TrimSpace(secret))
+	need, cost := scopes[r.URL.Path], changeCost
+	if need == token.Read {
+		cost = 1
+	}
+	switch {
+	case errors.Is(err, token.ErrUnknown):
+		return t, connect.NewError(connect.CodeUnauthenticated, err)
+	case err != nil:
+		return t, apiError(err)
+	case need == "":
+		return t, denyCall("no token can make this call")
+	case !slices.Contains(t.Scopes, need):
+		return t, denyCall("this call needs a token with the scope %s", need)
+	case !limiters.allowCall(t.Name, cost):
+		return t, connect.NewError(connect.CodeResourceExhausted, errors.New("too many calls with this token; repeat the call in a minute"))
+	}
+	return t, nil
+}
+
+// limitRequests refuses what a token may not ask for in a call that it may make.
+func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
+	return func(next connect.UnaryFunc) connect.UnaryFunc {
+		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+			t, _ := ctx.Value(tokenKey{}).(token.Token)
+			if r, ok := req.Any().(*adminpb.CloseAccountRequest); ok && r.Now && !slices.Contains(t.Scopes, token.Erase) {
+				return nil, denyCall("erasing at once needs a token with the scope %s", token.Erase)
+			}
+			if scopes[req.Spec().Procedure] != token.Read {
+				msg := req.Any().(proto.Message)
+				if err := s.c.Provision.CheckCustomer(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address"))); err != nil {
+					return nil, apiError(err)
+				}
+			}
+			return next(ctx, req)
+		}
+	}
+}
+
+func describeToken(t token.Token) *adminpb.APIToken {
+	return &adminpb.APIToken{Name: t.Name, Scopes: t.Scopes, Created: formatMoment(t.Created), Expires: formatMoment(t.Expires)}
+}
+
+// AddAPIToken creates a token for the API on the web listener.
+func (s *Server) AddAPIToken(ctx context.Context, r *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.APIToken], error) {
+	secret, t, err := s.c.Tokens.Add(ctx, r.Msg.Name, r.Msg.Scopes, time.Duration(r.Msg.TtlSeconds)*time.Second)
+	out := describeToken(t)
+	out.Token = secret
+	return reply(out, err)
+}
+
+// ListAPITokens lists the tokens, without their secrets.
+func (s *Server) ListAPITokens(ctx context.Context, _ *connect.Request[adminpb.ListAPITokensRequest]) (*connect.Response[adminpb.ListAPITokensResponse], error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	all, err := s.c.Tokens.List(ctx)
+	out := &adminpb.ListAPITokensResponse{}
+	for _, t := range all {
+		out.Tokens = append(out.Tokens, describeToken(t))
+	}
+	return reply(out, err)
+}
+
+// RevokeAPIToken ends a token at all nodes.
+func (s *Server) RevokeAPIToken(ctx context.Context, r *connect.Request[adminpb.APITokenRequest]) (*connect.Response[adminpb.RevokeAPITokenResponse], error) {
+	found, err := s.c.Tokens.Revoke(ctx, r.Msg.Name)
+	return reply(&adminpb.RevokeAPITokenResponse{Revoked: found}, err)
+}

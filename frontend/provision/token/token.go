@@ -1,0 +1,124 @@
+// Package token keeps the tokens with which other programs, such as a billing system, call the
+// admin API over HTTPS. The cluster stores only their hashes.
+package token
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// The scopes of a token. Frozen.
+const (
+	Read     = "read"     // list and show accounts, plans and domains
+	Accounts = "accounts" // add, change and close accounts; it opens no existing mailbox
+	Reset    = "reset"    // make password links, and so take over a mailbox
+	Erase    = "erase"    // with Accounts: erase without the time to undo
+)
+
+// Scopes lists all scopes.
+var Scopes = []string{Read, Accounts, Reset, Erase}
+
+const (
+	// recordName names the cluster's record that lists the tokens. Frozen, as is its JSON.
+	recordName = "api/tokens"
+	maxTokens  = 100
+	// prefix lets a scanner for leaked secrets find a token.
+	prefix = "altmail_"
+)
+
+// ErrUnknown means that a token was never valid, has expired or was revoked.
+var ErrUnknown = errors.New("the token is unknown, expired or revoked")
+
+// Token describes a token.
+type Token struct {
+	Name    string    `json:"name"`
+	Hash    []byte    `json:"hash"` // SHA-256
+	Scopes  []string  `json:"scopes"`
+	Created time.Time `json:"created"`
+	Expires time.Time `json:"expires,omitzero"` // zero: never
+}
+
+// Table holds the tokens of a cluster. Its methods read linearizably.
+type Table struct {
+	Lookup *lookup.Reader
+	Commit *commit.Writer
+	Now    func() time.Time
+}
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
+
+// Add creates a token that expires after ttl, or never for 0, and returns its secret. Errors are
+// mailstore.ErrBadName, ErrExists and ErrLimit.
+func (t Table) Add(ctx context.Context, name string, scopes []string, ttl time.Duration) (secret string, token Token, err error) {
+	if !validName.MatchString(name) {
+		return "", token, provision.NewError(mailstore.ErrBadName, "a token's name has 1 to 64 letters, digits, dots, hyphens and underscores")
+	}
+	if len(scopes) == 0 || slices.ContainsFunc(scopes, func(s string) bool { return !slices.Contains(Scopes, s) }) {
+		return "", token, provision.NewError(mailstore.ErrBadName, "a token has one or more of the scopes %s", strings.Join(Scopes, ", "))
+	}
+	secret = prefix + strings.ToLower(rand.Text())
+	hash := sha256.Sum256([]byte(secret))
+	token = Token{Name: name, Hash: hash[:], Scopes: slices.Compact(slices.Sorted(slices.Values(scopes))), Created: t.Now().UTC().Truncate(time.Second)}
+	if ttl > 0 {
+		token.Expires = token.Created.Add(ttl)
+	}
+	return secret, token, commit.ChangeRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
+		switch {
+		case slices.ContainsFunc(*all, func(t Token) bool { return t.Name == name }):
+			return provision.NewError(mailstore.ErrExists, "there is already a token named %[1]s; choose another name, or run altmail token revoke %[1]s", name)
+		case len(*all) >= maxTokens:
+			return provision.NewError(mailstore.ErrLimit, "a cluster has at most %d tokens; see altmail token revoke", maxTokens)
+		}
+		*all = append(*all, token)
+		return nil
+	})
+}
+
+// Revoke removes a token at all nodes, and reports whether there was one.
+func (t Table) Revoke(ctx context.Context, name string) (found bool, err error) {
+	err = commit.ChangeRecord(ctx, t.Commit, recordName, func(all *[]Token) error {
+		before := len(*all)
+		*all = slices.DeleteFunc(*all, func(t Token) bool { return t.Name == name })
+		found = len(*all) < before
+		return nil
+	})
+	return found, err
+}
+
+// List returns all tokens, oldest first.
+func (t Table) List(ctx context.Context) ([]Token, error) {
+	if err := t.Lookup.SyncDirectory(ctx); err != nil {
+		return nil, err
+	}
+	return lookup.ReadRecord[[]Token](t.Lookup, recordName)
+}
+
+// Find returns the token of a secret, or ErrUnknown.
+func (t Table) Find(ctx context.Context, secret string) (Token, error) {
+	if !strings.HasPrefix(secret, prefix) {
+		return Token{}, ErrUnknown
+	}
+	all, err := t.List(ctx)
+	if err != nil {
+		return Token{}, err
+	}
+	hash := sha256.Sum256([]byte(secret))
+	for _, token := range all {
+		if subtle.ConstantTimeCompare(token.Hash, hash[:]) == 1 && (token.Expires.IsZero() || t.Now().Before(token.Expires)) {
+			return token, nil
+		}
+	}
+	return Token{}, ErrUnknown
+}
