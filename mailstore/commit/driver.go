@@ -38,6 +38,8 @@ type Driver struct {
 	scanned time.Time                // when the accounts were looked through last
 	seen    uint64                   // index of the directory that had nothing left to do
 
+	clocks map[cluster.GroupID]groupClock // see isUndeleteDue
+
 	resealing atomic.Bool // mail is being sealed again after a theft
 }
 
@@ -340,6 +342,9 @@ func (r *Driver) purgeBatch(ctx context.Context, id cluster.GroupID) (more bool,
 		return false, nil
 	}
 	dying, err := rd.NeedsPurge()
+	if mail, ok := rd.(*state.Reader); ok && err == nil && !dying {
+		dying, err = r.isUndeleteDue(id, mail)
+	}
 	if err = errors.Join(err, rd.Close()); err != nil || !dying {
 		return false, err
 	}

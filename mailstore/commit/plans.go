@@ -28,7 +28,10 @@ func (w *Writer) finishPlan(ctx context.Context, id mailstore.AccountID) error {
 	case lookup.Opening:
 		return w.finishOpening(ctx, &row)
 	case lookup.Active, lookup.Suspended:
-		return w.finishUpdate(ctx, &row)
+		if err := w.finishUpdate(ctx, &row); err != nil {
+			return err
+		}
+		return w.copyUndeleteTime(ctx, id)
 	case lookup.Closing:
 		return w.finishClosing(ctx, &row)
 	}
@@ -43,6 +46,9 @@ func (w *Writer) dirAccount(id mailstore.AccountID) (row directory.AccountRow, o
 
 func (w *Writer) finishOpening(ctx context.Context, row *directory.AccountRow) error {
 	if err := w.openInGroup(ctx, row); err != nil {
+		return err
+	}
+	if err := w.repairUndeleteTimes(ctx, row.ID); err != nil {
 		return err
 	}
 	err := w.changeStatus(ctx, row.ID, commandpb.AccountStatus_ACTIVE, commandpb.AccountStatus_OPENING)
@@ -129,7 +135,7 @@ func (w *Writer) finishClosing(ctx context.Context, row *directory.AccountRow) e
 // every account with its mail group.
 func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 	rd := r.writer.cfg.Directory.Read()
-	var todo, sharing []mailstore.AccountID
+	var todo, sharing, open []mailstore.AccountID
 	var owners map[mailstore.AccountID]bool
 	if all {
 		var err error
@@ -154,6 +160,9 @@ func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 			if in != nil && !c.closed && (!known || c != copied{row.QuotaBytes, row.QuotaMessages, s == lookup.Suspended, false}) {
 				todo = append(todo, row.ID)
 			}
+			if known && !c.closed {
+				open = append(open, row.ID)
+			}
 			if owners[row.ID] {
 				sharing = append(sharing, row.ID)
 			}
@@ -171,6 +180,7 @@ func (r *Driver) finishPlans(ctx context.Context, all bool) error {
 		}
 		r.writer.stats.plans.Add(1)
 	}
+	failed = append(failed, r.writer.repairUndeleteTimes(ctx, open...))
 	for _, id := range sharing {
 		if err := r.pruneShares(ctx, id); err != nil {
 			failed = append(failed, fmt.Errorf("shares of account %v: %w", id, err))

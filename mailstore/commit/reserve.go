@@ -17,9 +17,11 @@ type reserveStats struct {
 }
 
 // CheckReserve returns cluster.ErrNoSpace if disk space is low and the account is too
-// large to use the rest. Its queued mail counts too. CheckReserve reads nothing while
-// there is enough space. Append, Import, Copy and Send call it; SMTP calls it at RCPT,
-// where it can still refuse a single recipient.
+// large to use the rest. Its queued and recoverable mail counts too. CheckReserve reads
+// nothing while there is enough space.
+//
+// Append, Import, Copy and Send call it; SMTP calls it at RCPT, where
+// it can still refuse a single recipient.
 func (w *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailstore.AccountID) error {
 	if w.cfg.AccountLimit == nil {
 		return nil
@@ -36,15 +38,19 @@ func (w *Writer) CheckReserve(ctx context.Context, g cluster.GroupID, id mailsto
 	if err != nil {
 		return err
 	}
+	hidden, err := a.ReadUndelete()
+	if err != nil {
+		return err
+	}
 	queued, err := a.Sending(w.cfg.Now())
-	if err != nil || q.UsedBytes+queued.Bytes <= limit {
+	if err != nil || q.UsedBytes+hidden.Bytes+queued.Bytes <= limit {
 		return err
 	}
 	r, now := &w.reserve, time.Now().Unix()
 	r.refused.Add(1)
 	r.last.Store(now)
 	if was := r.logged.Load(); now-was >= 60 && r.logged.CompareAndSwap(was, now) {
-		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list)", "larger_than", limit)
+		w.cfg.Logger.Warn("disk space is low, large accounts get no new mail: add space or delete mail (see altmail account list, and altmail account undelete --purge)", "larger_than", limit)
 	}
 	return fmt.Errorf("%w: the rest is reserved for smaller accounts", cluster.ErrNoSpace)
 }

@@ -43,7 +43,9 @@ import (
 //     neither, and the counters of senders and known recipients are the sums;
 //  19. the versions of scripts and their texts match one to one, within the limits;
 //  20. lessons have consecutive numbers, and only the oldest beyond the limit are gone;
-//  21. remembered keys, their expiry index and their counts match.
+//  21. remembered keys, their expiry index and their counts match;
+//  22. hidden messages, their deletions, their index by content and their sums match,
+//     and Purge is due no later than the oldest deletion expires.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
 func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
@@ -55,6 +57,7 @@ func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
 		func() error { return c.checkBodies(r, bodies) },
 		c.checkLessons,
 		c.checkMarks,
+		c.checkDue,
 	)
 }
 
@@ -94,7 +97,7 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 			contents: make(map[mailstore.ContentID]*sharing), keywords: make(map[uint16]bool),
 		}
 		for _, step := range []func() error{
-			a.checkMailboxes, a.keywordRows, a.checkMessages, a.checkIndex, func() error { return a.contentRows(bodies) }, a.checkVanished, a.checkMetadata, a.checkACLs, a.checkImports, a.checkScripts, a.checkTotals,
+			a.checkMailboxes, a.keywordRows, a.checkMessages, a.checkHidden, a.checkIndex, func() error { return a.contentRows(bodies) }, a.checkVanished, a.checkMetadata, a.checkACLs, a.checkImports, a.checkScripts, a.checkTotals,
 		} {
 			if err := step(); err != nil {
 				return err
@@ -109,6 +112,7 @@ func (c *checker) checkAccounts(r *Reader, bodies map[mailstore.BodyID]uint64) e
 	for _, tab := range []byte{
 		tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabContentRefs,
 		tabModSeq, tabVanished, tabThread, tabDying, tabMetadata, tabACL, tabImport, tabValidity, tabMemory, tabMemoryUse, tabScripts, tabScriptText,
+		tabUndelete, tabDeletion, tabHidden, tabHiddenCopy,
 	} {
 		if err := c.Scan(c.TableKey(nil, tab), func(k, _ []byte) error {
 			c.Want(12, len(k) >= 8 && ids[mailstore.AccountID(binary.BigEndian.Uint64(k))], "a row of no account in table %#x", tab)
@@ -194,16 +198,7 @@ func (a *account) checkMessages() error {
 			c.Add(1, "account %s: message %d/%d: %v", id, boxID, row.UID, err)
 			return nil
 		}
-		s := a.contents[row.Content]
-		if s == nil {
-			s = &sharing{thread: row.Thread, size: row.Size}
-			a.contents[row.Content] = s
-		}
-		s.messages++
-		c.Want(6, s.thread == row.Thread && s.size == row.Size, "account %s: copies of one content differ", id)
-		for _, kw := range row.Keywords {
-			c.Want(11, a.row.Closed || a.keywords[kw], "account %s: message %d/%d has an unregistered keyword", id, boxID, row.UID)
-		}
+		a.countReference(boxID, &row)
 		ok, err := c.Get(modSeqKey(&c.Keys, nil, id, boxID, row.ModSeq, row.UID), nil)
 		if err != nil {
 			return err
@@ -218,6 +213,21 @@ func (a *account) checkMessages() error {
 		b.countMessage(&row)
 		return nil
 	})
+}
+
+// countReference counts a message for its content, and checks its keywords.
+func (a *account) countReference(box mailstore.MailboxID, row *MessageRow) {
+	c, id := a.c, a.row.ID
+	s := a.contents[row.Content]
+	if s == nil {
+		s = &sharing{thread: row.Thread, size: row.Size}
+		a.contents[row.Content] = s
+	}
+	s.messages++
+	c.Want(6, s.thread == row.Thread && s.size == row.Size, "account %s: copies of one content differ", id)
+	for _, kw := range row.Keywords {
+		c.Want(11, a.row.Closed || a.keywords[kw], "account %s: message %d/%d has an unregistered keyword", id, box, row.UID)
+	}
 }
 
 // countMessage adds a message to what a mailbox's counters should be.

@@ -232,12 +232,12 @@ func (m *Mail) expungeMessages(t *machine.Tx, c *pb.Expunge) (*pb.Result, error)
 	}
 	seq := m.nextModSeq(a)
 	res.Modseq, res.Expunged = uint64(seq), command.EncodeUIDs(rangesOf(rs))
-	return res, m.removeMessages(t, a, b, rs, seq, true)
+	return res, m.deleteMessages(t, a, b, rs, seq, false)
 }
 
-// removeMessages takes messages out of a mailbox under one modification sequence. With
-// drop their contents lose a reference; a move hands it on instead.
-func (m *Mail) removeMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, drop bool) error {
+// removeMessages takes messages out of a mailbox under one modification sequence. The
+// caller drops their references to contents, or hands them on.
+func (m *Mail) removeMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq) error {
 	for i := range rs {
 		r := &rs[i]
 		t.Key = messageKey(&m.Keys, t.Key[:0], a.ID, b.ID, r.UID)
@@ -250,11 +250,6 @@ func (m *Mail) removeMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []
 		adjustCounters(b, &r.MessageRow, -1)
 		a.UsedBytes -= uint64(r.Size)
 		a.UsedMessages--
-		if drop {
-			if err := m.dropContent(t, a.ID, r.Content); err != nil {
-				return err
-			}
-		}
 	}
 	b.HighestModSeq = seq
 	m.markDirty(a)
@@ -396,7 +391,7 @@ func (m *Mail) copyMessages(t *machine.Tx, c *pb.Copy) (*pb.Result, error) {
 	}
 	if c.Move {
 		res.Expunged = command.EncodeUIDs(rangesOf(rs))
-		if err := m.removeMessages(t, a, b, rs, seq, false); err != nil {
+		if err := m.removeMessages(t, a, b, rs, seq); err != nil {
 			return nil, fmt.Errorf("move: %w", err)
 		}
 	}

@@ -24,7 +24,7 @@ const (
 	tabThread      = 0x0d // account, thread hash → refs, thread
 	tabBody        = 0x0e // body id → refs, size
 	tabHandoff     = 0x11 // handoff id
-	tabDying       = 0x12 // account, mailbox (0: the account)
+	tabDying       = 0x12 // account, mailbox (0: the account) → nothing, or the modseq of its deletion
 	tabMetadata    = 0x14 // account → sums; account, mailbox (0: the account), entry hash
 	tabACL         = 0x15 // account → sum; account, mailbox, identifier hash
 	tabImport      = 0x16 // account, mailbox (0: the account) → what it is imported from, how far
@@ -41,6 +41,12 @@ const (
 	tabMemory    = 0x28 // account, key hash → when it expires: what scripts remember
 	tabMemoryAge = 0x29 // expiry u64, account, key hash → nothing
 	tabMemoryUse = 0x2a // account → number of keys, today's automatic messages
+
+	tabUndelete    = 0x31 // account → its undelete time and the sums of its deletions
+	tabDeletion    = 0x32 // account, modseq → one expunge or deleted mailbox
+	tabHidden      = 0x33 // account, modseq of the deletion, former uid → message
+	tabHiddenCopy  = 0x34 // account, content id → its rows in tabHidden
+	tabUndeleteDue = 0x35 // time u64, account → nothing: when Purge looks for expired deletions
 )
 
 var tables = []byte{
@@ -48,6 +54,7 @@ var tables = []byte{
 	tabContentRefs, tabModSeq, tabVanished, tabThread, tabBody, tabHandoff, tabDying, tabMetadata,
 	tabACL, tabImport, tabValidity, tabLesson, tabQueue, tabSent, tabSender, tabKnown,
 	tabScripts, tabScriptText, tabMemory, tabMemoryAge, tabMemoryUse,
+	tabUndelete, tabDeletion, tabHidden, tabHiddenCopy, tabUndeleteDue,
 }
 
 func keywordKey(k *machine.Keys, b []byte, a mailstore.AccountID, id uint16) []byte {

@@ -93,6 +93,8 @@ type hotAccount struct {
 	at      machine.Sum
 	dirty   bool
 	scripts *uint64 // ScriptsRow.Changes, once a delivery has read it
+
+	undelete *hotUndelete // once a deletion has read it
 }
 
 type hotMailbox struct {
@@ -363,6 +365,12 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		return m.touchRecent(t, o.TouchRecent)
 	case *pb.Command_Purge:
 		return m.purgeDeleted(t, o.Purge)
+	case *pb.Command_SetUndelete:
+		return m.setUndelete(t, o.SetUndelete)
+	case *pb.Command_Undelete:
+		return m.undeleteMessages(t, o.Undelete)
+	case *pb.Command_PurgeDeleted:
+		return m.purgeHidden(t, o.PurgeDeleted)
 	case *pb.Command_OpenHandoff:
 		return m.openHandoff(t, o.OpenHandoff)
 	case *pb.Command_CloseHandoff:

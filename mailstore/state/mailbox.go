@@ -144,6 +144,9 @@ func (m *Mail) closeAccount(t *machine.Tx, c *pb.CloseAccount) (*pb.Result, erro
 	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
 		return nil, err
 	}
+	if err := m.changeHidden(t, id, func(h *hidden) error { h.setTime(0); return nil }); err != nil {
+		return nil, err
+	}
 	m.recordEvent(id, 0, seq)
 	return &pb.Result{Modseq: uint64(seq)}, m.closeSender(t, id)
 }
@@ -218,8 +221,7 @@ func (m *Mail) deleteMailbox(t *machine.Tx, c *pb.DeleteMailbox) (*pb.Result, er
 			return nil, err
 		}
 	}
-	t.Key = mailboxKey(&m.Keys, t.Key[:0], tabDying, a.ID, b.ID)
-	if _, err := t.Put(t.Key, machine.Absent, nil); err != nil {
+	if err := m.markDying(t, a, b, seq); err != nil {
 		return nil, err
 	}
 	if err := m.dropMetadata(t, a.ID, b.ID); err != nil {

@@ -10,8 +10,8 @@ import (
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
-// purgeDeleted removes the rows of deleted mailboxes and closed accounts, expired queue
-// history and old operations, up to a number of records, oldest ids first.
+// purgeDeleted removes the rows of deleted mailboxes and closed accounts, expired deletions,
+// queue history and operations, up to a number of records, oldest ids first.
 func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 	left := int(c.Limit)
 	more := false
@@ -49,6 +49,10 @@ func (m *Mail) purgeDeleted(t *machine.Tx, c *pb.Purge) (*pb.Result, error) {
 		return nil, err
 	}
 	n += expired
+	if expired, err = m.expireDeletions(t, left-n); err != nil {
+		return nil, err
+	}
+	n += expired
 	left -= n
 	more = more || n > 0 && left == 0
 	if left == 0 {
@@ -78,6 +82,12 @@ func (m *Mail) firstDying(t *machine.Tx) (a mailstore.AccountID, box mailstore.M
 // purgeOne removes up to limit records of a dying mailbox or account, and its
 // place in the queue when nothing is left.
 func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.MailboxID, limit int) (n int, done bool, err error) {
+	key := mailboxKey(&m.Keys, nil, tabDying, a, box)
+	var deletion mailstore.ModSeq
+	at, found, err := t.Fetch(key, decodeDying(&deletion))
+	if err != nil || !found {
+		return 0, true, err
+	}
 	messages := mailboxKey(&m.Keys, nil, tabMessage, a, box)
 	plain := [][]byte{mailboxKey(&m.Keys, nil, tabVanished, a, box)}
 	if box == 0 {
@@ -96,7 +106,16 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 			plain = append(plain, m.AccountKey(nil, tab, a))
 		}
 	}
-	if n, err = m.purgeMessages(t, a, messages, limit); err != nil {
+	if err := m.changeHidden(t, a, func(h *hidden) (err error) {
+		if box == 0 {
+			if n, err = h.dropExpired(limit); err != nil {
+				return err
+			}
+		}
+		k, err := m.purgeMessages(t, a, messages, limit-n, func(r *MessageRow) error { return h.takeOver(deletion, r) })
+		n += k
+		return err
+	}); err != nil {
 		return n, false, err
 	}
 	if box == 0 {
@@ -118,11 +137,12 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 	if n >= limit {
 		return n, false, nil
 	}
-	key := mailboxKey(&m.Keys, nil, tabDying, a, box)
-	return n + 1, true, t.Delete(key, t.Hash(key, nil))
+	return n + 1, true, t.Delete(key, at)
 }
 
-func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int) (int, error) {
+// purgeMessages removes up to limit message rows. release gets each one's reference to its
+// content.
+func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte, limit int, release func(*MessageRow) error) (int, error) {
 	type victim struct {
 		key []byte
 		box mailstore.MailboxID
@@ -153,7 +173,7 @@ func (m *Mail) purgeMessages(t *machine.Tx, a mailstore.AccountID, prefix []byte
 		if err := m.dropModSeq(t, a, w.box, &w.row); err != nil {
 			return i, err
 		}
-		if err := m.dropContent(t, a, w.row.Content); err != nil {
+		if err := release(&w.row.MessageRow); err != nil {
 			return i, err
 		}
 	}

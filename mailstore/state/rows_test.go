@@ -57,6 +57,10 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		}, Empty: &EntryRow{}},
 		"sender_targets": {Row: &SenderRow{Distinct: 1, Targets: []Target{{h(2), 3}}}, Empty: &SenderRow{}},
 		"memory_use":     {Row: &memoryUse{keys: 1, day: 20_000, sent: 3}, Empty: &memoryUse{}},
+		"undelete":       {Row: &UndeleteRow{259_200, 2, 300, 4, 5, 6, 7, 1_800_000_000_000}, Empty: &UndeleteRow{}},
+		"hidden_copies":  {Row: &copiesRow{[]hiddenID{{300, 1}, {2, 400}}}, Empty: &copiesRow{}},
+		"deletion": {Row: &DeletionRow{Time: 1_800_000_000_000, Mailbox: 2, Messages: 3, Bytes: 400, Whole: true, UIDNext: 5, SpecialUse: 64,
+			NameRow: NameRow{Hash: h(1), Sealed: []byte("sealed")}}, Empty: &DeletionRow{}},
 		"scripts": {Row: &ScriptsRow{Changes: 1, Scripts: []ScriptRow{{Hash: h(2), Name: []byte("name"), Active: true,
 			Versions: []ScriptVersion{{Number: 3, Time: 4, Text: h(5), Size: 6}}}}}, Empty: &ScriptsRow{}},
 	}

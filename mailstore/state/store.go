@@ -193,7 +193,7 @@ func (m *Mail) appendMessages(t *machine.Tx, c *pb.Append) (*pb.Result, error) {
 		}
 	}
 	if len(old) > 0 {
-		if err := m.removeMessages(t, a, from, old, seq, true); err != nil {
+		if err := m.deleteMessages(t, a, from, old, seq, old[0].Flags&mailstore.FlagDraft != 0); err != nil {
 			return nil, err
 		}
 		res.Expunged = command.EncodeUIDs(rangesOf(old))

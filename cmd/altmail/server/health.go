@@ -56,7 +56,7 @@ func (n *Node) intakeWarnings() (out []string) {
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	if _, recent := n.commit.ReserveRefusals(); recent && low {
-		out = append(out, "disk space is low, so the largest accounts get no new mail; add space or delete mail (altmail account list)")
+		out = append(out, "disk space is low, so the largest accounts get no new mail; add space or delete mail (altmail account list); recoverable mail needs altmail account undelete ACCOUNT --purge")
 	}
 	return out
 }

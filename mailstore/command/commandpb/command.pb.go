@@ -266,7 +266,7 @@ func (x SetACL_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetACL_Mode.Descriptor instead.
 func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28, 0}
+	return file_command_proto_rawDescGZIP(), []int{31, 0}
 }
 
 type ChangeQueue_Action int32
@@ -321,7 +321,7 @@ func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueue_Action.Descriptor instead.
 func (ChangeQueue_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36, 0}
+	return file_command_proto_rawDescGZIP(), []int{39, 0}
 }
 
 type ChangeScript_Action int32
@@ -373,7 +373,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39, 0}
+	return file_command_proto_rawDescGZIP(), []int{42, 0}
 }
 
 type Reseal_What int32
@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67, 0}
+	return file_command_proto_rawDescGZIP(), []int{70, 0}
 }
 
 // Command is what one log entry carries.
@@ -473,6 +473,9 @@ type Command struct {
 	//	*Command_PutScript
 	//	*Command_ChangeScript
 	//	*Command_Batch
+	//	*Command_SetUndelete
+	//	*Command_Undelete
+	//	*Command_PurgeDeleted
 	//	*Command_PutNode
 	//	*Command_RemoveNode
 	//	*Command_PutToken
@@ -848,6 +851,33 @@ func (x *Command) GetBatch() *Batch {
 	if x != nil {
 		if x, ok := x.Op.(*Command_Batch); ok {
 			return x.Batch
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetSetUndelete() *SetUndelete {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetUndelete); ok {
+			return x.SetUndelete
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetUndelete() *Undelete {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Undelete); ok {
+			return x.Undelete
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetPurgeDeleted() *PurgeDeleted {
+	if x != nil {
+		if x, ok := x.Op.(*Command_PurgeDeleted); ok {
+			return x.PurgeDeleted
 		}
 	}
 	return nil
@@ -1237,6 +1267,19 @@ type Command_Batch struct {
 	Batch *Batch `protobuf:"bytes,44,opt,name=batch,proto3,oneof"`
 }
 
+type Command_SetUndelete struct {
+	// Mail groups: undelete (level 7).
+	SetUndelete *SetUndelete `protobuf:"bytes,45,opt,name=set_undelete,json=setUndelete,proto3,oneof"`
+}
+
+type Command_Undelete struct {
+	Undelete *Undelete `protobuf:"bytes,46,opt,name=undelete,proto3,oneof"`
+}
+
+type Command_PurgeDeleted struct {
+	PurgeDeleted *PurgeDeleted `protobuf:"bytes,47,opt,name=purge_deleted,json=purgeDeleted,proto3,oneof"`
+}
+
 type Command_PutNode struct {
 	// Directory.
 	PutNode *PutNode `protobuf:"bytes,60,opt,name=put_node,json=putNode,proto3,oneof"`
@@ -1413,6 +1456,12 @@ func (*Command_PutScript) isCommand_Op() {}
 func (*Command_ChangeScript) isCommand_Op() {}
 
 func (*Command_Batch) isCommand_Op() {}
+
+func (*Command_SetUndelete) isCommand_Op() {}
+
+func (*Command_Undelete) isCommand_Op() {}
+
+func (*Command_PurgeDeleted) isCommand_Op() {}
 
 func (*Command_PutNode) isCommand_Op() {}
 
@@ -2995,6 +3044,195 @@ func (x *Purge) GetLimit() uint32 {
 	return 0
 }
 
+// SetUndelete sets how long an account's deleted mail stays recoverable. The time also
+// applies to mail that is already deleted.
+type SetUndelete struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Seconds       uint32                 `protobuf:"varint,2,opt,name=seconds,proto3" json:"seconds,omitempty"` // 0: off
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetUndelete) Reset() {
+	*x = SetUndelete{}
+	mi := &file_command_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetUndelete) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetUndelete) ProtoMessage() {}
+
+func (x *SetUndelete) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetUndelete.ProtoReflect.Descriptor instead.
+func (*SetUndelete) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SetUndelete) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *SetUndelete) GetSeconds() uint32 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
+// Undelete moves the messages of deletions into one mailbox, under new UIDs. It skips
+// deletions that are gone or expired, and also works in a frozen account. Without
+// deletions it changes nothing.
+type Undelete struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Account   uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Deletions []uint64               `protobuf:"varint,2,rep,packed,name=deletions,proto3" json:"deletions,omitempty"` // their modification sequences
+	Mailbox   uint32                 `protobuf:"varint,3,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
+	// In place of mailbox: the mailbox and its superiors, outermost first; created if
+	// missing, without an access list.
+	Create        []*CreateMailbox `protobuf:"bytes,4,rep,name=create,proto3" json:"create,omitempty"`
+	Limit         uint32           `protobuf:"varint,5,opt,name=limit,proto3" json:"limit,omitempty"` // of messages; the result has more if some are left
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Undelete) Reset() {
+	*x = Undelete{}
+	mi := &file_command_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Undelete) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Undelete) ProtoMessage() {}
+
+func (x *Undelete) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Undelete.ProtoReflect.Descriptor instead.
+func (*Undelete) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *Undelete) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *Undelete) GetDeletions() []uint64 {
+	if x != nil {
+		return x.Deletions
+	}
+	return nil
+}
+
+func (x *Undelete) GetMailbox() uint32 {
+	if x != nil {
+		return x.Mailbox
+	}
+	return 0
+}
+
+func (x *Undelete) GetCreate() []*CreateMailbox {
+	if x != nil {
+		return x.Create
+	}
+	return nil
+}
+
+func (x *Undelete) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+// PurgeDeleted ends the undelete time of all that an account has deleted so far, and
+// removes up to limit of its records. Purge removes the rest.
+type PurgeDeleted struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeDeleted) Reset() {
+	*x = PurgeDeleted{}
+	mi := &file_command_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeDeleted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeDeleted) ProtoMessage() {}
+
+func (x *PurgeDeleted) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeDeleted.ProtoReflect.Descriptor instead.
+func (*PurgeDeleted) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *PurgeDeleted) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *PurgeDeleted) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
 // OpenHandoff keeps deliveries to other groups until they are answered there:
 // commands are encoded Deliver commands by group with their operation ids.
 type OpenHandoff struct {
@@ -3009,7 +3247,7 @@ type OpenHandoff struct {
 
 func (x *OpenHandoff) Reset() {
 	*x = OpenHandoff{}
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3021,7 +3259,7 @@ func (x *OpenHandoff) String() string {
 func (*OpenHandoff) ProtoMessage() {}
 
 func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[23]
+	mi := &file_command_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3034,7 +3272,7 @@ func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff.ProtoReflect.Descriptor instead.
 func (*OpenHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{23}
+	return file_command_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *OpenHandoff) GetId() []byte {
@@ -3074,7 +3312,7 @@ type CloseHandoff struct {
 
 func (x *CloseHandoff) Reset() {
 	*x = CloseHandoff{}
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3086,7 +3324,7 @@ func (x *CloseHandoff) String() string {
 func (*CloseHandoff) ProtoMessage() {}
 
 func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[24]
+	mi := &file_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3099,7 +3337,7 @@ func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseHandoff.ProtoReflect.Descriptor instead.
 func (*CloseHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{24}
+	return file_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *CloseHandoff) GetId() []byte {
@@ -3119,7 +3357,7 @@ type BodyLost struct {
 
 func (x *BodyLost) Reset() {
 	*x = BodyLost{}
-	mi := &file_command_proto_msgTypes[25]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3131,7 +3369,7 @@ func (x *BodyLost) String() string {
 func (*BodyLost) ProtoMessage() {}
 
 func (x *BodyLost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[25]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3144,7 +3382,7 @@ func (x *BodyLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BodyLost.ProtoReflect.Descriptor instead.
 func (*BodyLost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{25}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *BodyLost) GetBody() []byte {
@@ -3166,7 +3404,7 @@ type Jump struct {
 
 func (x *Jump) Reset() {
 	*x = Jump{}
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3178,7 +3416,7 @@ func (x *Jump) String() string {
 func (*Jump) ProtoMessage() {}
 
 func (x *Jump) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3191,7 +3429,7 @@ func (x *Jump) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Jump.ProtoReflect.Descriptor instead.
 func (*Jump) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26}
+	return file_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Jump) GetUids() uint32 {
@@ -3221,7 +3459,7 @@ type SetMetadata struct {
 
 func (x *SetMetadata) Reset() {
 	*x = SetMetadata{}
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3233,7 +3471,7 @@ func (x *SetMetadata) String() string {
 func (*SetMetadata) ProtoMessage() {}
 
 func (x *SetMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3246,7 +3484,7 @@ func (x *SetMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata.ProtoReflect.Descriptor instead.
 func (*SetMetadata) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27}
+	return file_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetMetadata) GetAccount() uint64 {
@@ -3287,7 +3525,7 @@ type SetACL struct {
 
 func (x *SetACL) Reset() {
 	*x = SetACL{}
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3299,7 +3537,7 @@ func (x *SetACL) String() string {
 func (*SetACL) ProtoMessage() {}
 
 func (x *SetACL) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3312,7 +3550,7 @@ func (x *SetACL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetACL.ProtoReflect.Descriptor instead.
 func (*SetACL) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28}
+	return file_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SetACL) GetAccount() uint64 {
@@ -3371,7 +3609,7 @@ type BeginImport struct {
 
 func (x *BeginImport) Reset() {
 	*x = BeginImport{}
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3383,7 +3621,7 @@ func (x *BeginImport) String() string {
 func (*BeginImport) ProtoMessage() {}
 
 func (x *BeginImport) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3396,7 +3634,7 @@ func (x *BeginImport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImport.ProtoReflect.Descriptor instead.
 func (*BeginImport) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{29}
+	return file_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *BeginImport) GetAccount() uint64 {
@@ -3439,7 +3677,7 @@ type AdoptMailbox struct {
 
 func (x *AdoptMailbox) Reset() {
 	*x = AdoptMailbox{}
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3451,7 +3689,7 @@ func (x *AdoptMailbox) String() string {
 func (*AdoptMailbox) ProtoMessage() {}
 
 func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3464,7 +3702,7 @@ func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptMailbox.ProtoReflect.Descriptor instead.
 func (*AdoptMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30}
+	return file_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *AdoptMailbox) GetAccount() uint64 {
@@ -3522,7 +3760,7 @@ type ResealMail struct {
 
 func (x *ResealMail) Reset() {
 	*x = ResealMail{}
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3534,7 +3772,7 @@ func (x *ResealMail) String() string {
 func (*ResealMail) ProtoMessage() {}
 
 func (x *ResealMail) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3547,7 +3785,7 @@ func (x *ResealMail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail.ProtoReflect.Descriptor instead.
 func (*ResealMail) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31}
+	return file_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ResealMail) GetAccount() uint64 {
@@ -3588,7 +3826,7 @@ type Enqueue struct {
 
 func (x *Enqueue) Reset() {
 	*x = Enqueue{}
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3600,7 +3838,7 @@ func (x *Enqueue) String() string {
 func (*Enqueue) ProtoMessage() {}
 
 func (x *Enqueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3613,7 +3851,7 @@ func (x *Enqueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue.ProtoReflect.Descriptor instead.
 func (*Enqueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32}
+	return file_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Enqueue) GetAccount() uint64 {
@@ -3706,7 +3944,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3718,7 +3956,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3731,7 +3969,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33}
+	return file_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Begin) GetId() []byte {
@@ -3768,7 +4006,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3780,7 +4018,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3793,7 +4031,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34}
+	return file_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Claim) GetId() []byte {
@@ -3843,7 +4081,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3855,7 +4093,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3868,7 +4106,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35}
+	return file_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Finish) GetId() []byte {
@@ -3946,7 +4184,7 @@ type ChangeQueue struct {
 
 func (x *ChangeQueue) Reset() {
 	*x = ChangeQueue{}
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4196,7 @@ func (x *ChangeQueue) String() string {
 func (*ChangeQueue) ProtoMessage() {}
 
 func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4209,7 @@ func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueue.ProtoReflect.Descriptor instead.
 func (*ChangeQueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36}
+	return file_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ChangeQueue) GetAction() ChangeQueue_Action {
@@ -4003,7 +4241,7 @@ type SetSending struct {
 
 func (x *SetSending) Reset() {
 	*x = SetSending{}
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4015,7 +4253,7 @@ func (x *SetSending) String() string {
 func (*SetSending) ProtoMessage() {}
 
 func (x *SetSending) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4028,7 +4266,7 @@ func (x *SetSending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSending.ProtoReflect.Descriptor instead.
 func (*SetSending) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *SetSending) GetAccount() uint64 {
@@ -4074,7 +4312,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4324,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4337,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4151,7 +4389,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4163,7 +4401,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4176,7 +4414,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4223,7 +4461,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4235,7 +4473,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4248,7 +4486,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -4275,7 +4513,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4287,7 +4525,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4300,7 +4538,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4362,7 +4600,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4374,7 +4612,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4387,7 +4625,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -4416,7 +4654,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4428,7 +4666,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4441,7 +4679,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -4476,7 +4714,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4488,7 +4726,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4501,7 +4739,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -4527,7 +4765,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4777,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4790,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -4571,7 +4809,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4821,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4834,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -4624,7 +4862,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4636,7 +4874,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4649,7 +4887,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -4722,7 +4960,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +4972,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +4985,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Credential) GetId() []byte {
@@ -4797,7 +5035,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4809,7 +5047,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4822,7 +5060,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -4859,7 +5097,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +5109,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +5122,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -4926,7 +5164,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4938,7 +5176,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4951,7 +5189,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5006,7 +5244,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5018,7 +5256,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5031,7 +5269,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5058,7 +5296,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5070,7 +5308,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5083,7 +5321,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5110,7 +5348,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5122,7 +5360,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5135,7 +5373,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5174,7 +5412,7 @@ type ChangeAccount struct {
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5186,7 +5424,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5199,7 +5437,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -5282,7 +5520,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5294,7 +5532,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5307,7 +5545,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -5330,7 +5568,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5580,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5593,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -5396,7 +5634,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5646,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5659,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5440,7 +5678,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5452,7 +5690,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5465,7 +5703,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5488,7 +5726,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5500,7 +5738,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5513,7 +5751,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5542,7 +5780,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5554,7 +5792,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5567,7 +5805,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5604,7 +5842,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5616,7 +5854,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5629,7 +5867,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5668,7 +5906,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5680,7 +5918,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5693,7 +5931,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5727,7 +5965,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5739,7 +5977,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5752,7 +5990,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -5780,7 +6018,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5792,7 +6030,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5805,7 +6043,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -5854,7 +6092,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5866,7 +6104,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5879,7 +6117,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -5900,7 +6138,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5912,7 +6150,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5925,7 +6163,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -5946,7 +6184,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5958,7 +6196,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5971,7 +6209,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6000,14 +6238,16 @@ type Result struct {
 	// alert: the command froze the account, took it over a daily limit, held spam,
 	// or stopped forwarding to a target.
 	Alert         bool      `protobuf:"varint,14,opt,name=alert,proto3" json:"alert,omitempty"`
-	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"` // Batch: one for each command
+	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"`    // Batch: one for each command
+	Restored      uint32    `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"` // Undelete: messages
+	Created       uint32    `protobuf:"varint,17,opt,name=created,proto3" json:"created,omitempty"`   // Undelete: mailboxes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6019,7 +6259,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6032,7 +6272,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Result) GetCode() Code {
@@ -6140,6 +6380,20 @@ func (x *Result) GetResults() []*Result {
 	return nil
 }
 
+func (x *Result) GetRestored() uint32 {
+	if x != nil {
+		return x.Restored
+	}
+	return 0
+}
+
+func (x *Result) GetCreated() uint32 {
+	if x != nil {
+		return x.Created
+	}
+	return 0
+}
+
 type Stored struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=altmail.command.v1.Code" json:"code,omitempty"`
@@ -6153,7 +6407,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6165,7 +6419,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6178,7 +6432,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Stored) GetCode() Code {
@@ -6225,7 +6479,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6237,7 +6491,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6250,7 +6504,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -6270,7 +6524,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6536,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6329,7 +6583,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6341,7 +6595,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6406,7 +6660,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6418,7 +6672,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6469,7 +6723,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6481,7 +6735,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6544,7 +6798,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6556,7 +6810,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6603,7 +6857,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6615,7 +6869,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6656,7 +6910,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6668,7 +6922,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6681,7 +6935,7 @@ func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff_Item.ProtoReflect.Descriptor instead.
 func (*OpenHandoff_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{23, 0}
+	return file_command_proto_rawDescGZIP(), []int{26, 0}
 }
 
 func (x *OpenHandoff_Item) GetGroup() uint32 {
@@ -6715,7 +6969,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6727,7 +6981,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6740,7 +6994,7 @@ func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata_Entry.ProtoReflect.Descriptor instead.
 func (*SetMetadata_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27, 0}
+	return file_command_proto_rawDescGZIP(), []int{30, 0}
 }
 
 func (x *SetMetadata_Entry) GetHash() []byte {
@@ -6769,7 +7023,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6781,7 +7035,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6794,7 +7048,7 @@ func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail_Item.ProtoReflect.Descriptor instead.
 func (*ResealMail_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31, 0}
+	return file_command_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *ResealMail_Item) GetContent() []byte {
@@ -6837,7 +7091,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6849,7 +7103,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6862,7 +7116,7 @@ func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Entry.ProtoReflect.Descriptor instead.
 func (*Enqueue_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32, 0}
+	return file_command_proto_rawDescGZIP(), []int{35, 0}
 }
 
 func (x *Enqueue_Entry) GetId() []byte {
@@ -6906,7 +7160,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6918,7 +7172,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6931,7 +7185,7 @@ func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Limits.ProtoReflect.Descriptor instead.
 func (*Enqueue_Limits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32, 1}
+	return file_command_proto_rawDescGZIP(), []int{35, 1}
 }
 
 func (x *Enqueue_Limits) GetRecipients() uint32 {
@@ -6976,7 +7230,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6988,7 +7242,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7001,7 +7255,7 @@ func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish_Recipient.ProtoReflect.Descriptor instead.
 func (*Finish_Recipient) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35, 0}
+	return file_command_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *Finish_Recipient) GetIndex() uint32 {
@@ -7044,7 +7298,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7056,7 +7310,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7069,7 +7323,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67, 0}
+	return file_command_proto_rawDescGZIP(), []int{70, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -7104,7 +7358,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\x94\x1f\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xdf \n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -7145,7 +7399,10 @@ const file_command_proto_rawDesc = "" +
 	"\n" +
 	"put_script\x18* \x01(\v2\x1d.altmail.command.v1.PutScriptH\x00R\tputScript\x12G\n" +
 	"\rchange_script\x18+ \x01(\v2 .altmail.command.v1.ChangeScriptH\x00R\fchangeScript\x121\n" +
-	"\x05batch\x18, \x01(\v2\x19.altmail.command.v1.BatchH\x00R\x05batch\x128\n" +
+	"\x05batch\x18, \x01(\v2\x19.altmail.command.v1.BatchH\x00R\x05batch\x12D\n" +
+	"\fset_undelete\x18- \x01(\v2\x1f.altmail.command.v1.SetUndeleteH\x00R\vsetUndelete\x12:\n" +
+	"\bundelete\x18. \x01(\v2\x1c.altmail.command.v1.UndeleteH\x00R\bundelete\x12G\n" +
+	"\rpurge_deleted\x18/ \x01(\v2 .altmail.command.v1.PurgeDeletedH\x00R\fpurgeDeleted\x128\n" +
 	"\bput_node\x18< \x01(\v2\x1b.altmail.command.v1.PutNodeH\x00R\aputNode\x12A\n" +
 	"\vremove_node\x18= \x01(\v2\x1e.altmail.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12;\n" +
@@ -7336,7 +7593,19 @@ const file_command_proto_rawDesc = "" +
 	"\amailbox\x18\x02 \x01(\rR\amailbox\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\rR\x03uid\"\x1d\n" +
 	"\x05Purge\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xd2\x01\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"A\n" +
+	"\vSetUndelete\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
+	"\aseconds\x18\x02 \x01(\rR\aseconds\"\xad\x01\n" +
+	"\bUndelete\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x1c\n" +
+	"\tdeletions\x18\x02 \x03(\x04R\tdeletions\x12\x18\n" +
+	"\amailbox\x18\x03 \x01(\rR\amailbox\x129\n" +
+	"\x06create\x18\x04 \x03(\v2!.altmail.command.v1.CreateMailboxR\x06create\x12\x14\n" +
+	"\x05limit\x18\x05 \x01(\rR\x05limit\">\n" +
+	"\fPurgeDeleted\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"\xd2\x01\n" +
 	"\vOpenHandoff\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12\x1b\n" +
@@ -7630,7 +7899,7 @@ const file_command_proto_rawDesc = "" +
 	"\x05TOKEN\x10\x03\x12\v\n" +
 	"\aSETTING\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\x88\x04\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xbe\x04\n" +
 	"\x06Result\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06modseq\x18\x02 \x01(\x04R\x06modseq\x122\n" +
@@ -7647,7 +7916,9 @@ const file_command_proto_rawDesc = "" +
 	"\x04time\x18\f \x01(\x04R\x04time\x12\x12\n" +
 	"\x04hold\x18\r \x01(\rR\x04hold\x12\x14\n" +
 	"\x05alert\x18\x0e \x01(\bR\x05alert\x124\n" +
-	"\aresults\x18\x0f \x03(\v2\x1a.altmail.command.v1.ResultR\aresults\"\x9d\x01\n" +
+	"\aresults\x18\x0f \x03(\v2\x1a.altmail.command.v1.ResultR\aresults\x12\x1a\n" +
+	"\brestored\x18\x10 \x01(\rR\brestored\x12\x18\n" +
+	"\acreated\x18\x11 \x01(\rR\acreated\"\x9d\x01\n" +
 	"\x06Stored\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x10\n" +
@@ -7700,7 +7971,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 85)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -7732,68 +8003,71 @@ var file_command_proto_goTypes = []any{
 	(*Subscribe)(nil),            // 27: altmail.command.v1.Subscribe
 	(*TouchRecent)(nil),          // 28: altmail.command.v1.TouchRecent
 	(*Purge)(nil),                // 29: altmail.command.v1.Purge
-	(*OpenHandoff)(nil),          // 30: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),         // 31: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),             // 32: altmail.command.v1.BodyLost
-	(*Jump)(nil),                 // 33: altmail.command.v1.Jump
-	(*SetMetadata)(nil),          // 34: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),               // 35: altmail.command.v1.SetACL
-	(*BeginImport)(nil),          // 36: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),         // 37: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),           // 38: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),              // 39: altmail.command.v1.Enqueue
-	(*Begin)(nil),                // 40: altmail.command.v1.Begin
-	(*Claim)(nil),                // 41: altmail.command.v1.Claim
-	(*Finish)(nil),               // 42: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),          // 43: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),           // 44: altmail.command.v1.SetSending
-	(*PutScript)(nil),            // 45: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),         // 46: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),             // 47: altmail.command.v1.SetLevel
-	(*PutNode)(nil),              // 48: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 49: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 50: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 51: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 52: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 53: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 54: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 55: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 56: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 57: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 58: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 59: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 60: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 61: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),        // 62: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),          // 63: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),            // 64: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),         // 65: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 66: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 67: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 68: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 69: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 70: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 71: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 72: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 73: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 74: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 75: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 76: altmail.command.v1.Result
-	(*Stored)(nil),               // 77: altmail.command.v1.Stored
-	(*Changed)(nil),              // 78: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 79: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 80: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 81: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 82: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 83: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 84: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 85: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 86: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 87: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 88: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 89: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 90: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 91: altmail.command.v1.Reseal.Item
+	(*SetUndelete)(nil),          // 30: altmail.command.v1.SetUndelete
+	(*Undelete)(nil),             // 31: altmail.command.v1.Undelete
+	(*PurgeDeleted)(nil),         // 32: altmail.command.v1.PurgeDeleted
+	(*OpenHandoff)(nil),          // 33: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),         // 34: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),             // 35: altmail.command.v1.BodyLost
+	(*Jump)(nil),                 // 36: altmail.command.v1.Jump
+	(*SetMetadata)(nil),          // 37: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),               // 38: altmail.command.v1.SetACL
+	(*BeginImport)(nil),          // 39: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),         // 40: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),           // 41: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),              // 42: altmail.command.v1.Enqueue
+	(*Begin)(nil),                // 43: altmail.command.v1.Begin
+	(*Claim)(nil),                // 44: altmail.command.v1.Claim
+	(*Finish)(nil),               // 45: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),          // 46: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),           // 47: altmail.command.v1.SetSending
+	(*PutScript)(nil),            // 48: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),         // 49: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),             // 50: altmail.command.v1.SetLevel
+	(*PutNode)(nil),              // 51: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),           // 52: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),             // 53: altmail.command.v1.PutToken
+	(*UseToken)(nil),             // 54: altmail.command.v1.UseToken
+	(*PutDomain)(nil),            // 55: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),         // 56: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),           // 57: altmail.command.v1.AddAccount
+	(*Credential)(nil),           // 58: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),     // 59: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),             // 60: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),        // 61: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),     // 62: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),           // 63: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),        // 64: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),        // 65: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),          // 66: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),            // 67: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),         // 68: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 69: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 70: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 71: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 72: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 73: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 74: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 75: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 76: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 77: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 78: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 79: altmail.command.v1.Result
+	(*Stored)(nil),               // 80: altmail.command.v1.Stored
+	(*Changed)(nil),              // 81: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 82: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 83: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 84: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 85: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 86: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 87: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 88: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 89: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 90: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 91: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 92: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 93: altmail.command.v1.Finish.Recipient
+	(*Reseal_Item)(nil),          // 94: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -7811,113 +8085,117 @@ var file_command_proto_depIdxs = []int32{
 	27,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
 	28,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
 	29,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
-	30,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
-	31,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
-	32,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	33,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	34,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	35,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	36,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	37,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	38,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	39,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	40,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	41,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	42,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	43,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	44,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	47,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	45,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	46,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	33,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
+	34,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
+	35,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
+	36,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	37,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	38,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	39,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	40,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	41,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	42,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	43,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	44,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	45,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	46,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	47,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	50,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	48,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	49,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
 	20,  // 33: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
-	48,  // 34: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	49,  // 35: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	50,  // 36: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	51,  // 37: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	52,  // 38: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	53,  // 39: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	54,  // 40: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	56,  // 41: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	58,  // 42: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	59,  // 43: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	60,  // 44: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	61,  // 45: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	66,  // 46: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	69,  // 47: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	65,  // 48: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	57,  // 49: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	67,  // 50: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	68,  // 51: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	70,  // 52: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	71,  // 53: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	72,  // 54: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	73,  // 55: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	74,  // 56: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	75,  // 57: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	64,  // 58: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	62,  // 59: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	63,  // 60: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	79,  // 61: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 62: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 63: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 64: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	80,  // 65: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	81,  // 66: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 67: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	82,  // 68: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	83,  // 69: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 70: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 71: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 72: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 73: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 74: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 75: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 76: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 77: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	84,  // 78: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 79: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	85,  // 80: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	86,  // 81: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 82: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	87,  // 83: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	88,  // 84: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	89,  // 85: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	90,  // 86: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 87: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 88: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 89: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 90: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 91: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	55,  // 92: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	64,  // 93: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 94: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 95: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	55,  // 96: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 97: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	64,  // 98: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	9,   // 99: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	7,   // 100: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	91,  // 101: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 102: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	77,  // 103: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	78,  // 104: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 105: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	76,  // 106: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 107: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 108: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 109: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	24,  // 110: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 111: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	81,  // 112: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	39,  // 113: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	82,  // 114: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 115: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 116: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	117, // [117:117] is the sub-list for method output_type
-	117, // [117:117] is the sub-list for method input_type
-	117, // [117:117] is the sub-list for extension type_name
-	117, // [117:117] is the sub-list for extension extendee
-	0,   // [0:117] is the sub-list for field type_name
+	30,  // 34: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
+	31,  // 35: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
+	32,  // 36: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
+	51,  // 37: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	52,  // 38: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	53,  // 39: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	54,  // 40: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	55,  // 41: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	56,  // 42: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	57,  // 43: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	59,  // 44: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	61,  // 45: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	62,  // 46: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	63,  // 47: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	64,  // 48: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	69,  // 49: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	72,  // 50: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	68,  // 51: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	60,  // 52: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	70,  // 53: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	71,  // 54: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	73,  // 55: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	74,  // 56: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	75,  // 57: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	76,  // 58: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	77,  // 59: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	78,  // 60: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	67,  // 61: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	65,  // 62: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	66,  // 63: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	82,  // 64: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 65: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 66: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 67: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	83,  // 68: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	84,  // 69: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 70: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	85,  // 71: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	86,  // 72: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 73: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 74: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 75: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 76: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 77: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 78: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 79: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 80: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	87,  // 81: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 82: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	24,  // 83: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	88,  // 84: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	89,  // 85: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 86: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	90,  // 87: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	91,  // 88: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	92,  // 89: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	93,  // 90: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 91: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 92: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	5,   // 93: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 94: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 95: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	58,  // 96: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	67,  // 97: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 98: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 99: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	58,  // 100: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 101: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	67,  // 102: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	9,   // 103: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	7,   // 104: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	94,  // 105: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 106: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	80,  // 107: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	81,  // 108: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 109: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	79,  // 110: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 111: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 112: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 113: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	24,  // 114: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 115: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	84,  // 116: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	42,  // 117: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	85,  // 118: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 119: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 120: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	121, // [121:121] is the sub-list for method output_type
+	121, // [121:121] is the sub-list for method input_type
+	121, // [121:121] is the sub-list for extension type_name
+	121, // [121:121] is the sub-list for extension extendee
+	0,   // [0:121] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -7959,6 +8237,9 @@ func file_command_proto_init() {
 		(*Command_PutScript)(nil),
 		(*Command_ChangeScript)(nil),
 		(*Command_Batch)(nil),
+		(*Command_SetUndelete)(nil),
+		(*Command_Undelete)(nil),
+		(*Command_PurgeDeleted)(nil),
 		(*Command_PutNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_PutToken)(nil),
@@ -7992,19 +8273,19 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
-	file_command_proto_msgTypes[37].OneofWrappers = []any{}
-	file_command_proto_msgTypes[51].OneofWrappers = []any{}
-	file_command_proto_msgTypes[55].OneofWrappers = []any{}
-	file_command_proto_msgTypes[62].OneofWrappers = []any{}
-	file_command_proto_msgTypes[73].OneofWrappers = []any{}
-	file_command_proto_msgTypes[74].OneofWrappers = []any{}
+	file_command_proto_msgTypes[40].OneofWrappers = []any{}
+	file_command_proto_msgTypes[54].OneofWrappers = []any{}
+	file_command_proto_msgTypes[58].OneofWrappers = []any{}
+	file_command_proto_msgTypes[65].OneofWrappers = []any{}
+	file_command_proto_msgTypes[76].OneofWrappers = []any{}
+	file_command_proto_msgTypes[77].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   85,
+			NumMessages:   88,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

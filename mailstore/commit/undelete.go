@@ -1,0 +1,227 @@
+package commit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// SetUndeleteTime sets how long an account's deleted mail stays recoverable; 0 turns that
+// off, and nil returns to the plan's time. A shorter time also applies to mail that is already
+// deleted.
+func (w *Writer) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *time.Duration) error {
+	if keep != nil && (*keep < 0 || *keep > lookup.MaxUndeleteTime) {
+		return fmt.Errorf("%w: the undelete time is at most %d days", mailstore.ErrLimit, lookup.MaxUndeleteTime/(24*time.Hour))
+	}
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	if err := w.needLevel(ctx, a.Group(), command.LevelAccounts); err != nil {
+		return err
+	}
+	return w.ChangeTerms(ctx, a.ID(), func(t *lookup.Terms) error { t.Undelete = keep; return nil })
+}
+
+// copyUndeleteTime copies an account's undelete time into its mail group (R15). It compares
+// again afterwards, because concurrent changes may arrive there out of order.
+func (w *Writer) copyUndeleteTime(ctx context.Context, id mailstore.AccountID) error {
+	for {
+		row, _, err := w.dirAccount(id)
+		if err == nil {
+			err = w.cfg.Lookup.Sync(ctx, row.Group)
+		}
+		if err != nil {
+			return err
+		}
+		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
+		if errors.Is(err, mailstore.ErrDamaged) {
+			// This must not prevent a suspension.
+			w.cfg.Logger.Warn("could not read an account's undelete time; the former one stays", "account", id, "err", err)
+			return nil
+		}
+		if err != nil || want == have || w.featureLevel(row.Group) < command.LevelAccounts {
+			return err // the driver copies it after the upgrade
+		}
+		c := &commandpb.SetUndelete{Account: uint64(id), Seconds: uint32(want / time.Second)}
+		if _, err := w.propose(ctx, row.Group, NewOp(), &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_SetUndelete{SetUndelete: c}}, nil); err != nil {
+			return err
+		}
+		w.Wake() // deletions may have expired
+		if err := w.cfg.Lookup.SyncDirectory(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// repairUndeleteTimes is copyUndeleteTime for those accounts whose two times differ on this node.
+func (w *Writer) repairUndeleteTimes(ctx context.Context, ids ...mailstore.AccountID) error {
+	var failed []error
+	for _, id := range ids {
+		want, have, err := w.cfg.Lookup.CompareUndeleteTime(id)
+		if err == nil && want != have {
+			if err = w.cfg.Lookup.SyncDirectory(ctx); err == nil {
+				err = w.copyUndeleteTime(ctx, id)
+			}
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) && !errors.Is(err, mailstore.ErrDamaged) {
+			failed = append(failed, fmt.Errorf("undelete time of account %v: %w", id, err))
+		}
+	}
+	return errors.Join(failed...)
+}
+
+// groupClock is a group's state time in ms, and when the driver first saw it.
+type groupClock struct {
+	time uint64
+	seen time.Time
+}
+
+// isUndeleteDue reports whether deletions may have expired. The state time of an idle group
+// stands still, so it adds the time since that last moved.
+func (r *Driver) isUndeleteDue(g cluster.GroupID, rd *state.Reader) (bool, error) {
+	now, at := r.writer.cfg.Now(), r.writer.stateTime(g)
+	if r.clocks == nil {
+		r.clocks = map[cluster.GroupID]groupClock{}
+	}
+	if r.clocks[g].time != at {
+		r.clocks[g] = groupClock{at, now}
+	}
+	due, err := rd.UndeleteDue()
+	return due != 0 && due <= at+uint64(max(now.Sub(r.clocks[g].seen).Milliseconds(), 0)), err
+}
+
+// Undeleted counts the messages that Undelete brought back and the mailboxes that it created.
+type Undeleted struct{ Messages, Mailboxes int }
+
+// Undelete brings back what was deleted in the last since (0: at any time) from a mailbox and
+// its inferiors ("": from all). Messages get new UIDs (P3) and lose \Deleted. Superseded drafts
+// come back only if their mailbox is named. It works in pieces (H16), also in a suspended
+// account, and restores nothing twice. After an error, such as mailstore.ErrOverQuota, the rest
+// stays recoverable and the result counts the completed pieces.
+func (w *Writer) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (done Undeleted, err error) {
+	if mailbox != "" {
+		if mailbox, err = lookup.CleanName(mailbox); err != nil {
+			return done, err
+		}
+	}
+	// An empty command brings this node and the state time up to date.
+	if err := w.undeleteInto(ctx, a, &commandpb.Undelete{}, &done); err != nil {
+		return done, err
+	}
+	from := time.UnixMilli(int64(w.stateTime(a.Group()))).Add(-since)
+	all, err := a.ListDeletions()
+	if err != nil {
+		return done, err
+	}
+	for i := range all {
+		box := &all[i]
+		if mailbox != "" && box.Name != mailbox && (mailbox == lookup.Inbox || !lookup.Inferior(box.Name, mailbox)) {
+			continue
+		}
+		var ids []uint64
+		for _, d := range box.Deletions {
+			if (since <= 0 || !d.Time.Before(from)) && (!d.Replaced || box.Name == mailbox) {
+				ids = append(ids, uint64(d.ID))
+			}
+		}
+		for piece := range slices.Chunk(ids, command.MaxDeletions) {
+			c := &commandpb.Undelete{Deletions: piece, Mailbox: uint32(box.ID)}
+			if box.ID == 0 {
+				if c.Create, err = buildRecreate(a, box); err != nil {
+					return done, err
+				}
+			}
+			if err := w.undeleteInto(ctx, a, c, &done); err != nil {
+				return done, err
+			}
+		}
+	}
+	return done, nil
+}
+
+// undeleteInto repeats an Undelete until its deletions are empty.
+func (w *Writer) undeleteInto(ctx context.Context, a *lookup.Account, c *commandpb.Undelete, done *Undeleted) error {
+	c.Account, c.Limit = uint64(a.ID()), purgeLimit
+	return w.proposeUntilDone(ctx, a, &commandpb.Command{Op: &commandpb.Command_Undelete{Undelete: c}}, func(res *commandpb.Result) {
+		done.Messages += int(res.Restored)
+		done.Mailboxes += int(res.Created)
+	})
+}
+
+// proposeUntilDone repeats an owner's command while its result has More.
+func (w *Writer) proposeUntilDone(ctx context.Context, a *lookup.Account, c *commandpb.Command, each func(*commandpb.Result)) error {
+	if _, shared := a.Actor(); shared {
+		return mailstore.ErrNotPermitted
+	}
+	c.Level = command.LevelAccounts
+	for {
+		piece, cancel := context.WithTimeout(ctx, w.cfg.Timeout)
+		res, err := w.propose(piece, a.Group(), NewOp(), c, nil)
+		if cancel(); err != nil {
+			return err
+		}
+		if each(res); !res.More {
+			return nil
+		}
+	}
+}
+
+// buildRecreate returns the mailboxes that lead to the destination of a deleted mailbox's mail.
+// A new mailbox of the same name takes it, unless other users could then read it.
+func buildRecreate(a *lookup.Account, box *lookup.DeletedFrom) ([]*commandpb.CreateMailbox, error) {
+	name := box.Name
+	for n := 1; ; n++ {
+		m, err := a.Mailbox(name)
+		if errors.Is(err, mailstore.ErrNoMailbox) {
+			break
+		}
+		var users []mailstore.AccountID
+		if err == nil {
+			users, err = sharedTo(a, m.ID)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if len(users) == 0 {
+			break
+		}
+		if name, err = lookup.CleanName(fmt.Sprintf("%s (restored %d)", box.Name, n)); err != nil {
+			name = fmt.Sprintf("Restored %d", n) // the name was too long
+		}
+	}
+	use := box.SpecialUse
+	if use != 0 {
+		boxes, _, err := a.Mailboxes()
+		if err != nil {
+			return nil, err
+		}
+		for i := range boxes {
+			use &^= boxes[i].SpecialUse
+		}
+	}
+	var path []*commandpb.CreateMailbox
+	for _, level := range append(lookup.Superiors(name), name) {
+		path = append(path, &commandpb.CreateMailbox{Name: sealMailboxName(a.Keys(), level), Subscribe: true})
+	}
+	path[len(path)-1].SpecialUse = uint32(use)
+	return path, nil
+}
+
+// PurgeDeleted ends the undelete time of all that an account has deleted so far, also in a
+// suspended account. That takes effect with the first piece; the driver removes what an
+// interrupted call leaves.
+func (w *Writer) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
+	c := &commandpb.PurgeDeleted{Account: uint64(a.ID()), Limit: purgeLimit}
+	return w.proposeUntilDone(ctx, a, &commandpb.Command{Op: &commandpb.Command_PurgeDeleted{PurgeDeleted: c}}, func(*commandpb.Result) {})
+}

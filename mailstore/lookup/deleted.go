@@ -1,0 +1,144 @@
+package lookup
+
+import (
+	"slices"
+	"sort"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// MaxUndeleteTime is the longest undelete time.
+const MaxUndeleteTime = command.MaxUndeleteSeconds * time.Second
+
+// Undelete is the undelete time that an account's mail group applies, and what it keeps
+// hidden. The sums include expired mail until it is purged.
+type Undelete struct {
+	Keep            time.Duration // 0: off
+	Messages, Bytes uint64
+}
+
+// ReadUndelete returns the account's Undelete from this node's state.
+func (a *Account) ReadUndelete() (Undelete, error) {
+	v := a.Read()
+	defer v.Close()
+	row, err := v.r.Undelete(a.id)
+	return Undelete{time.Duration(row.Seconds) * time.Second, row.Messages, row.Bytes}, err
+}
+
+// CompareUndeleteTime returns the undelete time that an account should have by the directory,
+// in whole seconds, and the one in its mail group, both from this node's state. It bypasses
+// the cache of open accounts, so it suits a scan of all.
+func (r *Reader) CompareUndeleteTime(id mailstore.AccountID) (want, have time.Duration, err error) {
+	snap := r.cfg.Directory.Read()
+	defer r.close(snap)
+	row, ok, err := snap.Account(id)
+	if err != nil {
+		return 0, 0, err
+	}
+	if !ok || len(row.WrappedKeys) == 0 {
+		return 0, 0, mailstore.ErrNoAccount
+	}
+	mail, err := r.mailState(row.Group)
+	if err != nil {
+		return 0, 0, err
+	}
+	group := mail.Read()
+	defer r.close(group)
+	copied, err := group.Undelete(id)
+	if err != nil {
+		return 0, 0, err
+	}
+	have = time.Duration(copied.Seconds) * time.Second
+	if terms, err := snap.Record(id, RecordTerms); err != nil || len(terms.Value) == 0 {
+		return 0, have, err
+	}
+	a, err := r.unwrapKeys(snap, &row)
+	if err == nil {
+		want, err = a.FindUndeleteTime()
+	}
+	return (min(max(want, 0), MaxUndeleteTime) + time.Second - 1).Truncate(time.Second), have, err
+}
+
+// Deletion is what one command deleted, and is still recoverable.
+type Deletion struct {
+	ID       mailstore.ModSeq
+	Time     time.Time // state time
+	Messages int
+	Bytes    uint64
+	Whole    bool // it deleted the mailbox itself
+	Replaced bool // a draft that REPLACE superseded (RFC 8508)
+}
+
+// DeletedFrom is a mailbox with its deletions.
+type DeletedFrom struct {
+	// Name is the mailbox's present name, or its last one if it was deleted.
+	Name string
+	// ID is 0 if the mailbox was deleted, even if another has its name now.
+	ID         mailstore.MailboxID
+	SpecialUse mailstore.SpecialUse
+	Deletions  []Deletion // oldest first
+}
+
+// ListDeletions returns the account's recoverable deletions by mailbox, sorted by name, from
+// this node's state. Only the owner may call it.
+func (a *Account) ListDeletions() ([]DeletedFrom, error) {
+	if a.actor != nil {
+		return nil, mailstore.ErrNotPermitted
+	}
+	v := a.Read()
+	defer v.Close()
+	if _, err := v.accountRow(); err != nil {
+		return nil, err
+	}
+	var out []DeletedFrom
+	var last []*state.DeletionRow
+	index := map[mailstore.MailboxID]int{}
+	if err := v.r.Deletions(a.id, func(d *state.DeletionRow) error {
+		i, ok := index[d.Mailbox]
+		if !ok {
+			i, index[d.Mailbox] = len(out), len(out)
+			out, last = append(out, DeletedFrom{}), append(last, nil)
+		}
+		last[i] = d
+		out[i].Deletions = append(out[i].Deletions, Deletion{d.ModSeq, time.UnixMilli(int64(d.Time)), int(d.Messages), d.Bytes, d.Whole, d.Replaced})
+		return nil
+	}); err != nil {
+		return nil, err
+	}
+	for i, d := range last {
+		box, exists, err := v.r.Mailbox(a.id, d.Mailbox)
+		if err != nil {
+			return nil, err
+		}
+		if !exists {
+			box.ID, box.NameRow, box.SpecialUse = 0, d.NameRow, d.SpecialUse
+		}
+		out[i].ID, out[i].SpecialUse = box.ID, box.SpecialUse
+		if out[i].Name, err = a.openName(&box.NameRow); err != nil {
+			return nil, err
+		}
+	}
+	slices.Reverse(out) // of two with one name, the later comes first
+	sort.SliceStable(out, func(i, j int) bool { return out[i].Name != out[j].Name && nameLess(out[i].Name, out[j].Name) })
+	return out, nil
+}
+
+// DeletedMessages is Messages for the messages of a deletion, from a former UID on. An expired
+// deletion has none. Only the owner may call it.
+func (v *View) DeletedMessages(id mailstore.ModSeq, from mailstore.UID, fn func(*mailstore.Message) error) error {
+	if v.a.actor != nil {
+		return mailstore.ErrNotPermitted
+	}
+	if _, err := v.accountRow(); err != nil {
+		return err
+	}
+	return v.r.DeletedMessages(v.a.id, id, from, func(row *state.MessageRow) error {
+		if err := v.decodeMessage(row); err != nil {
+			return err
+		}
+		return fn(&v.msg)
+	})
+}

@@ -1,0 +1,342 @@
+package state
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// Limits of hidden mail. Changing one needs a new feature level.
+const (
+	// hiddenQuotas is how many times its quota an account may keep hidden.
+	hiddenQuotas = 2
+	// maxEvictions bounds the contents that give way to one hidden message.
+	maxEvictions = 4
+	// maxHiddenCopies bounds the hidden messages that share a content.
+	maxHiddenCopies = 8
+)
+
+// hotUndelete and hotDeletion are decoded rows with their hashes.
+type hotUndelete struct {
+	UndeleteRow
+	at machine.Sum
+}
+
+type hotDeletion struct {
+	DeletionRow
+	at machine.Sum
+}
+
+// hidden changes the deleted, recoverable mail of one account. A hidden message keeps its
+// reference to its content, so bodies, backups and resealing treat it like any other.
+type hidden struct {
+	*hotUndelete
+	m         *Mail
+	t         *machine.Tx
+	a         *hotAccount
+	deletions map[mailstore.ModSeq]*hotDeletion // read or made so far
+}
+
+// readUndelete returns an account's row of tabUndelete, which stays cached with the account.
+func (m *Mail) readUndelete(t *machine.Tx, a *hotAccount) (_ *hotUndelete, err error) {
+	if a.undelete == nil {
+		u := new(hotUndelete)
+		if u.at, _, err = t.Fetch(m.AccountKey(nil, tabUndelete, a.ID), u.decode); err != nil {
+			return nil, err
+		}
+		a.undelete = u
+	}
+	return a.undelete, nil
+}
+
+// changeHidden runs change on an existing account and then writes the sums. Calls must not
+// be nested.
+func (m *Mail) changeHidden(t *machine.Tx, id mailstore.AccountID, change func(*hidden) error) (err error) {
+	h := &hidden{m: m, t: t, deletions: map[mailstore.ModSeq]*hotDeletion{}}
+	if h.a, err = m.accountRow(t, id); err != nil {
+		return err
+	} else if h.a == nil {
+		return machine.Corrupt("deleted mail without account")
+	}
+	if h.hotUndelete, err = m.readUndelete(t, h.a); err != nil {
+		return err
+	}
+	before := h.UndeleteRow
+	if err := change(h); err != nil {
+		return err
+	}
+	// The rows are distinct and the digest is a sum, so the order does not matter.
+	for seq, d := range h.deletions {
+		if _, err := putOrDelete(t, deletionKey(&m.Keys, tabDeletion, id, seq), d.at, d.encode(nil), d.Whole || d.Messages > 0); err != nil {
+			return err
+		}
+	}
+	if h.Messages == 0 && h.mailboxes == 0 {
+		h.expired, h.due = 0, 0
+	}
+	if h.UndeleteRow == before {
+		return nil
+	}
+	if before.due != h.due && before.due != 0 {
+		key := dueKey(&m.Keys, before.due, id)
+		err = t.Delete(key, t.Hash(key, nil))
+	}
+	if before.due != h.due && h.due != 0 && err == nil {
+		_, err = t.Put(dueKey(&m.Keys, h.due, id), machine.Absent, nil)
+	}
+	if err == nil {
+		h.at, err = putOrDelete(t, m.AccountKey(nil, tabUndelete, id), h.at, h.encode(nil), h.UndeleteRow != UndeleteRow{})
+	}
+	return err
+}
+
+// putOrDelete replaces the row whose hash is old, or removes it unless keep is set.
+func putOrDelete(t *machine.Tx, key []byte, old machine.Sum, value []byte, keep bool) (machine.Sum, error) {
+	switch {
+	case keep:
+		return t.Put(key, old, value)
+	case old != machine.Absent:
+		return machine.Absent, t.Delete(key, old)
+	}
+	return machine.Absent, nil
+}
+
+// setTime changes the undelete time, also of the present deletions.
+func (h *hidden) setTime(seconds uint32) {
+	if h.Seconds, h.due = seconds, max(h.m.EntryTime(), 1); seconds == 0 {
+		h.expired = h.a.ModSeq
+	}
+}
+
+// addDeletion starts the deletion of the command with the modification sequence seq.
+func (h *hidden) addDeletion(b *hotMailbox, seq mailstore.ModSeq) *hotDeletion {
+	d := &hotDeletion{DeletionRow: DeletionRow{
+		ModSeq: seq, Time: h.m.EntryTime(), Mailbox: b.ID, UIDNext: b.UIDNext, SpecialUse: b.SpecialUse, NameRow: b.NameRow,
+	}}
+	if h.deletions[seq] = d; h.due == 0 {
+		h.due = h.findExpiry(&d.DeletionRow)
+	}
+	return d
+}
+
+// readDeletion returns a deletion, or nil.
+func (h *hidden) readDeletion(seq mailstore.ModSeq) (*hotDeletion, error) {
+	if d := h.deletions[seq]; d != nil || seq == 0 {
+		return d, nil
+	}
+	d := &hotDeletion{DeletionRow: DeletionRow{ModSeq: seq}}
+	at, found, err := h.t.Fetch(deletionKey(&h.m.Keys, tabDeletion, h.a.ID, seq), d.decode)
+	if err != nil || !found {
+		return nil, err
+	}
+	d.at, h.deletions[seq] = at, d
+	return d, nil
+}
+
+// checkExpired reports whether a deletion has expired. It then stays so, even if the undelete
+// time grows, because its messages may be partly gone.
+func (h *hidden) checkExpired(d *hotDeletion) bool {
+	if h.findExpiry(&d.DeletionRow) > h.m.EntryTime() {
+		return false
+	}
+	h.expired = max(h.expired, d.ModSeq)
+	return true
+}
+
+// addMessages counts messages for a deletion, and subtractMessages undoes that.
+func (h *hidden) addMessages(d *hotDeletion, n, size uint64) {
+	d.Messages, d.Bytes, h.Messages, h.Bytes = d.Messages+n, d.Bytes+size, h.Messages+n, h.Bytes+size
+}
+
+func (h *hidden) subtractMessages(d *hotDeletion, n, size uint64) { h.addMessages(d, -n, -size) }
+
+// forgetMailbox lets a deletion end with its last message.
+func (h *hidden) forgetMailbox(d *hotDeletion) {
+	if d.Whole {
+		d.Whole = false
+		h.mailboxes--
+	}
+}
+
+func (h *hidden) readCopies(id mailstore.ContentID) (row copiesRow, key []byte, at machine.Sum, err error) {
+	key = h.m.HashKey(nil, tabHiddenCopy, h.a.ID, id[:])
+	at, _, err = h.t.Fetch(key, row.decode)
+	return row, key, at, err
+}
+
+// hasVisibleCopy reports whether another message in a mailbox shares the content of one that
+// is being expunged.
+func (h *hidden) hasVisibleCopy(id mailstore.ContentID) (bool, error) {
+	var refs uint64
+	found, err := h.t.Get(h.m.HashKey(nil, tabContentRefs, h.a.ID, id[:]), func(v []byte) error {
+		d := machine.Decoder{Rest: v}
+		refs = d.Uint()
+		return d.Done("content references")
+	})
+	if err != nil || !found {
+		return false, err
+	}
+	copies, _, _, err := h.readCopies(id)
+	return refs > uint64(len(copies.ids))+1, err
+}
+
+// takeOver hides a message of a deleted mailbox, or drops it if its deletion is not
+// recoverable.
+func (h *hidden) takeOver(seq mailstore.ModSeq, r *MessageRow) error {
+	d, err := h.readDeletion(seq)
+	if err != nil {
+		return err
+	}
+	if d == nil || h.checkExpired(d) {
+		return h.m.dropContent(h.t, h.a.ID, r.Content)
+	}
+	return h.hideMessage(d, r)
+}
+
+// hideMessage stores a message that is already counted for its deletion, or drops it if there is
+// no space.
+func (h *hidden) hideMessage(d *hotDeletion, r *MessageRow) error {
+	copies, key, at, err := h.readCopies(r.Content)
+	if err != nil {
+		return err
+	}
+	switch len(copies.ids) {
+	case 0:
+		if fits, err := h.freeSpace(r); err != nil {
+			return err
+		} else if !fits {
+			h.subtractMessages(d, 1, uint64(r.Size))
+			return h.m.dropContent(h.t, h.a.ID, r.Content)
+		}
+		h.contents, h.contentBytes = h.contents+1, h.contentBytes+uint64(r.Size)
+	case maxHiddenCopies:
+		// The first copies keep their mailboxes, and the last one has the latest expiry.
+		if err := h.dropMessage(copies.ids[maxHiddenCopies-1]); err != nil {
+			return err
+		}
+		return h.hideMessage(d, r)
+	}
+	id := hiddenID{d.ModSeq, r.UID}
+	copies.ids = append(copies.ids, id)
+	if _, err := h.t.Put(key, at, copies.encode(nil)); err != nil {
+		return err
+	}
+	_, err = h.t.Put(hiddenKey(&h.m.Keys, h.a.ID, id), machine.Absent, r.encode(nil))
+	return err
+}
+
+// freeSpace reports whether a further content may be hidden. At the limit, the mail that
+// arrived last gives way, so nobody can push older mail out by uploading and deleting.
+// After maxEvictions the limit may be passed, but only by mail that the account already has.
+func (h *hidden) freeSpace(r *MessageRow) (bool, error) {
+	for range maxEvictions {
+		if (h.a.QuotaBytes == 0 || (h.contentBytes+uint64(r.Size))/hiddenQuotas < h.a.QuotaBytes) &&
+			(h.a.QuotaMessages == 0 || h.contents/hiddenQuotas < h.a.QuotaMessages) {
+			break
+		}
+		// A content id begins with the time of arrival.
+		it, err := h.t.Iter(h.m.HashKey(nil, tabHiddenCopy, h.a.ID, r.Content[:]), machine.Upper(h.m.AccountKey(nil, tabHiddenCopy, h.a.ID)))
+		if err != nil {
+			return false, err
+		}
+		var newest copiesRow
+		if it.Last() {
+			var v []byte
+			if v, err = it.ValueAndErr(); err == nil {
+				err = newest.decode(v)
+			}
+		}
+		if err := machine.CloseIter(it, err); err != nil || len(newest.ids) == 0 {
+			return false, err
+		}
+		for _, id := range newest.ids {
+			if err := h.dropMessage(id); err != nil {
+				return false, err
+			}
+		}
+	}
+	return true, nil
+}
+
+// takeMessage removes a hidden message. The caller gets its reference to its content.
+func (h *hidden) takeMessage(id hiddenID) (r MessageRow, err error) {
+	key := hiddenKey(&h.m.Keys, h.a.ID, id)
+	at, found, err := h.t.Fetch(key, r.decode)
+	if err != nil {
+		return r, err
+	}
+	d, err := h.readDeletion(id.deletion)
+	if err != nil {
+		return r, err
+	}
+	copies, copiesKey, copiesAt, err := h.readCopies(r.Content)
+	if err != nil {
+		return r, err
+	}
+	i := slices.Index(copies.ids, id)
+	if !found || d == nil || i < 0 {
+		return r, machine.Corrupt("hidden message without deletion or index")
+	}
+	h.subtractMessages(d, 1, uint64(r.Size))
+	if copies.ids = slices.Delete(copies.ids, i, i+1); len(copies.ids) == 0 {
+		h.contents, h.contentBytes = h.contents-1, h.contentBytes-uint64(r.Size)
+	}
+	if _, err := putOrDelete(h.t, copiesKey, copiesAt, copies.encode(nil), len(copies.ids) > 0); err != nil {
+		return r, err
+	}
+	return r, h.t.Delete(key, at)
+}
+
+func (h *hidden) dropMessage(id hiddenID) error {
+	r, err := h.takeMessage(id)
+	if err != nil {
+		return err
+	}
+	return h.m.dropContent(h.t, h.a.ID, r.Content)
+}
+
+// scanMessages calls fn for the hidden messages of a deletion, until it returns false.
+func (h *hidden) scanMessages(d *hotDeletion, fn func(id hiddenID, size uint32) (bool, error)) error {
+	var r MessageRow
+	return h.t.Scan(deletionKey(&h.m.Keys, tabHidden, h.a.ID, d.ModSeq), func(k, v []byte) (bool, error) {
+		if err := r.decode(v); err != nil {
+			return false, err
+		}
+		return fn(hiddenID{d.ModSeq, mailstore.UID(u32at(k[len(k)-4:]))}, r.Size)
+	})
+}
+
+// dropExpired removes up to limit records of expired deletions. If it removes fewer, none
+// is left, and the account is due again when its oldest deletion expires.
+func (h *hidden) dropExpired(limit int) (n int, err error) {
+	if h.due == 0 {
+		return 0, nil
+	}
+	err = h.t.Scan(h.m.AccountKey(nil, tabDeletion, h.a.ID), func(k, _ []byte) (bool, error) {
+		d, err := h.readDeletion(mailstore.ModSeq(binary.BigEndian.Uint64(k[len(k)-8:])))
+		if err != nil {
+			return false, err
+		}
+		if !h.checkExpired(d) {
+			h.due = h.findExpiry(&d.DeletionRow)
+			return false, nil
+		}
+		if err := h.scanMessages(d, func(id hiddenID, _ uint32) (bool, error) {
+			if n == limit {
+				return false, nil
+			}
+			n++
+			return true, h.dropMessage(id)
+		}); err != nil || n == limit {
+			return false, err
+		}
+		// Messages that are still in the deleted mailbox are purged with it.
+		h.subtractMessages(d, d.Messages, d.Bytes)
+		h.forgetMailbox(d)
+		n++
+		return true, nil
+	})
+	return n, err
+}

@@ -1,0 +1,262 @@
+package state
+
+import (
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// deleteMessages expunges messages. With an undelete time it hides those that the account has in
+// no other mailbox, because COPY and EXPUNGE together are a move.
+func (m *Mail) deleteMessages(t *machine.Tx, a *hotAccount, b *hotMailbox, rs []row, seq mailstore.ModSeq, replaced bool) error {
+	if err := m.removeMessages(t, a, b, rs, seq); err != nil {
+		return err
+	}
+	u, err := m.readUndelete(t, a)
+	if err != nil {
+		return err
+	}
+	if u.Seconds == 0 {
+		for i := range rs {
+			if err := m.dropContent(t, a.ID, rs[i].Content); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	return m.changeHidden(t, a.ID, func(h *hidden) error {
+		d := h.addDeletion(b, seq)
+		d.Replaced = replaced
+		for i := range rs {
+			r := &rs[i].MessageRow
+			visible, err := h.hasVisibleCopy(r.Content)
+			switch {
+			case err != nil:
+			case visible:
+				err = m.dropContent(t, a.ID, r.Content)
+			default:
+				h.addMessages(d, 1, uint64(r.Size))
+				err = h.hideMessage(d, r)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// markDying leaves the messages of a deleted mailbox to Purge, which hides them all if the
+// account has an undelete time.
+func (m *Mail) markDying(t *machine.Tx, a *hotAccount, b *hotMailbox, seq mailstore.ModSeq) error {
+	return m.changeHidden(t, a.ID, func(h *hidden) error {
+		var value []byte
+		if h.Seconds > 0 {
+			value = machine.PutUint(nil, uint64(seq))
+			d := h.addDeletion(b, seq)
+			h.addMessages(d, uint64(b.Exists), b.Size)
+			// Beyond the limit, only mailboxes with messages come back.
+			if d.Whole = h.mailboxes < MaxMailboxes; d.Whole {
+				h.mailboxes++
+			}
+		}
+		_, err := t.Put(mailboxKey(&m.Keys, nil, tabDying, a.ID, b.ID), machine.Absent, value)
+		return err
+	})
+}
+
+// unclosedAccount is activeAccount for commands that also work in a frozen account.
+func (m *Mail) unclosedAccount(t *machine.Tx, id uint64) (*hotAccount, pb.Code, error) {
+	a, err := m.accountRow(t, mailstore.AccountID(id))
+	switch {
+	case err != nil || a == nil:
+		return nil, pb.Code_NO_ACCOUNT, err
+	case a.Closed:
+		return nil, pb.Code_GONE, nil
+	}
+	return a, pb.Code_OK, nil
+}
+
+func (m *Mail) setUndelete(t *machine.Tx, c *pb.SetUndelete) (*pb.Result, error) {
+	a, cd, err := m.unclosedAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	return machine.Code(cd), m.changeHidden(t, a.ID, func(h *hidden) error { h.setTime(c.Seconds); return nil })
+}
+
+// purgeHidden makes all of an account's deletions expire, and begins to remove them.
+func (m *Mail) purgeHidden(t *machine.Tx, c *pb.PurgeDeleted) (*pb.Result, error) {
+	a, cd, err := m.unclosedAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	res := new(pb.Result)
+	return res, m.changeHidden(t, a.ID, func(h *hidden) error {
+		h.expired, h.due = a.ModSeq, max(m.EntryTime(), 1)
+		n, err := h.dropExpired(int(c.Limit))
+		res.More = n == int(c.Limit)
+		return err
+	})
+}
+
+// expireDeletions removes up to limit records of the accounts that are due.
+func (m *Mail) expireDeletions(t *machine.Tx, limit int) (n int, err error) {
+	p := m.TableKey(nil, tabUndeleteDue)
+	err = t.Scan(p, func(k, _ []byte) (bool, error) {
+		due, a, err := splitDue(k[len(p):])
+		if err != nil || n >= limit || due > m.EntryTime() {
+			return false, err
+		}
+		return true, m.changeHidden(t, a, func(h *hidden) error {
+			dropped, err := h.dropExpired(limit - n)
+			n += max(dropped, 1)
+			return err
+		})
+	})
+	return n, err
+}
+
+// undeleteMessages brings hidden messages back, as far as the quota allows. It refuses only if
+// it can change nothing.
+func (m *Mail) undeleteMessages(t *machine.Tx, c *pb.Undelete) (*pb.Result, error) {
+	a, cd, err := m.unclosedAccount(t, c.Account)
+	if err != nil || cd != pb.Code_OK {
+		return machine.Code(cd), err
+	}
+	var wanted []mailstore.ModSeq
+	var dying mailstore.MailboxID
+	u, err := m.readUndelete(t, a)
+	if err != nil {
+		return nil, err
+	}
+	for _, seq := range c.Deletions {
+		d := DeletionRow{ModSeq: mailstore.ModSeq(seq)}
+		found, err := t.Get(deletionKey(&m.Keys, tabDeletion, a.ID, d.ModSeq), d.decode)
+		if err != nil {
+			return nil, err
+		}
+		if !found || u.findExpiry(&d) <= m.EntryTime() {
+			continue
+		}
+		wanted = append(wanted, d.ModSeq)
+		if found, err = t.Get(mailboxKey(&m.Keys, nil, tabDying, a.ID, d.Mailbox), nil); err != nil {
+			return nil, err
+		} else if found {
+			dying = d.Mailbox
+		}
+	}
+	if dying != 0 {
+		// Its messages are not all hidden yet.
+		_, _, err := m.purgeOne(t, a.ID, dying, int(c.Limit))
+		return &pb.Result{More: true}, err
+	}
+	res := new(pb.Result)
+	if len(wanted) == 0 {
+		return res, nil
+	}
+	return res, m.changeHidden(t, a.ID, func(h *hidden) error {
+		r := restoring{hidden: h, result: res, limit: c.Limit}
+		return r.restoreAll(c, wanted)
+	})
+}
+
+// restoring is one Undelete command.
+type restoring struct {
+	*hidden
+	result *pb.Result
+	limit  uint32
+	to     *hotMailbox
+	seq    mailstore.ModSeq // 0 until something changes
+}
+
+// takeModSeq returns the command's modification sequence.
+func (r *restoring) takeModSeq() mailstore.ModSeq {
+	if r.seq == 0 {
+		r.seq = r.m.nextModSeq(r.a)
+	}
+	return r.seq
+}
+
+func (r *restoring) restoreAll(c *pb.Undelete, wanted []mailstore.ModSeq) error {
+	last, err := r.readDeletion(wanted[len(wanted)-1])
+	if err != nil {
+		return err
+	}
+	if r.result.Code, err = r.openDestination(c, last.UIDNext); err != nil || r.to == nil {
+		return err
+	}
+	for _, seq := range wanted {
+		d, err := r.readDeletion(seq)
+		if err != nil {
+			return err
+		}
+		if err := r.scanMessages(d, r.restoreMessage); err != nil {
+			return err
+		}
+		if r.result.More {
+			break
+		}
+		if d.Whole {
+			r.takeModSeq()
+			r.forgetMailbox(d)
+		}
+	}
+	if r.seq != 0 {
+		r.result.Code = pb.Code_OK // the next command reports what stopped this one
+	}
+	return nil
+}
+
+// openDestination sets r.to, or returns the reason why not. A mailbox that it creates has a new id
+// and UIDVALIDITY. Its UIDs continue at next, unless that would leave too few.
+func (r *restoring) openDestination(c *pb.Undelete, next mailstore.UID) (_ pb.Code, err error) {
+	m, t, a := r.m, r.t, r.a
+	if len(c.Create) == 0 {
+		if r.to, err = m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox)); r.to == nil {
+			return pb.Code_NO_MAILBOX, err
+		}
+		return pb.Code_OK, nil
+	}
+	if r.to, err = m.boxByHash(t, a.ID, c.Create[len(c.Create)-1].Name.Hash); err != nil || r.to != nil {
+		return pb.Code_OK, err
+	}
+	if n := uint32(len(c.Create)); a.Mailboxes+n > MaxMailboxes || max(a.NextMailbox, a.NextValidity) >= 1<<32-1-n {
+		return pb.Code_LIMIT, nil
+	}
+	for _, create := range c.Create {
+		if r.to, err = m.boxByHash(t, a.ID, create.Name.Hash); err == nil && r.to == nil {
+			r.to, err = m.addMailbox(t, a, create, r.takeModSeq())
+			r.result.Created++
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	if next < maxUID/2 {
+		r.to.UIDNext, r.to.RecentFrom = next, next
+	}
+	m.recordEvent(a.ID, 0, r.seq)
+	return pb.Code_OK, nil
+}
+
+// restoreMessage moves one hidden message to the destination, or sets More.
+func (r *restoring) restoreMessage(id hiddenID, size uint32) (bool, error) {
+	switch {
+	case overQuota(r.a, uint64(size), 1, 0, 0):
+		r.result.Code = pb.Code_OVER_QUOTA
+	case !canAddMessages(r.to, 1):
+		r.result.Code = pb.Code_LIMIT
+	case r.result.Restored < r.limit:
+		row, err := r.takeMessage(id)
+		if err != nil {
+			return false, err
+		}
+		r.result.Restored++
+		row.UID, row.ModSeq, row.SaveDate = r.to.UIDNext, r.takeModSeq(), r.m.now()
+		row.Flags &^= mailstore.FlagDeleted
+		return true, r.m.insertMessageRow(r.t, r.a, r.to, &row)
+	}
+	r.result.More = true
+	return false, nil
+}
