@@ -136,6 +136,14 @@ func (r *restoring) selectMailbox(ctx context.Context) error {
 		}
 		id = b.ID
 	}
+	// Many clients show only subscribed mailboxes, and only below subscribed ones.
+	for _, name := range append(lookup.Superiors(r.name), r.name) {
+		if err == nil {
+			if err = r.s.c.Commit.Subscribe(ctx, r.a, name, true); errors.Is(err, mailstore.ErrLimit) {
+				err = nil // the mail matters more
+			}
+		}
+	}
 	if err == nil {
 		r.boxes[r.name] = id
 	}

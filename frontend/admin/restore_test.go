@@ -61,7 +61,7 @@ func TestRestoreDigests(t *testing.T) {
 // A message can get more keywords, by and by, than one command sets.
 func TestRestoreManyKeywords(t *testing.T) {
 	s := storetest.New(t)
-	s.Account("anna@example.se", "password one")
+	anna := s.Account("anna@example.se", "password one")
 	st := socket(t, s).RestoreMessages(t.Context())
 	raw := []byte("Subject: a\r\n\r\n")
 	var words []string
@@ -70,12 +70,17 @@ func TestRestoreManyKeywords(t *testing.T) {
 	}
 	for _, q := range []*adminpb.RestoreMessagesRequest{
 		{Step: &adminpb.RestoreMessagesRequest_Account_{Account: &adminpb.RestoreMessagesRequest_Account{Address: "anna@example.se"}}},
-		{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored", Size: uint32(len(raw)), Keywords: words}}},
+		{Step: &adminpb.RestoreMessagesRequest_Begin_{Begin: &adminpb.RestoreMessagesRequest_Begin{Mailbox: "Restored/Then", Size: uint32(len(raw)), Keywords: words}}},
 		{Step: &adminpb.RestoreMessagesRequest_Octets{Octets: raw}},
 	} {
 		_ = st.Send(q) // closing the stream returns the error
 	}
 	if r, err := st.CloseAndReceive(); err != nil || r.Msg.Messages != 1 {
 		t.Fatal(err)
+	}
+	for _, name := range []string{"Restored", "Restored/Then"} {
+		if m, err := anna.Mailbox(name); err != nil || !m.Subscribed {
+			t.Errorf("%s is not subscribed: %v", name, err)
+		}
 	}
 }
