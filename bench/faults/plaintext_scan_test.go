@@ -97,6 +97,21 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	if _, err := cl.Copy(imap.SeqSetNum(1, 2, 3), string(box.Bytes)).Wait(); err != nil {
 		t.Fatal(err)
 	}
+	// A deleted mailbox stays recoverable, with its name.
+	deleted := word("name of a deleted mailbox")
+	needles = append(needles, deleted)
+	if _, _, err := c.CLI(ctx, c.Nodes[0], "account", "undelete", c.Account.Address, "--keep", "3d"); err != nil {
+		t.Fatal(err)
+	}
+	if err := cl.Create(string(deleted.Bytes), nil).Wait(); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := Append(cl, string(deleted.Bytes), []byte(mail)); err != nil {
+		t.Fatal(err)
+	}
+	if err := cl.Delete(string(deleted.Bytes)).Wait(); err != nil {
+		t.Fatal(err)
+	}
 	// A transaction that is never finished leaves its message under way.
 	conn, err := net.Dial("tcp", c.Nodes[2].SMTP)
 	if err != nil {

@@ -35,7 +35,9 @@ type accountCmd struct {
 	Lock    accountLockCmd    `cmd:"" help:"Lock an account's mail with its password, so that it is unreadable while the user is logged out."`
 	Unlock  accountUnlockCmd  `cmd:"" help:"Remove the password lock from an account's mail."`
 	Import  accountImportCmd  `cmd:"" help:"Import mail from another IMAP server, a Maildir, or mbox files."`
-	Export  accountExportCmd  `cmd:"" help:"Write an account's mail to a Maildir or to mbox files, with a manifest."`
+	Export  accountExportCmd  `cmd:"" help:"Write all of an account's data: its mail as a Maildir or mbox files, and the rest as JSON."`
+
+	Undelete accountUndeleteCmd `cmd:"" help:"List or bring back an account's deleted mail and folders, or set how long they stay recoverable."`
 
 	AppPassword  appPasswordCmd         `cmd:"" help:"Manage passwords for single devices and programs."`
 	ImportPasswd accountImportPasswdCmd `cmd:"" help:"Create accounts from a Dovecot passwd-file, with their hashed passwords."`
@@ -121,9 +123,13 @@ func (c *accountListCmd) Run(e *env) error {
 			a.Status += ",imported-hash"
 			imported++
 		}
+		size := humanize.IBytes(a.UsedBytes)
+		if a.DeletedBytes > 0 {
+			size += " + " + humanize.IBytes(a.DeletedBytes) + " deleted"
+		}
 		rows = append(rows, []string{
 			cmp.Or(strings.Join(a.Addresses, ","), "-"), a.Status, fmt.Sprint(a.Group),
-			fmt.Sprint(a.UsedMessages), humanize.IBytes(a.UsedBytes), sizeLimit(a.QuotaBytes), accountID(a.Id),
+			fmt.Sprint(a.UsedMessages), size, sizeLimit(a.QuotaBytes), accountID(a.Id),
 		})
 		if hasTerms {
 			last := &rows[len(rows)-1]
@@ -292,6 +298,10 @@ func printAccount(e *env, a *adminpb.Account, asJSON bool) error {
 		rows = append(rows, []string{"invitation", a.Link}, []string{"valid until", a.LinkExpires})
 	} else if a.NeedsPassword {
 		rows = append(rows, []string{"password", "none; for a link, run altmail account reset " + a.Addresses[0]})
+	}
+	if a.UndeleteSeconds > 0 {
+		rows = append(rows, []string{"undelete", fmt.Sprintf("%s; %s hidden, %s",
+			formatUndeleteTime(a.UndeleteSeconds), formatCount(a.DeletedMessages, "message", "messages"), humanize.IBytes(a.DeletedBytes))})
 	}
 	if a.Locked {
 		rows = append(rows, []string{"mail", "locked with the password"})

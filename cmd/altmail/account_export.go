@@ -27,7 +27,7 @@ import (
 type accountExportCmd struct {
 	configFlag
 	Address string `arg:"" help:"Any address of the account."`
-	To      string `help:"Directory to create for the mail, the Sieve scripts and manifest.jsonl." required:"" placeholder:"DIR" type:"path"`
+	To      string `help:"Directory to create for the mail, the Sieve scripts, manifest.jsonl and the JSON files." required:"" placeholder:"DIR" type:"path"`
 	Format  string `help:"maildir (Dovecot's layout, which keeps UIDs and subscriptions) or mbox." enum:"maildir,mbox" default:"maildir"`
 }
 
@@ -89,6 +89,8 @@ type export struct {
 	msg      *migrate.Message
 	missing  int
 	scripts  []mailstore.Script
+	dir      string
+	file     *os.File // the further file that is being written
 
 	messages, mailboxes, lost, total int
 	bytes                            int64
@@ -111,6 +113,7 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 	if err != nil {
 		return errors.Join(err, x.manifest.close())
 	}
+	x.dir = dir
 	whole := false
 	for st.Receive() {
 		if whole, err = x.takePart(st.Msg()); err != nil {
@@ -125,7 +128,30 @@ func (x *export) writeAccount(c *accountExportCmd, call exportCall, dir string) 
 	if err == nil {
 		err = sievedir.Write(dir, x.scripts)
 	}
-	return errors.Join(err, st.Close(), x.manifest.close())
+	return errors.Join(err, st.Close(), x.closeFile(), x.manifest.close())
+}
+
+func (x *export) closeFile() (err error) {
+	if x.file != nil {
+		err, x.file = x.file.Close(), nil
+	}
+	return err
+}
+
+// createFile ends the present further file and starts the next.
+func (x *export) createFile(name string) (err error) {
+	if !filepath.IsLocal(name) {
+		return errors.New("the export is garbled")
+	}
+	if name == "missing.json" {
+		x.lost++
+		x.bar.printNote("no node has the bodies of some deleted messages; missing.json counts them")
+	}
+	path := filepath.Join(x.dir, name)
+	if err = errors.Join(x.closeFile(), os.MkdirAll(filepath.Dir(path), 0o700)); err == nil {
+		x.file, err = os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	}
+	return err
 }
 
 // takePart takes one part of the stream; whole is true for the last.
@@ -167,6 +193,11 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (whole bool, err err
 		}
 	case *adminpb.ExportAccountResponse_Script:
 		x.scripts = append(x.scripts, mailstore.Script{Name: p.Script.Name, Active: p.Script.Active, Text: p.Script.Text})
+	case *adminpb.ExportAccountResponse_File:
+		return false, x.createFile(p.File)
+	case *adminpb.ExportAccountResponse_FileBytes:
+		_, err = x.file.Write(p.FileBytes)
+		return false, err
 	case *adminpb.ExportAccountResponse_Lost:
 		x.lost++
 		x.bar.printNote("%s: no node has the body of message %d", x.box.Name, p.Lost)

@@ -287,6 +287,7 @@ func TestBackup(t *testing.T) {
 	o.must(c.Store(uids, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagSeen, imap.FlagFlagged, "$Work"}}, nil).Close())
 	_, err = c.Copy(uids, "Kept").Wait()
 	o.must(err)
+	o.ok("account", "undelete", acc.Address, "--keep", "3d", "--config", d.Info.Nodes[0].Config)
 	var gone imap.UIDSet
 	gone.AddRange(1, 5)
 	o.must(c.Store(gone, &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
@@ -365,6 +366,9 @@ func TestBackup(t *testing.T) {
 	o.messages(r, messages)
 	o.emptied(r, cred)
 	o.pruned()
+	if out := o.ok("account", "undelete", acc.Address, "--mailbox", "INBOX", "--config", r.Info.Nodes[0].Config); !strings.Contains(out, "restored 5 messages") {
+		t.Errorf("the hidden mail of the backup: %s", out)
+	}
 	o.ok("check", "--config", r.Info.Nodes[0].Config, "--bodies")
 }
 

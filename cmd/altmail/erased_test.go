@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -212,6 +213,9 @@ func TestErased(t *testing.T) {
 	o.must(os.WriteFile(pw, []byte("correct horse battery\n"), 0o600))
 	closing := demo.Account{Address: "closing@altmail.example", Password: "correct horse battery"}
 	o.ok("account", "add", closing.Address, "--config", nodes[0].Config, "--password-file", pw)
+	// The expunged message is hidden first, and expires while the cluster is idle.
+	const keep = 2 * time.Second
+	o.ok("account", "undelete", d.Info.Account.Address, "--keep", keep.String(), "--config", nodes[0].Config)
 	o.deliver(nodes[0], d.Info.Account.Address, 20_000)
 	o.deliver(nodes[1], closing.Address, 20_000)
 	o.same(nodes[0])
@@ -268,6 +272,13 @@ func TestErased(t *testing.T) {
 	if got := th.opens(o, last); len(got) == 0 && time.Since(deleted) < within/4 {
 		t.Error("the copy can't be opened at once: the look is blind")
 	}
+	// P6 counts from the end of the undelete time.
+	for !strings.Contains(o.ok("account", "show", d.Info.Account.Address, "--config", nodes[0].Config), "0 messages hidden") {
+		if time.Since(deleted) > keep+2*patience || !pause(t.Context(), 100*time.Millisecond) {
+			t.Fatal("the hidden message does not expire")
+		}
+	}
+	deleted = time.Now()
 	for _, n := range nodes {
 		// What the node says is taken at its word, whatever the machine's speed.
 		for {

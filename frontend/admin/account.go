@@ -45,6 +45,11 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 		return nil, err
 	}
 	a.Mailboxes = uint32(len(boxes))
+	hidden, err := acct.ReadUndelete()
+	if err != nil {
+		return nil, err
+	}
+	a.UndeleteSeconds, a.DeletedMessages, a.DeletedBytes = uint32(hidden.Keep/time.Second), hidden.Messages, hidden.Bytes
 	// A damaged password record must not hide the account from the operator.
 	if a.ImportedHash, err = acct.HasImportedHash(); err != nil && !errors.Is(err, mailstore.ErrDamaged) {
 		return nil, err

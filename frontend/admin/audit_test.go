@@ -97,9 +97,10 @@ func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.A
 	t.Helper()
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
-	rules := &provision.Service{Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)}
+	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
+	rules := &provision.Service{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)}
 	srv := New(Config{
-		Lookup: s.Lookup, Commit: s.Commit, Audit: s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring}),
+		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: clients, Provision: rules,
 		Access: &access.Service{Service: rules, Now: s.Now, PageURL: func() (string, error) { return "https://example.org/account/", nil }},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
+	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -370,7 +372,7 @@ func hasOther(a *lookup.Account) (bool, error) {
 // octets is the size of the pieces in which bodies travel.
 const octetsAtATime = 256 << 10
 
-// ExportAccount streams an account: mailboxes, messages, subscriptions.
+// ExportAccount streams an account: mailboxes, messages, scripts, further files, subscriptions.
 func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.ExportAccountRequest], st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
 	a, err := s.c.Provision.Open(ctx, r.Msg.Address)
 	if err != nil {
@@ -392,6 +394,11 @@ func (s *Server) ExportAccount(ctx context.Context, r *connect.Request[adminpb.E
 	if err := exportScripts(a, st); err != nil {
 		return apiError(err)
 	}
+	if err := s.c.Provision.WriteData(ctx, a, func(name string) (io.Writer, error) {
+		return fileSender{st}, st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_File{File: name}})
+	}); err != nil {
+		return apiError(err)
+	}
 	names, err := a.Subscriptions()
 	if err != nil {
 		return apiError(err)
@@ -407,26 +414,7 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 	}}}); err != nil {
 		return err
 	}
-	const page = 500
-	for next := mailstore.UID(1); next != 0; {
-		msgs, err := s.exportPage(a, m.ID, next, page)
-		if errors.Is(err, mailstore.ErrNoMailbox) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		next = 0
-		for i := range msgs {
-			if err := s.exportMessage(ctx, a, &msgs[i], st); err != nil {
-				return err
-			}
-			if i == page-1 {
-				next = msgs[i].UID + 1
-			}
-		}
-	}
-	return nil
+	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(m *mailstore.Message, b *lookup.Body) error { return exportMessage(m, b, st) })
 }
 
 // errPage ends a scan that has enough.
@@ -448,26 +436,25 @@ func (s *Server) exportPage(a *lookup.Account, box mailstore.MailboxID, from mai
 	return out, err
 }
 
-func (s *Server) exportMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, st *connect.ServerStream[adminpb.ExportAccountResponse]) error {
-	v := a.Read()
-	c, err := v.Content(m.Content)
-	v.Close()
-	if errors.Is(err, mailstore.ErrExpunged) {
-		return nil
+// fileSender sends the bytes of a file of an export.
+type fileSender struct {
+	st *connect.ServerStream[adminpb.ExportAccountResponse]
+}
+
+func (f fileSender) Write(p []byte) (n int, err error) {
+	for piece := range slices.Chunk(p, octetsAtATime) {
+		if err := f.st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_FileBytes{FileBytes: piece}}); err != nil {
+			return n, err
+		}
+		n += len(piece)
 	}
-	if err != nil {
-		return err
-	}
-	b, err := a.OpenBody(ctx, c)
-	switch {
-	case errors.Is(err, mailstore.ErrExpunged):
-		return nil
-	case errors.Is(err, mailstore.ErrDamaged):
+	return n, nil
+}
+
+func exportMessage(m *mailstore.Message, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse]) (err error) {
+	if b == nil {
 		return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Lost{Lost: uint32(m.UID)}})
-	case err != nil:
-		return err
 	}
-	defer b.Close()
 	_, zone := m.InternalDate.Zone()
 	if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Message_{Message: &adminpb.ExportAccountResponse_Message{
 		Uid: uint32(m.UID), Flags: uint32(m.Flags), Keywords: m.Keywords, Date: m.InternalDate.Unix(), Zone: int32(zone / 60), Size: uint32(b.Size()),

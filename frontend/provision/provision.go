@@ -39,6 +39,7 @@ type Service struct {
 	Lookup  *lookup.Reader
 	Commit  *commit.Writer
 	Clients *session.Cluster
+	Audit   *audit.Log
 	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
 	NewDKIM func(now time.Time) (*sign.Pair, error)
 	// StolenEpoch, if set, returns the epoch of the newest root key that a stolen node had, or 0.
@@ -65,6 +66,7 @@ type Service struct {
 	Audit *audit.Log
 
 	changed atomic.Bool // the directory, since the last sweep
+	archives archives
 }
 
 // reworded replaces the text of an error and keeps its kind.

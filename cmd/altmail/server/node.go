@@ -245,7 +245,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	})
 	n.provision = &provision.Service{
 		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch, Audit: n.audit,
 	}
 	n.connectAccountRules()
 	n.dnsCheck = n.openDNSCheck()

@@ -2928,16 +2928,19 @@ type Account struct {
 	Notes              []string               `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`                                                    // from a change: what else it did
 	Plan               string                 `protobuf:"bytes,30,opt,name=plan,proto3" json:"plan,omitempty"`
 	Customer           string                 `protobuf:"bytes,31,opt,name=customer,proto3" json:"customer,omitempty"`
-	PaidUntil          string                 `protobuf:"bytes,32,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"`              // the last paid day, as 2027-01-31
-	Step               string                 `protobuf:"bytes,33,opt,name=step,proto3" json:"step,omitempty"`                                         // of non-payment: reminder, read-only, deferred, closed, or empty
-	NextStep           string                 `protobuf:"bytes,34,opt,name=next_step,json=nextStep,proto3" json:"next_step,omitempty"`                 // also: erasure
-	NextStepAt         string                 `protobuf:"bytes,35,opt,name=next_step_at,json=nextStepAt,proto3" json:"next_step_at,omitempty"`         // RFC 3339
-	ClosedBy           string                 `protobuf:"bytes,36,opt,name=closed_by,json=closedBy,proto3" json:"closed_by,omitempty"`                 // operator, user or non-payment, while the close can be undone
-	Existed            bool                   `protobuf:"varint,37,opt,name=existed,proto3" json:"existed,omitempty"`                                  // from AddAccount: an earlier call made it
-	LastLogin          string                 `protobuf:"bytes,40,opt,name=last_login,json=lastLogin,proto3" json:"last_login,omitempty"`              // RFC 3339, exact to an hour; empty: none is recorded
-	NeedsPassword      bool                   `protobuf:"varint,41,opt,name=needs_password,json=needsPassword,proto3" json:"needs_password,omitempty"` // it is invited, or its password is revoked
-	Link               string                 `protobuf:"bytes,42,opt,name=link,proto3" json:"link,omitempty"`                                         // from AddAccount with invite, until the user has chosen a password
-	LinkExpires        string                 `protobuf:"bytes,43,opt,name=link_expires,json=linkExpires,proto3" json:"link_expires,omitempty"`        // RFC 3339
+	PaidUntil          string                 `protobuf:"bytes,32,opt,name=paid_until,json=paidUntil,proto3" json:"paid_until,omitempty"`                    // the last paid day, as 2027-01-31
+	Step               string                 `protobuf:"bytes,33,opt,name=step,proto3" json:"step,omitempty"`                                               // of non-payment: reminder, read-only, deferred, closed, or empty
+	NextStep           string                 `protobuf:"bytes,34,opt,name=next_step,json=nextStep,proto3" json:"next_step,omitempty"`                       // also: erasure
+	NextStepAt         string                 `protobuf:"bytes,35,opt,name=next_step_at,json=nextStepAt,proto3" json:"next_step_at,omitempty"`               // RFC 3339
+	ClosedBy           string                 `protobuf:"bytes,36,opt,name=closed_by,json=closedBy,proto3" json:"closed_by,omitempty"`                       // operator, user or non-payment, while the close can be undone
+	Existed            bool                   `protobuf:"varint,37,opt,name=existed,proto3" json:"existed,omitempty"`                                        // from AddAccount: an earlier call made it
+	LastLogin          string                 `protobuf:"bytes,40,opt,name=last_login,json=lastLogin,proto3" json:"last_login,omitempty"`                    // RFC 3339, exact to an hour; empty: none is recorded
+	NeedsPassword      bool                   `protobuf:"varint,41,opt,name=needs_password,json=needsPassword,proto3" json:"needs_password,omitempty"`       // it is invited, or its password is revoked
+	Link               string                 `protobuf:"bytes,42,opt,name=link,proto3" json:"link,omitempty"`                                               // from AddAccount with invite, until the user has chosen a password
+	LinkExpires        string                 `protobuf:"bytes,43,opt,name=link_expires,json=linkExpires,proto3" json:"link_expires,omitempty"`              // RFC 3339
+	UndeleteSeconds    uint32                 `protobuf:"varint,45,opt,name=undelete_seconds,json=undeleteSeconds,proto3" json:"undelete_seconds,omitempty"` // how long deleted mail stays recoverable; 0: off
+	DeletedMessages    uint64                 `protobuf:"varint,46,opt,name=deleted_messages,json=deletedMessages,proto3" json:"deleted_messages,omitempty"` // hidden, and outside the quota
+	DeletedBytes       uint64                 `protobuf:"varint,47,opt,name=deleted_bytes,json=deletedBytes,proto3" json:"deleted_bytes,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -3145,6 +3148,27 @@ func (x *Account) GetLinkExpires() string {
 		return x.LinkExpires
 	}
 	return ""
+}
+
+func (x *Account) GetUndeleteSeconds() uint32 {
+	if x != nil {
+		return x.UndeleteSeconds
+	}
+	return 0
+}
+
+func (x *Account) GetDeletedMessages() uint64 {
+	if x != nil {
+		return x.DeletedMessages
+	}
+	return 0
+}
+
+func (x *Account) GetDeletedBytes() uint64 {
+	if x != nil {
+		return x.DeletedBytes
+	}
+	return 0
 }
 
 type AddAccountRequest struct {
@@ -6420,6 +6444,275 @@ func (x *ImportSubscriptionsResponse) GetRefused() []string {
 	return nil
 }
 
+type ListDeletedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListDeletedRequest) Reset() {
+	*x = ListDeletedRequest{}
+	mi := &file_admin_proto_msgTypes[105]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListDeletedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListDeletedRequest) ProtoMessage() {}
+
+func (x *ListDeletedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[105]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListDeletedRequest.ProtoReflect.Descriptor instead.
+func (*ListDeletedRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{105}
+}
+
+func (x *ListDeletedRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+type SetUndeleteTimeRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	KeepSeconds   *uint32                `protobuf:"varint,2,opt,name=keep_seconds,json=keepSeconds,proto3,oneof" json:"keep_seconds,omitempty"` // 0: off; absent: the plan's time
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetUndeleteTimeRequest) Reset() {
+	*x = SetUndeleteTimeRequest{}
+	mi := &file_admin_proto_msgTypes[106]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetUndeleteTimeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetUndeleteTimeRequest) ProtoMessage() {}
+
+func (x *SetUndeleteTimeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[106]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetUndeleteTimeRequest.ProtoReflect.Descriptor instead.
+func (*SetUndeleteTimeRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{106}
+}
+
+func (x *SetUndeleteTimeRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *SetUndeleteTimeRequest) GetKeepSeconds() uint32 {
+	if x != nil && x.KeepSeconds != nil {
+		return *x.KeepSeconds
+	}
+	return 0
+}
+
+type UndeleteRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	SinceSeconds  uint32                 `protobuf:"varint,2,opt,name=since_seconds,json=sinceSeconds,proto3" json:"since_seconds,omitempty"` // only what was deleted within this time; 0: all
+	Mailbox       string                 `protobuf:"bytes,3,opt,name=mailbox,proto3" json:"mailbox,omitempty"`                                // only this mailbox and its inferiors; empty: all
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UndeleteRequest) Reset() {
+	*x = UndeleteRequest{}
+	mi := &file_admin_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UndeleteRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UndeleteRequest) ProtoMessage() {}
+
+func (x *UndeleteRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UndeleteRequest.ProtoReflect.Descriptor instead.
+func (*UndeleteRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *UndeleteRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *UndeleteRequest) GetSinceSeconds() uint32 {
+	if x != nil {
+		return x.SinceSeconds
+	}
+	return 0
+}
+
+func (x *UndeleteRequest) GetMailbox() string {
+	if x != nil {
+		return x.Mailbox
+	}
+	return ""
+}
+
+type PurgeDeletedRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PurgeDeletedRequest) Reset() {
+	*x = PurgeDeletedRequest{}
+	mi := &file_admin_proto_msgTypes[108]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PurgeDeletedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PurgeDeletedRequest) ProtoMessage() {}
+
+func (x *PurgeDeletedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[108]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PurgeDeletedRequest.ProtoReflect.Descriptor instead.
+func (*PurgeDeletedRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{108}
+}
+
+func (x *PurgeDeletedRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+// Deleted is an account's recoverable mail after a call.
+type Deleted struct {
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	KeepSeconds       uint32                 `protobuf:"varint,1,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // 0: undelete is off
+	Mailboxes         []*Deleted_Mailbox     `protobuf:"bytes,2,rep,name=mailboxes,proto3" json:"mailboxes,omitempty"`
+	RestoredMessages  uint32                 `protobuf:"varint,3,opt,name=restored_messages,json=restoredMessages,proto3" json:"restored_messages,omitempty"`    // from Undelete
+	RestoredMailboxes uint32                 `protobuf:"varint,4,opt,name=restored_mailboxes,json=restoredMailboxes,proto3" json:"restored_mailboxes,omitempty"` // from Undelete: those that it created
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
+}
+
+func (x *Deleted) Reset() {
+	*x = Deleted{}
+	mi := &file_admin_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deleted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deleted) ProtoMessage() {}
+
+func (x *Deleted) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deleted.ProtoReflect.Descriptor instead.
+func (*Deleted) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *Deleted) GetKeepSeconds() uint32 {
+	if x != nil {
+		return x.KeepSeconds
+	}
+	return 0
+}
+
+func (x *Deleted) GetMailboxes() []*Deleted_Mailbox {
+	if x != nil {
+		return x.Mailboxes
+	}
+	return nil
+}
+
+func (x *Deleted) GetRestoredMessages() uint32 {
+	if x != nil {
+		return x.RestoredMessages
+	}
+	return 0
+}
+
+func (x *Deleted) GetRestoredMailboxes() uint32 {
+	if x != nil {
+		return x.RestoredMailboxes
+	}
+	return 0
+}
+
 type ExportAccountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -6429,7 +6722,7 @@ type ExportAccountRequest struct {
 
 func (x *ExportAccountRequest) Reset() {
 	*x = ExportAccountRequest{}
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6734,7 @@ func (x *ExportAccountRequest) String() string {
 func (*ExportAccountRequest) ProtoMessage() {}
 
 func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[105]
+	mi := &file_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6454,7 +6747,7 @@ func (x *ExportAccountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountRequest.ProtoReflect.Descriptor instead.
 func (*ExportAccountRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{105}
+	return file_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ExportAccountRequest) GetAddress() string {
@@ -6476,6 +6769,8 @@ type ExportAccountResponse struct {
 	//	*ExportAccountResponse_Subscriptions_
 	//	*ExportAccountResponse_Lost
 	//	*ExportAccountResponse_Script
+	//	*ExportAccountResponse_File
+	//	*ExportAccountResponse_FileBytes
 	Part          isExportAccountResponse_Part `protobuf_oneof:"part"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6483,7 +6778,7 @@ type ExportAccountResponse struct {
 
 func (x *ExportAccountResponse) Reset() {
 	*x = ExportAccountResponse{}
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6495,7 +6790,7 @@ func (x *ExportAccountResponse) String() string {
 func (*ExportAccountResponse) ProtoMessage() {}
 
 func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[106]
+	mi := &file_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6508,7 +6803,7 @@ func (x *ExportAccountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106}
+	return file_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *ExportAccountResponse) GetPart() isExportAccountResponse_Part {
@@ -6572,6 +6867,24 @@ func (x *ExportAccountResponse) GetScript() *Script {
 	return nil
 }
 
+func (x *ExportAccountResponse) GetFile() string {
+	if x != nil {
+		if x, ok := x.Part.(*ExportAccountResponse_File); ok {
+			return x.File
+		}
+	}
+	return ""
+}
+
+func (x *ExportAccountResponse) GetFileBytes() []byte {
+	if x != nil {
+		if x, ok := x.Part.(*ExportAccountResponse_FileBytes); ok {
+			return x.FileBytes
+		}
+	}
+	return nil
+}
+
 type isExportAccountResponse_Part interface {
 	isExportAccountResponse_Part()
 }
@@ -6600,6 +6913,14 @@ type ExportAccountResponse_Script struct {
 	Script *Script `protobuf:"bytes,6,opt,name=script,proto3,oneof"`
 }
 
+type ExportAccountResponse_File struct {
+	File string `protobuf:"bytes,7,opt,name=file,proto3,oneof"` // relative path of a further file; file_bytes follow
+}
+
+type ExportAccountResponse_FileBytes struct {
+	FileBytes []byte `protobuf:"bytes,8,opt,name=file_bytes,json=fileBytes,proto3,oneof"`
+}
+
 func (*ExportAccountResponse_Mailbox_) isExportAccountResponse_Part() {}
 
 func (*ExportAccountResponse_Message_) isExportAccountResponse_Part() {}
@@ -6612,6 +6933,10 @@ func (*ExportAccountResponse_Lost) isExportAccountResponse_Part() {}
 
 func (*ExportAccountResponse_Script) isExportAccountResponse_Part() {}
 
+func (*ExportAccountResponse_File) isExportAccountResponse_Part() {}
+
+func (*ExportAccountResponse_FileBytes) isExportAccountResponse_Part() {}
+
 type ScriptRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
@@ -6623,7 +6948,7 @@ type ScriptRequest struct {
 
 func (x *ScriptRequest) Reset() {
 	*x = ScriptRequest{}
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6635,7 +6960,7 @@ func (x *ScriptRequest) String() string {
 func (*ScriptRequest) ProtoMessage() {}
 
 func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[107]
+	mi := &file_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6648,7 +6973,7 @@ func (x *ScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRequest.ProtoReflect.Descriptor instead.
 func (*ScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{107}
+	return file_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ScriptRequest) GetAddress() string {
@@ -6683,7 +7008,7 @@ type Script struct {
 
 func (x *Script) Reset() {
 	*x = Script{}
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6695,7 +7020,7 @@ func (x *Script) String() string {
 func (*Script) ProtoMessage() {}
 
 func (x *Script) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[108]
+	mi := &file_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6708,7 +7033,7 @@ func (x *Script) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Script.ProtoReflect.Descriptor instead.
 func (*Script) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{108}
+	return file_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Script) GetName() string {
@@ -6741,7 +7066,7 @@ type ListScriptsResponse struct {
 
 func (x *ListScriptsResponse) Reset() {
 	*x = ListScriptsResponse{}
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6753,7 +7078,7 @@ func (x *ListScriptsResponse) String() string {
 func (*ListScriptsResponse) ProtoMessage() {}
 
 func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[109]
+	mi := &file_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6766,7 +7091,7 @@ func (x *ListScriptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109}
+	return file_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListScriptsResponse) GetScripts() []*ListScriptsResponse_Entry {
@@ -6790,7 +7115,7 @@ type TestScriptRequest struct {
 
 func (x *TestScriptRequest) Reset() {
 	*x = TestScriptRequest{}
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6802,7 +7127,7 @@ func (x *TestScriptRequest) String() string {
 func (*TestScriptRequest) ProtoMessage() {}
 
 func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[110]
+	mi := &file_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6815,7 +7140,7 @@ func (x *TestScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptRequest.ProtoReflect.Descriptor instead.
 func (*TestScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{110}
+	return file_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *TestScriptRequest) GetAddress() string {
@@ -6863,7 +7188,7 @@ type TestScriptResponse struct {
 
 func (x *TestScriptResponse) Reset() {
 	*x = TestScriptResponse{}
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6875,7 +7200,7 @@ func (x *TestScriptResponse) String() string {
 func (*TestScriptResponse) ProtoMessage() {}
 
 func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[111]
+	mi := &file_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6888,7 +7213,7 @@ func (x *TestScriptResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111}
+	return file_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TestScriptResponse) GetActions() []*TestScriptResponse_Action {
@@ -6917,7 +7242,7 @@ type PutScriptRequest struct {
 
 func (x *PutScriptRequest) Reset() {
 	*x = PutScriptRequest{}
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6929,7 +7254,7 @@ func (x *PutScriptRequest) String() string {
 func (*PutScriptRequest) ProtoMessage() {}
 
 func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[112]
+	mi := &file_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6942,7 +7267,7 @@ func (x *PutScriptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScriptRequest.ProtoReflect.Descriptor instead.
 func (*PutScriptRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{112}
+	return file_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *PutScriptRequest) GetAddress() string {
@@ -6983,7 +7308,7 @@ type AddAddressRequest struct {
 
 func (x *AddAddressRequest) Reset() {
 	*x = AddAddressRequest{}
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6995,7 +7320,7 @@ func (x *AddAddressRequest) String() string {
 func (*AddAddressRequest) ProtoMessage() {}
 
 func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[113]
+	mi := &file_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7008,7 +7333,7 @@ func (x *AddAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressRequest.ProtoReflect.Descriptor instead.
 func (*AddAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{113}
+	return file_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *AddAddressRequest) GetAccount() string {
@@ -7034,7 +7359,7 @@ type AddAddressResponse struct {
 
 func (x *AddAddressResponse) Reset() {
 	*x = AddAddressResponse{}
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7046,7 +7371,7 @@ func (x *AddAddressResponse) String() string {
 func (*AddAddressResponse) ProtoMessage() {}
 
 func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[114]
+	mi := &file_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7059,7 +7384,7 @@ func (x *AddAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddressResponse.ProtoReflect.Descriptor instead.
 func (*AddAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{114}
+	return file_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *AddAddressResponse) GetNotes() []string {
@@ -7079,7 +7404,7 @@ type Notes struct {
 
 func (x *Notes) Reset() {
 	*x = Notes{}
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7091,7 +7416,7 @@ func (x *Notes) String() string {
 func (*Notes) ProtoMessage() {}
 
 func (x *Notes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[115]
+	mi := &file_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7104,7 +7429,7 @@ func (x *Notes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Notes.ProtoReflect.Descriptor instead.
 func (*Notes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{115}
+	return file_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *Notes) GetNotes() []string {
@@ -7123,7 +7448,7 @@ type DomainRequest struct {
 
 func (x *DomainRequest) Reset() {
 	*x = DomainRequest{}
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7135,7 +7460,7 @@ func (x *DomainRequest) String() string {
 func (*DomainRequest) ProtoMessage() {}
 
 func (x *DomainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[116]
+	mi := &file_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7148,7 +7473,7 @@ func (x *DomainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRequest.ProtoReflect.Descriptor instead.
 func (*DomainRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{116}
+	return file_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DomainRequest) GetDomain() string {
@@ -7166,7 +7491,7 @@ type ListDomainsRequest struct {
 
 func (x *ListDomainsRequest) Reset() {
 	*x = ListDomainsRequest{}
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7178,7 +7503,7 @@ func (x *ListDomainsRequest) String() string {
 func (*ListDomainsRequest) ProtoMessage() {}
 
 func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[117]
+	mi := &file_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7191,7 +7516,7 @@ func (x *ListDomainsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsRequest.ProtoReflect.Descriptor instead.
 func (*ListDomainsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{117}
+	return file_admin_proto_rawDescGZIP(), []int{122}
 }
 
 type ListDomainsResponse struct {
@@ -7203,7 +7528,7 @@ type ListDomainsResponse struct {
 
 func (x *ListDomainsResponse) Reset() {
 	*x = ListDomainsResponse{}
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7215,7 +7540,7 @@ func (x *ListDomainsResponse) String() string {
 func (*ListDomainsResponse) ProtoMessage() {}
 
 func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[118]
+	mi := &file_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7228,7 +7553,7 @@ func (x *ListDomainsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118}
+	return file_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListDomainsResponse) GetDomains() []*ListDomainsResponse_Domain {
@@ -7248,7 +7573,7 @@ type RotateDKIMRequest struct {
 
 func (x *RotateDKIMRequest) Reset() {
 	*x = RotateDKIMRequest{}
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7585,7 @@ func (x *RotateDKIMRequest) String() string {
 func (*RotateDKIMRequest) ProtoMessage() {}
 
 func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[119]
+	mi := &file_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7273,7 +7598,7 @@ func (x *RotateDKIMRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateDKIMRequest.ProtoReflect.Descriptor instead.
 func (*RotateDKIMRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{119}
+	return file_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RotateDKIMRequest) GetDomain() string {
@@ -7304,7 +7629,7 @@ type DomainRecordsResponse struct {
 
 func (x *DomainRecordsResponse) Reset() {
 	*x = DomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7316,7 +7641,7 @@ func (x *DomainRecordsResponse) String() string {
 func (*DomainRecordsResponse) ProtoMessage() {}
 
 func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[120]
+	mi := &file_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7329,7 +7654,7 @@ func (x *DomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{120}
+	return file_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *DomainRecordsResponse) GetRecords() []*DomainRecordsResponse_Record {
@@ -7385,7 +7710,7 @@ type CheckDomainRecordsResponse struct {
 
 func (x *CheckDomainRecordsResponse) Reset() {
 	*x = CheckDomainRecordsResponse{}
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7397,7 +7722,7 @@ func (x *CheckDomainRecordsResponse) String() string {
 func (*CheckDomainRecordsResponse) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[121]
+	mi := &file_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7410,7 +7735,7 @@ func (x *CheckDomainRecordsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckDomainRecordsResponse.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{121}
+	return file_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *CheckDomainRecordsResponse) GetDomain() string {
@@ -7444,7 +7769,7 @@ type DomainChecks struct {
 
 func (x *DomainChecks) Reset() {
 	*x = DomainChecks{}
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7456,7 +7781,7 @@ func (x *DomainChecks) String() string {
 func (*DomainChecks) ProtoMessage() {}
 
 func (x *DomainChecks) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[122]
+	mi := &file_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7469,7 +7794,7 @@ func (x *DomainChecks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainChecks.ProtoReflect.Descriptor instead.
 func (*DomainChecks) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{122}
+	return file_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *DomainChecks) GetDomains() []*CheckDomainRecordsResponse {
@@ -7488,7 +7813,7 @@ type SetPostmasterRequest struct {
 
 func (x *SetPostmasterRequest) Reset() {
 	*x = SetPostmasterRequest{}
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7500,7 +7825,7 @@ func (x *SetPostmasterRequest) String() string {
 func (*SetPostmasterRequest) ProtoMessage() {}
 
 func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[123]
+	mi := &file_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7513,7 +7838,7 @@ func (x *SetPostmasterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetPostmasterRequest.ProtoReflect.Descriptor instead.
 func (*SetPostmasterRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{123}
+	return file_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *SetPostmasterRequest) GetAccount() string {
@@ -7532,7 +7857,7 @@ type PseudonymRequest struct {
 
 func (x *PseudonymRequest) Reset() {
 	*x = PseudonymRequest{}
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7544,7 +7869,7 @@ func (x *PseudonymRequest) String() string {
 func (*PseudonymRequest) ProtoMessage() {}
 
 func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[124]
+	mi := &file_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7557,7 +7882,7 @@ func (x *PseudonymRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymRequest.ProtoReflect.Descriptor instead.
 func (*PseudonymRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{124}
+	return file_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *PseudonymRequest) GetAddress() string {
@@ -7576,7 +7901,7 @@ type PseudonymResponse struct {
 
 func (x *PseudonymResponse) Reset() {
 	*x = PseudonymResponse{}
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7913,7 @@ func (x *PseudonymResponse) String() string {
 func (*PseudonymResponse) ProtoMessage() {}
 
 func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[125]
+	mi := &file_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7926,7 @@ func (x *PseudonymResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PseudonymResponse.ProtoReflect.Descriptor instead.
 func (*PseudonymResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{125}
+	return file_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PseudonymResponse) GetPseudonym() string {
@@ -7620,7 +7945,7 @@ type ListAddressesRequest struct {
 
 func (x *ListAddressesRequest) Reset() {
 	*x = ListAddressesRequest{}
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7632,7 +7957,7 @@ func (x *ListAddressesRequest) String() string {
 func (*ListAddressesRequest) ProtoMessage() {}
 
 func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[126]
+	mi := &file_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7645,7 +7970,7 @@ func (x *ListAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesRequest.ProtoReflect.Descriptor instead.
 func (*ListAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{126}
+	return file_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *ListAddressesRequest) GetAccount() string {
@@ -7665,7 +7990,7 @@ type ListAddressesResponse struct {
 
 func (x *ListAddressesResponse) Reset() {
 	*x = ListAddressesResponse{}
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7677,7 +8002,7 @@ func (x *ListAddressesResponse) String() string {
 func (*ListAddressesResponse) ProtoMessage() {}
 
 func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[127]
+	mi := &file_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7690,7 +8015,7 @@ func (x *ListAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAddressesResponse.ProtoReflect.Descriptor instead.
 func (*ListAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{127}
+	return file_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *ListAddressesResponse) GetAddresses() []string {
@@ -7719,7 +8044,7 @@ type Alias struct {
 
 func (x *Alias) Reset() {
 	*x = Alias{}
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7731,7 +8056,7 @@ func (x *Alias) String() string {
 func (*Alias) ProtoMessage() {}
 
 func (x *Alias) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[128]
+	mi := &file_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7744,7 +8069,7 @@ func (x *Alias) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Alias.ProtoReflect.Descriptor instead.
 func (*Alias) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{128}
+	return file_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *Alias) GetAddress() string {
@@ -7787,7 +8112,7 @@ type SetAliasRequest struct {
 
 func (x *SetAliasRequest) Reset() {
 	*x = SetAliasRequest{}
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7799,7 +8124,7 @@ func (x *SetAliasRequest) String() string {
 func (*SetAliasRequest) ProtoMessage() {}
 
 func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[129]
+	mi := &file_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7812,7 +8137,7 @@ func (x *SetAliasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAliasRequest.ProtoReflect.Descriptor instead.
 func (*SetAliasRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{129}
+	return file_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetAliasRequest) GetAddress() string {
@@ -7845,7 +8170,7 @@ type ReleaseHoldRequest struct {
 
 func (x *ReleaseHoldRequest) Reset() {
 	*x = ReleaseHoldRequest{}
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7857,7 +8182,7 @@ func (x *ReleaseHoldRequest) String() string {
 func (*ReleaseHoldRequest) ProtoMessage() {}
 
 func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[130]
+	mi := &file_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7870,7 +8195,7 @@ func (x *ReleaseHoldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHoldRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseHoldRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{130}
+	return file_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ReleaseHoldRequest) GetAddress() string {
@@ -7889,7 +8214,7 @@ type ReleaseHoldResponse struct {
 
 func (x *ReleaseHoldResponse) Reset() {
 	*x = ReleaseHoldResponse{}
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7901,7 +8226,7 @@ func (x *ReleaseHoldResponse) String() string {
 func (*ReleaseHoldResponse) ProtoMessage() {}
 
 func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[131]
+	mi := &file_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7914,7 +8239,7 @@ func (x *ReleaseHoldResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHoldResponse.ProtoReflect.Descriptor instead.
 func (*ReleaseHoldResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{131}
+	return file_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ReleaseHoldResponse) GetWasHeld() bool {
@@ -7933,7 +8258,7 @@ type RemoveAddressRequest struct {
 
 func (x *RemoveAddressRequest) Reset() {
 	*x = RemoveAddressRequest{}
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7945,7 +8270,7 @@ func (x *RemoveAddressRequest) String() string {
 func (*RemoveAddressRequest) ProtoMessage() {}
 
 func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[132]
+	mi := &file_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7958,7 +8283,7 @@ func (x *RemoveAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressRequest.ProtoReflect.Descriptor instead.
 func (*RemoveAddressRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{132}
+	return file_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RemoveAddressRequest) GetAddress() string {
@@ -7976,7 +8301,7 @@ type RemoveAddressResponse struct {
 
 func (x *RemoveAddressResponse) Reset() {
 	*x = RemoveAddressResponse{}
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7988,7 +8313,7 @@ func (x *RemoveAddressResponse) String() string {
 func (*RemoveAddressResponse) ProtoMessage() {}
 
 func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[133]
+	mi := &file_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8001,7 +8326,7 @@ func (x *RemoveAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddressResponse.ProtoReflect.Descriptor instead.
 func (*RemoveAddressResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{133}
+	return file_admin_proto_rawDescGZIP(), []int{138}
 }
 
 type CheckRequest struct {
@@ -8018,7 +8343,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8030,7 +8355,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[134]
+	mi := &file_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8043,7 +8368,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{134}
+	return file_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *CheckRequest) GetBodies() bool {
@@ -8082,7 +8407,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8094,7 +8419,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[135]
+	mi := &file_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8107,7 +8432,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{135}
+	return file_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *CheckResponse) GetProblems() []string {
@@ -8171,7 +8496,7 @@ type DeadPart struct {
 
 func (x *DeadPart) Reset() {
 	*x = DeadPart{}
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8183,7 +8508,7 @@ func (x *DeadPart) String() string {
 func (*DeadPart) ProtoMessage() {}
 
 func (x *DeadPart) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[136]
+	mi := &file_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8196,7 +8521,7 @@ func (x *DeadPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadPart.ProtoReflect.Descriptor instead.
 func (*DeadPart) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{136}
+	return file_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *DeadPart) GetPart() string {
@@ -8228,7 +8553,7 @@ type StatsRequest struct {
 
 func (x *StatsRequest) Reset() {
 	*x = StatsRequest{}
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8240,7 +8565,7 @@ func (x *StatsRequest) String() string {
 func (*StatsRequest) ProtoMessage() {}
 
 func (x *StatsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[137]
+	mi := &file_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8253,7 +8578,7 @@ func (x *StatsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsRequest.ProtoReflect.Descriptor instead.
 func (*StatsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{137}
+	return file_admin_proto_rawDescGZIP(), []int{142}
 }
 
 type StatsResponse struct {
@@ -8265,7 +8590,7 @@ type StatsResponse struct {
 
 func (x *StatsResponse) Reset() {
 	*x = StatsResponse{}
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8277,7 +8602,7 @@ func (x *StatsResponse) String() string {
 func (*StatsResponse) ProtoMessage() {}
 
 func (x *StatsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[138]
+	mi := &file_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8290,7 +8615,7 @@ func (x *StatsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse.ProtoReflect.Descriptor instead.
 func (*StatsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138}
+	return file_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *StatsResponse) GetStats() []*StatsResponse_Stat {
@@ -8311,7 +8636,7 @@ type GrantBackupRequest struct {
 
 func (x *GrantBackupRequest) Reset() {
 	*x = GrantBackupRequest{}
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8323,7 +8648,7 @@ func (x *GrantBackupRequest) String() string {
 func (*GrantBackupRequest) ProtoMessage() {}
 
 func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[139]
+	mi := &file_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8336,7 +8661,7 @@ func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupRequest.ProtoReflect.Descriptor instead.
 func (*GrantBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{139}
+	return file_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *GrantBackupRequest) GetName() string {
@@ -8371,7 +8696,7 @@ type GrantBackupResponse struct {
 
 func (x *GrantBackupResponse) Reset() {
 	*x = GrantBackupResponse{}
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8383,7 +8708,7 @@ func (x *GrantBackupResponse) String() string {
 func (*GrantBackupResponse) ProtoMessage() {}
 
 func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[140]
+	mi := &file_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8396,7 +8721,7 @@ func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupResponse.ProtoReflect.Descriptor instead.
 func (*GrantBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{140}
+	return file_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *GrantBackupResponse) GetCluster() string {
@@ -8429,7 +8754,7 @@ type RevokeBackupRequest struct {
 
 func (x *RevokeBackupRequest) Reset() {
 	*x = RevokeBackupRequest{}
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8441,7 +8766,7 @@ func (x *RevokeBackupRequest) String() string {
 func (*RevokeBackupRequest) ProtoMessage() {}
 
 func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[141]
+	mi := &file_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8454,7 +8779,7 @@ func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupRequest.ProtoReflect.Descriptor instead.
 func (*RevokeBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{141}
+	return file_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *RevokeBackupRequest) GetName() string {
@@ -8472,7 +8797,7 @@ type RevokeBackupResponse struct {
 
 func (x *RevokeBackupResponse) Reset() {
 	*x = RevokeBackupResponse{}
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8484,7 +8809,7 @@ func (x *RevokeBackupResponse) String() string {
 func (*RevokeBackupResponse) ProtoMessage() {}
 
 func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[142]
+	mi := &file_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8497,7 +8822,7 @@ func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupResponse.ProtoReflect.Descriptor instead.
 func (*RevokeBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{142}
+	return file_admin_proto_rawDescGZIP(), []int{147}
 }
 
 type ListBackupGrantsRequest struct {
@@ -8508,7 +8833,7 @@ type ListBackupGrantsRequest struct {
 
 func (x *ListBackupGrantsRequest) Reset() {
 	*x = ListBackupGrantsRequest{}
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8520,7 +8845,7 @@ func (x *ListBackupGrantsRequest) String() string {
 func (*ListBackupGrantsRequest) ProtoMessage() {}
 
 func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[143]
+	mi := &file_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8533,7 +8858,7 @@ func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{143}
+	return file_admin_proto_rawDescGZIP(), []int{148}
 }
 
 type ListBackupGrantsResponse struct {
@@ -8545,7 +8870,7 @@ type ListBackupGrantsResponse struct {
 
 func (x *ListBackupGrantsResponse) Reset() {
 	*x = ListBackupGrantsResponse{}
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8557,7 +8882,7 @@ func (x *ListBackupGrantsResponse) String() string {
 func (*ListBackupGrantsResponse) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[144]
+	mi := &file_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8570,7 +8895,7 @@ func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144}
+	return file_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant {
@@ -8596,7 +8921,7 @@ type RestoreMessagesRequest struct {
 
 func (x *RestoreMessagesRequest) Reset() {
 	*x = RestoreMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8608,7 +8933,7 @@ func (x *RestoreMessagesRequest) String() string {
 func (*RestoreMessagesRequest) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[145]
+	mi := &file_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8621,7 +8946,7 @@ func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{145}
+	return file_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *RestoreMessagesRequest) GetStep() isRestoreMessagesRequest_Step {
@@ -8689,7 +9014,7 @@ type RestoreMessagesResponse struct {
 
 func (x *RestoreMessagesResponse) Reset() {
 	*x = RestoreMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8701,7 +9026,7 @@ func (x *RestoreMessagesResponse) String() string {
 func (*RestoreMessagesResponse) ProtoMessage() {}
 
 func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[146]
+	mi := &file_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8714,7 +9039,7 @@ func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{146}
+	return file_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *RestoreMessagesResponse) GetMessages() uint64 {
@@ -8740,7 +9065,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8752,7 +9077,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8765,7 +9090,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147}
+	return file_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -8827,7 +9152,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8839,7 +9164,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8852,7 +9177,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{148}
+	return file_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -8886,7 +9211,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8898,7 +9223,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8911,7 +9236,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149}
+	return file_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -8986,7 +9311,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8998,7 +9323,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9011,7 +9336,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{150}
+	return file_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -9039,7 +9364,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9051,7 +9376,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9064,7 +9389,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{151}
+	return file_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -9132,7 +9457,7 @@ type KeepAuditRequest struct {
 
 func (x *KeepAuditRequest) Reset() {
 	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9144,7 +9469,7 @@ func (x *KeepAuditRequest) String() string {
 func (*KeepAuditRequest) ProtoMessage() {}
 
 func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9157,7 +9482,7 @@ func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
 func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{152}
+	return file_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *KeepAuditRequest) GetDays() uint32 {
@@ -9175,7 +9500,7 @@ type KeepAuditResponse struct {
 
 func (x *KeepAuditResponse) Reset() {
 	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9187,7 +9512,7 @@ func (x *KeepAuditResponse) String() string {
 func (*KeepAuditResponse) ProtoMessage() {}
 
 func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9200,7 +9525,7 @@ func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
 func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153}
+	return file_admin_proto_rawDescGZIP(), []int{158}
 }
 
 type KeyStatusRequest struct {
@@ -9211,7 +9536,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9223,7 +9548,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9236,7 +9561,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{154}
+	return file_admin_proto_rawDescGZIP(), []int{159}
 }
 
 type KeyStatusResponse struct {
@@ -9249,7 +9574,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9261,7 +9586,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9274,7 +9599,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155}
+	return file_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -9299,7 +9624,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9311,7 +9636,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9324,7 +9649,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{156}
+	return file_admin_proto_rawDescGZIP(), []int{161}
 }
 
 type RotateKeysResponse struct {
@@ -9336,7 +9661,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9348,7 +9673,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9361,7 +9686,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{157}
+	return file_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -9381,7 +9706,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9393,7 +9718,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9406,7 +9731,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{158}
+	return file_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -9432,7 +9757,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9444,7 +9769,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9457,7 +9782,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159}
+	return file_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -9476,7 +9801,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9488,7 +9813,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9501,7 +9826,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{160}
+	return file_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -9522,7 +9847,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9534,7 +9859,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9547,7 +9872,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{161}
+	return file_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -9582,7 +9907,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9594,7 +9919,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9607,7 +9932,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{162}
+	return file_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -9641,7 +9966,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9653,7 +9978,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9666,7 +9991,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163}
+	return file_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -9696,7 +10021,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9708,7 +10033,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9721,7 +10046,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{164}
+	return file_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *Setting) GetKey() string {
@@ -9761,7 +10086,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9773,7 +10098,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9786,7 +10111,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{165}
+	return file_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -9805,7 +10130,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9817,7 +10142,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9830,7 +10155,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{166}
+	return file_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -9849,7 +10174,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9861,7 +10186,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9874,7 +10199,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{167}
+	return file_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -9893,7 +10218,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9905,7 +10230,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9918,7 +10243,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{168}
+	return file_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -9940,7 +10265,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9952,7 +10277,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9965,7 +10290,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{169}
+	return file_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -10003,7 +10328,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10015,7 +10340,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10086,7 +10411,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10098,7 +10423,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10161,7 +10486,7 @@ type ImportMessagesRequest_Target struct {
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10173,7 +10498,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10232,7 +10557,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10244,7 +10569,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10309,6 +10634,82 @@ func (x *ImportMessagesRequest_Message) GetOrigin() uint64 {
 	return 0
 }
 
+type Deleted_Mailbox struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Gone          bool                   `protobuf:"varint,2,opt,name=gone,proto3" json:"gone,omitempty"` // the mailbox itself was deleted
+	Messages      uint32                 `protobuf:"varint,3,opt,name=messages,proto3" json:"messages,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Last          string                 `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"` // the time of its latest deletion, RFC 3339
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Deleted_Mailbox) Reset() {
+	*x = Deleted_Mailbox{}
+	mi := &file_admin_proto_msgTypes[179]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Deleted_Mailbox) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Deleted_Mailbox) ProtoMessage() {}
+
+func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[179]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Deleted_Mailbox.ProtoReflect.Descriptor instead.
+func (*Deleted_Mailbox) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{109, 0}
+}
+
+func (x *Deleted_Mailbox) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Deleted_Mailbox) GetGone() bool {
+	if x != nil {
+		return x.Gone
+	}
+	return false
+}
+
+func (x *Deleted_Mailbox) GetMessages() uint32 {
+	if x != nil {
+		return x.Messages
+	}
+	return 0
+}
+
+func (x *Deleted_Mailbox) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *Deleted_Mailbox) GetLast() string {
+	if x != nil {
+		return x.Last
+	}
+	return ""
+}
+
 type ExportAccountResponse_Mailbox struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -10322,7 +10723,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10334,7 +10735,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10347,7 +10748,7 @@ func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Mailbox.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Mailbox) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106, 0}
+	return file_admin_proto_rawDescGZIP(), []int{111, 0}
 }
 
 func (x *ExportAccountResponse_Mailbox) GetName() string {
@@ -10399,7 +10800,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10411,7 +10812,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10424,7 +10825,7 @@ func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExportAccountResponse_Message.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Message) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106, 1}
+	return file_admin_proto_rawDescGZIP(), []int{111, 1}
 }
 
 func (x *ExportAccountResponse_Message) GetUid() uint32 {
@@ -10478,7 +10879,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10490,7 +10891,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10503,7 +10904,7 @@ func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Messag
 
 // Deprecated: Use ExportAccountResponse_Subscriptions.ProtoReflect.Descriptor instead.
 func (*ExportAccountResponse_Subscriptions) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{106, 2}
+	return file_admin_proto_rawDescGZIP(), []int{111, 2}
 }
 
 func (x *ExportAccountResponse_Subscriptions) GetNames() []string {
@@ -10524,7 +10925,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10536,7 +10937,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10549,7 +10950,7 @@ func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Version.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Version) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109, 0}
+	return file_admin_proto_rawDescGZIP(), []int{114, 0}
 }
 
 func (x *ListScriptsResponse_Version) GetVersion() uint64 {
@@ -10584,7 +10985,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10596,7 +10997,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10609,7 +11010,7 @@ func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListScriptsResponse_Entry.ProtoReflect.Descriptor instead.
 func (*ListScriptsResponse_Entry) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{109, 1}
+	return file_admin_proto_rawDescGZIP(), []int{114, 1}
 }
 
 func (x *ListScriptsResponse_Entry) GetName() string {
@@ -10645,7 +11046,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10657,7 +11058,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10670,7 +11071,7 @@ func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TestScriptResponse_Action.ProtoReflect.Descriptor instead.
 func (*TestScriptResponse_Action) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{111, 0}
+	return file_admin_proto_rawDescGZIP(), []int{116, 0}
 }
 
 func (x *TestScriptResponse_Action) GetAction() string {
@@ -10715,7 +11116,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10727,7 +11128,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10740,7 +11141,7 @@ func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDomainsResponse_Domain.ProtoReflect.Descriptor instead.
 func (*ListDomainsResponse_Domain) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{118, 0}
+	return file_admin_proto_rawDescGZIP(), []int{123, 0}
 }
 
 func (x *ListDomainsResponse_Domain) GetName() string {
@@ -10791,7 +11192,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10803,7 +11204,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10816,7 +11217,7 @@ func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainRecordsResponse_Record.ProtoReflect.Descriptor instead.
 func (*DomainRecordsResponse_Record) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{120, 0}
+	return file_admin_proto_rawDescGZIP(), []int{125, 0}
 }
 
 func (x *DomainRecordsResponse_Record) GetName() string {
@@ -10868,7 +11269,7 @@ type CheckDomainRecordsResponse_Finding struct {
 
 func (x *CheckDomainRecordsResponse_Finding) Reset() {
 	*x = CheckDomainRecordsResponse_Finding{}
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10880,7 +11281,7 @@ func (x *CheckDomainRecordsResponse_Finding) String() string {
 func (*CheckDomainRecordsResponse_Finding) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10893,7 +11294,7 @@ func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message
 
 // Deprecated: Use CheckDomainRecordsResponse_Finding.ProtoReflect.Descriptor instead.
 func (*CheckDomainRecordsResponse_Finding) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{121, 0}
+	return file_admin_proto_rawDescGZIP(), []int{126, 0}
 }
 
 func (x *CheckDomainRecordsResponse_Finding) GetName() string {
@@ -10948,7 +11349,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10960,7 +11361,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10973,7 +11374,7 @@ func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatsResponse_Stat.ProtoReflect.Descriptor instead.
 func (*StatsResponse_Stat) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{138, 0}
+	return file_admin_proto_rawDescGZIP(), []int{143, 0}
 }
 
 func (x *StatsResponse_Stat) GetName() string {
@@ -11002,7 +11403,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11014,7 +11415,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11027,7 +11428,7 @@ func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse_Grant.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse_Grant) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{144, 0}
+	return file_admin_proto_rawDescGZIP(), []int{149, 0}
 }
 
 func (x *ListBackupGrantsResponse_Grant) GetName() string {
@@ -11069,7 +11470,7 @@ type RestoreMessagesRequest_Account struct {
 
 func (x *RestoreMessagesRequest_Account) Reset() {
 	*x = RestoreMessagesRequest_Account{}
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11081,7 +11482,7 @@ func (x *RestoreMessagesRequest_Account) String() string {
 func (*RestoreMessagesRequest_Account) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11094,7 +11495,7 @@ func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Account.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Account) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{145, 0}
+	return file_admin_proto_rawDescGZIP(), []int{150, 0}
 }
 
 func (x *RestoreMessagesRequest_Account) GetAddress() string {
@@ -11125,7 +11526,7 @@ type RestoreMessagesRequest_Begin struct {
 
 func (x *RestoreMessagesRequest_Begin) Reset() {
 	*x = RestoreMessagesRequest_Begin{}
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11137,7 +11538,7 @@ func (x *RestoreMessagesRequest_Begin) String() string {
 func (*RestoreMessagesRequest_Begin) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11150,7 +11551,7 @@ func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Begin.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Begin) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{145, 1}
+	return file_admin_proto_rawDescGZIP(), []int{150, 1}
 }
 
 func (x *RestoreMessagesRequest_Begin) GetMailbox() string {
@@ -11207,7 +11608,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11219,7 +11620,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11232,7 +11633,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{151, 0}
+	return file_admin_proto_rawDescGZIP(), []int{156, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -11278,7 +11679,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11290,7 +11691,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11303,7 +11704,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155, 0}
+	return file_admin_proto_rawDescGZIP(), []int{160, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -11373,7 +11774,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11385,7 +11786,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11398,7 +11799,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155, 1}
+	return file_admin_proto_rawDescGZIP(), []int{160, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -11486,7 +11887,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11498,7 +11899,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11511,7 +11912,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{161, 0}
+	return file_admin_proto_rawDescGZIP(), []int{166, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -11782,7 +12183,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x0fstopped_targets\x18\x03 \x03(\tR\x0estoppedTargets\"?\n" +
 	"\aSenders\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
-	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xea\x05\n" +
+	"\baccounts\x18\x02 \x03(\tR\baccounts\"\xe5\x06\n" +
 	"\aAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\taddresses\x18\x02 \x03(\tR\taddresses\x12\x16\n" +
@@ -11814,7 +12215,10 @@ const file_admin_proto_rawDesc = "" +
 	"last_login\x18( \x01(\tR\tlastLogin\x12%\n" +
 	"\x0eneeds_password\x18) \x01(\bR\rneedsPassword\x12\x12\n" +
 	"\x04link\x18* \x01(\tR\x04link\x12!\n" +
-	"\flink_expires\x18+ \x01(\tR\vlinkExpires\"\xb9\x02\n" +
+	"\flink_expires\x18+ \x01(\tR\vlinkExpires\x12)\n" +
+	"\x10undelete_seconds\x18- \x01(\rR\x0fundeleteSeconds\x12)\n" +
+	"\x10deleted_messages\x18. \x01(\x04R\x0fdeletedMessages\x12#\n" +
+	"\rdeleted_bytes\x18/ \x01(\x04R\fdeletedBytes\"\xb9\x02\n" +
 	"\x11AddAccountRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
@@ -12065,16 +12469,42 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\"7\n" +
 	"\x1bImportSubscriptionsResponse\x12\x18\n" +
-	"\arefused\x18\x01 \x03(\tR\arefused\"0\n" +
+	"\arefused\x18\x01 \x03(\tR\arefused\".\n" +
+	"\x12ListDeletedRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"k\n" +
+	"\x16SetUndeleteTimeRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12&\n" +
+	"\fkeep_seconds\x18\x02 \x01(\rH\x00R\vkeepSeconds\x88\x01\x01B\x0f\n" +
+	"\r_keep_seconds\"j\n" +
+	"\x0fUndeleteRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12#\n" +
+	"\rsince_seconds\x18\x02 \x01(\rR\fsinceSeconds\x12\x18\n" +
+	"\amailbox\x18\x03 \x01(\tR\amailbox\"/\n" +
+	"\x13PurgeDeletedRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xc2\x02\n" +
+	"\aDeleted\x12!\n" +
+	"\fkeep_seconds\x18\x01 \x01(\rR\vkeepSeconds\x12?\n" +
+	"\tmailboxes\x18\x02 \x03(\v2!.altmail.admin.v1.Deleted.MailboxR\tmailboxes\x12+\n" +
+	"\x11restored_messages\x18\x03 \x01(\rR\x10restoredMessages\x12-\n" +
+	"\x12restored_mailboxes\x18\x04 \x01(\rR\x11restoredMailboxes\x1aw\n" +
+	"\aMailbox\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04gone\x18\x02 \x01(\bR\x04gone\x12\x1a\n" +
+	"\bmessages\x18\x03 \x01(\rR\bmessages\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\x12\x12\n" +
+	"\x04last\x18\x05 \x01(\tR\x04last\"0\n" +
 	"\x14ExportAccountRequest\x12\x18\n" +
-	"\aaddress\x18\x01 \x01(\tR\aaddress\"\xca\x05\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\"\x81\x06\n" +
 	"\x15ExportAccountResponse\x12K\n" +
 	"\amailbox\x18\x01 \x01(\v2/.altmail.admin.v1.ExportAccountResponse.MailboxH\x00R\amailbox\x12K\n" +
 	"\amessage\x18\x02 \x01(\v2/.altmail.admin.v1.ExportAccountResponse.MessageH\x00R\amessage\x12\x18\n" +
 	"\x06octets\x18\x03 \x01(\fH\x00R\x06octets\x12]\n" +
 	"\rsubscriptions\x18\x04 \x01(\v25.altmail.admin.v1.ExportAccountResponse.SubscriptionsH\x00R\rsubscriptions\x12\x14\n" +
 	"\x04lost\x18\x05 \x01(\rH\x00R\x04lost\x122\n" +
-	"\x06script\x18\x06 \x01(\v2\x18.altmail.admin.v1.ScriptH\x00R\x06script\x1a\x98\x01\n" +
+	"\x06script\x18\x06 \x01(\v2\x18.altmail.admin.v1.ScriptH\x00R\x06script\x12\x14\n" +
+	"\x04file\x18\a \x01(\tH\x00R\x04file\x12\x1f\n" +
+	"\n" +
+	"file_bytes\x18\b \x01(\fH\x00R\tfileBytes\x1a\x98\x01\n" +
 	"\aMailbox\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x19\n" +
@@ -12386,7 +12816,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x16ChangeSettingsResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
-	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xafC\n" +
+	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xf3E\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12H\n" +
@@ -12423,7 +12853,11 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"RemovePlan\x12#.altmail.admin.v1.RemovePlanRequest\x1a$.altmail.admin.v1.RemovePlanResponse\x12Z\n" +
 	"\vLockAccount\x12$.altmail.admin.v1.LockAccountRequest\x1a%.altmail.admin.v1.LockAccountResponse\x12`\n" +
-	"\rUnlockAccount\x12&.altmail.admin.v1.UnlockAccountRequest\x1a'.altmail.admin.v1.UnlockAccountResponse\x12Z\n" +
+	"\rUnlockAccount\x12&.altmail.admin.v1.UnlockAccountRequest\x1a'.altmail.admin.v1.UnlockAccountResponse\x12N\n" +
+	"\vListDeleted\x12$.altmail.admin.v1.ListDeletedRequest\x1a\x19.altmail.admin.v1.Deleted\x12V\n" +
+	"\x0fSetUndeleteTime\x12(.altmail.admin.v1.SetUndeleteTimeRequest\x1a\x19.altmail.admin.v1.Deleted\x12H\n" +
+	"\bUndelete\x12!.altmail.admin.v1.UndeleteRequest\x1a\x19.altmail.admin.v1.Deleted\x12P\n" +
+	"\fPurgeDeleted\x12%.altmail.admin.v1.PurgeDeletedRequest\x1a\x19.altmail.admin.v1.Deleted\x12Z\n" +
 	"\vBeginImport\x12$.altmail.admin.v1.BeginImportRequest\x1a%.altmail.admin.v1.BeginImportResponse\x12P\n" +
 	"\n" +
 	"OpenImport\x12#.altmail.admin.v1.OpenImportRequest\x1a\x1d.altmail.admin.v1.ImportPlace\x12e\n" +
@@ -12511,7 +12945,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 192)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 198)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -12618,93 +13052,99 @@ var file_admin_proto_goTypes = []any{
 	(*FinishImportRequest)(nil),                 // 102: altmail.admin.v1.FinishImportRequest
 	(*ImportSubscriptionsRequest)(nil),          // 103: altmail.admin.v1.ImportSubscriptionsRequest
 	(*ImportSubscriptionsResponse)(nil),         // 104: altmail.admin.v1.ImportSubscriptionsResponse
-	(*ExportAccountRequest)(nil),                // 105: altmail.admin.v1.ExportAccountRequest
-	(*ExportAccountResponse)(nil),               // 106: altmail.admin.v1.ExportAccountResponse
-	(*ScriptRequest)(nil),                       // 107: altmail.admin.v1.ScriptRequest
-	(*Script)(nil),                              // 108: altmail.admin.v1.Script
-	(*ListScriptsResponse)(nil),                 // 109: altmail.admin.v1.ListScriptsResponse
-	(*TestScriptRequest)(nil),                   // 110: altmail.admin.v1.TestScriptRequest
-	(*TestScriptResponse)(nil),                  // 111: altmail.admin.v1.TestScriptResponse
-	(*PutScriptRequest)(nil),                    // 112: altmail.admin.v1.PutScriptRequest
-	(*AddAddressRequest)(nil),                   // 113: altmail.admin.v1.AddAddressRequest
-	(*AddAddressResponse)(nil),                  // 114: altmail.admin.v1.AddAddressResponse
-	(*Notes)(nil),                               // 115: altmail.admin.v1.Notes
-	(*DomainRequest)(nil),                       // 116: altmail.admin.v1.DomainRequest
-	(*ListDomainsRequest)(nil),                  // 117: altmail.admin.v1.ListDomainsRequest
-	(*ListDomainsResponse)(nil),                 // 118: altmail.admin.v1.ListDomainsResponse
-	(*RotateDKIMRequest)(nil),                   // 119: altmail.admin.v1.RotateDKIMRequest
-	(*DomainRecordsResponse)(nil),               // 120: altmail.admin.v1.DomainRecordsResponse
-	(*CheckDomainRecordsResponse)(nil),          // 121: altmail.admin.v1.CheckDomainRecordsResponse
-	(*DomainChecks)(nil),                        // 122: altmail.admin.v1.DomainChecks
-	(*SetPostmasterRequest)(nil),                // 123: altmail.admin.v1.SetPostmasterRequest
-	(*PseudonymRequest)(nil),                    // 124: altmail.admin.v1.PseudonymRequest
-	(*PseudonymResponse)(nil),                   // 125: altmail.admin.v1.PseudonymResponse
-	(*ListAddressesRequest)(nil),                // 126: altmail.admin.v1.ListAddressesRequest
-	(*ListAddressesResponse)(nil),               // 127: altmail.admin.v1.ListAddressesResponse
-	(*Alias)(nil),                               // 128: altmail.admin.v1.Alias
-	(*SetAliasRequest)(nil),                     // 129: altmail.admin.v1.SetAliasRequest
-	(*ReleaseHoldRequest)(nil),                  // 130: altmail.admin.v1.ReleaseHoldRequest
-	(*ReleaseHoldResponse)(nil),                 // 131: altmail.admin.v1.ReleaseHoldResponse
-	(*RemoveAddressRequest)(nil),                // 132: altmail.admin.v1.RemoveAddressRequest
-	(*RemoveAddressResponse)(nil),               // 133: altmail.admin.v1.RemoveAddressResponse
-	(*CheckRequest)(nil),                        // 134: altmail.admin.v1.CheckRequest
-	(*CheckResponse)(nil),                       // 135: altmail.admin.v1.CheckResponse
-	(*DeadPart)(nil),                            // 136: altmail.admin.v1.DeadPart
-	(*StatsRequest)(nil),                        // 137: altmail.admin.v1.StatsRequest
-	(*StatsResponse)(nil),                       // 138: altmail.admin.v1.StatsResponse
-	(*GrantBackupRequest)(nil),                  // 139: altmail.admin.v1.GrantBackupRequest
-	(*GrantBackupResponse)(nil),                 // 140: altmail.admin.v1.GrantBackupResponse
-	(*RevokeBackupRequest)(nil),                 // 141: altmail.admin.v1.RevokeBackupRequest
-	(*RevokeBackupResponse)(nil),                // 142: altmail.admin.v1.RevokeBackupResponse
-	(*ListBackupGrantsRequest)(nil),             // 143: altmail.admin.v1.ListBackupGrantsRequest
-	(*ListBackupGrantsResponse)(nil),            // 144: altmail.admin.v1.ListBackupGrantsResponse
-	(*RestoreMessagesRequest)(nil),              // 145: altmail.admin.v1.RestoreMessagesRequest
-	(*RestoreMessagesResponse)(nil),             // 146: altmail.admin.v1.RestoreMessagesResponse
-	(*ListAuditRequest)(nil),                    // 147: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 148: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 149: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 150: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 151: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 152: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 153: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 154: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 155: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 156: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 157: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 158: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 159: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 160: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 161: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 162: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 163: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 164: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 165: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 166: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 167: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 168: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 169: altmail.admin.v1.ChangeSettingsResponse
-	(*CompareReplicasResponse_Group)(nil),       // 170: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 171: altmail.admin.v1.QueueEntry.Recipient
-	(*ImportMessagesRequest_Target)(nil),        // 172: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 173: altmail.admin.v1.ImportMessagesRequest.Message
-	(*ExportAccountResponse_Mailbox)(nil),       // 174: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 175: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 176: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 177: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 178: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 179: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 180: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 181: altmail.admin.v1.DomainRecordsResponse.Record
-	(*CheckDomainRecordsResponse_Finding)(nil),  // 182: altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	(*StatsResponse_Stat)(nil),                  // 183: altmail.admin.v1.StatsResponse.Stat
-	(*ListBackupGrantsResponse_Grant)(nil),      // 184: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*RestoreMessagesRequest_Account)(nil),      // 185: altmail.admin.v1.RestoreMessagesRequest.Account
-	(*RestoreMessagesRequest_Begin)(nil),        // 186: altmail.admin.v1.RestoreMessagesRequest.Begin
-	(*VerifyAuditResponse_Copy)(nil),            // 187: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 188: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 189: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 190: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 191: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*ListDeletedRequest)(nil),                  // 105: altmail.admin.v1.ListDeletedRequest
+	(*SetUndeleteTimeRequest)(nil),              // 106: altmail.admin.v1.SetUndeleteTimeRequest
+	(*UndeleteRequest)(nil),                     // 107: altmail.admin.v1.UndeleteRequest
+	(*PurgeDeletedRequest)(nil),                 // 108: altmail.admin.v1.PurgeDeletedRequest
+	(*Deleted)(nil),                             // 109: altmail.admin.v1.Deleted
+	(*ExportAccountRequest)(nil),                // 110: altmail.admin.v1.ExportAccountRequest
+	(*ExportAccountResponse)(nil),               // 111: altmail.admin.v1.ExportAccountResponse
+	(*ScriptRequest)(nil),                       // 112: altmail.admin.v1.ScriptRequest
+	(*Script)(nil),                              // 113: altmail.admin.v1.Script
+	(*ListScriptsResponse)(nil),                 // 114: altmail.admin.v1.ListScriptsResponse
+	(*TestScriptRequest)(nil),                   // 115: altmail.admin.v1.TestScriptRequest
+	(*TestScriptResponse)(nil),                  // 116: altmail.admin.v1.TestScriptResponse
+	(*PutScriptRequest)(nil),                    // 117: altmail.admin.v1.PutScriptRequest
+	(*AddAddressRequest)(nil),                   // 118: altmail.admin.v1.AddAddressRequest
+	(*AddAddressResponse)(nil),                  // 119: altmail.admin.v1.AddAddressResponse
+	(*Notes)(nil),                               // 120: altmail.admin.v1.Notes
+	(*DomainRequest)(nil),                       // 121: altmail.admin.v1.DomainRequest
+	(*ListDomainsRequest)(nil),                  // 122: altmail.admin.v1.ListDomainsRequest
+	(*ListDomainsResponse)(nil),                 // 123: altmail.admin.v1.ListDomainsResponse
+	(*RotateDKIMRequest)(nil),                   // 124: altmail.admin.v1.RotateDKIMRequest
+	(*DomainRecordsResponse)(nil),               // 125: altmail.admin.v1.DomainRecordsResponse
+	(*CheckDomainRecordsResponse)(nil),          // 126: altmail.admin.v1.CheckDomainRecordsResponse
+	(*DomainChecks)(nil),                        // 127: altmail.admin.v1.DomainChecks
+	(*SetPostmasterRequest)(nil),                // 128: altmail.admin.v1.SetPostmasterRequest
+	(*PseudonymRequest)(nil),                    // 129: altmail.admin.v1.PseudonymRequest
+	(*PseudonymResponse)(nil),                   // 130: altmail.admin.v1.PseudonymResponse
+	(*ListAddressesRequest)(nil),                // 131: altmail.admin.v1.ListAddressesRequest
+	(*ListAddressesResponse)(nil),               // 132: altmail.admin.v1.ListAddressesResponse
+	(*Alias)(nil),                               // 133: altmail.admin.v1.Alias
+	(*SetAliasRequest)(nil),                     // 134: altmail.admin.v1.SetAliasRequest
+	(*ReleaseHoldRequest)(nil),                  // 135: altmail.admin.v1.ReleaseHoldRequest
+	(*ReleaseHoldResponse)(nil),                 // 136: altmail.admin.v1.ReleaseHoldResponse
+	(*RemoveAddressRequest)(nil),                // 137: altmail.admin.v1.RemoveAddressRequest
+	(*RemoveAddressResponse)(nil),               // 138: altmail.admin.v1.RemoveAddressResponse
+	(*CheckRequest)(nil),                        // 139: altmail.admin.v1.CheckRequest
+	(*CheckResponse)(nil),                       // 140: altmail.admin.v1.CheckResponse
+	(*DeadPart)(nil),                            // 141: altmail.admin.v1.DeadPart
+	(*StatsRequest)(nil),                        // 142: altmail.admin.v1.StatsRequest
+	(*StatsResponse)(nil),                       // 143: altmail.admin.v1.StatsResponse
+	(*GrantBackupRequest)(nil),                  // 144: altmail.admin.v1.GrantBackupRequest
+	(*GrantBackupResponse)(nil),                 // 145: altmail.admin.v1.GrantBackupResponse
+	(*RevokeBackupRequest)(nil),                 // 146: altmail.admin.v1.RevokeBackupRequest
+	(*RevokeBackupResponse)(nil),                // 147: altmail.admin.v1.RevokeBackupResponse
+	(*ListBackupGrantsRequest)(nil),             // 148: altmail.admin.v1.ListBackupGrantsRequest
+	(*ListBackupGrantsResponse)(nil),            // 149: altmail.admin.v1.ListBackupGrantsResponse
+	(*RestoreMessagesRequest)(nil),              // 150: altmail.admin.v1.RestoreMessagesRequest
+	(*RestoreMessagesResponse)(nil),             // 151: altmail.admin.v1.RestoreMessagesResponse
+	(*ListAuditRequest)(nil),                    // 152: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 153: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 154: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 155: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 156: altmail.admin.v1.VerifyAuditResponse
+	(*KeepAuditRequest)(nil),                    // 157: altmail.admin.v1.KeepAuditRequest
+	(*KeepAuditResponse)(nil),                   // 158: altmail.admin.v1.KeepAuditResponse
+	(*KeyStatusRequest)(nil),                    // 159: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 160: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 161: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 162: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 163: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 164: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 165: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 166: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 167: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 168: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 169: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 170: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 171: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 172: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 173: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 174: altmail.admin.v1.ChangeSettingsResponse
+	(*CompareReplicasResponse_Group)(nil),       // 175: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 176: altmail.admin.v1.QueueEntry.Recipient
+	(*ImportMessagesRequest_Target)(nil),        // 177: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 178: altmail.admin.v1.ImportMessagesRequest.Message
+	(*Deleted_Mailbox)(nil),                     // 179: altmail.admin.v1.Deleted.Mailbox
+	(*ExportAccountResponse_Mailbox)(nil),       // 180: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 181: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 182: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 183: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 184: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 185: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 186: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 187: altmail.admin.v1.DomainRecordsResponse.Record
+	(*CheckDomainRecordsResponse_Finding)(nil),  // 188: altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	(*StatsResponse_Stat)(nil),                  // 189: altmail.admin.v1.StatsResponse.Stat
+	(*ListBackupGrantsResponse_Grant)(nil),      // 190: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*RestoreMessagesRequest_Account)(nil),      // 191: altmail.admin.v1.RestoreMessagesRequest.Account
+	(*RestoreMessagesRequest_Begin)(nil),        // 192: altmail.admin.v1.RestoreMessagesRequest.Begin
+	(*VerifyAuditResponse_Copy)(nil),            // 193: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 194: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 195: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 196: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 197: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
@@ -12712,10 +13152,10 @@ var file_admin_proto_depIdxs = []int32{
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
 	7,   // 4: altmail.admin.v1.ListAPITokensResponse.tokens:type_name -> altmail.admin.v1.APIToken
-	170, // 5: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	175, // 5: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	25,  // 6: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	28,  // 7: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	171, // 8: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	176, // 8: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	29,  // 9: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
 	35,  // 10: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
 	25,  // 11: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
@@ -12723,235 +13163,244 @@ var file_admin_proto_depIdxs = []int32{
 	59,  // 13: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
 	65,  // 14: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
 	77,  // 15: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
-	172, // 16: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	173, // 17: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	177, // 16: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	178, // 17: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
 	97,  // 18: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
 	97,  // 19: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
-	174, // 20: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	175, // 21: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	176, // 22: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
-	108, // 23: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	178, // 24: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	179, // 25: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	180, // 26: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	181, // 27: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	181, // 28: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	181, // 29: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	182, // 30: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	121, // 31: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
-	128, // 32: altmail.admin.v1.ListAddressesResponse.details:type_name -> altmail.admin.v1.Alias
-	136, // 33: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	183, // 34: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	184, // 35: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	185, // 36: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
-	186, // 37: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
-	149, // 38: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	187, // 39: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	188, // 40: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	189, // 41: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	190, // 42: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	164, // 43: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	191, // 44: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	177, // 45: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 46: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	11,  // 47: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	13,  // 48: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	15,  // 49: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	17,  // 50: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	19,  // 51: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	23,  // 52: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	21,  // 53: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	50,  // 54: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	51,  // 55: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	53,  // 56: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	54,  // 57: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	56,  // 58: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
-	58,  // 59: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	53,  // 60: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
-	58,  // 61: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	62,  // 62: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	63,  // 63: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	64,  // 64: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	66,  // 65: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	68,  // 66: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	69,  // 67: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	70,  // 68: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	72,  // 69: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
-	73,  // 70: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
-	74,  // 71: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
-	75,  // 72: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
-	78,  // 73: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
-	79,  // 74: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
-	81,  // 75: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
-	83,  // 76: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	85,  // 77: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	87,  // 78: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	89,  // 79: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	91,  // 80: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	93,  // 81: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	95,  // 82: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	98,  // 83: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	100, // 84: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	102, // 85: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	103, // 86: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	105, // 87: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	107, // 88: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	107, // 89: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	112, // 90: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	107, // 91: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	110, // 92: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	116, // 93: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	117, // 94: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	116, // 95: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	116, // 96: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	116, // 97: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	119, // 98: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	123, // 99: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	113, // 100: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	124, // 101: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	126, // 102: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	132, // 103: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	129, // 104: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
-	130, // 105: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
-	26,  // 106: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
-	40,  // 107: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	40,  // 108: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	40,  // 109: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	40,  // 110: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	40,  // 111: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	165, // 112: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	167, // 113: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	168, // 114: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
-	30,  // 115: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
-	32,  // 116: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
-	33,  // 117: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
-	36,  // 118: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
-	38,  // 119: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
-	42,  // 120: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
-	43,  // 121: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
-	45,  // 122: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
-	46,  // 123: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
-	48,  // 124: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
-	48,  // 125: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
-	6,   // 126: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	8,   // 127: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
-	6,   // 128: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	139, // 129: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	141, // 130: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	143, // 131: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	145, // 132: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
-	147, // 133: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	150, // 134: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	152, // 135: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	160, // 136: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	162, // 137: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	154, // 138: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	156, // 139: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	158, // 140: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	134, // 141: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	137, // 142: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 143: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	12,  // 144: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	14,  // 145: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	16,  // 146: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	18,  // 147: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	20,  // 148: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	24,  // 149: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	22,  // 150: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	49,  // 151: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	52,  // 152: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	49,  // 153: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	55,  // 154: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	57,  // 155: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
-	59,  // 156: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
-	60,  // 157: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
-	61,  // 158: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
-	49,  // 159: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	49,  // 160: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	65,  // 161: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	67,  // 162: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	49,  // 163: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	49,  // 164: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	71,  // 165: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	49,  // 166: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
-	49,  // 167: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
-	49,  // 168: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
-	76,  // 169: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
-	77,  // 170: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
-	80,  // 171: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
-	82,  // 172: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
-	84,  // 173: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	86,  // 174: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	88,  // 175: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	90,  // 176: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	92,  // 177: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	94,  // 178: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	96,  // 179: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	99,  // 180: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	101, // 181: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	90,  // 182: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	104, // 183: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	106, // 184: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	109, // 185: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	108, // 186: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	115, // 187: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	115, // 188: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	111, // 189: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	115, // 190: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	118, // 191: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	115, // 192: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	120, // 193: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	121, // 194: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
-	120, // 195: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	115, // 196: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	114, // 197: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	125, // 198: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	127, // 199: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	133, // 200: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	128, // 201: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
-	131, // 202: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
-	27,  // 203: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	41,  // 204: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	41,  // 205: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	41,  // 206: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	41,  // 207: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	41,  // 208: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	166, // 209: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	169, // 210: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	169, // 211: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	31,  // 212: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	29,  // 213: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	34,  // 214: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	37,  // 215: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
-	39,  // 216: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
-	44,  // 217: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	44,  // 218: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	47,  // 219: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	47,  // 220: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	48,  // 221: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	48,  // 222: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	7,   // 223: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
-	9,   // 224: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
-	10,  // 225: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
-	140, // 226: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	142, // 227: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	144, // 228: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	146, // 229: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
-	148, // 230: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	151, // 231: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	153, // 232: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	161, // 233: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	163, // 234: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	155, // 235: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	157, // 236: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	159, // 237: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	135, // 238: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	138, // 239: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	143, // [143:240] is the sub-list for method output_type
-	46,  // [46:143] is the sub-list for method input_type
-	46,  // [46:46] is the sub-list for extension type_name
-	46,  // [46:46] is the sub-list for extension extendee
-	0,   // [0:46] is the sub-list for field type_name
+	179, // 20: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
+	180, // 21: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	181, // 22: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	182, // 23: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	113, // 24: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
+	184, // 25: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	185, // 26: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	186, // 27: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	187, // 28: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	187, // 29: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	187, // 30: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	188, // 31: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	126, // 32: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
+	133, // 33: altmail.admin.v1.ListAddressesResponse.details:type_name -> altmail.admin.v1.Alias
+	141, // 34: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
+	189, // 35: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	190, // 36: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	191, // 37: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
+	192, // 38: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
+	154, // 39: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	193, // 40: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	194, // 41: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	195, // 42: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	196, // 43: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	169, // 44: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	197, // 45: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	183, // 46: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 47: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	11,  // 48: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	13,  // 49: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	15,  // 50: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	17,  // 51: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	19,  // 52: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	23,  // 53: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	21,  // 54: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	50,  // 55: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	51,  // 56: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	53,  // 57: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	54,  // 58: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	56,  // 59: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
+	58,  // 60: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	53,  // 61: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
+	58,  // 62: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	62,  // 63: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	63,  // 64: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	64,  // 65: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	66,  // 66: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	68,  // 67: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	69,  // 68: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	70,  // 69: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	72,  // 70: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
+	73,  // 71: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
+	74,  // 72: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
+	75,  // 73: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
+	78,  // 74: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
+	79,  // 75: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
+	81,  // 76: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
+	83,  // 77: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	85,  // 78: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	105, // 79: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
+	106, // 80: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
+	107, // 81: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
+	108, // 82: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
+	87,  // 83: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	89,  // 84: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	91,  // 85: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	93,  // 86: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	95,  // 87: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	98,  // 88: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	100, // 89: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	102, // 90: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	103, // 91: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	110, // 92: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	112, // 93: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	112, // 94: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	117, // 95: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	112, // 96: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	115, // 97: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	121, // 98: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	122, // 99: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	121, // 100: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	121, // 101: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	121, // 102: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	124, // 103: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	128, // 104: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	118, // 105: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	129, // 106: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	131, // 107: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	137, // 108: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	134, // 109: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
+	135, // 110: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
+	26,  // 111: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
+	40,  // 112: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	40,  // 113: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	40,  // 114: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	40,  // 115: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	40,  // 116: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	170, // 117: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	172, // 118: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	173, // 119: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	30,  // 120: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
+	32,  // 121: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
+	33,  // 122: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
+	36,  // 123: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
+	38,  // 124: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
+	42,  // 125: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
+	43,  // 126: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
+	45,  // 127: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
+	46,  // 128: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
+	48,  // 129: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
+	48,  // 130: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
+	6,   // 131: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	8,   // 132: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
+	6,   // 133: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	144, // 134: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	146, // 135: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	148, // 136: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	150, // 137: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
+	152, // 138: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	155, // 139: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	157, // 140: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
+	165, // 141: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	167, // 142: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	159, // 143: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	161, // 144: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	163, // 145: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	139, // 146: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	142, // 147: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 148: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	12,  // 149: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	14,  // 150: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	16,  // 151: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	18,  // 152: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	20,  // 153: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	24,  // 154: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	22,  // 155: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	49,  // 156: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	52,  // 157: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	49,  // 158: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	55,  // 159: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	57,  // 160: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
+	59,  // 161: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
+	60,  // 162: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
+	61,  // 163: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
+	49,  // 164: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	49,  // 165: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	65,  // 166: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	67,  // 167: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	49,  // 168: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	49,  // 169: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	71,  // 170: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	49,  // 171: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
+	49,  // 172: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
+	49,  // 173: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
+	76,  // 174: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
+	77,  // 175: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
+	80,  // 176: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
+	82,  // 177: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
+	84,  // 178: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	86,  // 179: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	109, // 180: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
+	109, // 181: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
+	109, // 182: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
+	109, // 183: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
+	88,  // 184: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	90,  // 185: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	92,  // 186: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	94,  // 187: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	96,  // 188: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	99,  // 189: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	101, // 190: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	90,  // 191: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	104, // 192: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	111, // 193: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	114, // 194: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	113, // 195: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	120, // 196: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	120, // 197: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	116, // 198: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	120, // 199: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	123, // 200: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	120, // 201: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	125, // 202: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	126, // 203: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
+	125, // 204: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	120, // 205: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	119, // 206: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	130, // 207: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	132, // 208: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	138, // 209: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	133, // 210: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
+	136, // 211: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
+	27,  // 212: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	41,  // 213: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	41,  // 214: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	41,  // 215: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	41,  // 216: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	41,  // 217: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	171, // 218: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	174, // 219: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	174, // 220: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	31,  // 221: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	29,  // 222: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	34,  // 223: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	37,  // 224: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	39,  // 225: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	44,  // 226: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	44,  // 227: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	47,  // 228: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	47,  // 229: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	48,  // 230: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	48,  // 231: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	7,   // 232: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
+	9,   // 233: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
+	10,  // 234: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
+	145, // 235: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	147, // 236: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	149, // 237: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	151, // 238: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
+	153, // 239: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	156, // 240: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	158, // 241: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
+	166, // 242: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	168, // 243: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	160, // 244: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	162, // 245: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	164, // 246: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	140, // 247: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	143, // 248: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	148, // [148:249] is the sub-list for method output_type
+	47,  // [47:148] is the sub-list for method input_type
+	47,  // [47:47] is the sub-list for extension type_name
+	47,  // [47:47] is the sub-list for extension extendee
+	0,   // [0:47] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -12967,17 +13416,20 @@ func file_admin_proto_init() {
 		(*ImportMessagesRequest_Message_)(nil),
 		(*ImportMessagesRequest_Octets)(nil),
 	}
-	file_admin_proto_msgTypes[106].OneofWrappers = []any{
+	file_admin_proto_msgTypes[106].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[111].OneofWrappers = []any{
 		(*ExportAccountResponse_Mailbox_)(nil),
 		(*ExportAccountResponse_Message_)(nil),
 		(*ExportAccountResponse_Octets)(nil),
 		(*ExportAccountResponse_Subscriptions_)(nil),
 		(*ExportAccountResponse_Lost)(nil),
 		(*ExportAccountResponse_Script)(nil),
+		(*ExportAccountResponse_File)(nil),
+		(*ExportAccountResponse_FileBytes)(nil),
 	}
-	file_admin_proto_msgTypes[110].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[129].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[145].OneofWrappers = []any{
+	file_admin_proto_msgTypes[115].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[134].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[150].OneofWrappers = []any{
 		(*RestoreMessagesRequest_Account_)(nil),
 		(*RestoreMessagesRequest_Begin_)(nil),
 		(*RestoreMessagesRequest_Octets)(nil),
@@ -12988,7 +13440,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   192,
+			NumMessages:   198,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

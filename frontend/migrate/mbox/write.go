@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -41,10 +42,32 @@ func Create(dir string) (*Writer, error) {
 }
 
 // filePath is the inverse of mailboxName.
-func filePath(name string) string {
+func filePath(name string) string { return escapePath(name, url.PathEscape) }
+
+// EscapeName percent-encodes only the characters that some file system forbids in a name.
+func EscapeName(name string) string {
+	var out []byte
+	for i, c := range []byte(name) {
+		if c < ' ' || strings.IndexByte(`%/\:*?"<>|`, c) >= 0 || i == len(name)-1 && (c == '.' || c == ' ') {
+			out = fmt.Appendf(out, "%%%02X", c)
+		} else {
+			out = append(out, c)
+		}
+	}
+	return string(out)
+}
+
+// ArchivePath returns the path of a mailbox's file in an archive for its user, with slashes.
+// Unlike Writer it keeps spaces and letters outside ASCII. Open reads both forms.
+func ArchivePath(name string) string {
+	escape := func(s string) string { return filepath.ToSlash(escapePath(s, EscapeName)) }
+	return escape(shortenName(name, escape))
+}
+
+func escapePath(name string, escape func(string) string) string {
 	levels := strings.Split(name, "/")
 	for i, l := range levels {
-		if l = url.PathEscape(l); strings.HasPrefix(l, ".") {
+		if l = escape(l); strings.HasPrefix(l, ".") {
 			l = "%2E" + l[1:] // it could be "..", or would be hidden
 		}
 		if ext := filepath.Ext(l); ext == suffix || ext == ".sbd" || ext == ".mozmsgs" {
@@ -57,9 +80,11 @@ func filePath(name string) string {
 
 // Fit returns the name under which a mailbox is written. It is shortened if the path
 // would be too long: file names have at most 255 bytes, and paths on the BSDs 1024.
-func (*Writer) Fit(name string) string {
+func (*Writer) Fit(name string) string { return shortenName(name, filePath) }
+
+func shortenName(name string, toPath func(string) string) string {
 	return migrate.Shorten(name, func(s string) bool {
-		path := filePath(s)
+		path := toPath(s)
 		return len(path) <= 768 && !slices.ContainsFunc(strings.Split(path, "/"), func(l string) bool { return len(l) > 255 })
 	})
 }
@@ -82,10 +107,15 @@ func (w *Writer) Mailbox(m migrate.Mailbox) error {
 	return nil
 }
 
-// Message writes m and returns the relative path of its file. Metadata that has no
-// other place in mbox goes into header fields before the message.
+// Message writes m and returns the relative path of its file.
 func (w *Writer) Message(m *migrate.Message) (path string, lost []string, err error) {
-	fmt.Fprintf(w.w, "From MAILER-DAEMON %s\r\n", m.Date.UTC().Format(time.ANSIC))
+	return w.rel, nil, WriteMessage(w.w, m, bufio.NewReader(bytes.NewReader(m.Raw)))
+}
+
+// WriteMessage writes a message in the mboxrd format, with the bytes of raw in place of m.Raw.
+// Metadata that has no other place in mbox goes into header fields before the message.
+func WriteMessage(w *bufio.Writer, m *migrate.Message, raw *bufio.Reader) error {
+	fmt.Fprintf(w, "From MAILER-DAEMON %s\r\n", m.Date.UTC().Format(time.ANSIC))
 	status, x := "", ""
 	if m.Flags&mailstore.FlagSeen != 0 {
 		status = "R"
@@ -98,25 +128,48 @@ func (w *Writer) Message(m *migrate.Message) (path string, lost []string, err er
 			x += f.letter
 		}
 	}
-	fmt.Fprintf(w.w, "Status: %sO\r\nX-UID: %d\r\n", status, m.UID)
+	fmt.Fprintf(w, "Status: %sO\r\nX-UID: %d\r\n", status, m.UID)
 	if x != "" {
-		fmt.Fprintf(w.w, "X-Status: %s\r\n", x)
+		fmt.Fprintf(w, "X-Status: %s\r\n", x)
 	}
 	if len(m.Keywords) > 0 {
-		fmt.Fprintf(w.w, "X-Keywords: %s\r\n", strings.Join(m.Keywords, " "))
+		fmt.Fprintf(w, "X-Keywords: %s\r\n", strings.Join(m.Keywords, " "))
 	}
-	for line := range bytes.Lines(m.Raw) {
-		if bytes.HasPrefix(bytes.TrimLeft(line, ">"), fromLine) {
-			w.w.WriteByte('>')
+	// A bufio.Writer keeps its first error, so only some writes are checked.
+	quotable, ended := true, false // quotable: the line has only ">" so far
+	for {
+		next, err := raw.Peek(len(fromLine))
+		if err != nil && !errors.Is(err, io.EOF) {
+			return err
 		}
-		w.w.Write(line)
+		if len(next) == 0 {
+			break
+		}
+		if quotable && next[0] == '>' {
+			w.WriteByte('>')
+			if _, err := raw.Discard(1); err != nil {
+				return err
+			}
+			ended = false
+			continue
+		}
+		if quotable && bytes.Equal(next, fromLine) {
+			w.WriteByte('>')
+		}
+		piece, err := raw.ReadSlice('\n')
+		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, bufio.ErrBufferFull) {
+			return err
+		}
+		quotable, ended = err == nil, err == nil
+		if _, err := w.Write(piece); err != nil {
+			return err
+		}
 	}
-	if !bytes.HasSuffix(m.Raw, []byte("\n")) {
-		w.w.WriteString("\r\n")
+	if !ended {
+		w.WriteString("\r\n")
 	}
-	w.w.WriteString("\r\n")
-	// A bufio.Writer keeps its first error until it is flushed.
-	return w.rel, nil, nil
+	_, err := w.WriteString("\r\n")
+	return err
 }
 
 func (w *Writer) finish() error {

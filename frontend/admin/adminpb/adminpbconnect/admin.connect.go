@@ -104,6 +104,14 @@ const (
 	AdminLockAccountProcedure = "/altmail.admin.v1.Admin/LockAccount"
 	// AdminUnlockAccountProcedure is the fully-qualified name of the Admin's UnlockAccount RPC.
 	AdminUnlockAccountProcedure = "/altmail.admin.v1.Admin/UnlockAccount"
+	// AdminListDeletedProcedure is the fully-qualified name of the Admin's ListDeleted RPC.
+	AdminListDeletedProcedure = "/altmail.admin.v1.Admin/ListDeleted"
+	// AdminSetUndeleteTimeProcedure is the fully-qualified name of the Admin's SetUndeleteTime RPC.
+	AdminSetUndeleteTimeProcedure = "/altmail.admin.v1.Admin/SetUndeleteTime"
+	// AdminUndeleteProcedure is the fully-qualified name of the Admin's Undelete RPC.
+	AdminUndeleteProcedure = "/altmail.admin.v1.Admin/Undelete"
+	// AdminPurgeDeletedProcedure is the fully-qualified name of the Admin's PurgeDeleted RPC.
+	AdminPurgeDeletedProcedure = "/altmail.admin.v1.Admin/PurgeDeleted"
 	// AdminBeginImportProcedure is the fully-qualified name of the Admin's BeginImport RPC.
 	AdminBeginImportProcedure = "/altmail.admin.v1.Admin/BeginImport"
 	// AdminOpenImportProcedure is the fully-qualified name of the Admin's OpenImport RPC.
@@ -280,6 +288,10 @@ type AdminClient interface {
 	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
 	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
 	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
+	ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
+	SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error)
+	Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error)
+	PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
 	// Import and export. Each call names the account by an address.
 	BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error)
 	OpenImport(context.Context, *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
@@ -559,6 +571,30 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminUnlockAccountProcedure,
 			connect.WithSchema(adminMethods.ByName("UnlockAccount")),
+			connect.WithClientOptions(opts...),
+		),
+		listDeleted: newClient[adminpb.ListDeletedRequest, adminpb.Deleted](
+			httpClient,
+			baseURL+AdminListDeletedProcedure,
+			connect.WithSchema(adminMethods.ByName("ListDeleted")),
+			connect.WithClientOptions(opts...),
+		),
+		setUndeleteTime: newClient[adminpb.SetUndeleteTimeRequest, adminpb.Deleted](
+			httpClient,
+			baseURL+AdminSetUndeleteTimeProcedure,
+			connect.WithSchema(adminMethods.ByName("SetUndeleteTime")),
+			connect.WithClientOptions(opts...),
+		),
+		undelete: newClient[adminpb.UndeleteRequest, adminpb.Deleted](
+			httpClient,
+			baseURL+AdminUndeleteProcedure,
+			connect.WithSchema(adminMethods.ByName("Undelete")),
+			connect.WithClientOptions(opts...),
+		),
+		purgeDeleted: newClient[adminpb.PurgeDeletedRequest, adminpb.Deleted](
+			httpClient,
+			baseURL+AdminPurgeDeletedProcedure,
+			connect.WithSchema(adminMethods.ByName("PurgeDeleted")),
 			connect.WithClientOptions(opts...),
 		),
 		beginImport: newClient[adminpb.BeginImportRequest, adminpb.BeginImportResponse](
@@ -988,6 +1024,10 @@ type adminClient struct {
 	removePlan          *client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
 	lockAccount         *client[adminpb.LockAccountRequest, adminpb.LockAccountResponse]
 	unlockAccount       *client[adminpb.UnlockAccountRequest, adminpb.UnlockAccountResponse]
+	listDeleted         *client[adminpb.ListDeletedRequest, adminpb.Deleted]
+	setUndeleteTime     *client[adminpb.SetUndeleteTimeRequest, adminpb.Deleted]
+	undelete            *client[adminpb.UndeleteRequest, adminpb.Deleted]
+	purgeDeleted        *client[adminpb.PurgeDeletedRequest, adminpb.Deleted]
 	beginImport         *client[adminpb.BeginImportRequest, adminpb.BeginImportResponse]
 	openImport          *client[adminpb.OpenImportRequest, adminpb.ImportPlace]
 	importMessages      *client[adminpb.ImportMessagesRequest, adminpb.ImportMessagesResponse]
@@ -1213,6 +1253,26 @@ func (c *adminClient) LockAccount(ctx context.Context, req *connect.Request[admi
 // UnlockAccount calls altmail.admin.v1.Admin.UnlockAccount.
 func (c *adminClient) UnlockAccount(ctx context.Context, req *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error) {
 	return c.unlockAccount.CallUnary(ctx, req)
+}
+
+// ListDeleted calls altmail.admin.v1.Admin.ListDeleted.
+func (c *adminClient) ListDeleted(ctx context.Context, req *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return c.listDeleted.CallUnary(ctx, req)
+}
+
+// SetUndeleteTime calls altmail.admin.v1.Admin.SetUndeleteTime.
+func (c *adminClient) SetUndeleteTime(ctx context.Context, req *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return c.setUndeleteTime.CallUnary(ctx, req)
+}
+
+// Undelete calls altmail.admin.v1.Admin.Undelete.
+func (c *adminClient) Undelete(ctx context.Context, req *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return c.undelete.CallUnary(ctx, req)
+}
+
+// PurgeDeleted calls altmail.admin.v1.Admin.PurgeDeleted.
+func (c *adminClient) PurgeDeleted(ctx context.Context, req *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return c.purgeDeleted.CallUnary(ctx, req)
 }
 
 // BeginImport calls altmail.admin.v1.Admin.BeginImport.
@@ -1579,6 +1639,10 @@ type AdminHandler interface {
 	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
 	LockAccount(context.Context, *connect.Request[adminpb.LockAccountRequest]) (*connect.Response[adminpb.LockAccountResponse], error)
 	UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error)
+	ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
+	SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error)
+	Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error)
+	PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error)
 	// Import and export. Each call names the account by an address.
 	BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error)
 	OpenImport(context.Context, *connect.Request[adminpb.OpenImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
@@ -1854,6 +1918,30 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminUnlockAccountProcedure,
 		svc.UnlockAccount,
 		connect.WithSchema(adminMethods.ByName("UnlockAccount")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminListDeletedHandler := newUnaryHandler(
+		AdminListDeletedProcedure,
+		svc.ListDeleted,
+		connect.WithSchema(adminMethods.ByName("ListDeleted")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetUndeleteTimeHandler := newUnaryHandler(
+		AdminSetUndeleteTimeProcedure,
+		svc.SetUndeleteTime,
+		connect.WithSchema(adminMethods.ByName("SetUndeleteTime")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminUndeleteHandler := newUnaryHandler(
+		AdminUndeleteProcedure,
+		svc.Undelete,
+		connect.WithSchema(adminMethods.ByName("Undelete")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminPurgeDeletedHandler := newUnaryHandler(
+		AdminPurgeDeletedProcedure,
+		svc.PurgeDeleted,
+		connect.WithSchema(adminMethods.ByName("PurgeDeleted")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminBeginImportHandler := newUnaryHandler(
@@ -2312,6 +2400,14 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminLockAccountHandler.ServeHTTP(w, r)
 		case AdminUnlockAccountProcedure:
 			adminUnlockAccountHandler.ServeHTTP(w, r)
+		case AdminListDeletedProcedure:
+			adminListDeletedHandler.ServeHTTP(w, r)
+		case AdminSetUndeleteTimeProcedure:
+			adminSetUndeleteTimeHandler.ServeHTTP(w, r)
+		case AdminUndeleteProcedure:
+			adminUndeleteHandler.ServeHTTP(w, r)
+		case AdminPurgeDeletedProcedure:
+			adminPurgeDeletedHandler.ServeHTTP(w, r)
 		case AdminBeginImportProcedure:
 			adminBeginImportHandler.ServeHTTP(w, r)
 		case AdminOpenImportProcedure:
@@ -2577,6 +2673,22 @@ func (UnimplementedAdminHandler) LockAccount(context.Context, *connect.Request[a
 
 func (UnimplementedAdminHandler) UnlockAccount(context.Context, *connect.Request[adminpb.UnlockAccountRequest]) (*connect.Response[adminpb.UnlockAccountResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.UnlockAccount is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListDeleted(context.Context, *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListDeleted is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetUndeleteTime(context.Context, *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetUndeleteTime is not implemented"))
+}
+
+func (UnimplementedAdminHandler) Undelete(context.Context, *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Undelete is not implemented"))
+}
+
+func (UnimplementedAdminHandler) PurgeDeleted(context.Context, *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PurgeDeleted is not implemented"))
 }
 
 func (UnimplementedAdminHandler) BeginImport(context.Context, *connect.Request[adminpb.BeginImportRequest]) (*connect.Response[adminpb.BeginImportResponse], error) {

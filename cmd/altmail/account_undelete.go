@@ -1,0 +1,99 @@
+package main
+
+import (
+	"fmt"
+	"math"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type accountUndeleteCmd struct {
+	configFlag
+	jsonFlag
+	Address string    `arg:"" help:"Any address of the account."`
+	Since   *duration `help:"Bring back what was deleted within this time, such as 1h or 2d." placeholder:"TIME" xor:"since"`
+	Mailbox string    `help:"Bring back only this mailbox and those below it." placeholder:"NAME" xor:"mailbox"`
+	Keep    string    `help:"Keep deleted mail recoverable for this long, such as 3d; 0 is off, and plan returns to the plan's time. Older deleted mail is dropped." placeholder:"TIME" xor:"since,mailbox"`
+	Purge   bool      `help:"Drop all recoverable mail now." xor:"since,mailbox"`
+}
+
+// roundSeconds rounds up to whole seconds.
+func (d duration) roundSeconds() uint32 {
+	return uint32(min(math.Ceil(time.Duration(d).Seconds()), math.MaxUint32))
+}
+
+func (c *accountUndeleteCmd) Run(e *env) error {
+	set, restore := &adminpb.SetUndeleteTimeRequest{Address: c.Address}, &adminpb.UndeleteRequest{Address: c.Address, Mailbox: c.Mailbox}
+	if c.Keep != "" && c.Keep != "plan" {
+		var keep duration
+		if err := keep.UnmarshalText([]byte(c.Keep)); err != nil {
+			return exit.Errorf(exit.Usage, "--keep: %w, or the word plan", err)
+		}
+		set.KeepSeconds = new(keep.roundSeconds())
+	}
+	if c.Since != nil {
+		if restore.SinceSeconds = c.Since.roundSeconds(); restore.SinceSeconds == 0 {
+			return exit.Errorf(exit.Usage, "--since needs a time above 0, such as 1h")
+		}
+	}
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	var r *adminpb.Deleted
+	restoring := c.Since != nil || c.Mailbox != ""
+	switch {
+	case restoring:
+		r, err = callAdmin(e.ctx, a.Undelete, restore)
+	case c.Keep != "":
+		r, err = callAdmin(e.ctx, a.SetUndeleteTime, set)
+	case c.Purge:
+		r, err = callAdmin(e.ctx, a.PurgeDeleted, &adminpb.PurgeDeletedRequest{Address: c.Address})
+	default:
+		r, err = callAdmin(e.ctx, a.ListDeleted, &adminpb.ListDeletedRequest{Address: c.Address})
+	}
+	if err != nil {
+		return err
+	}
+	if r.KeepSeconds == 0 && c.Keep == "" && !c.Purge {
+		fmt.Fprintf(e.stderr, "! undelete is off for this account, so only altmail backup restore can bring its mail back; to turn it on: altmail account undelete %s --keep 3d\n", c.Address)
+	}
+	if c.JSON {
+		return printJSON(e.stdout, r)
+	}
+	head := "undelete time: " + formatUndeleteTime(r.KeepSeconds)
+	if restoring {
+		head = "restored " + messageCount(int(r.RestoredMessages)) + " and " + formatCount(r.RestoredMailboxes, "mailbox", "mailboxes")
+	}
+	if len(r.Mailboxes) == 0 {
+		_, err := fmt.Fprintf(e.stdout, "%s\nno deleted mail is left to recover\n", head)
+		return err
+	}
+	if _, err := fmt.Fprintf(e.stdout, "%s\nrecoverable with --since or --mailbox:\n", head); err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, m := range r.Mailboxes {
+		what := "messages"
+		if m.Gone {
+			what = "mailbox"
+		}
+		rows = append(rows, []string{m.Name, what, fmt.Sprint(m.Messages), humanize.IBytes(m.Bytes), m.Last})
+	}
+	return printTable(e.stdout, []string{"MAILBOX", "DELETED", "MESSAGES", "SIZE", "LAST"}, rows)
+}
+
+func formatUndeleteTime(seconds uint32) string {
+	const day = 24 * 60 * 60
+	switch {
+	case seconds == 0:
+		return "off"
+	case seconds%day == 0:
+		return fmt.Sprintf("%dd", seconds/day)
+	}
+	return (time.Duration(seconds) * time.Second).String()
+}

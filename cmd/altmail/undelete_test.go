@@ -1,0 +1,115 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/emersion/go-imap/v2"
+	"github.com/emersion/go-imap/v2/imapclient"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// TestUndelete deletes mail at one node and brings it back at another, while a client waits at
+// the third.
+func TestUndelete(t *testing.T) {
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("cluster")
+	o.must(d.Start(3))
+	nodes, acc := d.Info.Nodes, d.Info.Account
+	command := func(verb string, args ...string) []string {
+		return append([]string{"account", verb, acc.Address, "--config", nodes[1].Config}, args...)
+	}
+	prints := func(want string, args []string) {
+		t.Helper()
+		if out := o.ok(args...); !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+			t.Fatalf("%v prints no %q:\n%s", args, want, out)
+		}
+	}
+	for _, bad := range [][]string{{"--keep", "soon"}, {"--since", "0"}, {"--purge", "--since", "1h"}, {"--keep", "1d", "--mailbox", "A"}} {
+		if _, code := o.run(command("undelete", bad...)...); code != exit.Usage {
+			t.Errorf("%v: exit code %d", bad, code)
+		}
+	}
+	if _, code := o.run(command("undelete", "--keep", "400d")...); code != exit.Data {
+		t.Errorf("400 days: exit code %d", code)
+	}
+	prints("undelete time: 3d", command("undelete", "--keep", "3d"))
+	for range 3 {
+		o.deliver(nodes[0], acc.Address, 500)
+	}
+	c := o.imap(nodes[0], acc)
+	defer c.Close()
+	o.must(c.Create("Lists/Go", nil).Wait())
+	_, err := c.Select("INBOX", nil).Wait()
+	o.must(err)
+	_, err = c.Move(imap.UIDSetNum(3), "Lists/Go").Wait()
+	o.must(err)
+	o.must(c.Delete("Lists/Go").Wait())
+	o.must(c.Store(imap.UIDSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted, imap.FlagFlagged}}, nil).Close())
+	o.must(c.UnselectAndExpunge().Wait())
+	prints("INBOX messages 1", command("undelete"))
+	prints("Lists/Go mailbox 1", command("undelete"))
+	prints("undelete 3d; 2 messages hidden", command("show"))
+
+	dir := filepath.Join(o.dir, "export")
+	o.ok(command("export", "--to", dir)...)
+	for file, want := range map[string]string{"deleted/Lists/Go.mbox": "Subject: message 3", "audit.json": "account undelete keep", "addresses.json": acc.Address} {
+		if b, err := os.ReadFile(filepath.Join(dir, file)); err != nil || !strings.Contains(string(b), want) {
+			t.Errorf("%s has no %q: %v", file, want, err)
+		}
+	}
+
+	exists := make(chan uint32, 10)
+	waiting, err := imapclient.DialTLS(nodes[2].IMAPS, &imapclient.Options{TLSConfig: insecure, UnilateralDataHandler: &imapclient.UnilateralDataHandler{
+		Mailbox: func(m *imapclient.UnilateralDataMailbox) {
+			if m.NumMessages != nil {
+				exists <- *m.NumMessages
+			}
+		},
+	}})
+	o.must(err)
+	defer waiting.Close()
+	o.must(waiting.Login(acc.Address, acc.Password).Wait())
+	_, err = waiting.Select("INBOX", nil).Wait()
+	o.must(err)
+	search := func() string {
+		found, err := waiting.UIDSearch(&imap.SearchCriteria{Text: []string{"message 1"}, Flag: []imap.Flag{imap.FlagFlagged}, NotFlag: []imap.Flag{imap.FlagDeleted}}, nil).Wait()
+		o.must(err)
+		return found.All.String()
+	}
+	if got := search(); got != "" {
+		t.Errorf("a search finds hidden mail: %s", got)
+	}
+	idle, err := waiting.Idle()
+	o.must(err)
+	prints("restored 2 messages and 1 mailbox", command("undelete", "--since", "1h"))
+	select {
+	case <-exists:
+	case <-time.After(patience):
+		t.Fatal("IDLE reports nothing")
+	}
+	o.must(idle.Close())
+	o.must(idle.Wait())
+	if got := search(); got != "4" {
+		t.Errorf("a search finds %q, want the new UID 4", got)
+	}
+	var again struct {
+		Restored *int `json:"restored_messages"`
+	}
+	if err := json.Unmarshal([]byte(o.ok(command("undelete", "--since", "1h", "--json")...)), &again); err != nil || again.Restored == nil || *again.Restored != 0 {
+		t.Errorf("the second time: %+v, %v", again, err)
+	}
+
+	o.must(c.Delete("Lists/Go").Wait())
+	prints("no deleted mail is left", command("undelete", "--purge"))
+	prints("restored 0 messages and 0 mailboxes", command("undelete", "--mailbox", "Lists"))
+	prints("undelete time: off", command("undelete", "--keep", "plan"))
+	o.same(nodes[0])
+	o.ok("check", "--config", nodes[2].Config)
+}

@@ -1,0 +1,67 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// changeDeleted opens an account, runs change on it, and returns what is recoverable then.
+func (s *Server) changeDeleted(ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error) (*connect.Response[adminpb.Deleted], error) {
+	opening, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	out := &adminpb.Deleted{}
+	a, err := s.c.Provision.Open(opening, address)
+	if err == nil {
+		err = change(a, out)
+	}
+	if err != nil {
+		return nil, apiError(err)
+	}
+	deleted, err := s.c.Provision.ListDeleted(ctx, a)
+	out.KeepSeconds = uint32(deleted.Keep / time.Second)
+	for _, m := range deleted.Mailboxes {
+		out.Mailboxes = append(out.Mailboxes, &adminpb.Deleted_Mailbox{
+			Name: m.Name, Gone: m.Gone, Messages: uint32(m.Messages), Bytes: m.Bytes, Last: m.Last.Format(time.RFC3339),
+		})
+	}
+	return reply(out, err)
+}
+
+// ListDeleted lists an account's recoverable mail by mailbox.
+func (s *Server) ListDeleted(ctx context.Context, r *connect.Request[adminpb.ListDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return s.changeDeleted(ctx, r.Msg.Address, func(*lookup.Account, *adminpb.Deleted) error { return nil })
+}
+
+// SetUndeleteTime sets how long an account's deleted mail stays recoverable.
+func (s *Server) SetUndeleteTime(ctx context.Context, r *connect.Request[adminpb.SetUndeleteTimeRequest]) (*connect.Response[adminpb.Deleted], error) {
+	var keep *time.Duration
+	if r.Msg.KeepSeconds != nil {
+		keep = new(time.Duration(*r.Msg.KeepSeconds) * time.Second)
+	}
+	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.SetUndeleteTime(ctx, a, keep) })
+}
+
+// Undelete brings deleted mail back.
+func (s *Server) Undelete(ctx context.Context, r *connect.Request[adminpb.UndeleteRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, out *adminpb.Deleted) error {
+		done, err := s.c.Provision.Undelete(ctx, a, time.Duration(r.Msg.SinceSeconds)*time.Second, r.Msg.Mailbox)
+		out.RestoredMessages, out.RestoredMailboxes = uint32(done.Messages), uint32(done.Mailboxes)
+		if errors.Is(err, mailstore.ErrOverQuota) {
+			err = fmt.Errorf("%w: raise the limit with altmail account quota, then run the command again", err)
+		}
+		return err
+	})
+}
+
+// PurgeDeleted makes an account's deleted mail unrecoverable.
+func (s *Server) PurgeDeleted(ctx context.Context, r *connect.Request[adminpb.PurgeDeletedRequest]) (*connect.Response[adminpb.Deleted], error) {
+	return s.changeDeleted(ctx, r.Msg.Address, func(a *lookup.Account, _ *adminpb.Deleted) error { return s.c.Provision.PurgeDeleted(ctx, a) })
+}

@@ -1,0 +1,251 @@
+package provision
+
+import (
+	"archive/zip"
+	"bufio"
+	"compress/flate"
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/frontend/migrate"
+	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// maxArchives bounds the archives that a node writes at a time.
+const maxArchives = 16
+
+// archives holds the accounts whose archives are being written.
+type archives struct {
+	mu      sync.Mutex
+	running map[mailstore.AccountID]bool
+}
+
+func (l *archives) beginArchive(id mailstore.AccountID) (end func(), err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.running[id]:
+		return nil, newError(mailstore.ErrLimit, "a download of this account is already running; wait for it or cancel it")
+	case len(l.running) >= maxArchives:
+		return nil, newError(mailstore.ErrLimit, "the server is busy; try again in a few minutes")
+	case l.running == nil:
+		l.running = map[mailstore.AccountID]bool{}
+	}
+	l.running[id] = true
+	return func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		delete(l.running, id)
+	}, nil
+}
+
+// WriteArchive writes all of an account's data to w as a ZIP archive: an mbox file for each
+// mailbox below mail/, the Sieve scripts below sieve/, and the files of WriteData. Its memory
+// does not grow with the mail. A locked account must carry its lock key.
+//
+// It returns mailstore.ErrLimit, before it writes anything, if the account or the node has
+// too many downloads. After any error the archive lacks its directory, so it cannot pass for
+// a complete one.
+func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writer) error {
+	end, err := s.archives.beginArchive(a.ID())
+	if err != nil {
+		return err
+	}
+	defer end()
+	if err := errors.Join(s.checkMajority(ctx), syncAccount(ctx, a)); err != nil {
+		return err
+	}
+	scripts, err := a.AllScripts()
+	if err != nil {
+		return err
+	}
+	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return err
+	}
+	deflater, err := flate.NewWriter(nil, flate.BestSpeed)
+	if err != nil {
+		return err
+	}
+	z, now := zip.NewWriter(w), time.Now()
+	z.RegisterCompressor(zip.Deflate, func(w io.Writer) (io.WriteCloser, error) { deflater.Reset(w); return deflater, nil })
+	x := &exporter{a: a, create: func(name string) (io.Writer, error) {
+		h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}
+		h.SetMode(0o600)
+		return z.CreateHeader(h)
+	}}
+	for _, m := range boxes {
+		if err := x.writeMbox(ctx, "mail/"+mbox.ArchivePath(m.Name), ListMailbox(m.ID)); err != nil {
+			return err
+		}
+	}
+	for _, script := range scripts {
+		name := migrate.Shorten(script.Name, func(s string) bool { return len(mbox.EscapeName(s)) < 240 })
+		if err := x.writeFile("sieve/"+mbox.EscapeName(name)+".sieve", func(w *bufio.Writer) error { _, err := w.Write(script.Text); return err }); err != nil {
+			return err
+		}
+	}
+	if err := s.writeData(ctx, x); err != nil {
+		return err
+	}
+	return z.Close()
+}
+
+// WriteData writes an account's data other than its mailboxes: the JSON files, and an mbox file
+// below deleted/ for each mailbox with recoverable mail. If no node has the bodies of some
+// messages, missing.json counts them by file. create starts a file and ends the former one; a
+// name is a relative path with slashes.
+func (s *Service) WriteData(ctx context.Context, a *lookup.Account, create func(name string) (io.Writer, error)) error {
+	return s.writeData(ctx, &exporter{a: a, create: create})
+}
+
+func (s *Service) writeData(ctx context.Context, x *exporter) error {
+	all, err := x.a.ListDeletions()
+	if err != nil {
+		return err
+	}
+	var listings []Listing
+	for i, from := range all {
+		for _, d := range from.Deletions {
+			listings = append(listings, func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
+				return v.DeletedMessages(d.ID, first, fn)
+			})
+		}
+		if i+1 == len(all) || all[i+1].Name != from.Name {
+			if err := x.writeMbox(ctx, "deleted/"+mbox.ArchivePath(from.Name), listings...); err != nil {
+				return err
+			}
+			listings = nil
+		}
+	}
+	for _, file := range dataFiles {
+		value, err := file.read(s, ctx, x.a)
+		if err == nil {
+			err = x.writeFile(file.name, func(w *bufio.Writer) error { return writeJSON(w, value) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if x.missing == nil {
+		return nil
+	}
+	return x.writeFile("missing.json", func(w *bufio.Writer) error { return writeJSON(w, x.missing) })
+}
+
+// exporter writes the files of one account.
+type exporter struct {
+	a       *lookup.Account
+	create  func(name string) (io.Writer, error)
+	buffer  *bufio.Writer
+	missing map[string]int // messages without a body, by file
+}
+
+func (x *exporter) writeFile(name string, write func(*bufio.Writer) error) error {
+	w, err := x.create(name)
+	if err != nil {
+		return err
+	}
+	if x.buffer == nil {
+		x.buffer = bufio.NewWriterSize(nil, 64<<10)
+	}
+	x.buffer.Reset(w)
+	if err := write(x.buffer); err != nil {
+		return err
+	}
+	return x.buffer.Flush()
+}
+
+func (x *exporter) writeMbox(ctx context.Context, name string, listings ...Listing) error {
+	return x.writeFile(name, func(w *bufio.Writer) error {
+		raw := bufio.NewReaderSize(strings.NewReader(""), 64<<10)
+		for _, list := range listings {
+			if err := ReadMessages(ctx, x.a, list, func(m *mailstore.Message, b *lookup.Body) error {
+				if b == nil {
+					if x.missing == nil {
+						x.missing = map[string]int{}
+					}
+					x.missing[name]++
+					return nil
+				}
+				raw.Reset(io.NewSectionReader(b, 0, b.Size()))
+				return mbox.WriteMessage(w, &migrate.Message{UID: uint32(m.UID), Flags: m.Flags, Keywords: m.Keywords, Date: m.InternalDate}, raw)
+			}); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// A Listing calls fn for messages of a view from a UID on, ascending.
+type Listing func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error
+
+// ListMailbox returns the Listing of a mailbox.
+func ListMailbox(id mailstore.MailboxID) Listing {
+	return func(v *lookup.View, first mailstore.UID, fn func(*mailstore.Message) error) error {
+		return v.Messages(id, mailstore.UIDSet{{First: first, Last: 1<<32 - 1}}, fn)
+	}
+}
+
+// errPageFull ends a scan that has enough.
+var errPageFull = errors.New("a page is full")
+
+// ReadMessages calls fn for each listed message with its body, which is nil if no node has it.
+// It holds no view while fn runs, so it omits messages that are expunged meanwhile.
+func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(*mailstore.Message, *lookup.Body) error) error {
+	const pageSize = 500
+	for first := mailstore.UID(1); ; {
+		var page []mailstore.Message
+		v := a.Read()
+		err := list(v, first, func(m *mailstore.Message) error {
+			if len(page) == pageSize {
+				first = m.UID
+				return errPageFull
+			}
+			page = append(page, *m)
+			return nil
+		})
+		v.Close()
+		more := errors.Is(err, errPageFull)
+		if err != nil && !more && !errors.Is(err, mailstore.ErrNoMailbox) {
+			return err
+		}
+		for i := range page {
+			if err := readMessage(ctx, a, &page[i], fn); err != nil {
+				return err
+			}
+		}
+		if !more {
+			return ctx.Err()
+		}
+	}
+}
+
+func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	v := a.Read()
+	c, err := v.Content(m.Content)
+	v.Close()
+	var b *lookup.Body
+	if err == nil {
+		if b, err = a.OpenBody(ctx, c); errors.Is(err, mailstore.ErrDamaged) {
+			return fn(m, nil)
+		}
+	}
+	switch {
+	case errors.Is(err, mailstore.ErrExpunged):
+		return nil
+	case err != nil:
+		return err
+	}
+	return errors.Join(fn(m, b), b.Close())
+}

@@ -1,0 +1,242 @@
+package provision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"time"
+	"unicode/utf8"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// dataFiles lists the JSON files that describe an account (GDPR Art. 15 and 20). Each function
+// returns a value for encoding/json, or a jsonList. Fields are only ever added.
+var dataFiles = []struct {
+	name string
+	read func(*Service, context.Context, *lookup.Account) (any, error)
+}{
+	{"account.json", (*Service).exportFacts},
+	{"addresses.json", (*Service).exportAddresses},
+	{"mailboxes.json", (*Service).exportMailboxes},
+	{"shares.json", (*Service).exportShares},
+	{"scripts.json", (*Service).exportScripts},
+	{"deleted.json", (*Service).exportDeleted},
+	{"outgoing.json", (*Service).exportOutgoing},
+	{"audit.json", (*Service).exportAudit},
+}
+
+// A jsonList is written as an array, one element at a time. It must hold no view while it
+// calls add, which waits for the reader of the export.
+type jsonList func(add func(any) error) error
+
+// object is a JSON object.
+type object = map[string]any
+
+func writeJSON(w io.Writer, value any) error {
+	enc := json.NewEncoder(w)
+	enc.SetEscapeHTML(false)
+	enc.SetIndent("", "  ")
+	list, ok := value.(jsonList)
+	if !ok {
+		return enc.Encode(value)
+	}
+	if _, err := io.WriteString(w, "[\n"); err != nil {
+		return err
+	}
+	comma := ""
+	if err := list(func(element any) error {
+		if _, err := io.WriteString(w, comma); err != nil {
+			return err
+		}
+		comma = ","
+		return enc.Encode(element)
+	}); err != nil {
+		return err
+	}
+	_, err := io.WriteString(w, "]\n")
+	return err
+}
+
+func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error) {
+	info, infoErr := s.Lookup.AccountByID(a.ID())
+	quota, quotaErr := a.Quota()
+	undelete, undeleteErr := a.ReadUndelete()
+	sending, sendingErr := a.Sending(time.Now())
+	mask, maskErr := s.Lookup.Mask(a)
+	subscriptions, subscriptionsErr := a.Subscriptions()
+	annotations, annotationsErr := exportAnnotations(a, 0)
+	return object{
+		"id": a.ID().String(), "address": a.Address(), "status": info.Status.String(), "locked": info.Locked,
+		"used_bytes": quota.UsedBytes, "quota_bytes": quota.LimitBytes, "used_messages": quota.UsedMessages, "quota_messages": quota.LimitMessages,
+		"undelete_seconds": undelete.Keep / time.Second, "masked_capabilities": mask, "subscriptions": subscriptions, "annotations": annotations,
+		"sending": object{"delay_seconds": sending.Delay / time.Second, "frozen": sending.Frozen.String(), "recipients_today": sending.Recipients},
+	}, errors.Join(infoErr, quotaErr, undeleteErr, sendingErr, maskErr, subscriptionsErr, annotationsErr)
+}
+
+// exportAnnotations returns annotations (RFC 5464) by name. A value that is not UTF-8 is given
+// in base64.
+func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, error) {
+	all, err := a.Metadata(box)
+	out := object{}
+	for _, m := range all {
+		if out[m.Name] = string(m.Value); !utf8.Valid(m.Value) {
+			out[m.Name] = object{"base64": m.Value}
+		}
+	}
+	return out, err
+}
+
+func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, error) {
+	info, err := s.Lookup.AccountByID(a.ID())
+	return jsonList(func(add func(any) error) error {
+		for _, address := range info.Addresses {
+			forwards, forwardsErr := a.Forwards(address)
+			ids, err := a.Senders(address)
+			senders := []string{}
+			if err = errors.Join(err, forwardsErr); err == nil {
+				err = s.forEachAccount(ctx, ids, func(sender *lookup.Account) error { senders = append(senders, sender.Address()); return nil })
+			}
+			if err == nil {
+				err = add(object{"address": address, "forwards": append([]string{}, forwards...), "senders": senders})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	}), err
+}
+
+// forEachAccount calls fn for those of the accounts that are not closed.
+func (s *Service) forEachAccount(ctx context.Context, ids []mailstore.AccountID, fn func(*lookup.Account) error) error {
+	for _, id := range ids {
+		a, err := s.Lookup.Open(ctx, id)
+		if err == nil {
+			err = fn(a)
+		}
+		if err != nil && !errors.Is(err, mailstore.ErrNoAccount) {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Service) exportMailboxes(_ context.Context, a *lookup.Account) (any, error) {
+	boxes, _, err := a.Mailboxes()
+	return jsonList(func(add func(any) error) error {
+		for _, m := range boxes {
+			uses := []string{}
+			for i, name := range []string{`\All`, `\Archive`, `\Drafts`, `\Flagged`, `\Junk`, `\Sent`, `\Trash`} {
+				if m.SpecialUse&(1<<i) != 0 {
+					uses = append(uses, name)
+				}
+			}
+			annotations, err := exportAnnotations(a, m.ID)
+			if err == nil {
+				err = add(object{
+					"name": m.Name, "messages": m.Exists, "bytes": m.Size, "uid_validity": m.UIDValidity,
+					"subscribed": m.Subscribed, "special_use": uses, "annotations": annotations,
+				})
+			}
+			if err != nil && !errors.Is(err, mailstore.ErrNoMailbox) {
+				return err
+			}
+		}
+		return nil
+	}), err
+}
+
+// exportShares lists the mailboxes that the account shares, and those of others that its user
+// may see.
+func (s *Service) exportShares(ctx context.Context, a *lookup.Account) (any, error) {
+	users, usersErr := s.Lookup.SharesOf(a.ID())
+	owners, ownersErr := s.Lookup.SharedWith(a.ID())
+	return jsonList(func(add func(any) error) error {
+		list := func(owner, user *lookup.Account) error {
+			boxes, err := owner.As(user.ID()).Granted()
+			for _, m := range boxes {
+				if err == nil && (owner == a || m.Rights.Has(mailstore.RightLookup)) {
+					err = add(object{"owner": owner.Address(), "mailbox": m.Name, "user": user.Address(), "rights": lookup.FormatRights(m.Rights)})
+				}
+			}
+			return err
+		}
+		if err := s.forEachAccount(ctx, users, func(user *lookup.Account) error { return list(a, user) }); err != nil {
+			return err
+		}
+		return s.forEachAccount(ctx, owners, func(owner *lookup.Account) error { return list(owner, a) })
+	}), errors.Join(usersErr, ownersErr)
+}
+
+// exportScripts lists every stored version of the Sieve scripts.
+func (s *Service) exportScripts(_ context.Context, a *lookup.Account) (any, error) {
+	v := a.Read()
+	defer v.Close()
+	scripts, err := v.Scripts()
+	out := []object{}
+	for _, script := range scripts {
+		for i, version := range script.Versions {
+			text, err := v.Script(script.Name, version.Number)
+			if err != nil {
+				return nil, err
+			}
+			out = append(out, object{
+				"name": script.Name, "version": version.Number, "time": version.Time.UTC(),
+				"active": script.Active && i == len(script.Versions)-1, "text": string(text),
+			})
+		}
+	}
+	return out, err
+}
+
+func (s *Service) exportDeleted(ctx context.Context, a *lookup.Account) (any, error) {
+	deleted, err := s.ListDeleted(ctx, a)
+	return append([]DeletedMailbox{}, deleted.Mailboxes...), err
+}
+
+// exportOutgoing lists the queued and the finished mail to the outside.
+func (s *Service) exportOutgoing(ctx context.Context, a *lookup.Account) (any, error) {
+	return jsonList(func(add func(any) error) error {
+		return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID(), History: true}, func(e *lookup.Entry) error {
+			var recipients []object
+			for i, to := range e.To {
+				recipients = append(recipients, object{"address": to.Address, "status": e.Status[i].String(), "reply": e.Replies[i]})
+			}
+			return add(object{
+				"id": e.ID.String(), "created": time.UnixMilli(int64(e.Created)).UTC(), "from": e.From, "forwarded": e.Forwarded,
+				"size": e.Size, "done": e.Done, "held": e.Hold.String(), "tries": e.Attempts, "recipients": recipients,
+			})
+		})
+	}), nil
+}
+
+// exportAudit lists the audit records about the account. It selects them by id, because an
+// address may have had another owner, and does not name the operators.
+func (s *Service) exportAudit(ctx context.Context, a *lookup.Account) (any, error) {
+	const pageSize = 1000
+	return jsonList(func(add func(any) error) error {
+		for after := uint64(0); ; {
+			var page []object
+			if err := s.Audit.List(ctx, after, func(r *audit.Record) bool {
+				if after = r.Seq; r.Account == a.ID() {
+					page = append(page, object{"time": r.Time.UTC(), "verb": r.Verb, "object": r.Object, "outcome": r.Outcome, "detail": r.Detail})
+				}
+				return len(page) < pageSize
+			}); err != nil {
+				return err
+			}
+			for _, record := range page {
+				if err := add(record); err != nil {
+					return err
+				}
+			}
+			if len(page) < pageSize {
+				return nil
+			}
+		}
+	}), nil
+}

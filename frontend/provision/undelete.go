@@ -1,0 +1,93 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Deleted is an account's recoverable mail.
+type Deleted struct {
+	Keep      time.Duration    // the undelete time; 0 is off
+	Mailboxes []DeletedMailbox // by name
+}
+
+// DeletedMailbox is what is recoverable in one mailbox.
+type DeletedMailbox struct {
+	Name     string    `json:"name"`
+	Gone     bool      `json:"gone"` // the mailbox itself was deleted
+	Messages int       `json:"messages"`
+	Bytes    uint64    `json:"bytes"`
+	Last     time.Time `json:"last"` // of its latest deletion
+}
+
+// Undeleted counts the messages that came back and the mailboxes that were created for that.
+type Undeleted struct{ Messages, Mailboxes int }
+
+// syncAccount brings an account's mail group up to date.
+func syncAccount(ctx context.Context, a *lookup.Account) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return a.Sync(ctx)
+}
+
+// ListDeleted returns what Undelete can bring back.
+func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, error) {
+	if err := syncAccount(ctx, a); err != nil {
+		return Deleted{}, err
+	}
+	state, err := a.ReadUndelete()
+	if err != nil {
+		return Deleted{}, err
+	}
+	all, err := a.ListDeletions()
+	out := Deleted{Keep: state.Keep}
+	for i, from := range all {
+		if i == 0 || all[i-1].Name != from.Name {
+			out.Mailboxes = append(out.Mailboxes, DeletedMailbox{Name: from.Name})
+		}
+		box := &out.Mailboxes[len(out.Mailboxes)-1]
+		for _, d := range from.Deletions {
+			box.Gone, box.Messages, box.Bytes = box.Gone || d.Whole, box.Messages+d.Messages, box.Bytes+d.Bytes
+			box.Last = slices.MaxFunc([]time.Time{box.Last, d.Time.UTC()}, time.Time.Compare)
+		}
+	}
+	return out, err
+}
+
+// Undelete brings back what was deleted in the last since (0: at any time) from a mailbox and
+// its inferiors ("": from all); see commit.Writer.Undelete. With an error it also returns what
+// came back before it, and a later call continues.
+func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {
+	done, err := s.Commit.Undelete(ctx, a, since, mailbox)
+	switch {
+	case errors.Is(err, mailstore.ErrOverQuota):
+		err = newError(err, "the account is full (messages restored: %d); the rest can be restored once there is space", done.Messages)
+	case errors.Is(err, mailstore.ErrLimit):
+		err = newError(err, "the account has too many folders, or a folder is full (messages restored: %d)", done.Messages)
+	case errors.Is(err, mailstore.ErrNoMailbox):
+		err = newError(mailstore.ErrConflict, "a folder was deleted meanwhile (messages restored: %d); try again", done.Messages)
+	}
+	return Undeleted(done), err
+}
+
+// PurgeDeleted makes all of an account's deleted mail unrecoverable. P6 counts from then.
+func (s *Service) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
+	return s.Commit.PurgeDeleted(ctx, a)
+}
+
+// SetUndeleteTime sets how long an account's deleted mail stays recoverable. 0 turns that off,
+// and nil returns to the plan's time.
+func (s *Service) SetUndeleteTime(ctx context.Context, a *lookup.Account, keep *time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	err := s.Commit.SetUndeleteTime(ctx, a, keep)
+	if errors.Is(err, mailstore.ErrLimit) {
+		err = newError(mailstore.ErrTooBig, "the undelete time is at most %d days", lookup.MaxUndeleteTime/(24*time.Hour))
+	}
+	return err
+}
