@@ -23,6 +23,7 @@ import (
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/storetest"
@@ -93,18 +94,23 @@ func socket(t *testing.T, s *storetest.Stack) adminpbconnect.AdminClient {
 	return socketWith(t, s, &connected{})
 }
 
-func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.AdminClient {
-	t.Helper()
+func newServer(s *storetest.Stack, c *connected) *Server {
 	self := cluster.NodeID{1}
 	clients := session.NewCluster(session.ClusterConfig{Self: self, Server: c, Peers: alone{}, Members: func() []cluster.NodeID { return nil }})
 	log := s.Commit.NewAudit(audit.Config{Self: self, Ring: s.Ring})
 	rules := &provision.Service{Audit: log, Lookup: s.Lookup, Commit: s.Commit, Clients: clients, Log: slog.New(slog.DiscardHandler)}
-	srv := New(Config{
+	return New(Config{
+		Tokens: token.Table{Lookup: s.Lookup, Commit: s.Commit, Now: s.Now},
 		Lookup: s.Lookup, Commit: s.Commit, Audit: log,
 		Members: &member.Manager{Config: member.Config{Store: oneMember{self: self}}}, Log: slog.New(slog.DiscardHandler),
 		Clients: clients, Provision: rules,
 		Access: &access.Service{Service: rules, Now: s.Now, PageURL: func() (string, error) { return "https://example.org/account/", nil }},
 	})
+}
+
+func socketWith(t *testing.T, s *storetest.Stack, c *connected) adminpbconnect.AdminClient {
+	t.Helper()
+	srv := newServer(s, c)
 	path := filepath.Join(t.TempDir(), "s")
 	l, err := Listen(path)
 	if err != nil {

@@ -134,11 +134,11 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 	return func(next connect.UnaryFunc) connect.UnaryFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			t, _ := ctx.Value(tokenKey{}).(token.Token)
-			if r, ok := req.Any().(*adminpb.CloseAccountRequest); ok && r.Now && !slices.Contains(t.Scopes, token.Erase) {
+			msg := req.Any().(proto.Message).ProtoReflect().Interface()
+			if r, ok := msg.(*adminpb.CloseAccountRequest); ok && r.Now && !slices.Contains(t.Scopes, token.Erase) {
 				return nil, denyCall("erasing at once needs a token with the scope %s", token.Erase)
 			}
 			if scopes[req.Spec().Procedure] != token.Read {
-				msg := req.Any().(proto.Message)
 				if err := s.c.Provision.CheckCustomer(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address"))); err != nil {
 					return nil, apiError(err)
 				}

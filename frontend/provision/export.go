@@ -20,6 +20,8 @@ var dataFiles = []struct {
 	read func(*Service, context.Context, *lookup.Account) (any, error)
 }{
 	{"account.json", (*Service).exportFacts},
+	{"terms.json", (*Service).exportTerms},
+	{"logins.json", (*Service).exportAccess},
 	{"addresses.json", (*Service).exportAddresses},
 	{"mailboxes.json", (*Service).exportMailboxes},
 	{"shares.json", (*Service).exportShares},
@@ -77,6 +79,25 @@ func (s *Service) exportFacts(_ context.Context, a *lookup.Account) (any, error)
 	}, errors.Join(infoErr, quotaErr, undeleteErr, sendingErr, maskErr, subscriptionsErr, annotationsErr)
 }
 
+func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error) {
+	st, err := s.DescribeStanding(a)
+	out := object{
+		"plan": st.Plan, "customer": st.Customer, "step": st.Step, "closed_by": st.ClosedBy, "aliases": st.Aliases,
+		"forwarding": st.Forwarding, "redirects": st.Redirects,
+	}
+	if !st.PaidUntil.IsZero() {
+		out["paid_until"] = st.PaidUntil.Format(time.DateOnly)
+	}
+	return out, err
+}
+
+func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error) {
+	if s.ExportAccess == nil {
+		return object{}, nil
+	}
+	return s.ExportAccess(a)
+}
+
 // exportAnnotations returns annotations (RFC 5464) by name. A value that is not UTF-8 is given
 // in base64.
 func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, error) {
@@ -92,16 +113,19 @@ func exportAnnotations(a *lookup.Account, box mailstore.MailboxID) (object, erro
 
 func (s *Service) exportAddresses(ctx context.Context, a *lookup.Account) (any, error) {
 	info, err := s.Lookup.AccountByID(a.ID())
+	if err != nil {
+		return nil, err
+	}
+	aliases, err := s.DescribeAliases(ctx, info)
 	return jsonList(func(add func(any) error) error {
-		for _, address := range info.Addresses {
-			forwards, forwardsErr := a.Forwards(address)
-			ids, err := a.Senders(address)
+		for _, x := range aliases {
+			ids, err := a.Senders(x.Address)
 			senders := []string{}
-			if err = errors.Join(err, forwardsErr); err == nil {
+			if err == nil {
 				err = s.forEachAccount(ctx, ids, func(sender *lookup.Account) error { senders = append(senders, sender.Address()); return nil })
 			}
 			if err == nil {
-				err = add(object{"address": address, "forwards": append([]string{}, forwards...), "senders": senders})
+				err = add(object{"address": x.Address, "note": x.Note, "off": x.Off, "forwards": append([]string{}, x.Forward...), "senders": senders})
 			}
 			if err != nil {
 				return err

@@ -62,10 +62,10 @@ type Service struct {
 	Clock func() (now time.Time, incarnation string)
 	// Relay, if set, signs a notice and queues it for outside addresses, once for each op.
 	Relay func(ctx context.Context, op cluster.OpID, raw []byte, to []string) error
-	// Audit, if set, records what Sweep does.
-	Audit *audit.Log
+	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
+	ExportAccess func(*lookup.Account) (any, error)
 
-	changed atomic.Bool // the directory, since the last sweep
+	changed  atomic.Bool // the directory, since the last sweep
 	archives archives
 }
 

@@ -72,7 +72,7 @@ func TestGoldenEvent(t *testing.T) {
 // The longest event fits what a command takes, and shows nothing unprintable.
 func TestEventBounds(t *testing.T) {
 	long := strings.Repeat("\"\x1b[2J\u202e\\å", 1000)
-	e := Event{Who: Who{long, long, long}, Verb: long, Account: 1<<64 - 1, Object: long, Detail: long, Outcome: Begun}
+	e := Event{Who: Who{long, long, long, long}, Verb: long, Account: 1<<64 - 1, Object: long, Detail: long, Outcome: Begun}
 	b, err := e.encode()
 	if err != nil || len(b)+keyring.Overhead > command.MaxRecord {
 		t.Fatalf("%d bytes, %v", len(b), err)

@@ -91,7 +91,7 @@ const (
 // encode returns the bytes that are sealed: docs/formats/mailstore.md.
 func (e *Event) encode() ([]byte, error) {
 	c := *e
-	for _, s := range []*string{&c.User, &c.Login, &c.Grant, &c.Verb, &c.Object, &c.Detail} {
+	for _, s := range []*string{&c.User, &c.Login, &c.Grant, &c.Token, &c.Verb, &c.Object, &c.Detail} {
 		*s = sanitizeText(*s)
 	}
 	var b bytes.Buffer
@@ -111,7 +111,7 @@ func decode(b []byte) (e Event, err error) {
 		return Event{}, errEvent // the parser's error could quote it
 	}
 	// Sanitize for the terminal, because a later build may write other text.
-	for _, s := range []*string{&e.User, &e.Login, &e.Grant, &e.Verb, &e.Object, &e.Detail, (*string)(&e.Outcome)} {
+	for _, s := range []*string{&e.User, &e.Login, &e.Grant, &e.Token, &e.Verb, &e.Object, &e.Detail, (*string)(&e.Outcome)} {
 		*s = sanitizeText(*s)
 	}
 	return e, nil

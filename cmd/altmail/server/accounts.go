@@ -15,7 +15,7 @@ import (
 // connectAccountRules gives the rules for accounts their settings and clock.
 func (n *Node) connectAccountRules() {
 	s := n.provision
-	s.Audit, s.Relay = n.audit, n.relayNotice
+	s.Relay = n.relayNotice
 	s.Policy = func() provision.Policy {
 		c := n.currentConfig()
 		a := c.Accounts

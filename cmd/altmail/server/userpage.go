@@ -15,6 +15,7 @@ import (
 // openUserPage creates the rules for logins and serves the page that uses them.
 func (n *Node) openUserPage() (err error) {
 	n.access = &access.Service{Service: n.provision, Auth: n.auth, Now: n.clusterTime, PageURL: n.findPageURL}
+	n.provision.ExportAccess = n.access.DescribeAccess
 	if n.recorder, err = n.access.NewRecorder(); err != nil {
 		return err
 	}

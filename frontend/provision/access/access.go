@@ -79,11 +79,16 @@ func (u *User) HasTOTP() bool { return u.record.TOTP.Secret != "" }
 func (u *User) HasRecoveryCode() bool { return u.record.Code != nil }
 
 // readUser reads an account from this node's state, whatever its status.
-func (s *Service) readUser(ctx context.Context, id mailstore.AccountID) (u *User, err error) {
-	u = new(User)
-	if u.Account, err = s.Lookup.Open(ctx, id); err != nil {
+func (s *Service) readUser(ctx context.Context, id mailstore.AccountID) (*User, error) {
+	a, err := s.Lookup.Open(ctx, id)
+	if err != nil {
 		return nil, err
 	}
+	return s.loadUser(a)
+}
+
+func (s *Service) loadUser(a *lookup.Account) (u *User, err error) {
+	u = &User{Account: a}
 	if u.Login, err = s.Lookup.Credentials(u.Account); err != nil {
 		return nil, err
 	}

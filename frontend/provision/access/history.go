@@ -162,3 +162,20 @@ func (h *History) addLogin(e loginEvent, l *lookup.Login) {
 	}
 	h.Apps = apps
 }
+
+// DescribeAccess returns, for encoding/json, what this package stores about an account, without secrets.
+func (s *Service) DescribeAccess(a *lookup.Account) (any, error) {
+	u, err := s.loadUser(a)
+	if err != nil {
+		return nil, err
+	}
+	sessions := []Login{}
+	for _, x := range s.dropExpired(u.record.Sessions) {
+		sessions = append(sessions, Login{Client{Protocol: "web", Remote: x.Remote}, x.Began})
+	}
+	history, historyErr := ReadHistory(a)
+	apps, err := s.ListApps(a)
+	return map[string]any{
+		"app_passwords": apps, "sessions": sessions, "recent": append([]Login{}, history.Recent...), "totp": u.HasTOTP(), "recovery_code": u.HasRecoveryCode(),
+	}, errors.Join(historyErr, err)
+}

@@ -75,6 +75,7 @@ func newSite(t *testing.T) *site {
 		Auth: must(auth.New(s.Lookup, 2, nil, log)), Now: s.Now,
 		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
 	}
+	s.rules.ExportAccess = s.rules.DescribeAccess
 	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "example.org" }, Throttle: noThrottle{}, Log: log}))
 	return s
 }

@@ -1,0 +1,171 @@
+package admin
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+// remote calls the API as curl does.
+type remote struct {
+	*testing.T
+	*storetest.Stack
+	srv     *Server
+	handler http.Handler
+}
+
+func newRemote(t *testing.T) *remote {
+	t.Parallel()
+	s := storetest.New(t)
+	r := &remote{T: t, Stack: s, srv: newServer(s, &connected{})}
+	r.srv.c.Provision.Policy = func() provision.Policy {
+		return provision.Policy{DefaultQuota: 77, UndoClose: time.Hour, Hold: time.Hour}
+	}
+	r.srv.c.Provision.Provider = func() provision.Provider { return provision.Provider{Domain: "example.org"} }
+	r.handler = r.srv.Remote()
+	s.AddAccount("abuse@example.org", "secret")
+	if err := s.Commit.SetPostmaster(t.Context(), s.AddAccount("operator@example.org", "secret")); err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func (r *remote) addToken(ttl time.Duration, scopes ...string) string {
+	secret, _, err := r.srv.c.Tokens.Add(r.Context(), strings.Join(scopes, "."), scopes, ttl)
+	if err != nil {
+		r.Fatal(err)
+	}
+	return secret
+}
+
+// call returns the code of the error or "ok", and the fields of the answer.
+func (r *remote) call(secret, method, body string) (code string, fields map[string]any) {
+	r.Helper()
+	w, q := httptest.NewRecorder(), httptest.NewRequest(http.MethodPost, RemotePath+method, strings.NewReader(body))
+	q.Header = http.Header{"Content-Type": {"application/json"}, "Authorization": {"Bearer " + secret}}
+	r.handler.ServeHTTP(w, q)
+	if err := json.Unmarshal(w.Body.Bytes(), &fields); err != nil {
+		r.Fatalf("%s: %d %s", method, w.Code, w.Body)
+	}
+	if w.Code == http.StatusOK {
+		return "ok", fields
+	}
+	return fmt.Sprint(fields["code"]), fields
+}
+
+func (r *remote) want(code, secret, method, body string) map[string]any {
+	r.Helper()
+	got, fields := r.call(secret, method, body)
+	if got != code {
+		r.Fatalf("%s %s: %s %v; want %s", method, body, got, fields, code)
+	}
+	return fields
+}
+
+func TestTokenScopes(t *testing.T) {
+	r := newRemote(t)
+	methods := adminpb.File_admin_proto.Services().Get(0).Methods()
+	for _, scope := range token.Scopes {
+		secret := r.addToken(time.Hour, scope)
+		for i := range methods.Len() {
+			name := string(methods.Get(i).Name())
+			r.want("unauthenticated", secret+"x", name, "{}")
+			if code, _ := r.call(secret, name, "{}"); (code == "permission_denied") != (scopes[RemotePath+name] != scope) {
+				t.Errorf("%s with the scope %s: %s", name, scope, code)
+			}
+		}
+	}
+	secret := r.addToken(time.Hour, token.Read, token.Reset)
+	r.want("ok", secret, "ListAccounts", "{}")
+	if found, err := r.srv.c.Tokens.Revoke(t.Context(), "read.reset"); !found || err != nil {
+		t.Fatal(found, err)
+	}
+	r.want("unauthenticated", secret, "ListAccounts", "{}")
+	secret = r.addToken(time.Hour, token.Read, token.Reset)
+	r.Advance(time.Hour)
+	r.want("unauthenticated", secret, "ListAccounts", "{}")
+}
+
+// A token gets no mailbox or name that speaks for the provider, and no link for another's account.
+func TestTokenLimits(t *testing.T) {
+	r := newRemote(t)
+	all, billing := r.addToken(0, token.Scopes...), r.addToken(0, token.Accounts)
+	for _, address := range []string{"operator@example.org", "Abuse@example.org"} {
+		for _, method := range []string{"ResetAccount", "CloseAccount", "SuspendAccount", "SetQuota", "RemoveAddress", "SetTerms"} {
+			r.want("failed_precondition", all, method, `{"address":"`+address+`"}`)
+		}
+		r.want("failed_precondition", all, "AddAddress", `{"account":"`+address+`","address":"x@example.org"}`)
+	}
+	r.want("failed_precondition", all, "AddAccount", `{"address":"admin@example.org","invite":true}`)
+	r.want("invalid_argument", all, "AddAccount", `{"address":"anna@example.net","invite":true}`)
+	r.want("invalid_argument", all, "AddAccount", `{"address":"anna@example.org","password":"cGFzc3dvcmQxMjM="}`)
+	const add = `{"address":"anna@example.org","invite":true,"customer":"1"}`
+	if a := r.want("ok", billing, "AddAccount", add); a["link"] == nil || a["quotaBytes"] != "77" {
+		t.Error(a)
+	}
+	r.want("already_exists", billing, "AddAccount", strings.Replace(add, `"1"`, `"2"`, 1))
+	r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
+	r.want("already_exists", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
+	r.want("failed_precondition", all, "AddAddress", `{"account":"anna@example.org","address":"Host.Master@example.org"}`)
+	r.want("invalid_argument", all, "AddAddress", `{"account":"anna@example.org","address":"*@example.org"}`)
+	r.want("failed_precondition", all, "RenameAccount", `{"address":"anna@example.org","new_address":"webmaster@example.org"}`)
+	r.want("ok", all, "ResetAccount", `{"address":"anna@example.org","stolen":true}`)
+	if a := r.want("ok", billing, "AddAccount", add); a["link"] != nil {
+		t.Error("a repeated invitation opens an account that was taken from a thief")
+	}
+	r.want("permission_denied", billing, "CloseAccount", `{"address":"anna@example.org","now":true}`)
+	r.want("ok", all, "CloseAccount", `{"address":"anna@example.org","now":true}`)
+}
+
+func TestRepeatedCalls(t *testing.T) {
+	r := newRemote(t)
+	secret, covered := r.addToken(0, token.Scopes...), map[string]bool{}
+	for _, c := range [][2]string{
+		{"AddAccount", `"invite":true,"customer":"1","paid_until":"2100-01-31"`},
+		{"SetTerms", `"paid_until":"2101-01-31","only_later":true`},
+		{"SetTerms", `"paid_until":"2100-06-30","only_later":true`},
+		{"SetQuota", `"quota_bytes":5`},
+		{"ResetAccount", `"stolen":false`},
+		{"AddAddress", `"account":"anna@example.org","address":"a@example.org"`},
+		{"SetAlias", `"address":"a@example.org","off":true`},
+		{"RemoveAddress", `"address":"a@example.org"`},
+		{"SuspendAccount", ""}, {"ResumeAccount", ""}, {"CloseAccount", ""}, {"ReopenAccount", ""},
+		{"RenameAccount", `"new_address":"b@example.org","remove_old":true`},
+		{"CloseAccount", `"address":"b@example.org","now":true`},
+	} {
+		body := c[1]
+		if !strings.Contains(body, `"address"`) {
+			body = strings.TrimSuffix(`"address":"anna@example.org",`+body, ",")
+		}
+		var seen [2]string
+		for i := range seen {
+			if c[0] == "RenameAccount" {
+				if a := r.want("ok", secret, "ShowAccount", `{"address":"`+[]string{"anna", "b"}[i]+`@example.org"}`); a["paidUntil"] != "2101-01-31" {
+					t.Error("a late call has shortened the paid time:", a)
+				}
+			}
+			answer := r.want("ok", secret, c[0], "{"+body+"}")
+			delete(answer, "notes")
+			delete(answer, "existed")
+			seen[i] = fmt.Sprint(answer, r.want("ok", secret, "ListAccounts", "{}"))
+			r.Advance(time.Minute)
+		}
+		if covered[RemotePath+c[0]] = true; seen[0] != seen[1] {
+			t.Errorf("%s:\n%s\n%s", c[0], seen[0], seen[1])
+		}
+	}
+	for procedure, scope := range scopes {
+		if scope != token.Read && !covered[procedure] {
+			t.Errorf("%s is not tried", procedure)
+		}
+	}
+}
