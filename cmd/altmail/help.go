@@ -14,7 +14,7 @@ var helpGroups = []struct {
 	title    string
 	commands []string
 }{
-	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "route", "sieve", "session", "audit"}},
+	{"Daily work", []string{"account", "address", "plan", "domain", "trace", "queue", "route", "sieve", "session", "audit"}},
 	{"Cluster", []string{"setup", "cluster", "config", "serve", "check"}},
 	{"Keys", []string{"key", "certificate", "token"}},
 	{"Backup", []string{"backup"}},

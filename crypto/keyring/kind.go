@@ -37,6 +37,7 @@ const (
 	KindRemote      Kind = 45 // MTA-STS policies and TLS results of other domains
 	KindQueue       Kind = 48 // a part of an outbound queue entry; never locked
 	KindRecord      Kind = 49 // a record of the cluster, such as its settings, or of an account; never locked
+	KindTrace       Kind = 54 // an event of the trace; never locked
 )
 
 // isProtectedByLock reports whether an account's lock protects values of this kind.

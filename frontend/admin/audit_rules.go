@@ -95,10 +95,10 @@ var rules = map[string]rule{
 	adminpbconnect.AdminSetPlanProcedure:           auditWithChange("plan set", "name"),
 	adminpbconnect.AdminRemovePlanProcedure:        auditWithChange("plan remove", "name"),
 	adminpbconnect.AdminListPlansProcedure:         auditNever("shows limits"),
-	adminpbconnect.AdminListDeletedProcedure:     auditMailAccess("account undelete list"),
-	adminpbconnect.AdminSetUndeleteTimeProcedure: auditWithChange("account undelete keep", ""),
-	adminpbconnect.AdminUndeleteProcedure:        auditMailAccess("account undelete"),
-	adminpbconnect.AdminPurgeDeletedProcedure:    auditMailAccess("account undelete purge"),
+	adminpbconnect.AdminListDeletedProcedure:       auditMailAccess("account undelete list"),
+	adminpbconnect.AdminSetUndeleteTimeProcedure:   auditWithChange("account undelete keep", ""),
+	adminpbconnect.AdminUndeleteProcedure:          auditMailAccess("account undelete"),
+	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge"),
 
 	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
 	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
@@ -132,6 +132,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminExportAccountProcedure:       auditMailAccess("account export"),
 	adminpbconnect.AdminRestoreMessagesProcedure:     auditMailAccess("backup restore"),
 
+	adminpbconnect.AdminTraceMailProcedure:    auditMailAccess("trace"),
 	adminpbconnect.AdminListQueueProcedure:    auditNever("shows envelopes, and no content"),
 	adminpbconnect.AdminTryQueueProcedure:     auditMailAccess("queue try"),
 	adminpbconnect.AdminHoldQueueProcedure:    auditMailAccess("queue hold"),

@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -40,6 +41,7 @@ type Service struct {
 	Commit  *commit.Writer
 	Clients *session.Cluster
 	Audit   *audit.Log
+	Trace   *trace.Recorder
 	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
 	NewDKIM func(now time.Time) (*sign.Pair, error)
 	// StolenEpoch, if set, returns the epoch of the newest root key that a stolen node had, or 0.

@@ -284,6 +284,7 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 		reply := mailstore.Reply{Code: result.Code, Remote: result.Remote, Text: result.Reply}
 		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: status, Reply: reply, Refused: a.isRefusal(result)})
 	}
+	a.describeResults(r.results, f, o)
 	var err error
 	if f.Notice, err = n.buildMessage(r.results); err != nil {
 		// Still record the results: without them, delivered recipients get a second copy.

@@ -91,7 +91,7 @@ func Bounce(ctx context.Context, w *commit.Writer, host string, e *lookup.Entry)
 	n, f := notice{host: host, entry: e}, &commit.Finished{}
 	for _, i := range pendingRecipients(e) {
 		n.addRecipient(i, failed, &result)
-		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: mailstore.Failed, Reply: mailstore.Reply{Code: result.Code, Text: result.Reply}})
+		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: mailstore.Failed, Reply: mailstore.Reply{Code: result.Code, Text: result.Reply}, Note: result.Reply})
 	}
 	if f.Notice, err = n.buildMessage(ctx); err != nil {
 		return err
@@ -179,5 +179,5 @@ func (r *Runner) deliverNotice(ctx context.Context, id mailstore.AccountID, raw 
 	if err != nil {
 		return err
 	}
-	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n")}})[0]
+	return r.config().Commit.Deliver(ctx, commit.NewOp(), &m, []commit.Recipient{{Account: id, Prefix: []byte("Return-Path: <>\r\n"), Note: "a notice from this server"}})[0]
 }

@@ -221,6 +221,7 @@ func (s *Server) queueMessage(ctx context.Context, account mailstore.AccountID, 
 	if err != nil {
 		return refuse(exData, "%v; nothing was sent", err)
 	}
+	m.Arrival.Service = "sendmail"
 	facts := sign.Inspect(raw)
 	out := s.Runner.Outgoing(account, mailstore.Envelope{
 		From: g.formatSender(), To: to, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8, TLSOptional: facts.TLSOptional,

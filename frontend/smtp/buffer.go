@@ -18,6 +18,7 @@ const (
 // intake collects one message in memory, which is charged as the bytes arrive.
 type intake struct {
 	srv       *Server
+	tx        *transaction
 	limit     int64 // the size of the largest message
 	sender    membudget.Sender
 	announced int64  // by SIZE; 0 if unknown
@@ -29,7 +30,7 @@ type intake struct {
 var buffers = sync.Pool{New: func() any { return new([]byte) }}
 
 func (s *session) newIntake(tx *transaction, announced int64) *intake {
-	t := &intake{srv: s.srv, limit: tx.cfg.MaxMessage, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
+	t := &intake{srv: s.srv, tx: tx, limit: tx.cfg.MaxMessage, announced: announced, sender: membudget.Sender{Class: membudget.Any}}
 	switch s.srv.config().Role {
 	case MX:
 		t.sender = membudget.Sender{Class: membudget.Stranger, Network: s.link.origin.network}
@@ -83,6 +84,7 @@ func (t *intake) Write(p []byte) (int, error) {
 		t.err = t.grow(need - slack)
 	}
 	if t.err != nil {
+		t.keepFields()
 		t.drop()
 		return 0, t.err
 	}

@@ -18,6 +18,7 @@ import (
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/frontend/smtp/junk"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -101,6 +102,8 @@ type Config struct {
 
 	// MailLog gets one line per message and per login; nil for none.
 	MailLog *maillog.Log
+	// Trace gets the refusals; nil for none.
+	Trace *trace.Recorder
 
 	// TLS enables STARTTLS, or TLS from the first byte with Implicit.
 	TLS      *tls.Config

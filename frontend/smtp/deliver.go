@@ -15,6 +15,8 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		mailbox string
 	}
 	id, now := queueID(op), s.srv.config().now()
+	m.Arrival = s.describeArrival(tx.from)
+	m.Arrival.Author = tx.author
 	if out := s.srv.config().Outbound; out != nil {
 		tx.forward = &forward.Message{Raw: m.Raw, Removed: tx.removed, UTF8: tx.utf8, Auth: &tx.auth, Vouched: tx.vouched, Sign: out.Keys.Sign}
 		if tx.unconfirmed != nil {
@@ -48,6 +50,10 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 			addresses[i] = r.address
 		}
 		to[n].Prefix, to[n].Forward = tx.appendVerdict(accountFields(tx.from, addresses), named[n][0]), s.forwardedCopy(tx, m, id, named[n])
+		to[n].Addresses, to[n].Junk, to[n].Note = addresses, named[n][0].junk != "", describeTreatment(named[n])
+		if s.user != nil && s.user.Account != to[n].Account {
+			to[n].Sender = s.user.Account
+		}
 	}
 	var err error
 	results := s.attachFilters(tx, m, id, to, named)
@@ -79,8 +85,12 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		return errs
 	}
 	for n := range to {
+		if n < len(results) && results[n] == nil {
+			s.traceSubmitted(tx, id, &to[n])
+		}
 		if f := to[n].Forward; f != nil && f.Err != nil {
 			s.logNotForwarded(id, f.Account, f.Err.Error())
+			s.traceNotForwarded(tx, id, f)
 		}
 	}
 	s.sendSuccessDSN(tx, m, id, errs)

@@ -8,6 +8,7 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 
 	"altmail.se/altmail/frontend/smtp/junk"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -42,11 +43,15 @@ func (s *session) judgeJunk(tx *transaction, m *commit.Message, id string) *gosm
 		return nil
 	}
 	cfg.MailLog.Line("mail judged", slog.String("id", id), slog.String("action", v.Action.String()), slog.String("junk", string(v.Reason)))
-	if v.Action == junk.Defer {
-		return newReply(451, 4, 7, 1, v.Text)
+	answer := newReply(451, 4, 7, 1, v.Text)
+	if v.Action != junk.Defer {
+		s.recordSpam(tx, m, id)
+		answer = newReply(550, 5, 7, 1, v.Text)
 	}
-	s.recordSpam(tx, m, id)
-	return newReply(550, 5, 7, 1, v.Text)
+	traced := *answer
+	traced.Message = trace.HideSubject(v.Text, m.Raw)
+	tx.verdict = replyText(&traced) + " (" + string(v.Reason) + ")"
+	return answer
 }
 
 func (s *session) quarantine(tx *transaction, id string, reasons []junk.Reason) (err error) {

@@ -57,8 +57,10 @@ func (s *session) logDelivery(tx *transaction, id string, size int, stored bool,
 			log.Line("mail delivered", slog.String("id", id), log.Address("to", r.address), log.Account(r.Account), r.junkAttr())
 		} else if _, ok := err.(*delivery.Rejection); ok {
 			s.logRefused(id, tx.from, r.address, errRejected)
+			s.traceRefusal(tx, id, r.address, err)
 		} else {
 			s.logRefused(id, tx.from, r.address, deliverReply(err))
+			s.traceRefusal(tx, id, r.address, deliverReply(err))
 		}
 	}
 }

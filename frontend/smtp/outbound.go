@@ -193,11 +193,13 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 	// The account's script gets one share of the remaining copies.
 	loopField := delivery.LoopField(m.Raw[:m.HeaderLen], mark, len(to)+1)
 	if loopField == nil || tx.hops > maxForwardHops || bytes.Contains(m.Raw[:m.HeaderLen], []byte(mark)) {
-		s.logNotForwarded(id, first.Account, "mail loop")
+		first.notForwarded = "mail loop"
+		s.logNotForwarded(id, first.Account, first.notForwarded)
 		return nil
 	}
 	if tx.impostor { // our SPF record would vouch for the copy (P11)
-		s.logNotForwarded(id, first.Account, "unauthenticated From")
+		first.notForwarded = "unauthenticated From"
+		s.logNotForwarded(id, first.Account, first.notForwarded)
 		return nil
 	}
 	e := tx.queueEnvelope(m, first.returnPath, to)

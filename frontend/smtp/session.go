@@ -74,6 +74,9 @@ type transaction struct {
 	facts      *sign.Facts
 	queued     *commit.Queued
 
+	// For the trace: two fields of the header, and the junk filter's refusal.
+	author, messageID, verdict string
+
 	diverted      bool // some local recipients get the message through the queue
 	outsideAuthor bool // a user passes on a message from another provider's address
 }
@@ -98,6 +101,8 @@ type rcpt struct {
 	// senders that way, so RCPT succeeds. No message is accepted, and Recipient is zero.
 	probe bool
 	junk  junk.Reason // why the message is junk for this recipient, or ""
+
+	notForwarded string // the reason, for the trace
 }
 
 func (s *Server) newSession(c *gosmtp.Conn) (gosmtp.Session, error) {
@@ -213,6 +218,7 @@ func (s *session) Mail(from string, opts *gosmtp.MailOptions) error {
 	err := s.startTransaction(from, opts)
 	if err != nil {
 		s.logRefused("", from, "", err)
+		s.traceRefusal(&transaction{from: from}, "", "", err)
 	}
 	return err
 }
@@ -304,6 +310,7 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 			s.limitLogged = true
 			s.logRefused("", tx.from, to, err)
 		}
+		s.traceRefusal(tx, "", to, err)
 		return err
 	}
 	err := s.addRecipient(tx, to, opts)
@@ -312,6 +319,7 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 		return nil
 	}
 	s.logRefused("", tx.from, to, err)
+	s.traceRefusal(tx, "", to, err)
 	switch err {
 	case errUnknown, errRelay:
 		s.srv.config().limiter.countUnknown(s.link.origin, time.Now())
@@ -489,6 +497,7 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 			m, answer = s.prepareMessage(tx, t, id)
 		}
 		if answer == nil {
+			tx.keepFields(m)
 			answer = s.judgeJunk(tx, m, id)
 		}
 		if answer == nil {
@@ -497,11 +506,13 @@ func (s *session) receiveAndDeliver(r io.Reader) (tx *transaction, id string, er
 		}
 		err = answer
 	}
+	t.keepFields()
 	if s.link.slow.Load() {
 		err = errSlow
 	}
 	for i := range tx.to {
 		s.logRefused(id, tx.from, tx.to[i].address, err)
+		s.traceRefusal(tx, id, tx.to[i].address, err)
 	}
 	return nil, "", nil, err
 }

@@ -13,6 +13,7 @@ import (
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore/commit"
 )
 
@@ -79,11 +80,15 @@ func (s *Server) Inject(op cluster.OpID, from, to string, raw []byte) smtpclient
 	ses := &session{srv: s, link: &link{srv: s}}
 	tx := &transaction{cfg: s.config(), from: from, utf8: true, size: int64(len(raw))}
 	err := ses.addRecipient(tx, to, &gosmtp.RcptOptions{})
-	if err == nil {
+	if err != nil {
+		tx.keepFields(&commit.Message{Raw: raw, MessageID: trace.FindMessageID(raw)})
+		ses.traceRefusal(tx, "", to, err)
+	} else {
 		// The scripts of a cycle of redirects stop at their own loop marks.
 		tx.hops = len(slices.Concat(message.LookupAll(raw, "Received"), message.LookupAll(raw, "X-Loop")))
 		var m commit.Message
 		if m, err = ingest.Message(raw); err == nil {
+			tx.keepFields(&m)
 			err = ses.deliver(op, &m, tx)[0]
 		}
 	}

@@ -63,7 +63,7 @@ func Validate(c *pb.Command) error {
 	if err := checkActor(c); err != nil {
 		return err
 	}
-	return checkOperation(c)
+	return firstError(checkOperation(c), checkTrace(c))
 }
 
 func checkOperation(c *pb.Command) error {
@@ -117,6 +117,8 @@ func checkOperation(c *pb.Command) error {
 		return resealMail(o.ResealMail)
 	case *pb.Command_Enqueue, *pb.Command_Begin, *pb.Command_Claim, *pb.Command_Finish, *pb.Command_ChangeQueue, *pb.Command_SetSending:
 		return checkQueueCommand(c)
+	case *pb.Command_AddTrace, *pb.Command_ExpireTrace:
+		return nil // see checkTrace
 	case *pb.Command_PutScript, *pb.Command_ChangeScript:
 		return checkScriptCommand(c)
 	case *pb.Command_SetUndelete, *pb.Command_Undelete, *pb.Command_PurgeDeleted:

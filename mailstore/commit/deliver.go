@@ -138,7 +138,7 @@ func (w *Writer) buildParts(ctx context.Context, op cluster.OpID, s *sealed, to 
 		}
 		group := item.group
 		p := lastOf(parts, group)
-		if p == nil || p.size+placedSize(item.to.Message)+item.size > maxPartBytes || len(p.extra)+len(item.extra) > maxExtra {
+		if p == nil || p.size+placedSize(item.to.Message)+tracedSize(item.to)+item.size > maxPartBytes || len(p.extra)+len(item.extra) > maxExtra {
 			n := uint32(0)
 			if p != nil {
 				n = p.number + 1
@@ -176,7 +176,7 @@ type item struct {
 }
 
 func (p *part) add(i int, it item) {
-	p.size += placedSize(it.to.Message) + it.size
+	p.size += placedSize(it.to.Message) + tracedSize(it.to) + it.size
 	p.deliver.To, p.to, p.extra = append(p.deliver.To, it.to), append(p.to, i), append(p.extra, it.extra...)
 }
 
@@ -184,6 +184,9 @@ func (p *part) encode() (err error) {
 	c := &commandpb.Command{Op: &commandpb.Command_Deliver{Deliver: p.deliver}}
 	if slices.ContainsFunc(p.deliver.To, command.IsFiltered) {
 		c.Level = command.LevelQueue
+	}
+	if slices.ContainsFunc(p.deliver.To, command.IsTraced) {
+		c.Level = command.LevelAccounts
 	}
 	p.command, err = encodeCommand(c)
 	return err
@@ -201,9 +204,14 @@ func (w *Writer) prepareRecipient(ctx context.Context, op cluster.OpID, s *seale
 		return it, err
 	}
 	it = item{to: &commandpb.Deliver_To{Account: uint64(r.Account), Mailbox: targetHash(a, r.Mailbox), Message: msg}, group: a.Group()}
+	var run *FilterRun
 	if r.Filter != nil && w.featureLevel(it.group) >= command.LevelQueue {
-		err = (&FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}).run(ctx, &it, available)
+		run = &FilterRun{Account: a, Again: again, writer: w, op: op, s: s, r: r}
+		if err = run.run(ctx, &it, available); err != nil {
+			return it, err
+		}
 	}
+	w.traceDelivery(ctx, it.to, a, op, s.m, r, run)
 	return it, err
 }
 

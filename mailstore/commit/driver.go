@@ -38,7 +38,8 @@ type Driver struct {
 	scanned time.Time                // when the accounts were looked through last
 	seen    uint64                   // index of the directory that had nothing left to do
 
-	clocks map[cluster.GroupID]groupClock // see isUndeleteDue
+	clocks         map[cluster.GroupID]groupClock // see isUndeleteDue
+	expiredNothing time.Time                      // when the clock was ahead of a trace's expiry
 
 	resealing atomic.Bool // mail is being sealed again after a theft
 }
@@ -105,6 +106,10 @@ func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 		more = more || again
 		if again, err = r.purgeBatch(ctx, id); err != nil {
 			r.logFailure("purge", id, err)
+		}
+		more = more || again
+		if again, err = r.expireTrace(ctx, id); err != nil {
+			r.logFailure("trace", id, err)
 		}
 		more = more || again
 	}

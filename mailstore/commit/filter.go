@@ -83,14 +83,17 @@ type FilterRun struct {
 	// Again is set after apply has refused an outcome. The node's state and its time are
 	// then current.
 	Again bool
+	// Note is set by the Filter. It tells the trace what decided, and quotes nothing of the message.
+	Note string
 
-	writer   *Writer
-	op       cluster.OpID
-	s        *sealed
-	r        *Recipient
-	messages []*Message // the further ones of the outcome
-	bodies   []*sealed  // by index in messages
-	contents []*Message
+	redirects bool // the outcome keeps no copy and sends the message on
+	writer    *Writer
+	op        cluster.OpID
+	s         *sealed
+	r         *Recipient
+	messages  []*Message // the further ones of the outcome
+	bodies    []*sealed  // by index in messages
+	contents  []*Message
 }
 
 // Reserve accounts for a further message of n bytes and its sealed form until the
@@ -131,8 +134,10 @@ func (f *FilterRun) run(ctx context.Context, it *item, available int) error {
 	}
 	if err != nil {
 		f.writer.cfg.Logger.Warn("could not apply a Sieve script's actions; the message is kept", "account", f.Account.ID(), "err", err)
+		f.Note = "the script's actions could not be applied"
 		return nil
 	}
+	f.redirects = len(o.Copies) == 0 && slices.ContainsFunc(o.Effects, isRedirect)
 	it.to.Filtered, it.size, it.extra = filtered, size, f.bodies
 	return nil
 }
@@ -215,7 +220,7 @@ func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
 		}
 		s, err := f.sealOnce(e.Message)
 		if err == nil && e.Send != nil {
-			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, &f.s.entries, e.Send)
+			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
 		}
 		if err == nil && e.Copy != nil {
 			effect.Copy, err = f.addCopy(out, e.Copy, nil)

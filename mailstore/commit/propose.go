@@ -41,10 +41,11 @@ func deriveOpID(op cluster.OpID, what byte, a, b uint32) cluster.OpID {
 // What derived operation ids are for. Frozen: a handoff that outlives an
 // upgrade derives them again.
 const (
-	opDeliver byte = 1 // a Deliver to one group; numbers: group, part
-	opHandoff byte = 2 // OpenHandoff; numbers: group it is kept in, part
-	opClose   byte = 3 // CloseHandoff
-	opEnqueue byte = 4 // Enqueue; numbers: 0 or the recipient that forwards, from 1
+	opDeliver byte = 1  // a Deliver to one group; numbers: group, part
+	opHandoff byte = 2  // OpenHandoff; numbers: group it is kept in, part
+	opClose   byte = 3  // CloseHandoff
+	opEnqueue byte = 4  // Enqueue; numbers: 0 or the recipient that forwards, from 1
+	opTrace   byte = 54 // AddTrace; numbers: group, part
 )
 
 // withDefaultTimeout gives ctx the default time limit when it has none.

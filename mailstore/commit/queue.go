@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -39,11 +38,14 @@ type Outgoing struct {
 	Pass bool
 	// Spam holds the message, and counts its recipients as refused. It is only for Send.
 	Spam bool
+	// Note tells the trace why the message is sent. It quotes nothing of the message.
+	Note string
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
 	Err error
 
 	entries  []mailstore.EntryID
 	filtered bool // it is an Effect of the recipient's Outcome
+	untraced bool
 }
 
 // Queued describes an accepted message.
@@ -72,7 +74,7 @@ func (w *Writer) RecordSpam(ctx context.Context, m *Message, out *Outgoing, repl
 	if err != nil {
 		return q, err
 	}
-	out.Spam = true
+	out.Spam, out.untraced = true, true // the trace has the refusal
 	if q, _, err = w.Send(ctx, NewOp(), m, out, nil); err != nil {
 		return q, err
 	}
@@ -115,17 +117,20 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 			return nil, err
 		}
 	}
-	c, err := w.sealQueueEntries(a, op, s, &s.entries, out)
+	c, err := w.sealQueueEntries(a, op, s, s, out)
 	if err != nil {
 		return nil, err
+	}
+	if command.HasTrace(c) {
+		level = command.LevelAccounts
 	}
 	p := &part{group: a.Group(), op: deriveOpID(op, opEnqueue, n, 0)}
 	p.command, err = encodeCommand(&commandpb.Command{Level: level, Op: &commandpb.Command_Enqueue{Enqueue: c}})
 	return p, err
 }
 
-// sealQueueEntries seals the entries of a message. entries counts those of the whole operation.
-func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s *sealed, entries *atomic.Uint32, out *Outgoing) (_ *commandpb.Enqueue, err error) {
+// sealQueueEntries seals the entries of a message. first is the message of the whole operation.
+func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *sealed, out *Outgoing) (_ *commandpb.Enqueue, err error) {
 	g, keys := a.Group(), a.Keys()
 	byDomain := map[string][]mailstore.Addressee{}
 	for _, to := range out.To {
@@ -148,9 +153,10 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s *sealed,
 		Spam: out.Spam,
 	}
 	now, envelope := w.stateTime(g), out.Envelope
+	var recipients [][]mailstore.Addressee
 	for _, domain := range slices.Sorted(maps.Keys(byDomain)) {
 		for envelope.To = range slices.Chunk(byDomain[domain], command.MaxEntryRecipients) {
-			id := mailstore.NewEntryID(now, op, uint16(entries.Add(1)))
+			id := mailstore.NewEntryID(now, op, uint16(first.entries.Add(1)))
 			e := &commandpb.Enqueue_Entry{Id: id[:]}
 			out.entries = append(out.entries, id)
 			for _, to := range envelope.To {
@@ -163,9 +169,10 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s *sealed,
 			if e.Key, err = keys.SealQueued(id, rowseal.PartKey, s.key[:]); err != nil {
 				return nil, err
 			}
-			c.Entries = append(c.Entries, e)
+			c.Entries, recipients = append(c.Entries, e), append(recipients, envelope.To)
 		}
 	}
+	w.traceEntries(a, c, first.m, out, recipients)
 	return c, nil
 }
 
@@ -267,6 +274,9 @@ type RecipientResult struct {
 	// Refused makes a failure count. Many refused addresses freeze the account, and many
 	// refusals of forwarded mail end forwarding to that address.
 	Refused bool
+	// Note is the reply for the trace, without quotations of the message. If it is empty, the
+	// result is not traced.
+	Note string
 }
 
 // Finish records an attempt's results. After cluster.ErrUnavailable, repeat it with
@@ -303,6 +313,7 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 		}
 		bodies = append(bodies, s)
 	}
+	level = w.traceResults(c, e, f, level)
 	cmd, err := encodeCommand(&commandpb.Command{Level: level, Op: &commandpb.Command_Finish{Finish: c}})
 	if err != nil {
 		return q, err

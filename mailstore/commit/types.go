@@ -22,6 +22,8 @@ type Message struct {
 	MessageID  string
 	References []string
 	Subject    string
+
+	Arrival mailstore.Arrival // for the trace
 }
 
 // Placement is what a mailbox adds to a message.
@@ -50,6 +52,16 @@ type Recipient struct {
 	Forward *Outgoing
 	// Filter, if not nil, may replace the copy described above by other actions.
 	Filter Filter
+
+	// For the trace: the envelope recipients, whether the message was judged as junk, and a
+	// remark that quotes nothing of the message.
+	Addresses []string
+	Junk      bool
+	Note      string
+	// Sender is the account that submits the message, or 0. If it is in the same group, Deliver
+	// gives it an event too, and sets SenderTraced.
+	Sender       mailstore.AccountID
+	SenderTraced bool
 }
 
 // AppendMessage is one message of an Append.

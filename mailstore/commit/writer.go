@@ -34,6 +34,7 @@ type Bodies interface {
 // Ring is the part of *keyring.Ring that this package uses.
 type Ring interface {
 	WrapAccount(a *keyring.Account) ([]byte, error)
+	AuditKey() (*keyring.AuditKey, error)
 	SealRoot(kind keyring.Kind, object, plaintext []byte) ([]byte, error)
 	DirectoryHash(kind keyring.Kind, data []byte) ([16]byte, error)
 }
@@ -62,6 +63,10 @@ type Config struct {
 	// AccountLimit returns the size above which accounts of a group get no new mail
 	// because disk space is low, or 0 (body.Store.AccountLimit). It may be nil.
 	AccountLimit func(cluster.GroupID) uint64
+	// TraceFor returns how long the trace keeps events; 0 or nil: it is off. NodeName is the
+	// name of this node in them.
+	TraceFor func() time.Duration
+	NodeName string
 	// Now is the clock; time.Now.
 	Now func() time.Time
 }

@@ -30,6 +30,7 @@ type Groups interface {
 type Ring interface {
 	UnwrapAccount(id uint64, wrapped []byte) (*keyring.Account, error)
 	DirectoryHash(kind keyring.Kind, data []byte) ([16]byte, error)
+	AuditKey() (*keyring.AuditKey, error)
 	OpenRoot(kind keyring.Kind, object, sealed []byte) ([]byte, error)
 }
 

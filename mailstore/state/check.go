@@ -46,6 +46,7 @@ import (
 //  21. remembered keys, their expiry index and their counts match;
 //  22. hidden messages, their deletions, their index by content and their sums match,
 //     and Purge is due no later than the oldest deletion expires.
+//  23. events of the trace are within their limits, and none outlasts its account.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
 func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
@@ -56,6 +57,7 @@ func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
 		func() error { return c.checkQueue(r, bodies) },
 		func() error { return c.checkBodies(r, bodies) },
 		c.checkLessons,
+		func() error { return c.checkTrace(r) },
 		c.checkMarks,
 		c.checkDue,
 	)

@@ -49,6 +49,14 @@ type filtering struct {
 
 func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) error {
 	f := &filtering{Mail: m, t: t, a: a, to: to}
+	if err := f.applyOutcome(); err != nil {
+		return err
+	}
+	return m.traceDelivery(t, to, f.boxes...)
+}
+
+func (f *filtering) applyOutcome() error {
+	m, t, a, to := f.Mail, f.t, f.a, f.to
 	for _, c := range to.Filtered.Copies {
 		if err := f.storeCopy(c, true); err != nil {
 			return err
@@ -79,6 +87,9 @@ func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) 
 func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	redirect := e.Send != nil && !e.Send.Automatic
 	done, err := f.enqueueEffect(e, redirect)
+	if err == nil && !done {
+		err = f.traceSkipped(e)
+	}
 	switch {
 	case err == nil && !done && redirect && len(f.boxes) == 0:
 		return f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)

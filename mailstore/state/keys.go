@@ -35,6 +35,8 @@ const (
 	tabSender      = 0x1a // account → limits and counters of sending
 	tabKnown       = 0x1b // account, address hash → entries that name it
 
+	tabTrace = 0x38 // hour u32, account (0: none), ring u8, number u64
+
 	tabScripts    = 0x20 // account → its Sieve scripts and their versions
 	tabScriptText = 0x21 // account, text id → sealed text
 
@@ -52,7 +54,7 @@ const (
 var tables = []byte{
 	tabAccount, tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent,
 	tabContentRefs, tabModSeq, tabVanished, tabThread, tabBody, tabHandoff, tabDying, tabMetadata,
-	tabACL, tabImport, tabValidity, tabLesson, tabQueue, tabSent, tabSender, tabKnown,
+	tabACL, tabImport, tabValidity, tabLesson, tabTrace, tabQueue, tabSent, tabSender, tabKnown,
 	tabScripts, tabScriptText, tabMemory, tabMemoryAge, tabMemoryUse,
 	tabUndelete, tabDeletion, tabHidden, tabHiddenCopy, tabUndeleteDue,
 }

@@ -68,6 +68,8 @@ type Mail struct {
 	dead     []mailstore.BodyID
 	queued   []mailstore.Schedule
 
+	traceHeads map[traceRing]traceHead
+
 	// kw is scratch for the keyword ids of one command.
 	kw []uint16
 
@@ -119,6 +121,7 @@ func Open(db *machine.DB, g cluster.GroupID) (*Mail, error) {
 }
 
 func (m *Mail) clearCaches() {
+	m.traceHeads = nil
 	m.accounts = make(map[mailstore.AccountID]*hotAccount)
 	m.boxes = make(map[boxKey]*hotMailbox)
 	m.dirtyAcc, m.dirtyBox, m.events, m.dead, m.queued = nil, nil, nil, nil, nil
@@ -393,6 +396,10 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		return m.editScripts(t, e, o.PutScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.putScript(t, s, o.PutScript) })
 	case *pb.Command_ChangeScript:
 		return m.editScripts(t, e, o.ChangeScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.changeScript(t, s, o.ChangeScript) })
+	case *pb.Command_AddTrace:
+		return m.addTrace(t, o.AddTrace)
+	case *pb.Command_ExpireTrace:
+		return m.expireTrace(t, o.ExpireTrace)
 	case *pb.Command_Enqueue:
 		return m.enqueue(t, o.Enqueue)
 	case *pb.Command_Begin:

@@ -123,6 +123,10 @@ func (m *Mail) purgeOne(t *machine.Tx, a mailstore.AccountID, box mailstore.Mail
 		if n += keys; err != nil {
 			return n, false, err
 		}
+		events, err := m.purgeTrace(t, a, limit-n)
+		if n += events; err != nil {
+			return n, false, err
+		}
 	}
 	for _, p := range plain {
 		if n >= limit {

@@ -102,6 +102,9 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 		}
 	}
 	res.Hold = uint32(schedule.Hold)
+	if err := m.traceEntries(t, c, schedule.Hold, mailstore.NotSkipped); err != nil {
+		return nil, err
+	}
 	for i := range rows {
 		schedule.ID = rows[i].ID
 		rows[i].Schedule = schedule
@@ -246,6 +249,9 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 			if to.Status, to.Reply = status, r.Reply; status != mailstore.Pending {
 				decided = append(decided, r)
 			}
+			if err := m.putTrace(t, &TraceRow{Account: e.Account, Ring: mailstore.RingSent, Sealed: r.Trace}); err != nil {
+				return nil, err
+			}
 		}
 	}
 	if !current {
@@ -264,7 +270,7 @@ func (m *Mail) finishAttempt(t *machine.Tx, c *pb.Finish) (*pb.Result, error) {
 	}
 	if c.Notice != nil {
 		var stored pb.Stored
-		if err := m.deliverTo(t, &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice}, &stored); err != nil {
+		if err := m.deliverTo(t, &pb.Deliver_To{Account: uint64(e.Account), Message: c.Notice, Trace: c.NoticeTrace}, &stored); err != nil {
 			return nil, err
 		}
 	}

@@ -67,7 +67,10 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 	seq := m.nextModSeq(a)
 	uid, err := m.addMessage(t, a, b, to.Message, seq)
 	out.Mailbox, out.UidValidity, out.Uid = uint32(b.ID), b.UIDValidity, uint32(uid)
-	return err
+	if err != nil {
+		return err
+	}
+	return m.traceDelivery(t, to, b.ID)
 }
 
 // boxOrInbox returns the mailbox that takes a delivery, or nil if not even INBOX has room.

@@ -67,6 +67,8 @@ type Options struct {
 	HandoffTimeout time.Duration
 	// AccountLimit is commit.Config's.
 	AccountLimit func(cluster.GroupID) uint64
+	// TraceFor is commit.Config's.
+	TraceFor func() time.Duration
 	// Bodies wraps the body store used for reads.
 	Bodies func(lookup.Bodies) lookup.Bodies
 	// Accounts is lookup.Config's.
@@ -125,6 +127,7 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	s.Commit = commit.New(commit.Config{
 		Groups: s, Bodies: s.Bodies, Lookup: s.Lookup, Ring: s.Ring, Directory: s.dir, Mail: s.MailState,
 		Timeout: opts.Timeout, HandoffTimeout: opts.HandoffTimeout, Now: s.Now, AccountLimit: opts.AccountLimit,
+		TraceFor: opts.TraceFor, NodeName: "node",
 	})
 	t.Cleanup(s.close)
 	s.RaiseLevel(cmp.Or(opts.Level, command.Level))

@@ -54,7 +54,7 @@ type Config struct {
 	Store       Store   `toml:"store" comment:"Storage."`
 
 	Inbound Inbound `toml:"inbound" comment:"Checks on port 25, and limits for each client (an IPv4 address or an IPv6 /48), counted per node."`
-	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login."`
+	Log     Log     `toml:"log" comment:"The mail log on standard error: one line per message and per login. The trace."`
 
 	Accounts Accounts `toml:"accounts" comment:"Aliases, non-payment and closing. See docs/accounts.md."`
 
@@ -70,7 +70,17 @@ type Config struct {
 
 // Log configures the mail log.
 type Log struct {
-	Addresses string `toml:"addresses" comment:"How mail addresses and user names are logged: pseudonymous, plain or off. The log is not encrypted."`
+	Addresses string   `toml:"addresses" comment:"How mail addresses and user names are logged: pseudonymous, plain or off. The log is not encrypted."`
+	Trace     Duration `toml:"trace" comment:"How long altmail trace knows what happened to a message: addresses, but no subjects. It is sealed. 0: off, as by default if addresses is off."`
+}
+
+// TraceFor returns how long the trace keeps events. An operator who keeps addresses out of the
+// log gets no trace without asking for one.
+func (c *Config) TraceFor() time.Duration {
+	if c.Log.Addresses == "off" && c.origins["log.trace"] == "" {
+		return 0
+	}
+	return time.Duration(c.Log.Trace)
 }
 
 // KeepAlive sets how often idle client connections are probed.
@@ -251,7 +261,7 @@ func Default() *Config {
 		Accounts:    defaultAccounts(),
 		Junk:        defaultJunk(),
 		Outbound:    defaultOutbound(),
-		Log:         Log{Addresses: "pseudonymous"},
+		Log:         Log{Addresses: "pseudonymous", Trace: Duration(7 * 24 * time.Hour)},
 		Limits: Limits{
 			SharingDomains: []string{},
 
@@ -396,6 +406,9 @@ func (c *Config) Check() error {
 	}
 	if a := c.Log.Addresses; a != "pseudonymous" && a != "plain" && a != "off" {
 		return fmt.Errorf("log.addresses: %q is not valid; use pseudonymous, plain or off", a)
+	}
+	if time.Duration(c.Log.Trace) > 90*24*time.Hour {
+		return errors.New("log.trace: must be at most 90d")
 	}
 	if k := c.KeepAlive; time.Duration(min(k.StillHere, k.TCP)) < time.Second || time.Duration(max(k.StillHere, k.TCP)) > 2*time.Hour {
 		return errors.New("keep_alive: still_here and tcp must be between 1s and 2h")

@@ -132,7 +132,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	} {
 		c := smtp.Config{
 			Role: r.role, Implicit: r.implicit, Hostname: n.cfg.Host(), Directory: smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain), Deliverer: n.commit,
-			Log: n.log, TLS: tlsConfig, Memory: memory, MaxConns: 20000,
+			Log: n.log, TLS: tlsConfig, Memory: memory, MaxConns: 20000, Trace: n.trace,
 			MailLog: n.mailLog, Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
 			Reserve: n.commit.CheckReserve, LocalDomain: n.lookup.LocalDomain, MemberHost: n.memberHost(),
 		}
@@ -193,6 +193,7 @@ func (n *Node) drain(ctx context.Context) error {
 	}
 	wg.Wait()
 	n.sender.stop()
+	n.flushTrace(ctx)
 	n.mailLog.Flush()
 	return nil
 }

@@ -41,6 +41,7 @@ import (
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/smtp"
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/frontend/web"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -92,6 +93,7 @@ type Node struct {
 	cert      *mailCert
 	acme      *acme.Manager
 	mailLog   *maillog.Log
+	trace     *trace.Recorder
 	listeners []listener
 	mx, lmtp  *smtp.Server
 	sender    sender
@@ -203,7 +205,9 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Groups: n.node, Members: n.otherMembers, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
 		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
 		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
+		TraceFor: n.traceFor, NodeName: cfg.Name,
 	})
+	n.trace = n.newRecorder()
 	n.audit = n.commit.NewAudit(audit.Config{
 		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
 	})
@@ -245,7 +249,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	})
 	n.provision = &provision.Service{
 		Lookup: n.lookup, Commit: n.commit, Clients: n.clients, NewDKIM: n.newDKIMPair, Resolver: n.freshResolver, Log: n.log,
-		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch, Audit: n.audit,
+		Provider: n.describeProvider, Certificates: n.acme.DescribeForDNS, StolenEpoch: n.findStolenEpoch, Audit: n.audit, Trace: n.trace,
 	}
 	n.connectAccountRules()
 	n.dnsCheck = n.openDNSCheck()

@@ -197,6 +197,7 @@ func (n *Node) Start() error {
 	n.members.Start()
 	n.bg.Go(func() { n.bodies.Run(n.ctx) })
 	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
+	n.bg.Go(func() { n.trace.Run(n.ctx) })
 	n.bg.Go(n.renewCertificate)
 	n.bg.Go(func() { n.recorder.Run(n.ctx) })
 	n.bg.Go(func() { n.acme.Run(n.ctx) })

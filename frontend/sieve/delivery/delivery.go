@@ -106,17 +106,18 @@ type Filter struct {
 // Rejection is the error for a message that a script has rejected.
 type Rejection struct {
 	Reason string // one line of printable ASCII
+	Script string // the name of the active script
 }
 
 func (*Rejection) Error() string { return "rejected by the recipient's Sieve script" }
 
 // rejectionText makes a reason fit into a reply (RFC 5429 section 2.1.1).
-func rejectionText(reason string) *Rejection {
+func rejectionText(script, reason string) *Rejection {
 	reason = strings.Join(strings.Fields(reason[:min(len(reason), 400)]), " ")
 	if reason == "" {
 		reason = "the recipient does not accept this message"
 	}
-	return &Rejection{strings.Map(func(c rune) rune {
+	return &Rejection{Script: script, Reason: strings.Map(func(c rune) rune {
 		if c < ' ' || c > '~' {
 			return '?'
 		}
@@ -229,8 +230,8 @@ func (f *Filter) Rejects(ctx context.Context, id mailstore.AccountID) *Rejection
 	if err != nil {
 		return nil
 	}
-	if out, err := f.Try(ctx, a); err == nil && out != nil && out.Rejected {
-		return rejectionText(out.Reason)
+	if d, err := f.runActiveScript(ctx, a, false, false); err == nil && d.fault == nil && d.out != nil && d.out.Rejected {
+		return rejectionText(d.name, d.out.Reason)
 	}
 	return nil
 }
@@ -243,7 +244,7 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	}
 	if d.out.Rejected {
 		if f.MayReject {
-			return d.version, nil, rejectionText(d.out.Reason)
+			return d.version, nil, rejectionText(d.name, d.out.Reason)
 		}
 		junk, err := d.MailboxesByUse(`\Junk`)
 		if err != nil {
@@ -266,6 +267,7 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	}
 	if err == nil {
 		f.logOutcome(&d)
+		describeOutcome(run, &d, o)
 	}
 	return d.version, o, err
 }
@@ -288,6 +290,27 @@ func (f *Filter) logOutcome(d *decision) {
 	}
 	log := f.Runner.cfg.MailLog
 	log.Line("mail filtered", slog.String("id", f.Message.ID), log.Account(d.account.ID()), slog.String("result", result))
+}
+
+// describeOutcome names the script for the trace. Like the log, it leaves out the texts of errors
+// and rejections.
+func describeOutcome(run *commit.FilterRun, d *decision, o *commit.Outcome) {
+	script := fmt.Sprintf("by the Sieve script %q", d.name)
+	switch {
+	case d.fault != nil:
+		run.Note = fmt.Sprintf("kept after an error in line %d of the Sieve script %q", d.fault.Line, d.name)
+	case d.out.Rejected:
+		run.Note = "rejected " + script + ", and kept because the reply also concerned others"
+	case slices.ContainsFunc(o.Checks, func(c commit.Check) bool { return c.Seen }) && len(o.Copies) == 0:
+		run.Note = "as a duplicate, " + script
+	default:
+		run.Note = script
+	}
+	for _, e := range o.Effects {
+		if e.Send != nil {
+			e.Send.Note += " " + script
+		}
+	}
 }
 
 // keepAfterFailure keeps the message, and notifies the user once a day.
@@ -357,7 +380,9 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 			return nil, err
 		}
 		e.Sole = len(o.Copies) == 0
-		o.Effects = append(o.Effects, commit.Effect{Once: commit.Mark(r.Once), Send: f.Runner.cfg.Outgoing(run.Account.ID(), e)})
+		send := f.Runner.cfg.Outgoing(run.Account.ID(), e)
+		send.Note = "redirect"
+		o.Effects = append(o.Effects, commit.Effect{Once: commit.Mark(r.Once), Send: send})
 	}
 	for i := range out.Mails {
 		e, err := f.signAutomatic(run.Account, &out.Mails[i])
@@ -367,8 +392,8 @@ func (f *Filter) convertOutcome(ctx context.Context, run *commit.FilterRun, out 
 		if e.Send == nil {
 			continue
 		}
-		if !out.Mails[i].Vacation { // its recipients may redirect it
-			e.Send.Prefix = f.loopField(out, "notification")
+		if e.Send.Note = "vacation reply"; !out.Mails[i].Vacation { // its recipients may redirect it
+			e.Send.Note, e.Send.Prefix = "notification", f.loopField(out, "notification")
 		}
 		o.Effects = append(o.Effects, e)
 	}

@@ -373,7 +373,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42, 0}
+	return file_command_proto_rawDescGZIP(), []int{44, 0}
 }
 
 type Reseal_What int32
@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70, 0}
+	return file_command_proto_rawDescGZIP(), []int{72, 0}
 }
 
 // Command is what one log entry carries.
@@ -469,6 +469,8 @@ type Command struct {
 	//	*Command_Finish
 	//	*Command_ChangeQueue
 	//	*Command_SetSending
+	//	*Command_AddTrace
+	//	*Command_ExpireTrace
 	//	*Command_SetLevel
 	//	*Command_PutScript
 	//	*Command_ChangeScript
@@ -815,6 +817,24 @@ func (x *Command) GetSetSending() *SetSending {
 	if x != nil {
 		if x, ok := x.Op.(*Command_SetSending); ok {
 			return x.SetSending
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetAddTrace() *AddTrace {
+	if x != nil {
+		if x, ok := x.Op.(*Command_AddTrace); ok {
+			return x.AddTrace
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetExpireTrace() *ExpireTrace {
+	if x != nil {
+		if x, ok := x.Op.(*Command_ExpireTrace); ok {
+			return x.ExpireTrace
 		}
 	}
 	return nil
@@ -1248,6 +1268,15 @@ type Command_SetSending struct {
 	SetSending *SetSending `protobuf:"bytes,38,opt,name=set_sending,json=setSending,proto3,oneof"`
 }
 
+type Command_AddTrace struct {
+	// Mail groups: the trace (level 7).
+	AddTrace *AddTrace `protobuf:"bytes,50,opt,name=add_trace,json=addTrace,proto3,oneof"`
+}
+
+type Command_ExpireTrace struct {
+	ExpireTrace *ExpireTrace `protobuf:"bytes,51,opt,name=expire_trace,json=expireTrace,proto3,oneof"`
+}
+
 type Command_SetLevel struct {
 	// Any group.
 	SetLevel *SetLevel `protobuf:"bytes,40,opt,name=set_level,json=setLevel,proto3,oneof"`
@@ -1448,6 +1477,10 @@ func (*Command_Finish) isCommand_Op() {}
 func (*Command_ChangeQueue) isCommand_Op() {}
 
 func (*Command_SetSending) isCommand_Op() {}
+
+func (*Command_AddTrace) isCommand_Op() {}
+
+func (*Command_ExpireTrace) isCommand_Op() {}
 
 func (*Command_SetLevel) isCommand_Op() {}
 
@@ -4069,12 +4102,13 @@ type Finish struct {
 	Id            []byte                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"` // 0: the operator, who is refused during a claim
 	Recipients    []*Finish_Recipient    `protobuf:"bytes,3,rep,name=recipients,proto3" json:"recipients,omitempty"`
-	Wait          uint64                 `protobuf:"varint,4,opt,name=wait,proto3" json:"wait,omitempty"`       // ms until the next attempt
-	Pass          bool                   `protobuf:"varint,5,opt,name=pass,proto3" json:"pass,omitempty"`       // another node makes the next attempt
-	Notice        *Placed                `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`    // a delivery status notification for the account's INBOX
-	Delayed       bool                   `protobuf:"varint,7,opt,name=delayed,proto3" json:"delayed,omitempty"` // the delay notice is not due any more
-	Unknown       uint32                 `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"` // below level 5: the number of refused recipients
-	Neutral       bool                   `protobuf:"varint,9,opt,name=neutral,proto3" json:"neutral,omitempty"` // the results count neither for nor against the account
+	Wait          uint64                 `protobuf:"varint,4,opt,name=wait,proto3" json:"wait,omitempty"`                                  // ms until the next attempt
+	Pass          bool                   `protobuf:"varint,5,opt,name=pass,proto3" json:"pass,omitempty"`                                  // another node makes the next attempt
+	Notice        *Placed                `protobuf:"bytes,6,opt,name=notice,proto3" json:"notice,omitempty"`                               // a delivery status notification for the account's INBOX
+	Delayed       bool                   `protobuf:"varint,7,opt,name=delayed,proto3" json:"delayed,omitempty"`                            // the delay notice is not due any more
+	Unknown       uint32                 `protobuf:"varint,8,opt,name=unknown,proto3" json:"unknown,omitempty"`                            // below level 5: the number of refused recipients
+	Neutral       bool                   `protobuf:"varint,9,opt,name=neutral,proto3" json:"neutral,omitempty"`                            // the results count neither for nor against the account
+	NoticeTrace   []byte                 `protobuf:"bytes,20,opt,name=notice_trace,json=noticeTrace,proto3" json:"notice_trace,omitempty"` // level 7: a sealed event for the notice, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4170,6 +4204,13 @@ func (x *Finish) GetNeutral() bool {
 		return x.Neutral
 	}
 	return false
+}
+
+func (x *Finish) GetNoticeTrace() []byte {
+	if x != nil {
+		return x.NoticeTrace
+	}
+	return nil
 }
 
 // ChangeQueue holds, releases or drops entries. It skips entries that are gone,
@@ -4297,6 +4338,105 @@ func (x *SetSending) GetResumeForwarding() bool {
 	return false
 }
 
+// AddTrace stores events of the trace that no other command carries. It skips
+// those of accounts that are gone.
+type AddTrace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Events        []*AddTrace_Event      `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddTrace) Reset() {
+	*x = AddTrace{}
+	mi := &file_command_proto_msgTypes[41]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddTrace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddTrace) ProtoMessage() {}
+
+func (x *AddTrace) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[41]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddTrace.ProtoReflect.Descriptor instead.
+func (*AddTrace) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{41}
+}
+
+func (x *AddTrace) GetEvents() []*AddTrace_Event {
+	if x != nil {
+		return x.Events
+	}
+	return nil
+}
+
+// ExpireTrace removes up to limit old events. The result's version is their number.
+type ExpireTrace struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keep          uint32                 `protobuf:"varint,1,opt,name=keep,proto3" json:"keep,omitempty"` // seconds; 0: all are old
+	Limit         uint32                 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExpireTrace) Reset() {
+	*x = ExpireTrace{}
+	mi := &file_command_proto_msgTypes[42]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpireTrace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpireTrace) ProtoMessage() {}
+
+func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[42]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpireTrace.ProtoReflect.Descriptor instead.
+func (*ExpireTrace) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *ExpireTrace) GetKeep() uint32 {
+	if x != nil {
+		return x.Keep
+	}
+	return 0
+}
+
+func (x *ExpireTrace) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
 // PutScript adds a Sieve script, or a new version of one. It drops old versions
 // to stay within the account's limits.
 type PutScript struct {
@@ -4312,7 +4452,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4324,7 +4464,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4337,7 +4477,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4389,7 +4529,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4401,7 +4541,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4414,7 +4554,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4461,7 +4601,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4473,7 +4613,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4486,7 +4626,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -4513,7 +4653,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4525,7 +4665,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4538,7 +4678,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4600,7 +4740,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4612,7 +4752,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4625,7 +4765,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -4654,7 +4794,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4666,7 +4806,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4679,7 +4819,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -4714,7 +4854,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4726,7 +4866,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4739,7 +4879,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -4765,7 +4905,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4777,7 +4917,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4790,7 +4930,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -4809,7 +4949,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4821,7 +4961,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4834,7 +4974,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -4862,7 +5002,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4874,7 +5014,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4887,7 +5027,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -4960,7 +5100,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5112,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5125,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5035,7 +5175,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5047,7 +5187,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5060,7 +5200,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5097,7 +5237,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5109,7 +5249,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5122,7 +5262,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -5164,7 +5304,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5176,7 +5316,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5189,7 +5329,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5244,7 +5384,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5256,7 +5396,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5269,7 +5409,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5296,7 +5436,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5308,7 +5448,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5321,7 +5461,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5348,7 +5488,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5360,7 +5500,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5373,7 +5513,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5412,7 +5552,7 @@ type ChangeAccount struct {
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5424,7 +5564,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5437,7 +5577,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -5520,7 +5660,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5532,7 +5672,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5545,7 +5685,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -5568,7 +5708,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5580,7 +5720,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5593,7 +5733,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -5634,7 +5774,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5646,7 +5786,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5659,7 +5799,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5678,7 +5818,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5690,7 +5830,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5703,7 +5843,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5726,7 +5866,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5738,7 +5878,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5751,7 +5891,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5780,7 +5920,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5792,7 +5932,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5805,7 +5945,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5842,7 +5982,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5854,7 +5994,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5867,7 +6007,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutSetting) GetName() string {
@@ -5906,7 +6046,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5918,7 +6058,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5931,7 +6071,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -5965,7 +6105,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5977,7 +6117,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5990,7 +6130,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6018,7 +6158,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6030,7 +6170,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6043,7 +6183,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6092,7 +6232,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6104,7 +6244,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6117,7 +6257,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6138,7 +6278,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +6290,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +6303,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6184,7 +6324,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6196,7 +6336,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6209,7 +6349,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6247,7 +6387,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6259,7 +6399,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6272,7 +6412,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Result) GetCode() Code {
@@ -6407,7 +6547,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6419,7 +6559,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6432,7 +6572,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Stored) GetCode() Code {
@@ -6479,7 +6619,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6491,7 +6631,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6504,7 +6644,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -6524,7 +6664,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6536,7 +6676,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6576,14 +6716,16 @@ type Deliver_To struct {
 	Scripts *uint64 `protobuf:"varint,4,opt,name=scripts,proto3,oneof" json:"scripts,omitempty"`
 	// Level 3. It replaces the copy above, which is then stored only if a
 	// redirect is refused and there is no other copy.
-	Filtered      *Filtered `protobuf:"bytes,5,opt,name=filtered,proto3" json:"filtered,omitempty"`
+	Filtered      *Filtered       `protobuf:"bytes,5,opt,name=filtered,proto3" json:"filtered,omitempty"`
+	Trace         []byte          `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`                                // level 7: a sealed event, or empty
+	SenderTrace   *AddTrace_Event `protobuf:"bytes,21,opt,name=sender_trace,json=senderTrace,proto3" json:"sender_trace,omitempty"` // level 7: the event of a local sender
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6595,7 +6737,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6646,6 +6788,20 @@ func (x *Deliver_To) GetFiltered() *Filtered {
 	return nil
 }
 
+func (x *Deliver_To) GetTrace() []byte {
+	if x != nil {
+		return x.Trace
+	}
+	return nil
+}
+
+func (x *Deliver_To) GetSenderTrace() *AddTrace_Event {
+	if x != nil {
+		return x.SenderTrace
+	}
+	return nil
+}
+
 // Mark is a key in the account's memory.
 type Filtered_Mark struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -6660,7 +6816,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6672,7 +6828,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6723,7 +6879,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6735,7 +6891,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6798,7 +6954,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6810,7 +6966,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6857,7 +7013,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6869,7 +7025,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6910,7 +7066,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6922,7 +7078,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6969,7 +7125,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6981,7 +7137,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7023,7 +7179,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7035,7 +7191,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7085,13 +7241,14 @@ type Enqueue_Entry struct {
 	Envelope      []byte                 `protobuf:"bytes,2,opt,name=envelope,proto3" json:"envelope,omitempty"`     // sealed
 	Key           []byte                 `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`               // the sealed message key
 	Recipients    [][]byte               `protobuf:"bytes,4,rep,name=recipients,proto3" json:"recipients,omitempty"` // a 16-byte hash of each address
+	Trace         []byte                 `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"`          // level 7: a sealed event, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7103,7 +7260,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7147,6 +7304,13 @@ func (x *Enqueue_Entry) GetRecipients() [][]byte {
 	return nil
 }
 
+func (x *Enqueue_Entry) GetTrace() []byte {
+	if x != nil {
+		return x.Trace
+	}
+	return nil
+}
+
 // Limits of the account; 0: none.
 type Enqueue_Limits struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -7160,7 +7324,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7172,7 +7336,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7223,14 +7387,15 @@ type Finish_Recipient struct {
 	Reply  []byte                 `protobuf:"bytes,3,opt,name=reply,proto3" json:"reply,omitempty"`    // sealed
 	// Level 5: the failure counts against the account, or against the target
 	// if the entry is forwarded.
-	Refused       bool `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	Refused       bool   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`
+	Trace         []byte `protobuf:"bytes,20,opt,name=trace,proto3" json:"trace,omitempty"` // level 7: a sealed event, or empty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7242,7 +7407,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7286,6 +7451,73 @@ func (x *Finish_Recipient) GetRefused() bool {
 	return false
 }
 
+func (x *Finish_Recipient) GetTrace() []byte {
+	if x != nil {
+		return x.Trace
+	}
+	return nil
+}
+
+type AddTrace_Event struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"` // 0: none
+	Ring          uint32                 `protobuf:"varint,2,opt,name=ring,proto3" json:"ring,omitempty"`        // mailstore.TraceRing
+	Sealed        []byte                 `protobuf:"bytes,3,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AddTrace_Event) Reset() {
+	*x = AddTrace_Event{}
+	mi := &file_command_proto_msgTypes[89]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AddTrace_Event) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AddTrace_Event) ProtoMessage() {}
+
+func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[89]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AddTrace_Event.ProtoReflect.Descriptor instead.
+func (*AddTrace_Event) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{41, 0}
+}
+
+func (x *AddTrace_Event) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *AddTrace_Event) GetRing() uint32 {
+	if x != nil {
+		return x.Ring
+	}
+	return 0
+}
+
+func (x *AddTrace_Event) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
 type Reseal_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	What          Reseal_What            `protobuf:"varint,1,opt,name=what,proto3,enum=altmail.command.v1.Reseal_What" json:"what,omitempty"`
@@ -7298,7 +7530,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7310,7 +7542,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7323,7 +7555,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70, 0}
+	return file_command_proto_rawDescGZIP(), []int{72, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -7358,7 +7590,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xdf \n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xe2!\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -7395,6 +7627,8 @@ const file_command_proto_rawDesc = "" +
 	"\fchange_queue\x18% \x01(\v2\x1f.altmail.command.v1.ChangeQueueH\x00R\vchangeQueue\x12A\n" +
 	"\vset_sending\x18& \x01(\v2\x1e.altmail.command.v1.SetSendingH\x00R\n" +
 	"setSending\x12;\n" +
+	"\tadd_trace\x182 \x01(\v2\x1c.altmail.command.v1.AddTraceH\x00R\baddTrace\x12D\n" +
+	"\fexpire_trace\x183 \x01(\v2\x1f.altmail.command.v1.ExpireTraceH\x00R\vexpireTrace\x12;\n" +
 	"\tset_level\x18( \x01(\v2\x1c.altmail.command.v1.SetLevelH\x00R\bsetLevel\x12>\n" +
 	"\n" +
 	"put_script\x18* \x01(\v2\x1d.altmail.command.v1.PutScriptH\x00R\tputScript\x12G\n" +
@@ -7486,15 +7720,17 @@ const file_command_proto_rawDesc = "" +
 	"\x0f_quota_messagesB\t\n" +
 	"\a_frozen\"(\n" +
 	"\fCloseAccount\x12\x18\n" +
-	"\aaccount\x18\x01 \x01(\x06R\aaccount\"\x8f\x02\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\"\xec\x02\n" +
 	"\aDeliver\x12.\n" +
-	"\x02to\x18\x01 \x03(\v2\x1e.altmail.command.v1.Deliver.ToR\x02to\x1a\xd3\x01\n" +
+	"\x02to\x18\x01 \x03(\v2\x1e.altmail.command.v1.Deliver.ToR\x02to\x1a\xb0\x02\n" +
 	"\x02To\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\fR\amailbox\x124\n" +
 	"\amessage\x18\x03 \x01(\v2\x1a.altmail.command.v1.PlacedR\amessage\x12\x1d\n" +
 	"\ascripts\x18\x04 \x01(\x04H\x00R\ascripts\x88\x01\x01\x128\n" +
-	"\bfiltered\x18\x05 \x01(\v2\x1c.altmail.command.v1.FilteredR\bfilteredB\n" +
+	"\bfiltered\x18\x05 \x01(\v2\x1c.altmail.command.v1.FilteredR\bfiltered\x12\x14\n" +
+	"\x05trace\x18\x14 \x01(\fR\x05trace\x12E\n" +
+	"\fsender_trace\x18\x15 \x01(\v2\".altmail.command.v1.AddTrace.EventR\vsenderTraceB\n" +
 	"\n" +
 	"\b_scripts\"\xbf\x05\n" +
 	"\bFiltered\x129\n" +
@@ -7661,7 +7897,7 @@ const file_command_proto_rawDesc = "" +
 	"\aold_key\x18\x02 \x01(\fR\x06oldKey\x12\x1f\n" +
 	"\vwrapped_key\x18\x03 \x01(\fR\n" +
 	"wrappedKey\x12\x18\n" +
-	"\asummary\x18\x04 \x01(\fR\asummary\"\xbd\x04\n" +
+	"\asummary\x18\x04 \x01(\fR\asummary\"\xd3\x04\n" +
 	"\aEnqueue\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12\x1b\n" +
@@ -7674,14 +7910,15 @@ const file_command_proto_rawDesc = "" +
 	"\aforward\x18\t \x01(\bR\aforward\x12\x1c\n" +
 	"\tautomatic\x18\n" +
 	" \x01(\bR\tautomatic\x12\x12\n" +
-	"\x04spam\x18\v \x01(\bR\x04spam\x1ae\n" +
+	"\x04spam\x18\v \x01(\bR\x04spam\x1a{\n" +
 	"\x05Entry\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1a\n" +
 	"\benvelope\x18\x02 \x01(\fR\benvelope\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\fR\x03key\x12\x1e\n" +
 	"\n" +
 	"recipients\x18\x04 \x03(\fR\n" +
-	"recipients\x1a\x7f\n" +
+	"recipients\x12\x14\n" +
+	"\x05trace\x18\x14 \x01(\fR\x05trace\x1a\x7f\n" +
 	"\x06Limits\x12\x1e\n" +
 	"\n" +
 	"recipients\x18\x01 \x01(\rR\n" +
@@ -7697,7 +7934,7 @@ const file_command_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\x04R\x04wait\x12\x14\n" +
-	"\x05renew\x18\x04 \x01(\bR\x05renew\"\x8d\x03\n" +
+	"\x05renew\x18\x04 \x01(\bR\x05renew\"\xc6\x03\n" +
 	"\x06Finish\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12D\n" +
@@ -7709,12 +7946,14 @@ const file_command_proto_rawDesc = "" +
 	"\x06notice\x18\x06 \x01(\v2\x1a.altmail.command.v1.PlacedR\x06notice\x12\x18\n" +
 	"\adelayed\x18\a \x01(\bR\adelayed\x12\x18\n" +
 	"\aunknown\x18\b \x01(\rR\aunknown\x12\x18\n" +
-	"\aneutral\x18\t \x01(\bR\aneutral\x1ai\n" +
+	"\aneutral\x18\t \x01(\bR\aneutral\x12!\n" +
+	"\fnotice_trace\x18\x14 \x01(\fR\vnoticeTrace\x1a\x7f\n" +
 	"\tRecipient\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x16\n" +
 	"\x06status\x18\x02 \x01(\rR\x06status\x12\x14\n" +
 	"\x05reply\x18\x03 \x01(\fR\x05reply\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\bR\arefused\"\xa0\x01\n" +
+	"\arefused\x18\x04 \x01(\bR\arefused\x12\x14\n" +
+	"\x05trace\x18\x14 \x01(\fR\x05trace\"\xa0\x01\n" +
 	"\vChangeQueue\x12>\n" +
 	"\x06action\x18\x01 \x01(\x0e2&.altmail.command.v1.ChangeQueue.ActionR\x06action\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\fR\x03ids\"?\n" +
@@ -7731,7 +7970,16 @@ const file_command_proto_rawDesc = "" +
 	"\x06frozen\x18\x03 \x01(\bH\x01R\x06frozen\x88\x01\x01\x12+\n" +
 	"\x11resume_forwarding\x18\x04 \x01(\bR\x10resumeForwardingB\b\n" +
 	"\x06_delayB\t\n" +
-	"\a_frozen\"z\n" +
+	"\a_frozen\"\x95\x01\n" +
+	"\bAddTrace\x12:\n" +
+	"\x06events\x18\x01 \x03(\v2\".altmail.command.v1.AddTrace.EventR\x06events\x1aM\n" +
+	"\x05Event\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
+	"\x04ring\x18\x02 \x01(\rR\x04ring\x12\x16\n" +
+	"\x06sealed\x18\x03 \x01(\fR\x06sealed\"7\n" +
+	"\vExpireTrace\x12\x12\n" +
+	"\x04keep\x18\x01 \x01(\rR\x04keep\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"z\n" +
 	"\tPutScript\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x12\n" +
@@ -7971,7 +8219,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 88)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 91)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -8021,53 +8269,56 @@ var file_command_proto_goTypes = []any{
 	(*Finish)(nil),               // 45: altmail.command.v1.Finish
 	(*ChangeQueue)(nil),          // 46: altmail.command.v1.ChangeQueue
 	(*SetSending)(nil),           // 47: altmail.command.v1.SetSending
-	(*PutScript)(nil),            // 48: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),         // 49: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),             // 50: altmail.command.v1.SetLevel
-	(*PutNode)(nil),              // 51: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 52: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 53: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 54: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 55: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 56: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 57: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 58: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 59: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 60: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 61: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 62: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 63: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 64: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),        // 65: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),          // 66: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),            // 67: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),         // 68: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 69: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 70: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 71: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 72: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 73: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 74: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 75: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 76: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 77: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 78: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 79: altmail.command.v1.Result
-	(*Stored)(nil),               // 80: altmail.command.v1.Stored
-	(*Changed)(nil),              // 81: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 82: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 83: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 84: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 85: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 86: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 87: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 88: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 89: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 90: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 91: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 92: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 93: altmail.command.v1.Finish.Recipient
-	(*Reseal_Item)(nil),          // 94: altmail.command.v1.Reseal.Item
+	(*AddTrace)(nil),             // 48: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),          // 49: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),            // 50: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),         // 51: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),             // 52: altmail.command.v1.SetLevel
+	(*PutNode)(nil),              // 53: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),           // 54: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),             // 55: altmail.command.v1.PutToken
+	(*UseToken)(nil),             // 56: altmail.command.v1.UseToken
+	(*PutDomain)(nil),            // 57: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),         // 58: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),           // 59: altmail.command.v1.AddAccount
+	(*Credential)(nil),           // 60: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),     // 61: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),             // 62: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),        // 63: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),     // 64: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),           // 65: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),        // 66: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),        // 67: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),          // 68: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),            // 69: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),         // 70: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 71: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 72: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 73: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 74: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 75: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 76: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 77: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 78: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 79: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 80: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 81: altmail.command.v1.Result
+	(*Stored)(nil),               // 82: altmail.command.v1.Stored
+	(*Changed)(nil),              // 83: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 84: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 85: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 86: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 87: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 88: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 89: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 90: altmail.command.v1.OpenHandoff.Item
+	(*SetMetadata_Entry)(nil),    // 91: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 92: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 93: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 94: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 95: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),       // 96: altmail.command.v1.AddTrace.Event
+	(*Reseal_Item)(nil),          // 97: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8100,102 +8351,106 @@ var file_command_proto_depIdxs = []int32{
 	45,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
 	46,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
 	47,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	50,  // 30: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	48,  // 31: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	49,  // 32: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
-	20,  // 33: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
-	30,  // 34: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
-	31,  // 35: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
-	32,  // 36: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
-	51,  // 37: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	52,  // 38: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	53,  // 39: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	54,  // 40: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	55,  // 41: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	56,  // 42: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	57,  // 43: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	59,  // 44: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	61,  // 45: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	62,  // 46: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	63,  // 47: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	64,  // 48: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	69,  // 49: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	72,  // 50: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	68,  // 51: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	60,  // 52: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	70,  // 53: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	71,  // 54: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	73,  // 55: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	74,  // 56: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	75,  // 57: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	76,  // 58: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	77,  // 59: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	78,  // 60: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	67,  // 61: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	65,  // 62: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	66,  // 63: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	82,  // 64: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 65: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 66: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 67: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	83,  // 68: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	84,  // 69: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 70: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	85,  // 71: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	86,  // 72: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 73: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 74: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 75: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 76: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 77: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 78: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 79: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 80: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	87,  // 81: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 82: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	24,  // 83: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	88,  // 84: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	89,  // 85: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 86: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	90,  // 87: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	91,  // 88: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	92,  // 89: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	93,  // 90: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 91: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 92: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	5,   // 93: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 94: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 95: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	58,  // 96: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	67,  // 97: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 98: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 99: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	58,  // 100: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 101: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	67,  // 102: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	9,   // 103: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	7,   // 104: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	94,  // 105: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 106: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	80,  // 107: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	81,  // 108: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 109: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	79,  // 110: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 111: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 112: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 113: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	24,  // 114: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 115: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	84,  // 116: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	42,  // 117: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	85,  // 118: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 119: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 120: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	121, // [121:121] is the sub-list for method output_type
-	121, // [121:121] is the sub-list for method input_type
-	121, // [121:121] is the sub-list for extension type_name
-	121, // [121:121] is the sub-list for extension extendee
-	0,   // [0:121] is the sub-list for field type_name
+	48,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
+	49,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
+	52,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	50,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	51,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	20,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
+	30,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
+	31,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
+	32,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
+	53,  // 39: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	54,  // 40: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	55,  // 41: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	56,  // 42: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	57,  // 43: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	58,  // 44: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	59,  // 45: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	61,  // 46: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	63,  // 47: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	64,  // 48: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	65,  // 49: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	66,  // 50: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	71,  // 51: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	74,  // 52: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	70,  // 53: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	62,  // 54: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	72,  // 55: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	73,  // 56: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	75,  // 57: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	76,  // 58: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	77,  // 59: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	78,  // 60: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	79,  // 61: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	80,  // 62: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	69,  // 63: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	67,  // 64: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	68,  // 65: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	84,  // 66: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 67: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 68: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 69: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	85,  // 70: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	86,  // 71: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 72: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	87,  // 73: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	88,  // 74: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 75: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 76: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 77: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 78: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 79: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 80: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 81: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 82: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	89,  // 83: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 84: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	24,  // 85: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	90,  // 86: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	91,  // 87: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 88: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	92,  // 89: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	93,  // 90: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	94,  // 91: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	95,  // 92: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 93: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 94: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	96,  // 95: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	5,   // 96: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 97: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 98: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	60,  // 99: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	69,  // 100: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 101: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 102: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	60,  // 103: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 104: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	69,  // 105: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	9,   // 106: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	7,   // 107: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	97,  // 108: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 109: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	82,  // 110: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	83,  // 111: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 112: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	81,  // 113: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 114: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 115: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 116: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	96,  // 117: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	24,  // 118: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 119: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	86,  // 120: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	42,  // 121: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	87,  // 122: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 123: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 124: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	125, // [125:125] is the sub-list for method output_type
+	125, // [125:125] is the sub-list for method input_type
+	125, // [125:125] is the sub-list for extension type_name
+	125, // [125:125] is the sub-list for extension extendee
+	0,   // [0:125] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -8233,6 +8488,8 @@ func file_command_proto_init() {
 		(*Command_Finish)(nil),
 		(*Command_ChangeQueue)(nil),
 		(*Command_SetSending)(nil),
+		(*Command_AddTrace)(nil),
+		(*Command_ExpireTrace)(nil),
 		(*Command_SetLevel)(nil),
 		(*Command_PutScript)(nil),
 		(*Command_ChangeScript)(nil),
@@ -8274,18 +8531,18 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
 	file_command_proto_msgTypes[40].OneofWrappers = []any{}
-	file_command_proto_msgTypes[54].OneofWrappers = []any{}
-	file_command_proto_msgTypes[58].OneofWrappers = []any{}
-	file_command_proto_msgTypes[65].OneofWrappers = []any{}
-	file_command_proto_msgTypes[76].OneofWrappers = []any{}
-	file_command_proto_msgTypes[77].OneofWrappers = []any{}
+	file_command_proto_msgTypes[56].OneofWrappers = []any{}
+	file_command_proto_msgTypes[60].OneofWrappers = []any{}
+	file_command_proto_msgTypes[67].OneofWrappers = []any{}
+	file_command_proto_msgTypes[78].OneofWrappers = []any{}
+	file_command_proto_msgTypes[79].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   88,
+			NumMessages:   91,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -173,6 +173,8 @@ const (
 	AdminSetAliasProcedure = "/altmail.admin.v1.Admin/SetAlias"
 	// AdminReleaseHoldProcedure is the fully-qualified name of the Admin's ReleaseHold RPC.
 	AdminReleaseHoldProcedure = "/altmail.admin.v1.Admin/ReleaseHold"
+	// AdminTraceMailProcedure is the fully-qualified name of the Admin's TraceMail RPC.
+	AdminTraceMailProcedure = "/altmail.admin.v1.Admin/TraceMail"
 	// AdminListQueueProcedure is the fully-qualified name of the Admin's ListQueue RPC.
 	AdminListQueueProcedure = "/altmail.admin.v1.Admin/ListQueue"
 	// AdminTryQueueProcedure is the fully-qualified name of the Admin's TryQueue RPC.
@@ -325,6 +327,7 @@ type AdminClient interface {
 	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
 	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
 	// Mail to the outside.
+	TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error)
 	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
 	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	HoldQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
@@ -765,6 +768,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 			connect.WithClientOptions(opts...),
 		),
+		traceMail: newClient[adminpb.TraceMailRequest, adminpb.TraceMailResponse](
+			httpClient,
+			baseURL+AdminTraceMailProcedure,
+			connect.WithSchema(adminMethods.ByName("TraceMail")),
+			connect.WithClientOptions(opts...),
+		),
 		listQueue: newClient[adminpb.ListQueueRequest, adminpb.ListQueueResponse](
 			httpClient,
 			baseURL+AdminListQueueProcedure,
@@ -1056,6 +1065,7 @@ type adminClient struct {
 	removeAddress       *client[adminpb.RemoveAddressRequest, adminpb.RemoveAddressResponse]
 	setAlias            *client[adminpb.SetAliasRequest, adminpb.Alias]
 	releaseHold         *client[adminpb.ReleaseHoldRequest, adminpb.ReleaseHoldResponse]
+	traceMail           *client[adminpb.TraceMailRequest, adminpb.TraceMailResponse]
 	listQueue           *client[adminpb.ListQueueRequest, adminpb.ListQueueResponse]
 	tryQueue            *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
 	holdQueue           *client[adminpb.ChangeQueueRequest, adminpb.ChangeQueueResponse]
@@ -1415,6 +1425,11 @@ func (c *adminClient) ReleaseHold(ctx context.Context, req *connect.Request[admi
 	return c.releaseHold.CallUnary(ctx, req)
 }
 
+// TraceMail calls altmail.admin.v1.Admin.TraceMail.
+func (c *adminClient) TraceMail(ctx context.Context, req *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error) {
+	return c.traceMail.CallUnary(ctx, req)
+}
+
 // ListQueue calls altmail.admin.v1.Admin.ListQueue.
 func (c *adminClient) ListQueue(ctx context.Context, req *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {
 	return c.listQueue.CallUnary(ctx, req)
@@ -1676,6 +1691,7 @@ type AdminHandler interface {
 	SetAlias(context.Context, *connect.Request[adminpb.SetAliasRequest]) (*connect.Response[adminpb.Alias], error)
 	ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error)
 	// Mail to the outside.
+	TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error)
 	ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error)
 	TryQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
 	HoldQueue(context.Context, *connect.Request[adminpb.ChangeQueueRequest]) (*connect.Response[adminpb.ChangeQueueResponse], error)
@@ -2112,6 +2128,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("ReleaseHold")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminTraceMailHandler := newUnaryHandler(
+		AdminTraceMailProcedure,
+		svc.TraceMail,
+		connect.WithSchema(adminMethods.ByName("TraceMail")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminListQueueHandler := newUnaryHandler(
 		AdminListQueueProcedure,
 		svc.ListQueue,
@@ -2464,6 +2486,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminSetAliasHandler.ServeHTTP(w, r)
 		case AdminReleaseHoldProcedure:
 			adminReleaseHoldHandler.ServeHTTP(w, r)
+		case AdminTraceMailProcedure:
+			adminTraceMailHandler.ServeHTTP(w, r)
 		case AdminListQueueProcedure:
 			adminListQueueHandler.ServeHTTP(w, r)
 		case AdminTryQueueProcedure:
@@ -2801,6 +2825,10 @@ func (UnimplementedAdminHandler) SetAlias(context.Context, *connect.Request[admi
 
 func (UnimplementedAdminHandler) ReleaseHold(context.Context, *connect.Request[adminpb.ReleaseHoldRequest]) (*connect.Response[adminpb.ReleaseHoldResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ReleaseHold is not implemented"))
+}
+
+func (UnimplementedAdminHandler) TraceMail(context.Context, *connect.Request[adminpb.TraceMailRequest]) (*connect.Response[adminpb.TraceMailResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.TraceMail is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListQueue(context.Context, *connect.Request[adminpb.ListQueueRequest]) (*connect.Response[adminpb.ListQueueResponse], error) {

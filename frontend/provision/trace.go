@@ -1,0 +1,167 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/frontend/trace"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// maxTraced is the number of events that the operator gets at once.
+const maxTraced = 5000
+
+// TraceEvent is what happened to a message for one recipient.
+type TraceEvent = trace.Event
+
+// TraceFilter selects the events that match all fields that are set; see trace.Query.
+type TraceFilter struct {
+	To, From, ID string
+	Since        time.Time
+}
+
+// Trace is the answer to the operator's question.
+type Trace struct {
+	trace.Result
+	Keep  time.Duration
+	Notes []string // what the answer may lack
+}
+
+// TraceMail records the question in the audit log, and returns the newest events of all nodes
+// that match, oldest first. The main address of an account stands for all its addresses.
+func (s *Service) TraceMail(ctx context.Context, f TraceFilter) (t Trace, err error) {
+	if f.To+f.From+f.ID == "" && f.Since.IsZero() {
+		return t, newError(mailstore.ErrBadName, "give --to, --from, --id or --since")
+	}
+	if err := s.checkMajority(ctx); err != nil {
+		return t, err
+	}
+	q := trace.Query{To: f.To, From: f.From, ID: f.ID, Since: f.Since, Limit: maxTraced}
+	var about mailstore.AccountID
+	var words []string
+	for _, side := range []struct {
+		name, address string
+		account       *mailstore.AccountID
+	}{{"from", f.From, &q.Sender}, {"to", f.To, &q.Recipient}} {
+		if side.address == "" {
+			continue
+		}
+		words = append(words, side.name+"="+side.address)
+		address := strings.Trim(side.address, "<> ")
+		if target, err := s.Lookup.FindRecipient(address); err == nil {
+			about = target.Account
+		} else if !errors.Is(err, mailstore.ErrNoAddress) {
+			return t, err
+		}
+		if i, err := s.Lookup.AccountByAddress(address); err == nil && len(i.Addresses) > 0 && isSameAddress(i.Addresses[0], address) {
+			*side.account = i.ID
+		} else if err != nil && !errors.Is(err, mailstore.ErrNoAddress) {
+			return t, err
+		}
+	}
+	if f.ID != "" {
+		words = append(words, "id="+f.ID)
+	}
+	if !f.Since.IsZero() {
+		words = append(words, "since="+f.Since.UTC().Format(time.RFC3339))
+	}
+	if err := audit.About(ctx, about, strings.Join(words, " ")); err != nil {
+		return t, err
+	}
+	if q.Keep, err = s.Commit.CheckTrace(ctx); err != nil {
+		return t, err
+	} else if t.Keep = q.Keep; q.Keep == 0 {
+		return t, newError(mailstore.ErrNotPermitted, "the trace is off (log.trace is 0, or log.addresses is off); switch it on with altmail config set log.trace 7d")
+	}
+	silent := s.Trace.FlushCluster(ctx)
+	if t.Result, err = trace.Search(ctx, s.Lookup, q); err != nil {
+		return t, err
+	}
+	addNote := func(applies bool, format string, a ...any) {
+		if applies {
+			t.Notes = append(t.Notes, fmt.Sprintf(format, a...))
+		}
+	}
+	addNote(t.More, "only the newest %d events are shown; ask for fewer with --to, --from or --since", maxTraced)
+	addNote(t.Dropped > 0, "events dropped during floods of refused mail: %d; the mail log of each node has them", t.Dropped)
+	addNote(t.Replaced > 0, "hours in which an account had too many events, so that its oldest were dropped: %d", t.Replaced)
+	addNote(silent > 0, "nodes that did not answer: %d; their last refusals may be missing", silent)
+	return t, nil
+}
+
+func isSameAddress(a, b string) bool {
+	clean := func(address string) string {
+		local, _, _ := lookup.SplitAddress(address)
+		return local + "@" + lookup.RecipientDomain(address)
+	}
+	return strings.EqualFold(clean(a), clean(b))
+}
+
+// TraceAccount returns up to limit events of an account, or all if it is 0, newest first. search
+// is looked for in senders, recipients and ids. The events reveal no other recipient of incoming
+// mail, and nothing of another account. A refusal at another node appears within a few seconds.
+// While the trace is off there are none.
+func (s *Service) TraceAccount(ctx context.Context, a *lookup.Account, search string, limit int) ([]TraceEvent, error) {
+	q := trace.Query{Owner: a, Text: strings.Trim(search, "<> "), Limit: limit, Keep: s.Commit.TraceFor()}
+	if q.Keep == 0 {
+		return nil, nil
+	}
+	var found trace.Result
+	err := s.Trace.Flush(ctx, false)
+	if err == nil {
+		found, err = trace.Search(ctx, s.Lookup, q)
+	}
+	if err != nil {
+		return nil, newError(err, "The history of your mail cannot be read just now. Try again later.")
+	}
+	slices.Reverse(found.Events)
+	return found.Events, nil
+}
+
+// QueuedMail is a message that waits for some recipients of one domain.
+type QueuedMail struct {
+	ID     string    `json:"id"`
+	Queued time.Time `json:"queued"`
+	Next   time.Time `json:"next,omitzero"` // the next attempt; zero unless it is waiting
+	To     []string  `json:"to"`            // those that do not have it yet
+	State  string    `json:"state"`         // waiting, sending or held
+	Reply  string    `json:"reply"`         // the last one for the first of To
+}
+
+// ListOwnQueue returns up to limit of an account's unfinished entries, or all if it is 0, oldest first.
+func (s *Service) ListOwnQueue(ctx context.Context, a *lookup.Account, limit int) (list []QueuedMail, err error) {
+	enough := errors.New("enough")
+	err = s.Lookup.Queue(ctx, lookup.QueueFilter{Account: a.ID()}, func(e *lookup.Entry) error {
+		m := QueuedMail{ID: e.ID.QueueID(), Queued: time.UnixMilli(int64(e.Created)).UTC()}
+		switch {
+		case e.Hold != mailstore.NotHeld:
+			m.State = "held"
+		case e.Sending:
+			m.State = "sending"
+		default:
+			m.State, m.Next = "waiting", time.UnixMilli(int64(e.Due)).UTC()
+		}
+		for i, to := range e.To {
+			if e.Status[i] != mailstore.Pending {
+				continue
+			}
+			if m.To = append(m.To, to.Address); len(m.To) == 1 {
+				m.Reply = e.Replies[i].Text
+			}
+		}
+		if list = append(list, m); len(list) == limit {
+			return enough
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, enough) {
+		return nil, newError(err, "Your outgoing mail cannot be listed just now. Try again later.")
+	}
+	return list, nil
+}

@@ -1,0 +1,324 @@
+package trace
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Event is what happened to a message for one recipient.
+type Event struct {
+	Time    time.Time `json:"time"`
+	ID      string    `json:"id"`
+	From    string    `json:"from"`             // the envelope sender; empty for a bounce or a notice
+	Author  string    `json:"author,omitempty"` // the address in the From field, if it is another one
+	To      string    `json:"to"`
+	Outcome string    `json:"outcome"`
+	Detail  string    `json:"detail"`
+	// Outgoing is set for mail that the account sent or forwarded.
+	Outgoing  bool     `json:"outgoing"`
+	Mailboxes []string `json:"mailboxes,omitempty"` // that got the message, by their present names
+	Remote    string   `json:"remote,omitempty"`    // the client, or the server that answered
+	Service   string   `json:"service,omitempty"`
+
+	Node    string `json:"-"`
+	Account string `json:"-"` // its main address
+}
+
+// Query selects the events that match all fields that are set.
+type Query struct {
+	// To and From are an address or a domain with its subdomains. An address includes its
+	// subaddresses. From is compared with the envelope and the From field; "<>" is the null sender.
+	To, From string
+	// Recipient and Sender make To and From match all incoming and outgoing mail of an account.
+	Recipient, Sender mailstore.AccountID
+	ID                string // a queue id or a Message-ID
+	Since             time.Time
+
+	// Owner restricts the search to what the user of an account may see. Text is then looked
+	// for in senders, recipients and ids.
+	Owner *lookup.Account
+	Text  string
+
+	Keep  time.Duration // how long events are kept
+	Limit int           // only the newest events; 0: all
+}
+
+// Result is the answer to a Query.
+type Result struct {
+	Events []Event // oldest first
+	More   bool    // older ones are left out
+	// Oldest is the time from which the trace has events, or zero if it has none.
+	Oldest time.Time
+	// Dropped counts the events that nodes have left out, and Replaced the hours in which a
+	// concerned account had more than it keeps.
+	Dropped, Replaced uint64
+}
+
+// match is an event with the recipients that were asked for.
+type match struct {
+	*lookup.Traced
+	to []string
+}
+
+// story names the events of one message in one account.
+type story struct {
+	account mailstore.AccountID
+	id      string
+}
+
+func findStory(e *lookup.Traced) story {
+	if e.Owner == nil {
+		return story{}
+	}
+	return story{e.Owner.ID(), e.ID}
+}
+
+var queueID = regexp.MustCompile(`^([0-9a-f]{12})(-[0-9]{1,5})?$`)
+
+// search is a running Query.
+type search struct {
+	Query
+	Result
+	queueID string
+	found   []match
+}
+
+// Search answers a query from the state after a read index. It reads all events of the
+// period, or all of the Owner's.
+func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error) {
+	s := &search{Query: q}
+	s.To, s.From, s.Text, s.ID = foldAddress(q.To), foldAddress(q.From), strings.ToLower(q.Text), strings.Trim(q.ID, "<> ")
+	if m := queueID.FindStringSubmatch(strings.ToLower(s.ID)); m != nil {
+		s.queueID = m[1]
+	}
+	type period struct {
+		story
+		hour int64
+	}
+	replaced := map[period]bool{}
+	scan := lookup.TraceScan{Account: q.Owner, Keep: q.Keep, Since: q.Since, Enough: func() bool { s.trimMatches(); return s.More }}
+	if s.Oldest, err = r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
+		if a := findStory(e).account; e.Replaced && (q.Recipient == 0 || a == q.Recipient) {
+			replaced[period{story{account: a}, e.Time / time.Hour.Milliseconds()}] = true
+		}
+		if e.Outcome == mailstore.TraceDropped {
+			if e.Time >= q.Since.UnixMilli() {
+				s.Dropped += e.Count
+			}
+		} else if s.matchesMessage(e) {
+			s.addMatch(e, s.selectRecipients(e))
+		}
+	}); err != nil {
+		return Result{}, err
+	}
+	s.Replaced = uint64(len(replaced))
+	if err := s.addSequels(ctx, r, scan); err != nil {
+		return Result{}, err
+	}
+	s.trimMatches()
+	for _, m := range s.found {
+		if s.Events, err = appendEvents(ctx, r, s.Events, m, q.Owner != nil); err != nil {
+			return Result{}, err
+		}
+	}
+	slices.SortStableFunc(s.Events, func(a, b Event) int { return a.Time.Compare(b.Time) })
+	if extra := len(s.Events) - q.Limit; q.Limit > 0 && extra > 0 {
+		s.Events, s.More = s.Events[extra:], true
+	}
+	return s.Result, nil
+}
+
+// addSequels adds what became of the matching messages in the queue. Those events lack the header's
+// fields, and forwarded mail has another envelope.
+func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.TraceScan) error {
+	isIncoming, accounts := map[story]bool{}, map[mailstore.AccountID]bool{}
+	for _, m := range s.found {
+		if k := findStory(m.Traced); k.id != "" {
+			isIncoming[k], accounts[k.account] = isIncoming[k] || !m.Outgoing, true
+		}
+	}
+	if len(accounts) == 0 || s.To+s.From+s.ID+s.Text == "" {
+		return nil
+	}
+	s.trimMatches()
+	// A forwarded copy may be queued just before the delivery.
+	scan.Since, scan.Enough = time.UnixMilli(s.found[0].Time).Add(-time.Minute), nil
+	scan.Wants = func(a mailstore.AccountID, ring mailstore.TraceRing) bool {
+		return ring == mailstore.RingSent && accounts[a]
+	}
+	_, err := r.ScanTrace(ctx, scan, func(e *lookup.Traced) {
+		incoming, known := isIncoming[findStory(e)]
+		to := s.selectRecipients(e)
+		switch {
+		case !known, s.matchesMessage(e) && len(to) > 0: // the first scan has it
+		case incoming && e.Caused:
+			s.addMatch(e, e.To)
+		default:
+			s.addMatch(e, to)
+		}
+	})
+	return err
+}
+
+func (s *search) addMatch(e *lookup.Traced, to []string) {
+	if len(to) == 0 || e.Time < s.Since.UnixMilli() || e.Mirror && s.Owner == nil {
+		return
+	}
+	if s.found = append(s.found, match{e, to}); s.Limit > 0 && len(s.found) > 2*s.Limit {
+		s.trimMatches()
+	}
+}
+
+// trimMatches sorts the matches and keeps the newest.
+func (s *search) trimMatches() {
+	slices.SortFunc(s.found, func(a, b match) int {
+		return cmp.Or(cmp.Compare(a.Time, b.Time), cmp.Compare(a.Ring, b.Ring), cmp.Compare(a.Number, b.Number))
+	})
+	if extra := len(s.found) - s.Limit; s.Limit > 0 && extra > 0 {
+		s.found, s.More = slices.Delete(s.found, 0, extra), true
+	}
+}
+
+// matchesMessage applies the conditions that do not concern the recipient.
+func (s *search) matchesMessage(e *lookup.Traced) bool {
+	switch {
+	case s.queueID != "" && e.ID != s.queueID:
+		return false
+	case s.queueID == "" && s.ID != "" && (e.MessageHash == "" || e.Owner == nil || e.MessageHash != e.Owner.Keys().TraceHash(s.ID)):
+		return false
+	case s.Query.From == "":
+		return true
+	case s.From == "<>":
+		return e.From == ""
+	}
+	return matchesAddress(s.From, e.From) || matchesAddress(s.From, e.Author) ||
+		s.Sender != 0 && e.Outgoing && !e.Caused && findStory(e).account == s.Sender
+}
+
+// selectRecipients returns the recipients of an event that match. An event before RCPT has one
+// empty recipient.
+func (s *search) selectRecipients(e *lookup.Traced) (to []string) {
+	all := e.To
+	if len(all) == 0 {
+		all = []string{""}
+	}
+	hasText := func(field string) bool { return strings.Contains(strings.ToLower(field), s.Text) }
+	isOwn := s.Recipient != 0 && !e.Outgoing && findStory(e).account == s.Recipient
+	for _, address := range all {
+		if (s.To == "" || isOwn || matchesAddress(s.To, address)) && (s.Text == "" || slices.ContainsFunc([]string{address, e.From, e.Author, e.ID}, hasText)) {
+			to = append(to, address)
+		}
+	}
+	return to
+}
+
+// foldAddress returns the form in which an address or a domain is compared.
+func foldAddress(s string) string {
+	if s = strings.TrimSpace(s); s == "" || s == "<>" {
+		return s
+	}
+	s = strings.Trim(s, "<>")
+	at := strings.LastIndexByte(s, '@')
+	local, domain := strings.ReplaceAll(s[:max(at, 0)], `"`, ""), s[at+1:]
+	if _, key, err := lookup.CleanAddress(local, domain); err == nil {
+		return key
+	}
+	if clean, err := lookup.CleanDomain(domain); err == nil && local == "" {
+		return clean
+	}
+	return strings.ToLower(s)
+}
+
+// matchesAddress compares an address with a pattern from foldAddress.
+func matchesAddress(pattern, address string) bool {
+	if address = foldAddress(address); address == pattern {
+		return true
+	}
+	local, domain, ok := lookup.SplitAddress(address)
+	return ok && (domain == pattern || strings.HasSuffix(domain, "."+pattern) || lookup.CutSubaddress(local)+"@"+domain == pattern)
+}
+
+var skipTexts = [mailstore.TraceSkips]string{
+	mailstore.SkipRepeated: "it was sent before",
+	mailstore.SkipLimit:    "a limit is reached, or sending or forwarding is stopped",
+}
+
+// appendEvents appends one Event for each recipient of a match.
+func appendEvents(ctx context.Context, r *lookup.Reader, list []Event, m match, forUser bool) ([]Event, error) {
+	e := Event{
+		Time: time.UnixMilli(m.Time).UTC(), ID: m.ID, From: m.From, Author: m.Author, Outcome: m.Outcome.String(),
+		Outgoing: m.Outgoing, Remote: m.Remote, Service: m.Service, Node: m.Node,
+	}
+	if m.Owner != nil {
+		e.Account = m.Owner.Address()
+	}
+	if forUser && !m.Outgoing && m.Service == "submission" {
+		e.Remote = "" // another user's address is private, as in the Received field
+	}
+	for _, id := range m.Mailboxes {
+		box, err := m.Owner.MailboxByID(id)
+		if errors.Is(err, mailstore.ErrNoMailbox) || errors.Is(err, mailstore.ErrNoAccount) {
+			box.Name = "(a deleted mailbox)"
+		} else if err != nil {
+			return nil, err
+		}
+		e.Mailboxes = append(e.Mailboxes, box.Name)
+	}
+	var first string
+	switch {
+	case len(e.Mailboxes) > 0:
+		if first = "in " + strings.Join(e.Mailboxes, ", "); m.Outcome != mailstore.TraceJunk {
+			e.Outcome = mailstore.TraceDelivered.String()
+		}
+	case m.Ring == mailstore.RingReceived && m.Outcome != mailstore.TraceRedirected:
+		e.Outcome = mailstore.TraceDiscarded.String()
+	case m.Skip != mailstore.NotSkipped:
+		e.Outcome, first = "not "+e.Outcome, skipTexts[m.Skip]
+	case m.Hold != mailstore.NotHeld:
+		e.Outcome, first = "held", m.Hold.String()
+	}
+	e.Detail = strings.Trim(first+"; "+m.Detail, "; ")
+	entry, err := r.TracedEntry(ctx, m.Traced)
+	if err != nil && !errors.Is(err, lookup.ErrNoEntry) && !errors.Is(err, mailstore.ErrNoAccount) {
+		return nil, fmt.Errorf("queue entry %s: %w", m.ID, err)
+	}
+	for _, e.To = range m.to {
+		if list = append(list, e); entry != nil {
+			list = appendChanges(list, e, m.Hold, entry)
+		}
+	}
+	return list, nil
+}
+
+// appendChanges appends what has happened to a queued message outside its attempts. The queue's
+// entry shows that, so it has no events. hold is the one that the message began with.
+func appendChanges(list []Event, e Event, hold mailstore.Hold, entry *lookup.Entry) []Event {
+	queued := e.Time
+	add := func(ms int64, outcome, detail string) {
+		e.Time, e.Outcome, e.Detail = time.UnixMilli(max(ms, queued.UnixMilli())).UTC(), outcome, detail
+		e.Node, e.Remote, e.Service = "", "", "queue"
+		list = append(list, e)
+	}
+	if entry.Released != 0 {
+		add(int64(entry.Released), "released", "by the operator")
+	}
+	switch i := slices.IndexFunc(entry.To, func(to mailstore.Addressee) bool { return to.Address == e.To }); {
+	case i < 0:
+	case entry.Status[i] == mailstore.Pending && entry.Hold != mailstore.NotHeld && (entry.Hold != hold || entry.Released != 0):
+		add(time.Now().UnixMilli(), "held", entry.Hold.String()+" (at present)")
+	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{} && entry.Forwarded != "":
+		add(int64(entry.Due), "deleted", "by the operator, or forwarding to this address has stopped")
+	case entry.Status[i] == mailstore.Failed && entry.Replies[i] == mailstore.Reply{}:
+		add(int64(entry.Due), "deleted", "by the operator")
+	}
+	return list
+}

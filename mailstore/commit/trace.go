@@ -1,0 +1,225 @@
+package commit
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/rowseal"
+	"altmail.se/altmail/mailstore/state"
+)
+
+const (
+	// maxTracedAddresses bounds the addresses of one account that the event of a delivery names.
+	maxTracedAddresses = 10
+	// expireLimit is the number of events that one ExpireTrace removes.
+	expireLimit = 1000
+)
+
+// TraceFor returns how long events are kept. It is 0 while the trace is off, and until all
+// nodes support it.
+func (w *Writer) TraceFor() time.Duration {
+	if !w.isTraced(cluster.Directory) {
+		return 0
+	}
+	return w.cfg.TraceFor()
+}
+
+// CheckTrace is TraceFor, but returns ErrUnsupported until all nodes support the trace.
+func (w *Writer) CheckTrace(ctx context.Context) (time.Duration, error) {
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	err := w.needLevel(ctx, cluster.Directory, command.LevelAccounts)
+	return w.TraceFor(), err
+}
+
+func (w *Writer) isTraced(g cluster.GroupID) bool {
+	return w.cfg.TraceFor != nil && w.cfg.TraceFor() > 0 && w.featureLevel(g) >= command.LevelAccounts
+}
+
+// sealEvent completes and seals an event. The lock of an account hides the header of its mail,
+// so its events have only the envelope.
+func (w *Writer) sealEvent(a *lookup.Account, e mailstore.TraceEvent, messageID string) []byte {
+	if e.Node = w.cfg.NodeName; e.Time == 0 {
+		e.Time = w.cfg.Now().UnixMilli()
+	}
+	if a.Locked() {
+		e.Author = ""
+	} else if messageID != "" {
+		e.MessageHash = a.Keys().TraceHash(messageID)
+	}
+	return a.Keys().SealTrace(&e)
+}
+
+// traceDelivery adds the events to the part of a recipient. run is nil if no filter ran.
+func (w *Writer) traceDelivery(ctx context.Context, to *commandpb.Deliver_To, a *lookup.Account, op cluster.OpID, m *Message, r *Recipient, run *FilterRun) {
+	if !w.isTraced(a.Group()) {
+		return
+	}
+	e := mailstore.TraceEvent{Arrival: m.Arrival, ID: hex.EncodeToString(op[:6]), To: r.Addresses[:min(len(r.Addresses), maxTracedAddresses)]}
+	if len(e.To) == 0 {
+		e.To = []string{a.Address()}
+	}
+	if r.Sender != 0 {
+		// The sender learns only that the message was accepted. After an error, the caller records that.
+		if sender, err := w.cfg.Lookup.Open(ctx, r.Sender); err == nil && sender.Group() == a.Group() {
+			own := e
+			own.Outgoing, own.Mirror, r.SenderTraced = true, true, true
+			to.SenderTrace = &commandpb.AddTrace_Event{Account: uint64(r.Sender), Ring: uint32(mailstore.RingSent), Sealed: w.sealEvent(sender, own, m.MessageID)}
+		}
+	}
+	if e.Detail = r.Note; r.Junk {
+		e.Outcome = mailstore.TraceJunk
+	}
+	if run != nil && run.Note != "" {
+		e.Detail = strings.TrimSuffix(run.Note+"; "+r.Note, "; ")
+	}
+	if run != nil && run.redirects {
+		e.Outcome = mailstore.TraceRedirected
+	}
+	to.Trace = w.sealEvent(a, e, m.MessageID)
+}
+
+func tracedSize(to *commandpb.Deliver_To) int { return len(to.Trace) + len(to.SenderTrace.GetSealed()) }
+
+// traceEntries adds the events to the entries of a message. m is the submitted or the incoming
+// message, and to has the recipients of each entry.
+func (w *Writer) traceEntries(a *lookup.Account, c *commandpb.Enqueue, m *Message, out *Outgoing, to [][]mailstore.Addressee) {
+	if out.untraced || !w.isTraced(a.Group()) {
+		return
+	}
+	e := mailstore.TraceEvent{Arrival: m.Arrival, Outcome: mailstore.TraceQueued, Outgoing: true, Caused: isCaused(&out.Envelope), Detail: out.Note}
+	switch {
+	case out.Automatic:
+		e.Outcome, e.Arrival = mailstore.TraceReplied, mailstore.Arrival{From: out.From}
+	case out.Forwarded != "":
+		e.Outcome, e.Remote, e.Detail = mailstore.TraceForwarded, "", cmp.Or(out.Note, "by a rule of the address")+" for "+out.Forwarded
+	default:
+		e.From = out.From
+	}
+	for i, entry := range c.Entries {
+		e.ID, e.Entry, e.To = mailstore.EntryID(entry.Id).QueueID(), string(entry.Id), nil
+		for _, r := range to[i] {
+			e.To = append(e.To, r.Address)
+		}
+		entry.Trace = w.sealEvent(a, e, m.MessageID)
+	}
+	// The events must not make a message too large. Its results are still traced.
+	if proto.Size(c) > maxCommand-maxFiltered/2 {
+		for _, entry := range c.Entries {
+			entry.Trace = nil
+		}
+	}
+}
+
+func isCaused(e *mailstore.Envelope) bool { return e.Automatic || e.Forwarded != "" }
+
+// traceResults adds the events to the results of an attempt, and returns the command's level.
+func (w *Writer) traceResults(c *commandpb.Finish, entry *lookup.Entry, f *Finished, level uint32) uint32 {
+	a := entry.Owner
+	if !w.isTraced(a.Group()) {
+		return level
+	}
+	outcomes := [...]mailstore.TraceOutcome{mailstore.Pending: mailstore.TraceDeferred, mailstore.Delivered: mailstore.TraceDelivered, mailstore.Failed: mailstore.TraceBounced}
+	for i, r := range f.Results {
+		if r.Note != "" {
+			c.Recipients[i].Trace = w.sealEvent(a, mailstore.TraceEvent{
+				Arrival: mailstore.Arrival{Service: "queue", Remote: r.Reply.Remote, From: entry.From}, ID: entry.ID.QueueID(), Outcome: outcomes[r.Status],
+				Outgoing: true, Caused: isCaused(&entry.Envelope), To: []string{entry.To[r.Index].Address}, Detail: r.Note,
+			}, "")
+		}
+	}
+	if f.Notice != nil {
+		e := mailstore.TraceEvent{ID: entry.ID.QueueID(), To: []string{a.Address()}, Detail: "a notice about the message that was sent"}
+		c.NoticeTrace = w.sealEvent(a, e, f.Notice.MessageID)
+	}
+	return command.LevelAccounts
+}
+
+// Traced is an event that no other command carries, such as a refusal.
+type Traced struct {
+	mailstore.TraceEvent
+	Account   mailstore.AccountID // 0: none
+	Ring      mailstore.TraceRing
+	MessageID string // without angle brackets; only its hash is stored
+}
+
+// AddTrace stores events, as a rule with one log entry for each group that they concern. After an
+// error, repeat it with the same arguments. It skips the events of accounts that are gone, and all
+// while the trace is off.
+func (w *Writer) AddTrace(ctx context.Context, op cluster.OpID, events []Traced) error {
+	ctx, cancel := w.withDefaultTimeout(ctx)
+	defer cancel()
+	key, err := w.cfg.Ring.AuditKey()
+	if err != nil {
+		return err
+	}
+	groups := w.cfg.Groups.Mail()
+	if len(groups) == 0 {
+		return fmt.Errorf("%w: this node has no mail group yet", cluster.ErrUnavailable)
+	}
+	byGroup := map[cluster.GroupID][]*commandpb.AddTrace_Event{}
+	for _, e := range events {
+		g, row := slices.Min(groups), &commandpb.AddTrace_Event{Account: uint64(e.Account), Ring: uint32(e.Ring)}
+		if e.Account == 0 {
+			e.Node = w.cfg.NodeName
+			row.Sealed = rowseal.SealUnowned(key, &e.TraceEvent)
+		} else if a, err := w.cfg.Lookup.Open(ctx, e.Account); err == nil {
+			g, row.Sealed = a.Group(), w.sealEvent(a, e.TraceEvent, e.MessageID)
+		} else if !errors.Is(err, mailstore.ErrNoAccount) {
+			return err
+		}
+		if row.Sealed != nil && w.isTraced(g) {
+			byGroup[g] = append(byGroup[g], row)
+		}
+	}
+	for g, rows := range byGroup {
+		for part := uint32(0); len(rows) > 0; part++ {
+			n := 0
+			for size := 0; n < min(len(rows), command.MaxTraceEvents) && size < maxPartBytes; n++ {
+				size += len(rows[n].Sealed)
+			}
+			c := &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_AddTrace{AddTrace: &commandpb.AddTrace{Events: rows[:n]}}}
+			if _, err := w.propose(ctx, g, deriveOpID(op, opTrace, uint32(g), part), c, nil); err != nil {
+				return err
+			}
+			rows = rows[n:]
+		}
+	}
+	return nil
+}
+
+// expireTrace removes one batch of old events, and reports whether more remain.
+func (r *Driver) expireTrace(ctx context.Context, g cluster.GroupID) (more bool, err error) {
+	w := r.writer
+	m, ok := w.cfg.Mail(g)
+	now := w.cfg.Now()
+	if !ok || w.cfg.TraceFor == nil || now.Sub(r.expiredNothing).Abs() < time.Minute {
+		return false, nil
+	}
+	keep := (w.cfg.TraceFor() + time.Second - 1) / time.Second
+	rd := m.Read()
+	hour, found, err := rd.OldestTraceHour()
+	// The state time stands still in an idle group, so ask the clock. Apply decides (H21).
+	if err = errors.Join(err, rd.Close()); err != nil || !found || !state.IsTraceExpired(hour, uint64(now.UnixMilli()), uint64(keep)*1000) {
+		return false, err
+	}
+	c := &commandpb.ExpireTrace{Keep: uint32(keep), Limit: expireLimit}
+	res, err := w.propose(ctx, g, NewOp(), &commandpb.Command{Level: command.LevelAccounts, Op: &commandpb.Command_ExpireTrace{ExpireTrace: c}}, nil)
+	if err == nil && res.Version == 0 {
+		r.expiredNothing = now
+	}
+	return res.GetMore(), err
+}
