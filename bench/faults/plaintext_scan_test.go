@@ -74,6 +74,15 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 			t.Fatal(err)
 		}
 	}
+	// The trace keeps refusals, also those that belong to no account.
+	refused := word("refused address")
+	needles = append(needles, refused)
+	if client.Deliver(c.Nodes[0].SMTP, false, string(sender.Bytes)+"@example.org", []string{string(refused.Bytes) + "@altmail.example"}, []byte(mail), answerTime)[0].Err == nil {
+		t.Fatal("an unknown address was accepted")
+	}
+	if out, _, err := c.CLI(ctx, c.Nodes[1], "trace", "--from", string(sender.Bytes)+"@example.org"); err != nil || !strings.Contains(string(out), string(refused.Bytes)) {
+		t.Fatalf("the trace lacks the refusal: %s, %v", out, err)
+	}
 	eight := append([]byte("Subject: eight\r\n\r\n"), noise...)
 	eight = append(eight, "\r\n"...)
 

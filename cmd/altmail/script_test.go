@@ -41,6 +41,7 @@ func TestMain(m *testing.M) {
 //	configure, certificate, reload, monitor  see script_status_test.go
 //	zone [FILE...]         serves the files' DNS records at $RESOLVER
 //	smarthost, submit, prints  see script_queue_test.go
+//	receive                see script_trace_test.go
 //	crash NAME             sends SIGKILL and waits until it is gone
 //	$MESSAGES              the number of messages in migration scripts
 //	greets NAME SERVICE TEXT [CLIENT]  reads the first line of smtp, imap or

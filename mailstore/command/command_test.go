@@ -79,6 +79,10 @@ func samples() map[string]*pb.Command {
 		"set_acl":               {As: as, Op: &pb.Command_SetAcl{SetAcl: &pb.SetACL{Account: 1, Mailbox: 2, Hash: fillBytes(3, 16), Sealed: []byte("sealed"), Mode: pb.SetACL_ADD, Rights: 2047}}},
 		"append_imported": {Op: &pb.Command_Append{Append: &pb.Append{Account: 1, Mailbox: 2, Messages: []*pb.Placed{samplePlaced(30), samplePlaced(40)},
 			SourceUids: []uint32{7, 300}, KeepUids: true}}},
+		"add_trace":    {Level: 7, Op: &pb.Command_AddTrace{AddTrace: &pb.AddTrace{Events: []*pb.AddTrace_Event{{Account: 1, Ring: 2, Sealed: []byte("event")}}}}},
+		"expire_trace": {Level: 7, Op: &pb.Command_ExpireTrace{ExpireTrace: &pb.ExpireTrace{Keep: 3600, Limit: 100}}},
+		"deliver_traced": {Level: 7, Op: &pb.Command_Deliver{Deliver: &pb.Deliver{To: []*pb.Deliver_To{
+			{Account: 1, Message: samplePlaced(10), Trace: []byte("event"), SenderTrace: &pb.AddTrace_Event{Account: 2, Ring: 1, Sealed: []byte("own")}}}}}},
 		"begin_import":  {Op: &pb.Command_BeginImport{BeginImport: &pb.BeginImport{Account: 1, Source: fillBytes(3, 16), Mix: true}}},
 		"adopt_mailbox": {Op: &pb.Command_AdoptMailbox{AdoptMailbox: &pb.AdoptMailbox{Account: 1, Mailbox: 2, UidValidity: 1_400_000_000, UidNext: 300, ModSeq: 1 << 32}}},
 		"enqueue": {Level: 3, Op: &pb.Command_Enqueue{Enqueue: &pb.Enqueue{Account: 1, Body: fillBytes(2, 32), BodySize: 3, Size: 4,
@@ -161,7 +165,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)

@@ -44,6 +44,7 @@ func sampleRows() map[string]statetest.Sample[coded] {
 		"imported":     {Row: &importedRow{Last: 300, Kept: true}, Empty: &importedRow{}},
 		"validity_0":   {Row: &firstValidityRow{1_800_000_000}, Empty: &firstValidityRow{}},
 		"metadata_sum": {Row: &metadataSum{entries: 2, bytes: 300}, Empty: &metadataSum{}},
+		"trace":        {Row: &TraceRow{Time: 300, Hold: mailstore.HoldLimit, Skip: mailstore.SkipRepeated, Mailboxes: []mailstore.MailboxID{1, 200}, Sealed: []byte("sealed")}, Empty: &TraceRow{}},
 		"handoff":      {Row: &HandoffRow{Time: 5, Body: body, Items: []HandoffItem{{Group: 2, Op: statetest.OpID(3), Command: []byte("command")}}}, Empty: &HandoffRow{}},
 		"entry": {Row: &EntryRow{
 			Schedule: mailstore.Schedule{Account: 1, Created: 2, Due: 3, Node: cluster.NodeID(h(4)), Passes: 5, Hold: mailstore.HoldLimit, Urgent: true, Attempts: 6, Claimed: true, Lost: 2},
