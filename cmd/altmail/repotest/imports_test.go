@@ -111,7 +111,7 @@ var rules = []rule{
 	},
 	{
 		name:  "shared packages do not import the protocols",
-		from:  []string{"frontend/message/...", "frontend/session/...", "frontend/mailauth/...", "frontend/sieve/...", "frontend/queue/...", "frontend/dns/...", "frontend/maillog"},
+		from:  []string{"frontend/message/...", "frontend/session/...", "frontend/mailauth/...", "frontend/sieve/...", "frontend/queue/...", "frontend/dns/...", "frontend/maillog", "frontend/trace"},
 		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/managesieve/...", "./frontend/admin/..."},
 		why:   "the protocols share them",
 	},
