@@ -65,6 +65,19 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	if _, _, err := c.CLI(ctx, c.Nodes[0], "address", "add", c.Account.Address, addr); err != nil {
 		t.Fatal(err)
 	}
+	plan, customer, note, held := word("plan"), word("customer"), word("note of an alias"), word("held address")
+	needles = append(needles, plan, customer, note, held)
+	for _, args := range [][]string{
+		{"plan", "set", string(plan.Bytes)},
+		{"account", "set", c.Account.Address, "--plan", string(plan.Bytes), "--customer", string(customer.Bytes)},
+		{"address", "set", addr, "--note", string(note.Bytes)},
+		{"address", "add", addr, string(held.Bytes) + "@altmail.example"},
+		{"address", "remove", string(held.Bytes) + "@altmail.example"},
+	} {
+		if _, _, err := c.CLI(ctx, c.Nodes[0], args...); err != nil {
+			t.Fatal(err)
+		}
+	}
 	mail := fmt.Sprintf("From: %s@example.org\r\nTo: %s\r\nSubject: %s\r\nMIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=xyz\r\n\r\n"+
 		"--xyz\r\nContent-Type: text/plain\r\n\r\n%s\r\n%s\r\n--xyz\r\nContent-Type: application/octet-stream; name=%s.bin\r\nContent-Transfer-Encoding: base64\r\n\r\n%s\r\n--xyz--\r\n",
 		sender.Bytes, addr, subject.Bytes, body.Bytes, strings.Repeat(string(body.Bytes)+" ", 50), attached.Bytes,

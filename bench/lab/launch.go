@@ -150,8 +150,13 @@ func (l Launch) StartBenchmark(ctx context.Context, flags ...string) (_ *Cluster
 	return c, c.runDemo(ctx, l.Nodes, flags...)
 }
 
-// AddAccount makes a mail account.
+// AddAccount makes a mail account, and its domain if that is not the first account's.
 func (c *Cluster) AddAccount(ctx context.Context, at *Node, a Account) error {
+	if _, domain, _ := strings.Cut(a.Address, "@"); c.Account.Address != "" && !strings.HasSuffix(c.Account.Address, "@"+domain) {
+		if _, _, err := c.CLI(ctx, at, "domain", "add", domain); err != nil {
+			return err
+		}
+	}
 	_, err := c.Pipe(ctx, at, a.Password+"\n", "account", "add", a.Address, "--password-file", "-")
 	return err
 }

@@ -243,7 +243,7 @@ func TestErased(t *testing.T) {
 	deleted := time.Now()
 	o.must(open[0].Store(imap.SeqSetNum(1), &imap.StoreFlags{Op: imap.StoreFlagsAdd, Flags: []imap.Flag{imap.FlagDeleted}}, nil).Close())
 	o.must(open[0].Expunge().Close())
-	o.ok("account", "close", "--yes", closing.Address, "--config", nodes[0].Config)
+	o.ok("account", "close", "--now", "--yes", closing.Address, "--config", nodes[0].Config)
 	section := &imap.FetchItemBodySection{Peek: true}
 	for i, n := range nodes {
 		// A linearizable read: the node has applied the expunge after it.

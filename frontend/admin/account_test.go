@@ -89,7 +89,7 @@ func TestAddAccountBadAddress(t *testing.T) {
 	}
 }
 
-// A further address may be in a domain that no account is in yet: nothing else makes it.
+// A further address never creates a domain.
 func TestAddAddressOtherDomain(t *testing.T) {
 	s := storetest.New(t)
 	c := socket(t, s)
@@ -101,7 +101,7 @@ func TestAddAddressOtherDomain(t *testing.T) {
 	}{
 		{"bo@example.org", "bo@new.example", connect.CodeNotFound, false},
 		{"anna@example.org", "anna anna@new.example", connect.CodeInvalidArgument, false},
-		{"anna@example.org", "anna@new.example", 0, true},
+		{"anna@example.org", "anna@new.example", connect.CodeInvalidArgument, false},
 	} {
 		if _, code := call(t, c.AddAddress, &adminpb.AddAddressRequest{Account: x.account, Address: x.address}); code != x.want {
 			t.Errorf("%s for %s: %v", x.address, x.account, code)

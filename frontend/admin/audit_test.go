@@ -172,7 +172,7 @@ func TestCallsAreAudited(t *testing.T) {
 	const anna = "anna@example.org"
 	pw := []byte("correct horse battery")
 	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw})
-	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw})
+	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw[1:]})
 	call(t, c.ShowAccount, &adminpb.ShowAccountRequest{Address: anna})
 	call(t, c.SetPassword, &adminpb.SetPasswordRequest{Address: anna, Password: pw})
 	call(t, c.SetPassword, &adminpb.SetPasswordRequest{Address: string(pw), Password: pw})
@@ -227,9 +227,16 @@ func TestCallsAreAudited(t *testing.T) {
 	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna, After: 11}); !slices.Equal(got, []string{want[11], want[12], want[15]}) {
 		t.Errorf("of a closed account: %q", got)
 	}
+	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna, Verb: "address"}); !slices.Equal(got, want[9:11]) {
+		t.Errorf("addresses of a closed account: %q", got)
+	}
 	v, code := call(t, c.VerifyAudit, &adminpb.VerifyAuditRequest{})
 	if code != 0 || !v.Whole || v.Records != uint64(len(want)) || v.Days != 100 {
 		t.Errorf("verified: %v, %v", v, code)
+	}
+	call(t, c.AddAccount, &adminpb.AddAccountRequest{Address: anna, Password: pw})
+	if got := history(t, c, &adminpb.ListAuditRequest{Account: anna}); !slices.Equal(got, want[1:2]) {
+		t.Errorf("of the address's next owner: %q", got)
 	}
 }
 

@@ -116,10 +116,11 @@ func init() {
 // findCommand looks up a command and checks that it is allowed now, before any argument is
 // parsed.
 func (s *clientSession) findCommand(name string) (*command, error) {
-	if s.account != nil { // the request to disconnect may not have reached this node (H2)
-		if step, err := s.account.ReadStep(); err == nil && step == lookup.StepClosed {
-			return nil, errKicked
-		}
+	// The request to disconnect may not have reached this node, and is not for other users (H2).
+	if s.account != nil && isClosed(s.account) {
+		return nil, errKicked
+	} else if s.box != nil && s.isShared(s.box.owner) && isClosed(s.box.owner) {
+		return nil, errBoxGone
 	}
 	c, ok := commands[name]
 	switch {
@@ -139,4 +140,11 @@ func (s *clientSession) findCommand(name string) (*command, error) {
 		return nil, no(codeReadOnly, "Mailbox is open read-only")
 	}
 	return c, nil
+}
+
+// isClosed reports whether an account is closed and not yet erased. If the directory cannot be
+// read, that is left to the command to find.
+func isClosed(a *lookup.Account) bool {
+	step, err := a.ReadStep()
+	return err == nil && step == lookup.StepClosed
 }

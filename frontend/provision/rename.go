@@ -1,10 +1,13 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
@@ -31,7 +34,7 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	i, err := s.Resolve(ctx, r.Old)
 	if errors.Is(err, mailstore.ErrNoAddress) { // an earlier call may have removed it
 		if former, ferr := s.findFormerOwner(r.Old); ferr == nil && isMain(former, r.New) {
-			return nil, audit.About(ctx, former.ID, r.Old+" to "+r.New)
+			i, err = former, nil
 		}
 	}
 	if err == nil {
@@ -67,6 +70,9 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		}
 		return s.Commit.CopyAddressRules(audit.Step(ctx, "address forward", r.New+" as "+old), c.Account, old, key)
 	})
+	if err == nil { // a repeated call completes this
+		err = s.moveSubscriptions(ctx, i.ID, cmp.Or(old, r.Old))
+	}
 	if err != nil || account == nil {
 		return nil, err
 	}
@@ -74,6 +80,42 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		return notes, s.Commit.CopyAddressRules(ctx, account, "", old)
 	}
 	return append(notes, old+" stays as an alias, which also logs in; to end that: altmail address remove "+old), nil
+}
+
+// moveSubscriptions lets other users keep seeing the mailboxes that a renamed account shares,
+// whose names contain its main address.
+func (s *Service) moveSubscriptions(ctx context.Context, id mailstore.AccountID, old string) error {
+	owner, err := s.Lookup.Open(ctx, id)
+	if err != nil || strings.EqualFold(old, owner.Address()) {
+		return err
+	}
+	grantees, err := s.Lookup.SharesOf(id)
+	if err != nil {
+		return err
+	}
+	for _, grantee := range grantees {
+		var names []string
+		a, err := s.Lookup.Open(ctx, grantee)
+		if err == nil {
+			err = a.Sync(ctx)
+		}
+		if err == nil {
+			names, err = a.Subscriptions()
+		}
+		for _, name := range names {
+			if rest, ok := strings.CutPrefix(name+"/", lookup.OtherUsers+"/"+old+"/"); ok && err == nil {
+				if err = s.Commit.Subscribe(ctx, a, strings.TrimSuffix(owner.SharedName(rest), "/"), true); err == nil {
+					err = s.Commit.Subscribe(ctx, a, name, false)
+				}
+			}
+		}
+		if errors.Is(err, cluster.ErrUnavailable) {
+			return fmt.Errorf("the account is renamed; repeat the command so that others see its shared mailboxes again: %w", err)
+		} else if err != nil { // such as a suspended user, who can subscribe later
+			s.Log.Warn("could not move a subscription to a renamed account", "account", grantee, "err", err)
+		}
+	}
+	return nil
 }
 
 func isMain(i lookup.AccountInfo, address string) bool {

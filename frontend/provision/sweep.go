@@ -121,13 +121,17 @@ func (s *Service) sweepAccount(ctx context.Context, id mailstore.AccountID, t lo
 	}
 	switch {
 	case t.Unpaid.Step != lookup.StepNone && t.Unpaid.Announced.IsZero():
-		return now, s.announceStep(ctx, id)
+		// A mail that cannot be stored must not keep an account from being erased.
+		if err = s.announceStep(ctx, id); err == nil || t.Closure.By == "" || t.Closure.Incarnation == incarnation && now.Before(t.Closure.Erasure) {
+			return now, err
+		}
 	case t.Closure.By == "":
 		return due, nil
 	case t.Closure.Incarnation != incarnation:
 	case now.Before(t.Closure.Erasure):
 		return t.Closure.Erasure, nil
-	default:
+	}
+	if t.Closure.Incarnation == incarnation {
 		ctx = s.beginAudit(ctx, id, "account erase", "closed by "+t.Closure.By)
 	}
 	if err = s.eraseClosed(ctx, id); errors.Is(err, mailstore.ErrNotPermitted) { // its mail is still queued

@@ -110,7 +110,7 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 		if by := t.Closure.By; by != "" && by != byNonPayment {
 			notes = append(notes, "! the account was closed by the "+by+" and stays so; to undo that: altmail account reopen "+address)
 		}
-		if t.Plan != "" { // it may have been removed or changed meanwhile
+		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
 			if err := s.applyPlan(ctx, id, t); err != nil {
 				return err
 			}

@@ -142,6 +142,6 @@ func (s *Service) composeStep(address string, t lookup.Terms) (subject, text str
 	if !erasure.IsZero() {
 		fmt.Fprintf(&b, "\n- On %s, your account and all its mail are erased for good.\n", formatTime(erasure))
 	}
-	b.WriteString("\nA payment lifts all restrictions at once. If you have paid already, reply to this mail.\n")
+	b.WriteString("\nA payment lifts all restrictions at once. If you have paid already, please contact your provider.\n")
 	return stepTexts[t.Unpaid.Step].subject, b.String()
 }

@@ -136,11 +136,16 @@ func samples() map[string]*pb.Command {
 		"remove_credential":       {Op: &pb.Command_RemoveCredential{RemoveCredential: &pb.RemoveCredential{Account: 1, Id: fillBytes(1, 16)}}},
 		"put_record":              {Level: LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: 1, Name: "terms", Value: []byte("sealed"), Version: 2}}},
 		"set_credential_labeled":  {Level: LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: 1, Credential: sampleCredential(), Only: true, KeepLabeled: true}}},
+		"release_hold":            {Level: LevelAccounts, Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: fillBytes(2, 16)}}},
 		"add_address":             {Op: &pb.Command_AddAddress{AddAddress: &pb.AddAddress{Account: 1, Address: sampleName(2)}}},
 		"remove_address":          {Op: &pb.Command_RemoveAddress{RemoveAddress: &pb.RemoveAddress{Account: 1, Hash: fillBytes(2, 16)}}},
-		"put_group":               {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
-		"put_setting":             {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
-		"shred_account":           {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
+		"change_account": {Level: LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{
+			Id: 1, Version: new(uint64(2)), Records: []*pb.PutRecord{{Name: "terms", Value: []byte("sealed"), Version: 3}}, Step: new(uint32(4)),
+			QuotaBytes: new(uint64(5)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Hold: 6,
+		}}},
+		"put_group":     {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
+		"put_setting":   {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
+		"shred_account": {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
 		"audit": {Op: &pb.Command_Audit{Audit: &pb.Audit{Node: fillBytes(1, 16), Sealed: []byte("sealed"),
 			Command: &pb.Command{Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: fillBytes(2, 16)}}}}}},
 		"keep_audit": {Op: &pb.Command_KeepAudit{KeepAudit: &pb.KeepAudit{Days: 400}}},
@@ -280,6 +285,8 @@ func TestValidate(t *testing.T) {
 	on("rights on every mailbox", "set_acl", func(c *pb.Command) { c.GetSetAcl().Mailbox = 0 })
 	on("unknown flag to keep", "store_flags", func(c *pb.Command) { c.GetStoreFlags().Keep = 32 })
 	on("unknown flag to drop", "copy", func(c *pb.Command) { c.GetCopy().Drop = 32 })
+	on("unknown step", "change_account", func(c *pb.Command) { *c.GetChangeAccount().Step = MaxStep + 1 })
+	on("short hash", "change_account", func(c *pb.Command) { c.GetChangeAccount().Main = []byte{1} })
 	on("no record", "audit", func(c *pb.Command) { c.GetAudit().Sealed = nil })
 	on("record too long", "audit", func(c *pb.Command) { c.GetAudit().Sealed = make([]byte, MaxRecord+1) })
 	on("node id", "audit", func(c *pb.Command) { c.GetAudit().Node = nil })
@@ -321,7 +328,7 @@ func TestValidate(t *testing.T) {
 	for name, spoil := range bad {
 		kind, _, _ := strings.Cut(name, ":")
 		c := samples()[kind]
-		c.Level = 1
+		c.Level = max(c.Level, 1)
 		if err := Validate(c); err != nil {
 			t.Fatalf("%s is invalid as it is: %v", kind, err)
 		}

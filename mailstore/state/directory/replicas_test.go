@@ -35,7 +35,7 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 	addr := string('a' + rune(rng.IntN(5)))
 	epoch := uint32(few())
 	sealed := func() []byte { return under(uint32(few()), fmt.Sprint(rng.IntN(3))) }
-	switch rng.IntN(26) {
+	switch rng.IntN(31) {
 	case 0, 1:
 		return &pb.Command{Op: &pb.Command_AddAccount{AddAccount: &pb.AddAccount{Id: id, Group: 1, WrappedKeys: sealed(), Address: statetest.Name(addr), Credential: cred(b)}}}
 	case 2, 3:
@@ -78,6 +78,19 @@ func directoryCommand(rng *rand.Rand) *pb.Command {
 		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_PutRecord{PutRecord: &pb.PutRecord{Account: id, Name: addr, Value: []byte{b}, Version: other - 1}}}
 	case 24:
 		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_SetCredential{SetCredential: &pb.SetCredential{Account: id, Credential: cred(b), Only: true, KeepLabeled: true}}}
+	case 26, 27, 28, 29:
+		c := &pb.ChangeAccount{Id: id, Step: new(uint32(other)), Erase: rng.IntN(10) == 0, Hold: uint64(rng.IntN(3) * 2000)}
+		if rng.IntN(2) == 0 {
+			c.Add = statetest.Name(addr)
+		}
+		for _, hash := range []*[]byte{&c.Main, &c.Remove} {
+			if rng.IntN(2) == 0 {
+				*hash = statetest.Hash(string('a' + rune(rng.IntN(5))))
+			}
+		}
+		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: c}}
+	case 30:
+		return &pb.Command{Level: command.LevelAccounts, Op: &pb.Command_ReleaseHold{ReleaseHold: &pb.ReleaseHold{Hash: statetest.Hash(addr)}}}
 	case 22:
 		return &pb.Command{Op: &pb.Command_UseToken{UseToken: &pb.UseToken{Id: statetest.ID(b), PublicKey: []byte{b}}}}
 	}

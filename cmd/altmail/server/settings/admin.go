@@ -15,6 +15,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 const (
@@ -86,6 +87,9 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 	}
 	if contact := parsed.Provider.Contact; config.IsAddress(contact) && m.IsUnknown(ctx, contact) {
 		return nil, invalidArgument(fmt.Errorf("provider.contact: %s does not exist; type an address at another provider, or first run altmail account add %[1]s", contact))
+	}
+	if err := m.checkPlan(ctx, parsed.Accounts.DefaultPlan); err != nil {
+		return nil, err
 	}
 	var rec record
 	err := commit.ChangeRecord(ctx, m.Commit, recordName, func(r *record) error {
@@ -206,4 +210,19 @@ func (m *Manager) awaitNodes(ctx context.Context, rec record, keys []string) *ad
 		case <-time.After(applyPoll):
 		}
 	}
+}
+
+// checkPlan refuses a default plan that does not exist, with which no account could be added.
+func (m *Manager) checkPlan(ctx context.Context, name string) error {
+	if name == "" {
+		return nil
+	}
+	if err := m.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	plans, err := lookup.ReadRecord[lookup.Plans](m.Lookup, lookup.RecordPlans)
+	if _, ok := plans[name]; err == nil && !ok {
+		err = invalidArgument(fmt.Errorf("accounts.default_plan: there is no plan %.50q; see altmail plan list", name))
+	}
+	return err
 }

@@ -1,0 +1,185 @@
+package provision
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+func TestClaimRefusals(t *testing.T) {
+	s := newShop(t)
+	s.policy.Reserved, s.policy.AliasDomains = []string{"CEO"}, []string{"open.example", "caught.example", "missing.example"}
+	for _, domain := range []string{"open.example", "caught.example", "customer.example"} {
+		s.is(s.Commit.AddDomain(s.ctx, domain), nil)
+	}
+	s.is(s.Commit.AddAddress(s.ctx, s.bo, "*@caught.example"), nil)
+	for want, addresses := range map[error]string{
+		mailstore.ErrNotPermitted: "Admin@ host.master@ MAILER-DAEMON@ no_reply@ c-e-o@ x@caught.example x@customer.example x@missing.example",
+		mailstore.ErrBadName:      "admin+x@ bo+shop@ *@ fwd=1@ аdmin@ ａdmin@ \u212aim@ a..b@ .a@ \"a\"@ a@b@ @ a%b@",
+		mailstore.ErrExists:       "BO@ bo@open.example",
+	} {
+		for address := range strings.FieldsSeq(addresses) {
+			if strings.HasSuffix(address, "@") {
+				address += "example.org"
+			}
+			if err := s.ClaimAlias(s.ctx, s.anna, address, ""); !errors.Is(err, want) || strings.Contains(err.Error(), "altmail") {
+				t.Errorf("%s: %v, want %v", address, err, want)
+			}
+		}
+	}
+	if got, err := s.ListAliasDomains(s.ctx, s.anna); err != nil || !slices.Equal(got, []string{"example.org", "open.example"}) {
+		t.Errorf("domains %q, %v", got, err)
+	}
+	for _, err := range []error{
+		s.ChangeAlias(s.ctx, s.anna, bo, "", true), s.ReleaseAlias(s.ctx, s.anna, bo), s.SetOwnForward(s.ctx, s.anna, bo, []string{"x@far.example"}),
+	} {
+		s.is(err, mailstore.ErrNoAddress)
+	}
+	s.is(s.ChangeAlias(s.ctx, s.anna, anna, "", true), mailstore.ErrNotPermitted)
+	s.is(s.ReleaseAlias(s.ctx, s.anna, anna), mailstore.ErrNotPermitted)
+	_, _, err := s.AddAccount(s.ctx, NewAccount{Address: "webmaster@example.org", Password: []byte("correct horse")})
+	s.is(err, mailstore.ErrNotPermitted)
+	s.setTerms(anna, TermsChange{Step: "read-only"})
+	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrReadOnly)
+	s.is(s.SuspendAccount(s.ctx, bo), nil)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "x@example.org", ""), mailstore.ErrSuspended)
+}
+
+// race runs two calls that have both read the directory before either commits, as at two nodes.
+func (s *shop) race(first, second func() error) (errs [2]error) {
+	var read, done sync.WaitGroup
+	var arrived atomic.Int32
+	read.Add(2)
+	s.store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
+		if arrived.Add(1) <= 2 {
+			read.Done()
+			read.Wait()
+		}
+		return nil
+	})
+	done.Go(func() { errs[0] = first() })
+	done.Go(func() { errs[1] = second() })
+	done.Wait()
+	return errs
+}
+
+func TestClaimRaces(t *testing.T) {
+	s := newShop(t)
+	claim := func(id mailstore.AccountID, local string) func() error {
+		return func() error { return s.ClaimAlias(s.ctx, id, local+"@example.org", "") }
+	}
+	expectOne := func(errs [2]error, refusal error) {
+		t.Helper()
+		if (errs[0] == nil) == (errs[1] == nil) || !errors.Is(errors.Join(errs[:]...), refusal) {
+			t.Fatalf("results %v, want one success and %v", errs, refusal)
+		}
+	}
+	expectOne(s.race(claim(s.anna, "shop"), claim(s.bo, "Shop")), mailstore.ErrExists)
+	s.policy.Aliases = 1
+	expectOne(s.race(claim(s.root, "one"), claim(s.root, "two")), mailstore.ErrLimit)
+}
+
+func TestHolds(t *testing.T) {
+	s := newShop(t)
+	const shop = "shop@example.org"
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.SetOwnForward(s.ctx, s.anna, shop, []string{"x@far.example"}), nil)
+	s.is(errors.Join(s.ReleaseAlias(s.ctx, s.anna, shop), s.ReleaseAlias(s.ctx, s.anna, shop)), nil)
+	s.is(s.ClaimAlias(s.ctx, s.bo, shop, ""), mailstore.ErrExists)
+	s.is(s.Commit.AddAddress(s.ctx, s.bo, shop), mailstore.ErrExists)
+	_, _, err := s.AddAccount(s.ctx, NewAccount{Address: "SHOP@example.org", Password: []byte("correct horse"), Operator: true})
+	s.is(err, mailstore.ErrExists)
+
+	for n := range s.policy.Aliases + spareHolds - 1 {
+		address := fmt.Sprintf("loop%d@example.org", n)
+		s.is(errors.Join(s.ClaimAlias(s.ctx, s.anna, address, ""), s.ReleaseAlias(s.ctx, s.anna, address)), nil)
+	}
+	s.is(s.ClaimAlias(s.ctx, s.anna, "more@example.org", ""), mailstore.ErrLimit)
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, ""), nil)
+	if got, err := s.ListAliases(s.ctx, s.anna); err != nil || fmt.Sprint(got[1:]) != "[{"+shop+"  false false true []}]" {
+		t.Errorf("the alias returns as %v, %v", got, err)
+	}
+	s.is(dropValue(s.ReleaseHold(s.ctx, "loop0@example.org")), nil)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "loop0@example.org", ""), nil)
+
+	s.pass(364 * day)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), mailstore.ErrExists)
+	s.pass(day + day/2)
+	s.is(s.ClaimAlias(s.ctx, s.bo, "loop1@example.org", ""), nil)
+	for driver := s.Commit.NewDriver(); driver.Step(s.ctx); {
+	}
+	if n, err := s.Lookup.CountHolds(s.anna); err != nil || n != 0 {
+		t.Errorf("%d holds after the purge, %v", n, err)
+	}
+}
+
+func TestCatchAllGetsNothingOfOthers(t *testing.T) {
+	s := newShop(t)
+	for _, local := range []string{"off", "held"} {
+		s.is(s.ClaimAlias(s.ctx, s.anna, local+"@example.org", ""), nil)
+	}
+	s.is(errors.Join(s.ChangeAlias(s.ctx, s.anna, "off@example.org", "", true), s.ReleaseAlias(s.ctx, s.anna, "held@example.org")), nil)
+	s.is(s.Commit.AddAddress(s.ctx, s.root, "*@example.org"), nil)
+	s.close(bo, false)
+	for local, caught := range map[string]bool{"off": false, "off+x": false, "Held": false, "held+x": false, "bo": false, "bo+x": false, "nobody": true} {
+		_, err := s.Lookup.Fallback(local, "example.org")
+		sends, _ := s.Lookup.MaySendAs(s.ctx, s.root, local+"@example.org")
+		if (err == nil) != caught || sends != caught {
+			t.Errorf("%s: fallback %v, sending %v", local, err, sends)
+		}
+	}
+	if sends, err := s.Lookup.MaySendAs(s.ctx, s.anna, "off@example.org"); sends || err != nil {
+		t.Errorf("sending as an alias that is off: %v, %v", sends, err)
+	}
+}
+
+func TestRename(t *testing.T) {
+	s := newShop(t)
+	const next, last = "anna.berg@example.org", "a.berg@example.org"
+	s.is(s.SetForward(s.ctx, anna, []string{"x@far.example"}), nil)
+	a := s.store.Open(s.anna)
+	inbox, err := a.Mailbox(lookup.Inbox)
+	s.is(errors.Join(err, s.Commit.SetACL(s.ctx, a, inbox.ID, s.bo, commit.Set, mailstore.AllRights)), nil)
+	s.is(s.Commit.Subscribe(s.ctx, s.store.Open(s.bo), a.SharedName(lookup.Inbox), true), nil)
+	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: bo})), mailstore.ErrExists)
+	for _, r := range []Rename{{Old: anna, New: next}, {Old: next, New: last, RemoveOld: true}} {
+		for range 2 {
+			s.is(dropValue(s.RenameAccount(s.ctx, r)), nil)
+		}
+		login, err := s.Lookup.Login(s.ctx, anna)
+		if err != nil || login.Address != r.New || s.store.Open(s.anna).Address() != r.New {
+			t.Fatalf("after the rename to %s: %+v, %v", r.New, login, err)
+		}
+	}
+	got, err := s.ListAliases(s.ctx, s.anna)
+	if err != nil || len(got) != 2 || got[0].Address != last || len(got[0].Forward) != 1 || got[1].Address != anna {
+		t.Errorf("addresses %v, %v", got, err)
+	}
+	if names, err := s.store.Open(s.bo).Subscriptions(); err != nil || !slices.Contains(names, "Other Users/"+last+"/INBOX") {
+		t.Errorf("subscriptions %q, %v", names, err)
+	}
+	s.is(s.ClaimAlias(s.ctx, s.bo, next, ""), mailstore.ErrExists)
+}
+
+func TestPlanForbidsForwarding(t *testing.T) {
+	s := newShop(t)
+	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { p.Forwarding, p.Redirects = false, false })), nil)
+	s.setTerms(anna, TermsChange{Plan: "basic"})
+	s.is(s.SetOwnForward(s.ctx, s.anna, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
+	s.is(s.SetForward(s.ctx, anna, []string{"x@far.example"}), mailstore.ErrNotPermitted)
+	s.is(s.SetOwnForward(s.ctx, s.anna, anna, nil), nil)
+	for id, want := range map[mailstore.AccountID]int{s.anna: 1, s.bo: 0} {
+		if warnings, err := CheckScript(s.ctx, s.store.Open(id), "", []byte(`redirect "x@far.example";`)); err != nil || len(warnings) != want {
+			t.Errorf("warnings %q, %v", warnings, err)
+		}
+	}
+}

@@ -1,0 +1,84 @@
+package smtp
+
+import (
+	"errors"
+	"testing"
+
+	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/sieve/delivery"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+func (p *provider) setTerms(a *lookup.Account, step lookup.Step, plan lookup.Plan) {
+	p.must(p.s.Commit.ChangePlans(p.Context(), func(all lookup.Plans) error { all["p"] = plan; return nil }))
+	p.must(p.s.Commit.ChangeAccount(p.Context(), a.ID(), func(c *commit.AccountChange) error {
+		c.Terms.Plan, c.Terms.Unpaid.Step = "p", step
+		return nil
+	}))
+}
+
+// Mail that may not leave is kept, also if the script would discard it.
+func TestForbiddenForwardKeepsTheMessage(t *testing.T) {
+	for name, c := range map[string]struct {
+		step    lookup.Step
+		plan    lookup.Plan
+		forward bool
+		script  string
+	}{
+		"forward":   {plan: lookup.Plan{Redirects: true}, forward: true, script: `discard;`},
+		"redirect":  {plan: lookup.Plan{Forwarding: true}, script: `redirect "bo@other.example"; discard;`},
+		"notify":    {script: `require "enotify"; notify "mailto:bo@other.example";`},
+		"read-only": {lookup.StepReadOnly, lookup.Plan{Forwarding: true, Redirects: true}, true, `require "vacation"; vacation "away"; redirect "b@other.example";`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p, ctx := newProvider(t), t.Context()
+			p.sieve = delivery.New(delivery.Config{Lookup: p.s.Lookup})
+			if c.forward {
+				p.must(p.s.Commit.SetForward(ctx, "bo@here.example", []string{"bo@other.example"}))
+			}
+			p.must(errors.Join(p.s.Commit.PutScript(ctx, p.bo, "s", []byte(c.script)), p.s.Commit.ActivateScript(ctx, p.bo, "s")))
+			p.setTerms(p.bo, c.step, c.plan)
+			p.connect(MX).talk(dialogue("<a@x.example>", "<bo@here.example>", `From: a@x.example\nTo: bo@here.example`, "250"))
+			p.inbox(p.bo, 1)
+			p.queue(0)
+		})
+	}
+}
+
+func TestDeferredOnEveryPath(t *testing.T) {
+	p := newProvider(t)
+	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	p.setTerms(p.bo, lookup.StepDeferred, lookup.Plan{})
+	var cfg Config
+	p.change = func(c *Config) { cfg = *c }
+	for _, role := range []Role{MX, Submission, LMTP} {
+		c := p.connect(role)
+		c.talk("C: MAIL FROM:<anna@here.example>\nS: 250")
+		for _, local := range []string{"bo", "bo+tag", "caught"} {
+			c.talk("C: RCPT TO:<" + local + "@here.example>\nS: 450 4.2.1")
+		}
+	}
+	server, _ := start(p, nil, LMTP, func(c *Config) { *c = cfg })
+	if r := server.Inject(commit.NewOp(), "", "bo@here.example", []byte("Subject: x\r\n\r\n")); r.Code != "4.2.1" || r.Status == smtpclient.Failed {
+		t.Errorf("a redirect gets %+v", r)
+	}
+}
+
+func TestPlanAndStepLimitSending(t *testing.T) {
+	p := newProvider(t)
+	p.setTerms(p.anna, lookup.StepReminder, lookup.Plan{Recipients: 1})
+	c := p.connect(Submission)
+	for range 2 {
+		c.talk(dialogue("<anna@here.example>", "<x@far.example>", "From: anna@here.example", "250"))
+	}
+	if entries, _ := p.queue(2); entries[0].Hold+entries[1].Hold != mailstore.HoldLimit {
+		t.Errorf("holds %q and %q", entries[0].Hold, entries[1].Hold)
+	}
+	c.talk("C: MAIL FROM:<anna@here.example>\nS: 250\nC: RCPT TO:<bo@here.example>\nS: 250")
+	p.setTerms(p.anna, lookup.StepReadOnly, lookup.Plan{})
+	c.talk("C: DATA\nS: 354\nC: " + `From: anna@here.example\n\ntext\n.` + "\nS: 550 5.7.13")
+	c.talk("C: MAIL FROM:<>\nS: 550 5.7.13")
+	p.inbox(p.bo, 0)
+}
