@@ -29,7 +29,7 @@ type cli struct {
 	Address addressCmd `cmd:"" help:"Aliases and catch-all addresses."`
 	Plan    planCmd    `cmd:"" help:"Limits and features that accounts share."`
 	Domain  domainCmd  `cmd:"" help:"Domains that the cluster accepts mail for."`
-	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, by recipient, sender or id."`
+	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, at any node."`
 	Queue   queueCmd   `cmd:"" help:"Mail on its way to the outside."`
 	Route   routeCmd   `cmd:"" help:"The node, relay, rate and TLS exception for a destination."`
 	Sieve   sieveCmd   `cmd:"" help:"Rules that sort an account's incoming mail."`

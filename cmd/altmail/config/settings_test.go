@@ -67,7 +67,7 @@ func FuzzSet(f *testing.F) {
 func TestFindSettingSuggests(t *testing.T) {
 	for typed, want := range map[string]string{
 		"message_size": "limits.message_size?", "limits.message-size": "limits.message_size?", "smtp.message_size": "limits.message_size?",
-		"log": "log.addresses?", "frobnicate": "config show", "": "no setting",
+		"log": "log.addresses or log.trace?", "frobnicate": "config show", "": "no setting",
 	} {
 		if _, err := FindSetting(typed); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", typed, err, want)
