@@ -331,6 +331,9 @@ func (s *clientSession) executeCommand() error {
 	s.srv.stats.commands.Add(1)
 	s.recordArrival()
 	cmd, err := s.findCommand(f.Name)
+	if isFatal(err) {
+		return err
+	}
 	if f.Tag == "" {
 		err = &imapwire.SyntaxError{Text: "Expected a tag"}
 	}
