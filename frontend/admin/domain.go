@@ -36,7 +36,7 @@ func (s *Server) RemoveDomain(ctx context.Context, r *connect.Request[adminpb.Do
 // SetPostmaster chooses the default postmaster.
 func (s *Server) SetPostmaster(ctx context.Context, r *connect.Request[adminpb.SetPostmasterRequest]) (*connect.Response[adminpb.Notes], error) {
 	note := r.Msg.Account + " now receives the postmaster and abuse mail of every domain without its own postmaster or catch-all"
-	return reply(&adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Msg.Account, s.c.Commit.SetPostmaster))
+	return reply(&adminpb.Notes{Notes: []string{note}}, s.c.Provision.WithAccount(ctx, r.Msg.Account, s.c.Provision.SetPostmaster))
 }
 
 // RotateDKIM takes the next step of a key rotation.

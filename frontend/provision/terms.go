@@ -146,6 +146,18 @@ func (s *Service) changeAccount(ctx context.Context, id mailstore.AccountID, edi
 	return err
 }
 
+// SetPostmaster makes an account the default postmaster, unless it is closed or restricted.
+func (s *Service) SetPostmaster(ctx context.Context, id mailstore.AccountID) error {
+	i, err := s.Lookup.AccountByID(id)
+	if err != nil {
+		return err
+	}
+	if i.Step > lookup.StepReminder {
+		return newError(mailstore.ErrNotPermitted, "the account is %v, and so cannot be the postmaster; see altmail account show", i.Step)
+	}
+	return s.Commit.SetPostmaster(ctx, id)
+}
+
 func (s *Service) isPostmaster(id mailstore.AccountID) bool {
 	t, err := s.Lookup.Postmaster()
 	// In doubt it is, because that answer restricts nobody.
