@@ -28,6 +28,7 @@ var dataFiles = []struct {
 	{"scripts.json", (*Service).exportScripts},
 	{"deleted.json", (*Service).exportDeleted},
 	{"outgoing.json", (*Service).exportOutgoing},
+	{"trace.json", (*Service).exportTrace},
 	{"audit.json", (*Service).exportAudit},
 }
 
@@ -89,6 +90,11 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error)
 		out["paid_until"] = st.PaidUntil.Format(time.DateOnly)
 	}
 	return out, err
+}
+
+func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, error) {
+	events, err := s.TraceAccount(ctx, a, "", 0)
+	return append([]TraceEvent{}, events...), err
 }
 
 func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error) {

@@ -118,7 +118,7 @@ func (s *Service) TraceAccount(ctx context.Context, a *lookup.Account, search st
 		found, err = trace.Search(ctx, s.Lookup, q)
 	}
 	if err != nil {
-		return nil, newError(err, "The history of your mail cannot be read just now. Try again later.")
+		return nil, newError(err, "the history of the account's mail cannot be read now; try again later")
 	}
 	slices.Reverse(found.Events)
 	return found.Events, nil

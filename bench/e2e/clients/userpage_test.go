@@ -1,0 +1,278 @@
+//go:build e2e
+
+package clients
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"net/smtp"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/chromedp/cdproto/emulation"
+	"github.com/chromedp/chromedp"
+
+	"altmail.se/altmail/bench/faults"
+	"altmail.se/altmail/bench/lab"
+)
+
+var screenshots = flag.String("screenshots", "", "folder for pictures of the user's page")
+
+const pagePassword = "a moose in the garden"
+
+// browser is what a user does on the account's page.
+type browser interface {
+	acceptInvitation(link string)
+	addAlias(name string)
+	addAppPassword(name string) (password string)
+	// visitPages opens the page at a node without logging in again, and follows each link of its menu.
+	visitPages(n *lab.Node)
+}
+
+var pageTitles = []string{
+	"Overview", "Aliases", "Vacation", "Filter", "Forwarding", "Deliveries", "Outgoing mail", "Undelete", "Password", "App passwords",
+	"Two-step login", "Logins", "Your data",
+}
+
+// TestUserPage starts in each browser at a node that is then killed.
+func TestUserPage(t *testing.T) {
+	need(t, "chromium", "w3m", "tmux")
+	ctx, cancel := context.WithTimeout(t.Context(), playTime)
+	defer cancel()
+	dir := t.TempDir()
+	s := &seat{T: t, ctx: ctx, dir: t.TempDir(), h: new(house), cl: client{name: "w3m"}}
+	bin, err := lab.Build(ctx, dir)
+	s.check(err)
+	c, err := lab.StartDemo(ctx, bin, dir+"/demo", 3)
+	s.check(err)
+	defer func() { s.check(c.Stop()) }()
+	s.h.Cluster = c
+	run := func(args ...string) string {
+		t.Helper()
+		out, err := c.Pipe(ctx, c.Nodes[0], "", args...)
+		s.check(err)
+		return out
+	}
+	_, domain, _ := strings.Cut(c.Account.Address, "@")
+	run("plan", "set", "Standard", "--quota", "5GiB", "--aliases", "10", "--undelete", "7d")
+	browsers, apps := map[string]browser{"anna": newChromium(s), "bo": &w3m{s: s}}, map[string]string{}
+	for user, b := range browsers {
+		var invited struct{ Link string }
+		s.check(json.Unmarshal([]byte(run("account", "add", user+"@"+domain, "--invite", "--plan", "Standard", "--paid-until", "2099-12-31", "--json")), &invited))
+		if !strings.HasPrefix(invited.Link, "https://"+c.Nodes[0].Web) {
+			t.Fatalf("the link is %q", invited.Link)
+		}
+		b.acceptInvitation(invited.Link)
+		b.addAlias(user + ".shops")
+		apps[user] = b.addAppPassword("Phone")
+	}
+
+	s.check(c.Nodes[0].Kill())
+	for user, b := range browsers {
+		s.check(c.Wait(ctx, func() (bool, error) {
+			_, err := faults.Deliver(c.Nodes[2].SMTP, user+".shops@"+domain, []byte("From: shop@example.org\r\nSubject: order\r\n\r\nIt has shipped.\r\n"))
+			return err == nil, nil
+		}))
+		app := lab.Account{Address: user + "@" + domain, Password: apps[user]}
+		reader, err := faults.Dial(c.Nodes[1], app)
+		s.check(err)
+		if _, all, err := faults.List(reader, "INBOX"); err != nil || len(all) == 0 || !strings.Contains(string(all[0].Raw), "It has shipped.") {
+			t.Errorf("%s: the mail to the alias is missing: %v", user, err)
+		}
+		if s.check(reader.Delete("Archive").Wait()); s.submitAs(c.Nodes[1], app) == nil {
+			t.Errorf("%s: an app password for IMAP logs in to SMTP", user)
+		}
+		s.check(reader.Close())
+		s.check(s.submitAs(c.Nodes[1], lab.Account{Address: app.Address, Password: pagePassword}))
+		b.visitPages(c.Nodes[1])
+	}
+}
+
+func (s *seat) check(err error) {
+	s.Helper()
+	if err != nil {
+		s.Fatal(err)
+	}
+}
+
+// submitAs sends a message to the outside, where it stays queued.
+func (s *seat) submitAs(n *lab.Node, a lab.Account) error {
+	conn, err := tls.Dial("tcp", n.Submissions, &tls.Config{InsecureSkipVerify: true})
+	s.check(err)
+	c, err := smtp.NewClient(conn, "localhost")
+	s.check(err)
+	defer c.Close()
+	if err := c.Auth(smtp.PlainAuth("", a.Address, a.Password, "localhost")); err != nil {
+		return err
+	}
+	s.check(errors.Join(c.Mail(a.Address), c.Rcpt("friend@example.net")))
+	w, err := c.Data()
+	s.check(err)
+	_, err = fmt.Fprintf(w, "From: %s\r\nSubject: hello\r\n\r\nHello.\r\n", a.Address)
+	s.check(errors.Join(err, w.Close()))
+	return nil
+}
+
+type chromium struct {
+	s   *seat
+	ctx context.Context
+}
+
+func newChromium(s *seat) *chromium {
+	ctx, stop := chromedp.NewExecAllocator(s.ctx, append(chromedp.DefaultExecAllocatorOptions[:],
+		chromedp.ExecPath("chromium"), chromedp.NoSandbox, chromedp.IgnoreCertErrors, chromedp.WSURLReadTimeout(time.Minute))...)
+	s.Cleanup(stop)
+	ctx, stop = chromedp.NewContext(ctx)
+	s.Cleanup(stop)
+	return &chromium{s, ctx}
+}
+
+// load runs actions that end in a new page, and checks that at the widths of a desk and of a phone.
+func (b *chromium) load(name string, action chromedp.Action[chromedp.Void]) {
+	b.s.Helper()
+	r, err := chromedp.RunResponse(b.ctx, action)
+	if b.s.check(err); r.Status != 200 {
+		b.s.Fatalf("%s: status %d", name, r.Status)
+	}
+	for _, v := range []struct {
+		width  int64
+		scheme string
+	}{{1000, "light"}, {340, "dark"}} {
+		b.s.check(chromedp.Do(b.ctx, chromedp.EmulateViewport(v.width, 600)))
+		_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: v.scheme}}})
+		b.s.check(err)
+		flaws, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]string](`[
+				...document.documentElement.scrollWidth > innerWidth ? ["it scrolls sideways"] : [],
+				...getComputedStyle(document.body).maxWidth == "none" ? ["it has no style"] : [],
+				...[...document.querySelectorAll("input:not([type=hidden]),select,textarea")].filter(e => !e.labels.length && !e.ariaLabel).map(e => e.name + " has no label"),
+				...performance.getEntriesByType("resource").map(e => e.name).filter(n => !n.startsWith(location.origin)),
+			]`))
+		if b.s.check(err); len(flaws) > 0 {
+			b.s.Errorf("%s at %d pixels: %q", name, v.width, flaws)
+		}
+		if *screenshots != "" {
+			picture, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
+			b.s.check(err)
+			b.s.check(os.WriteFile(filepath.Join(*screenshots, fmt.Sprintf("%d-%s.png", v.width, name)), picture, 0o644))
+		}
+	}
+}
+
+func (b *chromium) follow(text string) {
+	b.s.Helper()
+	b.load(text, chromedp.Click(chromedp.Search(fmt.Sprintf(`//*[self::a or self::button][text()=%q]`, text))))
+}
+
+func (b *chromium) fill(field, text string) {
+	b.s.check(chromedp.Do(b.ctx, chromedp.SendKeys(chromedp.CSS("[name="+field+"]"), text)))
+}
+
+func (b *chromium) read(selector string) string {
+	text, err := chromedp.Run(b.ctx, chromedp.Text(chromedp.CSS(selector)))
+	b.s.check(err)
+	return text
+}
+
+func (b *chromium) acceptInvitation(link string) {
+	b.load("Invitation", chromedp.Navigate(link))
+	b.fill("new", pagePassword)
+	b.fill("again", pagePassword)
+	b.follow("Set the password")
+	b.follow("Continue")
+}
+
+func (b *chromium) addAlias(name string) {
+	b.follow("Aliases")
+	b.fill("name", name)
+	b.fill("note", "For web shops")
+	b.follow("Add the alias")
+}
+
+func (b *chromium) addAppPassword(name string) string {
+	b.follow("App passwords")
+	b.fill("name", name)
+	b.fill("password", pagePassword)
+	b.s.check(chromedp.Do(b.ctx, chromedp.Click(chromedp.CSS("[value=smtp]"))))
+	b.follow("Add the app password")
+	return b.read("#secret")
+}
+
+func (b *chromium) visitPages(n *lab.Node) {
+	b.load("Overview", chromedp.Navigate("https://"+n.Web+"/account/"))
+	for _, title := range pageTitles {
+		if b.follow(title); b.read("h1") != title {
+			b.s.Errorf("%s leads to %s", title, b.read("h1"))
+		}
+	}
+	b.follow("Log out")
+	b.follow("Forgot your password?")
+}
+
+type w3m struct {
+	s *seat
+	*screen
+}
+
+// choose searches for a text, and activates the link or field that is a number of tabs behind it.
+func (b *w3m) choose(text string, tabs int) {
+	b.s.Helper()
+	b.shows(text)
+	b.press("g", "/")
+	b.enter(text)
+	for range tabs {
+		b.press("Tab")
+	}
+	b.press("Enter")
+}
+
+func (b *w3m) fill(label, text string) {
+	b.s.Helper()
+	b.choose(label, 1)
+	b.enter(text)
+}
+
+func (b *w3m) acceptInvitation(link string) {
+	b.screen = b.s.show("w3m", "-o", "ssl_verify_server=0", "-o", "use_cookie=1", "-o", "accept_cookie=1", "-o", "ignorecase_search=0", link)
+	b.fill("New password", pagePassword)
+	b.fill("New password again", pagePassword)
+	b.choose("Set the password", 0)
+	b.choose("Continue", 0)
+}
+
+func (b *w3m) addAlias(name string) {
+	b.choose("Aliases", 0)
+	b.shows("New alias")
+	b.fill("Address", name)
+	b.choose("Add the alias", 0)
+	b.shows("The alias is added.")
+}
+
+func (b *w3m) addAppPassword(name string) string {
+	b.choose("App passwords", 0)
+	b.fill("Name, such as", name)
+	b.choose("read mail", 1)
+	b.fill("Your password", pagePassword)
+	b.choose("Add the app password", 0)
+	b.shows("It is not shown again.")
+	return regexp.MustCompile(`(\w{4}-){5}\w{4}`).FindString(b.text())
+}
+
+func (b *w3m) visitPages(n *lab.Node) {
+	b.press("U", "C-u")
+	b.enter("https://" + n.Web + "/account/")
+	b.shows("Storage")
+	for _, title := range pageTitles {
+		b.choose(title, 0)
+		if b.shows("<" + title + " - "); *screenshots != "" {
+			b.s.check(os.WriteFile(filepath.Join(*screenshots, "w3m-"+title+".txt"), []byte(b.text()), 0o644))
+		}
+	}
+}
