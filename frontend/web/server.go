@@ -28,8 +28,8 @@ const (
 	maxConns          = 4096
 	maxConnsPerClient = 64
 	// requestTime bounds the handshake, the request and the response, each. A connection
-	// carries one request.
-	requestTime = 10 * time.Second
+	// carries one request. After a warning about the certificate, w3m 0.5.3 needs over 10 s to send it.
+	requestTime = 30 * time.Second
 	// acmeProtocol is the ALPN name of TLS-ALPN-01 (RFC 8737 section 6.2).
 	acmeProtocol = "acme-tls/1"
 )

@@ -152,7 +152,7 @@ func (b *chromium) load(name string, action chromedp.Action[chromedp.Void]) {
 		flaws, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]string](`[
 				...document.documentElement.scrollWidth > innerWidth ? ["it scrolls sideways"] : [],
 				...getComputedStyle(document.body).maxWidth == "none" ? ["it has no style"] : [],
-				...[...document.querySelectorAll("input:not([type=hidden]),select,textarea")].filter(e => !e.labels.length && !e.ariaLabel).map(e => e.name + " has no label"),
+				...[...document.querySelectorAll("input:not([type=hidden],[type=submit]),select,textarea")].filter(e => !e.labels.length && !e.ariaLabel).map(e => e.name + " has no label"),
 				...performance.getEntriesByType("resource").map(e => e.name).filter(n => !n.startsWith(location.origin)),
 			]`))
 		if b.s.check(err); len(flaws) > 0 {
@@ -168,7 +168,7 @@ func (b *chromium) load(name string, action chromedp.Action[chromedp.Void]) {
 
 func (b *chromium) follow(text string) {
 	b.s.Helper()
-	b.load(text, chromedp.Click(chromedp.Search(fmt.Sprintf(`//*[self::a or self::button][text()=%q]`, text))))
+	b.load(text, chromedp.Click(chromedp.Search(fmt.Sprintf(`//a[text()=%q] | //input[@value=%[1]q]`, text))))
 }
 
 func (b *chromium) fill(field, text string) {
@@ -239,8 +239,11 @@ func (b *w3m) fill(label, text string) {
 	b.enter(text)
 }
 
+// useHostName avoids a warning: w3m does not look for IP addresses in a certificate.
+func useHostName(url string) string { return strings.Replace(url, "127.0.0.1", "localhost", 1) }
+
 func (b *w3m) acceptInvitation(link string) {
-	b.screen = b.s.show("w3m", "-o", "ssl_verify_server=0", "-o", "use_cookie=1", "-o", "accept_cookie=1", "-o", "ignorecase_search=0", link)
+	b.screen = b.s.show("w3m", "-o", "ssl_verify_server=0", "-o", "ignorecase_search=0", useHostName(link))
 	b.fill("New password", pagePassword)
 	b.fill("New password again", pagePassword)
 	b.choose("Set the password", 0)
@@ -258,7 +261,7 @@ func (b *w3m) addAlias(name string) {
 func (b *w3m) addAppPassword(name string) string {
 	b.choose("App passwords", 0)
 	b.fill("Name, such as", name)
-	b.choose("read mail", 1)
+	b.choose("edit filters", 1) // the next box is that of SMTP
 	b.fill("Your password", pagePassword)
 	b.choose("Add the app password", 0)
 	b.shows("It is not shown again.")
@@ -267,7 +270,7 @@ func (b *w3m) addAppPassword(name string) string {
 
 func (b *w3m) visitPages(n *lab.Node) {
 	b.press("U", "C-u")
-	b.enter("https://" + n.Web + "/account/")
+	b.enter(useHostName("https://" + n.Web + "/account/"))
 	b.shows("Storage")
 	for _, title := range pageTitles {
 		b.choose(title, 0)

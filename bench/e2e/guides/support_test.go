@@ -14,19 +14,19 @@ import (
 	"github.com/emersion/go-imap/v2"
 
 	"altmail.se/altmail/bench/faults"
-	nodes "altmail.se/altmail/bench/lab"
+	demo "altmail.se/altmail/bench/lab"
 )
 
 // TestSupport runs each case of the guide at the node that it names, and checks the result as
 // the user at another.
 func TestSupport(t *testing.T) {
 	ctx, dir, g := t.Context(), t.TempDir(), readGuide(t, "docs/support.md")
-	bin, err := nodes.Build(ctx, dir)
+	bin, err := demo.Build(ctx, dir)
 	must(t, err)
-	c, err := nodes.StartDemo(ctx, bin, dir+"/demo", 3)
+	c, err := demo.StartDemo(ctx, bin, dir+"/demo", 3)
 	must(t, err)
 	defer func() { must(t, c.Stop()) }()
-	hosts := map[string]*nodes.Node{"node1": c.Nodes[0], "node2": c.Nodes[1], "node3": c.Nodes[2], "billing": c.Nodes[2]}
+	hosts := map[string]*demo.Node{"node1": c.Nodes[0], "node2": c.Nodes[1], "node3": c.Nodes[2], "billing": c.Nodes[2]}
 	run := func(host, line string) string {
 		t.Helper()
 		return shell(t, dir, fmt.Sprintf(`altmail() { %s "$@" --config %s; }; curl() { command curl -k --connect-to mail.example.se:443:%s "$@"; }; %s`,
@@ -49,7 +49,7 @@ func TestSupport(t *testing.T) {
 		return run(commands[0].host, commands[0].text)
 	}
 	browser := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
-	useLink := func(printed string, a nodes.Account) {
+	useLink := func(printed string, a demo.Account) {
 		t.Helper()
 		r, err := browser.PostForm(want(printed, `https://[^\s"]+/link/\w+`), url.Values{"new": {a.Password}, "again": {a.Password}})
 		must(t, err)
@@ -58,14 +58,14 @@ func TestSupport(t *testing.T) {
 		must(t, err)
 		must(t, client.Close())
 	}
-	refuse := func(a nodes.Account) {
+	refuse := func(a demo.Account) {
 		t.Helper()
 		if client, err := faults.Dial(c.Nodes[2], a); err == nil {
 			client.Close()
 			t.Fatalf("%s still logs in", a.Address)
 		}
 	}
-	anna := nodes.Account{Address: "anna@example.se", Password: "correct horse battery"}
+	anna := demo.Account{Address: "anna@example.se", Password: "correct horse battery"}
 	readMailbox := func(name string) (text string) {
 		t.Helper()
 		client, err := faults.Dial(c.Nodes[2], anna)
@@ -82,7 +82,7 @@ func TestSupport(t *testing.T) {
 	must(t, c.AddAccount(ctx, c.Nodes[0], anna))
 	run("node1", `altmail account undelete anna@example.se --keep 3d; echo 'discard;' | altmail sieve put anna@example.se tidy --activate`)
 
-	useLink(play("A new customer"), nodes.Account{Address: "bo@example.se", Password: "three blind elks"})
+	useLink(play("A new customer"), demo.Account{Address: "bo@example.se", Password: "three blind elks"})
 
 	former := anna
 	anna.Password = "a moose in the garden"
@@ -111,7 +111,7 @@ func TestSupport(t *testing.T) {
 		shell(t, dir, "grep -rqF '"+part+"' anna-data")
 	}
 
-	app := nodes.Account{Address: anna.Address, Password: strings.TrimSpace(run("node3", "altmail account app-password add anna@example.se thief --scope imap"))}
+	app := demo.Account{Address: anna.Address, Password: strings.TrimSpace(run("node3", "altmail account app-password add anna@example.se thief --scope imap"))}
 	printed := play("Account stolen")
 	want(printed, `"tidy"`)
 	refuse(anna)
@@ -129,7 +129,7 @@ func TestSupport(t *testing.T) {
 		want(run(billing[1].host, billing[1].text), `"paidUntil": ?"2099-12-31"`)
 		printed = run(billing[2].host, billing[2].text)
 	}
-	useLink(printed, nodes.Account{Address: "cleo@example.se", Password: "three blind elks"})
+	useLink(printed, demo.Account{Address: "cleo@example.se", Password: "three blind elks"})
 	want(run("node2", "altmail audit list --account bo@example.se"), "token billing +account set")
 	run("node2", "altmail token revoke billing")
 	want(run("billing", "! "+billing[1].text), "unauthenticated")
