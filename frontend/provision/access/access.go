@@ -50,12 +50,13 @@ type record struct {
 	Password []byte    `json:"password,omitempty"`
 	Link     string    `json:"link,omitempty"`
 	Expires  time.Time `json:"expires,omitzero"` // of the link
+	Theft    uint32    `json:"theft,omitempty"`  // findTheft when the link was made
 	Code     []byte    `json:"code,omitempty"`   // SHA-256 of the recovery code's secret
 	Sessions []Session `json:"sessions,omitempty"`
 	TOTP     factor    `json:"totp,omitzero"`
 }
 
-// bindRecord drops what was made for another password.
+// bindRecord drops the link, code and sessions of another password.
 func (r *record) bindRecord(password [16]byte) {
 	if string(r.Password) != string(password[:]) {
 		*r = record{Password: password[:], TOTP: r.TOTP}

@@ -67,14 +67,27 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (
 	if err != nil {
 		return link, err
 	}
+	theft, err := s.findTheft()
+	if err != nil {
+		return link, err
+	}
 	err = s.changeRecord(ctx, u, func(r *record) error {
-		if r.Link == "" || r.Expires.Sub(s.Now()) < valid/2 {
-			r.Link, r.Expires = newToken(u.Account.ID()), s.Now().Add(valid).UTC().Truncate(time.Second)
+		if r.Link == "" || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
+			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
 		link = Link{page + "link/" + r.Link, r.Expires}
 		return nil
 	})
 	return link, err
+}
+
+// findTheft returns a number that changes when a node is evicted as stolen. Its thief can read
+// the links that were made before.
+func (s *Service) findTheft() (uint32, error) {
+	if s.StolenEpoch == nil {
+		return 0, nil
+	}
+	return s.StolenEpoch()
 }
 
 // OpenLink returns the user of the token at the end of a link, and changes nothing. Errors are
@@ -84,7 +97,11 @@ func (s *Service) OpenLink(ctx context.Context, token string) (*User, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !isSame([]byte(u.record.Link), []byte(token)) || !s.Now().Before(u.record.Expires) {
+	theft, err := s.findTheft()
+	if err != nil {
+		return nil, err
+	}
+	if !isSame([]byte(u.record.Link), []byte(token)) || u.record.Theft != theft || !s.Now().Before(u.record.Expires) {
 		return nil, ErrNoLink
 	}
 	if err = s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {

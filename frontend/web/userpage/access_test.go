@@ -52,7 +52,7 @@ func TestLink(t *testing.T) {
 	if racers = slices.DeleteFunc(racers, func(b *browser) bool { return b.status != 200 }); len(racers) != 1 {
 		t.Fatalf("the link worked %d times", len(racers))
 	}
-	racers[0].get("").want(200, anna).get(link).want(404, "was used")
+	racers[0].get("data").want(200, anna).get(link).want(404, "was used")
 	old.wantLoggedOut()
 	s.wantClient("imap", password, false)
 	s.wantClient("imap", app, false)
@@ -61,6 +61,9 @@ func TestLink(t *testing.T) {
 	link = s.makeLink(anna)
 	s.Advance(24 * time.Hour)
 	b.post(link, "new", password, "again", password).want(404, "expired")
+	link = s.makeLink(anna)
+	s.rules.StolenEpoch = func() (uint32, error) { return 1, nil }
+	b.get(link).want(404, "expired")
 	link = s.makeLink(anna)
 	s.check(s.rules.SuspendAccount(t.Context(), anna))
 	b.post(link, "new", password, "again", password).want(403, "suspended")
@@ -72,7 +75,7 @@ func TestSessionEnds(t *testing.T) {
 		"time":   func(s *site, _ *browser) { s.Advance(access.SessionTime) },
 		"others": func(s *site, _ *browser) { s.logIn(anna).post("logins/end-others").want(200, "have ended") },
 		"user": func(s *site, _ *browser) {
-			s.logIn(anna).post("password", "password", password, "new", newPassword, "again", newPassword).want(200, "is set").get("").want(200, anna)
+			s.logIn(anna).post("password", "password", password, "new", newPassword, "again", newPassword).want(200, "is set").get("data").want(200, anna)
 		},
 		"operator": func(s *site, _ *browser) { s.check(s.rules.SetPassword(s.Context(), anna, nil, []byte(password), "")) },
 		"close": func(s *site, _ *browser) {
@@ -89,7 +92,7 @@ func TestSessionEnds(t *testing.T) {
 			b, other := s.logIn(anna), s.logIn(bo)
 			end(s, b)
 			if b.wantLoggedOut(); name != "time" {
-				other.get("").want(200, bo)
+				other.get("data").want(200, bo)
 			}
 		})
 	}
@@ -101,7 +104,7 @@ func TestWithoutMajority(t *testing.T) {
 	s.Unavailable(true)
 	b.get("").want(503, "try again")
 	s.Unavailable(false)
-	b.get("").want(200, anna)
+	b.get("data").want(200, anna)
 }
 
 func TestRecoveryCode(t *testing.T) {
