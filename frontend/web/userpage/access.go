@@ -55,8 +55,9 @@ func logIn(q *request) error {
 	name, password, code := q.readName(), q.r.PostFormValue("password"), q.readField("code")
 	var cookie string
 	var id sasl.Identity
-	// The throttle counts a repeated guess once, so the code is part of the guess.
-	err := q.throttleGuess(name, password+code, func(ctx context.Context) (err error) {
+	// The throttle counts a repeated guess once, so the code is part of the guess. Without the
+	// separator, which no password has, all prefixes of a text could be tried as one guess.
+	err := q.throttleGuess(name, password+"\x00"+code, func(ctx context.Context) (err error) {
 		cookie, id, err = q.Access.LogIn(ctx, name, password, code, q.remote.IP.String())
 		return err
 	})

@@ -175,7 +175,7 @@ func TestGuessesAreThrottled(t *testing.T) {
 	b.post("totp/off", "password", "c").want(403, "wrong")
 	b.post(s.makeLink(bo), "secret", "d", "new", newPassword, "again", newPassword).want(403, "neither")
 	b.post("login", "address", anna, "password", password).want(429, "too many failed logins")
-	if got := strings.Join(throttle.guesses, " "); got != "a1 b c d" {
+	if got := strings.Join(throttle.guesses, " "); got != "a\x001 b c d" {
 		t.Error(got)
 	}
 }

@@ -1,0 +1,17 @@
+package userpage
+
+import (
+	"testing"
+)
+
+// The throttle counts a repeated guess once, and an account without TOTP ignores the code.
+func TestCodeHidesNoGuess(t *testing.T) {
+	s, throttle := newSite(t), new(countingThrottle)
+	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "x" }, Throttle: throttle, Log: s.rules.Log}))
+	b := s.newBrowser()
+	b.post("login", "address", anna, "password", "summer", "code", "2026").want(403, "wrong")
+	b.post("login", "address", anna, "password", "summer2026").want(403, "wrong")
+	if throttle.guesses[0] == throttle.guesses[1] {
+		t.Error("two passwords count as one guess")
+	}
+}
