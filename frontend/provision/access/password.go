@@ -227,6 +227,9 @@ func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link
 	}
 	notes = []string{"the password, app passwords, recovery code and all logins are revoked"}
 	var failures []error
+	if u.HasTOTP() { // the thief may have the only copy of its key
+		notes, failures = append(notes, "two-step login is off"), append(failures, s.DisableTOTP(ctx, u))
+	}
 	for _, step := range []func(context.Context, *lookup.Account) ([]string, error){s.holdQueue, s.stopForwards, s.stopScript, s.stopShares} {
 		found, err := step(ctx, u.Account)
 		notes, failures = append(notes, found...), append(failures, err)

@@ -2,6 +2,8 @@ package userpage
 
 import (
 	"testing"
+
+	"github.com/pquerna/otp/totp"
 )
 
 // The throttle counts a repeated guess once, and an account without TOTP ignores the code.
@@ -14,4 +16,15 @@ func TestCodeHidesNoGuess(t *testing.T) {
 	if throttle.guesses[0] == throttle.guesses[1] {
 		t.Error("two passwords count as one guess")
 	}
+}
+
+func TestStolenAccountLosesTOTP(t *testing.T) {
+	s := newSite(t)
+	thief := s.logIn(anna)
+	key := thief.get("totp").readElement("key")
+	thief.post("totp/on", "secret", key, "code", must(totp.GenerateCode(key, s.Now())), "password", password).want(200, "is on")
+	_, _, err := s.rules.ReclaimAccount(t.Context(), anna)
+	s.check(err)
+	s.check(s.rules.SetPassword(t.Context(), anna, nil, []byte(password), ""))
+	s.logIn(anna)
 }
