@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"altmail.se/altmail/crypto/keyring"
@@ -228,14 +229,18 @@ func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link
 	notes = []string{"the password, app passwords, recovery code and all logins are revoked"}
 	var failures []error
 	if u.HasTOTP() { // the thief may have the only copy of its key
-		notes, failures = append(notes, "two-step login is off"), append(failures, s.DisableTOTP(ctx, u))
+		if err := s.DisableTOTP(ctx, u); err != nil {
+			failures = append(failures, err)
+		} else {
+			notes = append(notes, "two-step login is off")
+		}
 	}
 	for _, step := range []func(context.Context, *lookup.Account) ([]string, error){s.holdQueue, s.stopForwards, s.stopScript, s.stopShares} {
 		found, err := step(ctx, u.Account)
 		notes, failures = append(notes, found...), append(failures, err)
 	}
 	if err := errors.Join(failures...); err != nil {
-		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this, after altmail account resume if the account is suspended: %w", err)
+		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this, after altmail account resume if the account is suspended: %w\nDone so far: %s", err, strings.Join(notes, "; "))
 	}
 	if _, err := s.PageURL(); err != nil {
 		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
@@ -284,8 +289,9 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 	for _, address := range i.Addresses {
 		targets, err := a.Forwards(address)
 		if err == nil && len(targets) > 0 {
-			notes = append(notes, fmt.Sprintf("%s no longer forwards to %v", address, targets))
-			err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil)
+			if err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil); err == nil {
+				notes = append(notes, fmt.Sprintf("%s no longer forwards to %v", address, targets))
+			}
 		}
 		if err != nil {
 			return notes, err
@@ -299,7 +305,10 @@ func (s *Service) stopScript(ctx context.Context, a *lookup.Account) (notes []st
 	if err != nil || name == "" {
 		return nil, err
 	}
-	return []string{fmt.Sprintf("the Sieve script %q is kept, but no longer active", name)}, s.Commit.ActivateScript(ctx, a, "")
+	if err := s.Commit.ActivateScript(ctx, a, ""); err != nil {
+		return nil, err
+	}
+	return []string{fmt.Sprintf("the Sieve script %q is kept, but no longer active", name)}, nil
 }
 
 func (s *Service) stopShares(ctx context.Context, a *lookup.Account) (notes []string, err error) {

@@ -1,6 +1,7 @@
 package userpage
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/pquerna/otp/totp"
@@ -27,4 +28,16 @@ func TestStolenAccountLosesTOTP(t *testing.T) {
 	s.check(err)
 	s.check(s.rules.SetPassword(t.Context(), anna, nil, []byte(password), ""))
 	s.logIn(anna)
+}
+
+// A repeated call no longer finds what the first one has removed.
+func TestFailedReclaimNamesForwards(t *testing.T) {
+	s := newSite(t)
+	thief := s.logIn(anna)
+	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
+	thief.post("filter", "on", "on", "script", "discard;").want(200, "is saved")
+	s.check(s.rules.SuspendAccount(t.Context(), anna))
+	if _, _, err := s.rules.ReclaimAccount(t.Context(), anna); err == nil || !strings.Contains(err.Error(), "thief@example.net") {
+		t.Error(err)
+	}
 }
