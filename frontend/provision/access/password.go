@@ -125,7 +125,7 @@ func (s *Service) UseLink(ctx context.Context, u *User, secret, password, remote
 
 // UseRecoveryCode is UseLink for a user who has the recovery code. A wrong name or code is
 // sasl.ErrCredentials. The caller throttles the attempts.
-func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, remote string) (Renewal, error) {
+func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, remote string, admit Admit) (Renewal, error) {
 	l, status := s.Lookup.Login(ctx, name)
 	if errors.Is(status, mailstore.ErrNoAccount) {
 		return Renewal{}, sasl.ErrCredentials
@@ -142,6 +142,9 @@ func (s *Service) UseRecoveryCode(ctx context.Context, name, code, password, rem
 	}
 	if status != nil {
 		return Renewal{}, status
+	}
+	if err := admit(l.Account); err != nil {
+		return Renewal{}, err
 	}
 	return s.UseLink(ctx, u, code, password, remote)
 }

@@ -39,10 +39,14 @@ func (s *Service) dropExpired(sessions []Session) []Session {
 	return slices.DeleteFunc(sessions, func(x Session) bool { return s.Now().Sub(x.Began) >= SessionTime })
 }
 
+// Admit is called once a secret has proved right, before any work for the account. Its error ends
+// the attempt.
+type Admit func(mailstore.AccountID) error
+
 // LogIn checks a password, and the code if the account has TOTP, and begins a session. It
 // returns the session's cookie. A wrong name, password or code is sasl.ErrCredentials. The
 // caller throttles the attempts. App passwords are not valid here.
-func (s *Service) LogIn(ctx context.Context, name, password, code, remote string) (cookie string, id sasl.Identity, err error) {
+func (s *Service) LogIn(ctx context.Context, name, password, code, remote string, admit Admit) (cookie string, id sasl.Identity, err error) {
 	if id, err = s.Auth.Plain(ctx, name, password); err != nil {
 		return "", id, err
 	}
@@ -57,6 +61,9 @@ func (s *Service) LogIn(ctx context.Context, name, password, code, remote string
 		if err := s.checkCode(ctx, u, code); err != nil {
 			return "", id, err
 		}
+	}
+	if err := admit(id.Account); err != nil {
+		return "", id, err
 	}
 	cookie, err = s.beginSession(ctx, u, remote, func(*record) {})
 	return cookie, id, err

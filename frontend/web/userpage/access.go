@@ -58,7 +58,7 @@ func logIn(q *request) error {
 	// The throttle counts a repeated guess once, so the code is part of the guess. Without the
 	// separator, which no password has, all prefixes of a text could be tried as one guess.
 	err := q.throttleGuess(name, password+"\x00"+code, func(ctx context.Context) (err error) {
-		cookie, id, err = q.Access.LogIn(ctx, name, password, code, q.remote.IP.String())
+		cookie, id, err = q.Access.LogIn(ctx, name, password, code, q.remote.IP.String(), q.admitRequest)
 		return err
 	})
 	if q.recordLogin(name, id, err); err != nil {
@@ -108,7 +108,7 @@ func (q *request) recoverAccount(name, guess string, use func(ctx context.Contex
 func useRecoveryCode(q *request) error {
 	name, code := q.readName(), q.readField("code")
 	return rewordRefusal(q.recoverAccount(name, code, func(ctx context.Context, password string) (access.Renewal, error) {
-		return q.Access.UseRecoveryCode(ctx, name, code, password, q.remote.IP.String())
+		return q.Access.UseRecoveryCode(ctx, name, code, password, q.remote.IP.String(), q.admitRequest)
 	}), errCode)
 }
 
@@ -116,6 +116,9 @@ func loadLink(q *request) (any, error) { return q.Access.OpenLink(q.ctx, q.r.Pat
 
 func useLink(q *request) error {
 	u, err := q.Access.OpenLink(q.ctx, q.r.PathValue("token"))
+	if err == nil {
+		err = q.admitRequest(u.Account.ID())
+	}
 	if err != nil {
 		return err
 	}

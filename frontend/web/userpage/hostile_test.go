@@ -1,6 +1,9 @@
 package userpage
 
 import (
+	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 
@@ -40,4 +43,26 @@ func TestFailedReclaimNamesForwards(t *testing.T) {
 	if _, _, err := s.rules.ReclaimAccount(t.Context(), anna); err == nil || !strings.Contains(err.Error(), "thief@example.net") {
 		t.Error(err)
 	}
+}
+
+// Each of these costs a log entry or a password hash, and the throttle counts only failures.
+func TestLoginsAreLimited(t *testing.T) {
+	s := newSite(t)
+	code, link := s.logIn(anna).makeCode(), s.makeLink(anna)
+	for path, form := range map[string]url.Values{
+		"login":   {"address": {anna}, "password": {password}},
+		"recover": {"address": {anna}, "code": {code}, "new": {"weak"}, "again": {"weak"}},
+		link:      {"new": {"weak"}, "again": {"weak"}},
+	} {
+		for n, status := 0, 0; status != http.StatusTooManyRequests; n++ {
+			if n > 5*requestBurst {
+				t.Fatalf("%s has no limit", path)
+			}
+			r, w := httptest.NewRequest(http.MethodPost, Path+path, nil), httptest.NewRecorder()
+			r.PostForm = form
+			s.handler.ServeHTTP(w, r)
+			status = w.Code
+		}
+	}
+	s.logIn(bo)
 }

@@ -90,6 +90,7 @@ func TestEveryRoute(t *testing.T) {
 		},
 	} {
 		try := func(method, path string, extra ...string) {
+			s.restartHandler() // the request limit must not be what stops the attacker
 			b, token := attacker()
 			form := maps.Clone(form)
 			if b.cookie != "" && path != "login" { // at the login, Anna does not know Bo's password

@@ -76,8 +76,12 @@ func newSite(t *testing.T) *site {
 		PageURL: func() (string, error) { return "https://example.org" + Path, nil },
 	}
 	s.rules.ExportAccess = s.rules.DescribeAccess
-	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "example.org" }, Throttle: noThrottle{}, Log: log}))
+	s.restartHandler()
 	return s
+}
+
+func (s *site) restartHandler() {
+	s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "example.org" }, Throttle: noThrottle{}, Log: s.rules.Log}))
 }
 
 func (s *site) check(err error) {

@@ -183,15 +183,23 @@ func (q *request) resumeSession() error {
 	if err != nil {
 		return err
 	}
+	if err := q.admitRequest(u.Account.ID()); err != nil {
+		return err
+	}
+	q.User = u
+	return u.Account.Sync(q.ctx)
+}
+
+// admitRequest charges a request to the account whose secret it has shown.
+func (s *server) admitRequest(id mailstore.AccountID) error {
 	limiter := rate.NewLimiter(requestsPerSecond, requestBurst)
-	if old, ok, _ := q.limiters.PeekOrAdd(u.Account.ID(), limiter); ok {
+	if old, ok, _ := s.limiters.PeekOrAdd(id, limiter); ok {
 		limiter = old
 	}
 	if !limiter.Allow() {
 		return errTooFast
 	}
-	q.User = u
-	return u.Account.Sync(q.ctx)
+	return nil
 }
 
 // setCookie gives the browser a session, or takes it away. The cookie names no port, and the
