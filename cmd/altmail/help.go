@@ -14,8 +14,8 @@ var helpGroups = []struct {
 	title    string
 	commands []string
 }{
-	{"Daily work", []string{"account", "address", "plan", "domain", "trace", "queue", "route", "sieve", "session", "audit"}},
-	{"Cluster", []string{"setup", "cluster", "config", "serve", "check"}},
+	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "trace", "route", "sieve", "session", "audit"}},
+	{"Cluster", []string{"setup", "cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
 	{"Backup", []string{"backup"}},
 }
@@ -60,7 +60,7 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 			others = append(others, n.Name)
 		}
 	}
-	fmt.Fprintf(&b, "%-11s %s\n", "Other", strings.Join(others, ", "))
+	fmt.Fprintf(&b, "%-11s %s\n", "Other", strings.Join(others, " "))
 	b.WriteString(`Exit codes: 0 done, 1 failed, 3 partly, 64 usage, 65 bad data, 67 no account,
 69 no quorum or unreachable, 75 try again, 77 not allowed, 78 bad configuration
 `)
@@ -71,19 +71,14 @@ func printHelp(o kong.HelpOptions, ctx *kong.Context) error {
 func verbsOrHelp(n *kong.Node) string {
 	var verbs []string
 	for _, v := range n.Children {
-		if v.Hidden {
-			continue
-		}
-		if v.Leaf() {
+		if !v.Hidden {
 			verbs = append(verbs, v.Name)
-		} else {
-			verbs = append(verbs, v.Name+" "+verbsOrHelp(v))
 		}
 	}
 	if len(verbs) == 0 {
 		return n.Help
 	}
-	return strings.Join(verbs, ", ")
+	return strings.Join(verbs, " ")
 }
 
 // synonyms maps commands that people know from other programs to ours.

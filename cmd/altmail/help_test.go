@@ -23,6 +23,9 @@ func TestHelpFitsOneScreen(t *testing.T) {
 		}
 	}
 	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
+		for verb.Depth() > 1 { // the help of a group such as account app-password lists its verbs
+			verb = verb.Parent
+		}
 		if !strings.Contains(out.String(), " "+verb.Name) {
 			t.Errorf("%s is not listed", verb.Path())
 		}
