@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"connectrpc.com/connect"
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/config"
@@ -164,6 +165,7 @@ func (c *accountShowCmd) Run(e *env) error {
 
 type accountPasswdCmd struct {
 	configFlag
+	jsonFlag
 	Address      string `arg:"" help:"Any address of the account."`
 	PasswordFile string `help:"File with the password on its first line; - is standard input." placeholder:"FILE"`
 	FormerFile   string `help:"For a locked account: file whose first line is the old password or the recovery code." placeholder:"FILE"`
@@ -179,14 +181,26 @@ func (c *accountPasswdCmd) Run(e *env) error {
 		return err
 	}
 	var former []byte
-	// The next call reports any problem with the address.
-	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil && shown.Locked {
-		if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
-			return lockedOut(c.Address)
+	var apps *adminpb.ListAppPasswordsResponse
+	// SetPassword reports any problem with the address.
+	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil {
+		if shown.Locked {
+			if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
+				return lockedOut(c.Address)
+			}
+		}
+		// A node that is too old for this call has no app passwords.
+		apps, err = callAdmin(e.ctx, a.ListAppPasswords, &adminpb.ShowAccountRequest{Address: c.Address})
+		if err != nil && connect.CodeOf(err) != connect.CodeUnimplemented {
+			return err
 		}
 	}
 	_, err = callAdmin(e.ctx, a.SetPassword, &adminpb.SetPasswordRequest{Address: c.Address, Password: pw, Former: former})
-	return err
+	removed := len(apps.GetAppPasswords())
+	if err == nil && removed > 0 {
+		fmt.Fprintf(e.stderr, "removed %s; the user's devices need new ones\n", formatCount(removed, "app password", "app passwords"))
+	}
+	return c.printResult(e, object{"address": c.Address, "removed_app_passwords": removed}, err)
 }
 
 type accountQuotaCmd struct {

@@ -26,6 +26,7 @@ import (
 
 type accountExportCmd struct {
 	configFlag
+	jsonFlag
 	Address string `arg:"" help:"Any address of the account."`
 	To      string `help:"Directory to create for the mail, the Sieve scripts, manifest.jsonl and the JSON files." required:"" placeholder:"DIR" type:"path"`
 	Format  string `help:"maildir (Dovecot's layout, which keeps UIDs and subscriptions) or mbox." enum:"maildir,mbox" default:"maildir"`
@@ -68,13 +69,11 @@ func (c *accountExportCmd) Run(e *env) error {
 	if err := disk.SyncDir(disk.Private, filepath.Dir(c.To)); err != nil {
 		return err
 	}
-	if _, err := fmt.Fprintf(e.stdout, "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes); err != nil {
-		return err
-	}
+	fmt.Fprintf(c.textOutput(e), "%d messages, %d bytes, %d mailboxes\n", x.messages, x.bytes, x.mailboxes)
 	if x.lost > 0 {
-		return exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
+		err = exit.Errorf(exit.Partly, "%d messages or keywords could not be written; see above", x.lost)
 	}
-	return nil
+	return c.printResult(e, object{"directory": c.To, "messages": x.messages, "bytes": x.bytes, "mailboxes": x.mailboxes, "lost": x.lost}, err)
 }
 
 // exportCall is the method of the admin API.

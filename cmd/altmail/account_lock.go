@@ -45,6 +45,7 @@ Set clients that use Cyrus SASL (such as mbsync) to PLAIN: they refuse this acco
 
 type accountUnlockCmd struct {
 	configFlag
+	jsonFlag
 	Address      string `arg:"" help:"Any address of the account."`
 	PasswordFile string `help:"File with the account's password or recovery code on its first line; - is standard input." placeholder:"FILE"`
 }
@@ -63,7 +64,7 @@ func (c *accountUnlockCmd) Run(e *env) error {
 		return err
 	}
 	fmt.Fprintf(e.stderr, "The mail of %s is unlocked (messages: %d).\n", c.Address, r.Messages)
-	return nil
+	return c.printResult(e, r, nil)
 }
 
 // lockedOut returns the error for a password reset that would leave the mail unreadable.

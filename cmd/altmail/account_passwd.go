@@ -26,6 +26,7 @@ const (
 
 type accountImportPasswdCmd struct {
 	configFlag
+	jsonFlag
 	File       string       `arg:"" help:"A passwd-file of mode 600, with lines like user:{SCHEME}hash." type:"path"`
 	Domain     string       `help:"Domain for user names without one." placeholder:"DOMAIN"`
 	Scheme     string       `help:"Scheme for hashes without a {SCHEME} prefix." default:"CRYPT"`
@@ -67,16 +68,14 @@ func (c *accountImportPasswdCmd) Run(e *env) error {
 			kept++
 		}
 	}
-	if _, err := fmt.Fprintf(e.stdout, "%d accounts made, %d passwords replaced, %d accounts left as they are\n", made, replaced, kept); err != nil {
-		return err
-	}
+	fmt.Fprintf(c.textOutput(e), "%d accounts made, %d passwords replaced, %d accounts left as they are\n", made, replaced, kept)
 	switch {
 	case bad > 0:
-		return exit.Errorf(exit.Partly, "%d lines could not be imported; see above", bad)
+		err = exit.Errorf(exit.Partly, "%d lines could not be imported; see above", bad)
 	case kept > 0:
-		return exit.Errorf(exit.Partly, "%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
+		err = exit.Errorf(exit.Partly, "%d accounts already exist and keep their passwords (--accept-risk=%s to replace them)", kept, riskReplace)
 	}
-	return nil
+	return c.printResult(e, object{"created": made, "replaced": replaced, "kept": kept, "invalid_lines": bad}, err)
 }
 
 // readFile parses the file. It reports and counts invalid lines.

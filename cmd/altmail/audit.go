@@ -184,6 +184,7 @@ func printVerified(e *env, r *adminpb.VerifyAuditResponse) error {
 
 type auditKeepCmd struct {
 	configFlag
+	jsonFlag
 	Days uint32 `arg:"" help:"Number of days, 30 to 36500."`
 }
 
@@ -193,5 +194,5 @@ func (c *auditKeepCmd) Run(e *env) error {
 		return err
 	}
 	_, err = callAdmin(e.ctx, a.KeepAudit, &adminpb.KeepAuditRequest{Days: c.Days})
-	return err
+	return c.printResult(e, object{"days": c.Days}, err)
 }

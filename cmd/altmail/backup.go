@@ -45,6 +45,7 @@ type backupCmd struct {
 
 type backupGrantCmd struct {
 	configFlag
+	jsonFlag
 	Name           string   `arg:"" help:"Name of the grant, for example the name of the backup host."`
 	Recipient      []string `help:"age recipient (age1...) that can read the backups; repeat for more." placeholder:"AGE"`
 	RecipientsFile string   `help:"File with age recipients, one per line." placeholder:"FILE" type:"path"`
@@ -94,10 +95,10 @@ func (c *backupGrantCmd) Run(e *env) (err error) {
 	if err := f.Close(); err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "%s may pull backups; its credential is in %s\nCA %s\n", c.Name, c.Out, r.Ca)
+	fmt.Fprintf(c.textOutput(e), "%s may pull backups; its credential is in %s\nCA %s\n", c.Name, c.Out, r.Ca)
 	fmt.Fprintf(e.stderr, "Move that file to the backup host and run there: altmail backup pull --credential %s --repo DIR\n"+
 		"The age identity of a recipient decrypts all mail, password hashes and keys. Do not keep it on a node.\n", filepath.Base(c.Out))
-	return nil
+	return c.printResult(e, object{"name": c.Name, "credential_file": c.Out, "cluster": r.Cluster, "ca": r.Ca}, nil)
 }
 
 // ageRecipients adds the recipients in a file, one a line, to those of flags.
@@ -121,6 +122,7 @@ func ageRecipients(to []string, file string) ([]string, error) {
 
 type backupRevokeCmd struct {
 	configFlag
+	jsonFlag
 	Name string `arg:"" help:"Name of the grant."`
 }
 
@@ -132,8 +134,8 @@ func (c *backupRevokeCmd) Run(e *env) error {
 	if _, err := callAdmin(e.ctx, a.RevokeBackup, &adminpb.RevokeBackupRequest{Name: c.Name}); err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "revoked the grant %s\n", c.Name)
-	return nil
+	fmt.Fprintf(c.textOutput(e), "revoked the grant %s\n", c.Name)
+	return c.printResult(e, object{"name": c.Name}, nil)
 }
 
 type backupGrantsCmd struct {

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/mailstore"
@@ -15,6 +16,7 @@ import (
 // restoreTarget has the flags that backup restore and backup load share.
 type restoreTarget struct {
 	configFlag
+	jsonFlag
 	To         string   `help:"Restore into this account instead of the original one." placeholder:"ADDRESS"`
 	Into       string   `help:"Parent folder of the restored mailboxes. Default: Restored/TIME." placeholder:"FOLDER"`
 	Back       bool     `help:"Recreate a deleted mailbox with its name and UIDs, so that clients keep their caches."`
@@ -25,11 +27,11 @@ type restoreTarget struct {
 // storeMail puts mail from a backup into the running cluster.
 func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
 	if !c.Back {
-		err := c.restoreMessages(e, x)
+		result, err := c.restoreMessages(e, x)
 		if err != nil && exit.Code(err) != exit.Partly {
 			return err
 		}
-		return errors.Join(err, c.restoreScripts(e, x))
+		return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x)))
 	}
 	if x.Mailbox == nil || c.To != "" || c.Into != "" {
 		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --to or --into")
@@ -83,13 +85,13 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 		}
 	}
 	if c.Out != "" {
-		return writeExtract(e, x, c.Out)
+		return c.writeExtract(e, x, c.Out)
 	}
 	return c.storeMail(e, x)
 }
 
 // writeExtract seals x into a new file and prints the file's key.
-func writeExtract(e *env, x *restore.Extract, path string) error {
+func (c *backupRestoreCmd) writeExtract(e *env, x *restore.Extract, path string) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return exit.With(exit.Usage, err)
@@ -98,10 +100,10 @@ func writeExtract(e *env, x *restore.Extract, path string) error {
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(path))
 	}
-	fmt.Fprintln(e.stdout, key)
+	fmt.Fprintln(c.textOutput(e), key)
 	fmt.Fprintf(e.stderr, "Wrote %s to %s. The printed key opens only this file.\nCopy the file to a node and run there: altmail backup load %s\n",
 		messageCount(written), path, filepath.Base(path))
-	return lostMessages(lost)
+	return c.printResult(e, object{"file": path, "key": key, "as_of": x.Time.Format(time.RFC3339), "messages": written, "lost": lost}, lostMessages(lost))
 }
 
 type backupLoadCmd struct {
@@ -136,4 +138,9 @@ func lostMessages(n int) error {
 		return nil
 	}
 	return exit.Errorf(exit.Partly, "could not restore %s: deleted during the pull, or damaged in the repository; try another snapshot", messageCount(n))
+}
+
+// describeRestore returns the result of putting mail of x into a folder.
+func describeRestore(x *restore.Extract, address, folder string, messages, lost int) object {
+	return object{"account": address, "folder": folder, "as_of": x.Time.Format(time.RFC3339), "messages": messages, "lost": lost}
 }

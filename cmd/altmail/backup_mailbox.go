@@ -98,6 +98,6 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract) error 
 			fmt.Fprintln(e.stderr, f)
 		}
 	}
-	fmt.Fprintf(e.stdout, "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), messageCount(report.Stored))
-	return lostMessages(report.Skipped)
+	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), messageCount(report.Stored))
+	return c.printResult(e, describeRestore(x, x.Account, box.Name, report.Stored, report.Skipped), lostMessages(report.Skipped))
 }

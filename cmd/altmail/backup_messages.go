@@ -54,10 +54,10 @@ func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.
 
 // restoreMessages restores messages of one account into the running cluster. They get new
 // UIDs in a separate folder.
-func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) error {
+func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) (object, error) {
 	a, err := c.dial()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	bar := newBar(e.stderr, c.Quiet)
 	defer bar.end()
@@ -98,11 +98,11 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) error {
 	resp, rerr := stream.CloseAndReceive()
 	bar.end()
 	if rerr != nil {
-		return rerr
+		return nil, rerr
 	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	fmt.Fprintf(e.stdout, "restored %s as of %s into %s of %s\n", messageCount(int(resp.Msg.Messages)), x.Time.Format(time.DateTime), into, to)
-	return lostMessages(lost)
+	fmt.Fprintf(c.textOutput(e), "restored %s as of %s into %s of %s\n", messageCount(int(resp.Msg.Messages)), x.Time.Format(time.DateTime), into, to)
+	return describeRestore(x, to, into, int(resp.Msg.Messages), lost), lostMessages(lost)
 }

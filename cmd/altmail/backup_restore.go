@@ -203,13 +203,13 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if err := datadir.Remove(filepath.Join(cfg.DataDir, planFile)); err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "restored cluster %s as of %s: %s, %s\n",
+	fmt.Fprintf(c.textOutput(e), "restored cluster %s as of %s: %s, %s\n",
 		next.Cluster, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
 	if done.Expunged > 0 {
-		fmt.Fprintf(e.stdout, "%d messages were expunged while that backup was pulled, and are not restored\n", done.Expunged)
+		fmt.Fprintf(c.textOutput(e), "%d messages were expunged while that backup was pulled, and are not restored\n", done.Expunged)
 	}
 	if done.Closed > 0 {
-		fmt.Fprintf(e.stdout, "%d accounts were made or closed while that backup was pulled, and are closed\n", done.Closed)
+		fmt.Fprintf(c.textOutput(e), "%d accounts were made or closed while that backup was pulled, and are closed\n", done.Closed)
 	}
 	fmt.Fprintf(e.stderr, "Later mail and changes are lost. Existing UIDs are kept; new UIDs start much higher.\n"+
 		"Keep a copy of %s. Now start it: %s\n"+
@@ -217,9 +217,12 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
 	reportLoginsClosed(e, c.Open)
 	if done.Lost > 0 {
-		return exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
+		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
-	return nil
+	return c.printResult(e, object{
+		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
+		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
+	}, err)
 }
 
 // beginRestore saves the restore plan. It refuses a directory that holds other data.

@@ -101,11 +101,3 @@ func isListening(socket string) bool {
 	c.Close()
 	return true
 }
-
-// printResult returns err, or prints a response that only --json shows.
-func (f jsonFlag) printResult(e *env, m proto.Message, err error) error {
-	if err != nil || !f.JSON {
-		return err
-	}
-	return printJSON(e.stdout, m)
-}

@@ -41,6 +41,7 @@ type clusterCmd struct {
 
 type clusterInitCmd struct {
 	configFlag
+	jsonFlag
 	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. It cannot be changed later." default:"1"`
 }
 
@@ -60,9 +61,9 @@ func (c *clusterInitCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "cluster %s begun by node %s (%s)\n", id.Cluster, cfg.Name, id.Node)
+	fmt.Fprintf(c.textOutput(e), "cluster %s begun by node %s (%s)\n", id.Cluster, cfg.Name, id.Node)
 	fmt.Fprintf(e.stderr, "Keep a copy of %s in a safe place: without it this node's data cannot be read.\nNow start it: %s\n", cfg.KeyPlace(), c.startCommand())
-	return nil
+	return c.printResult(e, object{"cluster": id.Cluster, "node": id.Node, "name": cfg.Name}, nil)
 }
 
 // startCommand returns the command that starts the node with this configuration.
@@ -75,6 +76,7 @@ func (f configFlag) startCommand() string {
 
 type clusterJoinCmd struct {
 	configFlag
+	jsonFlag
 	TokenFile string `help:"File with the token; - is standard input." required:"" placeholder:"FILE"`
 }
 
@@ -91,9 +93,9 @@ func (c *clusterJoinCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "node %s (%s) is a member of cluster %s\n", cfg.Name, id.Node, id.Cluster)
+	fmt.Fprintf(c.textOutput(e), "node %s (%s) is a member of cluster %s\n", cfg.Name, id.Node, id.Cluster)
 	fmt.Fprintf(e.stderr, "Now start it: %s\nIt then copies all data; altmail cluster status shows the progress.\n", c.startCommand())
-	return nil
+	return c.printResult(e, object{"cluster": id.Cluster, "node": id.Node, "name": cfg.Name}, nil)
 }
 
 // joinCluster makes the node of a configuration file a member of a token's cluster.
@@ -347,6 +349,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 
 type clusterLeaveCmd struct {
 	configFlag
+	jsonFlag
 	AcceptRisk []string `help:"Leave in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK"`
 }
 
@@ -359,20 +362,21 @@ func (c *clusterLeaveCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(e.stdout, "this node has left the cluster; its data directory can be wiped")
-	printOutlook(e, r.Outlook)
-	return nil
+	fmt.Fprintln(c.textOutput(e), "this node has left the cluster; its data directory can be wiped")
+	printOutlook(c.textOutput(e), r.Outlook)
+	return c.printResult(e, r, nil)
 }
 
 // printOutlook prints what the next failure means. An older node sends no outlook.
-func printOutlook(e *env, outlook string) {
+func printOutlook(w io.Writer, outlook string) {
 	if outlook != "" {
-		fmt.Fprintln(e.stdout, "The cluster now has", outlook)
+		fmt.Fprintln(w, "The cluster now has", outlook)
 	}
 }
 
 type clusterEvictCmd struct {
 	configFlag
+	jsonFlag
 	Node       string        `arg:"" help:"Name or id of the node."`
 	Stolen     bool          `help:"The node may be stolen: replace the keys it knew, and print what a thief can still read."`
 	Wait       time.Duration `help:"With --stolen: how long to wait for the new keys." default:"5m"`
@@ -398,13 +402,15 @@ func (c *clusterEvictCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "node %s is evicted and cannot come back\n", r.Node)
-	printOutlook(e, r.Outlook)
-	if !c.Stolen {
-		return nil
+	fmt.Fprintf(c.textOutput(e), "node %s is evicted and cannot come back\n", r.Node)
+	printOutlook(c.textOutput(e), r.Outlook)
+	result := object{"node": r.Node, "outlook": r.Outlook}
+	if c.Stolen {
+		fmt.Fprintf(c.adviceOutput(e), stolenText, r.Node)
+		err = c.awaitRoot(e, a, newest+1, c.Wait)
+		result["epoch"], result["rotated"] = newest+1, err == nil
 	}
-	fmt.Fprintf(e.stdout, stolenText, r.Node)
-	return awaitRoot(e, a, newest+1, c.Wait)
+	return c.printResult(e, result, err)
 }
 
 // stolenText is what the operator of a stolen node must know.
@@ -436,6 +442,7 @@ What altmail does not do for you:
 
 type clusterTransferCmd struct {
 	configFlag
+	jsonFlag
 	Node  string  `arg:"" optional:"" help:"Name or id of the new leader. Default: any other node."`
 	Group *uint32 `help:"Only this group."`
 }
@@ -454,11 +461,11 @@ func (c *clusterTransferCmd) Run(e *env) error {
 		gs = append(gs, fmt.Sprint(g))
 	}
 	if len(gs) == 0 {
-		fmt.Fprintln(e.stdout, "nothing to hand over")
-		return nil
+		fmt.Fprintln(c.textOutput(e), "nothing to hand over")
+	} else {
+		fmt.Fprintf(c.textOutput(e), "handed over: group %s\n", strings.Join(gs, ", "))
 	}
-	fmt.Fprintf(e.stdout, "handed over: group %s\n", strings.Join(gs, ", "))
-	return nil
+	return c.printResult(e, r, nil)
 }
 
 type clusterConfirmTimeCmd struct {
@@ -484,6 +491,7 @@ func (c *clusterConfirmTimeCmd) Run(e *env) error {
 
 type clusterOpenCmd struct {
 	configFlag
+	jsonFlag
 	List bool `help:"Only list the accounts that may lack mail, so that you can notify their users."`
 }
 
@@ -497,23 +505,25 @@ func (c *clusterOpenCmd) Run(e *env) error {
 		if err != nil {
 			return err
 		}
+		accounts := []object{}
 		for _, x := range r.Accounts {
 			if len(x.Addresses) > 0 { // a closed account has none
-				fmt.Fprintln(e.stdout, strings.Join(x.Addresses, " "))
+				fmt.Fprintln(c.textOutput(e), strings.Join(x.Addresses, " "))
+				accounts = append(accounts, object{"addresses": x.Addresses})
 			}
 		}
-		return nil
+		return c.printResult(e, object{"accounts": accounts}, nil)
 	}
 	r, err := callAdmin(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
 	if err != nil {
 		return err
 	}
 	if r.Held == "" {
-		fmt.Fprintln(e.stdout, "logins were open")
-		return nil
+		fmt.Fprintln(c.textOutput(e), "logins were open")
+	} else {
+		fmt.Fprintf(c.textOutput(e), "logins are open, after a %s\n", r.Held)
 	}
-	fmt.Fprintf(e.stdout, "logins are open, after a %s\n", r.Held)
-	return nil
+	return c.printResult(e, r, nil)
 }
 
 type clusterCompareCmd struct {

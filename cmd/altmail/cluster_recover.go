@@ -97,15 +97,11 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	if c.JSON {
-		if err := writeJSON(e.stdout, mine); err != nil {
-			return err
-		}
-	} else if err := printSurvivors(e.stdout, all); err != nil {
-		return err
+	if c.JSON && c.Look {
+		return writeJSON(e.stdout, mine)
 	}
-	if c.Look {
-		return nil
+	if err := printSurvivors(c.adviceOutput(e), all); err != nil || c.Look {
+		return err
 	}
 	if err := c.confirmRecovery(e, r.Was, mine, all); err != nil {
 		return err
@@ -322,17 +318,19 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	if err != nil {
 		return fmt.Errorf("%w\nthe same command goes on from here", err)
 	}
-	fmt.Fprintf(e.stdout, "cluster %s continues from node %s", r.Plan.Cluster, r.Plan.Self.Name)
+	fmt.Fprintf(c.textOutput(e), "cluster %s continues from node %s", r.Plan.Cluster, r.Plan.Self.Name)
 	if sum.Accounts > 0 { // a resumed run does not repeat this
-		fmt.Fprintf(e.stdout, ": %s, %s", formatCount(sum.Accounts, "account", "accounts"), formatCount(sum.Messages, "message", "messages"))
+		fmt.Fprintf(c.textOutput(e), ": %s, %s", formatCount(sum.Accounts, "account", "accounts"), formatCount(sum.Messages, "message", "messages"))
 	}
-	fmt.Fprintln(e.stdout)
+	fmt.Fprintln(c.textOutput(e))
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
 		"Then bring in other nodes, on empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", c.startCommand())
 	reportLoginsClosed(e, c.Open)
 	if sum.Lost > 0 {
-		return exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost)
+		err = exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost)
 	}
-	return nil
+	return c.printResult(e, object{
+		"cluster": r.Plan.Cluster, "name": r.Plan.Self.Name, "accounts": sum.Accounts, "messages": sum.Messages, "lost": sum.Lost, "logins_open": c.Open,
+	}, err)
 }

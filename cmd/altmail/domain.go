@@ -20,6 +20,7 @@ type domainCmd struct {
 
 type domainAddCmd struct {
 	configFlag
+	jsonFlag
 	Domain string `arg:"" help:"The domain, such as example.org."`
 }
 
@@ -30,11 +31,12 @@ func (c *domainAddCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.AddDomain, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
-	return err
+	return c.printResult(e, object{"domain": c.Domain}, err)
 }
 
 type domainRemoveCmd struct {
 	configFlag
+	jsonFlag
 	Domain string `arg:"" help:"The domain."`
 }
 
@@ -45,11 +47,12 @@ func (c *domainRemoveCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.RemoveDomain, &adminpb.DomainRequest{Domain: c.Domain})
 	printNotes(e, r.GetNotes())
-	return err
+	return c.printResult(e, object{"domain": c.Domain}, err)
 }
 
 type domainPostmasterCmd struct {
 	configFlag
+	jsonFlag
 	Account string `arg:"" help:"Any address of the account."`
 }
 
@@ -60,7 +63,7 @@ func (c *domainPostmasterCmd) Run(e *env) error {
 	}
 	r, err := callAdmin(e.ctx, a.SetPostmaster, &adminpb.SetPostmasterRequest{Account: c.Account})
 	printNotes(e, r.GetNotes())
-	return err
+	return c.printResult(e, object{"postmaster": c.Account}, err)
 }
 
 type domainListCmd struct {

@@ -124,6 +124,7 @@ type domainDKIMCmd struct {
 
 type domainDKIMRotateCmd struct {
 	configFlag
+	jsonFlag
 	Domain  string `arg:"" help:"The domain."`
 	Restart bool   `help:"Discard keys that wait for their records, and create new ones. Use it after a theft."`
 }
@@ -137,9 +138,9 @@ func (c *domainDKIMRotateCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	err = printZone(e.stdout, r)
+	err = printZone(c.textOutput(e), r)
 	printNotes(e, r.Notes)
-	return err
+	return c.printResult(e, r, err)
 }
 
 // printZone prints records as a zone file (RFC 1035 section 5.1).

@@ -99,6 +99,7 @@ func formatEpochs(l []uint32) string {
 
 type keyRotateCmd struct {
 	configFlag
+	jsonFlag
 	Wait time.Duration `help:"How long to wait for the rotation, which continues in any case. 0: do not wait." default:"5m"`
 }
 
@@ -112,11 +113,12 @@ func (c *keyRotateCmd) Run(e *env) error {
 		return err
 	}
 	fmt.Fprintf(e.stderr, "sending root key %d to all nodes\n", r.Epoch)
-	return awaitRoot(e, a, r.Epoch, c.Wait)
+	err = c.awaitRoot(e, a, r.Epoch, c.Wait)
+	return c.printResult(e, object{"epoch": r.Epoch, "rotated": err == nil}, err)
 }
 
 // awaitRoot prints the progress of a key rotation until no older key is left.
-func awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Duration) error {
+func (f jsonFlag) awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Duration) error {
 	ctx, cancel := context.WithTimeout(e.ctx, wait)
 	defer cancel()
 	t := time.NewTicker(500 * time.Millisecond)
@@ -129,7 +131,7 @@ func awaitRoot(e *env, a adminpbconnect.AdminClient, epoch uint32, wait time.Dur
 		if err == nil {
 			now, done := keyProgress(r, epoch)
 			if done {
-				fmt.Fprintf(e.stdout, "everything is sealed under root key %d; the former one is destroyed\n", epoch)
+				fmt.Fprintf(f.textOutput(e), "everything is sealed under root key %d; the former one is destroyed\n", epoch)
 				return nil
 			}
 			if now != said {

@@ -24,6 +24,7 @@ import (
 
 type keySourceCmd struct {
 	configFlag
+	jsonFlag
 	Source         string   `arg:"" enum:"peers,file" help:"peers: the other nodes keep the key, and it is not on this node's disks. file: the key is stored in key.file."`
 	Recipient      []string `help:"For peers: age recipient (age1...) that can unlock the node when no other node is running; repeat for more." placeholder:"AGE"`
 	RecipientsFile string   `help:"File with age recipients, one per line." placeholder:"FILE" type:"path"`
@@ -48,17 +49,18 @@ func (c *keySourceCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
+	result := object{"source": c.Source, "former_file": r.Former}
 	if c.Source == config.SourceFile {
-		fmt.Fprintln(e.stdout, "the unlock key is in its file again")
+		fmt.Fprintln(c.textOutput(e), "the unlock key is in its file again")
 		fmt.Fprintln(e.stderr, "Before the next start: key.source = \"file\"")
-		return nil
+		return c.printResult(e, result, nil)
 	}
-	fmt.Fprintln(e.stdout, "the other members keep this node's unlock key")
+	fmt.Fprintln(c.textOutput(e), "the other members keep this node's unlock key")
 	fmt.Fprintln(e.stderr, "Before the next start: key.source = \"peers\"")
 	if r.Former != "" {
 		fmt.Fprintf(e.stderr, "The key in %s is no longer used. Destroy it: it still opens old copies of the keyring.\n", r.Former)
 	}
-	return nil
+	return c.printResult(e, result, nil)
 }
 
 // identityFlag selects the identity that opens data sealed to age recipients.
@@ -68,6 +70,7 @@ type identityFlag struct {
 
 type keyUnlockCmd struct {
 	configFlag
+	jsonFlag
 	identityFlag
 	Write string `help:"Write the key to this new file instead, for key.source = \"file\"." placeholder:"FILE" type:"path"`
 }
@@ -102,14 +105,14 @@ func (c *keyUnlockCmd) Run(e *env) error {
 		if err := keyring.WriteFileKey(c.Write, &key); err != nil {
 			return err
 		}
-		fmt.Fprintf(e.stdout, "the unlock key is in %s\n", c.Write)
-		return nil
+		fmt.Fprintf(c.textOutput(e), "the unlock key is in %s\n", c.Write)
+		return c.printResult(e, object{"unlocked": false, "file": c.Write}, nil)
 	}
 	if err := bringKey(e.ctx, cfg.AdminSocket(), key[:]); err != nil {
 		return err
 	}
-	fmt.Fprintln(e.stdout, "the node has its unlock key and starts; the others get theirs from it")
-	return nil
+	fmt.Fprintln(c.textOutput(e), "the node has its unlock key and starts; the others get theirs from it")
+	return c.printResult(e, object{"unlocked": true}, nil)
 }
 
 // sharesRemoved is the answer to an operator who has share files of an earlier version.

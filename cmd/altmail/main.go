@@ -57,11 +57,6 @@ type configFlag struct {
 	Config string `help:"Configuration file of the node. Default: ${default}." default:"/etc/altmail/altmail.toml" type:"path" placeholder:"FILE"`
 }
 
-// jsonFlag is taken by every verb that reads.
-type jsonFlag struct {
-	JSON bool `help:"Print JSON."`
-}
-
 // env is what a command gets besides its flags.
 type env struct {
 	ctx            context.Context

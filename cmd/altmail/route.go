@@ -136,8 +136,5 @@ func (c *routeRemoveCmd) Run(e *env) error {
 		return err
 	}
 	r, err := callAdmin(e.ctx, a.RemoveRoute, &adminpb.RemoveRouteRequest{Destination: c.Destination})
-	if err != nil || !c.JSON {
-		return err
-	}
-	return printJSON(e.stdout, r)
+	return c.printResult(e, r, err)
 }

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 // TestScripts plays testdata/script: the command as an operator types it, each
 // call a process of its own. Beyond testscript's own commands:
 //
-//	exits CODE args...     runs altmail and expects that exit code
+//	exits CODE args...     runs altmail and expects that exit code; with --json, see checkJSON
 //	await CODE args...     repeats altmail until it exits with that code
 //	nodeconfig NAME [SOURCE]  writes NAME.toml for a node on free loopback
 //	                       ports, with its data in NAME and its key in NAME.key;
@@ -108,6 +108,7 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 	if got := altmail(ts, args[1:]); got != want {
 		ts.Fatalf("exit code %d, want %d", got, want)
 	}
+	checkJSON(ts, want, args[1:])
 }
 
 func cmdAwait(ts *testscript.TestScript, neg bool, args []string) {
@@ -117,6 +118,7 @@ func cmdAwait(ts *testscript.TestScript, neg bool, args []string) {
 		got = altmail(ts, args[1:])
 		return got == want
 	}, func() { ts.Fatalf("exit code %d after %s, want %d", got, patience, want) })
+	checkJSON(ts, want, args[1:])
 }
 
 // poll asks until the answer is yes or patience ends.

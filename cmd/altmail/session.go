@@ -75,6 +75,7 @@ func reportSilentNodes(silent []string) error {
 
 type sessionKickCmd struct {
 	configFlag
+	jsonFlag
 	Address string `arg:"" optional:"" help:"Close all connections of this account."`
 	Node    string `help:"With --id: the node that has the connection." placeholder:"NODE"`
 	ID      uint64 `help:"Number of the connection, from session list." placeholder:"N"`
@@ -92,6 +93,6 @@ func (c *sessionKickCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(e.stdout, "%d connections ended\n", r.Count)
-	return reportSilentNodes(r.Silent)
+	fmt.Fprintf(c.textOutput(e), "%d connections ended\n", r.Count)
+	return c.printResult(e, r, reportSilentNodes(r.Silent))
 }

@@ -95,6 +95,7 @@ func (c *sieveGetCmd) Run(e *env) error {
 
 type sievePutCmd struct {
 	sieveAccount
+	jsonFlag
 	Name     string `arg:"" help:"Name of the script. An existing one gets a new version."`
 	Activate bool   `help:"Also make it the active script."`
 }
@@ -118,7 +119,7 @@ func (c *sievePutCmd) Run(e *env) error {
 	if c.Activate {
 		_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
 	}
-	return err
+	return c.printResult(e, object{"name": c.Name, "activated": c.Activate, "warnings": append([]string{}, r.Notes...)}, err)
 }
 
 func readScript(r io.Reader) ([]byte, error) {
@@ -131,6 +132,7 @@ func readScript(r io.Reader) ([]byte, error) {
 
 type sieveActivateCmd struct {
 	sieveAccount
+	jsonFlag
 	Name string `arg:"" optional:"" help:"Name of the script."`
 	Off  bool   `help:"Run no script. The scripts are kept."`
 }
@@ -144,7 +146,7 @@ func (c *sieveActivateCmd) Run(e *env) error {
 		return err
 	}
 	_, err = callAdmin(e.ctx, a.ActivateScript, &adminpb.ScriptRequest{Address: c.Address, Name: c.Name})
-	return err
+	return c.printResult(e, object{"active": c.Name}, err)
 }
 
 type sieveTestCmd struct {
