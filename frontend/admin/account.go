@@ -90,7 +90,8 @@ func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddA
 	if err != nil {
 		return nil, err
 	}
-	if resp.Msg.Notes, resp.Msg.Existed = notes, existed; n.Invite {
+	// A token must not open mail that was imported for an invited user.
+	if resp.Msg.Notes, resp.Msg.Existed = notes, existed; n.Invite && (n.Operator || !existed || resp.Msg.UsedMessages == 0) {
 		link, err := s.c.Access.CreateInvitation(ctx, r.Msg.Address)
 		resp.Msg.Link, resp.Msg.LinkExpires = link.URL, formatMoment(link.Expires)
 		return reply(resp.Msg, err)

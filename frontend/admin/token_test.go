@@ -2,6 +2,7 @@ package admin
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -12,6 +13,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -113,8 +115,17 @@ func TestTokenLimits(t *testing.T) {
 		t.Error(a)
 	}
 	r.want("already_exists", billing, "AddAccount", strings.Replace(add, `"1"`, `"2"`, 1))
+	r.want("failed_precondition", all, "AddAccount", `{"address":"bo@example.org","verifier":"`+r.Verifier("x")+`"}`)
 	r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
 	r.want("already_exists", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)
+	bo, err := r.Lookup.AccountByAddress("bo@example.org")
+	if err = errors.Join(err, r.Commit.Deliver(t.Context(), commit.NewOp(), &commit.Message{Raw: []byte("\r\n"), HeaderLen: 2}, []commit.Recipient{{Account: bo.ID}})[0]); err != nil {
+		t.Fatal(err)
+	}
+	r.want("ok", billing, "SetTerms", `{"address":"bo@example.org","customer":"3"}`)
+	if a := r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true,"customer":"3"}`); a["link"] != nil {
+		t.Error("a token gets the invitation to a mailbox with mail")
+	}
 	r.want("failed_precondition", all, "AddAddress", `{"account":"anna@example.org","address":"Host.Master@example.org"}`)
 	r.want("invalid_argument", all, "AddAddress", `{"account":"anna@example.org","address":"*@example.org"}`)
 	r.want("failed_precondition", all, "RenameAccount", `{"address":"anna@example.org","new_address":"webmaster@example.org"}`)

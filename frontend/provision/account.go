@@ -125,6 +125,8 @@ func (n *NewAccount) checkPassword() error {
 	switch given := len(n.Password) > 0 || n.Verifier != ""; {
 	case given == n.Invite:
 		return newError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
+	case n.Verifier != "" && !n.Operator:
+		return newError(mailstore.ErrNotPermitted, "only the operator can give a hashed password")
 	case len(n.Password) > 0 && n.Verifier == "":
 		return passwd.CheckStrength(n.Password, n.Address)
 	}

@@ -16,7 +16,7 @@ type Deleted struct {
 	Mailboxes []DeletedMailbox // by name
 }
 
-// DeletedMailbox is what is recoverable in one mailbox.
+// DeletedMailbox describes the recoverable mail of one mailbox.
 type DeletedMailbox struct {
 	Name     string    `json:"name"`
 	Gone     bool      `json:"gone"` // the mailbox itself was deleted
@@ -59,7 +59,7 @@ func (s *Service) ListDeleted(ctx context.Context, a *lookup.Account) (Deleted, 
 	return out, err
 }
 
-// Undelete brings back what was deleted in the last since (0: at any time) from a mailbox and
+// Undelete brings back the mail deleted in the last since (0: at any time) from a mailbox and
 // its inferiors ("": from all); see commit.Writer.Undelete. With an error it also returns what
 // came back before it, and a later call continues.
 func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {

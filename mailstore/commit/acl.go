@@ -150,13 +150,7 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 	}}}
 	admin := need{box, mailstore.RightAdminister}
 	if mode == Remove || rights == 0 {
-		var err error
-		if _, shared := a.Actor(); shared {
-			_, err = w.proposeAsUser(ctx, a, c, admin)
-		} else { // the owner can take rights away even while the account is read-only
-			_, err = w.propose(ctx, a.Group(), NewOp(), c, nil)
-		}
-		if err != nil {
+		if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
 			return err
 		}
 		w.settleShares(ctx, a, who)
@@ -195,6 +189,16 @@ func (w *Writer) revokeRights(ctx context.Context, a *lookup.Account, who mailst
 	h := a.Keys().IdentifierHash(who)
 	c := &commandpb.SetACL{Account: uint64(a.ID()), Hash: h[:]}
 	_, err := w.propose(ctx, a.Group(), NewOp(), &commandpb.Command{Op: &commandpb.Command_SetAcl{SetAcl: c}}, nil)
+	return err
+}
+
+// EndSharing takes all rights on an account's mailboxes from another account, even if the owner is
+// suspended or read-only.
+func (w *Writer) EndSharing(ctx context.Context, a *lookup.Account, who mailstore.AccountID) error {
+	err := w.revokeRights(ctx, a, who)
+	if err == nil {
+		w.settleShares(ctx, a, who)
+	}
 	return err
 }
 

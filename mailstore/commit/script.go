@@ -78,6 +78,9 @@ func (w *Writer) proposeScript(ctx context.Context, a *lookup.Account, c *comman
 	if err := a.CheckWritable(); err != nil && !off {
 		return err
 	}
+	if off && w.featureLevel(a.Group()) >= command.LevelAccounts {
+		c.Level = command.LevelAccounts // also in a suspended account
+	}
 	_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
 	switch {
 	case errors.Is(err, ErrNoSuch):

@@ -104,7 +104,7 @@ func (r *Driver) isUndeleteDue(g cluster.GroupID, rd *state.Reader) (bool, error
 // Undeleted counts the messages that Undelete brought back and the mailboxes that it created.
 type Undeleted struct{ Messages, Mailboxes int }
 
-// Undelete brings back what was deleted in the last since (0: at any time) from a mailbox and
+// Undelete brings back the mail deleted in the last since (0: at any time) from a mailbox and
 // its inferiors ("": from all). Messages get new UIDs (P3) and lose \Deleted. Superseded drafts
 // come back only if their mailbox is named. It works in pieces (H16), also in a suspended
 // account, and restores nothing twice. After an error, such as mailstore.ErrOverQuota, the rest

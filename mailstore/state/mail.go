@@ -393,9 +393,9 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 	case *pb.Command_ResealMail:
 		return m.resealMail(t, o.ResealMail)
 	case *pb.Command_PutScript:
-		return m.editScripts(t, e, o.PutScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.putScript(t, s, o.PutScript) })
+		return m.editScripts(t, e, c, o.PutScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.putScript(t, s, o.PutScript) })
 	case *pb.Command_ChangeScript:
-		return m.editScripts(t, e, o.ChangeScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.changeScript(t, s, o.ChangeScript) })
+		return m.editScripts(t, e, c, o.ChangeScript.Account, func(s *ScriptsRow) (pb.Code, error) { return m.changeScript(t, s, o.ChangeScript) })
 	case *pb.Command_AddTrace:
 		return m.addTrace(t, o.AddTrace)
 	case *pb.Command_ExpireTrace:

@@ -243,13 +243,33 @@ func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link
 		notes, failures = append(notes, found...), append(failures, err)
 	}
 	if err := errors.Join(failures...); err != nil {
-		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this, after altmail account resume if the account is suspended: %w\nDone so far: %s", err, strings.Join(notes, "; "))
+		return link, nil, fmt.Errorf("the thief is logged out, but may still receive mail; repeat this: %w\nDone so far: %s", err, strings.Join(notes, "; "))
 	}
 	if _, err := s.PageURL(); err != nil {
 		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
 	}
+	if s.checkStatus(ctx, u) != nil {
+		notes = append(notes, "! the link works only once the account can log in; see altmail account show, resume and reopen")
+	}
 	link, err = s.issueLink(ctx, u, resetTime)
 	return link, notes, err
+}
+
+// UndoIfReclaimed must follow each change that can send a user's mail elsewhere, whatever its
+// outcome. ReclaimAccount has either seen that change, or revoked the password before this call.
+func (s *Service) UndoIfReclaimed(ctx context.Context, u *User) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), callTimeout)
+	defer cancel()
+	if err := s.Lookup.SyncDirectory(ctx); err != nil {
+		return err
+	}
+	if l, err := s.Lookup.Credentials(u.Account); err != nil || !l.Revoked {
+		return err
+	}
+	err := u.Account.Sync(ctx)
+	_, forwardErr := s.stopForwards(ctx, u.Account)
+	_, scriptErr := s.stopScript(ctx, u.Account)
+	return errors.Join(err, forwardErr, scriptErr, ErrNoSession)
 }
 
 // revokeAccess does not give up if the thief changes the password meanwhile.
@@ -330,10 +350,10 @@ func (s *Service) stopShares(ctx context.Context, a *lookup.Account) (notes []st
 		if err != nil {
 			return notes, err
 		}
+		if err := s.Commit.EndSharing(ctx, a, id); err != nil {
+			return notes, err
+		}
 		for _, box := range boxes {
-			if err := s.Commit.SetACL(ctx, a, box.ID, id, commit.Set, 0); err != nil {
-				return notes, err
-			}
 			notes = append(notes, fmt.Sprintf("%q is no longer shared with %s", box.Name, user.Address()))
 		}
 	}

@@ -261,7 +261,7 @@ func TestStolenAccount(t *testing.T) {
 	thief := s.logIn(anna)
 	app, code, link := thief.addApp("mine", "imap"), thief.makeCode(), s.makeLink(anna)
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
-	thief.post("filter", "on", "on", "script", `redirect "thief@example.net";`).want(200, "is saved")
+	thief.post("filter", "password", password, "on", "on", "script", `redirect "thief@example.net";`).want(200, "is saved")
 	a := s.open(anna)
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 

@@ -1,13 +1,21 @@
 package userpage
 
 import (
+	"context"
+	"errors"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"strings"
 	"testing"
 
 	"github.com/pquerna/otp/totp"
+
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/session/auth"
+	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // The throttle counts a repeated guess once, and an account without TOTP ignores the code.
@@ -33,15 +41,40 @@ func TestStolenAccountLosesTOTP(t *testing.T) {
 	s.logIn(anna)
 }
 
-// A repeated call no longer finds what the first one has removed.
-func TestFailedReclaimNamesForwards(t *testing.T) {
+// An operator may well suspend a stolen account first.
+func TestReclaimSuspended(t *testing.T) {
 	s := newSite(t)
-	thief := s.logIn(anna)
+	thief, a := s.logIn(anna), s.open(anna)
 	thief.post("forwarding", "address", anna, "targets", "thief@example.net", "password", password).want(200, "is saved")
-	thief.post("filter", "on", "on", "script", "discard;").want(200, "is saved")
+	thief.post("filter", "password", password, "on", "on", "script", "discard;").want(200, "is saved")
+	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 	s.check(s.rules.SuspendAccount(t.Context(), anna))
-	if _, _, err := s.rules.ReclaimAccount(t.Context(), anna); err == nil || !strings.Contains(err.Error(), "thief@example.net") {
-		t.Error(err)
+	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
+	if s.check(err); link.URL == "" || len(notes) != 5 || must(provision.ReadVacation(a)).Script != "" {
+		t.Error(link, notes)
+	}
+}
+
+// reclaimingThrottle lets the operator act between the check of the password and the change.
+type reclaimingThrottle struct{ *site }
+
+func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check func(auth.Rank) error) error {
+	err := check(auth.Known)
+	_, _, reclaimErr := r.rules.ReclaimAccount(ctx, anna)
+	return errors.Join(err, reclaimErr)
+}
+
+func TestChangeDuringReclaim(t *testing.T) {
+	for _, path := range []string{"filter", "forwarding"} {
+		t.Run(path, func(t *testing.T) {
+			s := newSite(t)
+			thief, a := s.logIn(anna), s.open(anna)
+			s.handler = must(New(Config{Access: s.rules, Provider: func() string { return "x" }, Throttle: reclaimingThrottle{s}, Log: s.rules.Log}))
+			thief.post(path, "password", password, "on", "on", "script", "discard;", "address", anna, "targets", "thief@example.net").want(403, "not logged in")
+			if len(must(a.Forwards(anna))) > 0 || must(provision.ReadVacation(a)).Script != "" {
+				t.Error("the thief's change stays")
+			}
+		})
 	}
 }
 

@@ -93,7 +93,7 @@ func stopForward(q *request) error {
 	return q.Access.SetOwnForward(q.ctx, q.User.Account.ID(), q.readField("alias"), nil)
 }
 
-var rejectCommand = regexp.MustCompile(`(?i)\be?reject\b`)
+var conflictingCommand = regexp.MustCompile(`(?i)\b(e?reject|vacation)\b`)
 
 func loadVacation(q *request) (any, error) {
 	v, err := provision.ReadVacation(q.User.Account)
@@ -103,8 +103,8 @@ func loadVacation(q *request) (any, error) {
 	f, _, err := provision.ReadFilter(q.User.Account, "")
 	return struct {
 		provision.Vacation
-		Rejects bool
-	}{v, f.On && rejectCommand.Match(f.Text)}, err
+		Conflicts bool
+	}{v, f.On && conflictingCommand.Match(f.Text)}, err
 }
 
 func saveVacation(q *request) error {

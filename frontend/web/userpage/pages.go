@@ -16,6 +16,7 @@ type action struct {
 	path    string
 	run     func(*request) error
 	confirm bool   // the form must have the user's password
+	routes  bool   // it can send the account's mail elsewhere
 	large   bool   // the form may have a script
 	done    string // shown after a success
 }
@@ -55,11 +56,11 @@ func init() {
 			{path: "aliases/add", run: addAlias, done: "The alias is added."},
 			{path: "aliases/change", run: changeAlias, done: "The alias is saved."},
 		}},
-		{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{{path: "vacation", run: saveVacation, done: "The vacation reply is saved."}}},
-		{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{{path: "filter", run: saveFilter, large: true}}},
+		{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{{path: "vacation", run: saveVacation, routes: true, done: "The vacation reply is saved."}}},
+		{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{{path: "filter", run: saveFilter, confirm: true, routes: true, large: true}}},
 		{path: "filter.sieve", Title: "Filter", hidden: true, load: sendFilter},
 		{path: "forwarding", Title: "Forwarding", template: "forwarding", load: loadAliases, actions: []action{
-			{path: "forwarding", run: saveForward, confirm: true, done: "The forwarding is saved."},
+			{path: "forwarding", run: saveForward, confirm: true, routes: true, done: "The forwarding is saved."},
 			{path: "forwarding/stop", run: stopForward, done: "The forwarding is stopped."},
 		}},
 		{path: "trace", Title: "Deliveries", template: "trace", load: loadTrace},

@@ -179,7 +179,7 @@ var failures = []struct {
 	{[]error{mailstore.ErrLoginsClosed}, http.StatusServiceUnavailable, "logins are closed for maintenance; try again later"},
 	{[]error{auth.ErrThrottled}, http.StatusTooManyRequests, "there were too many failed logins from your network; wait 15 minutes"},
 	{[]error{errTooFast}, http.StatusTooManyRequests, ""},
-	{[]error{errPassword, errLogin, errCode, errSecret}, http.StatusForbidden, ""},
+	{[]error{access.ErrNoSession, errPassword, errLogin, errCode, errSecret}, http.StatusForbidden, ""},
 	{[]error{sasl.ErrCredentials}, http.StatusForbidden, "the password is wrong"},
 	{[]error{mailstore.ErrSuspended}, http.StatusForbidden, "the account is suspended; write to your provider"},
 	{[]error{mailstore.ErrLocked}, http.StatusForbidden, "your mail was locked meanwhile; log in again"},

@@ -24,7 +24,7 @@ func (s *site) victim() (*browser, url.Values) {
 	b.makeCode()
 	b.post("aliases/add", "name", "bos.alias", "domain", "example.org", "note", "private note").want(200, "is added")
 	b.post("forwarding", "address", bo, "targets", "private@example.net", "password", password).want(200, "is saved")
-	b.post("filter", "name", "bos", "on", "on", "script", "# private\nkeep;").want(200, "is saved")
+	b.post("filter", "password", password, "name", "bos", "on", "on", "script", "# private\nkeep;").want(200, "is saved")
 	b.post("vacation", "on", "on", "text", "private text").want(200, "is saved")
 	a := s.open(bo)
 	s.check(s.Commit.ChangeTerms(s.Context(), a.ID(), func(t *lookup.Terms) error { t.Undelete = new(time.Hour); return nil }))
@@ -136,7 +136,7 @@ func TestEveryRoute(t *testing.T) {
 func TestActionsNeedPassword(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
-	for _, path := range strings.Fields("forwarding undelete/purge password password/code apps/add totp/on totp/off data/download data/close") {
+	for _, path := range strings.Fields("filter forwarding undelete/purge password password/code apps/add totp/on totp/off data/download data/close") {
 		b.post(path, "password", newPassword).want(403, "Your password is wrong")
 	}
 }
@@ -157,8 +157,8 @@ func TestPageSize(t *testing.T) {
 		s.check(s.Commit.Delete(t.Context(), a, name))
 	}
 	b.post("vacation", "on", "on", "subject", wide(provision.MaxVacationSubject), "text", wide(provision.MaxVacationText)).want(200, "is saved")
-	b.post("filter", "on", "on", "script", "#"+wide(maxEdited/5-1)).want(200, "textarea")
-	b.post("filter", "on", "on", "script", "#"+wide(100_000)).want(200, "too long to edit here")
+	b.post("filter", "password", password, "on", "on", "script", "#"+wide(maxEdited/5-1)).want(200, "textarea")
+	b.post("filter", "password", password, "on", "on", "script", "#"+wide(100_000)).want(200, "too long to edit here")
 	b.showAll()
 	for _, p := range pages {
 		for _, a := range p.actions {
@@ -189,19 +189,19 @@ func TestVacationKeepsFilter(t *testing.T) {
 			t.Fatalf("%s: %s", got, src)
 		}
 	}
-	b.post("filter", "on", "on", "script", "kep;").want(422, "kep;")
-	b.post("filter", "on", "on", "script", "keep;").want(200, "is saved")
+	b.post("filter", "password", password, "on", "on", "script", "kep;").want(422, "kep;")
+	b.post("filter", "password", password, "on", "on", "script", "keep;").want(200, "is saved")
 	b.post("vacation", "on", "on", "text", "").want(422, "needs a text")
 	b.post("vacation", "on", "on", "text", "x", "first", "2027-01-02", "last", "2027-01-01").want(422, "before the first")
 	b.post("vacation", "on", "on", "subject", "a\r\nBcc: x", "text", "x").want(422, "one line")
 	b.post("vacation", "on", "on", "text", "Away\r\n\"; redirect \"x@example.net\\", "last", "2027-01-01").want(200, "is saved")
 	wantActive("altmail-vacation", `vacation "Away`+"\r\n"+`\"; redirect \"x@example.net\\";`, `:value "le" "date" "2027-01-01"`, `:optional "main";`)
 	b.get("filter").want(200, "keep;")
-	b.post("filter", "name", "second", "on", "on", "script", "stop;").want(200, "is saved")
+	b.post("filter", "password", password, "name", "second", "on", "on", "script", "stop;").want(200, "is saved")
 	wantActive("altmail-vacation", `:optional "second";`)
-	b.post("filter", "name", "altmail-vacation", "script", "stop;").want(422, "for the vacation reply")
+	b.post("filter", "password", password, "name", "altmail-vacation", "script", "stop;").want(422, "for the vacation reply")
 	b.post("vacation", "text", "Later").want(200, "Later")
 	wantActive("second")
-	b.post("filter", "script", "stop;").want(200, "is saved")
+	b.post("filter", "password", password, "script", "stop;").want(200, "is saved")
 	wantActive("")
 }

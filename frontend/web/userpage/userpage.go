@@ -7,6 +7,7 @@
 package userpage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -217,7 +218,14 @@ func (q *request) runAction(a *action) {
 	if a.confirm {
 		err = q.confirmPassword()
 	}
-	if err == nil {
+	if err == nil && a.routes {
+		// A client that hangs up must not leave a change with an unknown outcome.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(q.ctx), requestTime)
+		defer cancel()
+		q.ctx = ctx
+		err = a.run(q)
+		err = cmp.Or(q.Access.UndoIfReclaimed(ctx, q.User), err)
+	} else if err == nil {
 		err = a.run(q)
 	}
 	switch {
