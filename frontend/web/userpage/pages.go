@@ -41,53 +41,50 @@ func (p *page) findNotice(done string) string {
 	return map[string]string{"ended": "Your login has ended.", "logout": "You are logged out."}[done]
 }
 
-// pages has every route. It is set in init, because the handlers refer to it.
-var pages []*page
+const changed = "Your password is set. Enter it in your mail programs."
 
-func init() {
-	const changed = "Your password is set. Enter it in your mail programs."
-	pages = []*page{
-		{path: "login", Title: "Log in", template: "login", public: true, actions: []action{{path: "login", run: logIn}}},
-		{path: "recover", Title: "Forgotten password", template: "recover", public: true, actions: []action{{path: "recover", run: useRecoveryCode, done: changed}}},
-		{path: "link/{token}", Title: "Choose your password", template: "link", public: true, load: loadLink, actions: []action{{path: "link/{token}", run: useLink, done: changed}}},
+// pages has every route.
+var pages = []*page{
+	{path: "login", Title: "Log in", template: "login", public: true, actions: []action{{path: "login", run: logIn}}},
+	{path: "recover", Title: "Forgotten password", template: "recover", public: true, actions: []action{{path: "recover", run: useRecoveryCode, done: changed}}},
+	{path: "link/{token}", Title: "Choose your password", template: "link", public: true, load: loadLink, actions: []action{{path: "link/{token}", run: useLink, done: changed}}},
 
-		{path: "", Title: "Overview", template: "overview", load: loadOverview, actions: []action{{path: "logout", run: logOut}}},
-		{path: "aliases", Title: "Aliases", template: "aliases", load: loadAliases, actions: []action{
-			{path: "aliases/add", run: addAlias, done: "The alias is added."},
-			{path: "aliases/change", run: changeAlias, done: "The alias is saved."},
-		}},
-		{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{{path: "vacation", run: saveVacation, routes: true, done: "The vacation reply is saved."}}},
-		{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{{path: "filter", run: saveFilter, confirm: true, routes: true, large: true}}},
-		{path: "filter.sieve", Title: "Filter", hidden: true, load: sendFilter},
-		{path: "forwarding", Title: "Forwarding", template: "forwarding", load: loadAliases, actions: []action{
-			{path: "forwarding", run: saveForward, confirm: true, routes: true, done: "The forwarding is saved."},
-			{path: "forwarding/stop", run: stopForward, done: "The forwarding is stopped."},
-		}},
-		{path: "trace", Title: "Deliveries", template: "trace", load: loadTrace},
-		{path: "queue", Title: "Outgoing mail", template: "queue", load: loadQueue},
-		{path: "undelete", Title: "Undelete", template: "undelete", load: loadDeleted, actions: []action{
-			{path: "undelete", run: undeleteMail},
-			{path: "undelete/purge", run: purgeDeleted, confirm: true, done: "The deleted mail is purged."},
-		}},
-		{path: "password", Title: "Password", template: "password", actions: []action{
-			{path: "password", run: changePassword, confirm: true, done: changed},
-			{path: "password/code", run: renewRecoveryCode, confirm: true, done: "Any earlier recovery code is void."},
-		}},
-		{path: "apps", Title: "App passwords", template: "apps", load: loadApps, actions: []action{
-			{path: "apps/add", run: addApp, confirm: true, done: "The app password is added."},
-			{path: "apps/remove", run: removeApp, done: "The app password is removed."},
-		}},
-		{path: "totp", Title: "Two-step login", template: "totp", load: loadTOTP, actions: []action{
-			{path: "totp/on", run: enableTOTP, confirm: true, done: "Two-step login is on."},
-			{path: "totp/off", run: disableTOTP, confirm: true, done: "Two-step login is off."},
-		}},
-		{path: "logins", Title: "Logins", template: "logins", load: loadLogins, actions: []action{
-			{path: "logins/end", run: endSession, done: "The session has ended."},
-			{path: "logins/end-others", run: endOtherSessions, done: "All other sessions and connections have ended."},
-		}},
-		{path: "data", Title: "Your data", template: "data", load: loadStanding, actions: []action{
-			{path: "data/download", run: sendArchive, confirm: true},
-			{path: "data/close", run: closeAccount, confirm: true},
-		}},
-	}
+	{path: "", Title: "Overview", template: "overview", load: loadOverview, actions: []action{{path: "logout", run: logOut}}},
+	{path: "aliases", Title: "Aliases", template: "aliases", load: loadAliases, actions: []action{
+		{path: "aliases/add", run: addAlias, done: "The alias is added."},
+		{path: "aliases/change", run: changeAlias, done: "The alias is saved."},
+	}},
+	{path: "vacation", Title: "Vacation", template: "vacation", load: loadVacation, actions: []action{{path: "vacation", run: saveVacation, routes: true, done: "The vacation reply is saved."}}},
+	{path: "filter", Title: "Filter", template: "filter", load: loadFilter, actions: []action{{path: "filter", run: saveFilter, confirm: true, routes: true, large: true}}},
+	{path: "filter.sieve", Title: "Filter", hidden: true, load: sendFilter},
+	{path: "forwarding", Title: "Forwarding", template: "forwarding", load: loadAliases, actions: []action{
+		{path: "forwarding", run: saveForward, confirm: true, routes: true, done: "The forwarding is saved."},
+		{path: "forwarding/stop", run: stopForward, done: "The forwarding is stopped."},
+	}},
+	{path: "trace", Title: "Deliveries", template: "trace", load: loadTrace},
+	{path: "queue", Title: "Outgoing mail", template: "queue", load: loadQueue},
+	{path: "undelete", Title: "Undelete", template: "undelete", load: loadDeleted, actions: []action{
+		{path: "undelete", run: undeleteMail},
+		{path: "undelete/purge", run: purgeDeleted, confirm: true, done: "The deleted mail is purged."},
+	}},
+	{path: "password", Title: "Password", template: "password", actions: []action{
+		{path: "password", run: changePassword, confirm: true, done: changed},
+		{path: "password/code", run: renewRecoveryCode, confirm: true, done: "Any earlier recovery code is void."},
+	}},
+	{path: "apps", Title: "App passwords", template: "apps", load: loadApps, actions: []action{
+		{path: "apps/add", run: addApp, confirm: true, done: "The app password is added."},
+		{path: "apps/remove", run: removeApp, done: "The app password is removed."},
+	}},
+	{path: "totp", Title: "Two-step login", template: "totp", load: loadTOTP, actions: []action{
+		{path: "totp/on", run: enableTOTP, confirm: true, done: "Two-step login is on."},
+		{path: "totp/off", run: disableTOTP, confirm: true, done: "Two-step login is off."},
+	}},
+	{path: "logins", Title: "Logins", template: "logins", load: loadLogins, actions: []action{
+		{path: "logins/end", run: endSession, done: "The session has ended."},
+		{path: "logins/end-others", run: endOtherSessions, done: "All other sessions and connections have ended."},
+	}},
+	{path: "data", Title: "Your data", template: "data", load: loadStanding, actions: []action{
+		{path: "data/download", run: sendArchive, confirm: true},
+		{path: "data/close", run: closeAccount, confirm: true},
+	}},
 }
