@@ -348,3 +348,15 @@ func TestRecordFormats(t *testing.T) {
 		t.Errorf("got %s, %v", got, err)
 	}
 }
+
+// A plan can be removed while an account is being added with it.
+func TestMissingPlanAllowsNothingNew(t *testing.T) {
+	s := newShop(t)
+	s.is(dropValue(s.SetPlan(s.ctx, "basic", func(p *lookup.Plan) { *p = lookup.Plan{Undelete: day} })), nil)
+	s.setTerms(anna, TermsChange{Plan: "basic"})
+	s.is(s.Commit.ChangePlans(s.ctx, func(all lookup.Plans) error { clear(all); return nil }), nil)
+	if got, err := s.store.Open(s.anna).ReadAllowance(); err != nil || got.Plan != (lookup.Plan{Undelete: day}) {
+		t.Errorf("allowance %+v, %v", got, err)
+	}
+	s.is(s.ClaimAlias(s.ctx, s.anna, "x@example.org", ""), mailstore.ErrLimit)
+}

@@ -206,9 +206,12 @@ func (a *Account) ReadAllowance() (Allowance, error) {
 		if err != nil {
 			return out, err
 		}
-		if out.Plan, out.HasPlan = plans[t.Plan]; !out.HasPlan {
-			out.Forwarding, out.Redirects = true, true
+		var exists bool
+		if out.Plan, exists = plans[t.Plan]; !exists {
+			// A plan that was removed while the account got it leaves only what was copied.
+			out.Plan = Plan{Quota: t.Copied.Quota, Undelete: t.Copied.Undelete, Forwarding: t.Plan == "", Redirects: t.Plan == ""}
 		}
+		out.HasPlan = t.Plan != ""
 		if t.Undelete != nil {
 			out.Undelete = *t.Undelete
 		}
