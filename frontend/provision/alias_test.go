@@ -183,3 +183,16 @@ func TestPlanForbidsForwarding(t *testing.T) {
 		}
 	}
 }
+
+func TestRepeatedRenameEndsTheOldRules(t *testing.T) {
+	s := newShop(t)
+	s.is(s.SetSenders(s.ctx, anna, []string{bo}), nil)
+	r := Rename{Old: anna, New: "new@example.org", RemoveOld: true}
+	s.failOnce(3) // the rules are copied and the account is renamed
+	s.is(dropValue(s.RenameAccount(s.ctx, r)), cluster.ErrUnavailable)
+	s.is(dropValue(s.RenameAccount(s.ctx, r)), nil)
+	s.is(s.ClaimAlias(s.ctx, s.anna, anna, ""), nil)
+	if may, err := s.Lookup.MaySendAs(s.ctx, s.bo, anna); err != nil || may {
+		t.Errorf("the sender came back with the address: %v, %v", may, err)
+	}
+}

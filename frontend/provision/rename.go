@@ -46,13 +46,12 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	if err != nil {
 		return nil, err
 	}
-	var account *lookup.Account
 	var old string
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
-		if account = nil; isMain(c.Info, r.New) {
+		if old = ""; isMain(c.Info, r.New) {
 			return nil
 		}
-		account, old, c.Main = c.Account, c.Info.Addresses[0], r.New
+		old, c.Main = c.Info.Addresses[0], r.New
 		if r.RemoveOld {
 			c.Remove, c.Hold = old, s.readPolicy().Hold
 		}
@@ -70,16 +69,31 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		}
 		return s.Commit.CopyAddressRules(audit.Step(ctx, "address forward", r.New+" as "+old), c.Account, old, key)
 	})
-	if err == nil { // a repeated call completes this
+	if err == nil { // a repeated call completes these steps
+		err = s.dropFormerRules(ctx, i.ID, cmp.Or(old, r.Old))
+	}
+	if err == nil {
 		err = s.moveSubscriptions(ctx, i.ID, cmp.Or(old, r.Old))
 	}
-	if err != nil || account == nil {
+	if err != nil || old == "" {
 		return nil, err
 	}
 	if r.RemoveOld {
-		return notes, s.Commit.CopyAddressRules(ctx, account, "", old)
+		return notes, nil
 	}
 	return append(notes, old+" stays as an alias, which also logs in; to end that: altmail address remove "+old), nil
+}
+
+// dropFormerRules ends the forwarding and senders of an address if the account no longer has it.
+// They must not return with the address.
+func (s *Service) dropFormerRules(ctx context.Context, id mailstore.AccountID, address string) error {
+	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		key, _, err := s.Lookup.HashAddress(address)
+		if _, _, notOwn := findOwn(c.Info, address); err != nil || notOwn == nil {
+			return err
+		}
+		return s.Commit.CopyAddressRules(ctx, c.Account, "", key)
+	})
 }
 
 // moveSubscriptions lets other users keep seeing the mailboxes that a renamed account shares,
