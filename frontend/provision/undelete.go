@@ -75,6 +75,16 @@ func (s *Service) Undelete(ctx context.Context, a *lookup.Account, since time.Du
 	return Undeleted(done), err
 }
 
+// UndeleteOwn is Undelete for the account's user, who may not use it while the account is read-only.
+func (s *Service) UndeleteOwn(ctx context.Context, a *lookup.Account, since time.Duration, mailbox string) (Undeleted, error) {
+	if _, i, err := s.openOwn(ctx, a.ID()); err != nil {
+		return Undeleted{}, err
+	} else if i.Step >= lookup.StepReadOnly {
+		return Undeleted{}, errReadOnly
+	}
+	return s.Undelete(ctx, a, since, mailbox)
+}
+
 // PurgeDeleted makes all of an account's deleted mail unrecoverable. P6 counts from then.
 func (s *Service) PurgeDeleted(ctx context.Context, a *lookup.Account) error {
 	return s.Commit.PurgeDeleted(ctx, a)

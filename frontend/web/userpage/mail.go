@@ -184,7 +184,7 @@ func undeleteMail(q *request) error {
 	if err != nil || since < 0 {
 		return errForm
 	}
-	n, err := q.Access.Undelete(q.ctx, q.User.Account, since, q.r.PostFormValue("mailbox"))
+	n, err := q.Access.UndeleteOwn(q.ctx, q.User.Account, since, q.r.PostFormValue("mailbox"))
 	if err == nil {
 		q.Notice = fmt.Sprintf("Messages brought back: %d. Folders brought back: %d.", n.Messages, n.Mailboxes)
 	}

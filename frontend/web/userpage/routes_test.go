@@ -205,3 +205,11 @@ func TestVacationKeepsFilter(t *testing.T) {
 	b.post("filter", "password", password, "script", "stop;").want(200, "is saved")
 	wantActive("")
 }
+
+func TestNoUndeleteWhileReadOnly(t *testing.T) {
+	s := newSite(t)
+	must(s.rules.SetTerms(t.Context(), anna, provision.TermsChange{Step: "read-only"}))
+	if b := s.logIn(anna).post("undelete"); b.status == 200 || !strings.Contains(b.body, "read-only until it is paid for") {
+		t.Errorf("status %d\n%s", b.status, b.body)
+	}
+}
