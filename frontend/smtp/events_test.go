@@ -67,3 +67,14 @@ func TestEventsOfJunkAndRefusals(t *testing.T) {
 		}
 	}
 }
+
+func TestEventOfForbiddenForward(t *testing.T) {
+	p := newProvider(t)
+	p.must(p.s.Commit.SetForward(t.Context(), "bo@here.example", []string{"bo@example.net"}))
+	p.setTerms(p.bo, lookup.StepNone, lookup.Plan{})
+	p.connect(MX).talk(dialogue("<a@far.example>", "<bo@here.example>", "From: a@far.example", "250"))
+	found, err := trace.Search(t.Context(), p.s.Lookup, trace.Query{Owner: p.bo, Keep: time.Hour})
+	if err != nil || len(found.Events) != 1 || !strings.Contains(found.Events[0].Detail, "not forwarded: not allowed") {
+		t.Errorf("%+v, %v", found.Events, err)
+	}
+}

@@ -186,7 +186,8 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		if err != nil {
 			cfg.Log.Error("smtp: could not read the plan of an account", "id", id, "err", err)
 		}
-		s.logNotForwarded(id, first.Account, "not allowed by the account's plan or state")
+		first.notForwarded = "not allowed by the account's plan or state"
+		s.logNotForwarded(id, first.Account, first.notForwarded)
 		return nil
 	}
 	mark := first.owner.LoopMark()
