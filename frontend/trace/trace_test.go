@@ -261,3 +261,16 @@ func FuzzHeader(f *testing.F) {
 		}
 	})
 }
+
+func TestOwnerSeesRefusalsOfSwitchedOffAlias(t *testing.T) {
+	r := newRig(t, 0)
+	for _, alias := range []string{"shop@example.org", "bo+anna@example.org"} {
+		r.must(r.Commit.ChangeAccount(t.Context(), r.anna.ID(), func(c *commit.AccountChange) error {
+			c.Add, c.Aliases[alias] = alias, lookup.Alias{Off: true}
+			return nil
+		}))
+		r.refuse("192.0.2.1", alias)
+	}
+	r.wantEvents(Query{Owner: r.bo}, 0)
+	r.wantEvents(Query{Owner: r.anna}, 2)
+}

@@ -135,13 +135,15 @@ func (r *Reader) TracedEntry(ctx context.Context, e *Traced) (*Entry, error) {
 }
 
 // FindRecipient returns the account that gets the mail for an address, as this node knows it:
-// also for a subaddress or a catch-all. It asks no other node. If there is none, the error is
-// mailstore.ErrNoAddress.
+// also for a subaddress, a catch-all or an alias that is off. It asks no other node. If there is
+// none, the error is mailstore.ErrNoAddress.
 func (r *Reader) FindRecipient(address string) (Target, error) {
 	local, domain, _ := SplitAddress(address)
 	for _, name := range []string{local, CutSubaddress(local)} {
 		if _, key, err := CleanAddress(name, domain); err == nil {
-			if t, err := r.resolveRoute(key); !errors.Is(err, mailstore.ErrNoAddress) {
+			if t, err := r.resolveRoute(key); errors.Is(err, ErrSwitchedOff) {
+				return t, nil
+			} else if !errors.Is(err, mailstore.ErrNoAddress) {
 				return t, err
 			}
 		}
