@@ -8,6 +8,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -93,8 +94,13 @@ func (s *Service) exportTerms(_ context.Context, a *lookup.Account) (any, error)
 }
 
 func (s *Service) exportTrace(ctx context.Context, a *lookup.Account) (any, error) {
-	events, err := s.TraceAccount(ctx, a, "", 0)
-	return append([]TraceEvent{}, events...), err
+	keep := s.Commit.TraceFor()
+	if keep == 0 {
+		return []TraceEvent{}, nil
+	}
+	return jsonList(func(add func(any) error) error {
+		return trace.ScanAccount(ctx, s.Lookup, a, keep, func(e TraceEvent) error { return add(e) })
+	}), s.Trace.Flush(ctx, false)
 }
 
 func (s *Service) exportAccess(_ context.Context, a *lookup.Account) (any, error) {

@@ -137,6 +137,28 @@ func Search(ctx context.Context, r *lookup.Reader, q Query) (_ Result, err error
 	return s.Result, nil
 }
 
+// ScanAccount calls fn for all events that the user of an account may see, newest first. It keeps
+// only one hour's events in memory, and holds no view while fn runs.
+func ScanAccount(ctx context.Context, r *lookup.Reader, a *lookup.Account, keep time.Duration, fn func(Event) error) error {
+	s := &search{Query: Query{Owner: a}}
+	var failed error
+	passHour := func() (stop bool) {
+		s.trimMatches()
+		for ; len(s.found) > 0 && failed == nil; s.found = s.found[:len(s.found)-1] {
+			s.Events, failed = appendEvents(ctx, r, s.Events[:0], s.found[len(s.found)-1], true)
+			for i := len(s.Events) - 1; i >= 0 && failed == nil; i-- {
+				failed = fn(s.Events[i])
+			}
+		}
+		return failed != nil
+	}
+	if _, err := r.ScanTrace(ctx, lookup.TraceScan{Account: a, Keep: keep, Enough: passHour}, func(e *lookup.Traced) { s.addMatch(e, s.selectRecipients(e)) }); err != nil {
+		return err
+	}
+	passHour()
+	return failed
+}
+
 // addSequels adds what became of the matching messages in the queue. Those events lack the header's
 // fields, and forwarded mail has another envelope.
 func (s *search) addSequels(ctx context.Context, r *lookup.Reader, scan lookup.TraceScan) error {
