@@ -124,7 +124,7 @@ func (r *Driver) runRound(ctx context.Context, woken bool) (more bool) {
 	more = more || again
 	now := r.writer.cfg.Now()
 	audit := !before || now.Sub(r.audited) >= r.AuditEvery
-	index, _ := r.writer.cfg.Directory.Applied()
+	index := r.writer.cfg.Directory.LastChange()
 	if audit || woken || index != r.seen && now.Sub(r.scanned) >= scanEvery {
 		r.scanned = now
 		if err := errors.Join(r.finishPlans(ctx, audit), r.resealAfterTheft()); err != nil {

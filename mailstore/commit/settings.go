@@ -97,6 +97,7 @@ func editRecord[T any](value T, edit func(*T) error) ([]byte, error) {
 // ChangeAccountRecord is ChangeRecord for a record of an account (see
 // lookup.ReadAccountRecord), which holds at most command.MaxAccountRecord bytes. It also works
 // for a suspended account. Below command.LevelAccounts, a change is ErrUnsupported.
+// It empties no cache of package lookup, so terms and aliases need ChangeAccount.
 func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.AccountID, name string, edit func(*T) error) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
@@ -131,7 +132,7 @@ func ChangeAccountRecord[T any](ctx context.Context, w *Writer, id mailstore.Acc
 // ChangeTerms applies edit to an account's terms. The directory has them first; the mail
 // group follows, by the driver if this is interrupted.
 func (w *Writer) ChangeTerms(ctx context.Context, id mailstore.AccountID, edit func(*lookup.Terms) error) error {
-	if err := ChangeAccountRecord(ctx, w, id, lookup.RecordTerms, edit); err != nil {
+	if err := w.ChangeAccount(ctx, id, func(c *AccountChange) error { return edit(&c.Terms) }); err != nil {
 		return err
 	}
 	return w.finishPlan(ctx, id)

@@ -131,7 +131,6 @@ func (r *Reader) HasOrganization(org string) (bool, error) {
 	for _, name := range names {
 		all[FindOrganization(name)] = true
 	}
-	at.index = snap.Index()
 	r.orgs.put(mailstore.Hash{}, at, all)
 	return all[org], nil
 }

@@ -74,7 +74,6 @@ func (r *Reader) HasImportedHashes() (bool, error) {
 	if err != nil && !errors.Is(err, errEnough) {
 		return false, err
 	}
-	at.index = snap.Index()
 	s.at, s.ended, s.found = at, time.Now(), found
 	return found != 0, nil
 }

@@ -83,7 +83,6 @@ func (r *Reader) LoginAt(ctx context.Context, user string, since Instant) (*Logi
 		return nil, cluster.ErrUnavailable // it may exist by now
 	}
 	if err == nil {
-		at.index = snap.Index()
 		r.logins.put(h, at, l)
 	}
 	return l, err
@@ -119,7 +118,6 @@ func (r *Reader) LoginAddress(user string) (string, error) {
 	local, _, _ := SplitAddress(key)
 	full, err := r.completeAddress(snap, local)
 	if err == nil {
-		at.index = snap.Index()
 		r.shortNames.put(h, at, full)
 	}
 	return full, err
@@ -227,11 +225,10 @@ func (l *Login) Check(password []byte) bool {
 // directoryAt identifies one state of the directory.
 type directoryAt struct{ index, generation uint64 }
 
-// currentState returns the state that readers see.
+// currentState returns the state that readers see; what they read afterwards is at least as new.
+// It ignores commit.ChangeAccountRecord, because every login may call that.
 func (r *Reader) currentState() directoryAt {
-	at := directoryAt{generation: r.generation.Load()}
-	at.index, _ = r.cfg.Directory.Applied()
-	return at
+	return directoryAt{generation: r.generation.Load(), index: r.cfg.Directory.LastChange()}
 }
 
 // remembered caches values read from one directory state, by address hash. A new state

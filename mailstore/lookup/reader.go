@@ -282,7 +282,6 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 			return t, ErrSwitchedOff
 		}
 	}
-	at.index = snap.Index()
 	r.routes.put(h, at, t)
 	return t, nil
 }
@@ -323,7 +322,7 @@ func (r *Reader) Open(ctx context.Context, id mailstore.AccountID) (*Account, er
 
 // openKeys is the part of Open that needs only the directory.
 func (r *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account, error) {
-	index, _ := r.cfg.Directory.Applied()
+	index := r.cfg.Directory.LastChange()
 	r.mu.Lock()
 	if a, ok := r.open.Get(id); ok && a.checked == index {
 		// Nothing in the directory has changed since its row was looked at.
@@ -343,7 +342,7 @@ func (r *Reader) openKeys(ctx context.Context, id mailstore.AccountID) (*Account
 }
 
 func (r *Reader) openLocal(id mailstore.AccountID) (*Account, error) {
-	index, _ := r.cfg.Directory.Applied() // read first, so that it is not newer than the row
+	index := r.cfg.Directory.LastChange() // read first, so that it is not newer than the row
 	snap := r.cfg.Directory.Read()
 	defer r.close(snap)
 	row, ok, err := snap.Account(id)
@@ -508,7 +507,6 @@ func (r *Reader) LocalDomain(clean string) (bool, error) {
 	defer r.close(snap)
 	_, local, err := snap.Domain(h)
 	if err == nil {
-		at.index = snap.Index()
 		r.local.put(h, at, local)
 	}
 	return local, err

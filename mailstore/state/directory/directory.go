@@ -3,6 +3,7 @@ package directory
 import (
 	"bytes"
 	"slices"
+	"sync/atomic"
 
 	"altmail.se/altmail/cluster"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
@@ -26,7 +27,11 @@ type Machine struct {
 
 	index   uint64
 	changed bool
+	quiet   atomic.Pointer[quietRange]
 }
+
+// quietRange is a range of indexes whose states differ only in what PutRecord has written.
+type quietRange struct{ first, last uint64 }
 
 var _ cluster.Machine = (*Machine)(nil)
 
@@ -43,7 +48,24 @@ func Open(db *machine.DB) (*Machine, error) {
 func (m *Machine) Flush(*machine.Tx) error { return nil }
 
 // Committing implements machine.Executor.
-func (m *Machine) Committing(index uint64) { m.index = index }
+func (m *Machine) Committing(index uint64) {
+	first := index
+	if !m.changed {
+		first = m.LastChange()
+	}
+	m.index = index
+	m.quiet.Store(&quietRange{first, index})
+}
+
+// LastChange returns an applied index since which no command but PutRecord has changed the state.
+// It equals the applied index if no earlier one is known, as after an install.
+func (m *Machine) LastChange() uint64 {
+	applied, _ := m.Applied()
+	if q := m.quiet.Load(); q != nil && q.first <= applied && applied <= q.last {
+		return q.first
+	}
+	return applied
+}
 
 // Committed implements machine.Executor.
 func (m *Machine) Committed() {
@@ -56,6 +78,7 @@ func (m *Machine) Committed() {
 // Reset implements machine.Executor.
 func (m *Machine) Reset() {
 	m.changed = false
+	m.quiet.Store(nil)
 	if m.OnChange != nil {
 		index, _ := m.Applied()
 		m.OnChange(index)
