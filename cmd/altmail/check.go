@@ -46,6 +46,9 @@ func (c *checkCmd) Run(e *env) error {
 	case c.JSON:
 		err = printJSON(e.stdout, r)
 	case c.Erased:
+		for _, p := range r.Problems {
+			fmt.Fprintln(e.stdout, p)
+		}
 		err = printErased(e, r.Dead)
 	default:
 		for _, p := range r.Repaired {

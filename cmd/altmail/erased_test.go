@@ -284,13 +284,14 @@ func TestErased(t *testing.T) {
 		for {
 			out, code := o.run("check", "--erased", "--json", "--config", n.Config)
 			var r struct {
-				Dead []struct {
+				Problems []string
+				Dead     []struct {
 					Part          string
 					OldestSeconds int64 `json:"oldest_seconds,string"`
 				}
 			}
 			o.must(json.Unmarshal([]byte(out), &r))
-			if len(r.Dead) != 6 {
+			if len(r.Dead) != 7 || len(r.Problems) > 0 {
 				t.Fatalf("check --erased: exit code %d: %s", code, out)
 			}
 			gone, oldest := time.Since(deleted), int64(0)

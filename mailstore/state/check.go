@@ -45,7 +45,7 @@ import (
 //  20. lessons have consecutive numbers, and only the oldest beyond the limit are gone;
 //  21. remembered keys, their expiry index and their counts match;
 //  22. hidden messages, their deletions, their index by content and their sums match,
-//     and Purge is due no later than the oldest deletion expires.
+//     and Purge is due no later than the oldest deletion expires;
 //  23. events of the trace are within their limits, and none outlasts its account.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
@@ -389,7 +389,7 @@ func (a *account) checkTotals() error {
 	}
 	if row.Closed {
 		if !a.dying[0] {
-			for _, tab := range []byte{tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabVanished, tabThread} {
+			for _, tab := range []byte{tabMailbox, tabName, tabSub, tabKeyword, tabKeywordHash, tabMessage, tabContent, tabVanished, tabThread, tabScripts, tabScriptText} {
 				if tab == tabMessage || tab == tabContent || tab == tabVanished || tab == tabThread {
 					// The remaining rows of a deleted mailbox are purged with that mailbox.
 					if len(a.dying) > 0 {

@@ -280,7 +280,7 @@ func (r *Reader) FinishedEntry(id mailstore.EntryID) (e EntryRow, found bool, er
 
 // checkTrace checks the rule of the trace.
 func (c *checker) checkTrace(r *Reader) error {
-	const rule = 22
+	const rule = 23
 	owners := map[mailstore.AccountID]bool{0: true}
 	if err := r.Accounts(func(a *AccountRow) error {
 		dying, err := c.Get(mailboxKey(&c.Keys, nil, tabDying, a.ID, 0), nil)

@@ -214,7 +214,7 @@ func (n *Node) Start() error {
 	n.upkeep = &upkeep.Runner{
 		Config: n.cfg, EraseWithin: n.eraseWithin, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
 		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
-		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now,
+		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now, ClusterTime: n.clusterTime, TraceFor: n.traceFor,
 	}
 	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
 	n.startJunk()

@@ -15,29 +15,15 @@ import (
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
-	"altmail.se/altmail/mailstore/state/machine"
 )
 
 // Check runs the consistency check of every machine, and checks every body they refer to.
 func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckResponse, error) {
-	out := &adminpb.CheckResponse{}
-	add := func(g cluster.GroupID, ps []machine.Problem) {
-		for _, p := range ps {
-			out.Problems = append(out.Problems, fmt.Sprintf("group %s: rule %d: %s", g, p.Rule, p.What))
-		}
-	}
-	s.mu.RLock()
-	dir := s.dir
-	mail := make(map[cluster.GroupID]*state.Mail, len(s.mail))
-	for g, m := range s.mail {
-		mail[g] = m
-	}
-	s.mu.RUnlock()
-	ps, err := dir.Check(ctx)
+	problems, err := s.CheckRows(ctx)
 	if err != nil {
 		return nil, err
 	}
-	add(cluster.Directory, ps)
+	out, dir, mail := &adminpb.CheckResponse{Problems: problems}, s.Directory(), s.listMail()
 	var accounts []directory.AccountRow
 	rd := dir.Read()
 	err = rd.Accounts(func(a *directory.AccountRow) error {
@@ -48,11 +34,6 @@ func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckRespo
 		return nil, err
 	}
 	for g, m := range mail {
-		ps, err := m.Check(ctx)
-		if err != nil {
-			return nil, err
-		}
-		add(g, ps)
 		for ref, err := range m.BodiesAfter(cluster.BodyID{}) {
 			if err != nil {
 				return nil, err

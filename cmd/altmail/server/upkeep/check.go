@@ -13,7 +13,11 @@ import (
 func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb.CheckResponse, error) {
 	if req.Erased {
 		dead, err := r.ListDead(ctx, true)
-		return &adminpb.CheckResponse{Dead: dead}, err
+		if err != nil {
+			return nil, err
+		}
+		problems, err := r.States.CheckRows(ctx)
+		return &adminpb.CheckResponse{Dead: dead, Problems: problems}, err
 	}
 	var repaired []string
 	if req.Repair {

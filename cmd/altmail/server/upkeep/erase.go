@@ -28,7 +28,31 @@ const (
 	journalFact = "journal-renewed-at"
 	filesFact   = "files-rewritten-at"
 	searchFact  = "search-compared-at"
+	rowsFact    = "dead-rows-gone-at"
 )
+
+// purgePatience is how many seconds the leaders may take to remove rows before that is logged.
+const purgePatience = 600
+
+// awaitPurge waits for a moment at which the state has no row that should be gone.
+func (r *Runner) awaitPurge(ctx context.Context) error {
+	for waited := 0; ; waited++ {
+		what, err := r.findDeadRows()
+		if err != nil || what == "" {
+			return err
+		}
+		if waited == purgePatience || !Sleep(ctx, time.Second) {
+			return fmt.Errorf("the state still has %s; see altmail cluster status", what)
+		}
+	}
+}
+
+func (r *Runner) findDeadRows() (string, error) {
+	if err := r.States.CheckArrived(); err != nil {
+		return "", err
+	}
+	return r.States.FindDeadRows(r.ClusterTime(), r.TraceFor())
+}
 
 // eraseLogs rotates the log key, renews the journal and destroys unused log keys. Like
 // eraseFiles, it does nothing while a state is still to be fetched: the state that was

@@ -89,6 +89,7 @@ func (r *Runner) searchSince() time.Time {
 
 // The parts of a node's disk that may contain deleted data.
 const (
+	partRows     = "rows"
 	partBodies   = "bodies"
 	partJournal  = "journal"
 	partLogs     = "logs"
@@ -111,6 +112,11 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 		}
 		out = append(out, p)
 	}
+	rows, err := r.findRowsSince(look)
+	if err != nil {
+		return nil, err
+	}
+	add(partRows, rows)
 	bodies, err := r.Bodies.OldestDead(ctx, look)
 	if err != nil {
 		return nil, err
@@ -136,6 +142,19 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 	add(partSearch, search)
 	add(partFileKeys, oldestKey(files, r.Ring.FileKeyEpochs()))
 	return out, nil
+}
+
+// findRowsSince returns when the state last had no row that should be gone, or zero if look
+// shows that it has none now.
+func (r *Runner) findRowsSince(look bool) (time.Time, error) {
+	since, _ := factTime(r.Ring, rowsFact)
+	if !look {
+		return since, nil
+	}
+	if what, err := r.findDeadRows(); err != nil || what == "" {
+		return time.Time{}, err
+	}
+	return since, nil
 }
 
 // oldestKey returns the earliest deletion time of data that a held key may open.

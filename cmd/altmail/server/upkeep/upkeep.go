@@ -28,6 +28,9 @@ type Runner struct {
 	Config *config.Config
 	// EraseWithin returns the current value of store.erase_within.
 	EraseWithin func() time.Duration
+	// ClusterTime is the time by which rows expire (H21), and TraceFor how long events are kept.
+	ClusterTime func() time.Time
+	TraceFor    func() time.Duration
 	Ring        *keyring.Ring
 	Node        *node.Node
 	States      *states.Set
@@ -54,6 +57,7 @@ func (r *Runner) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() { r.runEvery(ctx, journalFact, part(logParts), failed, r.eraseLogs) })
 	wg.Go(func() { r.runEvery(ctx, filesFact, part(fileParts), failed, r.eraseFiles) })
+	wg.Go(func() { r.runEvery(ctx, rowsFact, part(logParts), failed, r.awaitPurge) })
 	wg.Go(func() { r.verifyLater(ctx) })
 	wg.Go(func() { r.scrubWeekly(ctx) })
 	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit) })

@@ -1,0 +1,87 @@
+package states
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+func (s *Set) listMail() map[cluster.GroupID]*state.Mail {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return maps.Clone(s.mail)
+}
+
+// CheckRows runs the consistency check of every machine. Among other things, that finds each
+// row that outlasts its account.
+func (s *Set) CheckRows(ctx context.Context) (problems []string, err error) {
+	checks := map[cluster.GroupID]func(context.Context) ([]machine.Problem, error){cluster.Directory: s.Directory().Check}
+	for g, m := range s.listMail() {
+		checks[g] = m.Check
+	}
+	for g, check := range checks {
+		found, err := check(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range found {
+			problems = append(problems, fmt.Sprintf("group %s: rule %d: %s", g, p.Rule, p.What))
+		}
+	}
+	return problems, nil
+}
+
+// FindDeadRows describes rows that the leaders should have removed by now, or returns "". The
+// trace keeps its events for traceFor.
+func (s *Set) FindDeadRows(now time.Time, traceFor time.Duration) (what string, err error) {
+	erased := map[cluster.GroupID][]mailstore.AccountID{}
+	dir := s.Directory().Read()
+	err = dir.Accounts(func(a *directory.AccountRow) error {
+		if lookup.Status(a.Status) < lookup.Closing {
+			return nil
+		}
+		if erased[a.Group] = append(erased[a.Group], a.ID); len(a.WrappedKeys) > 0 || a.Credentials > 0 {
+			what = fmt.Sprintf("the keys or credentials of the erased account %s", a.ID)
+		}
+		return nil
+	})
+	if err = errors.Join(err, dir.Close()); err != nil || what != "" {
+		return what, err
+	}
+	for g, m := range s.listMail() {
+		r := m.Read()
+		what, err = findDeadMail(r, erased[g], uint64(now.UnixMilli()), uint64(traceFor.Milliseconds()))
+		if err = errors.Join(err, r.Close()); err != nil || what != "" {
+			return what, err
+		}
+	}
+	return "", nil
+}
+
+// findDeadMail is FindDeadRows for a mail group. Times are in milliseconds.
+func findDeadMail(r *state.Reader, erased []mailstore.AccountID, now, traceFor uint64) (string, error) {
+	for _, id := range erased {
+		if row, found, err := r.Account(id); err != nil || found && !row.Closed {
+			return fmt.Sprintf("the mail of the erased account %s", id), err
+		}
+	}
+	if dying, err := r.NeedsPurge(); err != nil || dying {
+		return "deleted mailboxes, erased accounts or expired history", err
+	}
+	if due, err := r.UndeleteDue(); err != nil || due != 0 && due <= now {
+		return "hidden mail whose undelete time has ended", err
+	}
+	if hour, found, err := r.OldestTraceHour(); err != nil || found && state.IsTraceExpired(hour, now, traceFor) {
+		return "expired events of the trace", err
+	}
+	return "", nil
+}
