@@ -417,15 +417,16 @@ func (c *clusterEvictCmd) Run(e *env) error {
 const stolenText = `
 The cluster changes its root key now, and every account gets a new key, for new
 mail and for the mail it has. That goes on by itself, whatever happens to this
-command. Join tokens are void; a node that was to join needs a new one.
+command. Join tokens, invitations and password links are void; make new ones.
 
 Anyone with %s's disk and unlock key can still read, on that disk:
   - all mail, names, addresses and filters up to now
-  - password verifiers, to try passwords against
+  - password verifiers, to try passwords against, and the keys of two-step login
 The disk alone opens nothing, if its unlock key lay elsewhere.
 
 What altmail does not do for you:
   - passwords: change them, weak ones first   altmail account passwd ADDRESS
+  - two-step login: users turn it off and on again, for a new key
   - DKIM keys: the thief can sign mail as any of your domains. For each, run
     altmail domain dkim rotate DOMAIN --restart, follow its steps, and then
     delete the old DKIM records from DNS at once. Begin with provider.domain,

@@ -35,12 +35,15 @@ type factor struct {
 }
 
 // acceptCode takes the code of this time step or a neighbor, each once (RFC 6238 section 5.2).
-func (f *factor) acceptCode(code string, now time.Time) bool {
-	step := now.Unix() / stepSeconds
-	for n := max(step-1, f.Step+1); n <= step+1; n++ {
-		if hotp.Validate(strings.ReplaceAll(code, " ", ""), uint64(n), f.Secret) {
-			*f = factor{Secret: f.Secret, Step: n}
-			return true
+// The cluster's time is behind after all nodes were off (H21), so the wall clock counts too.
+func (f *factor) acceptCode(code string, clusterTime time.Time) bool {
+	for _, now := range []time.Time{clusterTime, time.Now()} {
+		step := now.Unix() / stepSeconds
+		for n := max(step-1, f.Step+1); n <= step+1; n++ {
+			if hotp.Validate(strings.ReplaceAll(code, " ", ""), uint64(n), f.Secret) {
+				*f = factor{Secret: f.Secret, Step: n}
+				return true
+			}
 		}
 	}
 	return false
