@@ -13,7 +13,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// changeDeleted opens an account, runs change on it, and returns what is recoverable then.
+// changeDeleted opens an account, runs change on it, and returns the mail that is recoverable then.
 func (s *Server) changeDeleted(ctx context.Context, address string, change func(*lookup.Account, *adminpb.Deleted) error) (*connect.Response[adminpb.Deleted], error) {
 	opening, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

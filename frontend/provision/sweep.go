@@ -54,7 +54,7 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 	}
 }
 
-// Sweep does what is due for all accounts: changed plans, steps of non-payment and their mails,
+// Sweep does the work that is due for all accounts: changed plans, steps of non-payment and their mails,
 // erasures and interrupted broadcasts. It returns when to call it again. Any node may call it at
 // any time. It does nothing while logins are closed after a restore (H9).
 func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
