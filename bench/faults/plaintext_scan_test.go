@@ -10,11 +10,14 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"filippo.io/age"
 	"github.com/emersion/go-imap/v2"
 	"github.com/emersion/go-smtp"
 
@@ -32,11 +35,14 @@ func canary(r *rand.Rand, n int) string {
 	return string(b)
 }
 
+// The log names clients and nodes by their IP addresses.
+const clientAddress, nodeAddress = "IP address of a login", "cluster address"
+
 // secrets stores mail with known words in every place a cluster keeps, and
 // returns the words.
 func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	r := rand.New(rand.NewPCG(*seed, 3))
 	word := func(what string) Needle { return Needle{what, []byte(canary(r, 20))} }
@@ -58,26 +64,19 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 		if err != nil {
 			t.Fatal(err)
 		}
-		needles = append(needles, Needle{"cluster address of " + n.Name, []byte(addr)})
+		needles = append(needles, Needle{nodeAddress, []byte(addr)})
 	}
 
 	addr := string(local.Bytes) + "@altmail.example"
 	if _, _, err := c.CLI(ctx, c.Nodes[0], "address", "add", c.Account.Address, addr); err != nil {
 		t.Fatal(err)
 	}
-	plan, customer, note, held := word("plan"), word("customer"), word("note of an alias"), word("held address")
-	needles = append(needles, plan, customer, note, held)
-	for _, args := range [][]string{
-		{"plan", "set", string(plan.Bytes)},
-		{"account", "set", c.Account.Address, "--plan", string(plan.Bytes), "--customer", string(customer.Bytes)},
-		{"address", "set", addr, "--note", string(note.Bytes)},
-		{"address", "add", addr, string(held.Bytes) + "@altmail.example"},
-		{"address", "remove", string(held.Bytes) + "@altmail.example"},
-	} {
-		if _, _, err := c.CLI(ctx, c.Nodes[0], args...); err != nil {
-			t.Fatal(err)
+	for _, u := range createCustomers(t, ctx, c) {
+		for what, text := range u.ListTexts() {
+			needles = append(needles, Needle{what, []byte(text)})
 		}
 	}
+	needles = append(needles, Needle{clientAddress, []byte(customerIP)})
 	mail := fmt.Sprintf("From: %s@example.org\r\nTo: %s\r\nSubject: %s\r\nMIME-Version: 1.0\r\nContent-Type: multipart/mixed; boundary=xyz\r\n\r\n"+
 		"--xyz\r\nContent-Type: text/plain\r\n\r\n%s\r\n%s\r\n--xyz\r\nContent-Type: application/octet-stream; name=%s.bin\r\nContent-Transfer-Encoding: base64\r\n\r\n%s\r\n--xyz--\r\n",
 		sender.Bytes, addr, subject.Bytes, body.Bytes, strings.Repeat(string(body.Bytes)+" ", 50), attached.Bytes,
@@ -119,21 +118,6 @@ func secrets(t *testing.T, c *lab.Cluster) []Needle {
 	if _, err := cl.Copy(imap.SeqSetNum(1, 2, 3), string(box.Bytes)).Wait(); err != nil {
 		t.Fatal(err)
 	}
-	// A deleted mailbox stays recoverable, with its name.
-	deleted := word("name of a deleted mailbox")
-	needles = append(needles, deleted)
-	if _, _, err := c.CLI(ctx, c.Nodes[0], "account", "undelete", c.Account.Address, "--keep", "3d"); err != nil {
-		t.Fatal(err)
-	}
-	if err := cl.Create(string(deleted.Bytes), nil).Wait(); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := Append(cl, string(deleted.Bytes), []byte(mail)); err != nil {
-		t.Fatal(err)
-	}
-	if err := cl.Delete(string(deleted.Bytes)).Wait(); err != nil {
-		t.Fatal(err)
-	}
 	// A transaction that is never finished leaves its message under way.
 	conn, err := net.Dial("tcp", c.Nodes[2].SMTP)
 	if err != nil {
@@ -171,36 +155,59 @@ func settled(t *testing.T, c *lab.Cluster) {
 }
 
 // TestNoise looks for known words in the data directories of a cluster that
-// runs and of the same cluster stopped.
+// runs and of the same cluster stopped, in its backup and in its logs.
 func TestNoise(t *testing.T) {
 	dir := t.TempDir()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	bin := binary(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
-	c, err := lab.StartDemo(ctx, binary(t), dir, 3)
+	c, err := lab.StartDemo(ctx, bin, dir, 3)
 	if err != nil {
 		t.Fatal(err)
 	}
 	needles := secrets(t, c)
 	settled(t, c)
-	scan := func(when string) {
-		for _, n := range c.Nodes {
-			found, read, err := Scan(n.DataDir, needles)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if read < 100_000 {
-				t.Errorf("%s, %s: only %d bytes there: the scan proves little", when, n.Name, read)
-			}
-			for _, f := range found {
-				t.Errorf("%s, %s: %s", when, n.Name, f)
-			}
+	scan := func(what, path string, atLeast int64, needles []Needle) {
+		found, read, err := Scan(path, needles)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if read < atLeast {
+			t.Errorf("%s: only %d bytes there: the scan proves little", what, read)
+		}
+		for _, f := range found {
+			t.Errorf("%s: %s", what, f)
 		}
 	}
-	scan("running")
+	for _, n := range c.Nodes {
+		scan(n.Name+" running", n.DataDir, 100_000, needles)
+	}
+	scan("backup", pullBackup(t, ctx, c), 30_000, needles)
 	if err := c.Stop(); err != nil {
 		t.Fatal(err)
 	}
-	scan("stopped")
+	unlogged := slices.DeleteFunc(slices.Clone(needles), func(n Needle) bool { return n.What == clientAddress || n.What == nodeAddress })
+	for _, n := range c.Nodes {
+		scan(n.Name+" stopped", n.DataDir, 100_000, needles)
+		scan("log of "+n.Name, filepath.Join(filepath.Dir(n.Config), "log"), 1000, unlogged)
+	}
+}
+
+// pullBackup returns a new repository with a snapshot of the cluster and its logs.
+func pullBackup(t *testing.T, ctx context.Context, c *lab.Cluster) (repo string) {
+	t.Helper()
+	repo, credential := filepath.Join(t.TempDir(), "repo"), filepath.Join(t.TempDir(), "credential")
+	id, err := age.GenerateX25519Identity()
+	if err == nil {
+		_, _, err = c.CLI(ctx, c.Nodes[0], "backup", "grant", "noise", "--recipient", id.Recipient().String(), "--out", credential)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.CommandContext(ctx, c.Bin, "backup", "pull", "--logs", "--credential", credential, "--repo", repo).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return repo
 }
 
 // TestNoiseSeesUnsealed shows that the scan is not blind: a build that leaves

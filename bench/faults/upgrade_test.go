@@ -90,6 +90,9 @@ func TestUpgrade(t *testing.T) {
 		must(c.WaitHealthy(ctx, first, 3))
 		connect(n)
 		flow()
+		if i < len(c.Nodes)-1 && oldLevel < levelAccounts {
+			tryBelowAccounts(t, ctx, c, n)
+		}
 		must(c.Compare(ctx, first))
 
 		// The leaders raise the level a moment after the last node is back.
@@ -114,6 +117,10 @@ func TestUpgrade(t *testing.T) {
 	for _, n := range c.Nodes {
 		must(VerifyAt(ctx, c, n, h, []string{"INBOX"}))
 	}
+	for i, u := range createCustomers(t, ctx, c) {
+		must(u.Verify(ctx, reachNode(c, c.Nodes[i+1])))
+	}
+	must(c.Compare(ctx, first))
 	must(c.Check(ctx))
 	answered, _, _ := h.Count()
 	t.Logf("%d deliveries acknowledged", answered)
