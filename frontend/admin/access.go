@@ -28,7 +28,7 @@ func (s *Server) ResetAccount(ctx context.Context, r *connect.Request[adminpb.Re
 	} else {
 		link, err = s.c.Access.CreateLink(ctx, r.Msg.Address)
 	}
-	return reply(&adminpb.Link{Link: link.URL, Expires: formatMoment(link.Expires), Notes: notes}, err)
+	return reply(&adminpb.Link{Link: link.URL, Expires: formatMoment(link.Expires), Notes: append(notes, link.Notes...)}, err)
 }
 
 func describeApp(a access.App) *adminpb.AppPassword {

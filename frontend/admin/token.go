@@ -13,6 +13,7 @@ import (
 
 	"connectrpc.com/connect"
 	"golang.org/x/time/rate"
+	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
@@ -70,6 +71,7 @@ func denyCall(format string, a ...any) error {
 // HTTPS. It checks the token before it reads the request.
 func (s *Server) Remote() http.Handler {
 	_, api := adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(64<<10),
+		connect.WithCodec(strictJSON("json")), connect.WithCodec(strictJSON("json; charset=utf-8")),
 		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests()))
 	var limiters tokenLimiters
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -93,6 +95,19 @@ func (s *Server) Remote() http.Handler {
 		}
 	})
 }
+
+// strictJSON is connect's codec of that name, but refuses unknown fields. A misspelled
+// paid_until must not look like a recorded payment.
+type strictJSON string
+
+// Name implements connect.Codec.
+func (c strictJSON) Name() string { return string(c) }
+
+// Marshal implements connect.Codec.
+func (strictJSON) Marshal(m any) ([]byte, error) { return protojson.Marshal(m.(proto.Message)) }
+
+// Unmarshal implements connect.Codec.
+func (strictJSON) Unmarshal(b []byte, m any) error { return protojson.Unmarshal(b, m.(proto.Message)) }
 
 // tokenLimiters has a limiter for each name of a token that was used. Only the operator makes names.
 type tokenLimiters struct{ byName sync.Map }

@@ -114,6 +114,7 @@ func TestTokenLimits(t *testing.T) {
 	if a := r.want("ok", billing, "AddAccount", add); a["link"] == nil || a["quotaBytes"] != "77" {
 		t.Error(a)
 	}
+	r.want("invalid_argument", billing, "SetTerms", `{"address":"anna@example.org","paid_untill":"2100-01-31"}`)
 	r.want("already_exists", billing, "AddAccount", strings.Replace(add, `"1"`, `"2"`, 1))
 	r.want("failed_precondition", all, "AddAccount", `{"address":"bo@example.org","verifier":"`+r.Verifier("x")+`"}`)
 	r.want("ok", billing, "AddAccount", `{"address":"bo@example.org","invite":true}`)

@@ -14,8 +14,8 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// resolveGrantee resolves an ACL identifier, which may be any address of an account. No other
-// identifiers are supported.
+// resolveGrantee resolves an ACL identifier, which may be any address of an account but an alias
+// that its user made: GETACL would reveal who is behind it. No other identifiers are supported.
 func (c *call) resolveGrantee(identifier string) (mailstore.AccountID, error) {
 	switch {
 	case identifier == "anyone":
@@ -30,11 +30,11 @@ func (c *call) resolveGrantee(identifier string) (mailstore.AccountID, error) {
 	}
 	ctx, cancel := c.quorumContext()
 	defer cancel()
-	to, err := c.s.srv.config().Lookup.Route(ctx, local, domain)
+	id, err := c.s.srv.config().Lookup.FindGrantee(ctx, local, domain)
 	if errors.Is(err, mailstore.ErrNoAddress) {
 		return 0, no(goimap.ResponseCodeCannot, "No such user")
 	}
-	return to.Account, err
+	return id, err
 }
 
 // cmdSetACL implements RFC 4314 section 3.1.

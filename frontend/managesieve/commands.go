@@ -316,7 +316,7 @@ func (s *clientSession) deleteScript(args [][]byte) (*response, error) {
 
 func (s *clientSession) renameScript(args [][]byte) (*response, error) {
 	return s.removeName(func(ctx context.Context) error {
-		return s.cfg.Commit.RenameScript(ctx, s.account, string(args[0]), string(args[1]))
+		return provision.RenameScript(ctx, s.cfg.Commit, s.account, string(args[0]), string(args[1]))
 	})
 }
 

@@ -187,3 +187,16 @@ func SetFilter(ctx context.Context, w *commit.Writer, a *lookup.Account, f Filte
 	_, err = PutScript(ctx, w, a, vacationScript, v.formatScript())
 	return warnings, err
 }
+
+// RenameScript is commit.Writer.RenameScript. A script that runs beside the vacation reply keeps running.
+func RenameScript(ctx context.Context, w *commit.Writer, a *lookup.Account, from, to string) error {
+	v, err := ReadVacation(a)
+	if err != nil {
+		return err
+	}
+	if err := w.RenameScript(ctx, a, from, to); err != nil || !v.On || v.Script != from {
+		return err
+	}
+	v.Script = to
+	return w.PutScript(ctx, a, vacationScript, v.formatScript())
+}

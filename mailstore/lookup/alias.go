@@ -2,7 +2,9 @@ package lookup
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"altmail.se/altmail/mailstore"
@@ -25,6 +27,24 @@ type Alias struct {
 // ErrSwitchedOff is the mailstore.ErrNoAddress of an alias that is off. Its mail must not go to
 // another address instead.
 var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
+
+// FindGrantee returns the account that another user names by an address, as Route does. An alias
+// that its user made is mailstore.ErrNoAddress, because it is meant to hide its owner.
+func (r *Reader) FindGrantee(ctx context.Context, local, domain string) (mailstore.AccountID, error) {
+	t, err := r.Route(ctx, local, domain)
+	if err != nil {
+		return 0, err
+	}
+	a, err := r.Open(ctx, t.Account)
+	if err != nil {
+		return 0, err
+	}
+	all, _, err := ReadAccountRecord[Aliases](a, RecordAliases)
+	if all[strings.ToLower(t.Address)].Claimed {
+		return 0, mailstore.ErrNoAddress
+	}
+	return t.Account, err
+}
 
 // HashAddress returns the key of a whole address (see CleanAddress) and its hash.
 func (r *Reader) HashAddress(address string) (key string, h mailstore.Hash, err error) {

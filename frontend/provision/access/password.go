@@ -30,6 +30,7 @@ var ErrNoLink = errors.New("this link was used or has expired; ask your provider
 type Link struct {
 	URL     string
 	Expires time.Time
+	Notes   []string // for the operator: what else the user needs
 }
 
 // Renewal is what a user gets with a new password.
@@ -76,9 +77,15 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (
 		if r.Link == "" || r.Theft != theft || r.Expires.Sub(s.Now()) < valid/2 {
 			r.Link, r.Theft, r.Expires = newToken(u.Account.ID()), theft, s.Now().Add(valid).UTC().Truncate(time.Second)
 		}
-		link = Link{page + "link/" + r.Link, r.Expires}
+		link.URL, link.Expires = page+"link/"+r.Link, r.Expires
 		return nil
 	})
+	if s.checkStatus(ctx, u) != nil {
+		link.Notes = append(link.Notes, "! the link works only once the account can log in; see altmail account show, resume and reopen")
+	}
+	if u.Login.Lock != nil {
+		link.Notes = append(link.Notes, "! the mail is locked, so the user also needs the recovery code or the former password")
+	}
 	return link, err
 }
 
@@ -248,9 +255,6 @@ func (s *Service) ReclaimAccount(ctx context.Context, address string) (link Link
 	if _, err := s.PageURL(); err != nil {
 		return link, append(notes, fmt.Sprintf("set a new password with altmail account passwd, since there is no link: %v", err)), nil
 	}
-	if s.checkStatus(ctx, u) != nil {
-		notes = append(notes, "! the link works only once the account can log in; see altmail account show, resume and reopen")
-	}
 	link, err = s.issueLink(ctx, u, resetTime)
 	return link, notes, err
 }
@@ -313,7 +317,7 @@ func (s *Service) stopForwards(ctx context.Context, a *lookup.Account) (notes []
 		targets, err := a.Forwards(address)
 		if err == nil && len(targets) > 0 {
 			if err = s.Commit.SetForward(audit.Step(ctx, "address forward", address+" off"), address, nil); err == nil {
-				notes = append(notes, fmt.Sprintf("%s no longer forwards to %v", address, targets))
+				notes = append(notes, fmt.Sprintf("%s no longer forwards to %s", address, strings.Join(targets, ", ")))
 			}
 		}
 		if err != nil {

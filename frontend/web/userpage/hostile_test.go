@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -50,7 +51,7 @@ func TestReclaimSuspended(t *testing.T) {
 	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
 	s.check(s.rules.SuspendAccount(t.Context(), anna))
 	link, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
-	if s.check(err); link.URL == "" || len(notes) != 5 || must(provision.ReadVacation(a)).Script != "" {
+	if s.check(err); link.URL == "" || len(notes) != 4 || len(link.Notes) != 1 || must(provision.ReadVacation(a)).Script != "" {
 		t.Error(link, notes)
 	}
 }
@@ -98,4 +99,13 @@ func TestLoginsAreLimited(t *testing.T) {
 		}
 	}
 	s.logIn(bo)
+}
+
+func TestAliasHidesOwner(t *testing.T) {
+	s := newSite(t)
+	s.logIn(bo).post("aliases/add", "name", "Hidden", "domain", "example.org").want(200, "is added")
+	if _, err := s.Lookup.FindGrantee(t.Context(), "hiddeN", "example.org"); !errors.Is(err, mailstore.ErrNoAddress) {
+		t.Errorf("sharing with the alias: %v", err)
+	}
+	must(s.Lookup.FindGrantee(t.Context(), "bo", "example.org"))
 }

@@ -182,12 +182,13 @@ var failures = []struct {
 	{[]error{access.ErrNoSession, errPassword, errLogin, errCode, errSecret}, http.StatusForbidden, ""},
 	{[]error{sasl.ErrCredentials}, http.StatusForbidden, "the password is wrong"},
 	{[]error{mailstore.ErrSuspended}, http.StatusForbidden, "the account is suspended; write to your provider"},
+	{[]error{mailstore.ErrReadOnly}, http.StatusUnprocessableEntity, "your account is read-only until it is paid for"},
 	{[]error{mailstore.ErrLocked}, http.StatusForbidden, "your mail was locked meanwhile; log in again"},
 	{[]error{access.ErrNoLink}, http.StatusNotFound, ""},
 	{[]error{errForm}, http.StatusBadRequest, ""},
 	{[]error{passwd.ErrPassword}, http.StatusUnprocessableEntity, "the new password is empty, too long, or has characters that mail programs cannot send"},
 	{[]error{
-		errInput, mailstore.ErrReadOnly, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript, mailstore.ErrNotPermitted, mailstore.ErrLimit,
+		errInput, passwd.ErrWeak, provision.ErrInvalidScript, lookup.ErrScriptName, lookup.ErrNoScript, mailstore.ErrNotPermitted, mailstore.ErrLimit,
 		mailstore.ErrExists, mailstore.ErrBadName, mailstore.ErrTooBig, mailstore.ErrOverQuota, mailstore.ErrNoAddress, mailstore.ErrNoMailbox, mailstore.ErrConflict,
 	}, http.StatusUnprocessableEntity, ""},
 }

@@ -199,9 +199,11 @@ func TestVacationKeepsFilter(t *testing.T) {
 	b.get("filter").want(200, "keep;")
 	b.post("filter", "password", password, "name", "second", "on", "on", "script", "stop;").want(200, "is saved")
 	wantActive("altmail-vacation", `:optional "second";`)
+	s.check(provision.RenameScript(t.Context(), s.Commit, s.open(anna), "second", "third"))
+	wantActive("altmail-vacation", `:optional "third";`)
 	b.post("filter", "password", password, "name", "altmail-vacation", "script", "stop;").want(422, "for the vacation reply")
 	b.post("vacation", "text", "Later").want(200, "Later")
-	wantActive("second")
+	wantActive("third")
 	b.post("filter", "password", password, "script", "stop;").want(200, "is saved")
 	wantActive("")
 }
