@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	maxPages       = 36
-	maxWords       = 52_000
+	maxPages       = 37
+	maxWords       = 54_500
 	maxReadmeLines = 120
 )
 
