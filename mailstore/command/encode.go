@@ -12,7 +12,7 @@ import (
 // Level is the newest feature level this build understands. A command carries
 // the level a machine needs to execute it; a machine that meets a higher one
 // stops rather than guess (R22).
-const Level = 7
+const Level = 8
 
 // LevelQueue is the feature level of the outbound queue and its commands.
 const LevelQueue = 3
@@ -31,6 +31,10 @@ const LevelRecords = 6
 // LevelAccounts is the feature level of an account's records, app passwords, held addresses,
 // undelete and the trace.
 const LevelAccounts = 7
+
+// LevelGrowth is the feature level of offloaded bodies and of groups that are added to a
+// running cluster.
+const LevelGrowth = 8
 
 var (
 	// ErrMalformed: the bytes are no command, in this version or any other.

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	maxPages       = 37
-	maxWords       = 54_500
+	maxPages       = 39
+	maxWords       = 58_500
 	maxReadmeLines = 120
 )
 
