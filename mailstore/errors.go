@@ -3,6 +3,8 @@ package mailstore
 import (
 	"errors"
 	"fmt"
+
+	"altmail.se/altmail/cluster"
 )
 
 // Reasons for refusing a mail operation. The read and write APIs return these
@@ -25,5 +27,6 @@ var (
 	ErrExpired       = errors.New("operation too old to be executed")
 	ErrExpunged      = errors.New("message was expunged")
 	ErrDamaged       = errors.New("stored bytes are damaged")
+	ErrBucket        = fmt.Errorf("%w: the bucket does not supply it", cluster.ErrNotHere) // O8
 	ErrExists        = errors.New("already exists")
 )

@@ -1,6 +1,7 @@
 package mailstore
 
 import (
+	"encoding/binary"
 	"encoding/hex"
 	"strconv"
 	"time"
@@ -36,6 +37,11 @@ type ContentID [16]byte
 // Origin identifies an imported message within its mailbox at the source. It has
 // 48 bits and is stored in the random part of the ContentID. Zero means none.
 type Origin uint64
+
+// Time returns when the id was made, to the millisecond.
+func (c ContentID) Time() time.Time {
+	return time.UnixMilli(int64(binary.BigEndian.Uint64(c[:8]) >> 16))
+}
 
 // EmailID returns the EMAILID of RFC 8474 section 5.1.
 func (c ContentID) EmailID() string { return "M" + hex.EncodeToString(c[:]) }

@@ -98,8 +98,8 @@ func checkOperation(c *pb.Command) error {
 		return openHandoff(o.OpenHandoff)
 	case *pb.Command_CloseHandoff:
 		return checkLength("handoff id", o.CloseHandoff.GetId(), 16)
-	case *pb.Command_BodyLost:
-		return checkLength("body id", o.BodyLost.GetBody(), 32)
+	case *pb.Command_BodyLost, *pb.Command_SetOffload, *pb.Command_Offload, *pb.Command_Recall:
+		return checkBodyCommand(c)
 	case *pb.Command_Jump:
 		if o.Jump.GetModseqs() > 1<<40 || o.Jump.GetUids() > 1<<28 {
 			return invalidError("jump too far")

@@ -46,7 +46,8 @@ import (
 //  21. remembered keys, their expiry index and their counts match;
 //  22. hidden messages, their deletions, their index by content and their sums match,
 //     and Purge is due no later than the oldest deletion expires;
-//  23. events of the trace are within their limits, and none outlasts its account.
+//  23. events of the trace are within their limits, and none outlasts its account;
+//  24. the number and the bytes of offloaded bodies are the sums.
 //
 // It holds one account's ids, and the ids of all bodies, in memory.
 func (m *Mail) Check(ctx context.Context) ([]machine.Problem, error) {
@@ -417,18 +418,26 @@ func (c *checker) checkBodies(r *Reader, want map[mailstore.BodyID]uint64) error
 	if err := r.Handoffs(func(h *HandoffRow) error { want[h.Body.ID]++; return nil }); err != nil {
 		return err
 	}
+	offload, err := r.Offload()
+	if err != nil {
+		return err
+	}
 	n := 0
-	err := c.Scan(c.TableKey(nil, tabBody), func(k, v []byte) error {
+	err = c.Scan(c.TableKey(nil, tabBody), func(k, v []byte) error {
 		n++
 		var b bodyRow
 		if err := b.decode(v); err != nil {
 			c.Add(1, "body: %v", err)
 			return nil
 		}
+		if b.suffix != 0 {
+			offload.removeBody(b.size)
+		}
 		got := want[cluster.BodyID(k)]
 		c.Want(7, got == b.refs && got > 0, "body %x: %d references, named %d times", k[:4], b.refs, got)
 		return nil
 	})
+	c.Want(24, offload.Bodies == 0 && offload.Bytes == 0, "the sums of offloaded bodies are off by %d and %d bytes", int64(offload.Bodies), int64(offload.Bytes))
 	c.Want(7, n == len(want), "%d body rows for %d bodies", n, len(want))
 	return err
 }

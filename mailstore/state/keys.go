@@ -22,7 +22,7 @@ const (
 	tabModSeq      = 0x0b // account, mailbox, modseq, uid → nothing
 	tabVanished    = 0x0c // account, mailbox, modseq → uid ranges
 	tabThread      = 0x0d // account, thread hash → refs, thread
-	tabBody        = 0x0e // body id → refs, size
+	tabBody        = 0x0e // body id → refs, size, suffix
 	tabHandoff     = 0x11 // handoff id
 	tabDying       = 0x12 // account, mailbox (0: the account) → nothing, or the modseq of its deletion
 	tabMetadata    = 0x14 // account → sums; account, mailbox (0: the account), entry hash
@@ -36,6 +36,8 @@ const (
 	tabKnown       = 0x1b // account, address hash → entries that name it
 
 	tabTrace = 0x38 // hour u32, account (0: none), ring u8, number u64
+
+	tabOffload = 0x39 // one row: OffloadRow
 
 	tabScripts    = 0x20 // account → its Sieve scripts and their versions
 	tabScriptText = 0x21 // account, text id → sealed text
@@ -56,7 +58,7 @@ var tables = []byte{
 	tabContentRefs, tabModSeq, tabVanished, tabThread, tabBody, tabHandoff, tabDying, tabMetadata,
 	tabACL, tabImport, tabValidity, tabLesson, tabTrace, tabQueue, tabSent, tabSender, tabKnown,
 	tabScripts, tabScriptText, tabMemory, tabMemoryAge, tabMemoryUse,
-	tabUndelete, tabDeletion, tabHidden, tabHiddenCopy, tabUndeleteDue,
+	tabUndelete, tabDeletion, tabHidden, tabHiddenCopy, tabUndeleteDue, tabOffload,
 }
 
 func keywordKey(k *machine.Keys, b []byte, a mailstore.AccountID, id uint16) []byte {

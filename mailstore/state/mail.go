@@ -52,8 +52,8 @@ type Mail struct {
 	// OnEvents receives changes on the apply goroutine after they become visible to
 	// readers. It must not block. Set it before the first Apply.
 	OnEvents func([]mailstore.Event)
-	// OnDead receives bodies that lost their last reference in this group, after that
-	// becomes visible to readers. They may be freed only once it is durable;
+	// OnDead receives bodies that lost their last reference in this group or were offloaded,
+	// after that becomes visible to readers. They may be freed only once it is durable;
 	// BodyReferenced checks that and detects new references. Set OnDead before the first
 	// Apply.
 	OnDead func(cluster.GroupID, []mailstore.BodyID)
@@ -380,6 +380,12 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		return m.closeHandoff(t, o.CloseHandoff)
 	case *pb.Command_BodyLost:
 		return m.bodyLost(t, o.BodyLost)
+	case *pb.Command_SetOffload:
+		return m.setOffload(t, o.SetOffload)
+	case *pb.Command_Offload:
+		return m.offloadBodies(t, o.Offload)
+	case *pb.Command_Recall:
+		return m.recallBodies(t, o.Recall)
 	case *pb.Command_Jump:
 		return m.jumpCounters(t, o.Jump)
 	case *pb.Command_SetMetadata:

@@ -235,24 +235,6 @@ func (m *Mail) closeHandoff(t *machine.Tx, c *pb.CloseHandoff) (*pb.Result, erro
 	return machine.Code(pb.Code_OK), m.unrefBody(t, h.Body.ID)
 }
 
-// bodyLost records that no member has a body, so that nodes stop waiting for it (R9).
-// Its messages stay.
-func (m *Mail) bodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
-	key := m.IDKey(nil, tabBody, c.Body)
-	var r bodyRow
-	var old machine.Sum
-	found, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return r.decode(v) })
-	if err != nil {
-		return nil, err
-	}
-	if !found {
-		return machine.Code(pb.Code_NO_SUCH), nil
-	}
-	r.lost = true
-	_, err = t.Put(key, old, r.encode(nil))
-	return machine.Code(pb.Code_OK), err
-}
-
 // jumpCounters raises every counter that clients remember, in one step (R23, H18): it
 // is the first command after a loss, and its cost does not matter.
 func (m *Mail) jumpCounters(t *machine.Tx, c *pb.Jump) (*pb.Result, error) {

@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -427,53 +426,6 @@ func (r *Reader) Accounts(fn func(*AccountRow) error) error {
 		}
 		return fn(&row)
 	})
-}
-
-// BodyReferenced reports whether the applied or the durable state references a body.
-// false proves that nothing at or above the durable index refers to it, even after a
-// power loss (R8, R11).
-func (m *Mail) BodyReferenced(id mailstore.BodyID) (bool, error) {
-	// In this order: a body that dies meanwhile is found in fresh, or was
-	// found in the rows.
-	found, err := machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), nil)
-	if err != nil || found {
-		return found, err
-	}
-	m.deadMu.Lock()
-	defer m.deadMu.Unlock()
-	_, fresh := m.fresh[id]
-	return fresh, nil
-}
-
-// BodyLost reports whether a body is recorded as lost: no member has it, and none
-// will.
-func (m *Mail) BodyLost(id mailstore.BodyID) (bool, error) {
-	var row bodyRow
-	_, err := machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
-	return row.lost, err
-}
-
-// LiveBodies calls fn for each body the group refers to, except those recorded
-// as lost, in the order of their ids.
-func (m *Mail) LiveBodies(fn func(cluster.BodyRef) error) error {
-	r := m.Read()
-	err := r.Scan(r.TableKey(nil, tabBody), func(k, v []byte) error {
-		var b bodyRow
-		if err := b.decode(v); err != nil {
-			return err
-		}
-		if len(k) != 32 {
-			return machine.Corrupt("body key")
-		}
-		if b.lost {
-			return nil
-		}
-		return fn(cluster.BodyRef{ID: cluster.BodyID(k), Size: b.size})
-	})
-	if cerr := r.Close(); err == nil {
-		err = cerr
-	}
-	return err
 }
 
 func clone(b []byte) []byte { return append([]byte{}, b...) }

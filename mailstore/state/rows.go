@@ -4,6 +4,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/state/machine"
+	"encoding/binary"
 )
 
 // NameRow is a name the state cannot read: a keyed hash and the sealed text.
@@ -298,14 +299,19 @@ func (t *threadRow) decode(v []byte) error {
 
 // bodyRow counts what refers to a body in this group.
 type bodyRow struct {
-	refs uint64
-	size uint32
-	lost bool // no member has it any more
+	refs   uint64
+	size   uint32
+	lost   bool   // no member has it any more
+	suffix uint64 // of its object in the bucket; 0: it is not offloaded
 }
 
 func (r *bodyRow) encode(b []byte) []byte {
 	b = machine.PutUint(append(b, machine.RowVersion), r.refs)
-	return machine.PutBool(machine.PutUint(b, uint64(r.size)), r.lost)
+	b = machine.PutBool(machine.PutUint(b, uint64(r.size)), r.lost)
+	if r.suffix != 0 {
+		b = binary.BigEndian.AppendUint64(b, r.suffix)
+	}
+	return b
 }
 
 func (r *bodyRow) decode(v []byte) error {
@@ -313,6 +319,12 @@ func (r *bodyRow) decode(v []byte) error {
 	r.refs = d.Uint()
 	r.size = d.Uint32()
 	r.lost = d.Bool()
+	r.suffix = 0
+	if len(d.Rest) == 8 && !r.lost {
+		if r.suffix = binary.BigEndian.Uint64(d.Take(8)); r.suffix == 0 {
+			d.Fail()
+		}
+	}
 	return d.Done("body")
 }
 

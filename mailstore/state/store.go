@@ -386,6 +386,9 @@ func (m *Mail) refBody(t *machine.Tx, id mailstore.BodyID, size uint32) error {
 		return err
 	}
 	row.refs++
+	if row.suffix != 0 {
+		m.dead = append(m.dead, id) // the entry brought a copy that no node needs
+	}
 	t.Value = row.encode(t.Value[:0])
 	_, err := t.Put(key, old, t.Value)
 	return err
@@ -405,7 +408,10 @@ func (m *Mail) unrefBody(t *machine.Tx, id mailstore.BodyID) error {
 	}
 	if row.refs--; row.refs == 0 {
 		m.dead = append(m.dead, id)
-		return t.Delete(key, old)
+		if err := t.Delete(key, old); err != nil || row.suffix == 0 {
+			return err
+		}
+		return m.editOffload(t, func(o *OffloadRow) error { o.removeBody(row.size); return nil })
 	}
 	t.Value = row.encode(t.Value[:0])
 	_, err = t.Put(key, old, t.Value)

@@ -266,7 +266,7 @@ func (x SetACL_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetACL_Mode.Descriptor instead.
 func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31, 0}
+	return file_command_proto_rawDescGZIP(), []int{34, 0}
 }
 
 type ChangeQueue_Action int32
@@ -321,7 +321,7 @@ func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueue_Action.Descriptor instead.
 func (ChangeQueue_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39, 0}
+	return file_command_proto_rawDescGZIP(), []int{42, 0}
 }
 
 type ChangeScript_Action int32
@@ -373,7 +373,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44, 0}
+	return file_command_proto_rawDescGZIP(), []int{47, 0}
 }
 
 type Reseal_What int32
@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72, 0}
+	return file_command_proto_rawDescGZIP(), []int{75, 0}
 }
 
 // Command is what one log entry carries.
@@ -478,6 +478,9 @@ type Command struct {
 	//	*Command_SetUndelete
 	//	*Command_Undelete
 	//	*Command_PurgeDeleted
+	//	*Command_SetOffload
+	//	*Command_Offload
+	//	*Command_Recall
 	//	*Command_PutNode
 	//	*Command_RemoveNode
 	//	*Command_PutToken
@@ -903,6 +906,33 @@ func (x *Command) GetPurgeDeleted() *PurgeDeleted {
 	return nil
 }
 
+func (x *Command) GetSetOffload() *SetOffload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_SetOffload); ok {
+			return x.SetOffload
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetOffload() *Offload {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Offload); ok {
+			return x.Offload
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRecall() *Recall {
+	if x != nil {
+		if x, ok := x.Op.(*Command_Recall); ok {
+			return x.Recall
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutNode() *PutNode {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutNode); ok {
@@ -1309,6 +1339,19 @@ type Command_PurgeDeleted struct {
 	PurgeDeleted *PurgeDeleted `protobuf:"bytes,47,opt,name=purge_deleted,json=purgeDeleted,proto3,oneof"`
 }
 
+type Command_SetOffload struct {
+	// Mail groups: bodies in a bucket (level 8).
+	SetOffload *SetOffload `protobuf:"bytes,52,opt,name=set_offload,json=setOffload,proto3,oneof"`
+}
+
+type Command_Offload struct {
+	Offload *Offload `protobuf:"bytes,53,opt,name=offload,proto3,oneof"`
+}
+
+type Command_Recall struct {
+	Recall *Recall `protobuf:"bytes,54,opt,name=recall,proto3,oneof"`
+}
+
 type Command_PutNode struct {
 	// Directory.
 	PutNode *PutNode `protobuf:"bytes,60,opt,name=put_node,json=putNode,proto3,oneof"`
@@ -1495,6 +1538,12 @@ func (*Command_SetUndelete) isCommand_Op() {}
 func (*Command_Undelete) isCommand_Op() {}
 
 func (*Command_PurgeDeleted) isCommand_Op() {}
+
+func (*Command_SetOffload) isCommand_Op() {}
+
+func (*Command_Offload) isCommand_Op() {}
+
+func (*Command_Recall) isCommand_Op() {}
 
 func (*Command_PutNode) isCommand_Op() {}
 
@@ -3384,6 +3433,7 @@ func (x *CloseHandoff) GetId() []byte {
 type BodyLost struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Body          []byte                 `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
+	Suffix        uint64                 `protobuf:"fixed64,2,opt,name=suffix,proto3" json:"suffix,omitempty"` // level 8; if set, the body must be offloaded under it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3425,6 +3475,176 @@ func (x *BodyLost) GetBody() []byte {
 	return nil
 }
 
+func (x *BodyLost) GetSuffix() uint64 {
+	if x != nil {
+		return x.Suffix
+	}
+	return 0
+}
+
+// SetOffload opens or closes the group for Offload. It is CONFLICT unless the generation
+// exceeds the group's.
+type SetOffload struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"` // of the directory's record of the bucket
+	Open          bool                   `protobuf:"varint,2,opt,name=open,proto3" json:"open,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetOffload) Reset() {
+	*x = SetOffload{}
+	mi := &file_command_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetOffload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetOffload) ProtoMessage() {}
+
+func (x *SetOffload) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetOffload.ProtoReflect.Descriptor instead.
+func (*SetOffload) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *SetOffload) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *SetOffload) GetOpen() bool {
+	if x != nil {
+		return x.Open
+	}
+	return false
+}
+
+// Offload records that bodies were read back from the bucket (O2), so that nodes free them.
+// It is CONFLICT unless the group is open, and generation and recalls are still as they were
+// before the uploads. It skips a body that O4 refuses.
+type Offload struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	Recalls       uint64                 `protobuf:"varint,2,opt,name=recalls,proto3" json:"recalls,omitempty"`
+	Items         []*Offload_Item        `protobuf:"bytes,3,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Offload) Reset() {
+	*x = Offload{}
+	mi := &file_command_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Offload) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Offload) ProtoMessage() {}
+
+func (x *Offload) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Offload.ProtoReflect.Descriptor instead.
+func (*Offload) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Offload) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *Offload) GetRecalls() uint64 {
+	if x != nil {
+		return x.Recalls
+	}
+	return 0
+}
+
+func (x *Offload) GetItems() []*Offload_Item {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+// Recall makes offloaded or lost bodies local again. Its entry names them, so a majority
+// has them.
+type Recall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bodies        [][]byte               `protobuf:"bytes,1,rep,name=bodies,proto3" json:"bodies,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Recall) Reset() {
+	*x = Recall{}
+	mi := &file_command_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Recall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Recall) ProtoMessage() {}
+
+func (x *Recall) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Recall.ProtoReflect.Descriptor instead.
+func (*Recall) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *Recall) GetBodies() [][]byte {
+	if x != nil {
+		return x.Bodies
+	}
+	return nil
+}
+
 // Jump raises every UIDNEXT, MODSEQ, id and UIDVALIDITY counter of the group
 // (recover, restore).
 type Jump struct {
@@ -3437,7 +3657,7 @@ type Jump struct {
 
 func (x *Jump) Reset() {
 	*x = Jump{}
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3449,7 +3669,7 @@ func (x *Jump) String() string {
 func (*Jump) ProtoMessage() {}
 
 func (x *Jump) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3462,7 +3682,7 @@ func (x *Jump) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Jump.ProtoReflect.Descriptor instead.
 func (*Jump) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{29}
+	return file_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Jump) GetUids() uint32 {
@@ -3492,7 +3712,7 @@ type SetMetadata struct {
 
 func (x *SetMetadata) Reset() {
 	*x = SetMetadata{}
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3504,7 +3724,7 @@ func (x *SetMetadata) String() string {
 func (*SetMetadata) ProtoMessage() {}
 
 func (x *SetMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3517,7 +3737,7 @@ func (x *SetMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata.ProtoReflect.Descriptor instead.
 func (*SetMetadata) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30}
+	return file_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SetMetadata) GetAccount() uint64 {
@@ -3558,7 +3778,7 @@ type SetACL struct {
 
 func (x *SetACL) Reset() {
 	*x = SetACL{}
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3790,7 @@ func (x *SetACL) String() string {
 func (*SetACL) ProtoMessage() {}
 
 func (x *SetACL) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3803,7 @@ func (x *SetACL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetACL.ProtoReflect.Descriptor instead.
 func (*SetACL) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31}
+	return file_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetACL) GetAccount() uint64 {
@@ -3642,7 +3862,7 @@ type BeginImport struct {
 
 func (x *BeginImport) Reset() {
 	*x = BeginImport{}
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3874,7 @@ func (x *BeginImport) String() string {
 func (*BeginImport) ProtoMessage() {}
 
 func (x *BeginImport) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3887,7 @@ func (x *BeginImport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImport.ProtoReflect.Descriptor instead.
 func (*BeginImport) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32}
+	return file_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *BeginImport) GetAccount() uint64 {
@@ -3710,7 +3930,7 @@ type AdoptMailbox struct {
 
 func (x *AdoptMailbox) Reset() {
 	*x = AdoptMailbox{}
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3722,7 +3942,7 @@ func (x *AdoptMailbox) String() string {
 func (*AdoptMailbox) ProtoMessage() {}
 
 func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3735,7 +3955,7 @@ func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptMailbox.ProtoReflect.Descriptor instead.
 func (*AdoptMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33}
+	return file_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *AdoptMailbox) GetAccount() uint64 {
@@ -3793,7 +4013,7 @@ type ResealMail struct {
 
 func (x *ResealMail) Reset() {
 	*x = ResealMail{}
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3805,7 +4025,7 @@ func (x *ResealMail) String() string {
 func (*ResealMail) ProtoMessage() {}
 
 func (x *ResealMail) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3818,7 +4038,7 @@ func (x *ResealMail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail.ProtoReflect.Descriptor instead.
 func (*ResealMail) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34}
+	return file_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ResealMail) GetAccount() uint64 {
@@ -3859,7 +4079,7 @@ type Enqueue struct {
 
 func (x *Enqueue) Reset() {
 	*x = Enqueue{}
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3871,7 +4091,7 @@ func (x *Enqueue) String() string {
 func (*Enqueue) ProtoMessage() {}
 
 func (x *Enqueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3884,7 +4104,7 @@ func (x *Enqueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue.ProtoReflect.Descriptor instead.
 func (*Enqueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35}
+	return file_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Enqueue) GetAccount() uint64 {
@@ -3977,7 +4197,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3989,7 +4209,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4002,7 +4222,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36}
+	return file_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Begin) GetId() []byte {
@@ -4039,7 +4259,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4051,7 +4271,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4064,7 +4284,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Claim) GetId() []byte {
@@ -4115,7 +4335,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4347,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4360,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Finish) GetId() []byte {
@@ -4225,7 +4445,7 @@ type ChangeQueue struct {
 
 func (x *ChangeQueue) Reset() {
 	*x = ChangeQueue{}
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4237,7 +4457,7 @@ func (x *ChangeQueue) String() string {
 func (*ChangeQueue) ProtoMessage() {}
 
 func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4250,7 +4470,7 @@ func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueue.ProtoReflect.Descriptor instead.
 func (*ChangeQueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ChangeQueue) GetAction() ChangeQueue_Action {
@@ -4282,7 +4502,7 @@ type SetSending struct {
 
 func (x *SetSending) Reset() {
 	*x = SetSending{}
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4294,7 +4514,7 @@ func (x *SetSending) String() string {
 func (*SetSending) ProtoMessage() {}
 
 func (x *SetSending) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4307,7 +4527,7 @@ func (x *SetSending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSending.ProtoReflect.Descriptor instead.
 func (*SetSending) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SetSending) GetAccount() uint64 {
@@ -4349,7 +4569,7 @@ type AddTrace struct {
 
 func (x *AddTrace) Reset() {
 	*x = AddTrace{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4361,7 +4581,7 @@ func (x *AddTrace) String() string {
 func (*AddTrace) ProtoMessage() {}
 
 func (x *AddTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4374,7 +4594,7 @@ func (x *AddTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace.ProtoReflect.Descriptor instead.
 func (*AddTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *AddTrace) GetEvents() []*AddTrace_Event {
@@ -4395,7 +4615,7 @@ type ExpireTrace struct {
 
 func (x *ExpireTrace) Reset() {
 	*x = ExpireTrace{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4407,7 +4627,7 @@ func (x *ExpireTrace) String() string {
 func (*ExpireTrace) ProtoMessage() {}
 
 func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4420,7 +4640,7 @@ func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireTrace.ProtoReflect.Descriptor instead.
 func (*ExpireTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ExpireTrace) GetKeep() uint32 {
@@ -4452,7 +4672,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4464,7 +4684,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4477,7 +4697,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4529,7 +4749,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +4761,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +4774,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4601,7 +4821,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4613,7 +4833,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4626,7 +4846,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -4653,7 +4873,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4665,7 +4885,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4678,7 +4898,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4740,7 +4960,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4752,7 +4972,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4765,7 +4985,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -4794,7 +5014,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +5026,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +5039,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -4854,7 +5074,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4866,7 +5086,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4879,7 +5099,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -4905,7 +5125,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +5137,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +5150,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -4949,7 +5169,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4961,7 +5181,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4974,7 +5194,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -5002,7 +5222,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5014,7 +5234,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5027,7 +5247,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -5100,7 +5320,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5112,7 +5332,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5125,7 +5345,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5175,7 +5395,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5187,7 +5407,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5200,7 +5420,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5237,7 +5457,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5249,7 +5469,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5262,7 +5482,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -5304,7 +5524,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5316,7 +5536,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5329,7 +5549,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5384,7 +5604,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5396,7 +5616,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5409,7 +5629,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5436,7 +5656,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5448,7 +5668,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5461,7 +5681,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5488,7 +5708,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5500,7 +5720,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5513,7 +5733,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5552,7 +5772,7 @@ type ChangeAccount struct {
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5784,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5797,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -5660,7 +5880,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5892,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5905,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -5708,7 +5928,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5940,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5953,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -5774,7 +5994,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5786,7 +6006,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5799,7 +6019,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -5818,7 +6038,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5830,7 +6050,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5843,7 +6063,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -5866,7 +6086,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5878,7 +6098,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5891,7 +6111,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -5920,7 +6140,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5932,7 +6152,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5945,7 +6165,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -5982,7 +6202,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5994,7 +6214,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6007,7 +6227,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6046,7 +6266,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6058,7 +6278,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6071,7 +6291,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6105,7 +6325,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6117,7 +6337,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6130,7 +6350,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6158,7 +6378,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6390,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6403,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6232,7 +6452,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6244,7 +6464,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6257,7 +6477,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6278,7 +6498,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6290,7 +6510,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6303,7 +6523,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6324,7 +6544,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6336,7 +6556,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6349,7 +6569,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6387,7 +6607,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6399,7 +6619,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6412,7 +6632,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *Result) GetCode() Code {
@@ -6547,7 +6767,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6559,7 +6779,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6572,7 +6792,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Stored) GetCode() Code {
@@ -6619,7 +6839,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6631,7 +6851,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6644,7 +6864,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -6664,7 +6884,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6676,7 +6896,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6725,7 +6945,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6737,7 +6957,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6816,7 +7036,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6828,7 +7048,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6879,7 +7099,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6891,7 +7111,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6954,7 +7174,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6966,7 +7186,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7013,7 +7233,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7025,7 +7245,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7066,7 +7286,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7078,7 +7298,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7115,6 +7335,74 @@ func (x *OpenHandoff_Item) GetCommand() []byte {
 	return nil
 }
 
+type Offload_Item struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"varint,1,opt,name=account,proto3" json:"account,omitempty"`
+	Content       []byte                 `protobuf:"bytes,2,opt,name=content,proto3" json:"content,omitempty"` // the id of the content row that names the body
+	Body          []byte                 `protobuf:"bytes,3,opt,name=body,proto3" json:"body,omitempty"`
+	Suffix        uint64                 `protobuf:"fixed64,4,opt,name=suffix,proto3" json:"suffix,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Offload_Item) Reset() {
+	*x = Offload_Item{}
+	mi := &file_command_proto_msgTypes[87]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Offload_Item) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Offload_Item) ProtoMessage() {}
+
+func (x *Offload_Item) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[87]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Offload_Item.ProtoReflect.Descriptor instead.
+func (*Offload_Item) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{30, 0}
+}
+
+func (x *Offload_Item) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *Offload_Item) GetContent() []byte {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *Offload_Item) GetBody() []byte {
+	if x != nil {
+		return x.Body
+	}
+	return nil
+}
+
+func (x *Offload_Item) GetSuffix() uint64 {
+	if x != nil {
+		return x.Suffix
+	}
+	return 0
+}
+
 type SetMetadata_Entry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hash          []byte                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`     // 16 bytes
@@ -7125,7 +7413,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7137,7 +7425,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7150,7 +7438,7 @@ func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata_Entry.ProtoReflect.Descriptor instead.
 func (*SetMetadata_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30, 0}
+	return file_command_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *SetMetadata_Entry) GetHash() []byte {
@@ -7179,7 +7467,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7191,7 +7479,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7204,7 +7492,7 @@ func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail_Item.ProtoReflect.Descriptor instead.
 func (*ResealMail_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34, 0}
+	return file_command_proto_rawDescGZIP(), []int{37, 0}
 }
 
 func (x *ResealMail_Item) GetContent() []byte {
@@ -7248,7 +7536,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7260,7 +7548,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7273,7 +7561,7 @@ func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Entry.ProtoReflect.Descriptor instead.
 func (*Enqueue_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35, 0}
+	return file_command_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *Enqueue_Entry) GetId() []byte {
@@ -7324,7 +7612,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7336,7 +7624,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7349,7 +7637,7 @@ func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Limits.ProtoReflect.Descriptor instead.
 func (*Enqueue_Limits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35, 1}
+	return file_command_proto_rawDescGZIP(), []int{38, 1}
 }
 
 func (x *Enqueue_Limits) GetRecipients() uint32 {
@@ -7395,7 +7683,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7407,7 +7695,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7420,7 +7708,7 @@ func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish_Recipient.ProtoReflect.Descriptor instead.
 func (*Finish_Recipient) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38, 0}
+	return file_command_proto_rawDescGZIP(), []int{41, 0}
 }
 
 func (x *Finish_Recipient) GetIndex() uint32 {
@@ -7469,7 +7757,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7481,7 +7769,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7494,7 +7782,7 @@ func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace_Event.ProtoReflect.Descriptor instead.
 func (*AddTrace_Event) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41, 0}
+	return file_command_proto_rawDescGZIP(), []int{44, 0}
 }
 
 func (x *AddTrace_Event) GetAccount() uint64 {
@@ -7530,7 +7818,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7542,7 +7830,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7555,7 +7843,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72, 0}
+	return file_command_proto_rawDescGZIP(), []int{75, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -7590,7 +7878,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\xe2!\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\x94#\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -7636,7 +7924,11 @@ const file_command_proto_rawDesc = "" +
 	"\x05batch\x18, \x01(\v2\x19.altmail.command.v1.BatchH\x00R\x05batch\x12D\n" +
 	"\fset_undelete\x18- \x01(\v2\x1f.altmail.command.v1.SetUndeleteH\x00R\vsetUndelete\x12:\n" +
 	"\bundelete\x18. \x01(\v2\x1c.altmail.command.v1.UndeleteH\x00R\bundelete\x12G\n" +
-	"\rpurge_deleted\x18/ \x01(\v2 .altmail.command.v1.PurgeDeletedH\x00R\fpurgeDeleted\x128\n" +
+	"\rpurge_deleted\x18/ \x01(\v2 .altmail.command.v1.PurgeDeletedH\x00R\fpurgeDeleted\x12A\n" +
+	"\vset_offload\x184 \x01(\v2\x1e.altmail.command.v1.SetOffloadH\x00R\n" +
+	"setOffload\x127\n" +
+	"\aoffload\x185 \x01(\v2\x1b.altmail.command.v1.OffloadH\x00R\aoffload\x124\n" +
+	"\x06recall\x186 \x01(\v2\x1a.altmail.command.v1.RecallH\x00R\x06recall\x128\n" +
 	"\bput_node\x18< \x01(\v2\x1b.altmail.command.v1.PutNodeH\x00R\aputNode\x12A\n" +
 	"\vremove_node\x18= \x01(\v2\x1e.altmail.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12;\n" +
@@ -7852,9 +8144,29 @@ const file_command_proto_rawDesc = "" +
 	"\x02op\x18\x02 \x01(\fR\x02op\x12\x18\n" +
 	"\acommand\x18\x03 \x01(\fR\acommand\"\x1e\n" +
 	"\fCloseHandoff\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\fR\x02id\"\x1e\n" +
+	"\x02id\x18\x01 \x01(\fR\x02id\"6\n" +
 	"\bBodyLost\x12\x12\n" +
-	"\x04body\x18\x01 \x01(\fR\x04body\"4\n" +
+	"\x04body\x18\x01 \x01(\fR\x04body\x12\x16\n" +
+	"\x06suffix\x18\x02 \x01(\x06R\x06suffix\"@\n" +
+	"\n" +
+	"SetOffload\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x12\n" +
+	"\x04open\x18\x02 \x01(\bR\x04open\"\xe3\x01\n" +
+	"\aOffload\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x18\n" +
+	"\arecalls\x18\x02 \x01(\x04R\arecalls\x126\n" +
+	"\x05items\x18\x03 \x03(\v2 .altmail.command.v1.Offload.ItemR\x05items\x1af\n" +
+	"\x04Item\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x04R\aaccount\x12\x18\n" +
+	"\acontent\x18\x02 \x01(\fR\acontent\x12\x12\n" +
+	"\x04body\x18\x03 \x01(\fR\x04body\x12\x16\n" +
+	"\x06suffix\x18\x04 \x01(\x06R\x06suffix\" \n" +
+	"\x06Recall\x12\x16\n" +
+	"\x06bodies\x18\x01 \x03(\fR\x06bodies\"4\n" +
 	"\x04Jump\x12\x12\n" +
 	"\x04uids\x18\x01 \x01(\rR\x04uids\x12\x18\n" +
 	"\amodseqs\x18\x02 \x01(\x04R\amodseqs\"\xb7\x01\n" +
@@ -8219,7 +8531,7 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 91)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                    // 1: altmail.command.v1.Code
@@ -8257,68 +8569,72 @@ var file_command_proto_goTypes = []any{
 	(*OpenHandoff)(nil),          // 33: altmail.command.v1.OpenHandoff
 	(*CloseHandoff)(nil),         // 34: altmail.command.v1.CloseHandoff
 	(*BodyLost)(nil),             // 35: altmail.command.v1.BodyLost
-	(*Jump)(nil),                 // 36: altmail.command.v1.Jump
-	(*SetMetadata)(nil),          // 37: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),               // 38: altmail.command.v1.SetACL
-	(*BeginImport)(nil),          // 39: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),         // 40: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),           // 41: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),              // 42: altmail.command.v1.Enqueue
-	(*Begin)(nil),                // 43: altmail.command.v1.Begin
-	(*Claim)(nil),                // 44: altmail.command.v1.Claim
-	(*Finish)(nil),               // 45: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),          // 46: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),           // 47: altmail.command.v1.SetSending
-	(*AddTrace)(nil),             // 48: altmail.command.v1.AddTrace
-	(*ExpireTrace)(nil),          // 49: altmail.command.v1.ExpireTrace
-	(*PutScript)(nil),            // 50: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),         // 51: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),             // 52: altmail.command.v1.SetLevel
-	(*PutNode)(nil),              // 53: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 54: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 55: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 56: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 57: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 58: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 59: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 60: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 61: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 62: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 63: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 64: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 65: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 66: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),        // 67: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),          // 68: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),            // 69: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),         // 70: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 71: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 72: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 73: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 74: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 75: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 76: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 77: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 78: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 79: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 80: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 81: altmail.command.v1.Result
-	(*Stored)(nil),               // 82: altmail.command.v1.Stored
-	(*Changed)(nil),              // 83: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 84: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 85: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 86: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 87: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 88: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 89: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 90: altmail.command.v1.OpenHandoff.Item
-	(*SetMetadata_Entry)(nil),    // 91: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 92: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 93: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 94: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 95: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),       // 96: altmail.command.v1.AddTrace.Event
-	(*Reseal_Item)(nil),          // 97: altmail.command.v1.Reseal.Item
+	(*SetOffload)(nil),           // 36: altmail.command.v1.SetOffload
+	(*Offload)(nil),              // 37: altmail.command.v1.Offload
+	(*Recall)(nil),               // 38: altmail.command.v1.Recall
+	(*Jump)(nil),                 // 39: altmail.command.v1.Jump
+	(*SetMetadata)(nil),          // 40: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),               // 41: altmail.command.v1.SetACL
+	(*BeginImport)(nil),          // 42: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),         // 43: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),           // 44: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),              // 45: altmail.command.v1.Enqueue
+	(*Begin)(nil),                // 46: altmail.command.v1.Begin
+	(*Claim)(nil),                // 47: altmail.command.v1.Claim
+	(*Finish)(nil),               // 48: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),          // 49: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),           // 50: altmail.command.v1.SetSending
+	(*AddTrace)(nil),             // 51: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),          // 52: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),            // 53: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),         // 54: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),             // 55: altmail.command.v1.SetLevel
+	(*PutNode)(nil),              // 56: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),           // 57: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),             // 58: altmail.command.v1.PutToken
+	(*UseToken)(nil),             // 59: altmail.command.v1.UseToken
+	(*PutDomain)(nil),            // 60: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),         // 61: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),           // 62: altmail.command.v1.AddAccount
+	(*Credential)(nil),           // 63: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),     // 64: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),             // 65: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),        // 66: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),     // 67: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),           // 68: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),        // 69: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),        // 70: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),          // 71: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),            // 72: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),         // 73: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),             // 74: altmail.command.v1.PutGroup
+	(*PutShare)(nil),             // 75: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),          // 76: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),           // 77: altmail.command.v1.PutSetting
+	(*Audit)(nil),                // 78: altmail.command.v1.Audit
+	(*KeepAudit)(nil),            // 79: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),            // 80: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),              // 81: altmail.command.v1.UseRoot
+	(*Reseal)(nil),               // 82: altmail.command.v1.Reseal
+	(*DropRoot)(nil),             // 83: altmail.command.v1.DropRoot
+	(*Result)(nil),               // 84: altmail.command.v1.Result
+	(*Stored)(nil),               // 85: altmail.command.v1.Stored
+	(*Changed)(nil),              // 86: altmail.command.v1.Changed
+	(*Actor_Need)(nil),           // 87: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),           // 88: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),        // 89: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),        // 90: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),      // 91: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil), // 92: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),     // 93: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),         // 94: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),    // 95: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),      // 96: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),        // 97: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),       // 98: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),     // 99: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),       // 100: altmail.command.v1.AddTrace.Event
+	(*Reseal_Item)(nil),          // 101: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8339,118 +8655,122 @@ var file_command_proto_depIdxs = []int32{
 	33,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
 	34,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
 	35,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	36,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	37,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	38,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	39,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	40,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	41,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	42,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	43,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	44,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	45,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	46,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	47,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	48,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
-	49,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
-	52,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	50,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	51,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	39,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	40,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	41,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	42,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	43,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	44,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	45,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	46,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	47,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	48,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	49,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	50,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	51,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
+	52,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
+	55,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	53,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	54,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
 	20,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
 	30,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
 	31,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
 	32,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
-	53,  // 39: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	54,  // 40: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	55,  // 41: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	56,  // 42: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	57,  // 43: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	58,  // 44: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	59,  // 45: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	61,  // 46: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	63,  // 47: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	64,  // 48: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	65,  // 49: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	66,  // 50: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	71,  // 51: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	74,  // 52: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	70,  // 53: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	62,  // 54: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	72,  // 55: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	73,  // 56: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	75,  // 57: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	76,  // 58: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	77,  // 59: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	78,  // 60: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	79,  // 61: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	80,  // 62: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	69,  // 63: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	67,  // 64: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	68,  // 65: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	84,  // 66: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 67: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 68: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 69: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	85,  // 70: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	86,  // 71: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 72: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	87,  // 73: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	88,  // 74: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 75: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 76: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 77: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 78: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 79: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 80: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 81: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 82: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	89,  // 83: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 84: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	24,  // 85: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	90,  // 86: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	91,  // 87: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 88: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	92,  // 89: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	93,  // 90: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	94,  // 91: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	95,  // 92: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 93: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 94: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	96,  // 95: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	5,   // 96: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 97: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 98: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	60,  // 99: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	69,  // 100: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 101: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 102: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	60,  // 103: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 104: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	69,  // 105: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	9,   // 106: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	7,   // 107: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	97,  // 108: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 109: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	82,  // 110: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	83,  // 111: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 112: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	81,  // 113: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 114: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 115: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 116: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	96,  // 117: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	24,  // 118: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 119: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	86,  // 120: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	42,  // 121: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	87,  // 122: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 123: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 124: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	125, // [125:125] is the sub-list for method output_type
-	125, // [125:125] is the sub-list for method input_type
-	125, // [125:125] is the sub-list for extension type_name
-	125, // [125:125] is the sub-list for extension extendee
-	0,   // [0:125] is the sub-list for field type_name
+	36,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
+	37,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
+	38,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
+	56,  // 42: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	57,  // 43: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	58,  // 44: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	59,  // 45: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	60,  // 46: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	61,  // 47: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	62,  // 48: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	64,  // 49: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	66,  // 50: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	67,  // 51: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	68,  // 52: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	69,  // 53: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	74,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	77,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	73,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	65,  // 57: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	75,  // 58: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	76,  // 59: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	78,  // 60: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	79,  // 61: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	80,  // 62: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	81,  // 63: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	82,  // 64: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	83,  // 65: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	72,  // 66: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	70,  // 67: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	71,  // 68: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	87,  // 69: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 70: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 71: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 72: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	88,  // 73: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	89,  // 74: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 75: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	90,  // 76: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	91,  // 77: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 78: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 79: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 80: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 81: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 82: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 83: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 84: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 85: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	92,  // 86: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 87: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	24,  // 88: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	93,  // 89: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	94,  // 90: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	95,  // 91: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 92: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	96,  // 93: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	97,  // 94: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	98,  // 95: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	99,  // 96: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 97: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 98: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	100, // 99: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	5,   // 100: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 101: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 102: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	63,  // 103: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	72,  // 104: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 105: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 106: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	63,  // 107: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 108: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	72,  // 109: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	9,   // 110: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	7,   // 111: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	101, // 112: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 113: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	85,  // 114: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	86,  // 115: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 116: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	84,  // 117: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 118: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 119: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 120: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	100, // 121: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	24,  // 122: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 123: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	89,  // 124: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	45,  // 125: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	90,  // 126: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 127: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 128: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	129, // [129:129] is the sub-list for method output_type
+	129, // [129:129] is the sub-list for method input_type
+	129, // [129:129] is the sub-list for extension type_name
+	129, // [129:129] is the sub-list for extension extendee
+	0,   // [0:129] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -8497,6 +8817,9 @@ func file_command_proto_init() {
 		(*Command_SetUndelete)(nil),
 		(*Command_Undelete)(nil),
 		(*Command_PurgeDeleted)(nil),
+		(*Command_SetOffload)(nil),
+		(*Command_Offload)(nil),
+		(*Command_Recall)(nil),
 		(*Command_PutNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_PutToken)(nil),
@@ -8530,19 +8853,19 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
-	file_command_proto_msgTypes[40].OneofWrappers = []any{}
-	file_command_proto_msgTypes[56].OneofWrappers = []any{}
-	file_command_proto_msgTypes[60].OneofWrappers = []any{}
-	file_command_proto_msgTypes[67].OneofWrappers = []any{}
-	file_command_proto_msgTypes[78].OneofWrappers = []any{}
-	file_command_proto_msgTypes[79].OneofWrappers = []any{}
+	file_command_proto_msgTypes[43].OneofWrappers = []any{}
+	file_command_proto_msgTypes[59].OneofWrappers = []any{}
+	file_command_proto_msgTypes[63].OneofWrappers = []any{}
+	file_command_proto_msgTypes[70].OneofWrappers = []any{}
+	file_command_proto_msgTypes[81].OneofWrappers = []any{}
+	file_command_proto_msgTypes[82].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   91,
+			NumMessages:   95,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

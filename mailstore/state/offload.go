@@ -1,0 +1,149 @@
+package state
+
+import (
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state/machine"
+)
+
+// OffloadRow says whether a group accepts Offload, and sums up its offloaded bodies.
+type OffloadRow struct {
+	Generation uint64 // of the directory's record of the bucket, as SetOffload copied it (R15)
+	Open       bool
+	// Recalls counts the Recall commands. A body's other objects became garbage while it was
+	// offloaded, so an upload from before a Recall must not count afterwards.
+	Recalls       uint64
+	Bodies, Bytes uint64
+}
+
+func (o *OffloadRow) encode(b []byte) []byte {
+	b = machine.PutBool(machine.PutUint(append(b, machine.RowVersion), o.Generation), o.Open)
+	return machine.PutUint(machine.PutUint(machine.PutUint(b, o.Recalls), o.Bodies), o.Bytes)
+}
+
+func (o *OffloadRow) decode(v []byte) error {
+	d := machine.Decode(v)
+	*o = OffloadRow{Generation: d.Uint(), Open: d.Bool(), Recalls: d.Uint(), Bodies: d.Uint(), Bytes: d.Uint()}
+	return d.Done("offload")
+}
+
+func (o *OffloadRow) removeBody(size uint32) {
+	o.Bodies--
+	o.Bytes -= uint64(size)
+}
+
+// Offload returns the group's row, which is zero if the group never had a bucket.
+func (r *Reader) Offload() (row OffloadRow, err error) {
+	_, err = r.Get(r.TableKey(nil, tabOffload), row.decode)
+	return row, err
+}
+
+// editOffload applies edit to the group's row, and writes the row if it changed.
+func (m *Mail) editOffload(t *machine.Tx, edit func(*OffloadRow) error) error {
+	var row OffloadRow
+	key := m.TableKey(nil, tabOffload)
+	old, _, err := t.Fetch(key, row.decode)
+	if err != nil {
+		return err
+	}
+	before := row
+	if err := edit(&row); err != nil || row == before {
+		return err
+	}
+	_, err = t.Put(key, old, row.encode(nil))
+	return err
+}
+
+// editBody applies edit to a body's row, if there is one, and writes the row if it changed.
+// It keeps the sums of o.
+func (m *Mail) editBody(t *machine.Tx, o *OffloadRow, id []byte, edit func(*bodyRow)) (found bool, err error) {
+	var row bodyRow
+	key := m.IDKey(nil, tabBody, id)
+	old, found, err := t.Fetch(key, row.decode)
+	if err != nil || !found {
+		return false, err
+	}
+	before := row
+	if edit(&row); row == before {
+		return true, nil
+	}
+	if before.suffix != 0 {
+		o.removeBody(row.size)
+	}
+	if row.suffix != 0 {
+		o.Bodies++
+		o.Bytes += uint64(row.size)
+		m.dead = append(m.dead, cluster.BodyID(id))
+	}
+	_, err = t.Put(key, old, row.encode(nil))
+	return true, err
+}
+
+func (m *Mail) setOffload(t *machine.Tx, c *pb.SetOffload) (*pb.Result, error) {
+	res := machine.Code(pb.Code_CONFLICT)
+	return res, m.editOffload(t, func(o *OffloadRow) error {
+		if c.Generation > o.Generation {
+			o.Generation, o.Open, res.Code = c.Generation, c.Open, pb.Code_OK
+		}
+		return nil
+	})
+}
+
+// offloadBodies gives bodies their suffix. A content row that still exists proves that the
+// body's row has existed since the upload, so no sweep took the object for garbage (O4).
+func (m *Mail) offloadBodies(t *machine.Tx, c *pb.Offload) (*pb.Result, error) {
+	res := machine.Code(pb.Code_OK)
+	return res, m.editOffload(t, func(o *OffloadRow) error {
+		if !o.Open || o.Generation != c.Generation || o.Recalls != c.Recalls {
+			res.Code = pb.Code_CONFLICT
+			return nil
+		}
+		var content ContentRow
+		for _, it := range c.Items {
+			found, err := t.Get(m.HashKey(nil, tabContent, mailstore.AccountID(it.Account), it.Content), content.decode)
+			if err == nil && found && content.Body.ID == cluster.BodyID(it.Body) {
+				_, err = m.editBody(t, o, it.Body, func(b *bodyRow) {
+					if b.suffix == 0 && !b.lost {
+						b.suffix = it.Suffix
+					}
+				})
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func (m *Mail) recallBodies(t *machine.Tx, c *pb.Recall) (*pb.Result, error) {
+	return machine.Code(pb.Code_OK), m.editOffload(t, func(o *OffloadRow) error {
+		o.Recalls++
+		for _, id := range c.Bodies {
+			if _, err := m.editBody(t, o, id, func(b *bodyRow) { b.suffix, b.lost = 0, false }); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// bodyLost records that no member has a body, so that nodes stop waiting for it (R9).
+// Its messages stay.
+func (m *Mail) bodyLost(t *machine.Tx, c *pb.BodyLost) (*pb.Result, error) {
+	res := machine.Code(pb.Code_OK)
+	return res, m.editOffload(t, func(o *OffloadRow) error {
+		found, err := m.editBody(t, o, c.Body, func(b *bodyRow) {
+			if c.Suffix != 0 && c.Suffix != b.suffix {
+				res.Code = pb.Code_CONFLICT
+			} else {
+				b.suffix, b.lost = 0, true
+			}
+		})
+		if !found {
+			res.Code = pb.Code_NO_SUCH
+		}
+		return err
+	})
+}
