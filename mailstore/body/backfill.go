@@ -109,6 +109,18 @@ func (b *backfill) dequeueBody(id cluster.BodyID) (healed bool) {
 	return l != nil && l.heal
 }
 
+// dequeueGone dequeues a body that no member needs at index d, unless a later entry, such
+// as a Recall, has named it since.
+func (b *backfill) dequeueGone(id cluster.BodyID, d uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if l := b.missing[id]; l == nil || l.index <= d {
+		delete(b.missing, id)
+		b.n.Store(int64(len(b.missing)))
+		b.markReplayed(id)
+	}
+}
+
 // markReplayed takes a body off the replay set; called with the lock.
 func (b *backfill) markReplayed(id cluster.BodyID) {
 	delete(b.replay, id)

@@ -107,7 +107,7 @@ func (g *group) fetchBundle(ctx context.Context, peer cluster.NodeID, index uint
 		switch {
 		case f.state == stGone && f.at >= index:
 			g.proveGone(ref.ID, f.at)
-			g.back.dequeueBody(ref.ID)
+			g.back.dequeueGone(ref.ID, f.at)
 		case f.state == stLater && i > 0 && (ref.Size == 0 || ref.Size == f.size):
 			ref.Size = f.size // no loop: the next bundle fits
 			again = append(again, ref)

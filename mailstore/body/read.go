@@ -1,7 +1,6 @@
 package body
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -22,7 +21,7 @@ import (
 // the body meanwhile. ReadAt may be called concurrently.
 type Handle struct {
 	size   int64
-	mem    *bytes.Reader // a body fetched from a peer
+	mem    io.ReaderAt // a body in memory or in a bucket
 	s      *Store
 	seg    *segment
 	file   io.ReaderAt

@@ -151,6 +151,36 @@ func (s *Store) HasSpace(group cluster.GroupID) bool {
 	return short <= len(members)/2
 }
 
+// Usage describes a node's disk, in bytes. It is zero if the file system does not report it.
+type Usage struct {
+	Total, Free uint64
+	Spare       uint64 // the part of Free that can be used before any account's mail is refused
+}
+
+// Usage measures this node's disk.
+func (s *Store) Usage() Usage {
+	free, total, limited := s.space.freeBytes()
+	if !limited {
+		return Usage{}
+	}
+	refuse, _ := s.space.thresholds(total)
+	return Usage{total, free, free - min(free, 2*refuse)}
+}
+
+// MeasureGroup returns the number of a group's bodies on this node, and the bytes of their records.
+func (s *Store) MeasureGroup(group cluster.GroupID) (bodies, bytes uint64) {
+	g := s.findGroup(group)
+	if g == nil {
+		return 0, 0
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, seg := range g.segs {
+		bodies, bytes = bodies+uint64(seg.count), bytes+uint64(seg.live)
+	}
+	return bodies, bytes
+}
+
 // readFailed records a failed disk read.
 func (s *Store) readFailed() { s.unread.Store(time.Now().UnixNano()) }
 

@@ -13,14 +13,15 @@ import (
 	"altmail.se/altmail/mailstore/rowseal"
 )
 
-// Bodies reads sealed bodies: *body.Store.
+// Bodies reads sealed bodies: *offload.Manager, or *body.Store if none can be offloaded.
 type Bodies interface {
 	// Open returns a body of this node, or cluster.ErrNotHere.
 	Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error)
-	// Fetch returns a body from another member, and has it stored here.
+	// Fetch returns a body from another member, and has it stored here, or from the bucket.
+	// Reads from the bucket end with ctx.
 	Fetch(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error)
 	// Verify compares a body of this node with its id and has a damaged one
-	// healed.
+	// healed. It downloads an offloaded body again.
 	Verify(ctx context.Context, g cluster.GroupID, id cluster.BodyID) error
 }
 
@@ -40,8 +41,8 @@ type Body struct {
 }
 
 // OpenBody returns a reader of a message's bytes, which are fetched from another node
-// when they are not here or damaged here. Its errors are mailstore.ErrExpunged,
-// mailstore.ErrDamaged and cluster's. No view has to be open.
+// or the bucket when they are not here or damaged here. Its errors are mailstore.ErrExpunged,
+// mailstore.ErrDamaged, mailstore.ErrBucket and cluster's. No view has to be open.
 func (a *Account) OpenBody(ctx context.Context, c *Content) (*Body, error) {
 	b, err := a.newBody(ctx, c)
 	if err != nil {
@@ -54,8 +55,8 @@ func (a *Account) OpenBody(ctx context.Context, c *Content) (*Body, error) {
 func (a *Account) openBody(b *Body) (_ *Body, err error) {
 	b.handle, err = b.bodies.Open(b.group, b.ref.ID)
 	if errors.Is(err, cluster.ErrNotHere) {
-		b.healed = true
 		b.handle, err = b.bodies.Fetch(b.ctx, b.group, b.ref)
+		b.healed = err != nil || !b.handle.IsOffloaded()
 	}
 	if errors.Is(err, cluster.ErrNotHere) {
 		// Retry only if the body is not recorded as lost.
@@ -125,6 +126,9 @@ func (b *Body) unseal() (err error) {
 // readFromPeer is called when the local copy fails to decrypt. It verifies that copy and
 // switches to a peer's, at most once. It returns nil if the read can be retried.
 func (b *Body) readFromPeer(cause error) error {
+	if b.handle.IsOffloaded() {
+		return b.readAgain(cause)
+	}
 	cause = fmt.Errorf("%w: a body does not open: %w", mailstore.ErrDamaged, cause)
 	if b.healed {
 		return cause
@@ -141,10 +145,39 @@ func (b *Body) readFromPeer(cause error) error {
 		return errors.Join(cause, err, h.Close())
 	}
 	b.handle = h
-	if err := b.unseal(); err != nil {
+	if err := b.unseal(); err != nil && h.IsOffloaded() {
+		return mapBucketError(err)
+	} else if err != nil {
 		return errors.Join(cause, err)
 	}
 	return nil
+}
+
+// readAgain is readFromPeer for an offloaded body, which is never damaged, only
+// unavailable (O8). After wrong bytes, it downloads the body once more.
+func (b *Body) readAgain(cause error) error {
+	if b.healed || errors.Is(cause, mailstore.ErrBucket) {
+		return mapBucketError(cause)
+	}
+	b.healed = true
+	err := b.bodies.Verify(b.ctx, b.group, b.ref.ID)
+	if err != nil {
+		return mapBucketError(err)
+	}
+	h, err := b.bodies.Fetch(b.ctx, b.group, b.ref)
+	if err != nil {
+		return mapGoneError(err)
+	}
+	err = b.closeParts()
+	b.handle = h
+	return mapBucketError(errors.Join(err, b.unseal()))
+}
+
+func mapBucketError(err error) error {
+	if err == nil || errors.Is(err, mailstore.ErrBucket) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
 }
 
 // Size returns the length in bytes, the recipient's own lines included.

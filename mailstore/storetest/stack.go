@@ -26,6 +26,7 @@ import (
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -43,7 +44,9 @@ type Stack struct {
 	Search *Search
 	Ring   *keyring.Ring
 	Bodies *body.Store
-	State  *machine.DB
+	// Offload works only when it is called; see PassHours.
+	Offload *offload.Manager
+	State   *machine.DB
 
 	t       testing.TB
 	journal *journal.Journal
@@ -107,7 +110,8 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	for _, g := range s.groups {
 		g.giveUp = opts.GiveUp
 	}
-	read := lookup.Bodies(s.Bodies)
+	s.Offload = offload.New(s.OffloadConfig())
+	read := lookup.Bodies(s.Offload)
 	if opts.Bodies != nil {
 		read = opts.Bodies(read)
 	}
@@ -125,10 +129,11 @@ func NewWith(t testing.TB, opts Options) *Stack {
 		s.Search.start(s.Lookup.Indexed(opts.Extract))
 	}
 	s.Commit = commit.New(commit.Config{
-		Groups: s, Bodies: s.Bodies, Lookup: s.Lookup, Ring: s.Ring, Directory: s.dir, Mail: s.MailState,
+		Groups: s, Bodies: s.Offload, Lookup: s.Lookup, Ring: s.Ring, Directory: s.dir, Mail: s.MailState,
 		Timeout: opts.Timeout, HandoffTimeout: opts.HandoffTimeout, Now: s.Now, AccountLimit: opts.AccountLimit,
 		TraceFor: opts.TraceFor, NodeName: "node",
 	})
+	s.Offload.Connect(s.Lookup, s.Commit)
 	t.Cleanup(s.close)
 	s.RaiseLevel(cmp.Or(opts.Level, command.Level))
 	return s

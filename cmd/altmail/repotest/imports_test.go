@@ -208,6 +208,10 @@ var rules = []rule{
 			"./bench/...", "gonum.org/...", "github.com/hanwen/go-fuse/...",
 			"github.com/anishathalye/porcupine/...", "github.com/johannesboyne/gofakes3/...",
 		},
+		except: map[string]string{
+			"mailstore/offload/offloadtest -> github.com/johannesboyne/gofakes3":               "only tests import it",
+			"mailstore/offload/offloadtest -> github.com/johannesboyne/gofakes3/backend/s3mem": "only tests import it",
+		},
 		why: "an operator should download, build and audit only the server; they belong in cmd/altmail-bench",
 	},
 	{
@@ -219,14 +223,15 @@ var rules = []rule{
 	{
 		name:  "test helpers stay in tests",
 		from:  []string{"cmd/...", "frontend/...", "bench/..."},
-		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/..."},
+		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest"},
 		why:   "they open stores without the guards of a node",
 	},
 	{
-		name:  "test helpers stay in tests (stores)",
-		from:  []string{"mailstore/...", "cluster/..."},
-		never: []string{"./mailstore/storetest/...", "./cluster/group/grouptest/..."},
-		why:   "they open stores without the guards of a node",
+		name:   "test helpers stay in tests (stores)",
+		from:   []string{"mailstore/...", "cluster/..."},
+		except: map[string]string{"mailstore/storetest -> mailstore/offload/offloadtest": "it is a test helper too"},
+		never:  []string{"./mailstore/storetest/...", "./cluster/group/grouptest/...", "./mailstore/offload/offloadtest"},
+		why:    "they open stores without the guards of a node",
 	},
 }
 

@@ -71,28 +71,46 @@ type Bucket struct {
 
 var _ repo.Storage = (*Bucket)(nil)
 
-// New returns the storage at an address. s3+http uses no TLS: the data is sealed, but
-// snapshot names and the reader's identity are visible.
-func New(address string, keys Keys) (*Bucket, error) {
+// Location is a folder in a bucket, with a client for its server.
+type Location struct {
+	Client *minio.Client
+	Name   string // the address without its query
+	Bucket string
+	Prefix string // empty, or ends with a slash
+}
+
+// Locate parses an address and makes no connection. A request is tried up to attempts times;
+// 0 is minio-go's default. s3+http uses no TLS: the data is sealed, but the names of objects
+// and the reader's identity are visible.
+func Locate(address string, keys Keys, attempts int) (l Location, err error) {
 	u, err := url.Parse(address)
 	if err != nil || !Is(address) || u.Host == "" || u.User != nil {
-		return nil, ErrURL
+		return l, ErrURL
 	}
-	bucket, folder, _ := strings.Cut(strings.Trim(u.Path, "/"), "/")
-	if bucket == "" {
-		return nil, ErrURL
+	l.Name = u.Scheme + "://" + u.Host + u.Path
+	if l.Bucket, l.Prefix, _ = strings.Cut(strings.Trim(u.Path, "/"), "/"); l.Bucket == "" {
+		return l, ErrURL
 	}
-	b := &Bucket{name: u.Scheme + "://" + u.Host + u.Path, bucket: bucket, stale: lockStale}
-	if folder != "" {
-		b.prefix = folder + "/"
+	if l.Prefix != "" {
+		l.Prefix += "/"
 	}
-	b.c, err = minio.New(u.Host, &minio.Options{
+	l.Client, err = minio.New(u.Host, &minio.Options{
 		Creds: credentials.NewStaticV4(keys.Access, keys.Secret, ""), Secure: u.Scheme == "s3", Region: u.Query().Get("region"),
+		MaxRetries: attempts,
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open bucket: %w", err)
+		return l, fmt.Errorf("%w: %w", ErrURL, err)
 	}
-	return b, nil
+	return l, nil
+}
+
+// New returns the storage at an address; see Locate.
+func New(address string, keys Keys) (*Bucket, error) {
+	l, err := Locate(address, keys, 0)
+	if err != nil {
+		return nil, err
+	}
+	return &Bucket{c: l.Client, name: l.Name, bucket: l.Bucket, prefix: l.Prefix, stale: lockStale}, nil
 }
 
 func (b *Bucket) String() string { return b.name }

@@ -1,0 +1,314 @@
+// Package offload moves old bodies to an S3 bucket and reads them from there.
+//
+// The leader of each mail group uploads bodies, reads them back later and then lets the nodes
+// free their copies. It also sweeps the bucket for garbage and missing objects. The leader of
+// the directory keeps the marks that expose a second cluster on the same objects. Every node
+// reads offloaded bodies by itself. docs/design/bodies.md has the design, and docs/rules.md
+// the rules O1 to O11.
+package offload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// Config configures a Manager. All fields but Peers are required.
+type Config struct {
+	Store  *body.Store
+	Groups commit.Groups
+	Mail   func(cluster.GroupID) (*state.Mail, bool)
+	// Members lists the other members of a group, which Peers reaches.
+	Members func(cluster.GroupID) []cluster.NodeID
+	Peers   cluster.Peers
+	// VerifyState recomputes a group's digest. It takes the place of a second member's
+	// confirmation (O5) in a cluster of one node.
+	VerifyState func(context.Context, cluster.GroupID) error
+	// EraseWithin returns the current value of store.erase_within.
+	EraseWithin func() time.Duration
+	// Now measures waits, and ClusterTime the age of mail and records (H21).
+	Now, ClusterTime func() time.Time
+	Log              *slog.Logger
+}
+
+// Manager is a node's part in offloading. It is the body store as package lookup and package
+// commit see it: reads also reach offloaded bodies. It is safe for concurrent use.
+type Manager struct {
+	*body.Store
+	cfg    Config
+	lookup *lookup.Reader
+	commit *commit.Writer
+
+	cache *blockCache
+	stats counters
+	// stalled is set from a read's timeout until the store answers again.
+	stalled atomic.Bool
+	// suspects are objects that a reader did not get.
+	suspects chan suspect
+	wake     [3]chan struct{}
+
+	mu      sync.Mutex
+	folder  *Folder
+	opened  Settings // those that folder was opened with
+	tenure  tenure
+	outage  outage
+	problem map[taskKey]int // failures in a row
+
+	// Each of these belongs to the goroutine of one task.
+	probed, marked time.Time
+	movers         map[cluster.GroupID]*mover
+	sweepers       map[cluster.GroupID]*sweeper
+}
+
+// New returns a Manager and registers its method with cfg.Peers. Call Connect before any
+// other method.
+func New(cfg Config) *Manager {
+	m := &Manager{
+		Store: cfg.Store, cfg: cfg, cache: newBlockCache(cfg.Now), suspects: make(chan suspect, 64),
+		problem: map[taskKey]int{}, movers: map[cluster.GroupID]*mover{}, sweepers: map[cluster.GroupID]*sweeper{},
+	}
+	for i := range m.wake {
+		m.wake[i] = make(chan struct{}, 1)
+	}
+	if cfg.Peers != nil {
+		cfg.Peers.Handle(cluster.MethodOffload, m.servePeer)
+	}
+	return m
+}
+
+// Connect supplies the read and write APIs, which are built on the Manager.
+func (m *Manager) Connect(r *lookup.Reader, w *commit.Writer) { m.lookup, m.commit = r, w }
+
+// Kick notifies the Manager that the directory has changed. It does not block.
+func (m *Manager) Kick() {
+	for _, c := range m.wake {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// SettleTime returns the wait between an upload and its read-back (O2), before a deletion (O5)
+// and between marks (O6). It is an hour, unless the waits would not fit into erase_within.
+func (m *Manager) SettleTime() time.Duration { return min(time.Hour, m.cfg.EraseWithin()/12) }
+
+// retryTime returns the pause after a failure.
+func (m *Manager) retryTime() time.Duration { return m.SettleTime() / 12 }
+
+// task does a bounded amount of work and reports whether more is due.
+type task func(context.Context, *Settings, *Folder) (more bool)
+
+func (m *Manager) listTasks() [3]task { return [3]task{m.watchStore, m.moveBodies, m.sweepGroups} }
+
+// Run works until ctx ends. Without a bucket it only waits for Kick.
+func (m *Manager) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	for i, do := range m.listTasks() {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				attached, more := m.runTask(ctx, do)
+				if more {
+					continue
+				}
+				tick, wake := cluster.Tick(time.Second), m.wake[i]
+				if attached {
+					wake = nil
+				} else {
+					tick = nil
+				}
+				select {
+				case <-ctx.Done():
+				case <-tick:
+				case <-wake:
+				}
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// Step does all work that is due. It must not run concurrently with itself or Run.
+func (m *Manager) Step(ctx context.Context) {
+	for _, do := range m.listTasks() {
+		for more := true; more && ctx.Err() == nil; {
+			_, more = m.runTask(ctx, do)
+		}
+	}
+}
+
+func (m *Manager) runTask(ctx context.Context, do task) (attached, more bool) {
+	s, f, err := m.findFolder()
+	if errors.Is(err, ErrNoBucket) {
+		m.cache.dropExpired(true)
+		return false, false
+	} else if err != nil {
+		m.cfg.Log.Debug("could not read the bucket's settings", "err", err) // ListWarnings reports it
+		return true, false
+	}
+	return true, do(ctx, &s, f)
+}
+
+// ErrNoBucket means that the cluster has no bucket.
+var ErrNoBucket = errors.New("no bucket is attached")
+
+// findFolder returns the settings as this node knows them, and their folder.
+func (m *Manager) findFolder() (s Settings, f *Folder, err error) {
+	if s, err = m.readSettings(); err != nil {
+		return s, nil, err
+	} else if !s.IsAttached() {
+		return s, nil, ErrNoBucket
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if o := &m.opened; o.Address != s.Address || o.Keys != s.Keys || o.Prefix != s.Prefix {
+		if f, err = OpenFolder(&s); err != nil {
+			return s, nil, err
+		}
+		m.folder, m.opened, m.outage = f, s, outage{}
+	}
+	return s, m.folder, nil
+}
+
+func (m *Manager) isLeader(id cluster.GroupID) bool {
+	g, ok := m.cfg.Groups.Group(id)
+	return ok && g.IsLeader()
+}
+
+func (m *Manager) findMail(g cluster.GroupID) (*state.Mail, error) {
+	mail, ok := m.cfg.Mail(g)
+	if !ok {
+		return nil, fmt.Errorf("%w: mail group %v is not on this node", cluster.ErrUnavailable, g)
+	}
+	return mail, nil
+}
+
+func readOffloadRow(mail *state.Mail) (state.OffloadRow, error) {
+	r := mail.Read()
+	row, err := r.Offload()
+	return row, errors.Join(err, r.Close())
+}
+
+// worker is one task for one group that this node leads, in one generation.
+type worker struct {
+	*Manager
+	group      cluster.GroupID
+	mail       *state.Mail
+	generation uint64
+	resume     time.Time // after a failure
+}
+
+func (w *worker) base() *worker { return w }
+
+// runLed calls step for each group that this node leads, with the group's worker in workers.
+// A failure pauses that worker.
+func runLed[W interface{ base() *worker }](m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error)) (more bool) {
+	for _, g := range m.cfg.Groups.Mail() {
+		mail, ok := m.cfg.Mail(g)
+		if !ok || !m.isLeader(g) {
+			delete(workers, g)
+			continue
+		}
+		w, ok := workers[g]
+		if !ok || w.base().generation != s.Generation || w.base().mail != mail {
+			w = create(worker{Manager: m, group: g, mail: mail, generation: s.Generation})
+			workers[g] = w
+		}
+		if m.cfg.Now().Before(w.base().resume) {
+			continue
+		}
+		again, err := step(w)
+		if err != nil {
+			w.base().resume = m.cfg.Now().Add(m.retryTime())
+		}
+		more = more || again && err == nil
+	}
+	return more
+}
+
+// The tasks whose failures a Report holds.
+const (
+	taskUpload = "upload"
+	taskRecall = "detach"
+	taskSweep  = "sweep"
+)
+
+type taskKey struct {
+	group cluster.GroupID
+	task  string
+}
+
+// maxFailures is the number of failures in a row after which cluster status reports a task.
+const maxFailures = 3
+
+// recordOutcome keeps a task's entry in Report.Failures, and returns err.
+func (w *worker) recordOutcome(ctx context.Context, s *Settings, task string, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	key := taskKey{w.group, task}
+	w.mu.Lock()
+	if w.problem[key]++; err == nil {
+		delete(w.problem, key)
+	}
+	failures := w.problem[key]
+	w.mu.Unlock()
+	if err != nil && failures <= maxFailures {
+		w.cfg.Log.Warn("work on the bucket failed and will be retried", "work", task, "group", w.group, "err", err)
+	}
+	r, readErr := w.readReport(s, w.group)
+	// The first error stays, so that the line of cluster status does not change.
+	if _, known := r.Failures[task]; readErr != nil || known == (err != nil) || err != nil && failures < maxFailures {
+		return errors.Join(err, readErr)
+	}
+	return errors.Join(err, w.changeReport(ctx, s, w.group, func(r *Report) {
+		if delete(r.Failures, task); err != nil {
+			if r.Failures == nil {
+				r.Failures = map[string]string{}
+			}
+			r.Failures[task] = fmt.Sprintf("%.300s", err)
+		}
+	}))
+}
+
+// The bounds of one batch of background requests. A larger body is a batch by itself.
+const (
+	batchBodies = 256
+	batchBytes  = 16 << 20
+	parallel    = 16
+)
+
+// isBatchFull reports whether a batch takes no further body.
+func isBatchFull(bodies, bytes int) bool { return bodies >= batchBodies || bytes >= batchBytes }
+
+// runBatch calls do for each number below n, concurrently, and returns the errors by number.
+// After a timeout, the calls that have not begun fail with it.
+func runBatch(n int, do func(i int) error) []error {
+	errs := make([]error, n)
+	var timeout atomic.Pointer[error]
+	var next atomic.Int64
+	var wg sync.WaitGroup
+	for range min(n, parallel) {
+		wg.Go(func() {
+			for i := int(next.Add(1) - 1); i < n; i = int(next.Add(1) - 1) {
+				if err := timeout.Load(); err != nil {
+					errs[i] = *err
+				} else if errs[i] = do(i); errors.Is(errs[i], context.DeadlineExceeded) {
+					timeout.Store(&errs[i])
+				}
+			}
+		})
+	}
+	wg.Wait()
+	return errs
+}

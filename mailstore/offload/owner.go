@@ -1,0 +1,201 @@
+package offload
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+)
+
+// Mark is the name of an object in the folder "owner". A cluster commits a mark before it
+// stores it, so a mark that it does not know proves that a copy of it is running (O6).
+type Mark struct{ Number, Random uint64 }
+
+// String returns NUMBER-RANDOM in hexadecimal.
+func (k Mark) String() string { return fmt.Sprintf("%016x-%016x", k.Number, k.Random) }
+
+// MarshalText implements encoding.TextMarshaler.
+func (k Mark) MarshalText() ([]byte, error) { return []byte(k.String()), nil }
+
+// UnmarshalText accepts exactly what String returns.
+func (k *Mark) UnmarshalText(name []byte) (err error) {
+	var number [8]byte
+	k.Random, err = parseName(string(name), number[:])
+	k.Number = binary.BigEndian.Uint64(number[:])
+	return err
+}
+
+const (
+	ownerFolder = "owner"
+	keptMarks   = 8
+	// probeEvery is the time between two listings of the marks. A cluster answers a foreign
+	// mark with one of its own that soon, which is before the shortest tenure has passed.
+	probeEvery = 3 * time.Second
+)
+
+var errForeign = errors.New("another cluster uses the same objects")
+
+func (f *Folder) listMarks(ctx context.Context) (marks []Mark, err error) {
+	names, _, err := f.listNames(ctx, ownerFolder, "")
+	for _, name := range names {
+		if k := (Mark{}); k.UnmarshalText([]byte(name)) == nil {
+			marks = append(marks, k)
+		}
+	}
+	return marks, err
+}
+
+func (f *Folder) putMark(ctx context.Context, k Mark) error {
+	return f.putKey(ctx, ownerFolder+"/"+k.String(), []byte("altmail\n"))
+}
+
+func (f *Folder) deleteMarks(ctx context.Context, marks []Mark) error {
+	return cmp.Or(runBatch(len(marks), func(i int) error { return f.deleteKey(ctx, ownerFolder+"/"+marks[i].String()) })...)
+}
+
+// hasForeignMark reports whether a listing, which must be older than s, shows another cluster.
+// Marks up to the floor do not count: Garage 2.2.0 lists deleted objects again after one of
+// its nodes returns.
+func (s *Settings) hasForeignMark(listed []Mark) bool {
+	return slices.ContainsFunc(listed, func(k Mark) bool { return k.Number > s.Floor && !slices.Contains(s.Marks, k) })
+}
+
+// findHighest returns the highest number of all marks.
+func (s *Settings) findHighest(listed []Mark) uint64 {
+	highest := s.Floor
+	for _, k := range slices.Concat(s.Marks, listed) {
+		highest = max(highest, k.Number)
+	}
+	return highest
+}
+
+// inspectMarks lists the marks and then reads the settings, so that these know every own mark
+// of the listing.
+func (m *Manager) inspectMarks(ctx context.Context, was *Settings, f *Folder) (s Settings, listed []Mark, err error) {
+	if listed, err = f.listMarks(ctx); err == nil {
+		s, err = m.syncSettings(ctx)
+	}
+	if err == nil && s.Generation != was.Generation {
+		err = errChanged
+	}
+	return s, listed, err
+}
+
+// tenure is the time for which this process has watched the marks of one generation.
+type tenure struct {
+	generation uint64
+	number     uint64 // the highest mark at its start
+	since      time.Time
+}
+
+func (m *Manager) observeTenure(s *Settings) tenure {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.tenure.generation < s.Generation {
+		m.tenure = tenure{s.Generation, s.findHighest(nil), m.cfg.Now()}
+	}
+	return m.tenure
+}
+
+// checkOwner returns errForeign if this cluster must not write. mayDelete is set once it has
+// been alone for two marks, in which a running copy would have shown itself.
+func (m *Manager) checkOwner(ctx context.Context, was *Settings, f *Folder) (mayDelete bool, err error) {
+	s, listed, err := m.inspectMarks(ctx, was, f)
+	if err != nil {
+		return false, err
+	}
+	if s.Foreign || s.hasForeignMark(listed) {
+		return false, errForeign
+	}
+	t := m.observeTenure(&s)
+	later := slices.DeleteFunc(listed, func(k Mark) bool { return k.Number <= max(t.number, s.Floor) })
+	return len(later) >= 2 && m.cfg.Now().Sub(t.since) >= 2*m.SettleTime(), nil
+}
+
+// outage describes this node's failures to reach the store.
+type outage struct {
+	since  time.Time
+	probes int
+	cause  string // the first error
+}
+
+// watchStore is the task that probes the store. On the directory's leader it also keeps the
+// marks and ends a detach.
+func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more bool) {
+	m.observeTenure(s)
+	m.cache.dropExpired(false)
+	now := m.cfg.Now()
+	if now.Sub(m.probed) < min(probeEvery, m.SettleTime()/3) {
+		return false
+	}
+	m.probed = now
+	var err error
+	if m.isLeader(cluster.Directory) {
+		var ended bool
+		if ended, err = m.finishDetach(ctx, s, f); ended {
+			return false
+		}
+		err = cmp.Or(m.keepMarks(ctx, s, f), err)
+	} else {
+		_, err = f.listMarks(ctx)
+	}
+	if errors.Is(err, errChanged) || errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
+		return false // says nothing about the store
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err == nil {
+		m.outage = outage{}
+		m.stalled.Store(false)
+	} else if m.outage.probes++; m.outage.probes == 1 {
+		m.outage.since, m.outage.cause = now, fmt.Sprintf("%.300s", err)
+		m.cfg.Log.Warn("the bucket fails", "err", err)
+	}
+	return false
+}
+
+// keepMarks adds a mark when one is due, and deletes forgotten ones. A cluster that has seen a
+// foreign mark goes on marking, or else the other cluster would begin to delete.
+func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder) error {
+	listed, err := f.listMarks(ctx)
+	if err != nil {
+		return err
+	}
+	s, now := *was, m.cfg.Now()
+	isStored := func() bool { return len(s.Marks) == 0 || slices.Contains(listed, s.Marks[len(s.Marks)-1]) }
+	isDue := func() bool { return now.Sub(m.marked) >= m.SettleTime() || !s.Foreign && s.hasForeignMark(listed) }
+	if isStored() && !isDue() {
+		return nil
+	}
+	if s, listed, err = m.inspectMarks(ctx, was, f); err != nil {
+		return err
+	}
+	foreign := !s.Foreign && s.hasForeignMark(listed)
+	if !isStored() && !foreign {
+		return f.putMark(ctx, s.Marks[len(s.Marks)-1]) // the floor must not rise while marks fail
+	} else if !isDue() {
+		return nil
+	} else if foreign {
+		m.cfg.Log.Error("another cluster uses the same objects; offloading and deleting stop until altmail bucket claim")
+	}
+	var mark Mark
+	if err := m.changeSettings(ctx, &s, func(s *Settings) {
+		mark = Mark{s.findHighest(listed) + 1, newRandom()}
+		s.Foreign, s.Marks = s.Foreign || foreign, append(s.Marks, mark)
+		if len(s.Marks) > keptMarks {
+			s.Floor, s.Marks = s.Marks[0].Number, s.Marks[1:]
+		}
+	}); err != nil {
+		return err
+	}
+	m.marked = now
+	if err := f.putMark(ctx, mark); err != nil {
+		return err
+	}
+	return f.deleteMarks(ctx, slices.DeleteFunc(listed, func(k Mark) bool { return k.Number > s.Floor }))
+}

@@ -1,0 +1,299 @@
+package offload
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
+	"golang.org/x/sync/semaphore"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/state"
+)
+
+const (
+	// readTimeout limits a request that a client waits for. After one has run out, and until
+	// the store answers again, the limit is stalledTimeout, so pipelined commands fail quickly.
+	readTimeout    = 8 * time.Second
+	stalledTimeout = 250 * time.Millisecond
+
+	// A reader asks for one block at first, which holds a message's header and usually its
+	// text. Each further request is four times as long, up to maxRun blocks.
+	blockSize = 64 << 10
+	maxRun    = 32
+
+	cacheBlocks = 2048 // 128 MiB
+	cacheTime   = 2 * time.Minute
+	// maxDownloading limits the bytes of the readers' requests in flight.
+	maxDownloading = body.MaxBody
+)
+
+// Fetch returns a reader of a body from this node, a member or the bucket. Reads of an
+// offloaded body end with ctx and fail with mailstore.ErrBucket. cluster.ErrGone means that
+// the body is dead, never that it is offloaded (O7).
+func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.BodyRef) (h *body.Handle, err error) {
+	if h, err = m.Open(g, ref.ID); !errors.Is(err, cluster.ErrNotHere) {
+		return h, err
+	}
+	err = m.locateBody(ctx, g, ref.ID, func() (err error) {
+		h, err = m.Store.Fetch(ctx, g, ref)
+		return err
+	}, func(f *Folder, b state.Body) error {
+		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: 1}
+		h = body.InBucket(r, int64(b.Size))
+		_, err := r.loadRun(0, 0)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+// Verify is body.Store.Verify for a body on this node. An offloaded body is downloaded again
+// in place of its cached blocks, or else the error is mailstore.ErrBucket.
+func (m *Manager) Verify(ctx context.Context, g cluster.GroupID, id cluster.BodyID) error {
+	if m.Has(g, id) {
+		return m.Store.Verify(ctx, g, id)
+	}
+	return m.locateBody(ctx, g, id, func() error { return m.Store.Verify(ctx, g, id) }, func(f *Folder, b state.Body) error {
+		m.cache.dropBody(b)
+		data, err := m.downloadNow(ctx, f, g, b)
+		if err == nil {
+			m.cache.addRun(b, 0, data)
+		}
+		return err
+	})
+}
+
+// Download returns the whole of an offloaded body, checked against its id and without the
+// cache. Its errors are those of Fetch; a local body is cluster.ErrNotHere.
+func (m *Manager) Download(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (data []byte, err error) {
+	err = m.locateBody(ctx, g, id, func() error { return cluster.ErrNotHere }, func(f *Folder, b state.Body) (err error) {
+		data, err = m.downloadNow(ctx, f, g, b)
+		return err
+	})
+	return data, err
+}
+
+func (m *Manager) downloadNow(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body) (data []byte, err error) {
+	err = m.sendRead(ctx, g, b, int(b.Size), func(ctx context.Context) (err error) {
+		data, err = f.Download(ctx, g, Object{b.ID, b.Suffix}, b.Size)
+		return err
+	})
+	return data, err
+}
+
+// locateBody calls offloaded or local, by what this node's state says of a body. If the
+// answer suggests that the body has moved or died, it catches up and tries once more.
+func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.BodyID, local func() error, offloaded func(*Folder, state.Body) error) error {
+	mail, err := m.findMail(g)
+	if err != nil {
+		return err
+	}
+	try := func(b state.Body) error {
+		if b.Suffix == 0 {
+			return local()
+		}
+		_, f, err := m.findFolder()
+		if err != nil {
+			return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
+		}
+		return offloaded(f, b)
+	}
+	was, _, err := mail.Body(id)
+	if err != nil {
+		return err
+	}
+	begun := time.Now()
+	failed := try(was)
+	if !errors.Is(failed, cluster.ErrGone) && !errors.Is(failed, errWrongObject) && !errors.Is(failed, ErrNoBucket) {
+		return failed
+	}
+	// Members also answer "gone" for an offloaded body.
+	syncCtx, cancel := context.WithDeadline(ctx, begun.Add(readTimeout))
+	defer cancel()
+	if err := cmp.Or(m.lookup.Sync(syncCtx, g), m.lookup.SyncDirectory(syncCtx)); err != nil && was.Suffix != 0 {
+		return failed
+	} else if err != nil {
+		return fmt.Errorf("%w: %w", cluster.ErrNotHere, err)
+	}
+	b, found, err := mail.Body(id)
+	switch {
+	case err != nil:
+		return err
+	case !found:
+		return cluster.ErrGone
+	case b == was && errors.Is(failed, errWrongObject):
+		return failed
+	}
+	if err = try(b); errors.Is(err, cluster.ErrGone) {
+		return cluster.ErrNotHere
+	}
+	return err
+}
+
+// sendRead makes a request for size bytes of an object, for a client that waits.
+func (m *Manager) sendRead(ctx context.Context, g cluster.GroupID, b state.Body, size int, send func(context.Context) error) error {
+	limit := readTimeout + time.Duration(max(size-maxRun*blockSize, 0)/slowRate)*time.Second
+	if m.stalled.Load() {
+		limit = stalledTimeout
+	}
+	limited, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	if err := m.cache.downloading.Acquire(limited, int64(size)); err != nil {
+		return fmt.Errorf("%w: too many reads wait for it", mailstore.ErrBucket)
+	}
+	defer m.cache.downloading.Release(int64(size))
+	m.stats.reads.Add(1)
+	err := send(limited)
+	if err == nil {
+		m.stalled.Store(false)
+		m.stats.readBytes.Add(uint64(size))
+		return nil
+	}
+	if ctx.Err() == nil {
+		m.stats.readFailures.Add(1)
+		if limited.Err() != nil {
+			m.stalled.Store(true)
+		}
+		select {
+		case m.suspects <- suspect{g, b}:
+		default: // the sweep and its read-back find the rest
+		}
+	}
+	return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
+}
+
+// objectReader reads an object in runs of blocks. It does not check the bytes, because each
+// chunk of a sealed body authenticates itself.
+type objectReader struct {
+	m      *Manager
+	ctx    context.Context
+	folder *Folder
+	group  cluster.GroupID
+	body   state.Body
+
+	mu    sync.Mutex
+	run   []byte // the last request, which the cache may have dropped
+	start int64  // its offset
+	next  int64  // blocks of the next request
+}
+
+// ReadAt implements io.ReaderAt.
+func (r *objectReader) ReadAt(p []byte, off int64) (n int, err error) {
+	if off < 0 {
+		return 0, errors.New("negative offset")
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for n < len(p) {
+		at := off + int64(n)
+		if at >= int64(r.body.Size) {
+			return n, io.EOF
+		}
+		run, err := r.loadRun(at, int64(len(p)-n))
+		if err != nil {
+			return n, err
+		}
+		n += copy(p[n:], run)
+	}
+	return n, nil
+}
+
+// loadRun returns at least one byte from an offset. The caller wants about want bytes.
+func (r *objectReader) loadRun(off, want int64) ([]byte, error) {
+	if off >= r.start && off < r.start+int64(len(r.run)) {
+		return r.run[off-r.start:], nil
+	}
+	first := off / blockSize
+	start := first * blockSize
+	if block, ok := r.m.cache.findBlock(r.body, first); ok {
+		r.m.stats.cacheHits.Add(1)
+		return block[off-start:], nil
+	}
+	blocks := min(max(r.next, (off-start+want+blockSize-1)/blockSize), maxRun)
+	run := make([]byte, min(blocks*blockSize, int64(r.body.Size)-start))
+	if err := r.m.sendRead(r.ctx, r.group, r.body, len(run), func(ctx context.Context) error {
+		return r.folder.readRange(ctx, objectKey(r.group, Object{r.body.ID, r.body.Suffix}), run, start)
+	}); err != nil {
+		return nil, err
+	}
+	r.m.cache.addRun(r.body, first, run)
+	r.run, r.start, r.next = run, start, 4*blocks
+	return run[off-start:], nil
+}
+
+// blockCache keeps recently read blocks in memory, sealed as they are.
+type blockCache struct {
+	now         func() time.Time
+	downloading *semaphore.Weighted
+
+	mu     sync.Mutex
+	blocks *simplelru.LRU[blockKey, cachedBlock]
+}
+
+type blockKey struct {
+	object Object
+	block  int64
+}
+
+type cachedBlock struct {
+	data []byte
+	used time.Time
+}
+
+func newBlockCache(now func() time.Time) *blockCache {
+	blocks, err := simplelru.NewLRU[blockKey, cachedBlock](cacheBlocks, nil)
+	if err != nil {
+		panic(err) // only for a size below 1
+	}
+	return &blockCache{now: now, downloading: semaphore.NewWeighted(maxDownloading), blocks: blocks}
+}
+
+func (c *blockCache) findBlock(b state.Body, block int64) ([]byte, bool) {
+	key := blockKey{Object{b.ID, b.Suffix}, block}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	v, ok := c.blocks.Peek(key)
+	if ok {
+		c.blocks.Add(key, cachedBlock{v.data, c.now()})
+	}
+	return v.data, ok
+}
+
+// addRun copies the blocks, so that a single one does not keep its whole run in memory.
+func (c *blockCache) addRun(b state.Body, first int64, run []byte) {
+	for block := range slices.Chunk(run, blockSize) {
+		v := cachedBlock{slices.Clone(block), c.now()}
+		c.mu.Lock()
+		c.blocks.Add(blockKey{Object{b.ID, b.Suffix}, first}, v)
+		c.mu.Unlock()
+		first++
+	}
+}
+
+func (c *blockCache) dropBody(b state.Body) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for block := range int64(b.Size)/blockSize + 1 {
+		c.blocks.Remove(blockKey{Object{b.ID, b.Suffix}, block})
+	}
+}
+
+// dropExpired removes the blocks that nobody has read for cacheTime, or all.
+func (c *blockCache) dropExpired(all bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, v, ok := c.blocks.GetOldest(); ok && (all || c.now().Sub(v.used) >= cacheTime); _, v, ok = c.blocks.GetOldest() {
+		c.blocks.RemoveOldest()
+	}
+}

@@ -1,0 +1,118 @@
+package offload
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// findOffloaded returns a batch of the offloaded bodies after an id, and where the next begins.
+func findOffloaded(mail *state.Mail, after cluster.BodyID) (batch []state.Body, next cluster.BodyID, ended bool, err error) {
+	rows, bytes := 0, 0
+	for b, err := range mail.AllBodiesAfter(after) {
+		if err != nil {
+			return nil, after, false, err
+		}
+		if b.Suffix != 0 {
+			batch, bytes = append(batch, b), bytes+int(b.Size)
+		}
+		if rows++; rows == maxRows || isBatchFull(len(batch), bytes) {
+			return batch, b.ID, false, nil
+		}
+	}
+	return batch, cluster.BodyID{}, true, nil
+}
+
+// recallBatch brings the next offloaded bodies back to the nodes.
+func (v *mover) recallBatch(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) (more bool, err error) {
+	if row.Bodies == 0 {
+		return false, v.recordOutcome(ctx, s, taskRecall, nil)
+	}
+	batch, next, ended, err := findOffloaded(v.mail, v.recalled)
+	if err == nil && len(batch) > 0 {
+		data := make([][]byte, len(batch))
+		failed := cmp.Or(runBatch(len(batch), func(i int) (err error) {
+			data[i], err = v.downloadOrReport(ctx, s, f, v.group, batch[i])
+			return err
+		})...)
+		// Bodies that fail do not hold up the others.
+		if data = slices.DeleteFunc(data, func(b []byte) bool { return b == nil }); len(data) > 0 {
+			failed = v.recallBodies(ctx, v.group, data)
+		}
+		err = v.recordOutcome(ctx, s, taskRecall, failed)
+	}
+	v.recalled = next
+	if ended {
+		v.resume = v.cfg.Now().Add(v.retryTime())
+	}
+	return !ended, err
+}
+
+// recallBodies makes bodies local, if the nodes have room for them.
+func (m *Manager) recallBodies(ctx context.Context, g cluster.GroupID, data [][]byte) error {
+	var bytes uint64
+	refs := make([]cluster.BodyRef, len(data))
+	for i, b := range data {
+		refs[i] = cluster.BodyRef{ID: sha256.Sum256(b), Size: uint32(len(b))}
+		bytes += uint64(len(b))
+	}
+	if err := m.checkSpace(ctx, bytes); err != nil {
+		return err
+	}
+	// Until the entry is applied, nothing else keeps reclaim from freeing them.
+	defer m.Pin(g, refs)()
+	return m.commit.Recall(ctx, g, data)
+}
+
+// checkSpace returns cluster.ErrNoSpace if so many more bytes would make a node refuse mail.
+func (m *Manager) checkSpace(ctx context.Context, bytes uint64) error {
+	for _, u := range m.measureDisks(ctx) {
+		if u.Spare < bytes {
+			return fmt.Errorf("%w: each node needs %s, and one can spare only %s", cluster.ErrNoSpace, humanize.IBytes(bytes), humanize.IBytes(u.Spare))
+		}
+	}
+	return nil
+}
+
+// finishDetach forgets the bucket once every group is closed, has all its bodies and has
+// deleted its objects.
+func (m *Manager) finishDetach(ctx context.Context, s *Settings, f *Folder) (ended bool, err error) {
+	if !s.Detaching {
+		return false, nil
+	}
+	groups := m.cfg.Groups.Mail()
+	for _, g := range groups {
+		mail, err := m.findMail(g)
+		if err != nil {
+			return false, err
+		}
+		row, err := readOffloadRow(mail)
+		report, reportErr := m.readReport(s, g)
+		// A closed group gains no offloaded body, so even an old state proves that it has none.
+		if err = errors.Join(err, reportErr); err != nil || row.Generation != s.Generation || row.Bodies > 0 || !s.KeepObjects && report.Emptied != s.Generation {
+			return false, err
+		}
+	}
+	var marks []Mark
+	if !s.KeepObjects {
+		if marks, err = f.listMarks(ctx); err != nil {
+			return false, err
+		}
+	}
+	if err := m.changeSettings(ctx, s, func(s *Settings) { *s = Settings{Generation: s.Generation + 1} }); err != nil {
+		return false, err
+	}
+	m.cfg.Log.Info("the bucket is detached", "bucket", f.at.Name)
+	if err := f.deleteMarks(ctx, marks); err != nil {
+		m.cfg.Log.Warn("some marks remain in the detached bucket; they hold no mail", "err", err)
+	}
+	return true, nil
+}

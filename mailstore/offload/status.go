@@ -1,0 +1,232 @@
+package offload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/state"
+)
+
+// Status describes the bucket for the operator. It holds no secret.
+type Status struct {
+	Attached, Detaching, Foreign bool
+	Address, Prefix              string
+	// After is the operator's age of offloading, and Age the one in force, which is lower when
+	// a disk is filling up.
+	After, Age time.Duration
+	MinSize    uint32
+	Groups     []GroupStatus
+	Warnings   []string // each names its remedy
+}
+
+// GroupStatus is the part of Status about one mail group.
+type GroupStatus struct {
+	Group     cluster.GroupID
+	Local     Amount // on this node
+	Offloaded Amount
+	Backlog   *Amount // nil: not counted yet
+	Swept     time.Time
+	Missing   uint64
+	missing   []state.Body
+}
+
+// Status returns the current state of the bucket. Without one, it has only the local bodies.
+func (m *Manager) Status(ctx context.Context) (out Status, err error) {
+	s, err := m.syncSettings(ctx)
+	if err != nil {
+		return out, err
+	}
+	out = Status{
+		Attached: s.IsAttached(), Detaching: s.Detaching, Foreign: s.Foreign, Address: s.Address, Prefix: s.Prefix,
+		After: time.Duration(s.After) * time.Second, MinSize: s.MinSize, Warnings: append(m.ListWarnings(), m.ListNodeWarnings()...),
+	}
+	if s.IsAttached() {
+		out.Age = reduceAge(out.After, m.measureDisks(ctx))
+	}
+	for _, g := range m.cfg.Groups.Mail() {
+		one, err := m.describeGroup(&s, g)
+		if err != nil {
+			return out, err
+		}
+		out.Groups = append(out.Groups, one)
+	}
+	return out, nil
+}
+
+func (m *Manager) describeGroup(s *Settings, g cluster.GroupID) (out GroupStatus, err error) {
+	missing, r, err := m.readMissing(s, g)
+	mail, mailErr := m.findMail(g)
+	if err = errors.Join(err, mailErr); err != nil {
+		return out, err
+	}
+	row, err := readOffloadRow(mail)
+	out = GroupStatus{
+		Group: g, Offloaded: Amount{row.Bodies, row.Bytes}, Backlog: r.Backlog,
+		Missing: min(uint64(len(missing))+r.MoreMissing, row.Bodies), missing: missing,
+	}
+	out.Local.Bodies, out.Local.Bytes = m.MeasureGroup(g)
+	if r.Swept != 0 {
+		out.Swept = time.UnixMilli(r.Swept)
+	}
+	if s.Detaching {
+		out.Backlog = &Amount{}
+	} else if r.Limits != s.listLimits() {
+		out.Backlog = nil
+	}
+	return out, err
+}
+
+// MissingMessage is a message whose object is missing.
+type MissingMessage struct {
+	state.ContentKey
+	Object string // its key in the bucket, below the address
+}
+
+// FindMissingMessages returns up to limit messages whose objects are reported as missing. It
+// reads all content rows of the groups that have some.
+func (m *Manager) FindMissingMessages(ctx context.Context, status *Status, limit int) (out []MissingMessage, err error) {
+	for _, g := range status.Groups {
+		mail, err := m.findMail(g.Group)
+		if err != nil {
+			return nil, err
+		} else if len(g.missing) == 0 {
+			continue
+		}
+		keys := map[cluster.BodyID]string{}
+		for _, b := range g.missing {
+			keys[b.ID] = status.Prefix + "/" + objectKey(g.Group, Object{b.ID, b.Suffix})
+		}
+		r := mail.Read()
+		err = r.ContentBodiesAfter(state.ContentKey{}, func(content state.ContentKey, ref cluster.BodyRef) (bool, error) {
+			if key, ok := keys[ref.ID]; ok && len(out) < limit {
+				out = append(out, MissingMessage{content, key})
+			}
+			return len(out) < limit, ctx.Err()
+		})
+		if err = errors.Join(err, r.Close()); err != nil {
+			return out, err
+		}
+	}
+	return out, nil
+}
+
+// FindOldestDead returns the earliest deletion time of mail whose object may remain (O10), or
+// zero without a bucket.
+func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
+	s, err := m.readSettings()
+	if err != nil || !s.IsAttached() {
+		return oldest, err
+	}
+	oldest = m.cfg.ClusterTime()
+	for _, g := range m.cfg.Groups.Mail() {
+		r, err := m.readReport(&s, g)
+		if err != nil {
+			return oldest, err
+		}
+		// A group that was added later has no object from before its first report.
+		swept := time.UnixMilli(max(r.Swept, r.Began))
+		if r.Began != 0 && swept.Before(oldest) {
+			oldest = swept
+		}
+	}
+	return oldest, nil
+}
+
+// ListWarnings returns the lines of cluster status about the bucket.
+func (m *Manager) ListWarnings() (out []string) {
+	s, err := m.readSettings()
+	if err == nil && !s.IsAttached() {
+		return nil
+	}
+	if s.Foreign {
+		out = append(out, "another copy of this cluster uses the bucket, so no mail is offloaded or erased there. Stop that copy, then run: altmail bucket claim")
+	}
+	var missing uint64
+	for _, g := range m.cfg.Groups.Mail() {
+		one, groupErr := m.describeGroup(&s, g)
+		r, reportErr := m.readReport(&s, g)
+		err, missing = errors.Join(err, groupErr, reportErr), missing+one.Missing
+		for _, task := range slices.Sorted(maps.Keys(r.Failures)) {
+			if task == taskSweep || (task == taskRecall) == s.Detaching {
+				out = append(out, fmt.Sprintf(failureTexts[task], g, r.Failures[task]))
+			}
+		}
+	}
+	if missing > 0 {
+		out = append(out, fmt.Sprintf("%d objects in the bucket are missing or damaged, so their messages cannot be read. "+
+			"altmail bucket status names them; restore them from a backup with: altmail bucket repair --repo REPO", missing))
+	}
+	oldest, deadErr := m.FindOldestDead()
+	if err = errors.Join(err, deadErr); err != nil && !errors.Is(err, cluster.ErrUnavailable) {
+		return append(out, "the records of the bucket cannot be read; run: altmail check")
+	}
+	if len(out) == 0 && deadErr == nil && m.cfg.ClusterTime().Sub(oldest) > m.cfg.EraseWithin() {
+		out = append(out, "deleted mail may have stayed in the bucket for longer than store.erase_within; altmail bucket status shows the last sweeps")
+	}
+	return out
+}
+
+var failureTexts = map[string]string{
+	taskUpload: "group %v cannot offload mail, which stays on the nodes (%s). Check that the store is up and not full; altmail bucket status shows the backlog",
+	taskRecall: "group %v cannot bring its mail back from the bucket (%s). Repair that, or cancel the detach with altmail bucket attach",
+	taskSweep:  "group %v cannot check the bucket and erase deleted mail there (%s). Check the store; altmail bucket set changes the address and keys",
+}
+
+// ListNodeWarnings returns the line of cluster status about this node's way to the bucket.
+func (m *Manager) ListNodeWarnings() []string {
+	if s, err := m.readSettings(); err != nil || !s.IsAttached() {
+		return nil // ListWarnings reports the error
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if o := m.outage; o.probes >= 2 && m.cfg.Now().Sub(o.since) >= min(time.Minute, m.SettleTime()) {
+		return []string{fmt.Sprintf("the bucket fails for this node (%s), so offloaded mail may be unavailable. Check the store; altmail bucket set changes the address and keys", o.cause)}
+	}
+	return nil
+}
+
+type counters struct{ reads, readBytes, readFailures, cacheHits, uploads, deletions atomic.Uint64 }
+
+// Metrics holds a node's counters since its start, and the cluster's sums as it knows them.
+type Metrics struct {
+	Reads, ReadBytes, ReadFailures uint64 // GETs for clients and backups
+	CacheHits                      uint64 // blocks
+	Uploads, Deletions             uint64
+	Offloaded, Backlog             Amount
+	Missing                        uint64
+}
+
+// ReadMetrics returns the metrics, or ErrNoBucket.
+func (m *Manager) ReadMetrics() (Metrics, error) {
+	c := &m.stats
+	out := Metrics{
+		Reads: c.reads.Load(), ReadBytes: c.readBytes.Load(), ReadFailures: c.readFailures.Load(),
+		CacheHits: c.cacheHits.Load(), Uploads: c.uploads.Load(), Deletions: c.deletions.Load(),
+	}
+	s, _, err := m.findFolder()
+	if err != nil {
+		return out, err
+	}
+	for _, g := range m.cfg.Groups.Mail() {
+		one, err := m.describeGroup(&s, g)
+		if err != nil {
+			return out, err
+		}
+		out.Offloaded.add(&one.Offloaded)
+		out.Backlog.add(one.Backlog)
+		out.Missing += one.Missing
+	}
+	return out, nil
+}
+
+func (a *Amount) add(b *Amount) {
+	if b != nil {
+		a.Bodies, a.Bytes = a.Bodies+b.Bodies, a.Bytes+b.Bytes
+	}
+}

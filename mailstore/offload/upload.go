@@ -1,0 +1,298 @@
+package offload
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"slices"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/state"
+)
+
+const (
+	// maxWaiting bounds the uploads of a group that wait for their read-back, at about 200
+	// bytes each, and so the uploads per hour.
+	maxWaiting = 200_000
+	// maxRows bounds the content rows that are read from one snapshot.
+	maxRows = 50_000
+	// readBacks is how often an upload is read back before it is given up.
+	readBacks = 3
+)
+
+// mover uploads the bodies of one group, or recalls them in a detach.
+type mover struct {
+	worker
+	// A pass walks the content rows twice: it counts the backlog, and then uploads it.
+	pass     *pass
+	nextPass time.Time
+	limits   [2]int64 // After and MinSize of the last pass
+
+	waiting  []upload // in the order of their due times
+	uploaded map[cluster.BodyID]bool
+	backlog  Amount
+	reported time.Time
+
+	recalled cluster.BodyID // where the detach continues
+}
+
+type pass struct {
+	before   time.Time // older contents are offloaded
+	minSize  uint32
+	queued   map[cluster.BodyID]bool // bodies that a delivery still needs (O1)
+	after    state.ContentKey
+	counting bool
+	found    Amount
+	scanning time.Duration // spent on reading rows
+}
+
+// upload is an object that is not yet known to be good.
+type upload struct {
+	content state.ContentKey
+	object  Object
+	size    uint32
+	tries   int
+	recalls uint64 // state.OffloadRow.Recalls before the upload
+	due     time.Time
+}
+
+// moveBodies is the task that uploads and recalls.
+func (m *Manager) moveBodies(ctx context.Context, s *Settings, f *Folder) bool {
+	create := func(w worker) *mover { return &mover{worker: w, uploaded: map[cluster.BodyID]bool{}} }
+	return runLed(m, s, m.movers, create, func(v *mover) (more bool, err error) {
+		row, err := v.copyGeneration(ctx, s)
+		switch {
+		case err != nil:
+			return false, v.recordOutcome(ctx, s, taskUpload, err)
+		case s.Detaching:
+			return v.recallBatch(ctx, s, f, row)
+		case s.Foreign:
+			return false, nil
+		case len(v.waiting) > 0 && !m.cfg.Now().Before(v.waiting[0].due):
+			return true, v.recordOutcome(ctx, s, taskUpload, v.offloadBatch(ctx, s, f, row))
+		}
+		if more, err = v.continuePass(ctx, s, f, row); err != nil {
+			err = v.recordOutcome(ctx, s, taskUpload, err) // only a read-back shows success
+		}
+		return more, err
+	})
+}
+
+// copyGeneration opens or closes the group as the settings say, and returns its row.
+func (v *mover) copyGeneration(ctx context.Context, s *Settings) (state.OffloadRow, error) {
+	row, err := readOffloadRow(v.mail)
+	if err == nil && row.Generation < s.Generation {
+		if err = v.commit.SetOffload(ctx, v.group, s.Generation, !s.Detaching); err == nil {
+			row, err = readOffloadRow(v.mail)
+		}
+	}
+	if err == nil && row.Generation != s.Generation {
+		err = errors.New("the group knows newer settings than the directory; if that lasts, run altmail bucket claim")
+	}
+	return row, err
+}
+
+// reduceAge halves the age of offloading for each percent that the fullest disk is above
+// 70 %, down to an hour. An import would otherwise fill the nodes with young mail.
+func reduceAge(age time.Duration, disks []body.Usage) time.Duration {
+	var percent uint64
+	for _, u := range disks {
+		percent = max(percent, 100-min(u.Free/max(u.Total/100, 1), 100))
+	}
+	return min(age, max(age>>(max(percent, 70)-70), time.Hour))
+}
+
+func (v *mover) beginPass(ctx context.Context, s *Settings) error {
+	age := reduceAge(time.Duration(s.After)*time.Second, v.measureDisks(ctx))
+	p := &pass{before: v.cfg.ClusterTime().Add(-age), minSize: s.MinSize, queued: map[cluster.BodyID]bool{}, counting: true}
+	r := v.mail.Read()
+	err := errors.Join(
+		r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) { p.queued[e.Body.ID] = true; return true, nil }),
+		r.Handoffs(func(h *state.HandoffRow) error { p.queued[h.Body.ID] = true; return nil }),
+		r.Close())
+	if err == nil {
+		v.pass, v.limits = p, s.listLimits()
+	}
+	return err
+}
+
+// continuePass counts or uploads the next bodies. It begins a pass when one is due.
+func (v *mover) continuePass(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) (more bool, err error) {
+	if v.limits != s.listLimits() || v.pass == nil && !v.cfg.Now().Before(v.nextPass) {
+		return true, v.beginPass(ctx, s)
+	}
+	p := v.pass
+	if p == nil || !p.counting && len(v.waiting) >= maxWaiting {
+		return false, nil
+	}
+	if !p.counting {
+		// This also keeps a stopped store from costing reads of bodies.
+		if _, err := v.checkOwner(ctx, s, f); err != nil {
+			return false, err
+		}
+	}
+	begun := v.cfg.Now()
+	batch, ended, err := v.findCandidates(p)
+	if p.scanning += v.cfg.Now().Sub(begun); err != nil {
+		return false, err
+	}
+	if p.counting && ended {
+		v.backlog = p.found
+		if err = v.reportBacklog(ctx, s); err != nil {
+			return false, err
+		}
+		p.counting, p.after = false, state.ContentKey{}
+		if ended = v.backlog.Bodies == 0; ended {
+			err = v.recordOutcome(ctx, s, taskUpload, nil)
+		}
+	} else if len(batch) > 0 {
+		err = v.uploadBatch(ctx, f, row, batch)
+	}
+	if ended {
+		// Passes take at most a twentieth of the time.
+		v.pass, v.nextPass = nil, v.cfg.Now().Add(max(v.SettleTime(), 20*p.scanning))
+	}
+	return !ended, err
+}
+
+// findCandidates continues a walk of the content rows. It counts the bodies to offload, or
+// returns a batch of them.
+func (v *mover) findCandidates(p *pass) (batch []upload, ended bool, err error) {
+	rows, bytes := 0, 0
+	ended = true
+	r := v.mail.Read()
+	err = r.ContentBodiesAfter(p.after, func(key state.ContentKey, ref cluster.BodyRef) (bool, error) {
+		if rows++; rows > maxRows || isBatchFull(len(batch), bytes) {
+			ended = false
+			return false, nil
+		}
+		if p.after = key; ref.Size < p.minSize || key.ID.Time().After(p.before) || p.queued[ref.ID] {
+			return true, nil
+		}
+		b, found, err := v.mail.Body(ref.ID)
+		switch {
+		case err != nil || !found || !b.IsLocal():
+		case p.counting:
+			p.found.Bodies++
+			p.found.Bytes += uint64(b.Size)
+		case !v.uploaded[b.ID] && !slices.ContainsFunc(batch, func(u upload) bool { return u.object.Body == b.ID }):
+			batch = append(batch, upload{content: key, object: Object{b.ID, newRandom()}, size: b.Size})
+			bytes += int(b.Size)
+		}
+		return true, err
+	})
+	return batch, ended, errors.Join(err, r.Close())
+}
+
+// uploadBatch uploads bodies. It fails only if all do; the next pass finds the others again.
+func (v *mover) uploadBatch(ctx context.Context, f *Folder, row state.OffloadRow, batch []upload) error {
+	errs := runBatch(len(batch), func(i int) error {
+		data, err := v.readLocal(ctx, batch[i].object.Body)
+		if err != nil {
+			return err
+		}
+		return f.Upload(ctx, v.group, batch[i].object, data)
+	})
+	due, stored := v.cfg.Now().Add(v.SettleTime()), false
+	for i, u := range batch {
+		if errs[i] == nil {
+			u.recalls, u.due, stored = row.Recalls, due, true
+			v.waiting, v.uploaded[u.object.Body] = append(v.waiting, u), true
+			v.stats.uploads.Add(1)
+		} else if errors.Is(errs[i], cluster.ErrGone) {
+			errs[i] = nil
+		}
+	}
+	if stored {
+		return nil
+	}
+	return cmp.Or(errs...)
+}
+
+// readLocal returns a body that is not offloaded. A damaged copy is set aside and healed.
+func (v *mover) readLocal(ctx context.Context, id cluster.BodyID) ([]byte, error) {
+	h, err := v.Store.Fetch(ctx, v.group, cluster.BodyRef{ID: id})
+	if err != nil {
+		return nil, err
+	}
+	data := make([]byte, h.Size())
+	_, err = h.ReadAt(data, 0)
+	if err = errors.Join(err, h.Close()); err != nil || sha256.Sum256(data) != id {
+		return nil, cmp.Or(v.Store.Verify(ctx, v.group, id), err, mailstore.ErrDamaged)
+	}
+	return data, nil
+}
+
+// offloadBatch reads back the uploads that are due, and lets the nodes free the bodies of
+// those that match (O2). It fails if none does.
+func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row state.OffloadRow) error {
+	if _, err := v.checkOwner(ctx, s, f); err != nil {
+		return err
+	}
+	n, bytes, now := 0, 0, v.cfg.Now()
+	for ; n < len(v.waiting) && !isBatchFull(n, bytes) && !now.Before(v.waiting[n].due); n++ {
+		bytes += int(v.waiting[n].size)
+	}
+	batch := v.waiting[:n:n]
+	v.waiting = v.waiting[n:]
+	errs := runBatch(n, func(i int) error {
+		// The sweep may have deleted the object of a body that has died.
+		if _, found, err := v.mail.Body(batch[i].object.Body); err != nil || !found {
+			return err
+		}
+		_, err := f.Download(ctx, v.group, batch[i].object, batch[i].size)
+		return err
+	})
+	c := &commandpb.Offload{Generation: s.Generation, Recalls: row.Recalls}
+	var abandoned []Object
+	for i, u := range batch {
+		if u.tries++; errs[i] != nil && !errors.Is(errs[i], errWrongObject) && u.tries < readBacks {
+			u.due = v.cfg.Now().Add(v.SettleTime())
+			v.waiting = append(v.waiting, u)
+			continue
+		}
+		delete(v.uploaded, u.object.Body)
+		if errs[i] != nil || u.recalls != row.Recalls {
+			abandoned = append(abandoned, u.object)
+			continue
+		}
+		c.Items = append(c.Items, &commandpb.Offload_Item{
+			Account: uint64(u.content.Account), Content: u.content.ID[:], Body: u.object.Body[:], Suffix: u.object.Suffix,
+		})
+		v.backlog.Bodies -= min(1, v.backlog.Bodies)
+		v.backlog.Bytes -= min(uint64(u.size), v.backlog.Bytes)
+	}
+	// No Offload ever named these, so deleting them is safe. It keeps a full store from
+	// collecting one object of each body with every pass.
+	deleteErr := v.deleteObjects(ctx, f, abandoned)
+	if len(c.Items) == 0 {
+		return cmp.Or(cmp.Or(errs...), deleteErr)
+	}
+	if err := v.commit.Offload(ctx, v.group, c); err != nil {
+		return err
+	}
+	if len(v.waiting) == 0 || now.Sub(v.reported) >= v.retryTime() {
+		return cmp.Or(v.reportBacklog(ctx, s), deleteErr)
+	}
+	return deleteErr
+}
+
+func (w *worker) deleteObjects(ctx context.Context, f *Folder, objects []Object) error {
+	return cmp.Or(runBatch(len(objects), func(i int) error {
+		err := f.deleteKey(ctx, objectKey(w.group, objects[i]))
+		if err == nil {
+			w.stats.deletions.Add(1)
+		}
+		return err
+	})...)
+}
+
+func (v *mover) reportBacklog(ctx context.Context, s *Settings) error {
+	v.reported = v.cfg.Now()
+	return v.changeReport(ctx, s, v.group, func(r *Report) { r.Backlog, r.Limits = &v.backlog, v.limits })
+}
