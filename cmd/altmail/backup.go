@@ -174,16 +174,9 @@ type repoFlag struct {
 
 func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 	if bucket.Is(f.Repo) {
-		if f.S3Keys == "" {
-			return nil, exit.Errorf(exit.Usage, "a bucket needs --s3-keys")
-		}
-		b, err := os.ReadFile(f.S3Keys)
+		keys, err := readS3Keys(f.S3Keys)
 		if err != nil {
-			return nil, exit.With(exit.Usage, err)
-		}
-		keys, err := bucket.ParseKeys(b)
-		if err != nil {
-			return nil, exit.With(exit.Data, fmt.Errorf("%s: %w", f.S3Keys, err))
+			return nil, err
 		}
 		st, err := bucket.New(f.Repo, keys)
 		if err != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"net"
@@ -18,6 +19,8 @@ type demoCmd struct {
 	Check bool   `help:"Run a self-test and exit: deliver a message, kill the leader, read the message, compare all copies."`
 
 	Smarthost string `help:"Send mail for the outside to this server, in plain SMTP. Without it, such mail stays in the queue." placeholder:"HOST:PORT"`
+	Bucket    string `help:"Offload all mail within seconds to this bucket: s3://HOST/BUCKET, or s3+http:// without TLS, with ?region=NAME if needed." placeholder:"URL"`
+	S3Keys    string `help:"File with the keys of the bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path" name:"s3-keys"`
 }
 
 func (c *demoCmd) Run(e *env) error {
@@ -30,11 +33,16 @@ func (c *demoCmd) Run(e *env) error {
 	if host, port, err := net.SplitHostPort(c.Smarthost); c.Smarthost != "" && (err != nil || host == "" || port == "") {
 		return exit.Errorf(exit.Usage, "--smarthost must be HOST:PORT")
 	}
+	if c.Bucket != "" || c.S3Keys != "" {
+		if _, err := (&bucketFlags{S3Keys: c.S3Keys}).buildRequest(cmp.Or(c.Bucket, "-"), true); err != nil {
+			return err
+		}
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	d := &demo.Cluster{Context: e.ctx, Stderr: e.stderr, Exe: exe, Dir: c.Dir, Verbose: !c.JSON, Smarthost: c.Smarthost}
+	d := &demo.Cluster{Context: e.ctx, Stderr: e.stderr, Exe: exe, Dir: c.Dir, Verbose: !c.JSON, Smarthost: c.Smarthost, Bucket: c.Bucket, S3Keys: c.S3Keys}
 	if d.Dir == "" {
 		if d.Dir, err = os.MkdirTemp("", "altmail-demo-"); err != nil {
 			return err

@@ -17,7 +17,7 @@ var helpGroups = []struct {
 	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "trace", "route", "sieve", "session", "audit"}},
 	{"Cluster", []string{"setup", "cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
-	{"Backup", []string{"backup"}},
+	{"Storage", []string{"backup", "bucket"}},
 }
 
 // helpCmd is any command line with --help.

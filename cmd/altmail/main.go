@@ -35,6 +35,7 @@ type cli struct {
 	Sieve   sieveCmd   `cmd:"" help:"Rules that sort an account's incoming mail."`
 	Session sessionCmd `cmd:"" help:"List and end the connections of mail clients."`
 	Backup  backupCmd  `cmd:"" help:"Grant, pull, verify and restore backups."`
+	Bucket  bucketCmd  `cmd:"" help:"Keep old mail in an S3 bucket, when it outgrows the nodes."`
 	Token   tokenCmd   `cmd:"" help:"Tokens for the API that a billing system calls."`
 	Audit   auditCmd   `cmd:"" help:"List and verify the audit log."`
 	Key     keyCmd     `cmd:"" help:"Manage the keys that encrypt the mail."`

@@ -161,6 +161,12 @@ var rules = map[string]rule{
 	adminpbconnect.AdminRevokeBackupProcedure:     auditWithChange("backup revoke", "name"),
 	adminpbconnect.AdminListBackupGrantsProcedure: auditNever("shows who may pull, and no key"),
 
+	adminpbconnect.AdminAttachBucketProcedure: auditWithChange("bucket attach", "address"),
+	adminpbconnect.AdminSetBucketProcedure:    auditWithChange("bucket set", "address"),
+	adminpbconnect.AdminClaimBucketProcedure:  auditWithChange("bucket claim", ""),
+	adminpbconnect.AdminDetachBucketProcedure: auditWithChange("bucket detach", ""),
+	adminpbconnect.AdminShowBucketProcedure:   auditNever("shows sizes and ids, and no key"),
+
 	adminpbconnect.AdminListAuditProcedure:   auditNever("shows what was done, and nobody's mail"),
 	adminpbconnect.AdminVerifyAuditProcedure: auditNever("shows what was done, and nobody's mail"),
 	adminpbconnect.AdminKeepAuditProcedure:   auditWithChange("audit keep", "days"),

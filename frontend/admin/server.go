@@ -33,6 +33,7 @@ import (
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/rekey"
 )
 
@@ -50,6 +51,7 @@ type Config struct {
 	Audit   *audit.Log
 	Keys    *rekey.Keeper
 	Clients *session.Cluster
+	Offload *offload.Manager
 	// Provision has the rules for accounts, addresses and domains.
 	Provision *provision.Service
 	// Access has the rules for passwords and logins.

@@ -66,8 +66,10 @@ type Cluster struct {
 	Exe       string // the altmail program
 	Dir       string
 	Smarthost string // host:port, or empty
-	Verbose   bool   // report each step of the start
-	Info      Info   // filled by Start
+	// Bucket, if set, is the address of a bucket for all mail, and S3Keys the file with its keys.
+	Bucket, S3Keys string
+	Verbose        bool // report each step of the start
+	Info           Info // filled by Start
 
 	mu    sync.Mutex
 	procs map[string]*process
@@ -103,6 +105,12 @@ func (d *Cluster) Start(nodes int) error {
 	d.reportProgress("creating the account")
 	if err := d.setSettings(); err != nil {
 		return err
+	}
+	if d.Bucket != "" {
+		d.reportProgress("attaching the bucket")
+		if err := d.attachBucket(); err != nil {
+			return err
+		}
 	}
 	return d.setUpAccount()
 }
@@ -434,6 +442,9 @@ func (d *Cluster) Explain(w io.Writer) {
 		fmt.Fprintf(w, "Start %s again:\n  %s serve --config %s &\n", first.Name, d.Exe, first.Config)
 	}
 	fmt.Fprintf(w, "Show the cluster:\n  %s cluster status --config %s\n", d.Exe, last.Config)
+	if d.Bucket != "" {
+		d.explainBucket(w, last)
+	}
 	fmt.Fprintln(w, "\nEach node's log is beside its altmail.toml. Ctrl-C ends the demo.")
 }
 

@@ -66,6 +66,18 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_body_damaged_total", "Bodies found damaged on this node's disk.", b.Damaged)
 	count("altmail_body_healed_total", "Damaged bodies fetched again from other nodes.", b.Healed)
 	count("altmail_body_scrubbed_bytes_total", "Bytes of bodies read again to look for damage.", b.ScrubbedBytes)
+	if m, err := c.n.offload.ReadMetrics(); err == nil {
+		gauge("altmail_bucket_bodies", "Offloaded bodies.", float64(m.Offloaded.Bodies))
+		gauge("altmail_bucket_bytes", "Bytes of offloaded bodies.", float64(m.Offloaded.Bytes))
+		gauge("altmail_bucket_backlog_bytes", "Bytes of bodies that are old and large enough, and still on the nodes.", float64(m.Backlog.Bytes))
+		gauge("altmail_bucket_missing", "Objects that are missing or damaged.", float64(m.Missing))
+		count("altmail_bucket_reads_total", "GET requests for clients and backups.", m.Reads)
+		count("altmail_bucket_read_bytes_total", "Bytes that those requests returned.", m.ReadBytes)
+		count("altmail_bucket_read_failures_total", "Those requests that failed.", m.ReadFailures)
+		count("altmail_bucket_cache_hits_total", "Blocks of objects that were read from memory.", m.CacheHits)
+		count("altmail_bucket_uploads_total", "Objects that this node uploaded.", m.Uploads)
+		count("altmail_bucket_deletions_total", "Objects that this node deleted.", m.Deletions)
+	}
 	if dead, err := c.n.upkeep.ListDead(context.Background(), false); err == nil {
 		for _, p := range dead {
 			gauge("altmail_erase_oldest_dead_seconds", "Upper bound for the age of deleted data that is still on disk.", float64(p.OldestSeconds), "part", p.Part)

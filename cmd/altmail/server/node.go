@@ -52,6 +52,7 @@ import (
 	"altmail.se/altmail/mailstore/escrow"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/members"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/rekey"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/machine"
@@ -74,6 +75,7 @@ type Node struct {
 	journal *journal.Journal
 	states  *states.Set
 	bodies  *body.Store
+	offload *offload.Manager
 	search  *search.Index
 	port    *transport.Transport
 	node    *node.Node
@@ -198,15 +200,20 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		return nil, err
 	}
 	dir := n.states.Directory()
+	n.offload = offload.New(offload.Config{
+		Store: n.bodies, Groups: n.node, Mail: n.states.Mail, Members: n.otherMembers, Peers: n.port, VerifyState: n.verifyState,
+		EraseWithin: n.eraseWithin, Now: time.Now, ClusterTime: n.clusterTime, Log: log,
+	})
 	n.lookup = lookup.New(lookup.Config{
-		Groups: n.node, Ring: ring, Bodies: n.bodies, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: func() bool { return n.currentConfig().StaleReads },
+		Groups: n.node, Ring: ring, Bodies: n.offload, Search: n.search, Directory: dir, Mail: n.states.Mail, Stale: func() bool { return n.currentConfig().StaleReads },
 	})
 	n.commit = commit.New(commit.Config{
-		Groups: n.node, Members: n.otherMembers, Bodies: n.bodies, Lookup: n.lookup, Ring: ring,
+		Groups: n.node, Members: n.otherMembers, Bodies: n.offload, Lookup: n.lookup, Ring: ring,
 		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
 		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
 		TraceFor: n.traceFor, NodeName: cfg.Name,
 	})
+	n.offload.Connect(n.lookup, n.commit)
 	n.trace = n.newRecorder()
 	n.audit = n.commit.NewAudit(audit.Config{
 		Self: id.Node, Ring: ring, Peers: n.port, Members: func() []cluster.NodeID { return n.otherMembers(cluster.Directory) },
@@ -256,7 +263,9 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if err = n.openUserPage(); err != nil {
 		return nil, err
 	}
-	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings)
+	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings, n.offload.ListWarnings)
+	n.warnings = append(n.warnings, n.offload.ListNodeWarnings)
+	n.onDirectory = append(n.onDirectory, n.offload.Kick)
 	n.wired.Store(true)
 	return n, nil
 }

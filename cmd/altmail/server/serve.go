@@ -197,6 +197,7 @@ func (n *Node) Start() error {
 	n.members.Start()
 	n.bg.Go(func() { n.bodies.Run(n.ctx) })
 	n.bg.Go(func() { n.commit.NewDriver().Run(n.ctx) })
+	n.bg.Go(func() { n.offload.Run(n.ctx) })
 	n.bg.Go(func() { n.trace.Run(n.ctx) })
 	n.bg.Go(n.renewCertificate)
 	n.bg.Go(func() { n.recorder.Run(n.ctx) })
@@ -212,7 +213,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
 	n.upkeep = &upkeep.Runner{
-		Config: n.cfg, EraseWithin: n.eraseWithin, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies,
+		Config: n.cfg, EraseWithin: n.eraseWithin, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies, Offload: n.offload,
 		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
 		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now, ClusterTime: n.clusterTime, TraceFor: n.traceFor,
 	}
@@ -236,7 +237,7 @@ func (n *Node) Start() error {
 		Settings: n.settings, MinNodes: func() int { return n.currentConfig().Cluster.MinNodes },
 		Certificates: n.acme, CertificateFile: n.findCertificateFile, Access: n.access,
 		Tokens: token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime}, Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
-		Provision: n.provision, Warnings: n.clusterWarnings,
+		Provision: n.provision, Offload: n.offload, Warnings: n.clusterWarnings,
 	})
 	n.web.HandleSecure(admin.RemotePath, api.Remote())
 	if err := n.serveListeners(); err != nil {

@@ -8921,6 +8921,348 @@ func (x *StatsResponse) GetStats() []*StatsResponse_Stat {
 	return nil
 }
 
+// BucketRequest holds settings of the bucket. Absent ones stay, or get their defaults.
+type BucketRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"` // s3://HOST/BUCKET/FOLDER
+	AccessKey     string                 `protobuf:"bytes,2,opt,name=access_key,json=accessKey,proto3" json:"access_key,omitempty"`
+	SecretKey     string                 `protobuf:"bytes,3,opt,name=secret_key,json=secretKey,proto3" json:"secret_key,omitempty"`
+	AfterSeconds  *int64                 `protobuf:"varint,4,opt,name=after_seconds,json=afterSeconds,proto3,oneof" json:"after_seconds,omitempty"`
+	MinSize       *uint64                `protobuf:"varint,5,opt,name=min_size,json=minSize,proto3,oneof" json:"min_size,omitempty"`
+	AcceptRisk    []string               `protobuf:"bytes,6,rep,name=accept_risk,json=acceptRisk,proto3" json:"accept_risk,omitempty"` // "missing-objects": the new address may lack objects
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BucketRequest) Reset() {
+	*x = BucketRequest{}
+	mi := &file_admin_proto_msgTypes[147]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BucketRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BucketRequest) ProtoMessage() {}
+
+func (x *BucketRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[147]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BucketRequest.ProtoReflect.Descriptor instead.
+func (*BucketRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{147}
+}
+
+func (x *BucketRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *BucketRequest) GetAccessKey() string {
+	if x != nil {
+		return x.AccessKey
+	}
+	return ""
+}
+
+func (x *BucketRequest) GetSecretKey() string {
+	if x != nil {
+		return x.SecretKey
+	}
+	return ""
+}
+
+func (x *BucketRequest) GetAfterSeconds() int64 {
+	if x != nil && x.AfterSeconds != nil {
+		return *x.AfterSeconds
+	}
+	return 0
+}
+
+func (x *BucketRequest) GetMinSize() uint64 {
+	if x != nil && x.MinSize != nil {
+		return *x.MinSize
+	}
+	return 0
+}
+
+func (x *BucketRequest) GetAcceptRisk() []string {
+	if x != nil {
+		return x.AcceptRisk
+	}
+	return nil
+}
+
+type ClaimBucketRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClaimBucketRequest) Reset() {
+	*x = ClaimBucketRequest{}
+	mi := &file_admin_proto_msgTypes[148]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClaimBucketRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClaimBucketRequest) ProtoMessage() {}
+
+func (x *ClaimBucketRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[148]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClaimBucketRequest.ProtoReflect.Descriptor instead.
+func (*ClaimBucketRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{148}
+}
+
+type DetachBucketRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	KeepObjects   bool                   `protobuf:"varint,1,opt,name=keep_objects,json=keepObjects,proto3" json:"keep_objects,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DetachBucketRequest) Reset() {
+	*x = DetachBucketRequest{}
+	mi := &file_admin_proto_msgTypes[149]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DetachBucketRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DetachBucketRequest) ProtoMessage() {}
+
+func (x *DetachBucketRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[149]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DetachBucketRequest.ProtoReflect.Descriptor instead.
+func (*DetachBucketRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{149}
+}
+
+func (x *DetachBucketRequest) GetKeepObjects() bool {
+	if x != nil {
+		return x.KeepObjects
+	}
+	return false
+}
+
+type ShowBucketRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Messages      bool                   `protobuf:"varint,1,opt,name=messages,proto3" json:"messages,omitempty"` // name the messages whose objects are missing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ShowBucketRequest) Reset() {
+	*x = ShowBucketRequest{}
+	mi := &file_admin_proto_msgTypes[150]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ShowBucketRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ShowBucketRequest) ProtoMessage() {}
+
+func (x *ShowBucketRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[150]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ShowBucketRequest.ProtoReflect.Descriptor instead.
+func (*ShowBucketRequest) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{150}
+}
+
+func (x *ShowBucketRequest) GetMessages() bool {
+	if x != nil {
+		return x.Messages
+	}
+	return false
+}
+
+// Bucket is the state of offloading. Sizes are sealed bytes.
+type Bucket struct {
+	state               protoimpl.MessageState `protogen:"open.v1"`
+	Attached            bool                   `protobuf:"varint,1,opt,name=attached,proto3" json:"attached,omitempty"`
+	Detaching           bool                   `protobuf:"varint,2,opt,name=detaching,proto3" json:"detaching,omitempty"`
+	NeedsClaim          bool                   `protobuf:"varint,3,opt,name=needs_claim,json=needsClaim,proto3" json:"needs_claim,omitempty"`
+	Address             string                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	Prefix              string                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	AfterSeconds        int64                  `protobuf:"varint,6,opt,name=after_seconds,json=afterSeconds,proto3" json:"after_seconds,omitempty"`
+	CurrentAfterSeconds int64                  `protobuf:"varint,7,opt,name=current_after_seconds,json=currentAfterSeconds,proto3" json:"current_after_seconds,omitempty"` // lower while a disk is above 70 %
+	MinSize             uint64                 `protobuf:"varint,8,opt,name=min_size,json=minSize,proto3" json:"min_size,omitempty"`
+	SettleSeconds       int64                  `protobuf:"varint,9,opt,name=settle_seconds,json=settleSeconds,proto3" json:"settle_seconds,omitempty"` // the wait before a read-back or a deletion
+	Groups              []*Bucket_Group        `protobuf:"bytes,10,rep,name=groups,proto3" json:"groups,omitempty"`
+	MissingMessages     []*Bucket_Message      `protobuf:"bytes,11,rep,name=missing_messages,json=missingMessages,proto3" json:"missing_messages,omitempty"`
+	Warnings            []string               `protobuf:"bytes,12,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
+}
+
+func (x *Bucket) Reset() {
+	*x = Bucket{}
+	mi := &file_admin_proto_msgTypes[151]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Bucket) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Bucket) ProtoMessage() {}
+
+func (x *Bucket) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[151]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Bucket.ProtoReflect.Descriptor instead.
+func (*Bucket) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{151}
+}
+
+func (x *Bucket) GetAttached() bool {
+	if x != nil {
+		return x.Attached
+	}
+	return false
+}
+
+func (x *Bucket) GetDetaching() bool {
+	if x != nil {
+		return x.Detaching
+	}
+	return false
+}
+
+func (x *Bucket) GetNeedsClaim() bool {
+	if x != nil {
+		return x.NeedsClaim
+	}
+	return false
+}
+
+func (x *Bucket) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *Bucket) GetPrefix() string {
+	if x != nil {
+		return x.Prefix
+	}
+	return ""
+}
+
+func (x *Bucket) GetAfterSeconds() int64 {
+	if x != nil {
+		return x.AfterSeconds
+	}
+	return 0
+}
+
+func (x *Bucket) GetCurrentAfterSeconds() int64 {
+	if x != nil {
+		return x.CurrentAfterSeconds
+	}
+	return 0
+}
+
+func (x *Bucket) GetMinSize() uint64 {
+	if x != nil {
+		return x.MinSize
+	}
+	return 0
+}
+
+func (x *Bucket) GetSettleSeconds() int64 {
+	if x != nil {
+		return x.SettleSeconds
+	}
+	return 0
+}
+
+func (x *Bucket) GetGroups() []*Bucket_Group {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
+func (x *Bucket) GetMissingMessages() []*Bucket_Message {
+	if x != nil {
+		return x.MissingMessages
+	}
+	return nil
+}
+
+func (x *Bucket) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
+}
+
 type GrantBackupRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -8932,7 +9274,7 @@ type GrantBackupRequest struct {
 
 func (x *GrantBackupRequest) Reset() {
 	*x = GrantBackupRequest{}
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8944,7 +9286,7 @@ func (x *GrantBackupRequest) String() string {
 func (*GrantBackupRequest) ProtoMessage() {}
 
 func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[147]
+	mi := &file_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8957,7 +9299,7 @@ func (x *GrantBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupRequest.ProtoReflect.Descriptor instead.
 func (*GrantBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{147}
+	return file_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *GrantBackupRequest) GetName() string {
@@ -8992,7 +9334,7 @@ type GrantBackupResponse struct {
 
 func (x *GrantBackupResponse) Reset() {
 	*x = GrantBackupResponse{}
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9004,7 +9346,7 @@ func (x *GrantBackupResponse) String() string {
 func (*GrantBackupResponse) ProtoMessage() {}
 
 func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[148]
+	mi := &file_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9017,7 +9359,7 @@ func (x *GrantBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantBackupResponse.ProtoReflect.Descriptor instead.
 func (*GrantBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{148}
+	return file_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *GrantBackupResponse) GetCluster() string {
@@ -9050,7 +9392,7 @@ type RevokeBackupRequest struct {
 
 func (x *RevokeBackupRequest) Reset() {
 	*x = RevokeBackupRequest{}
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9062,7 +9404,7 @@ func (x *RevokeBackupRequest) String() string {
 func (*RevokeBackupRequest) ProtoMessage() {}
 
 func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[149]
+	mi := &file_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9075,7 +9417,7 @@ func (x *RevokeBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupRequest.ProtoReflect.Descriptor instead.
 func (*RevokeBackupRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{149}
+	return file_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *RevokeBackupRequest) GetName() string {
@@ -9093,7 +9435,7 @@ type RevokeBackupResponse struct {
 
 func (x *RevokeBackupResponse) Reset() {
 	*x = RevokeBackupResponse{}
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9105,7 +9447,7 @@ func (x *RevokeBackupResponse) String() string {
 func (*RevokeBackupResponse) ProtoMessage() {}
 
 func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[150]
+	mi := &file_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9118,7 +9460,7 @@ func (x *RevokeBackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeBackupResponse.ProtoReflect.Descriptor instead.
 func (*RevokeBackupResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{150}
+	return file_admin_proto_rawDescGZIP(), []int{155}
 }
 
 type ListBackupGrantsRequest struct {
@@ -9129,7 +9471,7 @@ type ListBackupGrantsRequest struct {
 
 func (x *ListBackupGrantsRequest) Reset() {
 	*x = ListBackupGrantsRequest{}
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9141,7 +9483,7 @@ func (x *ListBackupGrantsRequest) String() string {
 func (*ListBackupGrantsRequest) ProtoMessage() {}
 
 func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[151]
+	mi := &file_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9154,7 +9496,7 @@ func (x *ListBackupGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsRequest.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{151}
+	return file_admin_proto_rawDescGZIP(), []int{156}
 }
 
 type ListBackupGrantsResponse struct {
@@ -9166,7 +9508,7 @@ type ListBackupGrantsResponse struct {
 
 func (x *ListBackupGrantsResponse) Reset() {
 	*x = ListBackupGrantsResponse{}
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9178,7 +9520,7 @@ func (x *ListBackupGrantsResponse) String() string {
 func (*ListBackupGrantsResponse) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[152]
+	mi := &file_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9191,7 +9533,7 @@ func (x *ListBackupGrantsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{152}
+	return file_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *ListBackupGrantsResponse) GetGrants() []*ListBackupGrantsResponse_Grant {
@@ -9217,7 +9559,7 @@ type RestoreMessagesRequest struct {
 
 func (x *RestoreMessagesRequest) Reset() {
 	*x = RestoreMessagesRequest{}
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9229,7 +9571,7 @@ func (x *RestoreMessagesRequest) String() string {
 func (*RestoreMessagesRequest) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[153]
+	mi := &file_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9242,7 +9584,7 @@ func (x *RestoreMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153}
+	return file_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *RestoreMessagesRequest) GetStep() isRestoreMessagesRequest_Step {
@@ -9310,7 +9652,7 @@ type RestoreMessagesResponse struct {
 
 func (x *RestoreMessagesResponse) Reset() {
 	*x = RestoreMessagesResponse{}
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9322,7 +9664,7 @@ func (x *RestoreMessagesResponse) String() string {
 func (*RestoreMessagesResponse) ProtoMessage() {}
 
 func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[154]
+	mi := &file_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9335,7 +9677,7 @@ func (x *RestoreMessagesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesResponse.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{154}
+	return file_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *RestoreMessagesResponse) GetMessages() uint64 {
@@ -9361,7 +9703,7 @@ type ListAuditRequest struct {
 
 func (x *ListAuditRequest) Reset() {
 	*x = ListAuditRequest{}
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9373,7 +9715,7 @@ func (x *ListAuditRequest) String() string {
 func (*ListAuditRequest) ProtoMessage() {}
 
 func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[155]
+	mi := &file_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9386,7 +9728,7 @@ func (x *ListAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{155}
+	return file_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *ListAuditRequest) GetAfter() uint64 {
@@ -9448,7 +9790,7 @@ type ListAuditResponse struct {
 
 func (x *ListAuditResponse) Reset() {
 	*x = ListAuditResponse{}
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9460,7 +9802,7 @@ func (x *ListAuditResponse) String() string {
 func (*ListAuditResponse) ProtoMessage() {}
 
 func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[156]
+	mi := &file_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9473,7 +9815,7 @@ func (x *ListAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditResponse.ProtoReflect.Descriptor instead.
 func (*ListAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{156}
+	return file_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *ListAuditResponse) GetRecords() []*AuditRecord {
@@ -9507,7 +9849,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9519,7 +9861,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[157]
+	mi := &file_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9532,7 +9874,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{157}
+	return file_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *AuditRecord) GetNumber() uint64 {
@@ -9607,7 +9949,7 @@ type VerifyAuditRequest struct {
 
 func (x *VerifyAuditRequest) Reset() {
 	*x = VerifyAuditRequest{}
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9619,7 +9961,7 @@ func (x *VerifyAuditRequest) String() string {
 func (*VerifyAuditRequest) ProtoMessage() {}
 
 func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[158]
+	mi := &file_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9632,7 +9974,7 @@ func (x *VerifyAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditRequest.ProtoReflect.Descriptor instead.
 func (*VerifyAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{158}
+	return file_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *VerifyAuditRequest) GetHead() string {
@@ -9660,7 +10002,7 @@ type VerifyAuditResponse struct {
 
 func (x *VerifyAuditResponse) Reset() {
 	*x = VerifyAuditResponse{}
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9672,7 +10014,7 @@ func (x *VerifyAuditResponse) String() string {
 func (*VerifyAuditResponse) ProtoMessage() {}
 
 func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[159]
+	mi := &file_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9685,7 +10027,7 @@ func (x *VerifyAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159}
+	return file_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *VerifyAuditResponse) GetHead() string {
@@ -9753,7 +10095,7 @@ type KeepAuditRequest struct {
 
 func (x *KeepAuditRequest) Reset() {
 	*x = KeepAuditRequest{}
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9765,7 +10107,7 @@ func (x *KeepAuditRequest) String() string {
 func (*KeepAuditRequest) ProtoMessage() {}
 
 func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[160]
+	mi := &file_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9778,7 +10120,7 @@ func (x *KeepAuditRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditRequest.ProtoReflect.Descriptor instead.
 func (*KeepAuditRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{160}
+	return file_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *KeepAuditRequest) GetDays() uint32 {
@@ -9796,7 +10138,7 @@ type KeepAuditResponse struct {
 
 func (x *KeepAuditResponse) Reset() {
 	*x = KeepAuditResponse{}
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9808,7 +10150,7 @@ func (x *KeepAuditResponse) String() string {
 func (*KeepAuditResponse) ProtoMessage() {}
 
 func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[161]
+	mi := &file_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9821,7 +10163,7 @@ func (x *KeepAuditResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAuditResponse.ProtoReflect.Descriptor instead.
 func (*KeepAuditResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{161}
+	return file_admin_proto_rawDescGZIP(), []int{166}
 }
 
 type KeyStatusRequest struct {
@@ -9832,7 +10174,7 @@ type KeyStatusRequest struct {
 
 func (x *KeyStatusRequest) Reset() {
 	*x = KeyStatusRequest{}
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9844,7 +10186,7 @@ func (x *KeyStatusRequest) String() string {
 func (*KeyStatusRequest) ProtoMessage() {}
 
 func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[162]
+	mi := &file_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9857,7 +10199,7 @@ func (x *KeyStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusRequest.ProtoReflect.Descriptor instead.
 func (*KeyStatusRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{162}
+	return file_admin_proto_rawDescGZIP(), []int{167}
 }
 
 type KeyStatusResponse struct {
@@ -9870,7 +10212,7 @@ type KeyStatusResponse struct {
 
 func (x *KeyStatusResponse) Reset() {
 	*x = KeyStatusResponse{}
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9882,7 +10224,7 @@ func (x *KeyStatusResponse) String() string {
 func (*KeyStatusResponse) ProtoMessage() {}
 
 func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[163]
+	mi := &file_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9895,7 +10237,7 @@ func (x *KeyStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163}
+	return file_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *KeyStatusResponse) GetRoots() []*KeyStatusResponse_Root {
@@ -9920,7 +10262,7 @@ type RotateKeysRequest struct {
 
 func (x *RotateKeysRequest) Reset() {
 	*x = RotateKeysRequest{}
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9932,7 +10274,7 @@ func (x *RotateKeysRequest) String() string {
 func (*RotateKeysRequest) ProtoMessage() {}
 
 func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[164]
+	mi := &file_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9945,7 +10287,7 @@ func (x *RotateKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeysRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{164}
+	return file_admin_proto_rawDescGZIP(), []int{169}
 }
 
 type RotateKeysResponse struct {
@@ -9957,7 +10299,7 @@ type RotateKeysResponse struct {
 
 func (x *RotateKeysResponse) Reset() {
 	*x = RotateKeysResponse{}
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9969,7 +10311,7 @@ func (x *RotateKeysResponse) String() string {
 func (*RotateKeysResponse) ProtoMessage() {}
 
 func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[165]
+	mi := &file_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9982,7 +10324,7 @@ func (x *RotateKeysResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeysResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeysResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{165}
+	return file_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *RotateKeysResponse) GetEpoch() uint32 {
@@ -10002,7 +10344,7 @@ type SetKeySourceRequest struct {
 
 func (x *SetKeySourceRequest) Reset() {
 	*x = SetKeySourceRequest{}
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10014,7 +10356,7 @@ func (x *SetKeySourceRequest) String() string {
 func (*SetKeySourceRequest) ProtoMessage() {}
 
 func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[166]
+	mi := &file_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10027,7 +10369,7 @@ func (x *SetKeySourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceRequest.ProtoReflect.Descriptor instead.
 func (*SetKeySourceRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{166}
+	return file_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *SetKeySourceRequest) GetSource() string {
@@ -10053,7 +10395,7 @@ type SetKeySourceResponse struct {
 
 func (x *SetKeySourceResponse) Reset() {
 	*x = SetKeySourceResponse{}
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10065,7 +10407,7 @@ func (x *SetKeySourceResponse) String() string {
 func (*SetKeySourceResponse) ProtoMessage() {}
 
 func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[167]
+	mi := &file_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10078,7 +10420,7 @@ func (x *SetKeySourceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetKeySourceResponse.ProtoReflect.Descriptor instead.
 func (*SetKeySourceResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{167}
+	return file_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *SetKeySourceResponse) GetFormer() string {
@@ -10097,7 +10439,7 @@ type ListSessionsRequest struct {
 
 func (x *ListSessionsRequest) Reset() {
 	*x = ListSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10109,7 +10451,7 @@ func (x *ListSessionsRequest) String() string {
 func (*ListSessionsRequest) ProtoMessage() {}
 
 func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[168]
+	mi := &file_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10122,7 +10464,7 @@ func (x *ListSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{168}
+	return file_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ListSessionsRequest) GetAccount() string {
@@ -10143,7 +10485,7 @@ type ListSessionsResponse struct {
 
 func (x *ListSessionsResponse) Reset() {
 	*x = ListSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10155,7 +10497,7 @@ func (x *ListSessionsResponse) String() string {
 func (*ListSessionsResponse) ProtoMessage() {}
 
 func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[169]
+	mi := &file_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10168,7 +10510,7 @@ func (x *ListSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{169}
+	return file_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ListSessionsResponse) GetSessions() []*ListSessionsResponse_Session {
@@ -10203,7 +10545,7 @@ type KickSessionsRequest struct {
 
 func (x *KickSessionsRequest) Reset() {
 	*x = KickSessionsRequest{}
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10215,7 +10557,7 @@ func (x *KickSessionsRequest) String() string {
 func (*KickSessionsRequest) ProtoMessage() {}
 
 func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[170]
+	mi := &file_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10228,7 +10570,7 @@ func (x *KickSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsRequest.ProtoReflect.Descriptor instead.
 func (*KickSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{170}
+	return file_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *KickSessionsRequest) GetAccount() string {
@@ -10262,7 +10604,7 @@ type KickSessionsResponse struct {
 
 func (x *KickSessionsResponse) Reset() {
 	*x = KickSessionsResponse{}
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10274,7 +10616,7 @@ func (x *KickSessionsResponse) String() string {
 func (*KickSessionsResponse) ProtoMessage() {}
 
 func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[171]
+	mi := &file_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10287,7 +10629,7 @@ func (x *KickSessionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KickSessionsResponse.ProtoReflect.Descriptor instead.
 func (*KickSessionsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{171}
+	return file_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *KickSessionsResponse) GetCount() uint64 {
@@ -10317,7 +10659,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10329,7 +10671,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[172]
+	mi := &file_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10342,7 +10684,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{172}
+	return file_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Setting) GetKey() string {
@@ -10382,7 +10724,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10394,7 +10736,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[173]
+	mi := &file_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10407,7 +10749,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{173}
+	return file_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ListSettingsRequest) GetCurrent() bool {
@@ -10426,7 +10768,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10438,7 +10780,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[174]
+	mi := &file_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10451,7 +10793,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{174}
+	return file_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -10470,7 +10812,7 @@ type SetSettingsRequest struct {
 
 func (x *SetSettingsRequest) Reset() {
 	*x = SetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10482,7 +10824,7 @@ func (x *SetSettingsRequest) String() string {
 func (*SetSettingsRequest) ProtoMessage() {}
 
 func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[175]
+	mi := &file_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10495,7 +10837,7 @@ func (x *SetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*SetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{175}
+	return file_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *SetSettingsRequest) GetValues() map[string]string {
@@ -10514,7 +10856,7 @@ type UnsetSettingsRequest struct {
 
 func (x *UnsetSettingsRequest) Reset() {
 	*x = UnsetSettingsRequest{}
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10526,7 +10868,7 @@ func (x *UnsetSettingsRequest) String() string {
 func (*UnsetSettingsRequest) ProtoMessage() {}
 
 func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[176]
+	mi := &file_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10539,7 +10881,7 @@ func (x *UnsetSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnsetSettingsRequest.ProtoReflect.Descriptor instead.
 func (*UnsetSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{176}
+	return file_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *UnsetSettingsRequest) GetKeys() []string {
@@ -10561,7 +10903,7 @@ type ChangeSettingsResponse struct {
 
 func (x *ChangeSettingsResponse) Reset() {
 	*x = ChangeSettingsResponse{}
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10573,7 +10915,7 @@ func (x *ChangeSettingsResponse) String() string {
 func (*ChangeSettingsResponse) ProtoMessage() {}
 
 func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[177]
+	mi := &file_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10586,7 +10928,7 @@ func (x *ChangeSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ChangeSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{177}
+	return file_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *ChangeSettingsResponse) GetApplied() []string {
@@ -10624,7 +10966,7 @@ type CompareReplicasResponse_Group struct {
 
 func (x *CompareReplicasResponse_Group) Reset() {
 	*x = CompareReplicasResponse_Group{}
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10636,7 +10978,7 @@ func (x *CompareReplicasResponse_Group) String() string {
 func (*CompareReplicasResponse_Group) ProtoMessage() {}
 
 func (x *CompareReplicasResponse_Group) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[178]
+	mi := &file_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10707,7 +11049,7 @@ type QueueEntry_Recipient struct {
 
 func (x *QueueEntry_Recipient) Reset() {
 	*x = QueueEntry_Recipient{}
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +11061,7 @@ func (x *QueueEntry_Recipient) String() string {
 func (*QueueEntry_Recipient) ProtoMessage() {}
 
 func (x *QueueEntry_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[179]
+	mi := &file_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10782,7 +11124,7 @@ type ImportMessagesRequest_Target struct {
 
 func (x *ImportMessagesRequest_Target) Reset() {
 	*x = ImportMessagesRequest_Target{}
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10794,7 +11136,7 @@ func (x *ImportMessagesRequest_Target) String() string {
 func (*ImportMessagesRequest_Target) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Target) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[180]
+	mi := &file_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10853,7 +11195,7 @@ type ImportMessagesRequest_Message struct {
 
 func (x *ImportMessagesRequest_Message) Reset() {
 	*x = ImportMessagesRequest_Message{}
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10865,7 +11207,7 @@ func (x *ImportMessagesRequest_Message) String() string {
 func (*ImportMessagesRequest_Message) ProtoMessage() {}
 
 func (x *ImportMessagesRequest_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[181]
+	mi := &file_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10943,7 +11285,7 @@ type Deleted_Mailbox struct {
 
 func (x *Deleted_Mailbox) Reset() {
 	*x = Deleted_Mailbox{}
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10955,7 +11297,7 @@ func (x *Deleted_Mailbox) String() string {
 func (*Deleted_Mailbox) ProtoMessage() {}
 
 func (x *Deleted_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[182]
+	mi := &file_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11019,7 +11361,7 @@ type ExportAccountResponse_Mailbox struct {
 
 func (x *ExportAccountResponse_Mailbox) Reset() {
 	*x = ExportAccountResponse_Mailbox{}
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11031,7 +11373,7 @@ func (x *ExportAccountResponse_Mailbox) String() string {
 func (*ExportAccountResponse_Mailbox) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Mailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[183]
+	mi := &file_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11096,7 +11438,7 @@ type ExportAccountResponse_Message struct {
 
 func (x *ExportAccountResponse_Message) Reset() {
 	*x = ExportAccountResponse_Message{}
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11108,7 +11450,7 @@ func (x *ExportAccountResponse_Message) String() string {
 func (*ExportAccountResponse_Message) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Message) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[184]
+	mi := &file_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11175,7 +11517,7 @@ type ExportAccountResponse_Subscriptions struct {
 
 func (x *ExportAccountResponse_Subscriptions) Reset() {
 	*x = ExportAccountResponse_Subscriptions{}
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11187,7 +11529,7 @@ func (x *ExportAccountResponse_Subscriptions) String() string {
 func (*ExportAccountResponse_Subscriptions) ProtoMessage() {}
 
 func (x *ExportAccountResponse_Subscriptions) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[185]
+	mi := &file_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11221,7 +11563,7 @@ type ListScriptsResponse_Version struct {
 
 func (x *ListScriptsResponse_Version) Reset() {
 	*x = ListScriptsResponse_Version{}
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11233,7 +11575,7 @@ func (x *ListScriptsResponse_Version) String() string {
 func (*ListScriptsResponse_Version) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Version) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[186]
+	mi := &file_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11281,7 +11623,7 @@ type ListScriptsResponse_Entry struct {
 
 func (x *ListScriptsResponse_Entry) Reset() {
 	*x = ListScriptsResponse_Entry{}
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11293,7 +11635,7 @@ func (x *ListScriptsResponse_Entry) String() string {
 func (*ListScriptsResponse_Entry) ProtoMessage() {}
 
 func (x *ListScriptsResponse_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[187]
+	mi := &file_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11342,7 +11684,7 @@ type TestScriptResponse_Action struct {
 
 func (x *TestScriptResponse_Action) Reset() {
 	*x = TestScriptResponse_Action{}
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11354,7 +11696,7 @@ func (x *TestScriptResponse_Action) String() string {
 func (*TestScriptResponse_Action) ProtoMessage() {}
 
 func (x *TestScriptResponse_Action) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[188]
+	mi := &file_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11412,7 +11754,7 @@ type ListDomainsResponse_Domain struct {
 
 func (x *ListDomainsResponse_Domain) Reset() {
 	*x = ListDomainsResponse_Domain{}
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11424,7 +11766,7 @@ func (x *ListDomainsResponse_Domain) String() string {
 func (*ListDomainsResponse_Domain) ProtoMessage() {}
 
 func (x *ListDomainsResponse_Domain) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[189]
+	mi := &file_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11488,7 +11830,7 @@ type DomainRecordsResponse_Record struct {
 
 func (x *DomainRecordsResponse_Record) Reset() {
 	*x = DomainRecordsResponse_Record{}
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11500,7 +11842,7 @@ func (x *DomainRecordsResponse_Record) String() string {
 func (*DomainRecordsResponse_Record) ProtoMessage() {}
 
 func (x *DomainRecordsResponse_Record) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[190]
+	mi := &file_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11565,7 +11907,7 @@ type CheckDomainRecordsResponse_Finding struct {
 
 func (x *CheckDomainRecordsResponse_Finding) Reset() {
 	*x = CheckDomainRecordsResponse_Finding{}
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11577,7 +11919,7 @@ func (x *CheckDomainRecordsResponse_Finding) String() string {
 func (*CheckDomainRecordsResponse_Finding) ProtoMessage() {}
 
 func (x *CheckDomainRecordsResponse_Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[191]
+	mi := &file_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11645,7 +11987,7 @@ type StatsResponse_Stat struct {
 
 func (x *StatsResponse_Stat) Reset() {
 	*x = StatsResponse_Stat{}
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11657,7 +11999,7 @@ func (x *StatsResponse_Stat) String() string {
 func (*StatsResponse_Stat) ProtoMessage() {}
 
 func (x *StatsResponse_Stat) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[192]
+	mi := &file_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11687,6 +12029,190 @@ func (x *StatsResponse_Stat) GetValue() float64 {
 	return 0
 }
 
+type Bucket_Group struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Group           uint32                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	LocalBodies     uint64                 `protobuf:"varint,2,opt,name=local_bodies,json=localBodies,proto3" json:"local_bodies,omitempty"` // on the answering node
+	LocalBytes      uint64                 `protobuf:"varint,3,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`
+	OffloadedBodies uint64                 `protobuf:"varint,4,opt,name=offloaded_bodies,json=offloadedBodies,proto3" json:"offloaded_bodies,omitempty"`
+	OffloadedBytes  uint64                 `protobuf:"varint,5,opt,name=offloaded_bytes,json=offloadedBytes,proto3" json:"offloaded_bytes,omitempty"`
+	BacklogCounted  bool                   `protobuf:"varint,6,opt,name=backlog_counted,json=backlogCounted,proto3" json:"backlog_counted,omitempty"`
+	BacklogBodies   uint64                 `protobuf:"varint,7,opt,name=backlog_bodies,json=backlogBodies,proto3" json:"backlog_bodies,omitempty"` // old and large enough, and still on the nodes
+	BacklogBytes    uint64                 `protobuf:"varint,8,opt,name=backlog_bytes,json=backlogBytes,proto3" json:"backlog_bytes,omitempty"`
+	LastSweep       int64                  `protobuf:"varint,9,opt,name=last_sweep,json=lastSweep,proto3" json:"last_sweep,omitempty"` // Unix seconds; 0: none yet
+	Missing         uint64                 `protobuf:"varint,10,opt,name=missing,proto3" json:"missing,omitempty"`                     // objects
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *Bucket_Group) Reset() {
+	*x = Bucket_Group{}
+	mi := &file_admin_proto_msgTypes[198]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Bucket_Group) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Bucket_Group) ProtoMessage() {}
+
+func (x *Bucket_Group) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[198]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Bucket_Group.ProtoReflect.Descriptor instead.
+func (*Bucket_Group) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{151, 0}
+}
+
+func (x *Bucket_Group) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetLocalBodies() uint64 {
+	if x != nil {
+		return x.LocalBodies
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetLocalBytes() uint64 {
+	if x != nil {
+		return x.LocalBytes
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetOffloadedBodies() uint64 {
+	if x != nil {
+		return x.OffloadedBodies
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetOffloadedBytes() uint64 {
+	if x != nil {
+		return x.OffloadedBytes
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetBacklogCounted() bool {
+	if x != nil {
+		return x.BacklogCounted
+	}
+	return false
+}
+
+func (x *Bucket_Group) GetBacklogBodies() uint64 {
+	if x != nil {
+		return x.BacklogBodies
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetBacklogBytes() uint64 {
+	if x != nil {
+		return x.BacklogBytes
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetLastSweep() int64 {
+	if x != nil {
+		return x.LastSweep
+	}
+	return 0
+}
+
+func (x *Bucket_Group) GetMissing() uint64 {
+	if x != nil {
+		return x.Missing
+	}
+	return 0
+}
+
+type Bucket_Message struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       string                 `protobuf:"bytes,1,opt,name=account,proto3" json:"account,omitempty"`
+	EmailId       string                 `protobuf:"bytes,2,opt,name=email_id,json=emailId,proto3" json:"email_id,omitempty"` // RFC 8474
+	Stored        int64                  `protobuf:"varint,3,opt,name=stored,proto3" json:"stored,omitempty"`                 // Unix seconds
+	Object        string                 `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`                  // its key below the address
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Bucket_Message) Reset() {
+	*x = Bucket_Message{}
+	mi := &file_admin_proto_msgTypes[199]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Bucket_Message) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Bucket_Message) ProtoMessage() {}
+
+func (x *Bucket_Message) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[199]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Bucket_Message.ProtoReflect.Descriptor instead.
+func (*Bucket_Message) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{151, 1}
+}
+
+func (x *Bucket_Message) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *Bucket_Message) GetEmailId() string {
+	if x != nil {
+		return x.EmailId
+	}
+	return ""
+}
+
+func (x *Bucket_Message) GetStored() int64 {
+	if x != nil {
+		return x.Stored
+	}
+	return 0
+}
+
+func (x *Bucket_Message) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
 type ListBackupGrantsResponse_Grant struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -11699,7 +12225,7 @@ type ListBackupGrantsResponse_Grant struct {
 
 func (x *ListBackupGrantsResponse_Grant) Reset() {
 	*x = ListBackupGrantsResponse_Grant{}
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11711,7 +12237,7 @@ func (x *ListBackupGrantsResponse_Grant) String() string {
 func (*ListBackupGrantsResponse_Grant) ProtoMessage() {}
 
 func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[193]
+	mi := &file_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11724,7 +12250,7 @@ func (x *ListBackupGrantsResponse_Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListBackupGrantsResponse_Grant.ProtoReflect.Descriptor instead.
 func (*ListBackupGrantsResponse_Grant) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{152, 0}
+	return file_admin_proto_rawDescGZIP(), []int{157, 0}
 }
 
 func (x *ListBackupGrantsResponse_Grant) GetName() string {
@@ -11766,7 +12292,7 @@ type RestoreMessagesRequest_Account struct {
 
 func (x *RestoreMessagesRequest_Account) Reset() {
 	*x = RestoreMessagesRequest_Account{}
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11778,7 +12304,7 @@ func (x *RestoreMessagesRequest_Account) String() string {
 func (*RestoreMessagesRequest_Account) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[194]
+	mi := &file_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11791,7 +12317,7 @@ func (x *RestoreMessagesRequest_Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Account.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Account) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153, 0}
+	return file_admin_proto_rawDescGZIP(), []int{158, 0}
 }
 
 func (x *RestoreMessagesRequest_Account) GetAddress() string {
@@ -11822,7 +12348,7 @@ type RestoreMessagesRequest_Begin struct {
 
 func (x *RestoreMessagesRequest_Begin) Reset() {
 	*x = RestoreMessagesRequest_Begin{}
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11834,7 +12360,7 @@ func (x *RestoreMessagesRequest_Begin) String() string {
 func (*RestoreMessagesRequest_Begin) ProtoMessage() {}
 
 func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[195]
+	mi := &file_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11847,7 +12373,7 @@ func (x *RestoreMessagesRequest_Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestoreMessagesRequest_Begin.ProtoReflect.Descriptor instead.
 func (*RestoreMessagesRequest_Begin) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{153, 1}
+	return file_admin_proto_rawDescGZIP(), []int{158, 1}
 }
 
 func (x *RestoreMessagesRequest_Begin) GetMailbox() string {
@@ -11904,7 +12430,7 @@ type VerifyAuditResponse_Copy struct {
 
 func (x *VerifyAuditResponse_Copy) Reset() {
 	*x = VerifyAuditResponse_Copy{}
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11916,7 +12442,7 @@ func (x *VerifyAuditResponse_Copy) String() string {
 func (*VerifyAuditResponse_Copy) ProtoMessage() {}
 
 func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[196]
+	mi := &file_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11929,7 +12455,7 @@ func (x *VerifyAuditResponse_Copy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyAuditResponse_Copy.ProtoReflect.Descriptor instead.
 func (*VerifyAuditResponse_Copy) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{159, 0}
+	return file_admin_proto_rawDescGZIP(), []int{164, 0}
 }
 
 func (x *VerifyAuditResponse_Copy) GetNode() string {
@@ -11975,7 +12501,7 @@ type KeyStatusResponse_Root struct {
 
 func (x *KeyStatusResponse_Root) Reset() {
 	*x = KeyStatusResponse_Root{}
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11987,7 +12513,7 @@ func (x *KeyStatusResponse_Root) String() string {
 func (*KeyStatusResponse_Root) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[197]
+	mi := &file_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12000,7 +12526,7 @@ func (x *KeyStatusResponse_Root) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Root.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Root) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163, 0}
+	return file_admin_proto_rawDescGZIP(), []int{168, 0}
 }
 
 func (x *KeyStatusResponse_Root) GetEpoch() uint32 {
@@ -12070,7 +12596,7 @@ type KeyStatusResponse_Node struct {
 
 func (x *KeyStatusResponse_Node) Reset() {
 	*x = KeyStatusResponse_Node{}
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12082,7 +12608,7 @@ func (x *KeyStatusResponse_Node) String() string {
 func (*KeyStatusResponse_Node) ProtoMessage() {}
 
 func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[198]
+	mi := &file_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12095,7 +12621,7 @@ func (x *KeyStatusResponse_Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyStatusResponse_Node.ProtoReflect.Descriptor instead.
 func (*KeyStatusResponse_Node) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{163, 1}
+	return file_admin_proto_rawDescGZIP(), []int{168, 1}
 }
 
 func (x *KeyStatusResponse_Node) GetName() string {
@@ -12183,7 +12709,7 @@ type ListSessionsResponse_Session struct {
 
 func (x *ListSessionsResponse_Session) Reset() {
 	*x = ListSessionsResponse_Session{}
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12195,7 +12721,7 @@ func (x *ListSessionsResponse_Session) String() string {
 func (*ListSessionsResponse_Session) ProtoMessage() {}
 
 func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[199]
+	mi := &file_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12208,7 +12734,7 @@ func (x *ListSessionsResponse_Session) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSessionsResponse_Session.ProtoReflect.Descriptor instead.
 func (*ListSessionsResponse_Session) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{169, 0}
+	return file_admin_proto_rawDescGZIP(), []int{174, 0}
 }
 
 func (x *ListSessionsResponse_Session) GetNode() string {
@@ -12984,7 +13510,58 @@ const file_admin_proto_rawDesc = "" +
 	"\x05stats\x18\x01 \x03(\v2$.altmail.admin.v1.StatsResponse.StatR\x05stats\x1a0\n" +
 	"\x04Stat\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x01R\x05value\"Z\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value\"\xf1\x01\n" +
+	"\rBucketRequest\x12\x18\n" +
+	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1d\n" +
+	"\n" +
+	"access_key\x18\x02 \x01(\tR\taccessKey\x12\x1d\n" +
+	"\n" +
+	"secret_key\x18\x03 \x01(\tR\tsecretKey\x12(\n" +
+	"\rafter_seconds\x18\x04 \x01(\x03H\x00R\fafterSeconds\x88\x01\x01\x12\x1e\n" +
+	"\bmin_size\x18\x05 \x01(\x04H\x01R\aminSize\x88\x01\x01\x12\x1f\n" +
+	"\vaccept_risk\x18\x06 \x03(\tR\n" +
+	"acceptRiskB\x10\n" +
+	"\x0e_after_secondsB\v\n" +
+	"\t_min_size\"\x14\n" +
+	"\x12ClaimBucketRequest\"8\n" +
+	"\x13DetachBucketRequest\x12!\n" +
+	"\fkeep_objects\x18\x01 \x01(\bR\vkeepObjects\"/\n" +
+	"\x11ShowBucketRequest\x12\x1a\n" +
+	"\bmessages\x18\x01 \x01(\bR\bmessages\"\xa7\a\n" +
+	"\x06Bucket\x12\x1a\n" +
+	"\battached\x18\x01 \x01(\bR\battached\x12\x1c\n" +
+	"\tdetaching\x18\x02 \x01(\bR\tdetaching\x12\x1f\n" +
+	"\vneeds_claim\x18\x03 \x01(\bR\n" +
+	"needsClaim\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\tR\x06prefix\x12#\n" +
+	"\rafter_seconds\x18\x06 \x01(\x03R\fafterSeconds\x122\n" +
+	"\x15current_after_seconds\x18\a \x01(\x03R\x13currentAfterSeconds\x12\x19\n" +
+	"\bmin_size\x18\b \x01(\x04R\aminSize\x12%\n" +
+	"\x0esettle_seconds\x18\t \x01(\x03R\rsettleSeconds\x126\n" +
+	"\x06groups\x18\n" +
+	" \x03(\v2\x1e.altmail.admin.v1.Bucket.GroupR\x06groups\x12K\n" +
+	"\x10missing_messages\x18\v \x03(\v2 .altmail.admin.v1.Bucket.MessageR\x0fmissingMessages\x12\x1a\n" +
+	"\bwarnings\x18\f \x03(\tR\bwarnings\x1a\xe3\x02\n" +
+	"\x05Group\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\rR\x05group\x12!\n" +
+	"\flocal_bodies\x18\x02 \x01(\x04R\vlocalBodies\x12\x1f\n" +
+	"\vlocal_bytes\x18\x03 \x01(\x04R\n" +
+	"localBytes\x12)\n" +
+	"\x10offloaded_bodies\x18\x04 \x01(\x04R\x0foffloadedBodies\x12'\n" +
+	"\x0foffloaded_bytes\x18\x05 \x01(\x04R\x0eoffloadedBytes\x12'\n" +
+	"\x0fbacklog_counted\x18\x06 \x01(\bR\x0ebacklogCounted\x12%\n" +
+	"\x0ebacklog_bodies\x18\a \x01(\x04R\rbacklogBodies\x12#\n" +
+	"\rbacklog_bytes\x18\b \x01(\x04R\fbacklogBytes\x12\x1d\n" +
+	"\n" +
+	"last_sweep\x18\t \x01(\x03R\tlastSweep\x12\x18\n" +
+	"\amissing\x18\n" +
+	" \x01(\x04R\amissing\x1an\n" +
+	"\aMessage\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\tR\aaccount\x12\x19\n" +
+	"\bemail_id\x18\x02 \x01(\tR\aemailId\x12\x16\n" +
+	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
+	"\x06object\x18\x04 \x01(\tR\x06object\"Z\n" +
 	"\x12GrantBackupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1e\n" +
@@ -13140,7 +13717,7 @@ const file_admin_proto_rawDesc = "" +
 	"\x16ChangeSettingsResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
-	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xc9F\n" +
+	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xc9I\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12H\n" +
@@ -13245,7 +13822,13 @@ const file_admin_proto_rawDesc = "" +
 	"\vGrantBackup\x12$.altmail.admin.v1.GrantBackupRequest\x1a%.altmail.admin.v1.GrantBackupResponse\x12]\n" +
 	"\fRevokeBackup\x12%.altmail.admin.v1.RevokeBackupRequest\x1a&.altmail.admin.v1.RevokeBackupResponse\x12i\n" +
 	"\x10ListBackupGrants\x12).altmail.admin.v1.ListBackupGrantsRequest\x1a*.altmail.admin.v1.ListBackupGrantsResponse\x12h\n" +
-	"\x0fRestoreMessages\x12(.altmail.admin.v1.RestoreMessagesRequest\x1a).altmail.admin.v1.RestoreMessagesResponse(\x01\x12T\n" +
+	"\x0fRestoreMessages\x12(.altmail.admin.v1.RestoreMessagesRequest\x1a).altmail.admin.v1.RestoreMessagesResponse(\x01\x12I\n" +
+	"\fAttachBucket\x12\x1f.altmail.admin.v1.BucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12F\n" +
+	"\tSetBucket\x12\x1f.altmail.admin.v1.BucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12M\n" +
+	"\vClaimBucket\x12$.altmail.admin.v1.ClaimBucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12O\n" +
+	"\fDetachBucket\x12%.altmail.admin.v1.DetachBucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12K\n" +
+	"\n" +
+	"ShowBucket\x12#.altmail.admin.v1.ShowBucketRequest\x1a\x18.altmail.admin.v1.Bucket\x12T\n" +
 	"\tListAudit\x12\".altmail.admin.v1.ListAuditRequest\x1a#.altmail.admin.v1.ListAuditResponse\x12Z\n" +
 	"\vVerifyAudit\x12$.altmail.admin.v1.VerifyAuditRequest\x1a%.altmail.admin.v1.VerifyAuditResponse\x12T\n" +
 	"\tKeepAudit\x12\".altmail.admin.v1.KeepAuditRequest\x1a#.altmail.admin.v1.KeepAuditResponse\x12]\n" +
@@ -13270,7 +13853,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 	return file_admin_proto_rawDescData
 }
 
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 201)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 208)
 var file_admin_proto_goTypes = []any{
 	(*ClusterStatusRequest)(nil),                // 0: altmail.admin.v1.ClusterStatusRequest
 	(*ClusterStatusResponse)(nil),               // 1: altmail.admin.v1.ClusterStatusResponse
@@ -13419,60 +14002,67 @@ var file_admin_proto_goTypes = []any{
 	(*DeadPart)(nil),                            // 144: altmail.admin.v1.DeadPart
 	(*StatsRequest)(nil),                        // 145: altmail.admin.v1.StatsRequest
 	(*StatsResponse)(nil),                       // 146: altmail.admin.v1.StatsResponse
-	(*GrantBackupRequest)(nil),                  // 147: altmail.admin.v1.GrantBackupRequest
-	(*GrantBackupResponse)(nil),                 // 148: altmail.admin.v1.GrantBackupResponse
-	(*RevokeBackupRequest)(nil),                 // 149: altmail.admin.v1.RevokeBackupRequest
-	(*RevokeBackupResponse)(nil),                // 150: altmail.admin.v1.RevokeBackupResponse
-	(*ListBackupGrantsRequest)(nil),             // 151: altmail.admin.v1.ListBackupGrantsRequest
-	(*ListBackupGrantsResponse)(nil),            // 152: altmail.admin.v1.ListBackupGrantsResponse
-	(*RestoreMessagesRequest)(nil),              // 153: altmail.admin.v1.RestoreMessagesRequest
-	(*RestoreMessagesResponse)(nil),             // 154: altmail.admin.v1.RestoreMessagesResponse
-	(*ListAuditRequest)(nil),                    // 155: altmail.admin.v1.ListAuditRequest
-	(*ListAuditResponse)(nil),                   // 156: altmail.admin.v1.ListAuditResponse
-	(*AuditRecord)(nil),                         // 157: altmail.admin.v1.AuditRecord
-	(*VerifyAuditRequest)(nil),                  // 158: altmail.admin.v1.VerifyAuditRequest
-	(*VerifyAuditResponse)(nil),                 // 159: altmail.admin.v1.VerifyAuditResponse
-	(*KeepAuditRequest)(nil),                    // 160: altmail.admin.v1.KeepAuditRequest
-	(*KeepAuditResponse)(nil),                   // 161: altmail.admin.v1.KeepAuditResponse
-	(*KeyStatusRequest)(nil),                    // 162: altmail.admin.v1.KeyStatusRequest
-	(*KeyStatusResponse)(nil),                   // 163: altmail.admin.v1.KeyStatusResponse
-	(*RotateKeysRequest)(nil),                   // 164: altmail.admin.v1.RotateKeysRequest
-	(*RotateKeysResponse)(nil),                  // 165: altmail.admin.v1.RotateKeysResponse
-	(*SetKeySourceRequest)(nil),                 // 166: altmail.admin.v1.SetKeySourceRequest
-	(*SetKeySourceResponse)(nil),                // 167: altmail.admin.v1.SetKeySourceResponse
-	(*ListSessionsRequest)(nil),                 // 168: altmail.admin.v1.ListSessionsRequest
-	(*ListSessionsResponse)(nil),                // 169: altmail.admin.v1.ListSessionsResponse
-	(*KickSessionsRequest)(nil),                 // 170: altmail.admin.v1.KickSessionsRequest
-	(*KickSessionsResponse)(nil),                // 171: altmail.admin.v1.KickSessionsResponse
-	(*Setting)(nil),                             // 172: altmail.admin.v1.Setting
-	(*ListSettingsRequest)(nil),                 // 173: altmail.admin.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),                // 174: altmail.admin.v1.ListSettingsResponse
-	(*SetSettingsRequest)(nil),                  // 175: altmail.admin.v1.SetSettingsRequest
-	(*UnsetSettingsRequest)(nil),                // 176: altmail.admin.v1.UnsetSettingsRequest
-	(*ChangeSettingsResponse)(nil),              // 177: altmail.admin.v1.ChangeSettingsResponse
-	(*CompareReplicasResponse_Group)(nil),       // 178: altmail.admin.v1.CompareReplicasResponse.Group
-	(*QueueEntry_Recipient)(nil),                // 179: altmail.admin.v1.QueueEntry.Recipient
-	(*ImportMessagesRequest_Target)(nil),        // 180: altmail.admin.v1.ImportMessagesRequest.Target
-	(*ImportMessagesRequest_Message)(nil),       // 181: altmail.admin.v1.ImportMessagesRequest.Message
-	(*Deleted_Mailbox)(nil),                     // 182: altmail.admin.v1.Deleted.Mailbox
-	(*ExportAccountResponse_Mailbox)(nil),       // 183: altmail.admin.v1.ExportAccountResponse.Mailbox
-	(*ExportAccountResponse_Message)(nil),       // 184: altmail.admin.v1.ExportAccountResponse.Message
-	(*ExportAccountResponse_Subscriptions)(nil), // 185: altmail.admin.v1.ExportAccountResponse.Subscriptions
-	(*ListScriptsResponse_Version)(nil),         // 186: altmail.admin.v1.ListScriptsResponse.Version
-	(*ListScriptsResponse_Entry)(nil),           // 187: altmail.admin.v1.ListScriptsResponse.Entry
-	(*TestScriptResponse_Action)(nil),           // 188: altmail.admin.v1.TestScriptResponse.Action
-	(*ListDomainsResponse_Domain)(nil),          // 189: altmail.admin.v1.ListDomainsResponse.Domain
-	(*DomainRecordsResponse_Record)(nil),        // 190: altmail.admin.v1.DomainRecordsResponse.Record
-	(*CheckDomainRecordsResponse_Finding)(nil),  // 191: altmail.admin.v1.CheckDomainRecordsResponse.Finding
-	(*StatsResponse_Stat)(nil),                  // 192: altmail.admin.v1.StatsResponse.Stat
-	(*ListBackupGrantsResponse_Grant)(nil),      // 193: altmail.admin.v1.ListBackupGrantsResponse.Grant
-	(*RestoreMessagesRequest_Account)(nil),      // 194: altmail.admin.v1.RestoreMessagesRequest.Account
-	(*RestoreMessagesRequest_Begin)(nil),        // 195: altmail.admin.v1.RestoreMessagesRequest.Begin
-	(*VerifyAuditResponse_Copy)(nil),            // 196: altmail.admin.v1.VerifyAuditResponse.Copy
-	(*KeyStatusResponse_Root)(nil),              // 197: altmail.admin.v1.KeyStatusResponse.Root
-	(*KeyStatusResponse_Node)(nil),              // 198: altmail.admin.v1.KeyStatusResponse.Node
-	(*ListSessionsResponse_Session)(nil),        // 199: altmail.admin.v1.ListSessionsResponse.Session
-	nil,                                         // 200: altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	(*BucketRequest)(nil),                       // 147: altmail.admin.v1.BucketRequest
+	(*ClaimBucketRequest)(nil),                  // 148: altmail.admin.v1.ClaimBucketRequest
+	(*DetachBucketRequest)(nil),                 // 149: altmail.admin.v1.DetachBucketRequest
+	(*ShowBucketRequest)(nil),                   // 150: altmail.admin.v1.ShowBucketRequest
+	(*Bucket)(nil),                              // 151: altmail.admin.v1.Bucket
+	(*GrantBackupRequest)(nil),                  // 152: altmail.admin.v1.GrantBackupRequest
+	(*GrantBackupResponse)(nil),                 // 153: altmail.admin.v1.GrantBackupResponse
+	(*RevokeBackupRequest)(nil),                 // 154: altmail.admin.v1.RevokeBackupRequest
+	(*RevokeBackupResponse)(nil),                // 155: altmail.admin.v1.RevokeBackupResponse
+	(*ListBackupGrantsRequest)(nil),             // 156: altmail.admin.v1.ListBackupGrantsRequest
+	(*ListBackupGrantsResponse)(nil),            // 157: altmail.admin.v1.ListBackupGrantsResponse
+	(*RestoreMessagesRequest)(nil),              // 158: altmail.admin.v1.RestoreMessagesRequest
+	(*RestoreMessagesResponse)(nil),             // 159: altmail.admin.v1.RestoreMessagesResponse
+	(*ListAuditRequest)(nil),                    // 160: altmail.admin.v1.ListAuditRequest
+	(*ListAuditResponse)(nil),                   // 161: altmail.admin.v1.ListAuditResponse
+	(*AuditRecord)(nil),                         // 162: altmail.admin.v1.AuditRecord
+	(*VerifyAuditRequest)(nil),                  // 163: altmail.admin.v1.VerifyAuditRequest
+	(*VerifyAuditResponse)(nil),                 // 164: altmail.admin.v1.VerifyAuditResponse
+	(*KeepAuditRequest)(nil),                    // 165: altmail.admin.v1.KeepAuditRequest
+	(*KeepAuditResponse)(nil),                   // 166: altmail.admin.v1.KeepAuditResponse
+	(*KeyStatusRequest)(nil),                    // 167: altmail.admin.v1.KeyStatusRequest
+	(*KeyStatusResponse)(nil),                   // 168: altmail.admin.v1.KeyStatusResponse
+	(*RotateKeysRequest)(nil),                   // 169: altmail.admin.v1.RotateKeysRequest
+	(*RotateKeysResponse)(nil),                  // 170: altmail.admin.v1.RotateKeysResponse
+	(*SetKeySourceRequest)(nil),                 // 171: altmail.admin.v1.SetKeySourceRequest
+	(*SetKeySourceResponse)(nil),                // 172: altmail.admin.v1.SetKeySourceResponse
+	(*ListSessionsRequest)(nil),                 // 173: altmail.admin.v1.ListSessionsRequest
+	(*ListSessionsResponse)(nil),                // 174: altmail.admin.v1.ListSessionsResponse
+	(*KickSessionsRequest)(nil),                 // 175: altmail.admin.v1.KickSessionsRequest
+	(*KickSessionsResponse)(nil),                // 176: altmail.admin.v1.KickSessionsResponse
+	(*Setting)(nil),                             // 177: altmail.admin.v1.Setting
+	(*ListSettingsRequest)(nil),                 // 178: altmail.admin.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),                // 179: altmail.admin.v1.ListSettingsResponse
+	(*SetSettingsRequest)(nil),                  // 180: altmail.admin.v1.SetSettingsRequest
+	(*UnsetSettingsRequest)(nil),                // 181: altmail.admin.v1.UnsetSettingsRequest
+	(*ChangeSettingsResponse)(nil),              // 182: altmail.admin.v1.ChangeSettingsResponse
+	(*CompareReplicasResponse_Group)(nil),       // 183: altmail.admin.v1.CompareReplicasResponse.Group
+	(*QueueEntry_Recipient)(nil),                // 184: altmail.admin.v1.QueueEntry.Recipient
+	(*ImportMessagesRequest_Target)(nil),        // 185: altmail.admin.v1.ImportMessagesRequest.Target
+	(*ImportMessagesRequest_Message)(nil),       // 186: altmail.admin.v1.ImportMessagesRequest.Message
+	(*Deleted_Mailbox)(nil),                     // 187: altmail.admin.v1.Deleted.Mailbox
+	(*ExportAccountResponse_Mailbox)(nil),       // 188: altmail.admin.v1.ExportAccountResponse.Mailbox
+	(*ExportAccountResponse_Message)(nil),       // 189: altmail.admin.v1.ExportAccountResponse.Message
+	(*ExportAccountResponse_Subscriptions)(nil), // 190: altmail.admin.v1.ExportAccountResponse.Subscriptions
+	(*ListScriptsResponse_Version)(nil),         // 191: altmail.admin.v1.ListScriptsResponse.Version
+	(*ListScriptsResponse_Entry)(nil),           // 192: altmail.admin.v1.ListScriptsResponse.Entry
+	(*TestScriptResponse_Action)(nil),           // 193: altmail.admin.v1.TestScriptResponse.Action
+	(*ListDomainsResponse_Domain)(nil),          // 194: altmail.admin.v1.ListDomainsResponse.Domain
+	(*DomainRecordsResponse_Record)(nil),        // 195: altmail.admin.v1.DomainRecordsResponse.Record
+	(*CheckDomainRecordsResponse_Finding)(nil),  // 196: altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	(*StatsResponse_Stat)(nil),                  // 197: altmail.admin.v1.StatsResponse.Stat
+	(*Bucket_Group)(nil),                        // 198: altmail.admin.v1.Bucket.Group
+	(*Bucket_Message)(nil),                      // 199: altmail.admin.v1.Bucket.Message
+	(*ListBackupGrantsResponse_Grant)(nil),      // 200: altmail.admin.v1.ListBackupGrantsResponse.Grant
+	(*RestoreMessagesRequest_Account)(nil),      // 201: altmail.admin.v1.RestoreMessagesRequest.Account
+	(*RestoreMessagesRequest_Begin)(nil),        // 202: altmail.admin.v1.RestoreMessagesRequest.Begin
+	(*VerifyAuditResponse_Copy)(nil),            // 203: altmail.admin.v1.VerifyAuditResponse.Copy
+	(*KeyStatusResponse_Root)(nil),              // 204: altmail.admin.v1.KeyStatusResponse.Root
+	(*KeyStatusResponse_Node)(nil),              // 205: altmail.admin.v1.KeyStatusResponse.Node
+	(*ListSessionsResponse_Session)(nil),        // 206: altmail.admin.v1.ListSessionsResponse.Session
+	nil,                                         // 207: altmail.admin.v1.SetSettingsRequest.ValuesEntry
 }
 var file_admin_proto_depIdxs = []int32{
 	3,   // 0: altmail.admin.v1.ClusterStatusResponse.nodes:type_name -> altmail.admin.v1.NodeStatus
@@ -13480,11 +14070,11 @@ var file_admin_proto_depIdxs = []int32{
 	2,   // 2: altmail.admin.v1.ClusterStatusResponse.round_trips:type_name -> altmail.admin.v1.RoundTrip
 	5,   // 3: altmail.admin.v1.GroupStatus.replicas:type_name -> altmail.admin.v1.ReplicaStatus
 	7,   // 4: altmail.admin.v1.ListAPITokensResponse.tokens:type_name -> altmail.admin.v1.APIToken
-	178, // 5: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
+	183, // 5: altmail.admin.v1.CompareReplicasResponse.groups:type_name -> altmail.admin.v1.CompareReplicasResponse.Group
 	27,  // 6: altmail.admin.v1.TraceMailResponse.events:type_name -> altmail.admin.v1.TraceEvent
 	28,  // 7: altmail.admin.v1.ListQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
 	31,  // 8: altmail.admin.v1.ListQueueResponse.entries:type_name -> altmail.admin.v1.QueueEntry
-	179, // 9: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
+	184, // 9: altmail.admin.v1.QueueEntry.recipients:type_name -> altmail.admin.v1.QueueEntry.Recipient
 	32,  // 10: altmail.admin.v1.ListRoutesResponse.routes:type_name -> altmail.admin.v1.Route
 	38,  // 11: altmail.admin.v1.ListCertificatesResponse.certificates:type_name -> altmail.admin.v1.Certificate
 	28,  // 12: altmail.admin.v1.ChangeQueueRequest.filter:type_name -> altmail.admin.v1.QueueFilter
@@ -13492,246 +14082,258 @@ var file_admin_proto_depIdxs = []int32{
 	62,  // 14: altmail.admin.v1.ListAppPasswordsResponse.app_passwords:type_name -> altmail.admin.v1.AppPassword
 	68,  // 15: altmail.admin.v1.ListSharesResponse.shares:type_name -> altmail.admin.v1.Share
 	80,  // 16: altmail.admin.v1.ListPlansResponse.plans:type_name -> altmail.admin.v1.Plan
-	180, // 17: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
-	181, // 18: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
+	185, // 17: altmail.admin.v1.ImportMessagesRequest.target:type_name -> altmail.admin.v1.ImportMessagesRequest.Target
+	186, // 18: altmail.admin.v1.ImportMessagesRequest.message:type_name -> altmail.admin.v1.ImportMessagesRequest.Message
 	100, // 19: altmail.admin.v1.ListImportMessagesResponse.messages:type_name -> altmail.admin.v1.ImportedMessage
 	100, // 20: altmail.admin.v1.UpdateImportRequest.set_flags:type_name -> altmail.admin.v1.ImportedMessage
-	182, // 21: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
-	183, // 22: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
-	184, // 23: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
-	185, // 24: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
+	187, // 21: altmail.admin.v1.Deleted.mailboxes:type_name -> altmail.admin.v1.Deleted.Mailbox
+	188, // 22: altmail.admin.v1.ExportAccountResponse.mailbox:type_name -> altmail.admin.v1.ExportAccountResponse.Mailbox
+	189, // 23: altmail.admin.v1.ExportAccountResponse.message:type_name -> altmail.admin.v1.ExportAccountResponse.Message
+	190, // 24: altmail.admin.v1.ExportAccountResponse.subscriptions:type_name -> altmail.admin.v1.ExportAccountResponse.Subscriptions
 	116, // 25: altmail.admin.v1.ExportAccountResponse.script:type_name -> altmail.admin.v1.Script
-	187, // 26: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
-	188, // 27: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
-	189, // 28: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
-	190, // 29: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	190, // 30: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	190, // 31: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
-	191, // 32: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
+	192, // 26: altmail.admin.v1.ListScriptsResponse.scripts:type_name -> altmail.admin.v1.ListScriptsResponse.Entry
+	193, // 27: altmail.admin.v1.TestScriptResponse.actions:type_name -> altmail.admin.v1.TestScriptResponse.Action
+	194, // 28: altmail.admin.v1.ListDomainsResponse.domains:type_name -> altmail.admin.v1.ListDomainsResponse.Domain
+	195, // 29: altmail.admin.v1.DomainRecordsResponse.records:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	195, // 30: altmail.admin.v1.DomainRecordsResponse.head:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	195, // 31: altmail.admin.v1.DomainRecordsResponse.elsewhere:type_name -> altmail.admin.v1.DomainRecordsResponse.Record
+	196, // 32: altmail.admin.v1.CheckDomainRecordsResponse.findings:type_name -> altmail.admin.v1.CheckDomainRecordsResponse.Finding
 	129, // 33: altmail.admin.v1.DomainChecks.domains:type_name -> altmail.admin.v1.CheckDomainRecordsResponse
 	136, // 34: altmail.admin.v1.ListAddressesResponse.details:type_name -> altmail.admin.v1.Alias
 	144, // 35: altmail.admin.v1.CheckResponse.dead:type_name -> altmail.admin.v1.DeadPart
-	192, // 36: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
-	193, // 37: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
-	194, // 38: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
-	195, // 39: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
-	157, // 40: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
-	196, // 41: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
-	197, // 42: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
-	198, // 43: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
-	199, // 44: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
-	172, // 45: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
-	200, // 46: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
-	186, // 47: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
-	0,   // 48: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
-	11,  // 49: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
-	13,  // 50: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
-	15,  // 51: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
-	17,  // 52: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
-	19,  // 53: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
-	23,  // 54: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
-	21,  // 55: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
-	53,  // 56: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
-	54,  // 57: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
-	56,  // 58: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
-	57,  // 59: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
-	59,  // 60: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
-	61,  // 61: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	56,  // 62: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
-	61,  // 63: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
-	65,  // 64: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
-	66,  // 65: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
-	67,  // 66: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
-	69,  // 67: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
-	71,  // 68: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
-	72,  // 69: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
-	73,  // 70: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
-	75,  // 71: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
-	76,  // 72: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
-	77,  // 73: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
-	78,  // 74: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
-	81,  // 75: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
-	82,  // 76: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
-	84,  // 77: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
-	86,  // 78: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
-	88,  // 79: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
-	108, // 80: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
-	109, // 81: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
-	110, // 82: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
-	111, // 83: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
-	90,  // 84: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
-	92,  // 85: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
-	94,  // 86: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
-	96,  // 87: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
-	98,  // 88: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
-	101, // 89: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
-	103, // 90: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
-	105, // 91: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
-	106, // 92: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
-	113, // 93: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
-	115, // 94: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
-	115, // 95: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
-	120, // 96: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
-	115, // 97: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
-	118, // 98: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
-	124, // 99: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
-	125, // 100: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
-	124, // 101: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
-	124, // 102: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	124, // 103: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
-	127, // 104: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
-	131, // 105: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
-	121, // 106: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
-	132, // 107: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
-	134, // 108: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
-	140, // 109: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
-	137, // 110: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
-	138, // 111: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
-	25,  // 112: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
-	29,  // 113: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
-	43,  // 114: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	43,  // 115: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	43,  // 116: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	43,  // 117: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	43,  // 118: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
-	173, // 119: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
-	175, // 120: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
-	176, // 121: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
-	33,  // 122: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
-	35,  // 123: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
-	36,  // 124: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
-	39,  // 125: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
-	41,  // 126: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
-	45,  // 127: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
-	46,  // 128: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
-	48,  // 129: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
-	49,  // 130: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
-	51,  // 131: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
-	51,  // 132: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
-	6,   // 133: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	8,   // 134: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
-	6,   // 135: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
-	147, // 136: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
-	149, // 137: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
-	151, // 138: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
-	153, // 139: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
-	155, // 140: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
-	158, // 141: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
-	160, // 142: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
-	168, // 143: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
-	170, // 144: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
-	162, // 145: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
-	164, // 146: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
-	166, // 147: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
-	142, // 148: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
-	145, // 149: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
-	1,   // 150: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
-	12,  // 151: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
-	14,  // 152: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
-	16,  // 153: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
-	18,  // 154: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
-	20,  // 155: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
-	24,  // 156: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
-	22,  // 157: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
-	52,  // 158: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
-	55,  // 159: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
-	52,  // 160: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
-	58,  // 161: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
-	60,  // 162: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
-	62,  // 163: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
-	63,  // 164: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
-	64,  // 165: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
-	52,  // 166: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
-	52,  // 167: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
-	68,  // 168: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
-	70,  // 169: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
-	52,  // 170: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
-	52,  // 171: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
-	74,  // 172: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
-	52,  // 173: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
-	52,  // 174: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
-	52,  // 175: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
-	79,  // 176: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
-	80,  // 177: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
-	83,  // 178: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
-	85,  // 179: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
-	87,  // 180: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
-	89,  // 181: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
-	112, // 182: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
-	112, // 183: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
-	112, // 184: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
-	112, // 185: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
-	91,  // 186: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
-	93,  // 187: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
-	95,  // 188: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
-	97,  // 189: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
-	99,  // 190: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
-	102, // 191: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
-	104, // 192: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
-	93,  // 193: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
-	107, // 194: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
-	114, // 195: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
-	117, // 196: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
-	116, // 197: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
-	123, // 198: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
-	123, // 199: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
-	119, // 200: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
-	123, // 201: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
-	126, // 202: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
-	123, // 203: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
-	128, // 204: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
-	129, // 205: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
-	128, // 206: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
-	123, // 207: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
-	122, // 208: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
-	133, // 209: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
-	135, // 210: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
-	141, // 211: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
-	136, // 212: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
-	139, // 213: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
-	26,  // 214: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
-	30,  // 215: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
-	44,  // 216: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	44,  // 217: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	44,  // 218: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	44,  // 219: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	44,  // 220: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
-	174, // 221: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
-	177, // 222: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	177, // 223: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
-	34,  // 224: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
-	32,  // 225: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
-	37,  // 226: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
-	40,  // 227: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
-	42,  // 228: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
-	47,  // 229: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
-	47,  // 230: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
-	50,  // 231: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
-	50,  // 232: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
-	51,  // 233: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
-	51,  // 234: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
-	7,   // 235: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
-	9,   // 236: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
-	10,  // 237: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
-	148, // 238: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
-	150, // 239: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
-	152, // 240: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
-	154, // 241: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
-	156, // 242: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
-	159, // 243: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
-	161, // 244: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
-	169, // 245: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
-	171, // 246: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
-	163, // 247: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
-	165, // 248: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
-	167, // 249: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
-	143, // 250: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
-	146, // 251: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
-	150, // [150:252] is the sub-list for method output_type
-	48,  // [48:150] is the sub-list for method input_type
-	48,  // [48:48] is the sub-list for extension type_name
-	48,  // [48:48] is the sub-list for extension extendee
-	0,   // [0:48] is the sub-list for field type_name
+	197, // 36: altmail.admin.v1.StatsResponse.stats:type_name -> altmail.admin.v1.StatsResponse.Stat
+	198, // 37: altmail.admin.v1.Bucket.groups:type_name -> altmail.admin.v1.Bucket.Group
+	199, // 38: altmail.admin.v1.Bucket.missing_messages:type_name -> altmail.admin.v1.Bucket.Message
+	200, // 39: altmail.admin.v1.ListBackupGrantsResponse.grants:type_name -> altmail.admin.v1.ListBackupGrantsResponse.Grant
+	201, // 40: altmail.admin.v1.RestoreMessagesRequest.account:type_name -> altmail.admin.v1.RestoreMessagesRequest.Account
+	202, // 41: altmail.admin.v1.RestoreMessagesRequest.begin:type_name -> altmail.admin.v1.RestoreMessagesRequest.Begin
+	162, // 42: altmail.admin.v1.ListAuditResponse.records:type_name -> altmail.admin.v1.AuditRecord
+	203, // 43: altmail.admin.v1.VerifyAuditResponse.copies:type_name -> altmail.admin.v1.VerifyAuditResponse.Copy
+	204, // 44: altmail.admin.v1.KeyStatusResponse.roots:type_name -> altmail.admin.v1.KeyStatusResponse.Root
+	205, // 45: altmail.admin.v1.KeyStatusResponse.nodes:type_name -> altmail.admin.v1.KeyStatusResponse.Node
+	206, // 46: altmail.admin.v1.ListSessionsResponse.sessions:type_name -> altmail.admin.v1.ListSessionsResponse.Session
+	177, // 47: altmail.admin.v1.ListSettingsResponse.settings:type_name -> altmail.admin.v1.Setting
+	207, // 48: altmail.admin.v1.SetSettingsRequest.values:type_name -> altmail.admin.v1.SetSettingsRequest.ValuesEntry
+	191, // 49: altmail.admin.v1.ListScriptsResponse.Entry.versions:type_name -> altmail.admin.v1.ListScriptsResponse.Version
+	0,   // 50: altmail.admin.v1.Admin.ClusterStatus:input_type -> altmail.admin.v1.ClusterStatusRequest
+	11,  // 51: altmail.admin.v1.Admin.CreateToken:input_type -> altmail.admin.v1.CreateTokenRequest
+	13,  // 52: altmail.admin.v1.Admin.Leave:input_type -> altmail.admin.v1.LeaveRequest
+	15,  // 53: altmail.admin.v1.Admin.Evict:input_type -> altmail.admin.v1.EvictRequest
+	17,  // 54: altmail.admin.v1.Admin.Transfer:input_type -> altmail.admin.v1.TransferRequest
+	19,  // 55: altmail.admin.v1.Admin.ConfirmTime:input_type -> altmail.admin.v1.ConfirmTimeRequest
+	23,  // 56: altmail.admin.v1.Admin.CompareReplicas:input_type -> altmail.admin.v1.CompareReplicasRequest
+	21,  // 57: altmail.admin.v1.Admin.OpenLogins:input_type -> altmail.admin.v1.OpenLoginsRequest
+	53,  // 58: altmail.admin.v1.Admin.AddAccount:input_type -> altmail.admin.v1.AddAccountRequest
+	54,  // 59: altmail.admin.v1.Admin.ListAccounts:input_type -> altmail.admin.v1.ListAccountsRequest
+	56,  // 60: altmail.admin.v1.Admin.ShowAccount:input_type -> altmail.admin.v1.ShowAccountRequest
+	57,  // 61: altmail.admin.v1.Admin.SetPassword:input_type -> altmail.admin.v1.SetPasswordRequest
+	59,  // 62: altmail.admin.v1.Admin.ResetAccount:input_type -> altmail.admin.v1.ResetAccountRequest
+	61,  // 63: altmail.admin.v1.Admin.AddAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	56,  // 64: altmail.admin.v1.Admin.ListAppPasswords:input_type -> altmail.admin.v1.ShowAccountRequest
+	61,  // 65: altmail.admin.v1.Admin.RemoveAppPassword:input_type -> altmail.admin.v1.AppPasswordRequest
+	65,  // 66: altmail.admin.v1.Admin.SetQuota:input_type -> altmail.admin.v1.SetQuotaRequest
+	66,  // 67: altmail.admin.v1.Admin.SetMask:input_type -> altmail.admin.v1.SetMaskRequest
+	67,  // 68: altmail.admin.v1.Admin.ShareMailbox:input_type -> altmail.admin.v1.ShareMailboxRequest
+	69,  // 69: altmail.admin.v1.Admin.ListShares:input_type -> altmail.admin.v1.ListSharesRequest
+	71,  // 70: altmail.admin.v1.Admin.SuspendAccount:input_type -> altmail.admin.v1.SuspendAccountRequest
+	72,  // 71: altmail.admin.v1.Admin.ResumeAccount:input_type -> altmail.admin.v1.ResumeAccountRequest
+	73,  // 72: altmail.admin.v1.Admin.CloseAccount:input_type -> altmail.admin.v1.CloseAccountRequest
+	75,  // 73: altmail.admin.v1.Admin.ReopenAccount:input_type -> altmail.admin.v1.ReopenAccountRequest
+	76,  // 74: altmail.admin.v1.Admin.SetTerms:input_type -> altmail.admin.v1.SetTermsRequest
+	77,  // 75: altmail.admin.v1.Admin.RenameAccount:input_type -> altmail.admin.v1.RenameAccountRequest
+	78,  // 76: altmail.admin.v1.Admin.Broadcast:input_type -> altmail.admin.v1.BroadcastRequest
+	81,  // 77: altmail.admin.v1.Admin.SetPlan:input_type -> altmail.admin.v1.SetPlanRequest
+	82,  // 78: altmail.admin.v1.Admin.ListPlans:input_type -> altmail.admin.v1.ListPlansRequest
+	84,  // 79: altmail.admin.v1.Admin.RemovePlan:input_type -> altmail.admin.v1.RemovePlanRequest
+	86,  // 80: altmail.admin.v1.Admin.LockAccount:input_type -> altmail.admin.v1.LockAccountRequest
+	88,  // 81: altmail.admin.v1.Admin.UnlockAccount:input_type -> altmail.admin.v1.UnlockAccountRequest
+	108, // 82: altmail.admin.v1.Admin.ListDeleted:input_type -> altmail.admin.v1.ListDeletedRequest
+	109, // 83: altmail.admin.v1.Admin.SetUndeleteTime:input_type -> altmail.admin.v1.SetUndeleteTimeRequest
+	110, // 84: altmail.admin.v1.Admin.Undelete:input_type -> altmail.admin.v1.UndeleteRequest
+	111, // 85: altmail.admin.v1.Admin.PurgeDeleted:input_type -> altmail.admin.v1.PurgeDeletedRequest
+	90,  // 86: altmail.admin.v1.Admin.BeginImport:input_type -> altmail.admin.v1.BeginImportRequest
+	92,  // 87: altmail.admin.v1.Admin.OpenImport:input_type -> altmail.admin.v1.OpenImportRequest
+	94,  // 88: altmail.admin.v1.Admin.ImportMessages:input_type -> altmail.admin.v1.ImportMessagesRequest
+	96,  // 89: altmail.admin.v1.Admin.ListImportMailboxes:input_type -> altmail.admin.v1.ListImportMailboxesRequest
+	98,  // 90: altmail.admin.v1.Admin.ListImportMessages:input_type -> altmail.admin.v1.ListImportMessagesRequest
+	101, // 91: altmail.admin.v1.Admin.HashImportMessages:input_type -> altmail.admin.v1.HashImportMessagesRequest
+	103, // 92: altmail.admin.v1.Admin.UpdateImport:input_type -> altmail.admin.v1.UpdateImportRequest
+	105, // 93: altmail.admin.v1.Admin.FinishImport:input_type -> altmail.admin.v1.FinishImportRequest
+	106, // 94: altmail.admin.v1.Admin.ImportSubscriptions:input_type -> altmail.admin.v1.ImportSubscriptionsRequest
+	113, // 95: altmail.admin.v1.Admin.ExportAccount:input_type -> altmail.admin.v1.ExportAccountRequest
+	115, // 96: altmail.admin.v1.Admin.ListScripts:input_type -> altmail.admin.v1.ScriptRequest
+	115, // 97: altmail.admin.v1.Admin.GetScript:input_type -> altmail.admin.v1.ScriptRequest
+	120, // 98: altmail.admin.v1.Admin.PutScript:input_type -> altmail.admin.v1.PutScriptRequest
+	115, // 99: altmail.admin.v1.Admin.ActivateScript:input_type -> altmail.admin.v1.ScriptRequest
+	118, // 100: altmail.admin.v1.Admin.TestScript:input_type -> altmail.admin.v1.TestScriptRequest
+	124, // 101: altmail.admin.v1.Admin.AddDomain:input_type -> altmail.admin.v1.DomainRequest
+	125, // 102: altmail.admin.v1.Admin.ListDomains:input_type -> altmail.admin.v1.ListDomainsRequest
+	124, // 103: altmail.admin.v1.Admin.RemoveDomain:input_type -> altmail.admin.v1.DomainRequest
+	124, // 104: altmail.admin.v1.Admin.DomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	124, // 105: altmail.admin.v1.Admin.CheckDomainRecords:input_type -> altmail.admin.v1.DomainRequest
+	127, // 106: altmail.admin.v1.Admin.RotateDKIM:input_type -> altmail.admin.v1.RotateDKIMRequest
+	131, // 107: altmail.admin.v1.Admin.SetPostmaster:input_type -> altmail.admin.v1.SetPostmasterRequest
+	121, // 108: altmail.admin.v1.Admin.AddAddress:input_type -> altmail.admin.v1.AddAddressRequest
+	132, // 109: altmail.admin.v1.Admin.Pseudonym:input_type -> altmail.admin.v1.PseudonymRequest
+	134, // 110: altmail.admin.v1.Admin.ListAddresses:input_type -> altmail.admin.v1.ListAddressesRequest
+	140, // 111: altmail.admin.v1.Admin.RemoveAddress:input_type -> altmail.admin.v1.RemoveAddressRequest
+	137, // 112: altmail.admin.v1.Admin.SetAlias:input_type -> altmail.admin.v1.SetAliasRequest
+	138, // 113: altmail.admin.v1.Admin.ReleaseHold:input_type -> altmail.admin.v1.ReleaseHoldRequest
+	25,  // 114: altmail.admin.v1.Admin.TraceMail:input_type -> altmail.admin.v1.TraceMailRequest
+	29,  // 115: altmail.admin.v1.Admin.ListQueue:input_type -> altmail.admin.v1.ListQueueRequest
+	43,  // 116: altmail.admin.v1.Admin.TryQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	43,  // 117: altmail.admin.v1.Admin.HoldQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	43,  // 118: altmail.admin.v1.Admin.ReleaseQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	43,  // 119: altmail.admin.v1.Admin.BounceQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	43,  // 120: altmail.admin.v1.Admin.DeleteQueue:input_type -> altmail.admin.v1.ChangeQueueRequest
+	178, // 121: altmail.admin.v1.Admin.ListSettings:input_type -> altmail.admin.v1.ListSettingsRequest
+	180, // 122: altmail.admin.v1.Admin.SetSettings:input_type -> altmail.admin.v1.SetSettingsRequest
+	181, // 123: altmail.admin.v1.Admin.UnsetSettings:input_type -> altmail.admin.v1.UnsetSettingsRequest
+	33,  // 124: altmail.admin.v1.Admin.ListRoutes:input_type -> altmail.admin.v1.ListRoutesRequest
+	35,  // 125: altmail.admin.v1.Admin.SetRoute:input_type -> altmail.admin.v1.SetRouteRequest
+	36,  // 126: altmail.admin.v1.Admin.RemoveRoute:input_type -> altmail.admin.v1.RemoveRouteRequest
+	39,  // 127: altmail.admin.v1.Admin.ListCertificates:input_type -> altmail.admin.v1.ListCertificatesRequest
+	41,  // 128: altmail.admin.v1.Admin.RenewCertificates:input_type -> altmail.admin.v1.RenewCertificatesRequest
+	45,  // 129: altmail.admin.v1.Admin.ShowSending:input_type -> altmail.admin.v1.ShowSendingRequest
+	46,  // 130: altmail.admin.v1.Admin.SetSending:input_type -> altmail.admin.v1.SetSendingRequest
+	48,  // 131: altmail.admin.v1.Admin.ShowForward:input_type -> altmail.admin.v1.ShowForwardRequest
+	49,  // 132: altmail.admin.v1.Admin.SetForward:input_type -> altmail.admin.v1.SetForwardRequest
+	51,  // 133: altmail.admin.v1.Admin.ShowSenders:input_type -> altmail.admin.v1.Senders
+	51,  // 134: altmail.admin.v1.Admin.SetSenders:input_type -> altmail.admin.v1.Senders
+	6,   // 135: altmail.admin.v1.Admin.AddAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	8,   // 136: altmail.admin.v1.Admin.ListAPITokens:input_type -> altmail.admin.v1.ListAPITokensRequest
+	6,   // 137: altmail.admin.v1.Admin.RevokeAPIToken:input_type -> altmail.admin.v1.APITokenRequest
+	152, // 138: altmail.admin.v1.Admin.GrantBackup:input_type -> altmail.admin.v1.GrantBackupRequest
+	154, // 139: altmail.admin.v1.Admin.RevokeBackup:input_type -> altmail.admin.v1.RevokeBackupRequest
+	156, // 140: altmail.admin.v1.Admin.ListBackupGrants:input_type -> altmail.admin.v1.ListBackupGrantsRequest
+	158, // 141: altmail.admin.v1.Admin.RestoreMessages:input_type -> altmail.admin.v1.RestoreMessagesRequest
+	147, // 142: altmail.admin.v1.Admin.AttachBucket:input_type -> altmail.admin.v1.BucketRequest
+	147, // 143: altmail.admin.v1.Admin.SetBucket:input_type -> altmail.admin.v1.BucketRequest
+	148, // 144: altmail.admin.v1.Admin.ClaimBucket:input_type -> altmail.admin.v1.ClaimBucketRequest
+	149, // 145: altmail.admin.v1.Admin.DetachBucket:input_type -> altmail.admin.v1.DetachBucketRequest
+	150, // 146: altmail.admin.v1.Admin.ShowBucket:input_type -> altmail.admin.v1.ShowBucketRequest
+	160, // 147: altmail.admin.v1.Admin.ListAudit:input_type -> altmail.admin.v1.ListAuditRequest
+	163, // 148: altmail.admin.v1.Admin.VerifyAudit:input_type -> altmail.admin.v1.VerifyAuditRequest
+	165, // 149: altmail.admin.v1.Admin.KeepAudit:input_type -> altmail.admin.v1.KeepAuditRequest
+	173, // 150: altmail.admin.v1.Admin.ListSessions:input_type -> altmail.admin.v1.ListSessionsRequest
+	175, // 151: altmail.admin.v1.Admin.KickSessions:input_type -> altmail.admin.v1.KickSessionsRequest
+	167, // 152: altmail.admin.v1.Admin.KeyStatus:input_type -> altmail.admin.v1.KeyStatusRequest
+	169, // 153: altmail.admin.v1.Admin.RotateKeys:input_type -> altmail.admin.v1.RotateKeysRequest
+	171, // 154: altmail.admin.v1.Admin.SetKeySource:input_type -> altmail.admin.v1.SetKeySourceRequest
+	142, // 155: altmail.admin.v1.Admin.Check:input_type -> altmail.admin.v1.CheckRequest
+	145, // 156: altmail.admin.v1.Admin.Stats:input_type -> altmail.admin.v1.StatsRequest
+	1,   // 157: altmail.admin.v1.Admin.ClusterStatus:output_type -> altmail.admin.v1.ClusterStatusResponse
+	12,  // 158: altmail.admin.v1.Admin.CreateToken:output_type -> altmail.admin.v1.CreateTokenResponse
+	14,  // 159: altmail.admin.v1.Admin.Leave:output_type -> altmail.admin.v1.LeaveResponse
+	16,  // 160: altmail.admin.v1.Admin.Evict:output_type -> altmail.admin.v1.EvictResponse
+	18,  // 161: altmail.admin.v1.Admin.Transfer:output_type -> altmail.admin.v1.TransferResponse
+	20,  // 162: altmail.admin.v1.Admin.ConfirmTime:output_type -> altmail.admin.v1.ConfirmTimeResponse
+	24,  // 163: altmail.admin.v1.Admin.CompareReplicas:output_type -> altmail.admin.v1.CompareReplicasResponse
+	22,  // 164: altmail.admin.v1.Admin.OpenLogins:output_type -> altmail.admin.v1.OpenLoginsResponse
+	52,  // 165: altmail.admin.v1.Admin.AddAccount:output_type -> altmail.admin.v1.Account
+	55,  // 166: altmail.admin.v1.Admin.ListAccounts:output_type -> altmail.admin.v1.ListAccountsResponse
+	52,  // 167: altmail.admin.v1.Admin.ShowAccount:output_type -> altmail.admin.v1.Account
+	58,  // 168: altmail.admin.v1.Admin.SetPassword:output_type -> altmail.admin.v1.SetPasswordResponse
+	60,  // 169: altmail.admin.v1.Admin.ResetAccount:output_type -> altmail.admin.v1.Link
+	62,  // 170: altmail.admin.v1.Admin.AddAppPassword:output_type -> altmail.admin.v1.AppPassword
+	63,  // 171: altmail.admin.v1.Admin.ListAppPasswords:output_type -> altmail.admin.v1.ListAppPasswordsResponse
+	64,  // 172: altmail.admin.v1.Admin.RemoveAppPassword:output_type -> altmail.admin.v1.RemoveAppPasswordResponse
+	52,  // 173: altmail.admin.v1.Admin.SetQuota:output_type -> altmail.admin.v1.Account
+	52,  // 174: altmail.admin.v1.Admin.SetMask:output_type -> altmail.admin.v1.Account
+	68,  // 175: altmail.admin.v1.Admin.ShareMailbox:output_type -> altmail.admin.v1.Share
+	70,  // 176: altmail.admin.v1.Admin.ListShares:output_type -> altmail.admin.v1.ListSharesResponse
+	52,  // 177: altmail.admin.v1.Admin.SuspendAccount:output_type -> altmail.admin.v1.Account
+	52,  // 178: altmail.admin.v1.Admin.ResumeAccount:output_type -> altmail.admin.v1.Account
+	74,  // 179: altmail.admin.v1.Admin.CloseAccount:output_type -> altmail.admin.v1.CloseAccountResponse
+	52,  // 180: altmail.admin.v1.Admin.ReopenAccount:output_type -> altmail.admin.v1.Account
+	52,  // 181: altmail.admin.v1.Admin.SetTerms:output_type -> altmail.admin.v1.Account
+	52,  // 182: altmail.admin.v1.Admin.RenameAccount:output_type -> altmail.admin.v1.Account
+	79,  // 183: altmail.admin.v1.Admin.Broadcast:output_type -> altmail.admin.v1.BroadcastResponse
+	80,  // 184: altmail.admin.v1.Admin.SetPlan:output_type -> altmail.admin.v1.Plan
+	83,  // 185: altmail.admin.v1.Admin.ListPlans:output_type -> altmail.admin.v1.ListPlansResponse
+	85,  // 186: altmail.admin.v1.Admin.RemovePlan:output_type -> altmail.admin.v1.RemovePlanResponse
+	87,  // 187: altmail.admin.v1.Admin.LockAccount:output_type -> altmail.admin.v1.LockAccountResponse
+	89,  // 188: altmail.admin.v1.Admin.UnlockAccount:output_type -> altmail.admin.v1.UnlockAccountResponse
+	112, // 189: altmail.admin.v1.Admin.ListDeleted:output_type -> altmail.admin.v1.Deleted
+	112, // 190: altmail.admin.v1.Admin.SetUndeleteTime:output_type -> altmail.admin.v1.Deleted
+	112, // 191: altmail.admin.v1.Admin.Undelete:output_type -> altmail.admin.v1.Deleted
+	112, // 192: altmail.admin.v1.Admin.PurgeDeleted:output_type -> altmail.admin.v1.Deleted
+	91,  // 193: altmail.admin.v1.Admin.BeginImport:output_type -> altmail.admin.v1.BeginImportResponse
+	93,  // 194: altmail.admin.v1.Admin.OpenImport:output_type -> altmail.admin.v1.ImportPlace
+	95,  // 195: altmail.admin.v1.Admin.ImportMessages:output_type -> altmail.admin.v1.ImportMessagesResponse
+	97,  // 196: altmail.admin.v1.Admin.ListImportMailboxes:output_type -> altmail.admin.v1.ListImportMailboxesResponse
+	99,  // 197: altmail.admin.v1.Admin.ListImportMessages:output_type -> altmail.admin.v1.ListImportMessagesResponse
+	102, // 198: altmail.admin.v1.Admin.HashImportMessages:output_type -> altmail.admin.v1.HashImportMessagesResponse
+	104, // 199: altmail.admin.v1.Admin.UpdateImport:output_type -> altmail.admin.v1.UpdateImportResponse
+	93,  // 200: altmail.admin.v1.Admin.FinishImport:output_type -> altmail.admin.v1.ImportPlace
+	107, // 201: altmail.admin.v1.Admin.ImportSubscriptions:output_type -> altmail.admin.v1.ImportSubscriptionsResponse
+	114, // 202: altmail.admin.v1.Admin.ExportAccount:output_type -> altmail.admin.v1.ExportAccountResponse
+	117, // 203: altmail.admin.v1.Admin.ListScripts:output_type -> altmail.admin.v1.ListScriptsResponse
+	116, // 204: altmail.admin.v1.Admin.GetScript:output_type -> altmail.admin.v1.Script
+	123, // 205: altmail.admin.v1.Admin.PutScript:output_type -> altmail.admin.v1.Notes
+	123, // 206: altmail.admin.v1.Admin.ActivateScript:output_type -> altmail.admin.v1.Notes
+	119, // 207: altmail.admin.v1.Admin.TestScript:output_type -> altmail.admin.v1.TestScriptResponse
+	123, // 208: altmail.admin.v1.Admin.AddDomain:output_type -> altmail.admin.v1.Notes
+	126, // 209: altmail.admin.v1.Admin.ListDomains:output_type -> altmail.admin.v1.ListDomainsResponse
+	123, // 210: altmail.admin.v1.Admin.RemoveDomain:output_type -> altmail.admin.v1.Notes
+	128, // 211: altmail.admin.v1.Admin.DomainRecords:output_type -> altmail.admin.v1.DomainRecordsResponse
+	129, // 212: altmail.admin.v1.Admin.CheckDomainRecords:output_type -> altmail.admin.v1.CheckDomainRecordsResponse
+	128, // 213: altmail.admin.v1.Admin.RotateDKIM:output_type -> altmail.admin.v1.DomainRecordsResponse
+	123, // 214: altmail.admin.v1.Admin.SetPostmaster:output_type -> altmail.admin.v1.Notes
+	122, // 215: altmail.admin.v1.Admin.AddAddress:output_type -> altmail.admin.v1.AddAddressResponse
+	133, // 216: altmail.admin.v1.Admin.Pseudonym:output_type -> altmail.admin.v1.PseudonymResponse
+	135, // 217: altmail.admin.v1.Admin.ListAddresses:output_type -> altmail.admin.v1.ListAddressesResponse
+	141, // 218: altmail.admin.v1.Admin.RemoveAddress:output_type -> altmail.admin.v1.RemoveAddressResponse
+	136, // 219: altmail.admin.v1.Admin.SetAlias:output_type -> altmail.admin.v1.Alias
+	139, // 220: altmail.admin.v1.Admin.ReleaseHold:output_type -> altmail.admin.v1.ReleaseHoldResponse
+	26,  // 221: altmail.admin.v1.Admin.TraceMail:output_type -> altmail.admin.v1.TraceMailResponse
+	30,  // 222: altmail.admin.v1.Admin.ListQueue:output_type -> altmail.admin.v1.ListQueueResponse
+	44,  // 223: altmail.admin.v1.Admin.TryQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	44,  // 224: altmail.admin.v1.Admin.HoldQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	44,  // 225: altmail.admin.v1.Admin.ReleaseQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	44,  // 226: altmail.admin.v1.Admin.BounceQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	44,  // 227: altmail.admin.v1.Admin.DeleteQueue:output_type -> altmail.admin.v1.ChangeQueueResponse
+	179, // 228: altmail.admin.v1.Admin.ListSettings:output_type -> altmail.admin.v1.ListSettingsResponse
+	182, // 229: altmail.admin.v1.Admin.SetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	182, // 230: altmail.admin.v1.Admin.UnsetSettings:output_type -> altmail.admin.v1.ChangeSettingsResponse
+	34,  // 231: altmail.admin.v1.Admin.ListRoutes:output_type -> altmail.admin.v1.ListRoutesResponse
+	32,  // 232: altmail.admin.v1.Admin.SetRoute:output_type -> altmail.admin.v1.Route
+	37,  // 233: altmail.admin.v1.Admin.RemoveRoute:output_type -> altmail.admin.v1.RemoveRouteResponse
+	40,  // 234: altmail.admin.v1.Admin.ListCertificates:output_type -> altmail.admin.v1.ListCertificatesResponse
+	42,  // 235: altmail.admin.v1.Admin.RenewCertificates:output_type -> altmail.admin.v1.RenewCertificatesResponse
+	47,  // 236: altmail.admin.v1.Admin.ShowSending:output_type -> altmail.admin.v1.Sending
+	47,  // 237: altmail.admin.v1.Admin.SetSending:output_type -> altmail.admin.v1.Sending
+	50,  // 238: altmail.admin.v1.Admin.ShowForward:output_type -> altmail.admin.v1.Forward
+	50,  // 239: altmail.admin.v1.Admin.SetForward:output_type -> altmail.admin.v1.Forward
+	51,  // 240: altmail.admin.v1.Admin.ShowSenders:output_type -> altmail.admin.v1.Senders
+	51,  // 241: altmail.admin.v1.Admin.SetSenders:output_type -> altmail.admin.v1.Senders
+	7,   // 242: altmail.admin.v1.Admin.AddAPIToken:output_type -> altmail.admin.v1.APIToken
+	9,   // 243: altmail.admin.v1.Admin.ListAPITokens:output_type -> altmail.admin.v1.ListAPITokensResponse
+	10,  // 244: altmail.admin.v1.Admin.RevokeAPIToken:output_type -> altmail.admin.v1.RevokeAPITokenResponse
+	153, // 245: altmail.admin.v1.Admin.GrantBackup:output_type -> altmail.admin.v1.GrantBackupResponse
+	155, // 246: altmail.admin.v1.Admin.RevokeBackup:output_type -> altmail.admin.v1.RevokeBackupResponse
+	157, // 247: altmail.admin.v1.Admin.ListBackupGrants:output_type -> altmail.admin.v1.ListBackupGrantsResponse
+	159, // 248: altmail.admin.v1.Admin.RestoreMessages:output_type -> altmail.admin.v1.RestoreMessagesResponse
+	151, // 249: altmail.admin.v1.Admin.AttachBucket:output_type -> altmail.admin.v1.Bucket
+	151, // 250: altmail.admin.v1.Admin.SetBucket:output_type -> altmail.admin.v1.Bucket
+	151, // 251: altmail.admin.v1.Admin.ClaimBucket:output_type -> altmail.admin.v1.Bucket
+	151, // 252: altmail.admin.v1.Admin.DetachBucket:output_type -> altmail.admin.v1.Bucket
+	151, // 253: altmail.admin.v1.Admin.ShowBucket:output_type -> altmail.admin.v1.Bucket
+	161, // 254: altmail.admin.v1.Admin.ListAudit:output_type -> altmail.admin.v1.ListAuditResponse
+	164, // 255: altmail.admin.v1.Admin.VerifyAudit:output_type -> altmail.admin.v1.VerifyAuditResponse
+	166, // 256: altmail.admin.v1.Admin.KeepAudit:output_type -> altmail.admin.v1.KeepAuditResponse
+	174, // 257: altmail.admin.v1.Admin.ListSessions:output_type -> altmail.admin.v1.ListSessionsResponse
+	176, // 258: altmail.admin.v1.Admin.KickSessions:output_type -> altmail.admin.v1.KickSessionsResponse
+	168, // 259: altmail.admin.v1.Admin.KeyStatus:output_type -> altmail.admin.v1.KeyStatusResponse
+	170, // 260: altmail.admin.v1.Admin.RotateKeys:output_type -> altmail.admin.v1.RotateKeysResponse
+	172, // 261: altmail.admin.v1.Admin.SetKeySource:output_type -> altmail.admin.v1.SetKeySourceResponse
+	143, // 262: altmail.admin.v1.Admin.Check:output_type -> altmail.admin.v1.CheckResponse
+	146, // 263: altmail.admin.v1.Admin.Stats:output_type -> altmail.admin.v1.StatsResponse
+	157, // [157:264] is the sub-list for method output_type
+	50,  // [50:157] is the sub-list for method input_type
+	50,  // [50:50] is the sub-list for extension type_name
+	50,  // [50:50] is the sub-list for extension extendee
+	0,   // [0:50] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -13760,7 +14362,8 @@ func file_admin_proto_init() {
 	}
 	file_admin_proto_msgTypes[118].OneofWrappers = []any{}
 	file_admin_proto_msgTypes[137].OneofWrappers = []any{}
-	file_admin_proto_msgTypes[153].OneofWrappers = []any{
+	file_admin_proto_msgTypes[147].OneofWrappers = []any{}
+	file_admin_proto_msgTypes[158].OneofWrappers = []any{
 		(*RestoreMessagesRequest_Account_)(nil),
 		(*RestoreMessagesRequest_Begin_)(nil),
 		(*RestoreMessagesRequest_Octets)(nil),
@@ -13771,7 +14374,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   201,
+			NumMessages:   208,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -96,6 +96,7 @@ const (
 	partState    = "state"
 	partSearch   = "search"
 	partFileKeys = "freed_blocks"
+	partBucket   = "bucket" // only while one is attached
 )
 
 // ListDead returns, for each part of the disk, the earliest deletion time of data that may
@@ -141,7 +142,11 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 	add(partState, state)
 	add(partSearch, search)
 	add(partFileKeys, oldestKey(files, r.Ring.FileKeyEpochs()))
-	return out, nil
+	bucket, err := r.Offload.FindOldestDead()
+	if !bucket.IsZero() {
+		add(partBucket, now.Add(bucket.Sub(r.ClusterTime())))
+	}
+	return out, err
 }
 
 // findRowsSince returns when the state last had no row that should be gone, or zero if look

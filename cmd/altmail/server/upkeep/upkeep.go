@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/audit"
 	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state/machine"
 )
@@ -37,6 +38,7 @@ type Runner struct {
 	DB          *machine.DB
 	Journal     *journal.Journal
 	Bodies      *body.Store
+	Offload     *offload.Manager
 	Search      *search.Index
 	Indexer     *search.Indexer
 	Mail        search.Mail // the messages that Search covers

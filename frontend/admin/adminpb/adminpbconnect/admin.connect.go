@@ -229,6 +229,16 @@ const (
 	AdminListBackupGrantsProcedure = "/altmail.admin.v1.Admin/ListBackupGrants"
 	// AdminRestoreMessagesProcedure is the fully-qualified name of the Admin's RestoreMessages RPC.
 	AdminRestoreMessagesProcedure = "/altmail.admin.v1.Admin/RestoreMessages"
+	// AdminAttachBucketProcedure is the fully-qualified name of the Admin's AttachBucket RPC.
+	AdminAttachBucketProcedure = "/altmail.admin.v1.Admin/AttachBucket"
+	// AdminSetBucketProcedure is the fully-qualified name of the Admin's SetBucket RPC.
+	AdminSetBucketProcedure = "/altmail.admin.v1.Admin/SetBucket"
+	// AdminClaimBucketProcedure is the fully-qualified name of the Admin's ClaimBucket RPC.
+	AdminClaimBucketProcedure = "/altmail.admin.v1.Admin/ClaimBucket"
+	// AdminDetachBucketProcedure is the fully-qualified name of the Admin's DetachBucket RPC.
+	AdminDetachBucketProcedure = "/altmail.admin.v1.Admin/DetachBucket"
+	// AdminShowBucketProcedure is the fully-qualified name of the Admin's ShowBucket RPC.
+	AdminShowBucketProcedure = "/altmail.admin.v1.Admin/ShowBucket"
 	// AdminListAuditProcedure is the fully-qualified name of the Admin's ListAudit RPC.
 	AdminListAuditProcedure = "/altmail.admin.v1.Admin/ListAudit"
 	// AdminVerifyAuditProcedure is the fully-qualified name of the Admin's VerifyAudit RPC.
@@ -357,6 +367,12 @@ type AdminClient interface {
 	RevokeBackup(context.Context, *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error)
 	ListBackupGrants(context.Context, *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error)
 	RestoreMessages(context.Context) *connect.ClientStreamForClient[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
+	// The bucket for old mail.
+	AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	// Audit log.
 	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
 	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
@@ -936,6 +952,36 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 			connect.WithClientOptions(opts...),
 		),
+		attachBucket: newClient[adminpb.BucketRequest, adminpb.Bucket](
+			httpClient,
+			baseURL+AdminAttachBucketProcedure,
+			connect.WithSchema(adminMethods.ByName("AttachBucket")),
+			connect.WithClientOptions(opts...),
+		),
+		setBucket: newClient[adminpb.BucketRequest, adminpb.Bucket](
+			httpClient,
+			baseURL+AdminSetBucketProcedure,
+			connect.WithSchema(adminMethods.ByName("SetBucket")),
+			connect.WithClientOptions(opts...),
+		),
+		claimBucket: newClient[adminpb.ClaimBucketRequest, adminpb.Bucket](
+			httpClient,
+			baseURL+AdminClaimBucketProcedure,
+			connect.WithSchema(adminMethods.ByName("ClaimBucket")),
+			connect.WithClientOptions(opts...),
+		),
+		detachBucket: newClient[adminpb.DetachBucketRequest, adminpb.Bucket](
+			httpClient,
+			baseURL+AdminDetachBucketProcedure,
+			connect.WithSchema(adminMethods.ByName("DetachBucket")),
+			connect.WithClientOptions(opts...),
+		),
+		showBucket: newClient[adminpb.ShowBucketRequest, adminpb.Bucket](
+			httpClient,
+			baseURL+AdminShowBucketProcedure,
+			connect.WithSchema(adminMethods.ByName("ShowBucket")),
+			connect.WithClientOptions(opts...),
+		),
 		listAudit: newClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
 			httpClient,
 			baseURL+AdminListAuditProcedure,
@@ -1093,6 +1139,11 @@ type adminClient struct {
 	revokeBackup        *client[adminpb.RevokeBackupRequest, adminpb.RevokeBackupResponse]
 	listBackupGrants    *client[adminpb.ListBackupGrantsRequest, adminpb.ListBackupGrantsResponse]
 	restoreMessages     *client[adminpb.RestoreMessagesRequest, adminpb.RestoreMessagesResponse]
+	attachBucket        *client[adminpb.BucketRequest, adminpb.Bucket]
+	setBucket           *client[adminpb.BucketRequest, adminpb.Bucket]
+	claimBucket         *client[adminpb.ClaimBucketRequest, adminpb.Bucket]
+	detachBucket        *client[adminpb.DetachBucketRequest, adminpb.Bucket]
+	showBucket          *client[adminpb.ShowBucketRequest, adminpb.Bucket]
 	listAudit           *client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
 	verifyAudit         *client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
 	keepAudit           *client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
@@ -1565,6 +1616,31 @@ func (c *adminClient) RestoreMessages(ctx context.Context) *connect.ClientStream
 	return streaming(c.restoreMessages).CallClientStream(ctx)
 }
 
+// AttachBucket calls altmail.admin.v1.Admin.AttachBucket.
+func (c *adminClient) AttachBucket(ctx context.Context, req *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return c.attachBucket.CallUnary(ctx, req)
+}
+
+// SetBucket calls altmail.admin.v1.Admin.SetBucket.
+func (c *adminClient) SetBucket(ctx context.Context, req *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return c.setBucket.CallUnary(ctx, req)
+}
+
+// ClaimBucket calls altmail.admin.v1.Admin.ClaimBucket.
+func (c *adminClient) ClaimBucket(ctx context.Context, req *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return c.claimBucket.CallUnary(ctx, req)
+}
+
+// DetachBucket calls altmail.admin.v1.Admin.DetachBucket.
+func (c *adminClient) DetachBucket(ctx context.Context, req *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return c.detachBucket.CallUnary(ctx, req)
+}
+
+// ShowBucket calls altmail.admin.v1.Admin.ShowBucket.
+func (c *adminClient) ShowBucket(ctx context.Context, req *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return c.showBucket.CallUnary(ctx, req)
+}
+
 // ListAudit calls altmail.admin.v1.Admin.ListAudit.
 func (c *adminClient) ListAudit(ctx context.Context, req *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {
 	return c.listAudit.CallUnary(ctx, req)
@@ -1721,6 +1797,12 @@ type AdminHandler interface {
 	RevokeBackup(context.Context, *connect.Request[adminpb.RevokeBackupRequest]) (*connect.Response[adminpb.RevokeBackupResponse], error)
 	ListBackupGrants(context.Context, *connect.Request[adminpb.ListBackupGrantsRequest]) (*connect.Response[adminpb.ListBackupGrantsResponse], error)
 	RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error)
+	// The bucket for old mail.
+	AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	// Audit log.
 	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
 	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
@@ -2296,6 +2378,36 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("RestoreMessages")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminAttachBucketHandler := newUnaryHandler(
+		AdminAttachBucketProcedure,
+		svc.AttachBucket,
+		connect.WithSchema(adminMethods.ByName("AttachBucket")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminSetBucketHandler := newUnaryHandler(
+		AdminSetBucketProcedure,
+		svc.SetBucket,
+		connect.WithSchema(adminMethods.ByName("SetBucket")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminClaimBucketHandler := newUnaryHandler(
+		AdminClaimBucketProcedure,
+		svc.ClaimBucket,
+		connect.WithSchema(adminMethods.ByName("ClaimBucket")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminDetachBucketHandler := newUnaryHandler(
+		AdminDetachBucketProcedure,
+		svc.DetachBucket,
+		connect.WithSchema(adminMethods.ByName("DetachBucket")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminShowBucketHandler := newUnaryHandler(
+		AdminShowBucketProcedure,
+		svc.ShowBucket,
+		connect.WithSchema(adminMethods.ByName("ShowBucket")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminListAuditHandler := newUnaryHandler(
 		AdminListAuditProcedure,
 		svc.ListAudit,
@@ -2542,6 +2654,16 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminListBackupGrantsHandler.ServeHTTP(w, r)
 		case AdminRestoreMessagesProcedure:
 			adminRestoreMessagesHandler.ServeHTTP(w, r)
+		case AdminAttachBucketProcedure:
+			adminAttachBucketHandler.ServeHTTP(w, r)
+		case AdminSetBucketProcedure:
+			adminSetBucketHandler.ServeHTTP(w, r)
+		case AdminClaimBucketProcedure:
+			adminClaimBucketHandler.ServeHTTP(w, r)
+		case AdminDetachBucketProcedure:
+			adminDetachBucketHandler.ServeHTTP(w, r)
+		case AdminShowBucketProcedure:
+			adminShowBucketHandler.ServeHTTP(w, r)
 		case AdminListAuditProcedure:
 			adminListAuditHandler.ServeHTTP(w, r)
 		case AdminVerifyAuditProcedure:
@@ -2937,6 +3059,26 @@ func (UnimplementedAdminHandler) ListBackupGrants(context.Context, *connect.Requ
 
 func (UnimplementedAdminHandler) RestoreMessages(context.Context, *connect.ClientStream[adminpb.RestoreMessagesRequest]) (*connect.Response[adminpb.RestoreMessagesResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RestoreMessages is not implemented"))
+}
+
+func (UnimplementedAdminHandler) AttachBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AttachBucket is not implemented"))
+}
+
+func (UnimplementedAdminHandler) SetBucket(context.Context, *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.SetBucket is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ClaimBucket is not implemented"))
+}
+
+func (UnimplementedAdminHandler) DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DetachBucket is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowBucket is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {

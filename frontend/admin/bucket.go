@@ -1,0 +1,130 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/backup/bucket"
+	"altmail.se/altmail/mailstore/offload"
+)
+
+const (
+	// bucketTimeout limits a call that also checks the store.
+	bucketTimeout = time.Minute
+	// maxMissingMessages bounds the messages that ShowBucket names.
+	maxMissingMessages = 200
+)
+
+// AttachBucket begins to offload old bodies. The cluster must have a backup grant (O11).
+func (s *Server) AttachBucket(ctx context.Context, r *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	grants, err := s.ListBackupGrants(ctx, connect.NewRequest(&adminpb.ListBackupGrantsRequest{}))
+	if err != nil {
+		return nil, err
+	}
+	if len(grants.Msg.Grants) == 0 {
+		return nil, connect.NewError(connect.CodeFailedPrecondition,
+			errors.New("the nodes keep no copy of offloaded mail, so the cluster needs a backup first: altmail backup grant (see docs/backup.md)"))
+	}
+	return s.changeBucket(ctx, r.Msg, s.c.Offload.Attach)
+}
+
+// SetBucket changes the settings of the attached bucket.
+func (s *Server) SetBucket(ctx context.Context, r *connect.Request[adminpb.BucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return s.changeBucket(ctx, r.Msg, s.c.Offload.Set)
+}
+
+func (s *Server) changeBucket(ctx context.Context, r *adminpb.BucketRequest, change func(context.Context, offload.Change) error) (*connect.Response[adminpb.Bucket], error) {
+	c := offload.Change{Address: r.Address, Keys: bucket.Keys{Access: r.AccessKey, Secret: r.SecretKey}, MinSize: r.MinSize}
+	if r.AfterSeconds != nil {
+		c.After = new(time.Duration(min(max(*r.AfterSeconds, -1), math.MaxInt64/int64(time.Second))) * time.Second)
+	}
+	for _, risk := range r.AcceptRisk {
+		if c.AcceptMissing = true; risk != "missing-objects" {
+			return nil, connect.NewError(connect.CodeInvalidArgument, fmt.Errorf("unknown risk %q; the only one is missing-objects", risk))
+		}
+	}
+	return s.answerBucket(ctx, func(ctx context.Context) error { return change(ctx, c) })
+}
+
+// ClaimBucket declares that no other copy of the cluster uses the bucket (O6).
+func (s *Server) ClaimBucket(ctx context.Context, _ *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return s.answerBucket(ctx, s.c.Offload.Claim)
+}
+
+// DetachBucket begins to bring all bodies back to the nodes.
+func (s *Server) DetachBucket(ctx context.Context, r *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	return s.answerBucket(ctx, func(ctx context.Context) error { return s.c.Offload.Detach(ctx, r.Msg.KeepObjects) })
+}
+
+// answerBucket makes a change and answers with the state after it.
+func (s *Server) answerBucket(ctx context.Context, change func(context.Context) error) (*connect.Response[adminpb.Bucket], error) {
+	changeCtx, cancel := context.WithTimeout(ctx, bucketTimeout)
+	defer cancel()
+	if err := change(changeCtx); err != nil {
+		return nil, mapBucketError(err)
+	}
+	return s.ShowBucket(ctx, connect.NewRequest(&adminpb.ShowBucketRequest{}))
+}
+
+func mapBucketError(err error) error {
+	switch {
+	case errors.Is(err, offload.ErrInvalid):
+		return connect.NewError(connect.CodeInvalidArgument, err)
+	case errors.Is(err, offload.ErrNoBucket):
+		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("%w; see altmail bucket attach", err))
+	case errors.Is(err, offload.ErrUnsuitable), errors.Is(err, cluster.ErrNoSpace):
+		return connect.NewError(connect.CodeFailedPrecondition, err)
+	}
+	return apiError(err)
+}
+
+// ShowBucket returns the state of offloading.
+func (s *Server) ShowBucket(ctx context.Context, r *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
+	st, err := s.c.Offload.Status(ctx)
+	if err != nil {
+		return nil, mapBucketError(err)
+	}
+	out := &adminpb.Bucket{
+		Attached: st.Attached, Detaching: st.Detaching, NeedsClaim: st.Foreign, Address: st.Address, Prefix: st.Prefix,
+		AfterSeconds: int64(st.After / time.Second), CurrentAfterSeconds: int64(st.Age / time.Second), MinSize: uint64(st.MinSize),
+		SettleSeconds: int64(s.c.Offload.SettleTime() / time.Second), Warnings: st.Warnings,
+	}
+	for _, g := range st.Groups {
+		one := &adminpb.Bucket_Group{
+			Group: uint32(g.Group), LocalBodies: g.Local.Bodies, LocalBytes: g.Local.Bytes,
+			OffloadedBodies: g.Offloaded.Bodies, OffloadedBytes: g.Offloaded.Bytes, Missing: g.Missing,
+		}
+		if g.Backlog != nil {
+			one.BacklogCounted, one.BacklogBodies, one.BacklogBytes = true, g.Backlog.Bodies, g.Backlog.Bytes
+		}
+		if !g.Swept.IsZero() {
+			one.LastSweep = g.Swept.Unix()
+		}
+		out.Groups = append(out.Groups, one)
+	}
+	if !r.Msg.Messages {
+		return connect.NewResponse(out), nil
+	}
+	missing, err := s.c.Offload.FindMissingMessages(ctx, &st, maxMissingMessages)
+	if err != nil {
+		return nil, apiError(err)
+	}
+	for _, m := range missing {
+		one := &adminpb.Bucket_Message{Account: m.Account.String(), EmailId: m.ID.EmailID(), Stored: m.ID.Time().Unix(), Object: m.Object}
+		if a, err := s.c.Lookup.Open(ctx, m.Account); err == nil {
+			one.Account = a.Address()
+		} else if !errors.Is(err, mailstore.ErrNoAccount) {
+			return nil, apiError(err)
+		}
+		out.MissingMessages = append(out.MissingMessages, one)
+	}
+	return connect.NewResponse(out), nil
+}
