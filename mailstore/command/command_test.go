@@ -68,9 +68,14 @@ func samples() map[string]*pb.Command {
 		"purge_deleted":    {Level: LevelAccounts, Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}},
 		"open_handoff": {Op: &pb.Command_OpenHandoff{OpenHandoff: &pb.OpenHandoff{Id: fillBytes(1, 16), Body: fillBytes(2, 32), BodySize: 3,
 			Items: []*pb.OpenHandoff_Item{{Group: 4, Op: fillBytes(5, 16), Command: []byte("command")}}}}},
-		"close_handoff": {Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: fillBytes(1, 16)}}},
-		"body_lost":     {Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32)}}},
-		"jump":          {Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}},
+		"close_handoff":       {Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: fillBytes(1, 16)}}},
+		"body_lost":           {Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32)}}},
+		"body_lost_offloaded": {Level: LevelGrowth, Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: fillBytes(2, 32), Suffix: 3}}},
+		"set_offload":         {Level: LevelGrowth, Op: &pb.Command_SetOffload{SetOffload: &pb.SetOffload{Generation: 1, Open: true}}},
+		"offload": {Level: LevelGrowth, Op: &pb.Command_Offload{Offload: &pb.Offload{Generation: 1, Recalls: 2,
+			Items: []*pb.Offload_Item{{Account: 3, Content: fillBytes(4, 16), Body: fillBytes(5, 32), Suffix: 6}}}}},
+		"recall": {Level: LevelGrowth, Op: &pb.Command_Recall{Recall: &pb.Recall{Bodies: [][]byte{fillBytes(1, 32)}}}},
+		"jump":   {Op: &pb.Command_Jump{Jump: &pb.Jump{Uids: 1 << 20, Modseqs: 1 << 32}}},
 		"set_metadata": {Op: &pb.Command_SetMetadata{SetMetadata: &pb.SetMetadata{Account: 1, Mailbox: 2, Entries: []*pb.SetMetadata_Entry{
 			{Hash: fillBytes(3, 16), Sealed: []byte("sealed")}, {Hash: fillBytes(4, 16)}}}}},
 		"store_flags_shared":    {As: as, Op: &pb.Command_StoreFlags{StoreFlags: &pb.StoreFlags{Account: 1, Mailbox: 2, Uids: rs, Flags: 1, Keep: 2, KeepKeywords: true}}},
@@ -170,7 +175,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_offloaded", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)

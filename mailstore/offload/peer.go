@@ -1,9 +1,9 @@
 package offload
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -94,22 +94,21 @@ func findGarbage(mail *state.Mail, objects []Object) (garbage []Object, err erro
 	return garbage, nil
 }
 
-// confirmGarbage returns those of the objects that a second member finds to be garbage too,
+// confirmGarbage returns an error unless a second member finds the objects to be garbage too,
 // because a damaged state here must not cause a deletion (O5).
-func (w *worker) confirmGarbage(ctx context.Context, objects []Object) ([]Object, error) {
+func (w *worker) confirmGarbage(ctx context.Context, objects []Object) error {
 	index, _ := w.mail.Applied()
 	var errs []error
 	for _, member := range w.cfg.Members(w.group) {
 		resp, err := w.callPeer(ctx, member, peerRequest{w.group, index, objects})
 		if err == nil && !slices.Equal(resp.Garbage, objects) {
-			w.cfg.Log.Error("a member disagrees about garbage in the bucket; the objects stay", "group", w.group, "member", member)
-			return slices.DeleteFunc(objects, func(o Object) bool { return !slices.Contains(resp.Garbage, o) }), nil
+			return fmt.Errorf("node %v needs objects that this node finds to be garbage; run altmail check on both", member)
 		} else if err == nil {
-			return objects, nil
+			return nil
 		}
 		errs = append(errs, err)
 	}
-	return nil, fmt.Errorf("no second node confirms which objects are garbage: %w", errors.Join(errs...))
+	return fmt.Errorf("no second node confirms which objects are garbage: %w", cmp.Or(errs...))
 }
 
 // measureDisks returns the usage of the disks of this node and of the members that answer.

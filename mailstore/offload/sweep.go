@@ -227,7 +227,7 @@ func (w *sweeper) findConfirmedGarbage(ctx context.Context, objects []Object) ([
 		return nil, err
 	}
 	if len(w.cfg.Members(w.group)) > 0 {
-		return w.confirmGarbage(ctx, garbage)
+		return garbage, w.confirmGarbage(ctx, garbage)
 	}
 	if !w.sweep.verified {
 		if err := w.cfg.VerifyState(ctx, w.group); err != nil {

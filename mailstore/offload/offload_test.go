@@ -1,0 +1,556 @@
+package offload_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/offload"
+	"altmail.se/altmail/mailstore/offload/offloadtest"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+func TestOnlyOldAndLargeBodiesLeave(t *testing.T) {
+	f := newFixture(t)
+	f.check(f.Offload.Set(f.Context(), offload.Change{After: new(24 * time.Hour), MinSize: new(uint64(4096))}))
+	old, small := f.add(700_000), f.add(100)
+	f.PassHours(23)
+	young := f.add(5000)
+	f.wantObjects(0)
+	f.PassHours(1)
+	f.wantObjects(1)
+	if g := f.groupStatus(); g.Backlog.Bodies != 1 || g.Offloaded.Bodies != 0 {
+		t.Errorf("after the upload: %+v", g)
+	}
+	f.Advance(59 * time.Minute)
+	f.Offload.Step(f.Context())
+	f.PassHours(0)
+	f.want(false, old)
+	f.PassHours(1)
+	f.want(true, old)
+	f.want(false, small, young)
+	if g := f.groupStatus(); g.Backlog.Bodies != 0 || g.Local.Bodies != 2 || g.Offloaded != (offload.Amount{Bodies: 1, Bytes: uint64(f.findBody(old).Size)}) {
+		t.Errorf("after the read-back: %+v", g)
+	}
+	f.wantWarning("")
+}
+
+// TestReadBackDecides covers stores that answer 200 and lose or change the bytes (O2).
+func TestReadBackDecides(t *testing.T) {
+	for name, fault := range map[string]offloadtest.Fault{
+		"lost": func(w http.ResponseWriter, r *http.Request) bool {
+			if r.Method != http.MethodPut || strings.Contains(r.URL.Path, "/owner/") {
+				return false
+			}
+			_, err := io.Copy(io.Discard, r.Body)
+			return err == nil
+		},
+		"wrong": func(w http.ResponseWriter, r *http.Request) bool {
+			var last int
+			if _, err := fmt.Sscanf(r.Header.Get("Range"), "bytes=0-%d", &last); err != nil {
+				return false
+			}
+			w.Header().Set("Last-Modified", time.Now().UTC().Format(http.TimeFormat))
+			_, err := w.Write(make([]byte, last+1))
+			return err == nil
+		},
+		"refused": func(w http.ResponseWriter, r *http.Request) bool {
+			return offloadtest.IsRead(r) && offloadtest.Refuse(w, r)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newFixture(t)
+			m := f.add(1000)
+			f.store.SetFault(fault)
+			f.PassHours(12)
+			f.want(false, m)
+			f.wantWarning("cannot offload")
+			if keys := f.store.ListBodies(); len(keys) > 1 {
+				t.Errorf("failed uploads pile up: %q", keys)
+			}
+			f.store.SetFault(nil)
+			f.PassHours(4)
+			f.want(true, m)
+			f.wantWarning("")
+		})
+	}
+}
+
+func TestStaleUploadsDoNotCount(t *testing.T) {
+	f := newFixture(t)
+	kept, expunged := f.add(100), f.add(100)
+	f.PassHours(1)
+	group, generation := f.account.Group(), f.settings().Generation
+	propose := func(generation, recalls uint64, content, body message, suffix uint64) error {
+		return f.Commit.Offload(f.Context(), group, &commandpb.Offload{Generation: generation, Recalls: recalls, Items: []*commandpb.Offload_Item{
+			{Account: uint64(f.account.ID()), Content: content.content[:], Body: body.body[:], Suffix: suffix},
+		}})
+	}
+	refused := func(why string, err error) {
+		t.Helper()
+		if !errors.Is(err, mailstore.ErrConflict) {
+			t.Errorf("%s: %v", why, err)
+		}
+	}
+	f.check(propose(generation, 0, expunged, kept, 7)) // the content names another body
+	f.remove(expunged)
+	f.check(propose(generation, 0, expunged, kept, 7))
+	refused("another generation", propose(generation-1, 0, kept, kept, 7))
+	f.want(false, kept)
+
+	f.PassHours(1)
+	f.check(propose(generation, 0, kept, kept, 7)) // it has a suffix
+	f.want(true, kept)
+	_, err := f.Offload.Repair(f.Context(), group, [][]byte{f.store.ReadObject(f.findKey(kept, 0))})
+	f.check(err)
+	refused("from before a recall", propose(generation, 0, kept, kept, 7))
+	f.check(f.Commit.SetOffload(f.Context(), group, generation+1, false))
+	refused("closed", propose(generation+1, 1, kept, kept, 7))
+	refused("opened late", f.Commit.SetOffload(f.Context(), group, generation, true))
+	f.want(false, kept)
+}
+
+func TestSweepDeletesOnlyGarbage(t *testing.T) {
+	f := newFixture(t)
+	kept, expunged := f.add(100), f.add(100)
+	f.OffloadAll()
+	f.check(f.Offload.Set(f.Context(), offload.Change{MinSize: new(uint64(1 << 20))}))
+	local := f.add(100)
+	stay := []string{f.findKey(kept, 0), f.findKey(local, 1), f.findKey(kept, 0) + ".copy", f.status().Prefix + "/" + f.account.Group().String() + "/notes"}
+	for _, key := range stay[1:] {
+		f.store.WriteObject(key, []byte("x"))
+	}
+	// More than two pages of uploads by leaders that died, some of them for one body.
+	for i := range 2100 {
+		m := message{body: cluster.BodyID{byte(i), byte(i >> 8), 1}}
+		if i%3 == 0 {
+			m = kept
+		}
+		f.store.WriteObject(f.findKey(m, uint64(i+1)), []byte("x"))
+	}
+	f.remove(expunged)
+	f.PassHours(sweepHours - 5)
+	f.wantObjects(2105) // listed; a FETCH may still be reading
+	f.PassHours(1)
+	if slices.Sort(stay); !slices.Equal(f.store.ListBodies(), stay) {
+		t.Errorf("%d objects, want %q", len(f.store.ListBodies()), stay)
+	}
+	f.want(true, kept)
+	if oldest, err := f.Offload.FindOldestDead(); err != nil || f.Now().Sub(oldest) > 2*time.Hour {
+		t.Errorf("dead since %v: %v", oldest, err)
+	}
+	f.wantWarning("")
+}
+
+// member is the one other member of every group.
+type member struct {
+	handler cluster.Handler
+	answer  func(honest []byte) ([]byte, error)
+}
+
+func (*member) Self() cluster.NodeID                         { return cluster.NodeID{1} }
+func (m *member) Handle(_ cluster.Method, h cluster.Handler) { m.handler = h }
+func (m *member) Call(ctx context.Context, to cluster.NodeID, _ cluster.Method, req ...[]byte) ([]byte, error) {
+	honest, err := m.handler(ctx, to, req[0])
+	if err != nil {
+		return nil, err
+	}
+	return m.answer(honest)
+}
+
+func (f *fixture) addMember() *member {
+	peer := &member{answer: func(honest []byte) ([]byte, error) { return honest, nil }}
+	f.replaceManager(func(c *offload.Config) {
+		c.Peers, c.Members = peer, func(cluster.GroupID) []cluster.NodeID { return []cluster.NodeID{{2}} }
+	})
+	return peer
+}
+
+func TestSecondMemberConfirms(t *testing.T) {
+	f := newFixture(t)
+	peer := f.addMember()
+	honest := peer.answer
+	m := f.add(100)
+	f.OffloadAll()
+	f.remove(m)
+	peer.answer = func([]byte) ([]byte, error) { return nil, cluster.ErrUnavailable }
+	f.PassHours(sweepHours)
+	f.wantWarning("no second node confirms")
+	peer.answer = func([]byte) ([]byte, error) { return []byte("{}"), nil }
+	f.PassHours(3 * sweepHours)
+	f.wantObjects(1)
+	if oldest, err := f.Offload.FindOldestDead(); err != nil || f.Now().Sub(oldest) < storetest.EraseWithin {
+		t.Errorf("a disputed object counts as erased: %v, %v", oldest, err)
+	}
+	peer.answer = honest
+	f.PassHours(3)
+	f.wantObjects(0)
+	f.wantWarning("")
+}
+
+func TestForeignMarkStopsWork(t *testing.T) {
+	f := newFixture(t)
+	old, expunged := f.add(100), f.add(100)
+	f.OffloadAll()
+	f.remove(expunged)
+	f.PassHours(sweepHours - 5) // the garbage is listed
+	s := f.settings()
+	forgotten := s.Prefix + "/owner/" + offload.Mark{Number: s.Floor, Random: 1}.String()
+	f.store.WriteObject(forgotten, nil)
+	f.Advance(time.Minute)
+	f.Offload.Step(f.Context())
+	f.wantWarning("")
+
+	foreign := s.Prefix + "/owner/" + offload.Mark{Number: s.Floor + 9, Random: 1}.String()
+	f.store.WriteObject(foreign, nil)
+	young := f.add(100)
+	f.Advance(5 * time.Second)
+	f.Offload.Step(f.Context())
+	if now := f.settings(); now.Marks[len(now.Marks)-1].Number != s.Floor+10 {
+		t.Errorf("the other cluster is not answered: %v", now.Marks)
+	}
+	f.PassHours(sweepHours)
+	f.wantWarning("altmail bucket claim")
+	f.wantObjects(2)
+	f.want(false, young)
+	f.want(true, old)
+	if err := f.Offload.Detach(f.Context(), false); !errors.Is(err, mailstore.ErrNotPermitted) {
+		t.Errorf("detach: %v", err)
+	}
+
+	f.check(f.Offload.Claim(f.Context()))
+	f.store.WriteObject(foreign, nil) // deleted objects can reappear
+	f.PassHours(2)
+	f.want(true, young)
+	f.wantObjects(3) // two hours of own marks have not passed
+	f.PassHours(2)
+	f.wantObjects(2)
+	f.wantWarning("")
+	if n := len(f.store.ListKeys()); n > 2+9 {
+		t.Errorf("%d objects: marks pile up", n)
+	}
+}
+
+// TestNewProcessWaitsBeforeDeleting covers a clone that starts just after the original's mark.
+func TestNewProcessWaitsBeforeDeleting(t *testing.T) {
+	f := newFixture(t)
+	m := f.add(100)
+	f.OffloadAll()
+	f.remove(m)
+	f.Advance(storetest.EraseWithin)
+	f.replaceManager(func(*offload.Config) {})
+	f.PassHours(2)
+	f.wantObjects(1)
+	f.PassHours(1)
+	f.wantObjects(0)
+}
+
+func TestDetach(t *testing.T) {
+	f := newFixture(t)
+	peer := f.addMember()
+	honest := peer.answer
+	all := []message{f.add(100), f.add(2_000_000), f.add(5000)}
+	f.OffloadAll()
+	waiting := f.add(100)
+	f.PassHours(1)
+	peer.answer = func([]byte) ([]byte, error) { return []byte(`{"total":9000000,"free":8000000,"spare":1000000}`), nil }
+	if err := f.Offload.Detach(f.Context(), false); !errors.Is(err, cluster.ErrNoSpace) {
+		t.Fatalf("without room: %v", err)
+	}
+	peer.answer = honest
+	key := f.findKey(all[0], 0)
+	saved := f.store.ReadObject(key)
+	f.store.DeleteObject(key)
+	f.check(f.Offload.Detach(f.Context(), false))
+	f.PassHours(6)
+	f.want(false, all[1], all[2], waiting)
+	f.wantWarning("altmail bucket repair")
+
+	f.store.WriteObject(key, saved)
+	f.replaceManager(func(*offload.Config) {})
+	f.PassHours(6)
+	f.want(false, all...)
+	if s := f.settings(); len(f.store.ListKeys()) > 0 || s.IsAttached() || s.Keys.Secret != "" {
+		t.Errorf("left: %q, %+v", f.store.ListKeys(), s)
+	}
+	f.wantWarning("")
+
+	f.store = f.AttachBucket()
+	f.OffloadAll()
+	f.want(true, all...)
+	f.check(f.Offload.Detach(f.Context(), true))
+	f.PassHours(2)
+	f.want(false, all...)
+	if f.wantObjects(4); f.status().Attached {
+		t.Error("still attached")
+	}
+}
+
+func TestCancelDetach(t *testing.T) {
+	f := newFixture(t)
+	m := f.add(100)
+	f.OffloadAll()
+	f.check(f.Offload.Detach(f.Context(), false))
+	f.PassHours(1) // the first object is garbage now
+	f.want(false, m)
+	f.check(f.Offload.Attach(f.Context(), offload.Change{Address: f.store.Address}))
+	f.PassHours(2 * sweepHours)
+	f.want(true, m)
+	f.wantObjects(1)
+}
+
+func TestReadRequests(t *testing.T) {
+	f := newFixture(t)
+	m := f.add(6 << 20)
+	f.OffloadAll()
+	before := f.store.CountReads()
+	b, err := f.account.OpenBody(f.Context(), f.findContent(m))
+	f.check(err)
+	_, err = b.AppendRange(nil, 0, b.HeaderSize())
+	f.check(errors.Join(err, b.Close()))
+	metrics, err := f.Offload.ReadMetrics()
+	if n := f.store.CountReads() - before; n != 1 || err != nil || metrics.ReadBytes != 64<<10 {
+		t.Errorf("the header took %d requests: %+v, %v", n, metrics, err)
+	}
+	f.check(f.read(m))
+	f.check(f.read(m))
+	if n := f.store.CountReads() - before; n > 6 {
+		t.Errorf("reading it twice took %d requests", n)
+	}
+	f.PassHours(1)
+	f.store.SetFault(offloadtest.Refuse)
+	if err := f.read(m); !errors.Is(err, mailstore.ErrBucket) {
+		t.Errorf("the cache does not expire: %v", err)
+	}
+}
+
+func TestMissingObjects(t *testing.T) {
+	for name, damage := range map[string]func(f *fixture, key string, data []byte){
+		"deleted":   func(f *fixture, key string, _ []byte) { f.store.DeleteObject(key) },
+		"truncated": func(f *fixture, key string, data []byte) { f.store.WriteObject(key, data[:len(data)/2]) },
+		"front":     func(f *fixture, key string, data []byte) { data[20]++; f.store.WriteObject(key, data) },
+		"end":       func(f *fixture, key string, data []byte) { data[len(data)*3/4]++; f.store.WriteObject(key, data) },
+	} {
+		for _, reader := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, reader), func(t *testing.T) {
+				f := newFixture(t)
+				m := f.add(600_000)
+				f.OffloadAll()
+				key := f.findKey(m, 0)
+				backup := f.store.ReadObject(key)
+				damage(f, key, slices.Clone(backup))
+				if !reader {
+					f.PassHours(sweepHours)
+				} else if err := f.read(m); !errors.Is(err, mailstore.ErrBucket) || errors.Is(err, mailstore.ErrDamaged) || errors.Is(err, mailstore.ErrExpunged) {
+					t.Fatalf("want only unavailable (O8): %v", err)
+				}
+				f.PassHours(1)
+				f.wantWarning("altmail bucket repair")
+				status := f.status()
+				if named, err := f.Offload.FindMissingMessages(f.Context(), &status, 10); err != nil || len(named) != 1 || named[0].ID != m.content || named[0].Object != key {
+					t.Errorf("named %+v, %v", named, err)
+				}
+				page, err := f.Offload.ListMissing(f.Context(), f.account.Group(), cluster.BodyID{})
+				if err != nil || len(page.Bodies) != 1 || page.Bodies[0].ID != m.body {
+					t.Errorf("listed %+v, %v", page, err)
+				}
+				if n, err := f.Offload.Repair(f.Context(), f.account.Group(), [][]byte{[]byte("other"), backup}); n != 1 || err != nil {
+					t.Fatalf("repaired %d: %v", n, err)
+				}
+				f.want(false, m)
+				f.wantWarning("")
+				f.PassHours(2 * sweepHours)
+				f.want(true, m)
+				f.wantObjects(1)
+			})
+		}
+	}
+}
+
+func TestLostBucket(t *testing.T) {
+	f := newFixture(t)
+	batch := make([]commit.AppendMessage, 100)
+	for range 6 {
+		for i := range batch {
+			batch[i].Message = newMessage(10)
+		}
+		_, err := f.Commit.Append(f.Context(), f.account, 1, batch, 0)
+		f.check(err)
+	}
+	f.OffloadAll()
+	empty := offloadtest.NewStore(t)
+	if err := f.Offload.Set(f.Context(), offload.Change{Address: empty.Address}); !errors.Is(err, offload.ErrUnsuitable) {
+		t.Fatalf("an address without the objects: %v", err)
+	}
+	f.check(f.Offload.Set(f.Context(), offload.Change{Address: empty.Address, AcceptMissing: true}))
+	f.PassHours(1)
+	f.wantWarning("600 objects")
+	for page := (offload.MissingPage{}); !page.IsLast; {
+		var err error
+		page, err = f.Offload.ListMissing(f.Context(), f.account.Group(), page.Next)
+		f.check(err)
+		var backup [][]byte
+		for _, ref := range page.Bodies {
+			backup = append(backup, f.store.ReadObject(f.findKey(message{body: ref.ID}, 0)))
+		}
+		_, err = f.Offload.Repair(f.Context(), f.account.Group(), backup)
+		f.check(err)
+	}
+	f.PassHours(3)
+	f.wantWarning("")
+	if g := f.groupStatus(); g.Offloaded.Bodies != 600 || len(empty.ListBodies()) != 600 {
+		t.Errorf("%+v, %d objects", g, len(empty.ListBodies()))
+	}
+}
+
+func TestOutageLosesNothing(t *testing.T) {
+	f := newFixture(t)
+	m := f.add(100)
+	f.OffloadAll()
+	f.store.SetFault(offloadtest.Refuse)
+	young := f.add(100)
+	if err := f.read(m); !errors.Is(err, mailstore.ErrBucket) {
+		t.Error(err)
+	}
+	if lost, err := f.Offload.DeclareLost(f.Context(), f.account.Group(), m.body); lost || err == nil {
+		t.Errorf("lost during an outage: %v, %v", lost, err)
+	}
+	f.PassHours(sweepHours)
+	f.want(false, young)
+	if f.wantWarning("the bucket fails for this node"); f.groupStatus().Missing != 0 {
+		t.Error("an outage counts as missing objects")
+	}
+	f.store.SetFault(nil)
+	f.PassHours(3)
+	f.want(true, m, young)
+	f.wantWarning("")
+}
+
+func TestLostBodyReturns(t *testing.T) {
+	f := newFixture(t)
+	m := f.add(100)
+	f.OffloadAll()
+	key := f.findKey(m, 0)
+	saved := f.store.ReadObject(key)
+	for _, missing := range []bool{false, true} {
+		if missing {
+			f.store.DeleteObject(key)
+		}
+		if lost, err := f.Offload.DeclareLost(f.Context(), f.account.Group(), m.body); lost != missing || err != nil {
+			t.Fatalf("lost %v, missing %v: %v", lost, missing, err)
+		}
+	}
+	if err := f.read(m); !errors.Is(err, mailstore.ErrDamaged) {
+		t.Error(err)
+	}
+	f.store.WriteObject(key, saved)
+	f.PassHours(sweepHours + 2)
+	f.want(true, m)
+}
+
+// TestReaderCatchesUp covers a node whose state is behind the deletion of an object.
+func TestReaderCatchesUp(t *testing.T) {
+	f := newFixture(t)
+	recalled, expunged := f.add(100), f.add(100)
+	f.OffloadAll()
+	group, content := f.Solo(f.account.Group()), f.findContent(expunged)
+	saved := f.store.ReadObject(f.findKey(recalled, 0))
+	f.store.DeleteObject(f.findKey(recalled, 0))
+	f.store.DeleteObject(f.findKey(expunged, 0))
+	group.OnRead(func() error {
+		group.OnRead(nil)
+		return f.Commit.Recall(f.Context(), f.account.Group(), [][]byte{saved})
+	})
+	f.check(f.read(recalled))
+	group.OnRead(func() error {
+		group.OnRead(nil)
+		f.remove(expunged)
+		return nil
+	})
+	if _, err := f.account.OpenBody(f.Context(), content); !errors.Is(err, mailstore.ErrExpunged) {
+		t.Error(err)
+	}
+}
+
+func TestAttachRefusals(t *testing.T) {
+	t.Parallel()
+	s, store := storetest.NewWith(t, storetest.Options{Level: command.LevelAccounts}), offloadtest.NewStore(t)
+	change := offload.Change{Address: store.Address, Keys: offloadtest.Keys}
+	if err := s.Offload.Attach(t.Context(), change); !errors.Is(err, commit.ErrUnsupported) {
+		t.Errorf("during an upgrade: %v", err)
+	}
+	s.RaiseLevel(command.Level)
+	answer := func(query, xml string) offloadtest.Fault {
+		return func(w http.ResponseWriter, r *http.Request) bool {
+			if !r.URL.Query().Has(query) {
+				return false
+			}
+			_, err := io.WriteString(w, xml)
+			return err == nil
+		}
+	}
+	rule := func(action string) offloadtest.Fault {
+		return answer("lifecycle", "<LifecycleConfiguration><Rule><ID>r</ID><Status>Enabled</Status>"+action+"</Rule></LifecycleConfiguration>")
+	}
+	for text, fault := range map[string]offloadtest.Fault{
+		"versioning":          answer("versioning", "<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>"),
+		"would delete":        rule("<Expiration><Days>30</Days></Expiration>"),
+		"or archive":          rule("<Transition><Days>30</Days><StorageClass>GLACIER</StorageClass></Transition>"),
+		"write to the bucket": offloadtest.Refuse,
+		"consistent listings": answer("list-type", "<ListBucketResult></ListBucketResult>"),
+	} {
+		store.SetFault(fault)
+		if err := s.Offload.Attach(t.Context(), change); !errors.Is(err, offload.ErrUnsuitable) || !strings.Contains(err.Error(), text) {
+			t.Errorf("want %q: %v", text, err)
+		}
+	}
+	store.SetFault(rule("<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>"))
+	if err := s.Offload.Attach(t.Context(), change); err != nil || len(store.ListKeys()) > 0 {
+		t.Errorf("%v; left %q", err, store.ListKeys())
+	}
+	change.Address += "2"
+	if err := s.Offload.Attach(t.Context(), change); !errors.Is(err, mailstore.ErrExists) {
+		t.Errorf("a second bucket: %v", err)
+	}
+}
+
+func TestRecordBytes(t *testing.T) {
+	const object = `"0100000000000000000000000000000000000000000000000000000000000000-00000000000000ff"`
+	for want, record := range map[string]any{
+		`{"generation":1,"address":"s3://h/b","keys":{"access_key":"a","secret_key":"s"},"prefix":"p","attached":2,"after":3,"min_size":4,"detaching":true,` +
+			`"keep_objects":true,"sweep_after":5,"marks":["0000000000000006-0000000000000007"],"floor":5,"foreign":true}`: new(offload.Settings),
+		`{"prefix":"p","began":1,"backlog":{"bodies":2,"bytes":3},"limits":[4,5],"swept":6,"emptied":7,"scrubbed":"AQ==","missing":[` + object +
+			`],"more_missing":8,"failures":{"sweep":"why"}}`: new(offload.Report),
+	} {
+		err := json.Unmarshal([]byte(want), record)
+		if got, encodeErr := json.Marshal(record); err != nil || encodeErr != nil || string(got) != want {
+			t.Errorf("got %s, want %s: %v, %v", got, want, err, encodeErr)
+		}
+	}
+}
+
+// FuzzNames checks that each object and mark has one name, so no other key is ever deleted.
+func FuzzNames(f *testing.F) {
+	f.Add(offload.Object{Body: cluster.BodyID{0xab}, Suffix: 1}.String())
+	f.Add(strings.ToUpper(offload.Mark{Number: 0xab, Random: 1}.String()))
+	f.Add("00-000000000000000000000000000001")
+	f.Fuzz(func(t *testing.T, name string) {
+		var o offload.Object
+		var k offload.Mark
+		if o.UnmarshalText([]byte(name)) == nil && o.String() != name || k.UnmarshalText([]byte(name)) == nil && k.String() != name {
+			t.Errorf("%q is accepted", name)
+		}
+	})
+}
