@@ -3,8 +3,8 @@
 // The leader of each mail group uploads bodies, reads them back later and then lets the nodes
 // free their copies. It also sweeps the bucket for garbage and missing objects. The leader of
 // the directory keeps the marks that expose a second cluster on the same objects. Every node
-// reads offloaded bodies by itself. docs/design/bodies.md has the design, and docs/rules.md
-// the rules O1 to O11.
+// reads offloaded bodies by itself. docs/design/offloading.md has the design, and
+// docs/rules.md the rules O1 to O11.
 package offload
 
 import (
