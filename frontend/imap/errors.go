@@ -114,6 +114,7 @@ var answers = []struct {
 	{cluster.ErrUnavailable, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrRefused, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{cluster.ErrStopped, goimap.ResponseCodeUnavailable, "Server is shutting down"},
+	{mailstore.ErrBucket, goimap.ResponseCodeUnavailable, "Older mail is not available at this time, try again later"},
 	{cluster.ErrNotHere, goimap.ResponseCodeUnavailable, "Message is not available at this time"},
 	{context.DeadlineExceeded, goimap.ResponseCodeUnavailable, "Not available at this time, try again"},
 	{context.Canceled, goimap.ResponseCodeUnavailable, "Interrupted"},

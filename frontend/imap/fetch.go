@@ -229,7 +229,7 @@ func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64
 		break
 	}
 	b.rows, f.rows = f.rows[:n:n], f.rows[n:]
-	b.found = true
+	b.later, b.found = f.rows, true
 	if b.streamed = f.need == needBody && octets > maxBody; b.streamed {
 		octets = bodyBatch
 	}

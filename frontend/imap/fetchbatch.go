@@ -2,9 +2,11 @@ package imap
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"sync"
 
@@ -22,6 +24,7 @@ type fetchBatch struct {
 	uids     mailstore.UIDSet // not looked up yet
 	meter    fairshare.Meter
 	rows     []mailstore.Message // not put together yet
+	later    []mailstore.Message // read-only: those of the next batches, if they are known
 	found    bool                // the batch's creator has set rows
 	ready    bool                // what it needs was looked up
 	streamed bool                // the first of rows is too large for memory
@@ -267,7 +270,7 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
 		return err
 	}
-	o.buf = &b.index
+	o.buf, o.batch = &b.index, b
 	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
 	out, ok := b.beginResponse(&b.out, m)
 	if !ok {
@@ -290,15 +293,31 @@ func (b *fetchBatch) writeFromSummary(m *mailstore.Message) (err error) {
 	return nil
 }
 
+// prefetchBodies begins to read the offloaded messages after the first of the rows.
+func (b *fetchBatch) prefetchBodies() {
+	rest := b.rows[1:]
+	b.f.s.box.owner.Prefetch(b.f.c.ctx, len(rest)+len(b.later), func(i int) mailstore.ContentID {
+		if i < len(rest) {
+			return rest[i].Content
+		}
+		return b.later[i-len(rest)].Content
+	}, slices.ContainsFunc(b.f.atts, func(a imapwire.FetchAtt) bool {
+		return a.Section != nil && !a.Section.Partial && len(a.Section.Path) == 0 && !isHeader(a.Section)
+	}))
+}
+
 // skipUnreadable omits a message that cannot be read; the others are still sent. Retrying does
-// not help if the message is damaged or lost on all nodes.
+// not help if the message is damaged or lost on all nodes. A timeout of the bucket ends the
+// command, because each further message could take as long.
 func (b *fetchBatch) skipUnreadable(m *mailstore.Message, err error) error {
 	switch {
 	case errors.Is(err, mailstore.ErrExpunged):
 		b.expunged = true
 	case errors.Is(err, message.ErrUnknownEncoding):
 		b.unknownEncoding = true
-	case errors.Is(err, mailstore.ErrDamaged):
+	case errors.Is(err, mailstore.ErrBucket) && errors.Is(err, context.DeadlineExceeded):
+		return err
+	case errors.Is(err, mailstore.ErrDamaged), errors.Is(err, mailstore.ErrBucket):
 		b.damaged = err
 	default:
 		return err
@@ -374,10 +393,16 @@ func (b *fetchBatch) writeFromBody(w sink, m *mailstore.Message) (err error) {
 	if *o, err = b.f.s.newMessageReader(b.f.c.ctx, &b.meter, b.f.s.box.owner, &b.content); err != nil {
 		return err
 	}
-	o.buf = &b.index
+	o.buf, o.batch = &b.index, b
 	defer func() { err = errors.Join(err, b.closeMessage(o)) }()
 	if err := o.openBody(); err != nil {
 		return b.skipUnreadable(m, err)
+	}
+	if w != sink(&b.out) && o.body.IsOffloaded() {
+		// The beginning may be cached. A failure after the literal has begun costs the connection.
+		if _, err := o.readRange(o.body.Size()-1, 1); err != nil {
+			return b.skipUnreadable(m, err)
+		}
 	}
 	bins := make([]binary, len(atts))
 	for i := range atts {

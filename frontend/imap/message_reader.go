@@ -27,6 +27,8 @@ type messageReader struct {
 	account *lookup.Account
 	content *lookup.Content
 	sum     message.Summary
+	// batch, if set, knows the messages that the command reads after this one.
+	batch interface{ prefetchBodies() }
 
 	body  *lookup.Body
 	block []byte // the shared header block
@@ -66,6 +68,10 @@ func (o *messageReader) prefixLength() int64 { return int64(len(o.content.Prefix
 func (o *messageReader) openBody() (err error) {
 	if o.body == nil {
 		o.body, err = o.account.OpenBody(o.ctx, o.content)
+		if err == nil && o.batch != nil && o.body.IsOffloaded() {
+			o.batch.prefetchBodies()
+			o.meter.Skip() // waiting for the bucket is no work
+		}
 	}
 	return err
 }

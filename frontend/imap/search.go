@@ -191,6 +191,7 @@ type searchBatch struct {
 	content  lookup.Content
 	o        messageReader
 	meter    fairshare.Meter
+	next     int // of ids, the one after that in o
 }
 
 var searchBatches = sync.Pool{New: func() any { return new(searchBatch) }}
@@ -422,6 +423,12 @@ func (b *searchBatch) evalRows(cand *candidate) error {
 	return nil
 }
 
+// prefetchBodies begins to read the offloaded messages that are examined next.
+func (b *searchBatch) prefetchBodies() {
+	ids := b.ids[b.next:]
+	b.r.box.owner.Prefetch(b.ctx, len(ids), func(i int) mailstore.ContentID { return ids[i] }, false)
+}
+
 // evaluateContent evaluates a message by its summary or, if needed, its content.
 func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, score uint8, err error) {
 	ok, err := b.gathered.Open(i, &b.content)
@@ -431,6 +438,7 @@ func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, s
 	if b.o, err = b.r.c.s.newMessageReader(b.ctx, &b.meter, b.r.box.owner, &b.content); err != nil {
 		return never, 0, err
 	}
+	b.o.batch, b.next = b, i+1
 	cand.o, cand.deep, cand.err = &b.o, false, nil
 	if answer = b.r.root.eval(cand); answer == maybe {
 		cand.deep = true

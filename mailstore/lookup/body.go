@@ -25,6 +25,35 @@ type Bodies interface {
 	Verify(ctx context.Context, g cluster.GroupID, id cluster.BodyID) error
 }
 
+// prefetcher is implemented by Bodies that can be offloaded; see offload.Manager.Prefetch.
+type prefetcher interface {
+	Prefetch(ctx context.Context, g cluster.GroupID, id cluster.BodyID, whole bool) (offloaded bool)
+}
+
+// A prefetch covers the first prefetchBodies offloaded ones among prefetchMessages messages.
+const prefetchBodies, prefetchMessages = 8, 128
+
+// Prefetch begins to read the next offloaded bodies from the bucket, so that a command on many
+// messages does not wait for each. The caller will open the contents next(0) to next(n-1), in
+// that order. Without whole, only the beginning of each body is read.
+func (a *Account) Prefetch(ctx context.Context, n int, next func(int) mailstore.ContentID, whole bool) {
+	bodies, ok := a.reader.cfg.Bodies.(prefetcher)
+	if !ok {
+		return
+	}
+	v := a.Read()
+	defer v.Close()
+	if sums, err := v.r.Offload(); err != nil || sums.Bodies == 0 {
+		return
+	}
+	for i, begun := 0, 0; i < min(n, prefetchMessages) && begun < prefetchBodies; i++ {
+		// The caller meets any error when it opens that content.
+		if row, found, err := v.r.Content(a.id, next(i)); err == nil && found && bodies.Prefetch(ctx, a.group, row.Body.ID, whole) {
+			begun++
+		}
+	}
+}
+
 // Body reads the bytes of one message: the recipient's own header lines, then the
 // shared ones. It stays readable until Close, whatever becomes of the message. It is
 // for one goroutine.
@@ -77,7 +106,7 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 	return b, nil
 }
 
-// OpenBodyHere is like OpenBody but asks no other node. A missing body is
+// OpenBodyHere is like OpenBody but asks neither another node nor the bucket. A missing body is
 // cluster.ErrNotHere.
 func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 	b, err := a.newBody(ctx, c)
@@ -92,6 +121,16 @@ func (a *Account) OpenBodyHere(ctx context.Context, c *Content) (*Body, error) {
 		return nil, errors.Join(b.readFromPeer(err), b.Close())
 	}
 	return b, nil
+}
+
+// OpenBodyToIndex is OpenBodyHere, except that it reads an offloaded body from the bucket.
+func (a *Account) OpenBodyToIndex(ctx context.Context, c *Content) (*Body, error) {
+	if b, _, err := a.mail.Body(c.body.ID); err != nil {
+		return nil, err
+	} else if b.Suffix != 0 {
+		return a.OpenBody(ctx, c)
+	}
+	return a.OpenBodyHere(ctx, c)
 }
 
 // newBody returns the reader of a message whose sealed bytes are not open yet.
@@ -182,6 +221,9 @@ func mapBucketError(err error) error {
 
 // Size returns the length in bytes, the recipient's own lines included.
 func (b *Body) Size() int64 { return int64(len(b.prefix)) + b.r.Size() }
+
+// IsOffloaded reports whether the bytes come from the bucket.
+func (b *Body) IsOffloaded() bool { return b.handle.IsOffloaded() }
 
 // HeaderSize returns the offset at which the header block ends.
 func (b *Body) HeaderSize() int64 { return int64(len(b.prefix)) + b.r.HeaderSize() }

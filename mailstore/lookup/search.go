@@ -30,7 +30,7 @@ func (a *Account) Search(ctx context.Context, text []byte, body bool, messages i
 }
 
 // Extract appends the searchable text of a message to dst as one document, and returns
-// where in it the text of the body begins. It asks no other node. With more than limit
+// where in it the text of the body begins. It asks no other node, but the bucket. With more than limit
 // bytes the error is ErrTooLong.
 type Extract func(ctx context.Context, a *Account, c *Content, dst []byte, limit int) (text []byte, body int, err error)
 
@@ -102,6 +102,11 @@ func (x *indexedAccount) Text(ctx context.Context, id mailstore.ContentID, dst [
 		return dst, 0, err
 	}
 	return x.x.extract(ctx, x.a, c, dst, limit)
+}
+
+// Prefetch implements search.Prefetcher.
+func (x *indexedAccount) Prefetch(ctx context.Context, ids []mailstore.ContentID) {
+	x.a.Prefetch(ctx, len(ids), func(i int) mailstore.ContentID { return ids[i] }, false)
 }
 
 // EndOfText is the byte that ends each text of a document.

@@ -51,8 +51,8 @@ type Manager struct {
 
 	cache *blockCache
 	stats counters
-	// stalled is set from a read's timeout until the store answers again.
-	stalled atomic.Bool
+	// isDown is set from a failed read and probe until the store answers again.
+	isDown atomic.Bool
 	// suspects are objects that a reader did not get.
 	suspects chan suspect
 	wake     [3]chan struct{}
@@ -176,6 +176,7 @@ func (m *Manager) findFolder() (s Settings, f *Folder, err error) {
 			return s, nil, err
 		}
 		m.folder, m.opened, m.outage = f, s, outage{}
+		m.isDown.Store(false)
 	}
 	return s, m.folder, nil
 }

@@ -113,10 +113,7 @@ func (w *sweeper) reportUnlisted(ctx context.Context, s *Settings, f *Folder, bo
 func (m *Manager) examineSuspect(ctx context.Context, s *Settings, f *Folder) (more bool) {
 	select {
 	case x := <-m.suspects:
-		m.mu.Lock()
-		isDown := m.outage.probes > 0
-		m.mu.Unlock()
-		if isDown {
+		if m.isDown.Load() {
 			return true
 		}
 		if _, err := m.downloadOrReport(ctx, s, f, x.group, x.body); err != nil {

@@ -160,7 +160,7 @@ func (f *Folder) listNames(ctx context.Context, folder, after string) (names []s
 			return names, true, nil
 		}
 	}
-	// The iterator ends silently with its context.
+	// In minio-go 7.4.1, the iterator ends without an error if its context ends between pages.
 	return names, false, explainError("list", ctx.Err())
 }
 

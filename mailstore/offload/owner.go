@@ -134,15 +134,17 @@ func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more 
 		return false
 	}
 	m.probed = now
-	var err error
+	listed, err := f.listMarks(ctx)
+	if err == nil {
+		m.isDown.Store(false)
+	}
 	if m.isLeader(cluster.Directory) {
-		var ended bool
-		if ended, err = m.finishDetach(ctx, s, f); ended {
+		ended, detachErr := m.finishDetach(ctx, s, f)
+		if ended {
 			return false
+		} else if err == nil {
+			err = cmp.Or(m.keepMarks(ctx, s, f, listed), detachErr)
 		}
-		err = cmp.Or(m.keepMarks(ctx, s, f), err)
-	} else {
-		_, err = f.listMarks(ctx)
 	}
 	if errors.Is(err, errChanged) || errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil {
 		return false // says nothing about the store
@@ -151,7 +153,6 @@ func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more 
 	defer m.mu.Unlock()
 	if err == nil {
 		m.outage = outage{}
-		m.stalled.Store(false)
 	} else if m.outage.probes++; m.outage.probes == 1 {
 		m.outage.since, m.outage.cause = now, fmt.Sprintf("%.300s", err)
 		m.cfg.Log.Warn("the bucket fails", "err", err)
@@ -161,11 +162,7 @@ func (m *Manager) watchStore(ctx context.Context, s *Settings, f *Folder) (more 
 
 // keepMarks adds a mark when one is due, and deletes forgotten ones. A cluster that has seen a
 // foreign mark goes on marking, or else the other cluster would begin to delete.
-func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder) error {
-	listed, err := f.listMarks(ctx)
-	if err != nil {
-		return err
-	}
+func (m *Manager) keepMarks(ctx context.Context, was *Settings, f *Folder, listed []Mark) (err error) {
 	s, now := *was, m.cfg.Now()
 	isStored := func() bool { return len(s.Marks) == 0 || slices.Contains(listed, s.Marks[len(s.Marks)-1]) }
 	isDue := func() bool { return now.Sub(m.marked) >= m.SettleTime() || !s.Foreign && s.hasForeignMark(listed) }

@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	// readTimeout limits a request that a client waits for. After one has run out, and until
-	// the store answers again, the limit is stalledTimeout, so pipelined commands fail quickly.
-	readTimeout    = 8 * time.Second
-	stalledTimeout = 250 * time.Millisecond
+	// readTimeout limits a request that a client waits for. If it fails, a listing within
+	// downTimeout shows whether the whole store is down.
+	readTimeout = 6 * time.Second
+	downTimeout = 2 * time.Second
 
 	// A reader asks for one block at first, which holds a message's header and usually its
 	// text. Each further request is four times as long, up to maxRun blocks.
@@ -34,6 +34,8 @@ const (
 	cacheTime   = 2 * time.Minute
 	// maxDownloading limits the bytes of the readers' requests in flight.
 	maxDownloading = body.MaxBody
+	// maxPrefetches limits the node's requests for bodies that no reader has opened yet.
+	maxPrefetches = 64
 )
 
 // Fetch returns a reader of a body from this node, a member or the bucket. Reads of an
@@ -47,6 +49,10 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 		h, err = m.Store.Fetch(ctx, g, ref)
 		return err
 	}, func(f *Folder, b state.Body) error {
+		m.cache.awaitPrefetch(ctx, b)
+		if m.isDown.Load() {
+			return errDown // although the first block may be cached: the reader would fail later
+		}
 		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: 1}
 		h = body.InBucket(r, int64(b.Size))
 		_, err := r.loadRun(0, 0)
@@ -56,6 +62,40 @@ func (m *Manager) Fetch(ctx context.Context, g cluster.GroupID, ref cluster.Body
 		return nil, err
 	}
 	return h, nil
+}
+
+// Prefetch begins to read an offloaded body's first block into the cache, or with whole its
+// first run, unless the node is busy with that. It does not wait, and ends with ctx. It reports
+// whether the body is offloaded.
+func (m *Manager) Prefetch(ctx context.Context, g cluster.GroupID, id cluster.BodyID, whole bool) bool {
+	mail, ok := m.cfg.Mail(g)
+	if !ok {
+		return false
+	}
+	b, _, err := mail.Body(id)
+	if err != nil || b.Suffix == 0 {
+		return false // the reader meets the same error
+	}
+	done := m.cache.beginPrefetch(b)
+	if done == nil {
+		return true
+	}
+	_, f, err := m.findFolder()
+	if err != nil {
+		done()
+		return true
+	}
+	go func() {
+		defer done()
+		r := &objectReader{m: m, ctx: ctx, folder: f, group: g, body: b, next: 1}
+		if whole {
+			r.next = maxRun / 4
+		}
+		if _, err := r.loadRun(0, 0); err != nil {
+			m.cfg.Log.Debug("could not read a body ahead", "group", g, "err", err)
+		}
+	}()
+	return true
 }
 
 // Verify is body.Store.Verify for a body on this node. An offloaded body is downloaded again
@@ -85,7 +125,7 @@ func (m *Manager) Download(ctx context.Context, g cluster.GroupID, id cluster.Bo
 }
 
 func (m *Manager) downloadNow(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body) (data []byte, err error) {
-	err = m.sendRead(ctx, g, b, int(b.Size), func(ctx context.Context) (err error) {
+	err = m.sendRead(ctx, f, g, b, int(b.Size), func(ctx context.Context) (err error) {
 		data, err = f.Download(ctx, g, Object{b.ID, b.Suffix}, b.Size)
 		return err
 	})
@@ -141,36 +181,55 @@ func (m *Manager) locateBody(ctx context.Context, g cluster.GroupID, id cluster.
 	return err
 }
 
-// sendRead makes a request for size bytes of an object, for a client that waits.
-func (m *Manager) sendRead(ctx context.Context, g cluster.GroupID, b state.Body, size int, send func(context.Context) error) error {
-	limit := readTimeout + time.Duration(max(size-maxRun*blockSize, 0)/slowRate)*time.Second
-	if m.stalled.Load() {
-		limit = stalledTimeout
+var errDown = fmt.Errorf("%w: the store is down", mailstore.ErrBucket)
+
+// sendRead makes a request for size bytes of an object, for a client that waits. While the store
+// is down it fails at once, so a command on many messages takes no longer than on one.
+func (m *Manager) sendRead(ctx context.Context, f *Folder, g cluster.GroupID, b state.Body, size int, send func(context.Context) error) error {
+	if m.isDown.Load() {
+		return errDown
 	}
-	limited, cancel := context.WithTimeout(ctx, limit)
+	limited, cancel := context.WithTimeout(ctx, readTimeout+time.Duration(max(size-maxRun*blockSize, 0)/slowRate)*time.Second)
 	defer cancel()
 	if err := m.cache.downloading.Acquire(limited, int64(size)); err != nil {
-		return fmt.Errorf("%w: too many reads wait for it", mailstore.ErrBucket)
+		return fmt.Errorf("%w: too many reads wait for it: %w", mailstore.ErrBucket, err)
 	}
-	defer m.cache.downloading.Release(int64(size))
 	m.stats.reads.Add(1)
 	err := send(limited)
-	if err == nil {
-		m.stalled.Store(false)
+	m.cache.downloading.Release(int64(size))
+	switch {
+	case err == nil:
 		m.stats.readBytes.Add(uint64(size))
 		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("%w: %w", mailstore.ErrBucket, ctx.Err())
 	}
-	if ctx.Err() == nil {
-		m.stats.readFailures.Add(1)
-		if limited.Err() != nil {
-			m.stalled.Store(true)
+	m.stats.readFailures.Add(1)
+	if !errors.Is(err, errWrongObject) {
+		// Do not wrap it: a closed connection is io.EOF, which a reader takes for the end of the message.
+		if err = cmp.Or(limited.Err(), errors.New(err.Error())); m.checkDown(ctx, f) {
+			return errDown
 		}
-		select {
-		case m.suspects <- suspect{g, b}:
-		default: // the sweep and its read-back find the rest
-		}
+	}
+	select {
+	case m.suspects <- suspect{g, b}:
+	default: // the sweep and its read-back find the rest
 	}
 	return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
+}
+
+// checkDown probes the store after a failed read, because one bad object must not stop the
+// reads of all others. watchStore finds out when the store is back.
+func (m *Manager) checkDown(ctx context.Context, f *Folder) bool {
+	if m.isDown.Load() {
+		return true
+	}
+	limited, cancel := context.WithTimeout(ctx, downTimeout)
+	defer cancel()
+	if _, err := f.listMarks(limited); err != nil && ctx.Err() == nil {
+		m.isDown.Store(true)
+	}
+	return m.isDown.Load()
 }
 
 // objectReader reads an object in runs of blocks. It does not check the bytes, because each
@@ -222,7 +281,7 @@ func (r *objectReader) loadRun(off, want int64) ([]byte, error) {
 	}
 	blocks := min(max(r.next, (off-start+want+blockSize-1)/blockSize), maxRun)
 	run := make([]byte, min(blocks*blockSize, int64(r.body.Size)-start))
-	if err := r.m.sendRead(r.ctx, r.group, r.body, len(run), func(ctx context.Context) error {
+	if err := r.m.sendRead(r.ctx, r.folder, r.group, r.body, len(run), func(ctx context.Context) error {
 		return r.folder.readRange(ctx, objectKey(r.group, Object{r.body.ID, r.body.Suffix}), run, start)
 	}); err != nil {
 		return nil, err
@@ -239,6 +298,8 @@ type blockCache struct {
 
 	mu     sync.Mutex
 	blocks *simplelru.LRU[blockKey, cachedBlock]
+	// prefetches holds a channel for each running one, which its end closes.
+	prefetches map[cluster.BodyID]chan struct{}
 }
 
 type blockKey struct {
@@ -256,7 +317,38 @@ func newBlockCache(now func() time.Time) *blockCache {
 	if err != nil {
 		panic(err) // only for a size below 1
 	}
-	return &blockCache{now: now, downloading: semaphore.NewWeighted(maxDownloading), blocks: blocks}
+	return &blockCache{now: now, downloading: semaphore.NewWeighted(maxDownloading), blocks: blocks, prefetches: map[cluster.BodyID]chan struct{}{}}
+}
+
+// beginPrefetch returns the function that ends a prefetch, or nil if none should begin.
+func (c *blockCache) beginPrefetch(b state.Body) (done func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.prefetches[b.ID] != nil || len(c.prefetches) >= maxPrefetches || c.blocks.Contains(blockKey{Object{b.ID, b.Suffix}, 0}) {
+		return nil
+	}
+	ended := make(chan struct{})
+	c.prefetches[b.ID] = ended
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.prefetches, b.ID)
+		close(ended)
+	}
+}
+
+// awaitPrefetch waits for a body's prefetch, but only for a part of a reader's time.
+func (c *blockCache) awaitPrefetch(ctx context.Context, b state.Body) {
+	c.mu.Lock()
+	ended := c.prefetches[b.ID]
+	c.mu.Unlock()
+	if ended != nil {
+		select {
+		case <-ended:
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
 }
 
 func (c *blockCache) findBlock(b state.Body, block int64) ([]byte, bool) {

@@ -28,6 +28,16 @@ type MailAccount interface {
 	Text(ctx context.Context, id mailstore.ContentID, dst []byte, limit int) (text []byte, body int, err error)
 }
 
+// Prefetcher is a MailAccount whose texts may be far away.
+type Prefetcher interface {
+	// Prefetch announces calls of Text for ids, in that order. It does not wait.
+	Prefetch(ctx context.Context, ids []mailstore.ContentID)
+}
+
+// maxTurn is how long one account's messages are indexed before the other accounts, and their
+// erasure, get a turn. Reading from a bucket can take hours.
+const maxTurn = 30 * time.Second
+
 // ErrTooLong is returned for a message with more text than the limit.
 var ErrTooLong = errors.New("more text than the index takes")
 
@@ -435,7 +445,17 @@ func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount,
 		b.reset()
 		return nil
 	}
-	for _, id := range todo {
+	ahead, _ := m.(Prefetcher)
+	begun := time.Now()
+	for i, id := range todo {
+		if time.Since(begun) > maxTurn && len(todo)-i >= in.o.Batch {
+			in.retryAccounts(map[mailstore.AccountID]bool{a.id: false}, false)
+			waiting = append(waiting, todo[i:]...)
+			break
+		}
+		if ahead != nil && i%4 == 0 {
+			ahead.Prefetch(ctx, todo[i:])
+		}
 		if err := in.limitCPU(ctx); err != nil {
 			return nil, nil, err
 		}

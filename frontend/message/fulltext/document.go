@@ -47,7 +47,7 @@ func Extract(ctx context.Context, a *lookup.Account, c *lookup.Content, dst []by
 	if s.sum, err = message.OpenSummary(c.Summary); err != nil {
 		return dst, 0, errors.Join(mailstore.ErrDamaged, err)
 	}
-	if s.body, err = a.OpenBodyHere(ctx, c); err != nil {
+	if s.body, err = a.OpenBodyToIndex(ctx, c); err != nil {
 		return dst, 0, err
 	}
 	out, body, err = Append(ctx, dst, s, limit)

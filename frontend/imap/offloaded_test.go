@@ -1,0 +1,148 @@
+package imap
+
+import (
+	"crypto/rand"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/mailstore/offload/offloadtest"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+// randomLines returns about size bytes of text that hardly compresses.
+func randomLines(size int) string {
+	var b strings.Builder
+	for b.Len() < size {
+		b.WriteString(rand.Text() + rand.Text() + "\r\n")
+	}
+	return b.String()
+}
+
+// newOffloadedKit returns a session on an INBOX whose messages are offloaded, and one more
+// that is not.
+func newOffloadedKit(t *testing.T, o storetest.Options, messages ...string) (*kit, *client, *offloadtest.Store) {
+	t.Parallel()
+	k := newKitWith(t, o, nil)
+	store := k.stack.AttachBucket()
+	c := k.login("alice")
+	for _, raw := range messages {
+		c.ok(fmt.Sprintf("APPEND INBOX {%d+}\r\n%s", len(raw), raw))
+	}
+	k.stack.OffloadAll()
+	if n := k.stack.Bodies.Stats().Bodies; n != 0 {
+		t.Fatalf("%d bodies are still on the node", n)
+	}
+	k.deliver("INBOX", "Subject: recent\r\n\r\nneedle\r\n")
+	c.ok("SELECT INBOX")
+	return k, c, store
+}
+
+func TestOffloadedMailIsRead(t *testing.T) {
+	large := "Subject: large\r\n\r\n" + randomLines(3<<20) + "needle\r\n"
+	_, c, _ := newOffloadedKit(t, storetest.Options{}, "Subject: old\r\nX-Rare: yes\r\n\r\nold text\r\n", large)
+	for cmd, want := range map[string]string{
+		"FETCH 2 BODY.PEEK[]":           fmt.Sprintf("* 2 FETCH (BODY[] {%d}\r\n%s)", len(large), large),
+		"FETCH 2 BODY.PEEK[]<900000.9>": "* 2 FETCH (BODY[]<900000> {9}\r\n" + large[900000:900009] + ")",
+		"FETCH 1 PREVIEW":               `* 1 FETCH (PREVIEW "old text")`,
+		"FETCH 1 (PREVIEW (LAZY))":      "* 1 FETCH (PREVIEW NIL)",
+		"SEARCH BODY needle":            "* SEARCH 2 3",
+		"SEARCH HEADER X-Rare yes":      "* SEARCH 1",
+	} {
+		if got, tagged := c.do(cmd); !slices.Equal(got, []string{want}) || !strings.HasPrefix(tagged, "OK") {
+			t.Errorf("%s: %.100q, %q", cmd, got, tagged)
+		}
+	}
+}
+
+// TestBucketFails checks that no failure passes for the end of a message or for its absence.
+func TestBucketFails(t *testing.T) {
+	isLater := func(r *http.Request) bool {
+		return offloadtest.IsRead(r) && !strings.HasPrefix(r.Header.Get("Range"), "bytes=0-")
+	}
+	for name, fault := range map[string]offloadtest.Fault{
+		"refuses": offloadtest.Refuse,
+		"hangs":   offloadtest.Hang,
+		"closes": func(_ http.ResponseWriter, r *http.Request) bool {
+			if isLater(r) {
+				panic(http.ErrAbortHandler)
+			}
+			return false
+		},
+		"has lost the end": func(w http.ResponseWriter, r *http.Request) bool {
+			if isLater(r) {
+				w.WriteHeader(http.StatusRequestedRangeNotSatisfiable)
+			}
+			return isLater(r)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			text := func(kind string, size int) string {
+				return "Subject: old\r\nContent-Type: text/" + kind + "\r\n\r\n" + randomLines(size) + "needle\r\n"
+			}
+			k, c, store := newOffloadedKit(t, storetest.Options{Extract: fulltext.Extract},
+				text("plain", 3<<20), text("plain; charset=iso-8859-1", 1<<20), text("html", 1<<20))
+			c.ok("FETCH 1 BODY.PEEK[HEADER]") // caches the beginning of the one that is streamed
+			store.SetFault(fault)
+			for _, x := range []struct {
+				cmd  string
+				sent int
+			}{
+				{"FETCH 1 BODY[]", 0}, {"FETCH 1:4 BODY.PEEK[]", 1}, {"FETCH 3 BINARY[1]", 0},
+				{"SEARCH 1 BODY needle", 0}, {"SEARCH 2 BODY needle", 0}, {"SEARCH 3 NOT TEXT needle", 0}, {"SORT (DATE) UTF-8 BODY needle", 0},
+			} {
+				if got, tagged := c.do(x.cmd); len(got) != x.sent || !strings.HasPrefix(tagged, "NO [UNAVAILABLE]") {
+					t.Errorf("%s: %.100q, %q", x.cmd, got, tagged)
+				}
+			}
+			for _, cmd := range []string{"FETCH 1:4 (FLAGS ENVELOPE BODYSTRUCTURE BODY.PEEK[HEADER.FIELDS (SUBJECT)])", `STORE 1 +FLAGS (\Flagged)`, "COPY 1 Trash"} {
+				c.ok(cmd)
+			}
+			store.SetFault(nil)
+			k.stack.PassHours(1)
+			if got, _ := c.do("SEARCH UNSEEN BODY needle"); !slices.Equal(got, []string{"* SEARCH 1 2 3 4"}) {
+				t.Errorf("afterwards: %q", got)
+			}
+		})
+	}
+}
+
+func TestOffloadedMailIsIndexed(t *testing.T) {
+	k, c, store := newOffloadedKit(t, storetest.Options{Extract: fulltext.Extract}, slices.Repeat([]string{"Subject: old\r\n\r\nneedle\r\n"}, 20)...)
+	c.ok("SEARCH BODY other")
+	if n := store.CountReads(); n != 1+2*20 {
+		t.Errorf("%d requests, want one to attach, and one to offload and one to index each message", n)
+	}
+	k.stack.PassHours(1) // empties the cache
+	store.SetFault(offloadtest.Refuse)
+	if got, tagged := c.do("SEARCH RETURN (COUNT) BODY needle"); len(got) != 1 || !strings.HasSuffix(got[0], "COUNT 21") {
+		t.Errorf("%q, %q", got, tagged)
+	}
+}
+
+// TestOffloadedMailIsReadAhead lets the store answer only when eight requests wait.
+func TestOffloadedMailIsReadAhead(t *testing.T) {
+	for _, cmd := range []string{"FETCH 1:* BODY.PEEK[]", "FETCH 1:* BODY.PEEK[HEADER]", "FETCH 1:* PREVIEW", "SEARCH BODY needle"} {
+		t.Run(cmd, func(t *testing.T) {
+			_, c, store := newOffloadedKit(t, storetest.Options{}, slices.Repeat([]string{"Subject: old\r\n\r\ntext\r\n"}, 9)...)
+			first, all := store.CountReads()+1, make(chan struct{})
+			release := sync.OnceFunc(func() { close(all) })
+			store.SetFault(func(_ http.ResponseWriter, r *http.Request) bool {
+				if n := store.CountReads(); n == first+8 {
+					release()
+				} else if offloadtest.IsRead(r) && n > first {
+					select {
+					case <-all:
+					case <-r.Context().Done():
+					}
+				}
+				return false
+			})
+			c.ok(cmd)
+		})
+	}
+}
