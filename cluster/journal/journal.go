@@ -63,7 +63,8 @@ type Journal struct {
 	serial     uint32             // of the newest file's name
 	failed     error
 	closing    bool
-	shut       bool // the files are closed
+	renewed    uint64 // see Renewed
+	shut       bool   // the files are closed
 	stopped    chan struct{}
 
 	stats struct{ syncs, records, bytes, waits atomic.Uint64 }

@@ -356,5 +356,21 @@ func (j *Journal) Renew() error {
 		t.Stop()
 	}
 	j.mu.Unlock()
-	return j.removeFreeFiles(0)
+	if err := j.removeFreeFiles(0); err != nil {
+		return err
+	}
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if !j.shut { // else the files may still be there
+		j.renewed = max(j.renewed, upTo)
+	}
+	return nil
+}
+
+// Renewed returns the LSN up to which Renew has removed the records, so that no later
+// Open replays them. It is 0 until Renew has succeeded after this Open.
+func (j *Journal) Renewed() uint64 {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return j.renewed
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -147,7 +148,28 @@ type segIndex struct {
 	created uint32
 	sealed  uint32 // seconds since the Unix epoch
 	valid   uint64 // bytes of the segment that count; beyond is a torn tail
+	erased  uint32 // bytes of the file that were erased in place
 	entries []indexEntry
+}
+
+// hasStrayBytes reports whether a segment file of that size has bytes that are neither
+// listed nor erased.
+func (x *segIndex) hasStrayBytes(size int64) bool {
+	return size > segHeaderLen+sumRecords(x.entries)+int64(x.erased)
+}
+
+// eraseIndexEntries returns a copy of a valid index file with a new count of erased
+// bytes, and with zeros for the entries of the records at the sorted offsets.
+func eraseIndexEntries(index []byte, offsets []uint32, erased uint32) []byte {
+	le := binary.LittleEndian
+	b := slices.Clone(index[:len(index)-4])
+	le.PutUint32(b[44:], erased)
+	for e := range slices.Chunk(b[indexHeaderLen:], indexEntryLen) {
+		if _, dead := slices.BinarySearch(offsets, le.Uint32(e[32:])); dead {
+			clear(e)
+		}
+	}
+	return le.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
 
 func (x *segIndex) append(b []byte) []byte {
@@ -162,7 +184,7 @@ func (x *segIndex) append(b []byte) []byte {
 	b = le.AppendUint32(b, x.sealed)
 	b = le.AppendUint64(b, x.valid)
 	b = le.AppendUint32(b, uint32(len(x.entries)))
-	b = le.AppendUint32(b, 0)
+	b = le.AppendUint32(b, x.erased)
 	for i := range x.entries {
 		e := &x.entries[i]
 		b = append(b, e.id[:]...)
@@ -191,21 +213,23 @@ func parseSegIndex(b []byte) (*segIndex, error) {
 		created: le.Uint32(b[24:]),
 		sealed:  le.Uint32(b[28:]),
 		valid:   le.Uint64(b[32:]),
+		erased:  le.Uint32(b[44:]),
 	}
 	count := uint64(le.Uint32(b[40:]))
 	if uint64(len(body)-indexHeaderLen) != count*indexEntryLen || x.valid > 2*maxSegment {
 		return nil, fmt.Errorf("%w: index of %d entries", errFormat, count)
 	}
-	x.entries = make([]indexEntry, count)
-	for i := range x.entries {
+	x.entries = make([]indexEntry, 0, count)
+	for i := range count {
 		p := body[indexHeaderLen+i*indexEntryLen:]
-		e := &x.entries[i]
-		copy(e.id[:], p)
-		e.off = le.Uint32(p[32:])
-		e.size = le.Uint32(p[36:])
+		e := indexEntry{cluster.BodyID(p[:32]), le.Uint32(p[32:]), le.Uint32(p[36:])}
+		if e == (indexEntry{}) {
+			continue // erased
+		}
 		if uint64(e.off)+recHeaderLen+uint64(e.size) > x.valid || e.off < segHeaderLen || e.size > MaxBody {
 			return nil, fmt.Errorf("%w: index entry %d", errFormat, i)
 		}
+		x.entries = append(x.entries, e)
 	}
 	return x, nil
 }

@@ -73,6 +73,7 @@ func golden() map[string][]byte {
 	return map[string][]byte{
 		"segment":        seg,
 		"index":          goldenIndex().append(nil),
+		"index-erased":   eraseIndexEntries(goldenIndex().append(nil), []uint32{segHeaderLen}, 62),
 		"notes":          appendNotes(nil, goldenNotes),
 		"push":           append(appendPushHead(nil, 7, items), "first body"...),
 		"push-response":  append(appendReport(nil, report{free: 77}), stDurable, stBadHash),
@@ -113,6 +114,9 @@ func TestParsersReadGolden(t *testing.T) {
 	}
 	if x, err := parseSegIndex(g["index"]); err != nil || !reflect.DeepEqual(x, goldenIndex()) {
 		t.Errorf("index: %+v %v", x, err)
+	}
+	if x, err := parseSegIndex(g["index-erased"]); err != nil || !reflect.DeepEqual(x.entries, entries[1:]) || x.hasStrayBytes(int64(len(seg))) {
+		t.Errorf("index-erased: %+v %v", x, err)
 	}
 	if n, err := parseNotes(g["notes"]); err != nil || !reflect.DeepEqual(n, goldenNotes) {
 		t.Errorf("notes: %+v %v", n, err)
@@ -158,6 +162,7 @@ var parsers = map[string]func(b []byte) error{
 		return nil
 	},
 	"index":          func(b []byte) error { _, err := parseSegIndex(b); return err },
+	"index-erased":   func(b []byte) error { _, err := parseSegIndex(b); return err },
 	"notes":          func(b []byte) error { _, err := parseNotes(b); return err },
 	"push":           func(b []byte) error { _, _, err := parsePush(b); return err },
 	"push-response":  func(b []byte) error { _, _, err := parseStates(b, 2); return err },
@@ -179,7 +184,7 @@ func TestParsersRefuse(t *testing.T) {
 			if err := parse(b[:n:n]); !errors.Is(err, errFormat) && (name != "segment" || n < segHeaderLen) {
 				t.Errorf("%s cut at %d: %v", name, n, err)
 			}
-			if name != "index" && name != "notes" && (name != "redo" || n < redoHeaderLen) {
+			if !strings.HasPrefix(name, "index") && name != "notes" && (name != "redo" || n < redoHeaderLen) {
 				continue
 			}
 			c := bytes.Clone(b)

@@ -31,6 +31,7 @@ type group struct {
 	queue    []*request
 	inflight map[cluster.BodyID]*request // queued or being written
 	pins     map[cluster.BodyID]int
+	readers  map[place]int                // open handles
 	waiters  map[cluster.BodyID][]*waiter // Ensure calls
 	pulling  map[cluster.BodyID]struct{}
 	dead     map[cluster.BodyID]uint64 // hint: the index at which it died
@@ -47,6 +48,7 @@ type group struct {
 	indexers   sync.WaitGroup // also counts goroutines that sync for the journal
 	reclaimMu  sync.Mutex     // one pass of Reclaim at a time
 	unverified int            // bodies freed since the state was verified; guarded by reclaimMu
+	indexMu    sync.RWMutex   // keeps readers from an index file that is being changed
 	notesMu    sync.Mutex     // one writer of the notes file
 	savedNotes []byte         // under notesMu: the content of the notes file
 
@@ -84,6 +86,7 @@ func newGroup(s *Store, id cluster.GroupID) *group {
 		nextSeq:  1,
 		inflight: make(map[cluster.BodyID]*request),
 		pins:     make(map[cluster.BodyID]int),
+		readers:  make(map[place]int),
 		waiters:  make(map[cluster.BodyID][]*waiter),
 		pulling:  make(map[cluster.BodyID]struct{}),
 		dead:     make(map[cluster.BodyID]uint64),

@@ -27,7 +27,7 @@ type Handle struct {
 	file   io.ReaderAt
 	off    int64
 	closed atomic.Bool
-	free   func() // for a fetched body: releases its memory reservation
+	free   func() // releases the record, or a fetched body's memory reservation
 }
 
 var _ io.ReaderAt = (*Handle)(nil)
@@ -42,15 +42,30 @@ func (s *Store) Open(group cluster.GroupID, id cluster.BodyID) (*Handle, error) 
 		g.mu.Lock()
 		p, ok := g.locateBody(id)
 		seg := g.segs[p.seq]
+		if ok {
+			g.readers[p]++ // keeps the record from being erased in place (H23)
+		}
 		g.mu.Unlock()
 		if !ok {
 			return nil, cluster.ErrNotHere
 		}
 		h, err := s.openAt(seg, p)
-		if errors.Is(err, errSegmentGone) {
-			continue // reclaim moved it between the two locks
+		if err == nil {
+			h.free = func() { g.removeReader(p) }
+			return h, nil
 		}
-		return h, err
+		g.removeReader(p)
+		if !errors.Is(err, errSegmentGone) { // else reclaim moved it between the two locks
+			return nil, err
+		}
+	}
+}
+
+func (g *group) removeReader(p place) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.readers[p]--; g.readers[p] == 0 {
+		delete(g.readers, p)
 	}
 }
 
@@ -130,7 +145,9 @@ func (s *Store) Verify(ctx context.Context, group cluster.GroupID, id cluster.Bo
 		case errors.Is(err, errSegmentGone):
 			continue // reclaim moved it meanwhile
 		case errors.Is(err, mailstore.ErrDamaged):
-			g.quarantineBody(cluster.BodyRef{ID: id, Size: p.size}, p)
+			if !g.quarantineBody(cluster.BodyRef{ID: id, Size: p.size}, p) {
+				continue
+			}
 			return errors.Join(err, g.saveNotes())
 		}
 		return err
@@ -192,12 +209,13 @@ func checkSum(sum hash.Hash, id cluster.BodyID) error {
 }
 
 // quarantineBody takes a damaged body out of the table, so that it counts as
-// missing and is fetched again. Its segment is rewritten soon, without it.
-func (g *group) quarantineBody(ref cluster.BodyRef, p place) {
+// missing and is fetched again. Its segment is rewritten soon, without it. It returns
+// false if the body is no longer at p, whose record may then have been erased.
+func (g *group) quarantineBody(ref cluster.BodyRef, p place) bool {
 	g.mu.Lock()
 	if cur, ok := g.tab.get(keyOf(ref.ID)); !ok || cur != p {
 		g.mu.Unlock()
-		return
+		return false
 	}
 	g.tab.del(keyOf(ref.ID))
 	g.markDead(p, time.Now())
@@ -213,6 +231,7 @@ func (g *group) quarantineBody(ref cluster.BodyRef, p place) {
 		g.s.opts.Healed(g.id, ref.ID, false)
 	}
 	g.back.add(g.s, max(g.s.opts.Live.Applied(g.id), 1), true, ref)
+	return true
 }
 
 // Pin keeps bodies from being reclaimed until release is called. The gate's

@@ -60,14 +60,16 @@ func (s *Store) Dead(group cluster.GroupID, index uint64, ids ...cluster.BodyID)
 type Reclaimed struct {
 	Freed    int   // bodies freed
 	Segments int   // segments rewritten or dropped
+	Erased   int   // segments whose dead bodies were erased in place
 	Bytes    int64 // by how much the segments on disk shrank
 }
 
 // Reclaim makes one pass over a group: it frees dead bodies, looks through
-// segments for bodies that no entry named, and rewrites segments that are
-// mostly dead, hold a damaged record, or have held a dead body for
-// Options.EraseAfter. It does nothing before Reconcile, keeps to
-// Options.ReclaimRate, and may be called at any time; Run calls it.
+// segments for bodies that no entry named, erases bodies that have been dead for
+// Options.EraseAfter, and rewrites segments that are mostly dead, hold a damaged
+// record, or cannot be erased in place. It keeps to Options.ReclaimRate, unless
+// rewriting all groups would then take over half of Options.EraseAfter. It does
+// nothing before Reconcile, and may be called at any time; Run calls it.
 func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, error) {
 	var done Reclaimed
 	g := s.findGroup(group)
@@ -76,7 +78,7 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	}
 	g.reclaimMu.Lock()
 	defer g.reclaimMu.Unlock()
-	pace := rate.NewLimiter(rate.Limit(s.opts.ReclaimRate), paceBurst)
+	pace := s.newPace(s.opts.ReclaimRate, s.erasureDelay()/2)
 	// A full disk postpones writes, but freeing must continue.
 	full := g.retryIndexes()
 	if full != nil && !errors.Is(full, cluster.ErrNoSpace) {
@@ -98,9 +100,16 @@ func (s *Store) Reclaim(ctx context.Context, group cluster.GroupID) (Reclaimed, 
 	} else if err != nil {
 		return done, err
 	}
+	overdue, err := g.eraseSegments(ctx, pace, &done)
+	if err != nil {
+		return done, err
+	}
 	var held error
+	if done.Erased > 0 {
+		held = g.saveNotes()
+	}
 	refusedForSpace := false
-	for _, seg := range g.segmentsToRewrite() {
+	for _, seg := range g.segmentsToRewrite(overdue) {
 		if refusedForSpace && g.hasLiveBody(seg) {
 			break // the next ones need room, too
 		}
@@ -211,7 +220,7 @@ func (g *group) sweepSegments(ctx context.Context, pace *rate.Limiter) error {
 			at := g.s.opts.Live.Applied(g.id)
 			g.mu.Lock()
 			if _, hinted := g.dead[e.id]; !hinted {
-				g.dead[e.id] = at
+				g.dead[e.id], seg.sweptAt = at, at
 				g.s.stats.orphans.Add(1)
 			}
 			g.mu.Unlock()
@@ -289,15 +298,14 @@ func (g *group) freeOne(id cluster.BodyID, durable uint64) (bool, error) {
 
 // segmentsToRewrite returns the sealed segments worth rewriting, emptiest first, so that a nearly
 // full disk gains space before it needs more.
-func (g *group) segmentsToRewrite() []*segment {
-	now := time.Now()
+func (g *group) segmentsToRewrite(overdue map[*segment]bool) []*segment {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var list, small []*segment
 	for _, seg := range g.segs {
 		switch {
 		case seg.sealed == 0 || seg.indexing || !seg.indexed && seg.count > 0:
-		case seg.count == 0 || len(seg.damaged) > 0 || len(seg.holes) > 0 || 2*seg.live < seg.size-segHeaderLen || g.isErasureOverdue(seg, now):
+		case seg.count == 0 || seg.isDamaged() || seg.isMostlyDead() || overdue[seg]:
 			list = append(list, seg)
 		case seg.size < g.s.opts.SegmentSize/8:
 			small = append(small, seg)
@@ -333,7 +341,7 @@ func (g *group) rewriteSegment(ctx context.Context, seg *segment, pace *rate.Lim
 		return 0, fmt.Errorf("rewriting a segment: %w", err)
 	}
 	g.mu.Lock()
-	before := seg.size
+	before := seg.size - seg.sparse
 	moved := seg.live
 	g.mu.Unlock()
 	for rest := entries; len(rest) > 0; {
@@ -402,6 +410,7 @@ func (g *group) moveRecords(ctx context.Context, seg *segment, entries []indexEn
 			return errors.Join(err, g.awaitAll(reqs))
 		}
 		reqs = append(reqs, r)
+		g.s.stats.reclaimWritten.Add(recHeaderLen + uint64(e.size) + indexEntryLen)
 	}
 	return g.awaitAll(reqs)
 }

@@ -32,7 +32,7 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	if err := s.failIfSync(disk.MakeDir(s.fs, g.dir)); err != nil {
 		return nil, fmt.Errorf("making its folder: %w", err)
 	}
-	found, err := g.replayJournal()
+	logged, err := g.replayJournal()
 	if err != nil {
 		return nil, err
 	}
@@ -40,12 +40,17 @@ func (s *Store) openGroup(id cluster.GroupID) (*group, error) {
 	if err != nil {
 		return nil, err
 	}
+	for seq, lsn := range logged {
+		if seg := g.segs[seq]; seg != nil {
+			seg.logged, seg.home = lsn, lsn
+		}
+	}
 	if g.jw, err = s.journal.Stream(g.journalStream(), g.flushSegments); err != nil {
 		return nil, fmt.Errorf("joining the journal: %w", err)
 	}
 	go g.writeLoop()
 	err = g.syncScanned(doubtful)
-	if err == nil && found {
+	if err == nil && len(logged) > 0 {
 		err = g.restoreFromJournal()
 	}
 	if err != nil {
@@ -89,9 +94,10 @@ func (g *group) loadSegments() (doubtful []*scanned, err error) {
 			return nil, fmt.Errorf("measuring a segment: %w", err)
 		}
 		var x *segIndex
-		if indexed[seq] {
+		hasIndex := indexed[seq]
+		if hasIndex {
 			delete(indexed, seq)
-			if x, err = g.readIndex(seq); err != nil {
+			if x, _, err = g.readIndex(seq); err != nil {
 				g.s.log.Warn("index of a segment unreadable, reading the segment", "group", g.id, "segment", seq, "err", err)
 			}
 		}
@@ -106,6 +112,11 @@ func (g *group) loadSegments() (doubtful []*scanned, err error) {
 				continue
 			} else if err != nil {
 				return nil, err
+			}
+			if hasIndex && x == nil && notes[seq].since != 0 {
+				// An erasure may have torn the index. The segment was synced before it got
+				// one, and a copy of a dead body would begin its deadline again.
+				sc.index.entries, sc.last = append(sc.index.entries, sc.last...), nil
 			}
 			doubtful = append(doubtful, sc)
 			x = sc.index
@@ -146,41 +157,46 @@ func (g *group) addSegment(x *segIndex, path string, size int64, n segNotes) {
 		size: int64(x.valid), sealed: max(x.sealed, 1), indexed: true,
 		deadSince: n.since, damaged: n.damaged, old: true,
 	}
+	if x.erased > 0 && !x.hasStrayBytes(size) {
+		seg.erased = seg.size - segHeaderLen - sumRecords(x.entries)
+		seg.sparse = sumWholeBlocks(findGaps(x.entries, size), seg.size)
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.segs[seg.seq] = seg
 	now := time.Now()
-	listed := int64(segHeaderLen)
 	for i := range x.entries {
 		e := &x.entries[i]
-		listed += recHeaderLen + int64(e.size)
 		if _, bad := seg.damaged[e.off]; bad {
 			seg.recordDeadBody(now)
 			continue
 		}
 		g.recordLocation(keyOf(e.id), place{seg.seq, e.off, e.size}, now)
 	}
-	if size > listed {
+	if x.hasStrayBytes(size) {
 		// The rest of the file may hold a copy of a body stored elsewhere, from a batch
 		// that was rewritten or hit a full disk. That body's death would never be recorded
-		// for this segment.
+		// for this segment. Or a crash interrupted an erasure.
 		seg.recordDeadBody(now)
 	}
 }
 
-func (g *group) readIndex(seq uint32) (*segIndex, error) {
+// readIndex returns the index of a segment, parsed and as it is in its file.
+func (g *group) readIndex(seq uint32) (*segIndex, []byte, error) {
+	g.indexMu.RLock()
 	b, err := g.readFile(fileName(seq, indexSuffix))
+	g.indexMu.RUnlock()
 	if err != nil {
-		return nil, fmt.Errorf("reading an index: %w", err)
+		return nil, nil, fmt.Errorf("reading an index: %w", err)
 	}
 	x, err := parseSegIndex(b)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if x.seq != seq || x.group != g.id {
-		return nil, fmt.Errorf("%w: index of another segment", errFormat)
+		return nil, nil, fmt.Errorf("%w: index of another segment", errFormat)
 	}
-	return x, nil
+	return x, b, nil
 }
 
 func (g *group) readFile(name string) ([]byte, error) {
@@ -258,8 +274,14 @@ func scanSegment(r io.ReaderAt, gid cluster.GroupID, seq uint32) (*scanned, erro
 		}
 		rh, err := parseRecHeader(b, h.salt, uint32(off))
 		if err != nil {
-			// Not a record: look for the next one, byte by byte.
-			n := 1 + max(0, bytes.IndexByte(b[1:], byte(recMagic&0xff)))
+			// Not a record: go to the next byte that may begin one.
+			if b, err = br.Peek(br.Buffered()); err != nil {
+				return nil, err
+			}
+			n := 1 + bytes.IndexByte(b[1:], byte(recMagic&0xff))
+			if n == 0 {
+				n = len(b)
+			}
 			if err := skip(br, n); err != nil {
 				return nil, err
 			}
@@ -405,7 +427,7 @@ func (g *group) listRecords(seg *segment) ([]indexEntry, error) {
 	if !indexed {
 		return entries, nil
 	}
-	x, err := g.readIndex(seg.seq)
+	x, _, err := g.readIndex(seg.seq)
 	if err == nil {
 		return x.entries, nil
 	}
@@ -490,5 +512,6 @@ func (g *group) saveNotes() error {
 		return fmt.Errorf("writing notes: %w", err)
 	}
 	g.savedNotes = b
+	g.s.stats.reclaimWritten.Add(uint64(len(b)))
 	return nil
 }

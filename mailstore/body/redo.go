@@ -99,8 +99,10 @@ func (g *group) journalStream() journal.Stream {
 // replayJournal writes the journal's records back into their segments and syncs them, before
 // the segments are loaded. A segment that is missing or has another salt has since
 // been rewritten. redo cannot overwrite newer data, because segments are append-only
-// and only the process that created one appends to it.
-func (g *group) replayJournal() (found bool, err error) {
+// and only the process that created one appends to it. It returns the end of each
+// segment's newest record in the journal.
+func (g *group) replayJournal() (logged map[uint32]uint64, err error) {
+	logged = make(map[uint32]uint64)
 	files := make(map[uint32]*redoFile)
 	defer func() {
 		for _, f := range files {
@@ -109,7 +111,7 @@ func (g *group) replayJournal() (found bool, err error) {
 			}
 		}
 	}()
-	err = g.s.journal.Replay(g.journalStream(), func(_ uint64, content []byte) error {
+	err = g.s.journal.Replay(g.journalStream(), func(end uint64, content []byte) error {
 		r, err := parseRedo(content)
 		if err != nil {
 			return err
@@ -129,22 +131,22 @@ func (g *group) replayJournal() (found bool, err error) {
 		if _, err := f.file.WriteAt(r.records, int64(r.off)); err != nil {
 			return err
 		}
-		f.dirty, found = true, true
+		f.dirty, logged[r.seq] = true, end
 		g.s.stats.redone.Add(1)
 		return nil
 	})
 	if err != nil {
-		return false, fmt.Errorf("redoing the journal: %w", err)
+		return nil, fmt.Errorf("redoing the journal: %w", err)
 	}
 	for _, f := range files {
 		if !f.dirty {
 			continue
 		}
 		if err := f.file.Sync(); err != nil {
-			return false, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
+			return nil, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
 		}
 	}
-	return found, nil
+	return logged, nil
 }
 
 // restoreFromJournal stores again the journal's bodies that belong to existing segments but are

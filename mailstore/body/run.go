@@ -73,8 +73,8 @@ func (s *Store) reclaimAll(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			s.log.Warn("reclaim stopped", "group", g.id, "err", err)
 		}
-		if done.Segments > 0 {
-			s.log.Info("reclaimed", "group", g.id, "bodies", done.Freed, "segments", done.Segments, "bytes", done.Bytes)
+		if done.Segments > 0 || done.Erased > 0 {
+			s.log.Info("reclaimed", "group", g.id, "bodies", done.Freed, "segments", done.Segments, "erased_in_place", done.Erased, "bytes", done.Bytes)
 		}
 	}
 }
@@ -117,9 +117,19 @@ type Scrubbed struct {
 	Bytes           int64
 }
 
-// Scrub reads every body in the group's sealed segments, no faster than
-// Options.ScrubRate, and compares it with its id. Damaged bodies are set aside
-// and fetched again from a member.
+// ScrubEvery is how often the caller should scrub all groups (R6).
+const ScrubEvery = 7 * 24 * time.Hour
+
+// newPace returns a limiter that gets through the bodies of all groups in the given
+// time, and allows at least floor bytes per second.
+func (s *Store) newPace(floor int64, within time.Duration) *rate.Limiter {
+	needed := float64(s.Stats().LiveBytes) / max(within, time.Second).Seconds()
+	return rate.NewLimiter(rate.Limit(max(float64(floor), needed)), paceBurst)
+}
+
+// Scrub reads every body in the group's sealed segments and compares it with its id.
+// Damaged bodies are set aside and fetched again from a member. It keeps to
+// Options.ScrubRate, unless all groups would then take over half of ScrubEvery.
 func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, error) {
 	var done Scrubbed
 	g := s.findGroup(group)
@@ -134,7 +144,7 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 		}
 	}
 	g.mu.Unlock()
-	pace := rate.NewLimiter(rate.Limit(s.opts.ScrubRate), paceBurst)
+	pace := s.newPace(s.opts.ScrubRate, ScrubEvery/2)
 	for _, seg := range todo {
 		err := g.scrubSegment(ctx, seg, pace, &done)
 		if done.Damaged > 0 {
@@ -168,8 +178,9 @@ func (g *group) scrubSegment(ctx context.Context, seg *segment, pace *rate.Limit
 		err := g.verifyRecord(ctx, seg, e, pace)
 		switch {
 		case errors.Is(err, mailstore.ErrDamaged):
-			g.quarantineBody(cluster.BodyRef{ID: e.id, Size: e.size}, at)
-			done.Damaged++
+			if g.quarantineBody(cluster.BodyRef{ID: e.id, Size: e.size}, at) {
+				done.Damaged++
+			}
 		case errors.Is(err, errSegmentGone):
 			return nil // rewritten concurrently, which also verified it
 		case err != nil:

@@ -26,11 +26,14 @@ type segment struct {
 	size      int64               // bytes that count: durable here or in the journal
 	live      int64               // bytes of records the table points to
 	count     int                 // number of them
+	erased    int64               // bytes below size that were erased in place
+	sparse    int64               // of these, the whole blocks, which take no disk space
 	sealed    uint32              // seconds since the Unix epoch; 0 while it is written
 	indexing  bool                // its index file is being written
 	indexed   bool                // its index file is durable
 	fresh     bool                // nothing in it was synced yet
 	swept     bool                // its orphans were looked for
+	sweptAt   uint64              // the applied index at which the sweep last found a dead body
 	deadSince int64               // seconds since the Unix epoch; 0: holds nothing dead
 	logged    uint64              // end of its newest record in the journal; set by the writer
 	home      uint64              // journal records below this position are synced in the segment
@@ -51,6 +54,12 @@ func (seg *segment) recordDeadBody(now time.Time) {
 		seg.deadSince = max(now.Unix(), 1)
 	}
 }
+
+// isDamaged reports whether the segment has a damaged record or an unreadable sector.
+func (seg *segment) isDamaged() bool { return len(seg.damaged) > 0 || len(seg.holes) > 0 }
+
+// isMostlyDead reports whether less than half of the segment is live.
+func (seg *segment) isMostlyDead() bool { return 2*seg.live < seg.size-segHeaderLen }
 
 // fileCache keeps segment files open and limits the number of idle ones.
 type fileCache struct {

@@ -115,6 +115,13 @@ func (s *Store) Full() bool {
 	return limited && free < reserve
 }
 
+// isShort reports whether the disk is so full that AccountLimit may apply.
+func (sp *space) isShort() bool {
+	free, total, limited := sp.freeBytes()
+	refuse, _ := sp.thresholds(total)
+	return limited && free < 2*refuse
+}
+
 // ownReport is what this node reports to others.
 func (sp *space) ownReport() report {
 	free, total, limited := sp.freeBytes()

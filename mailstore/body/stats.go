@@ -11,7 +11,7 @@ type stats struct {
 	pushed, pushedBytes, pushFailed, pushDropped, pushReceived              atomic.Uint64
 	pulled, pulledBytes, pullFailed, goneProven, readThrough, backfilled    atomic.Uint64
 	freed, orphans, rewritten, reclaimedBytes, gateWaits, gatePulls, noGive atomic.Uint64
-	journaled, flushes, redone, redoStale, recalled                         atomic.Uint64
+	journaled, flushes, redone, redoStale, recalled, reclaimWritten         atomic.Uint64
 }
 
 // Stats are counters since Open, and the present state of the store.
@@ -47,11 +47,14 @@ type Stats struct {
 	Orphans        uint64 // of these, bodies that no entry named
 	Rewritten      uint64 // segments rewritten or dropped
 	ReclaimedBytes uint64
+	// ReclaimWritten is the bytes that reclaim wrote: copied records with their index
+	// entries, notes, and the blocks changed by erasure in place.
+	ReclaimWritten uint64
 
 	Bodies     int // bodies on this node
 	Segments   int
 	LiveBytes  int64
-	DiskBytes  int64 // total size of the segments
+	DiskBytes  int64 // total size of the segments, without their holes
 	Missing    int   // live bodies known to be missing
 	FreeBytes  uint64
 	OldestDead time.Duration // age of the oldest dead body not erased yet
@@ -72,8 +75,8 @@ func (s *Store) Stats() Stats {
 		GoneProven: c.goneProven.Load(), ReadThrough: c.readThrough.Load(), Backfilled: c.backfilled.Load(),
 		Unavailable: c.noGive.Load(), GateWaits: c.gateWaits.Load(), GatePulls: c.gatePulls.Load(),
 		Freed: c.freed.Load(), Orphans: c.orphans.Load(), Rewritten: c.rewritten.Load(),
-		ReclaimedBytes: c.reclaimedBytes.Load(),
-		Journaled:      c.journaled.Load(), Flushes: c.flushes.Load(),
+		ReclaimedBytes: c.reclaimedBytes.Load(), ReclaimWritten: c.reclaimWritten.Load(),
+		Journaled: c.journaled.Load(), Flushes: c.flushes.Load(),
 		Redone: c.redone.Load(), RedoStale: c.redoStale.Load(), Recalled: c.recalled.Load(),
 	}
 	now := time.Now().Unix()
@@ -83,7 +86,7 @@ func (s *Store) Stats() Stats {
 		for _, seg := range g.segs {
 			st.Segments++
 			st.LiveBytes += seg.live
-			st.DiskBytes += seg.size
+			st.DiskBytes += seg.size - seg.sparse
 			if seg.deadSince != 0 {
 				st.OldestDead = max(st.OldestDead, time.Duration(now-seg.deadSince)*time.Second)
 			}

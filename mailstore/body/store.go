@@ -57,6 +57,9 @@ type Options struct {
 	// DiskUsage measures the file system; by default that of the store's
 	// folder. vfs.ErrUnsupported means unlimited.
 	DiskUsage func() (vfs.DiskUsage, error)
+	// PunchHole erases a range of a file; by default disk.PunchHole. If it returns
+	// errors.ErrUnsupported, segments are rewritten instead.
+	PunchHole func(f vfs.File, off, n int64) error
 
 	SegmentSize int64 // bytes at which a segment is sealed; 256 MiB
 	MaxBatch    int64 // bytes of one group commit; 16 MiB
@@ -76,8 +79,8 @@ type Options struct {
 	// OrphanAfter is how long a body that nothing refers to is kept for an
 	// entry to name it; 24 h.
 	OrphanAfter time.Duration
-	ReclaimRate int64 // bytes/s copied by reclaim; 20 MiB/s
-	ScrubRate   int64 // bytes/s read by scrub; 20 MiB/s
+	ReclaimRate int64 // bytes/s copied by reclaim, unless its deadline needs more; 20 MiB/s
+	ScrubRate   int64 // bytes/s read by scrub, likewise; 20 MiB/s
 
 	// Healed, if set, is called when a damaged body is set aside and again when a member
 	// has supplied a copy. It must not block.
@@ -93,6 +96,9 @@ func (o *Options) setDefaults() error {
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
+	}
+	if o.PunchHole == nil {
+		o.PunchHole = disk.PunchHole
 	}
 	setDefault(&o.SegmentSize, 256<<20)
 	setDefault(&o.MaxBatch, 16<<20)

@@ -1,0 +1,252 @@
+package body
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/time/rate"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/diskfull"
+)
+
+// blockSize is the unit in which file systems usually write and free space.
+const blockSize = 4 << 10
+
+// errInUse stops an erasure in place, because a dead record is still being read or may
+// yet be rescued.
+var errInUse = errors.New("a dead record is in use")
+
+// eraseSegments erases dead records in place: at their deadline, or at once if the disk
+// is short of space. It returns the overdue segments that must be rewritten instead.
+func (g *group) eraseSegments(ctx context.Context, pace *rate.Limiter, done *Reclaimed) (map[*segment]bool, error) {
+	list, overdue := g.segmentsToErase()
+	for _, seg := range list {
+		freed, err := g.eraseInPlace(ctx, seg, pace)
+		switch {
+		case err == nil:
+			delete(overdue, seg)
+			done.Erased++
+			done.Bytes += freed
+		case ctx.Err() != nil || g.s.failure() != nil:
+			return nil, err
+		case errors.Is(err, errors.ErrUnsupported):
+			return overdue, nil
+		case !errors.Is(err, errInUse) && !errors.Is(err, cluster.ErrNoSpace) && !diskfull.Is(err):
+			g.s.log.Warn("could not erase in place; the segment will be rewritten", "group", g.id, "segment", seg.seq, "err", err)
+		}
+	}
+	return overdue, nil
+}
+
+// segmentsToErase returns the segments to erase in place, earliest deadline first, and
+// all that are overdue.
+func (g *group) segmentsToErase() (list []*segment, overdue map[*segment]bool) {
+	now, short, renewed := time.Now(), g.s.space.isShort(), g.s.journal.Renewed()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	overdue = make(map[*segment]bool)
+	for _, seg := range g.segs {
+		if g.isErasureOverdue(seg, now) {
+			overdue[seg] = true
+		}
+		switch {
+		case !seg.indexed || seg.count == 0 || seg.isDamaged():
+		case seg.logged > renewed: // a replay of the journal would restore the bytes
+		case short && seg.size-segHeaderLen > seg.live+seg.erased, // a rewrite may find no space
+			overdue[seg] && !seg.isMostlyDead():
+			list = append(list, seg)
+		}
+	}
+	slices.SortFunc(list, func(a, b *segment) int {
+		return cmp.Or(cmp.Compare(a.deadSince, b.deadSince), cmp.Compare(a.seq, b.seq))
+	})
+	return list, overdue
+}
+
+// eraseInPlace removes the dead records of seg from its index and from its file, and
+// returns the bytes freed. It needs no free space. Each step is durable before the next:
+//
+//  1. Zero their index entries, so that no restart takes a hole for a body.
+//  2. Punch the holes.
+//  3. Record in the index how many bytes are erased.
+//
+// After a crash before step 3, the file has bytes that the index does not account for.
+// The next erasure then punches everything between the live records.
+func (g *group) eraseInPlace(ctx context.Context, seg *segment, pace *rate.Limiter) (freed int64, err error) {
+	f, err := g.s.fs.OpenReadWrite(seg.path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	st, err := f.Stat()
+	if err != nil {
+		return 0, err
+	}
+	// A hole after the end changes nothing, but shows whether the file system has holes.
+	if err := g.s.opts.PunchHole(f, st.Size()+blockSize, blockSize); err != nil {
+		return 0, err
+	}
+	x, raw, err := g.readIndex(seg.seq)
+	if err != nil {
+		return 0, err
+	}
+	if err := waitBytes(ctx, pace, len(raw)); err != nil {
+		return 0, err
+	}
+	begun := time.Now()
+	live, dead, late, err := g.splitRecords(seg, x.entries)
+	if err != nil {
+		return 0, err
+	}
+	gaps := findGaps(live, st.Size())
+	erased := st.Size() - segHeaderLen - sumRecords(live)
+	if stray := x.hasStrayBytes(st.Size()); stray || len(dead) > 0 {
+		cleared := eraseIndexEntries(raw, dead, x.erased)
+		if err := g.patchIndex(seg, raw, cleared); err != nil {
+			return 0, err
+		}
+		for _, gap := range gaps {
+			// Earlier holes are left alone, because each punch writes the blocks at its ends.
+			if i, _ := slices.BinarySearch(dead, uint32(gap.off)); !stray && (i == len(dead) || int64(dead[i]) >= gap.end) {
+				continue
+			}
+			written := gap.countPartialBlocks() * blockSize
+			if err := waitBytes(ctx, pace, written); err != nil {
+				return 0, err
+			}
+			if err := g.s.opts.PunchHole(f, gap.off, gap.end-gap.off); err != nil {
+				return 0, fmt.Errorf("punching a hole: %w", err)
+			}
+			g.s.stats.reclaimWritten.Add(uint64(written))
+		}
+		if err := f.Sync(); err != nil {
+			return 0, g.s.fail(fmt.Errorf("syncing a segment: %w", err))
+		}
+		if err := g.patchIndex(seg, cleared, eraseIndexEntries(cleared, nil, uint32(erased))); err != nil {
+			return 0, err
+		}
+	}
+	sparse := sumWholeBlocks(gaps, int64(x.valid))
+	g.mu.Lock()
+	freed = sparse - seg.sparse
+	seg.erased, seg.sparse = erased-(st.Size()-seg.size), sparse
+	if !late {
+		seg.deadSince = 0
+		if seg.count < len(live) { // more died meanwhile
+			seg.recordDeadBody(begun)
+		}
+	}
+	g.mu.Unlock()
+	g.s.space.forgetMeasurement()
+	g.s.stats.reclaimedBytes.Add(uint64(max(0, freed)))
+	return freed, nil
+}
+
+// splitRecords returns the live records of seg and the sorted offsets of the dead ones.
+// A dead record never becomes live again and gets no new reader. late reports that the
+// sweep found a body that is not freed yet, so that the segment's deadline must stay.
+func (g *group) splitRecords(seg *segment, entries []indexEntry) (live []indexEntry, dead []uint32, late bool, err error) {
+	for _, e := range entries {
+		g.mu.Lock()
+		p, ok := g.tab.get(keyOf(e.id))
+		if ok && p == (place{seg.seq, e.off, e.size}) {
+			live = append(live, e)
+			at, hinted := g.dead[e.id]
+			late = late || hinted && at <= seg.sweptAt
+		} else {
+			dead = append(dead, e.off)
+			if g.readers[place{seg.seq, e.off, e.size}] > 0 || seg.isDamaged() {
+				err = errInUse
+			}
+		}
+		g.mu.Unlock()
+		if err != nil {
+			return nil, nil, false, err
+		}
+	}
+	g.mu.Lock()
+	count := seg.count
+	g.mu.Unlock()
+	if len(live) < count {
+		return nil, nil, false, fmt.Errorf("the index lists %d of %d live bodies", len(live), count)
+	}
+	slices.Sort(dead)
+	return live, dead, late, nil
+}
+
+// patchIndex changes the index file of seg from old to next in place, and syncs it. It
+// writes only the blocks that differ, and the checksum in any case: old may be only in
+// the page cache. A crash leaves one of the two or a wrong checksum, which costs a scan.
+func (g *group) patchIndex(seg *segment, old, next []byte) (err error) {
+	f, err := g.s.fs.OpenReadWrite(g.s.fs.PathJoin(g.dir, fileName(seg.seq, indexSuffix)), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	g.indexMu.Lock()
+	for off := 0; off < len(next) && err == nil; off += blockSize {
+		end := min(off+blockSize, len(next))
+		if end > len(next)-4 || !bytes.Equal(old[off:end], next[off:end]) {
+			_, err = f.WriteAt(bytes.Clone(next[off:end]), int64(off)) // a vfs.File may change the slice
+			g.s.stats.reclaimWritten.Add(blockSize)
+		}
+	}
+	g.indexMu.Unlock()
+	if err != nil {
+		return g.s.smallWriteError(fmt.Errorf("changing an index: %w", err))
+	}
+	if err := f.SyncData(); err != nil {
+		return g.s.fail(fmt.Errorf("syncing an index: %w", err))
+	}
+	return nil
+}
+
+// gap is a range of a segment file that holds no live record.
+type gap struct{ off, end int64 }
+
+// findGaps returns the gaps around the records in a file of that size. It sorts records.
+func findGaps(records []indexEntry, size int64) (gaps []gap) {
+	slices.SortFunc(records, func(a, b indexEntry) int { return cmp.Compare(a.off, b.off) })
+	off := int64(segHeaderLen)
+	for _, e := range records {
+		if int64(e.off) > off {
+			gaps = append(gaps, gap{off, int64(e.off)})
+		}
+		off = int64(e.off) + recHeaderLen + int64(e.size)
+	}
+	if size > off {
+		gaps = append(gaps, gap{off, size})
+	}
+	return gaps
+}
+
+// countPartialBlocks returns how many blocks the gap shares with its neighbors, at most.
+func (p gap) countPartialBlocks() int {
+	if p.off/blockSize == p.end/blockSize {
+		return 1
+	}
+	return 2
+}
+
+// sumWholeBlocks returns the bytes below limit that holes over the gaps free.
+func sumWholeBlocks(gaps []gap, limit int64) (n int64) {
+	for _, p := range gaps {
+		n += max(0, min(p.end, limit)/blockSize-(p.off+blockSize-1)/blockSize) * blockSize
+	}
+	return n
+}
+
+// sumRecords returns the bytes that the records take in their segment.
+func sumRecords(records []indexEntry) (n int64) {
+	for i := range records {
+		n += recHeaderLen + int64(records[i].size)
+	}
+	return n
+}
