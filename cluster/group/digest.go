@@ -105,9 +105,7 @@ func (g *Group) handleDigest(_ context.Context, _ cluster.NodeID, req []byte) ([
 		defer g.mu.Unlock()
 		if !g.closing && g.failed == nil {
 			g.spawn(func() {
-				ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
-				defer cancel()
-				if err := g.compareDigests(ctx, index, false); err != nil && g.ctx.Err() == nil {
+				if err := g.compareDigests(g.ctx, index, false); err != nil && g.ctx.Err() == nil {
 					g.o.Log.Warn("could not compare the replicas", "check", index, "err", err)
 				}
 			})

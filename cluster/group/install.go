@@ -15,9 +15,6 @@ import (
 	"altmail.se/altmail/cluster/snapshot"
 )
 
-// fetchLimit bounds the copy of a whole state.
-const fetchLimit = 2 * time.Hour
-
 // fetching tracks the state transfer for an install or a repair. Only one runs at a
 // time.
 type fetching struct {
@@ -67,7 +64,7 @@ func (g *Group) startFetch(t snapshot.Offer) {
 	}
 	g.spawn(func() {
 		defer g.fetch.end()
-		ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
+		ctx, cancel := context.WithCancel(g.ctx)
 		defer cancel()
 		g.spawn(func() { g.watchSource(ctx, t.Source, cancel) })
 		f, err := g.fetchFrom(ctx, t.Source, t.Index)
@@ -103,6 +100,7 @@ func (g *Group) watchSource(ctx context.Context, source cluster.NodeID, giveUp f
 	}
 }
 
+// fetchFrom copies a state. The source limits the time for that, by the size of the state.
 func (g *Group) fetchFrom(ctx context.Context, source cluster.NodeID, atLeast uint64) (snapshot.Fetched, error) {
 	if slices.Contains(g.memory.past().Forked, source) {
 		return snapshot.Fetched{}, errForked

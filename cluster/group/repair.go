@@ -61,6 +61,9 @@ func (g *Group) repairState(ctx context.Context, source cluster.NodeID) (err err
 	return g.replaceState(ctx, f)
 }
 
+// logWait bounds how long the copy of a lost state waits for the log to reach it.
+const logWait = 2 * time.Hour
+
 // replaceState puts a fetched state in, while applying is paused.
 func (g *Group) replaceState(ctx context.Context, f snapshot.Fetched) error {
 	// The state must not get ahead of the log: a crash would leave a log that
@@ -116,12 +119,12 @@ func (g *Group) rebuildState() {
 			if m.Node == g.o.Node {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(g.ctx, fetchLimit)
-			f, err := g.fetchFrom(ctx, m.Node, marker.Index)
+			f, err := g.fetchFrom(g.ctx, m.Node, marker.Index)
 			if err == nil {
+				ctx, cancel := context.WithTimeout(g.ctx, logWait)
 				err = g.replaceState(ctx, f)
+				cancel()
 			}
-			cancel()
 			if err == nil {
 				g.lost.Store(false)
 				g.rebaseOnMarker()

@@ -479,6 +479,27 @@ func TestFetchResumes(t *testing.T) {
 	}
 }
 
+// A fetch outlasts MaxAge only by as much as its progress has earned.
+func TestSessionAgeFollowsSize(t *testing.T) {
+	for past, want := range map[time.Duration]error{time.Second / 2: nil, time.Minute: ErrSessionOver} {
+		w := newFetchWorld(t, 4000)
+		w.src.o.Idle = 24 * time.Hour
+		o := w.options(grouptest.NewMachine())
+		o.Progress = func(bytes uint64) {
+			for _, x := range w.src.sessions {
+				if bytes >= minRate {
+					if err := w.src.Sweep(x.begun.Add(w.src.o.MaxAge + past)); err != nil {
+						t.Error(err)
+					}
+				}
+			}
+		}
+		if _, err := Fetch(t.Context(), o); !errors.Is(err, want) {
+			t.Errorf("%v past MaxAge: %v", past, err)
+		}
+	}
+}
+
 func first[A, B any](a A, _ B) A { return a }
 
 func TestFetchFails(t *testing.T) {

@@ -31,6 +31,8 @@ const (
 	MaxBlock = 1 << 20
 	// blockSlack is how far a View may exceed what it was asked for: one record.
 	blockSlack = 8 << 20
+	// minRate is the bytes per second at which a state of any size can be fetched.
+	minRate = 1 << 20
 )
 
 // SourceOptions of NewSource. All functions are safe for concurrent use.
@@ -46,7 +48,7 @@ type SourceOptions struct {
 
 	MaxSessions int           // 0 means 4
 	Idle        time.Duration // 0 means 1 minute without a read
-	MaxAge      time.Duration // 0 means 2 hours
+	MaxAge      time.Duration // 0 means 2 hours; each MiB sent adds a second
 	// Linger is how long the log is held after a session closed, so that the
 	// receiver finds it when it comes back. 0 means 1 minute.
 	Linger time.Duration
@@ -69,6 +71,7 @@ type session struct {
 	from    cluster.NodeID
 	begun   time.Time
 	used    time.Time
+	sent    int64 // bytes
 }
 
 // NewSource returns a source without sessions.
@@ -95,7 +98,7 @@ func (s *Source) Sweep(now time.Time) error {
 	var over []*session
 	for id, x := range s.sessions {
 		x.mu.Lock()
-		old := now.Sub(x.used) > s.o.Idle || now.Sub(x.begun) > s.o.MaxAge
+		old := now.Sub(x.used) > s.o.Idle || now.Sub(x.begun) > s.o.MaxAge+time.Duration(x.sent/minRate)*time.Second
 		x.mu.Unlock()
 		if old {
 			delete(s.sessions, id)
@@ -276,6 +279,7 @@ func (s *Source) readBlocks(from cluster.NodeID, id uint64, limit int, after []b
 	if err != nil {
 		return nil, fmt.Errorf("open view of state: %w", err)
 	}
+	x.sent += int64(len(block))
 	if len(next) > maxKey-1 {
 		return nil, fmt.Errorf("key of %d bytes", len(next))
 	}
