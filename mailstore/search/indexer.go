@@ -1,6 +1,7 @@
 package search
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,7 +52,7 @@ type IndexerOptions struct {
 	// Sweep is the interval between checks for deleted messages. Set it here or by SetSweep.
 	Sweep time.Duration
 	// Busy is the share of a core that is used while mail comes in, Idle that
-	// while none does; 0.05 and 0.5.
+	// while none does or a sweep is overdue; 0.05 and 0.5.
 	Busy, Idle float64
 	// MinFree is how much of the disk is left free; 512 MiB.
 	MinFree uint64
@@ -61,10 +62,11 @@ type IndexerOptions struct {
 
 // Indexer keeps an Index up to date. It is one goroutine: Run.
 type Indexer struct {
-	x     *Index
-	mail  Mail
-	o     IndexerOptions
-	sweep atomic.Int64 // begins as o.Sweep
+	x       *Index
+	mail    Mail
+	o       IndexerOptions
+	sweep   atomic.Int64 // begins as o.Sweep
+	created time.Time
 
 	mu    sync.Mutex
 	dirty map[mailstore.AccountID]bool // true: all of it is compared
@@ -115,7 +117,7 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 		o.Retry = time.Minute
 	}
 	in := &Indexer{
-		x: x, mail: m, o: o, every: true, wake: make(chan struct{}, 1),
+		x: x, mail: m, o: o, created: time.Now(), every: true, wake: make(chan struct{}, 1),
 		dirty: map[mailstore.AccountID]bool{}, known: map[mailstore.AccountID]*progress{},
 	}
 	in.wake <- struct{}{}
@@ -491,9 +493,12 @@ func (in *Indexer) limitCPU(ctx context.Context) error {
 	}
 	in.mu.Lock()
 	busy := time.Since(in.heard) < time.Second
+	// Erasure has a deadline (P6), so an overdue sweep does not yield to deliveries.
+	sweep := time.Duration(in.sweep.Load())
+	late := sweep > 0 && time.Since(cmp.Or(in.stale, in.created)) > 2*sweep
 	in.mu.Unlock()
 	share := in.o.Idle
-	if busy {
+	if busy && !late {
 		share = in.o.Busy
 	}
 	worked := time.Since(in.began)
