@@ -14,6 +14,9 @@ import (
 	"altmail.se/altmail/frontend/admin/alert"
 )
 
+// moreSpace names the lasting remedies for a disk that fills up.
+const moreSpace = "use a larger disk or a bucket for old mail (altmail bucket attach, docs/capacity.md)"
+
 // localProblems returns this node's problems outside its groups.
 func (n *Node) localProblems() (out []string) {
 	out = append(n.intakeWarnings(), n.senderWarnings()...)
@@ -26,7 +29,7 @@ func (n *Node) localProblems() (out []string) {
 	if n.space.Waited() > 0 || n.bodies.Full() {
 		out = append(out, alert.DiskFull+"; it refuses mail and continues by itself when there is space. Free some (df "+n.cfg.DataDir+")")
 	} else if !hasSpace {
-		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+")")
+		out = append(out, "its disk is nearly full; it takes no new mail. Free some space (df "+n.cfg.DataDir+"), or "+moreSpace)
 	}
 	if time.Now().After(n.cert.now.Load().Leaf.NotAfter) {
 		out = append(out, "its certificate for mail clients has expired; renew tls.cert_file, then run systemctl reload altmail")
@@ -42,6 +45,9 @@ func (n *Node) localWarnings() (out []string) {
 	for _, list := range n.warnings {
 		out = append(out, list()...)
 	}
+	if r := n.upkeep.Load(); r != nil {
+		out = append(out, r.ListWarnings()...)
+	}
 	return out
 }
 
@@ -56,7 +62,7 @@ func (n *Node) intakeWarnings() (out []string) {
 	}
 	low := slices.ContainsFunc(n.node.Mail(), func(g cluster.GroupID) bool { return n.bodies.AccountLimit(g) > 0 })
 	if _, recent := n.commit.ReserveRefusals(); recent && low {
-		out = append(out, "disk space is low, so the largest accounts get no new mail; add space or delete mail (altmail account list); recoverable mail needs altmail account undelete ACCOUNT --purge")
+		out = append(out, "disk space is low, so the largest accounts get no new mail; "+moreSpace+", or delete mail (altmail account list); recoverable mail needs altmail account undelete ACCOUNT --purge")
 	}
 	return out
 }

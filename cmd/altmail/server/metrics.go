@@ -59,7 +59,8 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("altmail_body_syncs_total", "Syncs of body segments.", b.Syncs)
 	gauge("altmail_body_bodies", "Bodies on this node.", float64(b.Bodies))
 	gauge("altmail_body_live_bytes", "Bytes of bodies that are not known to be dead.", float64(b.LiveBytes))
-	gauge("altmail_body_disk_bytes", "Size of the body segments.", float64(b.DiskBytes))
+	gauge("altmail_body_disk_bytes", "Size of the body segments, without their holes.", float64(b.DiskBytes))
+	count("altmail_body_reclaim_written_bytes_total", "Bytes written to erase dead bodies and to free their space.", b.ReclaimWritten)
 	gauge("altmail_body_missing", "Bodies known to be missing here.", float64(b.Missing))
 	count("altmail_body_pulled_bytes_total", "Bytes of bodies fetched from other nodes.", b.PulledBytes)
 	count("altmail_body_backfilled_total", "Bodies fetched because they were missing here.", b.Backfilled)
@@ -78,7 +79,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 		count("altmail_bucket_uploads_total", "Objects that this node uploaded.", m.Uploads)
 		count("altmail_bucket_deletions_total", "Objects that this node deleted.", m.Deletions)
 	}
-	if dead, err := c.n.upkeep.ListDead(context.Background(), false); err == nil {
+	if dead, err := c.n.upkeep.Load().ListDead(context.Background(), false); err == nil {
 		for _, p := range dead {
 			gauge("altmail_erase_oldest_dead_seconds", "Upper bound for the age of deleted data that is still on disk.", float64(p.OldestSeconds), "part", p.Part)
 		}

@@ -126,7 +126,7 @@ type Node struct {
 	// back, before membership and the write and read APIs exist.
 	wired atomic.Bool
 
-	upkeep *upkeep.Runner // set by Start, before the admin API is served
+	upkeep atomic.Pointer[upkeep.Runner] // set by Start, before the admin API is served
 }
 
 // errNotWired is returned on the cluster port until wired is set. Callers retry.

@@ -212,12 +212,12 @@ func (n *Node) Start() error {
 	})
 	n.bg.Go(func() { n.unlock.RefreshReceipt(n.ctx) })
 	n.bg.Go(func() { n.keys.Run(n.ctx) })
-	n.upkeep = &upkeep.Runner{
+	n.upkeep.Store(&upkeep.Runner{
 		Config: n.cfg, EraseWithin: n.eraseWithin, Ring: n.ring, Node: n.node, States: n.states, DB: n.db, Journal: n.journal, Bodies: n.bodies, Offload: n.offload,
 		Search: n.search, Indexer: n.startIndexer(), Mail: n.lookup.Indexed(fulltext.Extract),
 		Audit: n.audit, Damage: n.damage, Log: n.log, Now: n.clock.now, ClusterTime: n.clusterTime, TraceFor: n.traceFor,
-	}
-	n.bg.Go(func() { n.upkeep.Run(n.ctx) })
+	})
+	n.bg.Go(func() { n.upkeep.Load().Run(n.ctx) })
 	n.startJunk()
 	n.followSettings()
 
@@ -230,7 +230,7 @@ func (n *Node) Start() error {
 		listeners = append(listeners, l.Addr)
 	}
 	api := admin.New(admin.Config{
-		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
+		Lookup: n.lookup, Commit: n.commit, Members: n.members, Keys: n.keys, Audit: n.audit, Check: n.upkeep.Load().Check, KeySource: n.unlock.ChangeSource, Clients: n.clients,
 		Left: func() { n.endRemoved(errLeft) }, Metrics: n.metricsCollector(), Pseudonym: n.mailLog.Pseudonym, Log: n.log,
 		Live:  []admin.Probe{{Name: "process", Ask: func(context.Context) error { return nil }}},
 		Ready: n.readinessProbes(), Problems: n.queueProblems, Listeners: listeners,

@@ -5,19 +5,19 @@ import (
 	"fmt"
 	"time"
 
+	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
 const (
-	scrubFact  = "scrubbed-at"
-	scrubEvery = 7 * 24 * time.Hour // R6
+	scrubFact = "scrubbed-at"
 	// maxRest bounds one pause of the scrub.
 	maxRest = 100 * time.Millisecond
 )
 
 // scrubWeekly rereads all data on this node's disk once a week and repairs damage.
 func (r *Runner) scrubWeekly(ctx context.Context) {
-	r.runEvery(ctx, scrubFact, func() time.Duration { return scrubEvery }, "could not finish verifying the disk", func(ctx context.Context) error {
+	r.runEvery(ctx, scrubFact, func() time.Duration { return body.ScrubEvery }, "could not finish verifying the disk", func(ctx context.Context) error {
 		begun := time.Now()
 		_, err := r.scrubOnce(ctx, newThrottle(ctx))
 		if err == nil {

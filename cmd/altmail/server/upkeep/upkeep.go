@@ -1,5 +1,6 @@
 // Package upkeep runs the background work on a node's disk. It erases deleted data
-// within the deadline (P6), verifies all data weekly, and records damage and repairs.
+// within the deadline (P6), verifies all data weekly, records damage and repairs, and
+// warns before the node reaches a limit of time or memory.
 //
 // Erasure rotates the log and file keys, renews the journal, and rewrites the state and
 // the search index. It then destroys unused keys, which makes freed disk blocks
@@ -48,6 +49,7 @@ type Runner struct {
 	Now         func() time.Time
 
 	scrubbing sync.Mutex // one scrub at a time
+	limits    limits
 }
 
 // Run runs all tasks and returns when ctx has ended and they have stopped.
@@ -61,6 +63,7 @@ func (r *Runner) Run(ctx context.Context) {
 	wg.Go(func() { r.runEvery(ctx, filesFact, part(fileParts), failed, r.eraseFiles) })
 	wg.Go(func() { r.runEvery(ctx, rowsFact, part(logParts), failed, r.awaitPurge) })
 	wg.Go(func() { r.verifyLater(ctx) })
+	wg.Go(func() { r.watchLimits(ctx) })
 	wg.Go(func() { r.scrubWeekly(ctx) })
 	wg.Go(func() { r.Damage.recordFindings(ctx, r.Audit) })
 	wg.Wait()
@@ -85,7 +88,7 @@ func (r *Runner) runEvery(ctx context.Context, fact string, period func() time.D
 			waited += step
 		}
 		begun := r.Now()
-		err := do(ctx)
+		err := r.limits.timeTask(fact, func() error { return do(ctx) })
 		if err == nil {
 			err = putTime(r.Ring, fact, begun)
 		}

@@ -1,0 +1,119 @@
+package upkeep
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/mailstore/body"
+)
+
+const (
+	// minSlow is how long a task must take to count as slow. It keeps a very short
+	// erase_within, or the catching up after a start, from causing warnings.
+	minSlow = 15 * time.Minute
+	// bytesPerBody is the most that the table of bodies takes for one.
+	bytesPerBody = 56
+)
+
+// usage is what a node needs of its time and memory.
+type usage struct {
+	within time.Duration // store.erase_within
+	uptime time.Duration
+	// How long the oldest deleted data has been in the body store and the search index.
+	bodies, search time.Duration
+	// How long the last rewrite of the files and the last scrub took, or the running one.
+	files, scrub time.Duration
+	// Bytes; ram is 0 if it is unknown.
+	table, cache, ram uint64
+}
+
+// limits watches the node's limits. The zero value is ready.
+type limits struct {
+	mu       sync.Mutex
+	begun    map[string]time.Time     // of running tasks, by fact
+	took     map[string]time.Duration // by their last complete run
+	lowRAM   bool
+	warnings []string
+}
+
+// timeTask runs a task and records how long it takes.
+func (l *limits) timeTask(fact string, do func() error) error {
+	l.mu.Lock()
+	if l.begun == nil {
+		l.begun, l.took = map[string]time.Time{}, map[string]time.Duration{}
+	}
+	l.begun[fact] = time.Now()
+	l.mu.Unlock()
+	err := do()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if took := time.Since(l.begun[fact]); err == nil || took > l.took[fact] {
+		l.took[fact] = took
+	}
+	delete(l.begun, fact)
+	return err
+}
+
+// measureTask returns how long a task's last run took, or the running one if that is longer.
+func (l *limits) measureTask(fact string) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if begun, ok := l.begun[fact]; ok {
+		return max(l.took[fact], time.Since(begun))
+	}
+	return l.took[fact]
+}
+
+// updateWarnings warns of each limit of which three quarters are used. The lines have no
+// changing figures, because every new line is mailed.
+func (l *limits) updateWarnings(u usage) {
+	isSlow := func(took, limit time.Duration) bool { return min(took, u.uptime) > minSlow && took > limit/4*3 }
+	const remedy = "; use a faster disk, or raise store.erase_within (altmail config set)"
+	var out []string
+	// Reclaim begins at half of erase_within and plans for another quarter.
+	if isSlow(u.bodies-u.within/2, u.within/2) {
+		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
+	}
+	// A rewrite must end before the next is due. The search index has two such periods.
+	if isSlow(u.files, u.within/fileParts) || isSlow(u.search, 2*u.within/fileParts) {
+		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
+	}
+	if isSlow(u.scrub, body.ScrubEvery) {
+		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	// The garbage collector lets the heap grow to twice its live size. The warning ends
+	// only well below its threshold.
+	need := 2*u.table + u.cache
+	l.lowRAM = u.ram > 0 && (need > u.ram/4*3 || l.lowRAM && need > u.ram/3*2)
+	if l.lowRAM {
+		out = append(out, fmt.Sprintf("its table of messages and store.cache need most of its %d MiB of memory; add memory, lower store.cache in its file, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)", u.ram>>20))
+	}
+	l.warnings = out
+}
+
+// watchLimits updates the warnings once a minute.
+func (r *Runner) watchLimits(ctx context.Context) {
+	for started := time.Now(); Sleep(ctx, time.Minute); {
+		st := r.Bodies.Stats()
+		u := usage{
+			within: r.EraseWithin(), uptime: time.Since(started), bodies: st.OldestDead, search: time.Since(started),
+			files: r.limits.measureTask(filesFact), scrub: r.limits.measureTask(scrubFact),
+			table: uint64(st.Bodies) * bytesPerBody, cache: uint64(r.Config.Store.Cache), ram: measureMemory(),
+		}
+		if at, ok := r.Indexer.Compared(); ok {
+			u.search = time.Since(at)
+		}
+		r.limits.updateWarnings(u)
+	}
+}
+
+// ListWarnings returns the lines of cluster status about limits that this node is close to.
+func (r *Runner) ListWarnings() []string {
+	r.limits.mu.Lock()
+	defer r.limits.mu.Unlock()
+	return r.limits.warnings
+}

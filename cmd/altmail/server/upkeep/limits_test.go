@@ -1,0 +1,63 @@
+package upkeep
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestLimitWarnings(t *testing.T) {
+	const day = 24 * time.Hour
+	var r Runner
+	for i, step := range []struct {
+		change func(*usage)
+		want   string
+	}{
+		{func(*usage) {}, ""},
+		{func(u *usage) { u.bodies = 7*day + time.Hour }, "deleted messages"},
+		{func(u *usage) { u.bodies, u.uptime = 30*day, time.Minute }, ""},
+		{func(u *usage) {
+			u.within, u.bodies, u.files, u.search = time.Minute, time.Minute, time.Minute, time.Minute
+		}, ""},
+		{func(u *usage) { u.files = 37 * time.Hour }, "state and search index"},
+		{func(u *usage) { u.search = 3*day + time.Hour }, "state and search index"},
+		{func(u *usage) { u.scrub = 6 * day }, "weekly check"},
+		{func(u *usage) { u.table = 300 << 20 }, ""},
+		{func(u *usage) { u.table = 330 << 20 }, "1024 MiB of memory"},
+		{func(u *usage) { u.table = 300 << 20 }, "1024 MiB of memory"},
+		{func(u *usage) { u.table = 200 << 20 }, ""},
+		{func(u *usage) { u.table, u.ram = 1<<40, 0 }, ""},
+	} {
+		// A large node that keeps to its plans.
+		u := usage{within: 8 * day, uptime: 30 * day, bodies: 6 * day, search: 2 * day, files: day, scrub: 4 * day, cache: 128 << 20, ram: 1 << 30}
+		step.change(&u)
+		r.limits.updateWarnings(u)
+		if got := r.ListWarnings(); len(got) != min(1, len(step.want)) || !strings.Contains(strings.Join(got, ""), step.want) {
+			t.Errorf("step %d: got %q, want %q", i, got, step.want)
+		}
+	}
+}
+
+// A slow task counts while it runs, and until a complete run was faster.
+func TestMeasureTask(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var l limits
+		for _, run := range []struct {
+			takes, during, after time.Duration
+			err                  error
+		}{{5, 5, 5, nil}, {1, 5, 5, context.Canceled}, {2, 5, 2, nil}} {
+			err := l.timeTask(scrubFact, func() error {
+				Sleep(t.Context(), run.takes)
+				if got := l.measureTask(scrubFact); got != run.during {
+					t.Errorf("%+v: %v while it runs", run, got)
+				}
+				return run.err
+			})
+			if got := l.measureTask(scrubFact); got != run.after || err != run.err {
+				t.Errorf("%+v: %v, %v", run, got, err)
+			}
+		}
+	})
+}
