@@ -35,7 +35,7 @@ func (a *degraded) MaybeError(op errorfs.Op) error {
 // TestDegradedDisk: despite temporary disk faults and power losses, every acknowledged,
 // referenced body is readable once the disk recovers.
 func TestDegradedDisk(t *testing.T) {
-	for seed := range uint64(12) {
+	for seed := range uint64(24) {
 		degradedDisk(t, seed)
 	}
 }
@@ -45,6 +45,10 @@ func degradedDisk(t *testing.T, seed uint64) {
 	state, sick, mem := newState(), new(degraded), vfs.NewCrashableMem()
 	opts := testOpts(t)
 	opts.Live, opts.SegmentSize = state, 16<<10
+	if seed%2 == 1 { // short of space, so that holes are punched at once
+		opts.PunchHole, opts.RefuseFree = writeZeros, 2<<30
+		opts.DiskUsage = func() (vfs.DiskUsage, error) { return vfs.DiskUsage{AvailBytes: 3 << 30}, nil }
+	}
 	s := mustOpen(t, errorfs.Wrap(mem, sick), opts)
 	reconcile(t, s, state)
 	live := make(map[cluster.BodyID]cluster.BodyRef)
@@ -71,6 +75,9 @@ func degradedDisk(t *testing.T, seed uint64) {
 			}
 			state.sync()
 		case 3: // what they cannot do now is done later
+			if opts.PunchHole != nil {
+				emptyJournal(t, s)
+			}
 			_, _ = s.Reclaim(t.Context(), 1)
 		case 4:
 			_, _ = s.Scrub(t.Context(), 1)

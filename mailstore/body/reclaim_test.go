@@ -415,7 +415,7 @@ func TestEverythingAtOnce(t *testing.T) {
 	opts := testOpts(t)
 	opts.Live = state
 	opts.MaxFiles = 4
-	opts.EraseAfter = time.Nanosecond
+	opts.EraseAfter, opts.PunchHole = time.Nanosecond, writeZeros
 	fs := vfs.NewMem()
 	s := mustOpen(t, fs, opts)
 	reconcile(t, s, state)
@@ -476,6 +476,9 @@ func TestEverythingAtOnce(t *testing.T) {
 	wg.Go(func() {
 		for ctx.Err() == nil {
 			state.sync()
+			if err := errors.Join(only(t, s, 1).rotateSegment(t.Context()), s.journal.Renew()); err != nil {
+				t.Error(err)
+			}
 			if _, err := s.Reclaim(ctx, 1); err != nil && ctx.Err() == nil {
 				t.Errorf("Reclaim: %v", err)
 			}

@@ -217,6 +217,7 @@ var sleepers = map[string]string{
 	"mailstore/body/damage_test.go":            "synctest",
 	"mailstore/body/dead_test.go":              "synctest",
 	"mailstore/body/ensure_test.go":            "synctest",
+	"mailstore/body/erase_test.go":             "synctest",
 	"mailstore/body/hook_test.go":              "polls a condition",
 	"mailstore/body/peers_test.go":             "synctest",
 	"mailstore/body/reclaim_test.go":           "synctest",

@@ -6,8 +6,8 @@ import "golang.org/x/sys/unix"
 
 // measureMemory returns the bytes of memory of this machine, or 0 if unknown.
 func measureMemory() uint64 {
-	// The names of FreeBSD, OpenBSD and macOS.
-	for _, name := range []string{"hw.physmem", "hw.physmem64", "hw.memsize"} {
+	// The names on the BSDs and on macOS.
+	for _, name := range []string{"hw.physmem", "hw.memsize"} {
 		if n, err := unix.SysctlUint64(name); err == nil {
 			return n
 		}
