@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"runtime"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -175,11 +177,15 @@ func TestCompactRewritesDormantTables(t *testing.T) {
 	for range 3 {
 		keys.next()
 		statetest.NoError(t, r.db.Compact(t.Context()))
-		r.db.p.TestOnlyWaitForCleaning()
-		used, err := cryptfs.EpochsInUse(mem, "state")
-		statetest.NoError(t, err)
-		if len(used) != 1 || used[keys.now] == 0 {
-			t.Fatalf("files by key: %v, want only key %d", used, keys.now)
+		// Pebble deletes a replaced table only when its background readers have let go of it.
+		for deadline := time.Now().Add(30 * time.Second); ; runtime.Gosched() {
+			used, err := cryptfs.EpochsInUse(mem, "state")
+			statetest.NoError(t, err)
+			if len(used) == 1 && used[keys.now] > 0 {
+				break
+			} else if time.Now().After(deadline) {
+				t.Fatalf("files by key: %v, want only key %d", used, keys.now)
+			}
 		}
 	}
 	v, closer, err := r.db.p.Get(single)
