@@ -57,7 +57,7 @@ func tryBelowAccounts(t *testing.T, ctx context.Context, c *lab.Cluster, n *lab.
 	}
 	mustRun("account add USER --password-file -", "address add USER alias-USER")
 	for _, line := range []string{
-		"plan set basic", "token add billing --scope read", "trace --to USER", "address set alias-USER --off", "address release free-USER",
+		"cluster add-group", "plan set basic", "token add billing --scope read", "trace --to USER", "address set alias-USER --off", "address release free-USER",
 		"account add new-USER --invite", "account add new-USER --customer C-1 --password-file -", "account set USER --paid-until 2199-12-31",
 		"account rename USER new-USER", "account broadcast --subject News", "account close USER --yes", "account reset USER", "account reset USER --stolen",
 		"account app-password add USER phone", "account undelete USER --keep 3d", "account undelete USER --since 1h", "account undelete USER --purge",

@@ -56,3 +56,29 @@ func Found(o Options) (err error) {
 		}},
 	})
 }
+
+// Bootstrap creates the log of a new group with its first configuration: the voters, each
+// under incarnation 1. It does not start raft, so the replica cannot have voted yet. Every
+// voter may call it once, with the same list in the same order; all then hold the same first
+// entry, and any majority of them elects a leader. Open the group afterwards, without Create.
+//
+// The directory must be empty. Stream, Router and Fatal of the options are not used.
+func Bootstrap(o Options, voters []cluster.NodeID) (err error) {
+	o.Create = true
+	if err := o.checkLocal(); err != nil {
+		return err
+	}
+	var broken error
+	o.Fatal = func(err error) { broken = err }
+	g := newGroup(o)
+	defer g.cancel()
+	if err := g.openFiles(); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, g.store.Close(), broken) }()
+	var ids []raft.ServerID
+	for _, node := range voters {
+		ids = append(ids, raft.ServerID(ServerName(node, 1)))
+	}
+	return g.bootstrap(ids...)
+}

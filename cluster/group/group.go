@@ -158,7 +158,7 @@ func Open(o Options) (_ *Group, err error) {
 	g.trans.wg.Add(1)
 	go g.trans.pumpRequests()
 	if o.Bootstrap {
-		if err = g.bootstrap(); err != nil {
+		if err = g.bootstrap(g.self); err != nil {
 			return nil, err
 		}
 	}
@@ -262,11 +262,13 @@ func (g *Group) spawn(f func()) {
 	}()
 }
 
-func (g *Group) bootstrap() error {
-	err := raft.BootstrapCluster(g.o.raftConfig(g.o.Log), g.store, g.store, g.snaps, g.trans, raft.Configuration{
-		Servers: []raft.Server{{Suffrage: raft.Voter, ID: g.self, Address: raft.ServerAddress(g.self)}},
-	})
-	if err != nil {
+func (g *Group) bootstrap(voters ...raft.ServerID) error {
+	var first raft.Configuration
+	for _, id := range voters {
+		first.Servers = append(first.Servers, raft.Server{Suffrage: raft.Voter, ID: id, Address: raft.ServerAddress(id)})
+	}
+	// Raft needs the transport only for protocol versions below 3.
+	if err := raft.BootstrapCluster(g.o.raftConfig(g.o.Log), g.store, g.store, g.snaps, nil, first); err != nil {
 		return fmt.Errorf("group %s: bootstrap: %w", g.o.Group, err)
 	}
 	return nil

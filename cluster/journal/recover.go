@@ -289,6 +289,14 @@ func (j *Journal) Dropped(s Stream) bool {
 	return j.dropped[s]
 }
 
+// ClearDropped clears the result of Dropped. The owner calls it when it has replaced the stream's
+// old files by new ones.
+func (j *Journal) ClearDropped(s Stream) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	delete(j.dropped, s)
+}
+
 // keepFree is how many files without records are kept for the next ones.
 const keepFree = 2
 

@@ -95,6 +95,7 @@ func (s *Store) openRedo() error {
 		if err != nil {
 			return errors.Join(fmt.Errorf("write log entries to journal: %w", err), r.w.Close())
 		}
+		j.ClearDropped(s.journalStream())
 	}
 	r.end = r.home
 	return nil

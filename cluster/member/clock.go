@@ -95,7 +95,7 @@ func (m *Manager) ClockSkew() time.Duration { return time.Duration(m.skew.Load()
 // ConfirmTime has every group's leader move entry time forward to its wall clock.
 // Everything that is older by that clock then expires.
 func (m *Manager) ConfirmTime(ctx context.Context) error {
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		leader, ok := r.Leader()
 		if !ok {
 			return fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())

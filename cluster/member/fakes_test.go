@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"testing"
@@ -19,11 +20,12 @@ type world struct {
 	t  *testing.T
 	mu sync.Mutex
 
-	nodes  []Node
-	groups []cluster.GroupID
-	levels map[cluster.GroupID]uint32
-	ca     []byte
-	tokens map[string]Token
+	nodes   []Node
+	groups  []cluster.GroupID
+	forming map[cluster.GroupID][]cluster.NodeID
+	levels  map[cluster.GroupID]uint32
+	ca      []byte
+	tokens  map[string]Token
 	// fail is asked before each write to the member store.
 	fail func(op string) error
 	// delay, if set, returns the duration of a call. It runs with mu held.
@@ -211,7 +213,9 @@ func (f *fakeNode) Replicas() []Replica {
 	return out
 }
 
-func (f *fakeNode) EnsureGroup(g cluster.GroupID) error {
+func (f *fakeNode) ReadyReplicas() []Replica { return f.Replicas() }
+
+func (f *fakeNode) EnsureGroup(g cluster.GroupID, _ ...cluster.NodeID) error {
 	if _, ok := f.inc[g]; !ok {
 		f.inc[g] = 1
 		f.say[g] = &GroupReport{}
@@ -413,8 +417,22 @@ func (r fakeStore) Groups() ([]cluster.GroupID, error) {
 	return slices.Clone(r.f.w.groups), nil
 }
 
+func (r fakeStore) FormingGroups() (map[cluster.GroupID][]cluster.NodeID, error) {
+	r.f.w.mu.Lock()
+	defer r.f.w.mu.Unlock()
+	return maps.Clone(r.f.w.forming), nil
+}
+
+func (r fakeStore) BeginGroup(_ context.Context, g cluster.GroupID, voters []cluster.NodeID) error {
+	return r.write("BeginGroup", func() error {
+		r.f.w.forming = map[cluster.GroupID][]cluster.NodeID{g: voters}
+		return nil
+	})
+}
+
 func (r fakeStore) PutGroup(_ context.Context, g cluster.GroupID) error {
 	return r.write("PutGroup", func() error {
+		delete(r.f.w.forming, g)
 		if !slices.Contains(r.f.w.groups, g) {
 			r.f.w.groups = append(r.f.w.groups, g)
 			r.f.w.conf[g] = &conf{leader: r.f.id, term: 1, commit: 5000}

@@ -74,7 +74,7 @@ func Init(ring *keyring.Ring, name, address string, mailGroups, level uint32) (I
 	if err := checkName(name); err != nil {
 		return Identity{}, err
 	}
-	if mailGroups < 1 || mailGroups > 256 {
+	if mailGroups < 1 || mailGroups > MaxMailGroups {
 		return Identity{}, errors.New("the number of mail groups must be between 1 and 256")
 	}
 	var raw [8]byte

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -22,6 +23,11 @@ const (
 // lack a reachable quorum, or a majority that holds every body (R12). Voters that are
 // already leaving count as gone, so concurrent departures are checked together.
 func (m *Manager) checkRemovalRisk(ctx context.Context, leaving cluster.NodeID, groups []cluster.GroupID, accepted []string) error {
+	if groups == nil {
+		if err := m.awaitFormingGroups(ctx); err != nil {
+			return err
+		}
+	}
 	nodes, err := m.Store.Nodes()
 	if err != nil {
 		return err
@@ -201,7 +207,11 @@ func (m *Manager) inNoGroup(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	for _, g := range append([]cluster.GroupID{cluster.Directory}, groups...) {
+	forming, err := m.Store.FormingGroups()
+	if err != nil {
+		return false
+	}
+	for _, g := range slices.AppendSeq(append(groups, cluster.Directory), maps.Keys(forming)) {
 		leaders, counting := 0, 0
 		for id, rep := range reports {
 			gr, ok := rep.group(g)
@@ -374,14 +384,14 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 		target = n.ID
 	}
 	var chosen []cluster.GroupID
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		if group == nil || r.ID() == *group {
 			chosen = append(chosen, r.ID())
 		}
 	}
 	m.pinEverywhere(ctx, chosen)
 	var moved []cluster.GroupID
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		leader, ok := r.Leader()
 		switch {
 		case group != nil && r.ID() != *group:
@@ -402,7 +412,7 @@ func (m *Manager) Transfer(ctx context.Context, group *cluster.GroupID, to strin
 // Digests has every group's leader compare the replicas at one index.
 func (m *Manager) Digests(ctx context.Context) ([]DigestReport, error) {
 	var out []DigestReport
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		leader, ok := r.Leader()
 		if !ok {
 			return out, fmt.Errorf("%w: group %s has no leader", cluster.ErrUnavailable, r.ID())

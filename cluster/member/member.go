@@ -53,7 +53,12 @@ type Store interface {
 	// ErrNameTaken, or cluster.ErrNotMember if the member has been removed.
 	PutNode(ctx context.Context, n Node, fresh bool) error
 	RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool) error
+	// Groups lists the mail groups that are ready. FormingGroups returns those that are being
+	// added, with their first voters.
 	Groups() ([]cluster.GroupID, error)
+	FormingGroups() (map[cluster.GroupID][]cluster.NodeID, error)
+	// BeginGroup lists a group as forming, unless it is listed. PutGroup lists it as ready.
+	BeginGroup(ctx context.Context, g cluster.GroupID, voters []cluster.NodeID) error
 	PutGroup(ctx context.Context, g cluster.GroupID) error
 	// Time is the cluster's own: it never goes back, and tokens expire by it.
 	Time() time.Time
@@ -129,8 +134,11 @@ func (d DigestReport) Equal() bool { return d.Agree > 0 && d.Differ == 0 && d.Un
 type Host interface {
 	Replica(g cluster.GroupID) (Replica, bool)
 	Replicas() []Replica
-	// EnsureGroup starts hosting a group that the directory names.
-	EnsureGroup(g cluster.GroupID) error
+	// ReadyReplicas is Replicas without the groups that are forming.
+	ReadyReplicas() []Replica
+	// EnsureGroup starts hosting a group that the directory names. A forming group comes
+	// with its first voters.
+	EnsureGroup(g cluster.GroupID, voters ...cluster.NodeID) error
 	// Drain refuses new clients and says goodbye to the connected ones.
 	Drain(ctx context.Context) error
 	// Disconnect cuts the connections to a node that is no member any more.

@@ -92,6 +92,7 @@ func (m *Manager) runRound(ctx context.Context) error {
 			errs = append(errs, err)
 		}
 	}
+	errs = append(errs, m.hostFormingGroups(ctx))
 	if len(nodes) > 0 {
 		m.disconnectRemoved(nodes)
 	}

@@ -76,7 +76,7 @@ func atRest(own []GroupReport, r NodeReport) bool {
 func (m *Manager) logOutages(ctx context.Context, o *observations) (rest []GroupReport) {
 	rest = m.groupReports()
 	leaderless := false
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		_, led := r.Leader()
 		leaderless = leaderless || !led
 	}

@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 )
 
-// Config configures a Node. All fields but Space, Full and Wall are required.
+// Config configures a Node. All fields but Space, Full, Forming and Wall are required.
 type Config struct {
 	Dir    string // of the groups' logs; the node's data directory
 	Local  *member.Local
@@ -39,6 +39,8 @@ type Config struct {
 	// Machine opens the replicated state of a group; with reset, whatever is
 	// there is discarded first, because the group begins anew on this node.
 	Machine func(g cluster.GroupID, reset bool) (cluster.Machine, error)
+	// Forming, if set, returns the groups that are being added and hold no mail yet.
+	Forming func() []cluster.GroupID
 	// Started is called for each started group, before it serves.
 	Started func(g cluster.Group)
 	Fatal   func(error)
@@ -65,6 +67,8 @@ type Node struct {
 
 	origin sync.Mutex               // guards copied and the origin file
 	copied map[cluster.GroupID]bool // groups of a copied directory that have not caught up
+	// wasCopy is set if the directory was a copy at the start.
+	wasCopy bool
 }
 
 var _ member.Host = (*Node)(nil)
@@ -86,8 +90,9 @@ func (n *Node) Start() error {
 	return nil
 }
 
-// EnsureGroup opens a group unless it runs already.
-func (n *Node) EnsureGroup(g cluster.GroupID) error {
+// EnsureGroup opens a group unless it runs already. voters is the first configuration of a
+// forming group: if this node is one of them and has never run the group, it bootstraps it.
+func (n *Node) EnsureGroup(g cluster.GroupID, voters ...cluster.NodeID) error {
 	n.opening.Lock()
 	defer n.opening.Unlock()
 	n.mu.RLock()
@@ -100,7 +105,7 @@ func (n *Node) EnsureGroup(g cluster.GroupID) error {
 	if closed {
 		return cluster.ErrStopped
 	}
-	r, err := n.openReplica(g)
+	r, err := n.openReplica(g, voters)
 	if err != nil {
 		return err
 	}
@@ -126,11 +131,11 @@ func (n *Node) SetRetention(t group.Tuning) {
 // openReplica opens a group's replica. If the log is missing or damaged, the replica must not
 // keep its id, because it may have voted (R25). It starts with an empty state under
 // the next incarnation and waits to be added.
-func (n *Node) openReplica(g cluster.GroupID) (*replica, error) {
+func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica, error) {
 	id := n.c.Local.Identity()
 	inc := id.Incarnations[g]
 	if inc > 0 {
-		r, err := n.tryOpenReplica(g, inc, false, false)
+		r, err := n.tryOpenReplica(g, inc, nil)
 		if err == nil && (id.Seed == nil || len(r.Configuration()) > 0) {
 			return r, nil
 		}
@@ -168,10 +173,31 @@ func (n *Node) openReplica(g cluster.GroupID) (*replica, error) {
 			i.Groups = append(i.Groups, g)
 		}
 	}
-	if err := n.c.Space.Retry(func() error { return n.c.Local.Update(record) }); err != nil {
+	if inc == 1 && voters == nil && n.wasCopy {
+		// The group may have been added after the copy was made, and count on this replica.
+		n.markCopied(g)
+	}
+	save := func() error { return n.c.Space.Retry(func() error { return n.c.Local.Update(record) }) }
+	if inc == 1 && slices.Contains(voters, id.Node) {
+		// The log comes before its record. In the other order, a crash would look like a lost
+		// log, and a power failure of all nodes would leave the group without voters.
+		return n.tryOpenReplica(g, inc, func(o *group.Options) error {
+			if err := os.RemoveAll(o.Dir); err != nil {
+				return err
+			}
+			if err := group.Bootstrap(*o, voters); err != nil {
+				return err
+			}
+			return save()
+		})
+	}
+	if err := save(); err != nil {
 		return nil, err
 	}
-	return n.tryOpenReplica(g, inc, true, id.Seed != nil)
+	return n.tryOpenReplica(g, inc, func(o *group.Options) error {
+		o.Create, o.Bootstrap = true, id.Seed != nil
+		return nil
+	})
 }
 
 func (n *Node) groupDir(g cluster.GroupID) string { return GroupDir(n.c.Dir, g) }
@@ -181,14 +207,15 @@ func GroupDir(dataDir string, g cluster.GroupID) string {
 	return filepath.Join(dataDir, "groups", g.String())
 }
 
-func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create, bootstrap bool) (*replica, error) {
-	m, err := n.c.Machine(g, create)
+// tryOpenReplica opens a replica. With create, it discards the state and calls create first.
+func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.Options) error) (*replica, error) {
+	m, err := n.c.Machine(g, create != nil)
 	if err != nil {
 		return nil, err
 	}
-	gr, err := group.Open(group.Options{
+	o := group.Options{
 		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.groupDir(g),
-		Create: create, Bootstrap: bootstrap, Copied: n.isCopied(g), CaughtUp: func() { n.renewOrigin(g) },
+		Copied: n.isCopied(g), CaughtUp: func() { n.renewOrigin(g) },
 		Machine: m, Gate: n.c.Gate, Stream: n.c.Layer(g), Router: n.router, Keys: n.c.Keys, Journal: n.c.Journal,
 		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall, Space: n.c.Space, Full: n.c.Full,
 		Alarm: func(a group.Alarm) {
@@ -196,7 +223,13 @@ func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create, bootstrap b
 				n.c.Alarm(a)
 			}
 		},
-	})
+	}
+	if create != nil {
+		if err := create(&o); err != nil {
+			return nil, errors.Join(err, m.Close())
+		}
+	}
+	gr, err := group.Open(o)
 	if err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
@@ -222,18 +255,25 @@ func (n *Node) Entries(ctx context.Context, g cluster.GroupID, from, to uint64, 
 	return r.Entries(ctx, from, to, fn)
 }
 
-// Mail lists the mail groups that run here, ascending.
+// Mail lists the mail groups that run here and are not forming, ascending.
 func (n *Node) Mail() []cluster.GroupID {
-	n.mu.RLock()
-	defer n.mu.RUnlock()
 	var out []cluster.GroupID
-	for g := range n.groups {
-		if g != cluster.Directory {
-			out = append(out, g)
+	for _, r := range n.ReadyReplicas() {
+		if r.ID() != cluster.Directory {
+			out = append(out, r.ID())
 		}
 	}
-	slices.Sort(out)
 	return out
+}
+
+// ReadyReplicas is Replicas without the groups that are forming.
+func (n *Node) ReadyReplicas() []member.Replica {
+	all := n.Replicas()
+	if len(all) == 0 || n.c.Forming == nil {
+		return all
+	}
+	forming := n.c.Forming()
+	return slices.DeleteFunc(all, func(r member.Replica) bool { return slices.Contains(forming, r.ID()) })
 }
 
 // Members lists the nodes in a group's configuration.

@@ -342,3 +342,34 @@ func TestEnsureGroup(t *testing.T) {
 	}
 	h.stop()
 }
+
+// TestFormingGroup: a first voter bootstraps the group, also after a crash before it recorded
+// that. One that has lost its log never does so again (R25).
+func TestFormingGroup(t *testing.T) {
+	h := newHost(t, nil)
+	voters := []cluster.NodeID{h.id, {2}, {3}}
+	ensure := func(incarnation uint32, servers int) {
+		t.Helper()
+		if err := errors.Join(h.start(), h.n.EnsureGroup(5, voters...), h.n.EnsureGroup(6, voters[1:]...)); err != nil {
+			t.Fatal(err)
+		}
+		if got := h.local().Identity().Incarnations[5]; got != incarnation || len(h.n.Members(5)) != servers {
+			t.Errorf("incarnation %d with members %v, want %d with %d", got, h.n.Members(5), incarnation, servers)
+		}
+		if got := h.n.Members(6); len(got) > 0 {
+			t.Errorf("a node that is no first voter bootstrapped %v", got)
+		}
+		h.stop()
+	}
+	ensure(1, 3)
+	ensure(1, 3)
+	h.update(func(i *member.Identity) {
+		i.Groups, i.Incarnations = []cluster.GroupID{6}, map[cluster.GroupID]uint32{6: 1}
+	})
+	ensure(1, 3)
+	if err := os.RemoveAll(GroupDir(h.dir, 5)); err != nil {
+		t.Fatal(err)
+	}
+	h.update(func(i *member.Identity) { i.Groups = []cluster.GroupID{6} }) // so that EnsureGroup finds the loss
+	ensure(2, 0)
+}

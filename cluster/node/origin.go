@@ -47,7 +47,7 @@ func (n *Node) checkOrigin() {
 	if err != nil {
 		n.c.Log.Warn("could not check whether the data directory is a copy", "err", err)
 	}
-	if copied {
+	if n.wasCopy = copied; copied {
 		n.c.Log.Warn("the data directory is a copy and may be out of date: this node does not vote until it has caught up or reached all other nodes")
 		for g := range n.c.Local.Identity().Incarnations {
 			n.copied[g] = true
@@ -77,4 +77,10 @@ func (n *Node) isCopied(g cluster.GroupID) bool {
 	n.origin.Lock()
 	defer n.origin.Unlock()
 	return n.copied[g]
+}
+
+func (n *Node) markCopied(g cluster.GroupID) {
+	n.origin.Lock()
+	defer n.origin.Unlock()
+	n.copied[g] = true
 }

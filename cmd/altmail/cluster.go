@@ -33,6 +33,7 @@ type clusterCmd struct {
 	Leave       clusterLeaveCmd       `cmd:"" help:"Remove this node from the cluster and stop it."`
 	Evict       clusterEvictCmd       `cmd:"" help:"Remove a dead or stolen node from the cluster."`
 	Transfer    clusterTransferCmd    `cmd:"" help:"Hand leadership to another node."`
+	AddGroup    clusterAddGroupCmd    `cmd:"" help:"Add a mail group, which gets the new accounts."`
 	Compare     clusterCompareCmd     `cmd:"" help:"Check that all nodes hold the same data."`
 	Open        clusterOpenCmd        `cmd:"" help:"Let users log in after a restore or a recover."`
 	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the clocks are right after they jumped ahead, or after all nodes were off for more than a day."`
@@ -42,7 +43,7 @@ type clusterCmd struct {
 type clusterInitCmd struct {
 	configFlag
 	jsonFlag
-	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. It cannot be changed later." default:"1"`
+	MailGroups uint32 `help:"Number of Raft groups that the accounts are spread over. One is the most efficient; with more, a slow command delays fewer accounts. altmail cluster add-group adds one later." default:"1"`
 }
 
 // initCluster makes the node of a configuration file the first of a new cluster.

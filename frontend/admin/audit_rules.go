@@ -61,6 +61,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminLeaveProcedure:           auditWithChange("cluster leave", ""),
 	adminpbconnect.AdminEvictProcedure:           auditWithChange("cluster evict", "node"),
 	adminpbconnect.AdminTransferProcedure:        auditBefore("cluster transfer", "node"),
+	adminpbconnect.AdminAddGroupProcedure:        auditBefore("cluster add-group", ""),
 	adminpbconnect.AdminConfirmTimeProcedure:     auditBefore("cluster confirm-time", ""),
 	adminpbconnect.AdminOpenLoginsProcedure:      auditWithChange("cluster open", ""),
 

@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -37,6 +38,13 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	if err != nil {
 		return nil, apiError(err)
 	}
+	forming, err := m.Store.FormingGroups()
+	if err != nil {
+		return nil, apiError(err)
+	}
+	for _, g := range slices.Sorted(maps.Keys(forming)) {
+		out.Warnings = append(out.Warnings, fmt.Sprintf("group %s is being added and takes no accounts yet; if that lasts, finish it: altmail cluster add-group %[1]s", g))
+	}
 	reports := m.Reports(ctx)
 	if _, ok := reports[m.Self]; !ok {
 		if reports == nil {
@@ -50,16 +58,20 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 		rep, up := reports[n.ID]
 		ns := &adminpb.NodeStatus{Id: n.ID.String(), Name: n.Name, Address: n.Address, Reachable: up, Leaving: n.Leaving, Whole: up, Version: rep.Version, Level: rep.Level}
 		// A replica that no leader has reached yet (term 0) is empty but reports Complete.
-		ns.Whole = ns.Whole && len(rep.Groups) > len(want)
+		held := 0
 		for _, g := range rep.Groups {
-			ns.Whole = ns.Whole && g.Complete && g.Term > 0
-			if g.Leads {
+			if len(want) == 0 || g.Group == cluster.Directory || slices.Contains(want, g.Group) {
+				held++
+				ns.Whole = ns.Whole && g.Complete && g.Term > 0
+			}
+			if g.Leads && forming[g.Group] == nil {
 				ns.Leads++
 			}
 			if g.Alarm != "" {
 				out.Problems = append(out.Problems, fmt.Sprintf("%s, group %s: %s", n.Name, g.Group, g.Alarm))
 			}
 		}
+		ns.Whole = ns.Whole && held > len(want)
 		for _, what := range rep.Degraded {
 			out.Problems = append(out.Problems, fmt.Sprintf("%s: %s", n.Name, what))
 		}
@@ -77,7 +89,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	sort.Slice(out.Nodes, func(i, j int) bool { return out.Nodes[i].Name < out.Nodes[j].Name })
 	hasReplica := map[string]bool{}
-	for _, r := range m.Host.Replicas() {
+	for _, r := range m.Host.ReadyReplicas() {
 		g, err := groupStatus(r, reports)
 		if err != nil {
 			return nil, apiError(err)
@@ -245,6 +257,17 @@ func (s *Server) Transfer(ctx context.Context, r *connect.Request[adminpb.Transf
 		out.Groups = append(out.Groups, uint32(id))
 	}
 	return connect.NewResponse(out), nil
+}
+
+// AddGroup adds a mail group. It waits for the other nodes as long as the caller does.
+func (s *Server) AddGroup(ctx context.Context, r *connect.Request[adminpb.AddGroupRequest], out *connect.ServerStream[adminpb.AddGroupResponse]) error {
+	g, err := s.c.Members.AddGroup(ctx, cluster.GroupID(r.Msg.Group), func(g cluster.GroupID, waitsFor string) error {
+		return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), WaitsFor: waitsFor})
+	})
+	if err != nil {
+		return apiError(err)
+	}
+	return out.Send(&adminpb.AddGroupResponse{Group: uint32(g), Ready: true})
 }
 
 // ConfirmTime moves the time of all groups forward to the clocks (H21).

@@ -148,9 +148,10 @@ func samples() map[string]*pb.Command {
 			Id: 1, Version: new(uint64(2)), Records: []*pb.PutRecord{{Name: "terms", Value: []byte("sealed"), Version: 3}}, Step: new(uint32(4)),
 			QuotaBytes: new(uint64(5)), Add: sampleName(2), Main: fillBytes(2, 16), Remove: fillBytes(3, 16), Erase: true, Hold: 6,
 		}}},
-		"put_group":     {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
-		"put_setting":   {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
-		"shred_account": {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
+		"put_group":         {Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3}}},
+		"put_group_forming": {Level: LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: 3, Voters: [][]byte{fillBytes(1, 16), fillBytes(2, 16)}, ExpectNew: true}}},
+		"put_setting":       {Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: "ca", Value: []byte("sealed"), Expect: new(uint64(0))}}},
+		"shred_account":     {Op: &pb.Command_ShredAccount{ShredAccount: &pb.ShredAccount{Id: 1}}},
 		"audit": {Op: &pb.Command_Audit{Audit: &pb.Audit{Node: fillBytes(1, 16), Sealed: []byte("sealed"),
 			Command: &pb.Command{Op: &pb.Command_RemoveDomain{RemoveDomain: &pb.RemoveDomain{Hash: fillBytes(2, 16)}}}}}},
 		"keep_audit": {Op: &pb.Command_KeepAudit{KeepAudit: &pb.KeepAudit{Days: 400}}},
@@ -175,7 +176,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_labeled", "", "_offloaded", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_forming", "", "_labeled", "", "_offloaded", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)

@@ -182,7 +182,7 @@ func checkDirectoryCommand(c *pb.Command) error {
 	case *pb.Command_ReleaseHold:
 		return checkRelease(c.Level, o.ReleaseHold)
 	case *pb.Command_PutGroup:
-		return checkBetween("group", int(o.PutGroup.GetGroup()), 1, 1<<20)
+		return checkGroup(c.Level, o.PutGroup)
 	case *pb.Command_PutShare:
 		return checkShare(o.PutShare.GetOwner(), o.PutShare.GetGrantee())
 	case *pb.Command_RemoveShare:

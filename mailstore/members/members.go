@@ -156,7 +156,7 @@ func (r *Store) RemoveNode(ctx context.Context, id cluster.NodeID, stolen bool) 
 	return err
 }
 
-// Groups lists the mail groups.
+// Groups lists the mail groups that are ready.
 func (r *Store) Groups() (out []cluster.GroupID, err error) {
 	err = r.Read(func(rd *directory.Reader) error {
 		out, err = rd.Groups()
@@ -165,7 +165,37 @@ func (r *Store) Groups() (out []cluster.GroupID, err error) {
 	return out, err
 }
 
-// PutGroup adds a mail group; one that exists is no error.
+// FormingGroups returns the mail groups that are being added, with their first voters.
+func (r *Store) FormingGroups() (out map[cluster.GroupID][]cluster.NodeID, err error) {
+	err = r.Read(func(rd *directory.Reader) error {
+		out, err = rd.FormingGroups()
+		return err
+	})
+	return out, err
+}
+
+// BeginGroup lists a mail group as forming; one that is listed already stays as it is. It
+// returns cluster.ErrRefused below command.LevelGrowth, or if a voter is no member or is leaving.
+func (r *Store) BeginGroup(ctx context.Context, g cluster.GroupID, voters []cluster.NodeID) error {
+	if level := r.dir.Level(); level < command.LevelGrowth {
+		return fmt.Errorf("%w: adding a group needs feature level %d, and the cluster uses %d until every node is upgraded; see altmail cluster status",
+			cluster.ErrRefused, command.LevelGrowth, level)
+	}
+	c := &pb.PutGroup{Group: uint32(g), ExpectNew: true}
+	for _, id := range voters {
+		c.Voters = append(c.Voters, id[:])
+	}
+	err := r.Propose(ctx, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: c}})
+	switch {
+	case errors.Is(err, member.ErrNameTaken):
+		return nil
+	case errors.Is(err, cluster.ErrRefused):
+		return fmt.Errorf("%w; a node is leaving: try again when it has left", err)
+	}
+	return err
+}
+
+// PutGroup lists a mail group as ready; one that is ready already is no error.
 func (r *Store) PutGroup(ctx context.Context, g cluster.GroupID) error {
 	err := r.Propose(ctx, &pb.Command{Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g)}}})
 	if errors.Is(err, member.ErrNameTaken) {

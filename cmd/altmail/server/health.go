@@ -71,7 +71,7 @@ func (n *Node) intakeWarnings() (out []string) {
 func (n *Node) readinessProbes() []admin.Probe {
 	return []admin.Probe{
 		{Name: "leader", Ask: func(context.Context) error {
-			for _, r := range n.node.Replicas() {
+			for _, r := range n.node.ReadyReplicas() {
 				if _, ok := r.Leader(); !ok {
 					return fmt.Errorf("group %s has none", r.ID())
 				}
@@ -80,7 +80,7 @@ func (n *Node) readinessProbes() []admin.Probe {
 		}},
 		{Name: "commit", Ask: func(ctx context.Context) error {
 			var groups errgroup.Group
-			for _, r := range n.node.Replicas() {
+			for _, r := range n.node.ReadyReplicas() {
 				groups.Go(func() error {
 					if err := r.CheckReady(ctx); err != nil {
 						return fmt.Errorf("group %s: %w", r.ID(), err)
@@ -91,7 +91,7 @@ func (n *Node) readinessProbes() []admin.Probe {
 			return groups.Wait()
 		}},
 		{Name: "applied", Ask: func(context.Context) error {
-			for _, r := range n.node.Replicas() {
+			for _, r := range n.node.ReadyReplicas() {
 				if rep := r.Report(); rep.Commit > rep.Applied+10000 {
 					return fmt.Errorf("group %s is %d entries behind", r.ID(), rep.Commit-rep.Applied)
 				} else if rep.Alarm != "" {

@@ -191,7 +191,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n.node = node.New(node.Config{
 		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
 		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: groupTuning(cfg), Journal: n.journal,
-		Machine: n.openMachine, Started: n.onGroupStarted, Fatal: die, Alarm: n.damage.HandleAlarm,
+		Machine: n.openMachine, Forming: n.listFormingGroups, Started: n.onGroupStarted, Fatal: die, Alarm: n.damage.HandleAlarm,
 		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
 	})
 	opened = append(opened, n.node.Close)
@@ -263,7 +263,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	if err = n.openUserPage(); err != nil {
 		return nil, err
 	}
-	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings, n.offload.ListWarnings)
+	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings, n.offload.ListWarnings, states.NewGrowthAdvice(n.states, n.clock.now).ListWarnings)
 	n.warnings = append(n.warnings, n.offload.ListNodeWarnings)
 	n.onDirectory = append(n.onDirectory, n.offload.Kick)
 	n.wired.Store(true)
@@ -298,6 +298,16 @@ func (n *Node) clusterTime() time.Time {
 // otherMembers lists the other members of a group.
 func (n *Node) otherMembers(g cluster.GroupID) []cluster.NodeID {
 	return slices.DeleteFunc(n.node.Members(g), func(id cluster.NodeID) bool { return id == n.port.Self() })
+}
+
+// listFormingGroups returns the groups that are being added. If the directory is unreadable,
+// they count as ready; apply still gives them no account.
+func (n *Node) listFormingGroups() []cluster.GroupID {
+	groups, err := n.states.ListForming()
+	if err != nil {
+		n.log.Error("could not read the list of groups", "err", err)
+	}
+	return groups
 }
 
 // openMachine opens a group's state.

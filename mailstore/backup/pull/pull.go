@@ -419,7 +419,8 @@ func (s *session) fetchLogs(ctx context.Context, n *node, id string) error {
 	for i, g := range s.groups {
 		at := slices.IndexFunc(s.p.since.Core.Groups, func(o repo.Group) bool { return o.Group == g })
 		if at < 0 {
-			return nil // there was no such group
+			s.p.o.Log.Warn("a group was added since the previous snapshot, so --at cannot restore a time in between", "group", g)
+			return nil
 		}
 		q := sessionQuery(id, g)
 		q.Set("after", strconv.FormatUint(s.p.since.Core.Groups[at].Index, 10))

@@ -3,6 +3,7 @@ package restore
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -53,6 +54,8 @@ type Founding struct {
 	LoginsClosed string
 	// Of is the time that is restored; zero: now.
 	Of time.Time
+	// Groups are the mail groups whose state the node holds.
+	Groups []cluster.GroupID
 }
 
 // Adopted counts the inconsistencies that the restore resolved.
@@ -83,6 +86,10 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	if err == nil {
 		grants, granted, err = r.Setting(grant.Setting)
 	}
+	var unfinished []cluster.GroupID
+	if err == nil && d.Level() >= command.LevelGrowth {
+		unfinished, err = listUnfinishedGroups(r, f.Groups)
+	}
 	if err := errors.Join(err, r.Close()); err != nil {
 		return err
 	}
@@ -98,6 +105,9 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,
 		}}},
 	)
+	for _, g := range unfinished { // their former voters are gone
+		cmds = append(cmds, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_PutGroup{PutGroup: &pb.PutGroup{Group: uint32(g), Voters: [][]byte{n.ID[:]}}}})
+	}
 	if granted && len(grants.Value) > 0 {
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: grant.Setting}}})
 	}
@@ -108,6 +118,21 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 	}
 	cmds = append(cmds, jumpCommand(f.Of, now))
 	return applyCommands(d, cmds, now)
+}
+
+// listUnfinishedGroups returns the groups that are forming, and those that are either listed or
+// held but not both, in order.
+func listUnfinishedGroups(r *directory.Reader, held []cluster.GroupID) ([]cluster.GroupID, error) {
+	ready, err := r.Groups()
+	if err != nil {
+		return nil, err
+	}
+	forming, err := r.FormingGroups()
+	all := slices.AppendSeq(slices.Concat(ready, held), maps.Keys(forming))
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(g cluster.GroupID) bool {
+		return slices.Contains(ready, g) && slices.Contains(held, g)
+	}), err
 }
 
 func jumpCommand(of, now time.Time) *pb.Command {

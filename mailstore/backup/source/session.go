@@ -14,6 +14,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -102,8 +103,11 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		}
 	}()
 	out := wire.Opened{Session: x.id}
+	if err := s.syncGroup(r.Context(), cluster.Directory); err != nil {
+		return err
+	}
 	groups := append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...)
-	for _, id := range groups {
+	for _, id := range groups[1:] {
 		if err := s.syncGroup(r.Context(), id); err != nil {
 			return err
 		}
@@ -122,6 +126,9 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		}
 		at, _ := p.view.Index()
 		out.Groups = append(out.Groups, wire.Group{Group: uint32(id), Index: at})
+	}
+	if err := s.checkAllPinned(groups); err != nil {
+		return err
 	}
 	// Use the end time, or the snapshot would hold changes later than its time.
 	x.pinned = s.c.Now()
@@ -150,6 +157,22 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		}
 	}
 	return writeJSON(w, out)
+}
+
+// checkAllPinned fails if the directory lists another group that may have accounts. That group
+// was added a moment ago, or has not started here; the puller tries again.
+func (s *Server) checkAllPinned(pinned []cluster.GroupID) error {
+	r := s.c.Directory.Read()
+	ready, err := r.Groups()
+	if err := errors.Join(err, r.Close()); err != nil {
+		return err
+	}
+	for _, id := range ready {
+		if !slices.Contains(pinned, id) {
+			return notHere(id)
+		}
+	}
+	return nil
 }
 
 func (s *Server) pinGroup(id cluster.GroupID) (*pinned, error) {

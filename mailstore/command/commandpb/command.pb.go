@@ -6029,9 +6029,13 @@ func (x *ShredAccount) GetId() uint64 {
 	return 0
 }
 
+// PutGroup lists a mail group. With voters (level 8), the group is forming and takes no
+// accounts. Without, it is ready.
 type PutGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         uint32                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Voters        [][]byte               `protobuf:"bytes,2,rep,name=voters,proto3" json:"voters,omitempty"`                         // node ids of its first configuration; members that are not leaving, or CONFLICT
+	ExpectNew     bool                   `protobuf:"varint,3,opt,name=expect_new,json=expectNew,proto3" json:"expect_new,omitempty"` // EXISTS if the group is listed; only with voters
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6071,6 +6075,20 @@ func (x *PutGroup) GetGroup() uint32 {
 		return x.Group
 	}
 	return 0
+}
+
+func (x *PutGroup) GetVoters() [][]byte {
+	if x != nil {
+		return x.Voters
+	}
+	return nil
+}
+
+func (x *PutGroup) GetExpectNew() bool {
+	if x != nil {
+		return x.ExpectNew
+	}
+	return false
 }
 
 // PutShare records that an account may have mailboxes that are shared with
@@ -8414,9 +8432,12 @@ const file_command_proto_rawDesc = "" +
 	"\x05value\x18\x03 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\x04R\aversion\"\x1e\n" +
 	"\fShredAccount\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x06R\x02id\" \n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\"W\n" +
 	"\bPutGroup\x12\x14\n" +
-	"\x05group\x18\x01 \x01(\rR\x05group\":\n" +
+	"\x05group\x18\x01 \x01(\rR\x05group\x12\x16\n" +
+	"\x06voters\x18\x02 \x03(\fR\x06voters\x12\x1d\n" +
+	"\n" +
+	"expect_new\x18\x03 \x01(\bR\texpectNew\":\n" +
 	"\bPutShare\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\x06R\x05owner\x12\x18\n" +
 	"\agrantee\x18\x02 \x01(\x06R\agrantee\"W\n" +

@@ -27,6 +27,9 @@ func (m *Machine) putAccount(t *machine.Tx, row *AccountRow, at machine.Sum) err
 // addAccount makes an account in status OPENING. Repeating the same one is no
 // error, so that the plan over both groups can be taken up again (H14).
 func (m *Machine) addAccount(t *machine.Tx, c *pb.AddAccount) (*pb.Result, error) {
+	if forming, err := m.isForming(t, c.Group); err != nil || forming {
+		return machine.Code(pb.Code_CONFLICT), err
+	}
 	row, _, found, err := m.fetchAccount(t, c.Id)
 	if err != nil {
 		return nil, err

@@ -113,7 +113,7 @@ func (m *Machine) dispatchCommand(t *machine.Tx, e *cluster.Entry, c *pb.Command
 	case *pb.Command_RemoveDomain:
 		return m.deleteRow(t, m.IDKey(nil, tabDomain, o.RemoveDomain.Hash))
 	case *pb.Command_PutGroup:
-		return m.putRow(t, m.groupKey(o.PutGroup.Group), nil)
+		return m.putGroup(t, o.PutGroup)
 	case *pb.Command_PutSetting:
 		return m.putSetting(t, o.PutSetting)
 	case *pb.Command_PutRecord:
@@ -186,10 +186,6 @@ func (m *Machine) deleteRow(t *machine.Tx, key []byte) (*pb.Result, error) {
 		return machine.Code(pb.Code_NO_SUCH), nil
 	}
 	return machine.Code(pb.Code_OK), t.Delete(key, old)
-}
-
-func (m *Machine) groupKey(g uint32) []byte {
-	return append(m.TableKey(nil, tabGroup), byte(g>>24), byte(g>>16), byte(g>>8), byte(g))
 }
 
 func (m *Machine) putNode(t *machine.Tx, c *pb.PutNode) (*pb.Result, error) {

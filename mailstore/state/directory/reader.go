@@ -130,19 +130,6 @@ func (r *Reader) Credentials(a mailstore.AccountID) ([]CredentialRow, error) {
 	return out, err
 }
 
-// Groups returns the mail groups in order.
-func (r *Reader) Groups() ([]cluster.GroupID, error) {
-	var out []cluster.GroupID
-	err := r.Scan(r.TableKey(nil, tabGroup), func(k, _ []byte) error {
-		if len(k) != 4 {
-			return machine.Corrupt("group key")
-		}
-		out = append(out, cluster.GroupID(binary.BigEndian.Uint32(k)))
-		return nil
-	})
-	return out, err
-}
-
 // Setting returns a named setting.
 func (r *Reader) Setting(name string) (SettingRow, bool, error) {
 	row := SettingRow{Name: name}

@@ -18,7 +18,7 @@ const (
 	tabDirAccount = 0x44 // account
 	tabAddress    = 0x45 // address hash → account, sealed
 	tabAccAddress = 0x46 // account, address hash → nothing
-	tabGroup      = 0x47 // group u32 → nothing
+	tabGroup      = 0x47 // group u32 → nothing, or while it is forming the ids of its first voters
 	tabSetting    = 0x48 // name
 	tabCredential = 0x49 // account, credential id
 	tabShare      = 0x4a // grantee, owner → version

@@ -109,6 +109,7 @@ func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, nex
 		return sum, err
 	}
 	now := time.Now()
+	var held []cluster.GroupID
 	closed := map[mailstore.AccountID]bool{}
 	for _, g := range slices.Sorted(maps.Keys(missing)) {
 		if g == cluster.Directory {
@@ -118,6 +119,7 @@ func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, nex
 		if !ok {
 			return sum, cluster.ErrStopped
 		}
+		held = append(held, g)
 		a, err := restore.AdoptMail(m, missing[g], func(id mailstore.AccountID) bool { return known[id] }, closed, of, now)
 		if err != nil {
 			return sum, err
@@ -132,6 +134,6 @@ func adoptGroups(s *states.Set, missing map[cluster.GroupID]restore.Missing, nex
 		Node: restore.Node{
 			ID: next.Self.ID, Name: next.Self.Name, Address: next.Self.Address, PublicKey: next.Self.PublicKey, Level: next.Self.Level,
 		},
-		SealedCA: next.SealedCA, Succession: succession, LoginsClosed: loginsClosed, Of: of,
+		SealedCA: next.SealedCA, Succession: succession, LoginsClosed: loginsClosed, Of: of, Groups: held,
 	}, closed, now)
 }

@@ -3,6 +3,7 @@
 package states
 
 import (
+	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -132,14 +133,29 @@ func (s *Set) Live(g cluster.GroupID) body.Live {
 	}
 }
 
+// ListForming returns the mail groups that are being added and hold no mail yet.
+func (s *Set) ListForming() ([]cluster.GroupID, error) {
+	dir := s.Directory()
+	if dir == nil {
+		return nil, nil
+	}
+	r := dir.Read()
+	forming, err := r.FormingGroups()
+	return slices.Collect(maps.Keys(forming)), errors.Join(err, r.Close())
+}
+
 // CheckArrived returns cluster.ErrUnavailable while some group's state is still to be
 // fetched, because that group would appear to have no accounts.
 func (s *Set) CheckArrived() error {
 	s.mu.RLock()
 	groups := slices.AppendSeq([]cluster.GroupID{cluster.Directory}, maps.Keys(s.mail))
 	s.mu.RUnlock()
+	forming, err := s.ListForming()
+	if err != nil {
+		return err
+	}
 	for _, g := range groups {
-		if s.Applied(g) == 0 {
+		if s.Applied(g) == 0 && !slices.Contains(forming, g) {
 			return fmt.Errorf("%w: the state of group %s has not arrived at this node yet", cluster.ErrUnavailable, g)
 		}
 	}

@@ -50,6 +50,8 @@ const (
 	AdminEvictProcedure = "/altmail.admin.v1.Admin/Evict"
 	// AdminTransferProcedure is the fully-qualified name of the Admin's Transfer RPC.
 	AdminTransferProcedure = "/altmail.admin.v1.Admin/Transfer"
+	// AdminAddGroupProcedure is the fully-qualified name of the Admin's AddGroup RPC.
+	AdminAddGroupProcedure = "/altmail.admin.v1.Admin/AddGroup"
 	// AdminConfirmTimeProcedure is the fully-qualified name of the Admin's ConfirmTime RPC.
 	AdminConfirmTimeProcedure = "/altmail.admin.v1.Admin/ConfirmTime"
 	// AdminCompareReplicasProcedure is the fully-qualified name of the Admin's CompareReplicas RPC.
@@ -269,6 +271,9 @@ type AdminClient interface {
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	// AddGroup adds a mail group, or finishes the one that is being added. It reports what it
+	// waits for, and ends when the group takes accounts.
+	AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest]) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error)
 	// ConfirmTime lets the cluster's time follow a jump of all clocks.
 	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
@@ -428,6 +433,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminTransferProcedure,
 			connect.WithSchema(adminMethods.ByName("Transfer")),
+			connect.WithClientOptions(opts...),
+		),
+		addGroup: newClient[adminpb.AddGroupRequest, adminpb.AddGroupResponse](
+			httpClient,
+			baseURL+AdminAddGroupProcedure,
+			connect.WithSchema(adminMethods.ByName("AddGroup")),
 			connect.WithClientOptions(opts...),
 		),
 		confirmTime: newClient[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse](
@@ -1052,6 +1063,7 @@ type adminClient struct {
 	leave               *client[adminpb.LeaveRequest, adminpb.LeaveResponse]
 	evict               *client[adminpb.EvictRequest, adminpb.EvictResponse]
 	transfer            *client[adminpb.TransferRequest, adminpb.TransferResponse]
+	addGroup            *client[adminpb.AddGroupRequest, adminpb.AddGroupResponse]
 	confirmTime         *client[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse]
 	compareReplicas     *client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
 	openLogins          *client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
@@ -1179,6 +1191,11 @@ func (c *adminClient) Evict(ctx context.Context, req *connect.Request[adminpb.Ev
 // Transfer calls altmail.admin.v1.Admin.Transfer.
 func (c *adminClient) Transfer(ctx context.Context, req *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
 	return c.transfer.CallUnary(ctx, req)
+}
+
+// AddGroup calls altmail.admin.v1.Admin.AddGroup.
+func (c *adminClient) AddGroup(ctx context.Context, req *connect.Request[adminpb.AddGroupRequest]) (*connect.ServerStreamForClient[adminpb.AddGroupResponse], error) {
+	return streaming(c.addGroup).CallServerStream(ctx, req)
 }
 
 // ConfirmTime calls altmail.admin.v1.Admin.ConfirmTime.
@@ -1699,6 +1716,9 @@ type AdminHandler interface {
 	Leave(context.Context, *connect.Request[adminpb.LeaveRequest]) (*connect.Response[adminpb.LeaveResponse], error)
 	Evict(context.Context, *connect.Request[adminpb.EvictRequest]) (*connect.Response[adminpb.EvictResponse], error)
 	Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error)
+	// AddGroup adds a mail group, or finishes the one that is being added. It reports what it
+	// waits for, and ends when the group takes accounts.
+	AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest], *connect.ServerStream[adminpb.AddGroupResponse]) error
 	// ConfirmTime lets the cluster's time follow a jump of all clocks.
 	ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error)
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
@@ -1854,6 +1874,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminTransferProcedure,
 		svc.Transfer,
 		connect.WithSchema(adminMethods.ByName("Transfer")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminAddGroupHandler := connect.NewServerStreamHandler(
+		AdminAddGroupProcedure,
+		svc.AddGroup,
+		connect.WithSchema(adminMethods.ByName("AddGroup")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminConfirmTimeHandler := newUnaryHandler(
@@ -2480,6 +2506,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminEvictHandler.ServeHTTP(w, r)
 		case AdminTransferProcedure:
 			adminTransferHandler.ServeHTTP(w, r)
+		case AdminAddGroupProcedure:
+			adminAddGroupHandler.ServeHTTP(w, r)
 		case AdminConfirmTimeProcedure:
 			adminConfirmTimeHandler.ServeHTTP(w, r)
 		case AdminCompareReplicasProcedure:
@@ -2711,6 +2739,10 @@ func (UnimplementedAdminHandler) Evict(context.Context, *connect.Request[adminpb
 
 func (UnimplementedAdminHandler) Transfer(context.Context, *connect.Request[adminpb.TransferRequest]) (*connect.Response[adminpb.TransferResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Transfer is not implemented"))
+}
+
+func (UnimplementedAdminHandler) AddGroup(context.Context, *connect.Request[adminpb.AddGroupRequest], *connect.ServerStream[adminpb.AddGroupResponse]) error {
+	return connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddGroup is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ConfirmTime(context.Context, *connect.Request[adminpb.ConfirmTimeRequest]) (*connect.Response[adminpb.ConfirmTimeResponse], error) {

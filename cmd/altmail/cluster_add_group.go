@@ -1,0 +1,51 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+)
+
+type clusterAddGroupCmd struct {
+	configFlag
+	jsonFlag
+	Group uint32        `arg:"" optional:"" help:"Number of the group; if it exists, nothing is added. Default: the unfinished one, or else the next."`
+	Wait  time.Duration `help:"How long to wait for all nodes." default:"5m"`
+}
+
+func (c *clusterAddGroupCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(e.ctx, c.Wait)
+	defer cancel()
+	stream, err := a.AddGroup(ctx, connect.NewRequest(&adminpb.AddGroupRequest{Group: c.Group}))
+	if err != nil {
+		return err
+	}
+	defer stream.Close()
+	var begun uint32
+	for stream.Receive() {
+		r := stream.Msg()
+		if r.Ready {
+			fmt.Fprintf(c.textOutput(e), "group %d is ready; new accounts go to the group with the fewest\n", r.Group)
+			return c.printResult(e, object{"group": r.Group, "ready": true}, nil)
+		}
+		begun = r.Group
+		fmt.Fprintf(e.stderr, "group %d: waiting for %s\n", r.Group, r.WaitsFor)
+	}
+	err = cmp.Or(stream.Err(), io.ErrUnexpectedEOF)
+	if begun == 0 {
+		return err
+	}
+	return c.printResult(e, object{"group": begun, "ready": false},
+		exit.Errorf(exit.Partly, "group %d is not finished (%v); run on any node: altmail cluster add-group %[1]d", begun, err))
+}

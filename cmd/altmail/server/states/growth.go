@@ -1,0 +1,96 @@
+package states
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/mailstore/state"
+)
+
+const (
+	// fullGroup is the number of messages at which a group should get no more accounts, because
+	// the time to install its state grows with it. The advice ends a tenth below.
+	fullGroup = 50_000_000
+	// recountAfter is how long a count of the messages is used.
+	recountAfter = 10 * time.Minute
+)
+
+// GrowthAdvice advises a new mail group when even the emptiest one is full. It is safe for
+// concurrent use.
+type GrowthAdvice struct {
+	listGroups    func() ([]cluster.GroupID, error)
+	countMessages func(cluster.GroupID) (uint64, error)
+	now           func() time.Time
+
+	mu      sync.Mutex
+	groups  []cluster.GroupID // those that were counted
+	counted time.Time
+	full    bool
+}
+
+// NewGrowthAdvice returns the advice for the groups of s.
+func NewGrowthAdvice(s *Set, now func() time.Time) *GrowthAdvice {
+	return &GrowthAdvice{listGroups: s.listReady, countMessages: s.countMessages, now: now}
+}
+
+// ListWarnings returns the line of cluster status, if one is due.
+func (a *GrowthAdvice) ListWarnings() []string {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch err := a.recount(); {
+	case err != nil:
+		return []string{fmt.Sprintf("could not count the messages of the groups: %v; run altmail check", err)}
+	case a.full && len(a.groups) < member.MaxMailGroups:
+		return []string{fmt.Sprintf("every mail group has reached %d million messages; give new accounts a new group: altmail cluster add-group", fullGroup/1_000_000)}
+	}
+	return nil
+}
+
+// recount counts the groups, newest first, up to the first that is not full.
+func (a *GrowthAdvice) recount() error {
+	groups, err := a.listGroups()
+	now := a.now()
+	if err != nil || slices.Equal(groups, a.groups) && now.Sub(a.counted).Abs() < recountAfter {
+		return err
+	}
+	limit, full := uint64(fullGroup), false
+	if a.full {
+		limit -= limit / 10
+	}
+	for _, g := range slices.Backward(groups) {
+		messages, err := a.countMessages(g)
+		if err != nil {
+			return err
+		}
+		if full = messages >= limit; !full {
+			break
+		}
+	}
+	a.groups, a.counted, a.full = groups, now, full
+	return nil
+}
+
+func (s *Set) listReady() ([]cluster.GroupID, error) {
+	r := s.Directory().Read()
+	groups, err := r.Groups()
+	return groups, errors.Join(err, r.Close())
+}
+
+// countMessages reads one row per account.
+func (s *Set) countMessages(g cluster.GroupID) (messages uint64, err error) {
+	m, ok := s.Mail(g)
+	if !ok {
+		return 0, nil
+	}
+	r := m.Read()
+	err = r.Accounts(func(row *state.AccountRow) error {
+		messages += row.UsedMessages
+		return nil
+	})
+	return messages, errors.Join(err, r.Close())
+}

@@ -1,0 +1,24 @@
+package command
+
+import pb "altmail.se/altmail/mailstore/command/commandpb"
+
+// maxFirstVoters bounds the first configuration of a group.
+const maxFirstVoters = 16
+
+func checkGroup(level uint32, c *pb.PutGroup) error {
+	voters := c.GetVoters()
+	if len(voters) > 0 && level < LevelGrowth {
+		return invalidError("level")
+	}
+	if len(voters) > maxFirstVoters || len(voters) == 0 && c.GetExpectNew() {
+		return invalidError("voters")
+	}
+	seen := map[string]bool{}
+	for _, id := range voters {
+		if len(id) != 16 || seen[string(id)] {
+			return invalidError("voters")
+		}
+		seen[string(id)] = true
+	}
+	return checkBetween("group", int(c.GetGroup()), 1, 1<<20)
+}
