@@ -197,7 +197,7 @@ func (f repoFlag) open(ctx context.Context) (*repo.Repo, error) {
 	if err != nil {
 		return nil, err
 	}
-	r, err := repo.Open(ctx, st)
+	r, err := repo.Open(ctx, st, repo.ByGroup)
 	return r, repoError(err)
 }
 
@@ -377,7 +377,7 @@ func (c *backupVerifyCmd) Run(e *env) (err error) {
 		}
 		defer func() { err = errors.Join(err, w.Close()) }()
 		r = w.Repo
-	} else if r, err = repo.Open(e.ctx, st); err != nil {
+	} else if r, err = repo.Open(e.ctx, st, repo.ByGroup); err != nil {
 		return repoError(err)
 	}
 	bar := newBar(e.stderr, c.Quiet)

@@ -240,7 +240,7 @@ func (k *kit) deliverRaw(raw string, to ...*lookup.Account) {
 
 func (k *kit) check(st repo.Storage) *repo.Verified {
 	k.t.Helper()
-	r, err := repo.Open(context.Background(), st)
+	r, err := repo.Open(context.Background(), st, repo.ByGroup)
 	k.must(err)
 	v, err := r.Verify(context.Background(), true, func(int64, int64) {})
 	k.must(err)

@@ -26,7 +26,7 @@ func withLogs(o *pull.Options) { o.Logs = true }
 func (k *kit) at(st repo.Storage, t time.Time) (*restore.Source, error) {
 	k.t.Helper()
 	ctx := context.Background()
-	r, err := repo.Open(ctx, st)
+	r, err := repo.Open(ctx, st, repo.ByGroup)
 	k.must(err)
 	s, next, err := r.At(ctx, t)
 	if err != nil {

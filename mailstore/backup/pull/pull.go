@@ -23,7 +23,7 @@ import (
 // Progress reports how far a pull is.
 type Progress struct {
 	Stage       string // "metadata" or "bodies"
-	Done, All   int64  // bytes; All is 0 while it is not known
+	Done, All   int64  // bytes; All is 0 while it is not known, and grows with each group
 	Objects, Of int64  // bodies
 }
 
@@ -105,7 +105,7 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.w, err = repo.NewWriter(ctx, o.Storage, name); err != nil {
+	if p.w, err = repo.NewWriter(ctx, o.Storage, name, repo.ByGroup); err != nil {
 		return nil, err
 	}
 	defer func() {
@@ -304,7 +304,6 @@ type session struct {
 	fin    wire.Finished
 	parts  []repo.Parts
 	groups []uint32
-	bodies [][]repo.Body
 	newMD  int64
 	since  *repo.Snapshot // the snapshot that the logs in parts follow
 }
@@ -324,13 +323,11 @@ func (s *session) fetchMetadata(ctx context.Context, n *node) error {
 		if err := s.fetchRows(ctx, n, sessionQuery(open.Session, g.Group), &part); err != nil {
 			return fmt.Errorf("group %d: %w", g.Group, err)
 		}
-		list, err := s.fetchBodyList(ctx, n, sessionQuery(open.Session, g.Group), &part)
-		if err != nil {
+		if err := s.fetchBodyList(ctx, n, sessionQuery(open.Session, g.Group), &part); err != nil {
 			return fmt.Errorf("group %d: %w", g.Group, err)
 		}
 		s.parts = append(s.parts, part)
 		s.groups = append(s.groups, g.Group)
-		s.bodies = append(s.bodies, list)
 	}
 	if s.p.since != nil {
 		if err := s.fetchLogs(ctx, n, open.Session); err != nil {
@@ -454,22 +451,19 @@ func (s *session) fetchLogs(ctx context.Context, n *node, id string) error {
 	return nil
 }
 
-func (s *session) fetchBodyList(ctx context.Context, n *node, q url.Values, part *repo.Parts) (list []repo.Body, err error) {
-	err = n.readFrames(ctx, "GET", "bodies", q, nil, func(k wire.Kind, b []byte) error {
+func (s *session) fetchBodyList(ctx context.Context, n *node, q url.Values, part *repo.Parts) error {
+	return n.readFrames(ctx, "GET", "bodies", q, nil, func(k wire.Kind, b []byte) error {
 		if k != wire.KindBodies {
 			return wire.ErrStream
 		}
 		s.p.res.Lists += int64(len(b))
-		piece, err := repo.DecodeBodies(b)
-		if err != nil {
+		if _, err := repo.DecodeBodies(b); err != nil {
 			return err
 		}
 		id := repo.ID(sha256.Sum256(b))
 		part.Lists = append(part.Lists, id[:]...)
-		list = append(list, piece...)
 		return s.p.storeObject(ctx, repo.KindList, id, b)
 	})
-	return list, err
 }
 
 // Sizes of one request for bodies.
@@ -478,27 +472,30 @@ const (
 	fetchCount = 1024
 )
 
-// fetchBodies fetches the bodies that the repository lacks, from any node.
+// fetchBodies fetches the bodies that the repository lacks, from any node. It holds the
+// list of one group at a time.
 func (s *session) fetchBodies(ctx context.Context) error {
 	p := s.p
 	pr := Progress{Stage: "bodies"}
-	counted := map[repo.ID]bool{}
-	for i := range s.groups {
-		for _, b := range s.bodies[i] {
-			if !p.w.Has(repo.KindBody, b.ID) && !counted[b.ID] {
-				counted[b.ID] = true
-				pr.All += int64(b.Size)
-				pr.Of++
-			}
-		}
+	if err := p.w.Flush(ctx); err != nil { // makes the lists readable
+		return err
 	}
-	counted = nil
-	p.o.OnProgress(pr)
 	for i, g := range s.groups {
+		list, _, err := p.w.ReadLists(ctx, s.parts[i].Lists)
+		if err == nil {
+			err = p.w.SelectBodies(ctx, list)
+		}
+		if err != nil {
+			return err
+		}
 		// A message may be in several groups and expunged in only some, so ask each group
 		// for the bodies that are still missing.
-		missing := slices.DeleteFunc(s.bodies[i], func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
-		s.bodies[i] = nil
+		missing := slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
+		for _, b := range missing {
+			pr.All += int64(b.Size)
+			pr.Of++
+		}
+		p.o.OnProgress(pr)
 		gone := map[repo.ID]bool{}
 		for len(missing) > 0 {
 			var left []repo.Body // nobody had them this time

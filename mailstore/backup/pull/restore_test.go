@@ -38,7 +38,7 @@ type restored struct {
 
 func (k *kit) source(st repo.Storage, what string) *restore.Source {
 	k.t.Helper()
-	r, err := repo.Open(context.Background(), st)
+	r, err := repo.Open(context.Background(), st, repo.ByGroup)
 	k.must(err)
 	s, err := r.Find(context.Background(), what)
 	k.must(err)
@@ -441,7 +441,7 @@ func TestForeign(t *testing.T) {
 	st := repo.NewDir(vfs.NewMem(), "r")
 	_, err := k.pull(st)
 	k.must(err)
-	r, err := repo.Open(context.Background(), st)
+	r, err := repo.Open(context.Background(), st, repo.ByGroup)
 	k.must(err)
 	s, err := r.Find(context.Background(), "latest")
 	k.must(err)

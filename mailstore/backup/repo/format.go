@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
@@ -204,26 +205,52 @@ func encodeIndex(ps []packIndex) []byte {
 
 // decodeIndex reads an index file, whose name is the SHA-256 of its bytes.
 func decodeIndex(name ID, b []byte) (ps []packIndex, err error) {
-	if sha256.Sum256(b) != name {
-		return nil, fmt.Errorf("%w: invalid index file", ErrDamaged)
-	}
-	rest, ok := bytes.CutPrefix(b, []byte(indexMagic))
-	for ok && len(rest) > 0 {
-		var p packIndex
-		if ok = len(rest) >= 36; !ok {
-			break
-		}
-		copy(p.pack[:], rest)
-		n := binary.BigEndian.Uint32(rest[32:])
-		if p.entries, rest, err = parseEntries(rest[36:], n); err != nil {
-			return nil, err
-		}
-		ps = append(ps, p)
-	}
-	if !ok {
-		return nil, fmt.Errorf("%w: invalid index file", ErrDamaged)
+	if err := scanIndex(name, func() (piece []byte, _ error) {
+		piece, b = b, nil
+		return piece, nil
+	}, func(p packIndex) { ps = append(ps, p) }); err != nil {
+		return nil, err
 	}
 	return ps, nil
+}
+
+// scanIndex is decodeIndex for a file in pieces; next returns none at its end. It compares the
+// checksum last.
+func scanIndex(name ID, next func() ([]byte, error), fn func(packIndex)) error {
+	invalid := fmt.Errorf("%w: invalid index file", ErrDamaged)
+	sum := sha256.New()
+	var rest []byte
+	fill := func(n int) error { // up to n bytes
+		for len(rest) < n {
+			b, err := next()
+			if err != nil || len(b) == 0 {
+				return err
+			}
+			sum.Write(b)
+			rest = append(rest, b...)
+		}
+		return nil
+	}
+	if err := fill(len(indexMagic)); err != nil || !bytes.HasPrefix(rest, []byte(indexMagic)) {
+		return cmp.Or(err, invalid)
+	}
+	for rest = rest[len(indexMagic):]; ; {
+		if err := fill(36); err != nil || len(rest) == 0 && ID(sum.Sum(nil)) == name {
+			return err
+		}
+		if len(rest) < 36 {
+			return invalid
+		}
+		p, n := packIndex{pack: ID(rest[:32])}, binary.BigEndian.Uint32(rest[32:])
+		err := fill(36 + int(min(n, maxEntries))*(entryLen+len(ID{})))
+		if err == nil {
+			p.entries, rest, err = parseEntries(rest[36:], n)
+		}
+		if err != nil {
+			return err
+		}
+		fn(p)
+	}
 }
 
 // Body names a body and its size.

@@ -76,6 +76,9 @@ type Pruned struct {
 // returns ErrDamaged if a retained snapshot is unreadable, because its objects are
 // then unknown.
 func (w *Writer) Prune(ctx context.Context, leave []*Snapshot, reportProgress func(done, all int)) (p Pruned, err error) {
+	if err := w.selectAll(ctx); err != nil {
+		return p, err
+	}
 	var todo plan
 	b, err := w.st.Read(ctx, planName, 0, -1)
 	switch {

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -24,6 +25,7 @@ type Repo struct {
 	packs      []ID           // by number
 	sizes      map[ID]int64   // of the packs that are there
 	objects    map[object]loc // where each is
+	selected   *selection     // with ByGroup, it has the bodies in place of objects
 	indexes    []ID           // index files that were read
 	loose      []packIndex    // packs that no index file names
 	unreadable map[ID]error   // packs whose objects a pull treats as missing, and why
@@ -55,8 +57,11 @@ func Lineage(cluster string) string {
 
 // Open opens the repository in st and reads its index. ErrNoRepo: there is
 // none.
-func Open(ctx context.Context, st Storage) (*Repo, error) {
+func Open(ctx context.Context, st Storage, options ...Option) (*Repo, error) {
 	r := &Repo{st: st}
+	for _, apply := range options {
+		apply(r)
+	}
 	b, err := st.Read(ctx, configName, 0, -1)
 	if errors.Is(err, ErrMissing) {
 		return nil, fmt.Errorf("%w: %s", ErrNoRepo, st)
@@ -104,20 +109,29 @@ func (r *Repo) String() string { return r.st.String() }
 // loadIndex reads the repository's index. If a concurrent prune removes files, their
 // replacements may not have been listed, so load starts over.
 func (r *Repo) loadIndex(ctx context.Context) error {
-	for range 5 {
-		if whole, err := r.readIndexFiles(ctx); whole || err != nil {
+	failed := map[string]error{}
+	for tries := 1; ; tries++ {
+		before := len(failed)
+		if whole, err := r.readIndexFiles(ctx, failed); err != nil || len(failed) == before && (whole || tries >= 5) {
 			return err
 		}
 	}
-	return nil
 }
 
 // readIndexFiles reads the index files and the tails of unindexed packs, whose writer died or
 // whose index file is lost. It reports whether all listed files still existed.
-func (r *Repo) readIndexFiles(ctx context.Context) (whole bool, err error) {
+//
+// The checksum of a large file is known only after its packs were added. If such a file fails, it
+// is added to failed, and the caller must repeat the call, which then skips it.
+func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (whole bool, err error) {
 	whole = true
 	r.packs, r.sizes, r.objects = nil, map[ID]int64{}, map[object]loc{}
 	r.indexes, r.loose, r.Bad = nil, nil, map[string]error{}
+	if r.selected != nil {
+		for i := range r.selected.bodies {
+			r.selected.bodies[i].off = 0
+		}
+	}
 	// The index files first: a pack that an index names was there before it.
 	indexes, err := r.st.List(ctx, indexFolder)
 	if err != nil {
@@ -140,18 +154,21 @@ func (r *Repo) readIndexFiles(ctx context.Context) (whole bool, err error) {
 		known[id], r.Bad[packFolder+"/"+id.String()] = true, err
 	}
 	for _, f := range indexes {
-		name := indexFolder + "/" + f.Name
+		name, used := indexFolder+"/"+f.Name, false
 		id, err := parseID(f.Name)
-		var b []byte
-		if err == nil {
-			b, err = r.st.Read(ctx, name, 0, -1)
-		}
-		var ps []packIndex
-		if err == nil {
-			ps, err = decodeIndex(id, b)
+		if err = cmp.Or(err, failed[name]); err == nil {
+			err = r.readIndex(ctx, id, f.Size, func(p packIndex) {
+				if used = true; !known[p.pack] {
+					known[p.pack] = true
+					r.addIndexedPack(p)
+				}
+			})
 		}
 		if ctx.Err() != nil {
 			return false, ctx.Err()
+		}
+		if err != nil && used {
+			failed[name] = err
 		}
 		if errors.Is(err, ErrMissing) {
 			whole = false // another has taken its place since
@@ -162,22 +179,6 @@ func (r *Repo) readIndexFiles(ctx context.Context) (whole bool, err error) {
 			continue
 		}
 		r.indexes = append(r.indexes, id)
-		for _, p := range ps {
-			if known[p.pack] {
-				continue
-			}
-			known[p.pack] = true
-			size, there := r.sizes[p.pack]
-			if want := objectsEnd(p.entries) + int64(len(packTail(p.entries))); !there || size != want {
-				if there {
-					r.Bad[packFolder+"/"+p.pack.String()] = fmt.Errorf("%w: it has %d bytes instead of %d", ErrDamaged, size, want)
-				} else {
-					r.Bad[packFolder+"/"+p.pack.String()] = ErrMissing
-				}
-				continue // its objects count as missing and are fetched again
-			}
-			r.addPack(p)
-		}
 	}
 	for _, id := range slices.SortedFunc(maps.Keys(r.sizes), func(a, b ID) int { return bytes.Compare(a[:], b[:]) }) {
 		if known[id] {
@@ -201,6 +202,46 @@ func (r *Repo) readIndexFiles(ctx context.Context) (whole bool, err error) {
 		r.addPack(p)
 	}
 	return whole, nil
+}
+
+// readIndex calls fn for the packs of an index file. It reads a large file in pieces, and may then
+// fail after calling fn.
+func (r *Repo) readIndex(ctx context.Context, id ID, size int64, fn func(packIndex)) error {
+	name := indexFolder + "/" + id.String()
+	if size < largeIndex {
+		b, err := r.st.Read(ctx, name, 0, -1)
+		if err != nil {
+			return err
+		}
+		ps, err := decodeIndex(id, b)
+		for _, p := range ps {
+			fn(p)
+		}
+		return err
+	}
+	var off int64
+	return scanIndex(id, func() (b []byte, err error) {
+		if off < size {
+			b, err = r.st.Read(ctx, name, off, min(largeIndex, size-off))
+			off += largeIndex
+		}
+		return b, err
+	}, fn)
+}
+
+// addIndexedPack adds a pack if its file has the right size. Otherwise its objects count as
+// missing and are fetched again.
+func (r *Repo) addIndexedPack(p packIndex) {
+	name := packFolder + "/" + p.pack.String()
+	size, there := r.sizes[p.pack]
+	switch want := objectsEnd(p.entries) + int64(len(packTail(p.entries))); {
+	case !there:
+		r.Bad[name] = ErrMissing
+	case size != want:
+		r.Bad[name] = fmt.Errorf("%w: it has %d bytes instead of %d", ErrDamaged, size, want)
+	default:
+		r.addPack(p)
+	}
 }
 
 func (r *Repo) readTail(ctx context.Context, id ID) ([]entry, error) {
@@ -237,28 +278,28 @@ func (r *Repo) addPack(p packIndex) {
 	for i := range p.entries {
 		e := &p.entries[i]
 		k := object{e.kind, e.id}
-		if _, have := r.objects[k]; !have {
-			r.objects[k] = loc{n, e.off, e.size, e.sum}
+		if _, have := r.locate(k); !have {
+			r.setLocation(k, loc{n, e.off, e.size, e.sum})
 		}
 	}
 }
 
 // Has reports whether an object is here, as far as the index knows.
 func (r *Repo) Has(k Kind, id ID) bool {
-	_, ok := r.objects[object{k, id}]
+	_, ok := r.locate(object{k, id})
 	return ok
 }
 
 // Size returns the size of an object, and whether it is here.
 func (r *Repo) Size(k Kind, id ID) (int64, bool) {
-	l, ok := r.objects[object{k, id}]
+	l, ok := r.locate(object{k, id})
 	return int64(l.size), ok
 }
 
 // Get reads and verifies an object. It returns ErrMissing if the object is absent and
 // ErrDamaged if its bytes have changed.
 func (r *Repo) Get(ctx context.Context, k Kind, id ID) ([]byte, error) {
-	l, ok := r.objects[object{k, id}]
+	l, ok := r.locate(object{k, id})
 	if !ok {
 		return nil, fmt.Errorf("%w: object %s", ErrMissing, id)
 	}
@@ -289,7 +330,7 @@ func (r *Repo) reopenIfPruned(ctx context.Context, pack ID) (*Repo, error) {
 		return nil, nil
 	}
 	if r.newer == nil || r.newer.knowsPack(pack) {
-		n, err := Open(ctx, r.st)
+		n, err := Open(ctx, r.st, r.selectSame)
 		if err != nil {
 			return nil, err
 		}
@@ -314,17 +355,36 @@ func (r *Repo) knowsPack(pack ID) bool {
 
 // Bodies reads the list of bodies of a group of a snapshot.
 func (r *Repo) Bodies(ctx context.Context, s *Snapshot, group int) ([]Body, error) {
-	g := &s.Core.Groups[group]
-	var all []byte
-	for _, id := range IDs(s.Parts[group].Lists) {
-		b, err := r.Get(ctx, KindList, id)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, b...)
-	}
-	if sha256.Sum256(all) != g.BodiesSum {
+	list, sum, err := r.ReadLists(ctx, s.Parts[group].Lists)
+	if err == nil && sum != s.Core.Groups[group].BodiesSum {
 		return nil, fmt.Errorf("%w: the list of bodies is not the one that was signed", ErrDamaged)
 	}
-	return DecodeBodies(all)
+	return list, err
+}
+
+// ReadLists reads the pieces that Parts.Lists names. It returns the bodies, ascending, and the
+// SHA-256 of their list.
+func (r *Repo) ReadLists(ctx context.Context, lists []byte) ([]Body, ID, error) {
+	var size int64
+	for _, id := range IDs(lists) {
+		n, _ := r.Size(KindList, id)
+		size += n
+	}
+	all, sum := make([]Body, 0, size/bodyLen), sha256.New()
+	for _, id := range IDs(lists) {
+		b, err := r.Get(ctx, KindList, id)
+		if err != nil {
+			return nil, ID{}, err
+		}
+		piece, err := DecodeBodies(b)
+		if err != nil {
+			return nil, ID{}, err
+		}
+		if len(all) > 0 && len(piece) > 0 && bytes.Compare(all[len(all)-1].ID[:], piece[0].ID[:]) >= 0 {
+			return nil, ID{}, fmt.Errorf("%w: invalid list of bodies", ErrDamaged)
+		}
+		sum.Write(b)
+		all = append(all, piece...)
+	}
+	return all, ID(sum.Sum(nil)), nil
 }

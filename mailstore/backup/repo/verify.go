@@ -78,27 +78,15 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 		bad[name] = err.Error()
 		v.Hurt[name] = 0
 	}
+	missing, err := r.countMissing(ctx, snaps, lost)
+	if err != nil {
+		return nil, err
+	}
 	for _, s := range snaps {
 		if _, err := s.Check(); err != nil {
 			bad[s.Name] = err.Error()
 		}
-		n := 0
-		look := func(k Kind, id ID, here bool) {
-			if !here || lost[r.packs[r.objects[object{k, id}].pack]] && !r.readIntactObject(ctx, k, id) {
-				n++
-			}
-		}
-		err := r.forEachNeeded(ctx, s, look)
-		if slices.ContainsFunc(snaps, func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }) {
-			r.forEachLogObject(s, look)
-		}
-		if ctx.Err() != nil {
-			return nil, ctx.Err()
-		}
-		if err != nil {
-			n = max(n, 1)
-		}
-		if n > 0 {
+		if n := missing[s]; n > 0 {
 			if _, err := r.st.Read(ctx, s.Name, 0, 1); errors.Is(err, ErrMissing) {
 				v.Snapshots-- // a concurrent prune removed the snapshot and then its objects
 				continue
@@ -111,6 +99,46 @@ func (r *Repo) Verify(ctx context.Context, data bool, reportProgress func(done, 
 	}
 	slices.SortFunc(v.Problems, func(a, b Problem) int { return cmp.Compare(a.File, b.File) })
 	return v, nil
+}
+
+// countMissing counts the missing objects of each snapshot, one group after the other. It reads
+// the objects that lie in lost packs.
+func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]bool) (map[*Snapshot]int, error) {
+	missing := map[*Snapshot]int{}
+	count := func(s *Snapshot) func(Kind, ID, bool) {
+		return func(k Kind, id ID, here bool) {
+			if l, _ := r.locate(object{k, id}); !here || lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
+				missing[s]++
+			}
+		}
+	}
+	groups := map[uint32]bool{}
+	for _, s := range snaps {
+		count(s)(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
+		if slices.ContainsFunc(snaps, func(o *Snapshot) bool { return s.Since != nil && o.ID == *s.Since }) {
+			r.forEachLogObject(s, count(s))
+		}
+		for _, g := range s.Core.Groups {
+			groups[g.Group] = true
+		}
+	}
+	for group := range groups {
+		if err := r.selectGroup(ctx, snaps, group); err != nil {
+			return nil, err
+		}
+		for _, s := range snaps {
+			for i, p := range s.Parts {
+				if s.Core.Groups[i].Group != group {
+					continue
+				}
+				bodies, err := r.Bodies(ctx, s, i)
+				if r.forEachInPart(p, bodies, count(s)); err != nil {
+					missing[s] = max(missing[s], 1)
+				}
+			}
+		}
+	}
+	return missing, ctx.Err()
 }
 
 // readIntactObject reads one object of a pack that is damaged somewhere.

@@ -15,8 +15,10 @@ const (
 	// packSize is the size of a full pack, and the most that a killed puller must fetch
 	// again.
 	packSize = 16 << 20
-	// maxIndexes is the number of index files at which they are merged.
+	// maxIndexes is the number of small index files at which they are merged.
 	maxIndexes = 32
+	// largeIndex is the size from which an index file is read in pieces and is not merged.
+	largeIndex = 4 << 20
 	// indexEvery is the number of packs per index file. It bounds the pack tails to read
 	// after a puller has died.
 	indexEvery = 64
@@ -35,7 +37,7 @@ type Writer struct {
 // not there is made, unless no cluster is named. ErrLocked: somebody else writes.
 // ErrOther: it holds another cluster's backups. With a cluster, the objects of
 // unreadable packs count as missing. Close it.
-func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err error) {
+func NewWriter(ctx context.Context, st Storage, cluster string, options ...Option) (_ *Writer, err error) {
 	if cluster == "" { // locking would create folders where there is no repository
 		if _, err := st.Read(ctx, configName, 0, -1); errors.Is(err, ErrMissing) {
 			return nil, fmt.Errorf("%w: %s", ErrNoRepo, st)
@@ -50,7 +52,7 @@ func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err 
 			err = errors.Join(err, release())
 		}
 	}()
-	r, err := Open(ctx, st)
+	r, err := Open(ctx, st, options...)
 	if errors.Is(err, ErrNoRepo) && cluster != "" {
 		if _, rerr := st.Read(ctx, configName, 0, -1); !errors.Is(rerr, ErrMissing) {
 			return nil, err // something else lies there
@@ -58,7 +60,7 @@ func NewWriter(ctx context.Context, st Storage, cluster string) (_ *Writer, err 
 		if err := createRepo(ctx, st, cluster); err != nil {
 			return nil, err
 		}
-		r, err = Open(ctx, st)
+		r, err = Open(ctx, st, options...)
 	}
 	if err != nil {
 		return nil, err
@@ -100,7 +102,7 @@ func (w *Writer) Put(ctx context.Context, k Kind, id ID, data []byte) error {
 	w.buf = append(w.buf, data...)
 	// Known from now on, so that the same is not asked for twice; readable
 	// after Flush.
-	w.objects[object{k, id}] = loc{pendingPack, w.entries[len(w.entries)-1].off, uint32(len(data)), sum}
+	w.setLocation(object{k, id}, loc{pendingPack, w.entries[len(w.entries)-1].off, uint32(len(data)), sum})
 	return nil
 }
 
@@ -120,11 +122,11 @@ func (w *Writer) Flush(ctx context.Context) error {
 			return err
 		}
 		p := packIndex{id, slices.Clone(w.entries)}
-		for i := range p.entries {
-			delete(w.objects, object{p.entries[i].kind, p.entries[i].id})
+		for _, e := range p.entries {
+			w.setLocation(object{e.kind, e.id}, loc{uint32(len(w.packs)), e.off, e.size, e.sum})
 		}
 		w.sizes[id] = int64(len(w.buf) + len(tail))
-		w.addPack(p)
+		w.packs = append(w.packs, id)
 		delete(w.Bad, packFolder+"/"+id.String())
 		delete(w.unreadable, id)
 		w.loose = append(w.loose, p)
@@ -139,8 +141,14 @@ func (w *Writer) Flush(ctx context.Context) error {
 // updateIndex writes an index file for the unindexed packs, and merges the index files when
 // there are many, or when readers must prefer new copies to those in unreadable packs.
 func (w *Writer) updateIndex(ctx context.Context) error {
-	if len(w.indexes) >= maxIndexes || len(w.unreadable) > 0 && len(w.loose) > 0 {
+	many := len(w.indexes) >= maxIndexes
+	if many && len(w.Bad) > 0 || len(w.unreadable) > 0 && len(w.loose) > 0 {
 		return w.rewriteIndex(ctx)
+	}
+	if many {
+		if err := w.mergeSmallIndexes(ctx); err != nil {
+			return err
+		}
 	}
 	if len(w.loose) == 0 {
 		return nil
@@ -151,6 +159,43 @@ func (w *Writer) updateIndex(ctx context.Context) error {
 	}
 	w.indexes = append(w.indexes, id)
 	w.loose = nil
+	return nil
+}
+
+// mergeSmallIndexes replaces the small index files by one, if there are maxIndexes of them. Unlike
+// rewriteIndex, it needs a bounded amount of memory.
+func (w *Writer) mergeSmallIndexes(ctx context.Context) error {
+	files, err := w.st.List(ctx, indexFolder)
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Size >= largeIndex })
+	if err != nil || len(files) < maxIndexes {
+		return err
+	}
+	var ps []packIndex
+	var old []ID
+	for _, f := range files {
+		id, err := parseID(f.Name)
+		if err == nil {
+			err = w.readIndex(ctx, id, f.Size, func(p packIndex) { ps = append(ps, p) })
+		}
+		if err != nil {
+			return err
+		}
+		old = append(old, id)
+	}
+	merged, err := w.writeIndex(ctx, append(ps, w.loose...))
+	if err != nil {
+		return err
+	}
+	w.loose = nil
+	w.indexes = append(slices.DeleteFunc(w.indexes, func(id ID) bool { return slices.Contains(old, id) }), merged)
+	for _, id := range old {
+		if id == merged {
+			continue
+		}
+		if err := w.st.Remove(ctx, indexFolder+"/"+id.String()); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -253,8 +298,16 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 			lost++
 		}
 	}
-	if err := w.forEachNeeded(ctx, read, count); err != nil {
-		return err
+	count(KindSealed, read.Core.Head, w.Has(KindSealed, read.Core.Head))
+	for i := range slices.Backward(read.Parts) { // the last group is still selected
+		bodies, err := w.Bodies(ctx, read, i)
+		if err == nil {
+			err = w.SelectBodies(ctx, bodies)
+		}
+		if err != nil {
+			return err
+		}
+		w.forEachInPart(read.Parts[i], bodies, count)
 	}
 	w.forEachLogObject(read, count)
 	if lost > 0 {
@@ -274,25 +327,27 @@ func (r *Repo) forEachNeeded(ctx context.Context, s *Snapshot, fn func(k Kind, i
 	fn(KindSealed, s.Core.Head, r.Has(KindSealed, s.Core.Head))
 	var errs []error
 	for i, p := range s.Parts {
-		for _, id := range IDs(p.Chunks) {
-			fn(KindSealed, id, r.Has(KindSealed, id))
-		}
-		for _, id := range IDs(p.Lists) {
-			fn(KindList, id, r.Has(KindList, id))
-		}
 		bodies, err := r.Bodies(ctx, s, i)
-		if err != nil {
-			errs = append(errs, err)
-			continue
-		}
-		gone := goneOf(p)
-		for _, b := range bodies {
-			if here := r.Has(KindBody, b.ID); here || !gone[b.ID] {
-				fn(KindBody, b.ID, here)
-			}
-		}
+		errs = append(errs, err)
+		r.forEachInPart(p, bodies, fn)
 	}
 	return errors.Join(errs...)
+}
+
+// forEachInPart calls fn for every object of one group, whose bodies are selected.
+func (r *Repo) forEachInPart(p Parts, bodies []Body, fn func(k Kind, id ID, here bool)) {
+	for _, id := range IDs(p.Chunks) {
+		fn(KindSealed, id, r.Has(KindSealed, id))
+	}
+	for _, id := range IDs(p.Lists) {
+		fn(KindList, id, r.Has(KindList, id))
+	}
+	gone := goneOf(p)
+	for _, b := range bodies {
+		if here := r.Has(KindBody, b.ID); here || !gone[b.ID] {
+			fn(KindBody, b.ID, here)
+		}
+	}
 }
 
 // forEachLogObject calls fn for every object that holds a snapshot's logs. They are useful only
@@ -319,6 +374,9 @@ func (w *Writer) Close() error { return w.release() }
 // Forget removes from the index the objects that a full Verify found damaged, so that
 // the next pull fetches them again.
 func (w *Writer) Forget(ctx context.Context, v *Verified) error {
+	if err := w.selectAll(ctx); err != nil {
+		return err
+	}
 	for _, p := range v.Problems {
 		name, ok := strings.CutPrefix(p.File, packFolder+"/")
 		if !ok {

@@ -106,7 +106,7 @@ func (r *Reader) Close() error {
 }
 
 // Account opens the account that had an address. mailstore.ErrNoAddress: none
-// had it.
+// had it. With repo.ByGroup, the bodies of the account before are no longer readable.
 func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, error) {
 	local, domain, ok := lookup.SplitAddress(address)
 	if !ok {
@@ -132,11 +132,11 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 	if !found {
 		return nil, mailstore.ErrNoAddress
 	}
+	i, err := r.src.groupIndex(row.Group)
+	if err != nil {
+		return nil, err
+	}
 	if _, have := r.mails[row.Group]; !have {
-		i, err := r.src.groupIndex(row.Group)
-		if err != nil {
-			return nil, err
-		}
 		m, err := state.Open(r.db, row.Group)
 		if err != nil {
 			return nil, err
@@ -145,6 +145,9 @@ func (r *Reader) Account(ctx context.Context, address string) (*lookup.Account, 
 		if err := r.src.Install(ctx, i, m, r.reportProgress); err != nil {
 			return nil, err
 		}
+	}
+	if _, _, err := r.src.selectBodies(ctx, i, r.mails[row.Group]); err != nil {
+		return nil, err
 	}
 	return r.store.Open(ctx, row.ID)
 }

@@ -162,8 +162,16 @@ type Missing struct {
 // installed state needs. It returns the missing bodies.
 func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func(id cluster.BodyID, b []byte) error, reportProgress func(size int64)) (m Missing, err error) {
 	m.Gone = map[cluster.BodyID]bool{}
-	var list []repo.Body
-	var gone map[repo.ID]bool
+	list, gone, err := s.selectBodies(ctx, i, in)
+	if err != nil {
+		return m, err
+	}
+	return m, s.forEachBody(ctx, list, gone, put, reportProgress, &m)
+}
+
+// selectBodies lists the bodies of the i-th group's installed state, and those that were expunged
+// before they could be copied. It selects them in the repository, in place of another group's.
+func (s *Source) selectBodies(ctx context.Context, i int, in cluster.Machine) (list []repo.Body, gone map[repo.ID]bool, err error) {
 	if s.later != nil {
 		list, gone, err = s.neededBodies(ctx, i, in)
 	} else {
@@ -173,8 +181,11 @@ func (s *Source) Bodies(ctx context.Context, i int, in cluster.Machine, put func
 		}
 		list, err = s.Repo.Bodies(ctx, s.Snap, i)
 	}
-	if err != nil {
-		return m, fmt.Errorf("group %d: %w", s.Snap.Core.Groups[i].Group, err)
+	if err == nil {
+		err = s.Repo.SelectBodies(ctx, list)
 	}
-	return m, s.forEachBody(ctx, list, gone, put, reportProgress, &m)
+	if err != nil {
+		return nil, nil, fmt.Errorf("group %d: %w", s.Snap.Core.Groups[i].Group, err)
+	}
+	return list, gone, nil
 }

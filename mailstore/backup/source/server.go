@@ -26,9 +26,11 @@ import (
 const (
 	// sessionIdle is after how long without a call a session ends.
 	sessionIdle = time.Minute
-	// sessionMax limits even an active session, because it pins the rows of every group
+	// groupMax is how long a session may take for the metadata of one group, and sessionMax
+	// for all. They limit even an active session, because it pins the rows of every group
 	// and expunged mail must leave the disk.
-	sessionMax = 2 * time.Hour
+	groupMax   = 2 * time.Hour
+	sessionMax = 12 * time.Hour
 	// maxSessions bounds those of all grants; one grant has one.
 	maxSessions = 4
 	syncTimeout = 5 * time.Second

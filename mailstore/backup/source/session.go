@@ -47,12 +47,13 @@ type session struct {
 	roots   map[keyring.Epoch][keyring.KeySize]byte
 	current keyring.Epoch
 
-	mu     sync.Mutex
-	head   [32]byte
-	timer  *time.Timer // ends it when it is idle
-	now    func() time.Time
-	closed bool
-	busy   int // calls that use the views
+	mu       sync.Mutex
+	head     [32]byte
+	advanced time.Time   // when it began, or last completed a group
+	timer    *time.Timer // ends it when it is idle
+	now      func() time.Time
+	closed   bool
+	busy     int // calls that use the views
 }
 
 // pinned is one group at one index. The session's mutex guards it.
@@ -61,7 +62,8 @@ type pinned struct {
 	view  machine.RowView
 	level uint32
 
-	chunks    []chunk
+	chunks    []chunk // until the bodies are listed, which pullers ask for last
+	numChunks int
 	sum       hash.Hash
 	chunked   bool
 	bodies    int64
@@ -131,7 +133,7 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		return err
 	}
 	// Use the end time, or the snapshot would hold changes later than its time.
-	x.pinned = s.c.Now()
+	x.pinned, x.advanced = s.c.Now(), x.begun
 	s.mu.Lock()
 	old := s.sessions[g.Name]
 	switch {
@@ -209,7 +211,7 @@ func notHere(id cluster.GroupID) error {
 // expireSession ends a session that nobody uses.
 func (s *Server) expireSession(x *session) {
 	x.mu.Lock()
-	busy := x.busy > 0 && x.now().Sub(x.begun) < sessionMax
+	busy := x.busy > 0 && !x.isOverdue()
 	if busy {
 		x.timer.Reset(sessionIdle)
 	}
@@ -231,11 +233,17 @@ func (s *Server) removeSession(x *session) {
 	}
 }
 
+// isOverdue reports whether the session has used up its time. The caller holds x.mu.
+func (x *session) isOverdue() bool {
+	now := x.now()
+	return now.Sub(x.advanced) > groupMax || now.Sub(x.begun) > sessionMax
+}
+
 // touch keeps a session alive; false: it has ended.
 func (x *session) touch() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.closed || x.now().Sub(x.begun) > sessionMax {
+	if x.closed || x.isOverdue() {
 		return false
 	}
 	if x.timer != nil {
@@ -353,7 +361,7 @@ func (s *Server) serveChunkIDs(w http.ResponseWriter, r *http.Request, g *grant.
 		})
 		if err == nil {
 			x.mu.Lock()
-			p.chunks, p.sum, p.chunked = list, sum, true
+			p.chunks, p.numChunks, p.sum, p.chunked = list, len(list), sum, true
 			x.mu.Unlock()
 		}
 		return endStream(w, err)
@@ -453,6 +461,9 @@ func (s *Server) serveBodyList(w http.ResponseWriter, r *http.Request, g *grant.
 		}
 		if err == nil {
 			x.mu.Lock()
+			if p.chunks = nil; !p.listed {
+				x.advanced = x.now()
+			}
 			p.bodies, p.bodyBytes, p.bodySum, p.listed = n, size, repo.ID(sum.Sum(nil)), true
 			x.mu.Unlock()
 		}
@@ -508,7 +519,7 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 		d := p.view.Digest()
 		core.Groups = append(core.Groups, repo.Group{
 			Group: uint32(p.id), Index: index, Term: term, Digest: d[:], Level: p.level,
-			Chunks: len(p.chunks), ChunksSum: repo.ID(p.sum.Sum(nil)),
+			Chunks: p.numChunks, ChunksSum: repo.ID(p.sum.Sum(nil)),
 			Bodies: p.bodies, BodyBytes: p.bodyBytes, BodiesSum: p.bodySum,
 		})
 		complete = complete && p.chunked && p.listed
