@@ -21,13 +21,16 @@ import (
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
 )
 
 // Config configures a Manager. All fields but Peers are required.
 type Config struct {
 	Store  *body.Store
 	Groups commit.Groups
-	Mail   func(cluster.GroupID) (*state.Mail, bool)
+	// Directory and Mail are the states on this node.
+	Directory *directory.Machine
+	Mail      func(cluster.GroupID) (*state.Mail, bool)
 	// Members lists the other members of a group, which Peers reaches.
 	Members func(cluster.GroupID) []cluster.NodeID
 	Peers   cluster.Peers

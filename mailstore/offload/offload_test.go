@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/offload/offloadtest"
 	"altmail.se/altmail/mailstore/storetest"
@@ -296,6 +297,33 @@ func TestDetach(t *testing.T) {
 	if f.wantObjects(4); f.status().Attached {
 		t.Error("still attached")
 	}
+}
+
+func TestDetachWaitsForEveryGroup(t *testing.T) {
+	f := newFixture(t)
+	unopened, err := command.Encode(&commandpb.Command{Op: &commandpb.Command_PutGroup{PutGroup: &commandpb.PutGroup{Group: storetest.MailGroups + 1}}})
+	f.check(err)
+	_, err = f.Solo(cluster.Directory).Propose(f.Context(), cluster.Proposal{Op: commit.NewOp(), Command: unopened})
+	f.check(errors.Join(err, f.Offload.Detach(f.Context(), true)))
+	if f.PassHours(3); !f.status().Attached {
+		t.Error("the bucket is forgotten, although a group may have bodies there")
+	}
+}
+
+// TestQueuedBodyStays checks that sending never needs the bucket (O1).
+func TestQueuedBodyStays(t *testing.T) {
+	f := newFixture(t)
+	m := newMessage(100)
+	out := &commit.Outgoing{Account: f.account.ID(), Node: cluster.NodeID{1}}
+	out.From, out.To = "anna@example.org", []mailstore.Addressee{{Address: "bo@example.net"}}
+	_, errs, err := f.Commit.Send(f.Context(), commit.NewOp(), &m, out, []commit.Recipient{{Account: f.account.ID(), Group: f.account.Group()}})
+	f.check(errors.Join(err, errors.Join(errs...)))
+	f.OffloadAll()
+	f.wantObjects(0)
+	_, _, err = f.Commit.ChangeQueue(f.Context(), commit.QueueDrop, lookup.QueueFilter{})
+	f.check(err)
+	f.OffloadAll()
+	f.wantObjects(1)
 }
 
 func TestCancelDetach(t *testing.T) {

@@ -88,8 +88,13 @@ func (m *Manager) finishDetach(ctx context.Context, s *Settings, f *Folder) (end
 	if !s.Detaching {
 		return false, nil
 	}
-	groups := m.cfg.Groups.Mail()
-	for _, g := range groups {
+	// The directory's list counts too, because this node may not have opened every group yet.
+	r := m.cfg.Directory.Read()
+	groups, err := r.Groups()
+	if err = errors.Join(err, r.Close()); err != nil {
+		return false, err
+	}
+	for _, g := range append(groups, m.cfg.Groups.Mail()...) {
 		mail, err := m.findMail(g)
 		if err != nil {
 			return false, err

@@ -16,7 +16,7 @@ const EraseWithin = 7 * 24 * time.Hour
 // OffloadConfig returns the configuration of Stack.Offload.
 func (s *Stack) OffloadConfig() offload.Config {
 	return offload.Config{
-		Store: s.Bodies, Groups: s, Mail: s.MailState,
+		Store: s.Bodies, Groups: s, Directory: s.dir, Mail: s.MailState,
 		Members:     func(cluster.GroupID) []cluster.NodeID { return nil },
 		VerifyState: func(context.Context, cluster.GroupID) error { return nil },
 		EraseWithin: func() time.Duration { return EraseWithin },

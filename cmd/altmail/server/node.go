@@ -201,7 +201,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	dir := n.states.Directory()
 	n.offload = offload.New(offload.Config{
-		Store: n.bodies, Groups: n.node, Mail: n.states.Mail, Members: n.otherMembers, Peers: n.port, VerifyState: n.verifyState,
+		Store: n.bodies, Groups: n.node, Directory: dir, Mail: n.states.Mail, Members: n.otherMembers, Peers: n.port, VerifyState: n.verifyState,
 		EraseWithin: n.eraseWithin, Now: time.Now, ClusterTime: n.clusterTime, Log: log,
 	})
 	n.lookup = lookup.New(lookup.Config{
