@@ -312,6 +312,7 @@ func TestRestoreDamaged(t *testing.T) {
 	k.must(m.LiveBodies(func(r cluster.BodyRef) error { ids = append(ids, repo.ID(r.ID)); return nil }))
 	src := k.source(st, "latest")
 	for _, id := range ids[:2] {
+		k.must(src.Repo.SelectBodies(t.Context(), []repo.Body{{ID: id}}))
 		flip(t, dir, src.Repo, repo.KindBody, id)
 	}
 	r := k.restore(k.source(st, "latest"))

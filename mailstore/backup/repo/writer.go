@@ -19,7 +19,7 @@ const (
 	maxIndexes = 32
 	// largeIndex is the size from which an index file is read in pieces and is not merged.
 	largeIndex = 4 << 20
-	// indexEvery is the number of packs per index file. It bounds the pack tails to read
+	// indexEvery is the most packs per index file. It bounds the pack tails to read
 	// after a puller has died.
 	indexEvery = 64
 )
@@ -132,7 +132,11 @@ func (w *Writer) Flush(ctx context.Context) error {
 		w.loose = append(w.loose, p)
 		w.buf, w.entries = w.buf[:0], w.entries[:0]
 	}
-	if len(w.loose) >= indexEvery {
+	unindexed := 0
+	for _, p := range w.loose {
+		unindexed += len(p.entries)
+	}
+	if len(w.loose) >= indexEvery || unindexed*entryLen >= 2*largeIndex {
 		return w.updateIndex(ctx)
 	}
 	return nil
