@@ -2,6 +2,7 @@ package body
 
 import (
 	"encoding/binary"
+	"math/bits"
 
 	"altmail.se/altmail/cluster"
 )
@@ -27,12 +28,16 @@ type slot struct {
 const (
 	tableShards = 64
 	shardMin    = 16
+
+	// The percentage of a shard's slots in use stays between minLoad and maxLoad. A
+	// resize sets it to resizedLoad.
+	minLoad, resizedLoad, maxLoad = 45, 68, 85
 )
 
 // table maps body ids to places: open addressing in 28-byte slots without
-// pointers, so ten million bodies cost 280 MB full and up to twice that, and
+// pointers, so ten million bodies cost 330 to 410 MB in a growing table, and
 // the garbage collector never looks inside. It is sharded to keep the pause of
-// one growth short. The zero value is ready; not safe for concurrent use.
+// one resize short. The zero value is ready; not safe for concurrent use.
 type table struct {
 	shards [tableShards]shard
 	n      int
@@ -45,15 +50,28 @@ type shard struct {
 
 func (t *table) shard(k *key) *shard { return &t.shards[k[0]%tableShards] }
 
-func homeSlot(k *key, mask uint64) uint64 { return binary.LittleEndian.Uint64(k[8:]) & mask }
+// homeSlot scales a key to the number of slots, which need not be a power of two.
+func (s *shard) homeSlot(k *key) int {
+	i, _ := bits.Mul64(binary.BigEndian.Uint64(k[8:]), uint64(len(s.slots)))
+	return int(i)
+}
+
+func (s *shard) nextSlot(i int) int {
+	if i++; i == len(s.slots) {
+		return 0
+	}
+	return i
+}
+
+// countSteps returns how many steps lead from one slot to another.
+func (s *shard) countSteps(from, to int) int { return (to - from + len(s.slots)) % len(s.slots) }
 
 func (t *table) get(k key) (place, bool) {
 	s := t.shard(&k)
 	if s.n == 0 {
 		return place{}, false
 	}
-	mask := uint64(len(s.slots) - 1)
-	for i := homeSlot(&k, mask); ; i = (i + 1) & mask {
+	for i := s.homeSlot(&k); ; i = s.nextSlot(i) {
 		e := &s.slots[i]
 		if e.p.seq == 0 {
 			return place{}, false
@@ -67,11 +85,10 @@ func (t *table) get(k key) (place, bool) {
 // put sets the place of k and returns the one it had before.
 func (t *table) put(k key, p place) (old place, had bool) {
 	s := t.shard(&k)
-	if (s.n+1)*5 > len(s.slots)*4 {
-		s.grow()
+	if int64(s.n+1)*100 > int64(len(s.slots))*maxLoad {
+		s.resize()
 	}
-	mask := uint64(len(s.slots) - 1)
-	for i := homeSlot(&k, mask); ; i = (i + 1) & mask {
+	for i := s.homeSlot(&k); ; i = s.nextSlot(i) {
 		e := &s.slots[i]
 		if e.p.seq == 0 {
 			*e = slot{k, p}
@@ -91,23 +108,22 @@ func (t *table) del(k key) (old place, had bool) {
 	if s.n == 0 {
 		return place{}, false
 	}
-	mask := uint64(len(s.slots) - 1)
-	i := homeSlot(&k, mask)
+	i := s.homeSlot(&k)
 	for s.slots[i].k != k || s.slots[i].p.seq == 0 {
 		if s.slots[i].p.seq == 0 {
 			return place{}, false
 		}
-		i = (i + 1) & mask
+		i = s.nextSlot(i)
 	}
 	old = s.slots[i].p
 	// Shift following entries back into the gap where possible, to avoid tombstones.
 	for j := i; ; {
-		j = (j + 1) & mask
+		j = s.nextSlot(j)
 		e := &s.slots[j]
 		if e.p.seq == 0 {
 			break
 		}
-		if h := homeSlot(&e.k, mask); (j-h)&mask >= (j-i)&mask {
+		if s.countSteps(s.homeSlot(&e.k), j) >= s.countSteps(i, j) {
 			s.slots[i] = *e
 			i = j
 		}
@@ -115,21 +131,22 @@ func (t *table) del(k key) (old place, had bool) {
 	s.slots[i] = slot{}
 	s.n--
 	t.n--
+	if len(s.slots) > shardMin && int64(s.n)*100 < int64(len(s.slots))*minLoad {
+		s.resize()
+	}
 	return old, true
 }
 
-func (s *shard) grow() {
+func (s *shard) resize() {
 	old := s.slots
-	size := max(shardMin, 2*len(old))
-	s.slots = make([]slot, size)
-	mask := uint64(size - 1)
+	s.slots = make([]slot, max(shardMin, int64(s.n)*100/resizedLoad))
 	for j := range old {
 		if old[j].p.seq == 0 {
 			continue
 		}
-		i := homeSlot(&old[j].k, mask)
+		i := s.homeSlot(&old[j].k)
 		for s.slots[i].p.seq != 0 {
-			i = (i + 1) & mask
+			i = s.nextSlot(i)
 		}
 		s.slots[i] = old[j]
 	}
