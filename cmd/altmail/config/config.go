@@ -170,7 +170,7 @@ type Limits struct {
 
 // Store sizes the stores.
 type Store struct {
-	Cache       Size     `toml:"cache" scope:"node" comment:"Block cache of the state database."`
+	Cache       Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest."`
 	LogEntries  int      `toml:"log_entries" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
 	EraseWithin Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
 }
@@ -269,7 +269,7 @@ func Default() *Config {
 			SessionsPerAccount: 128, MemoryInFlight: 256 << 20, DefaultQuota: 10 << 30,
 		},
 		KeepAlive: KeepAlive{StillHere: Duration(12 * time.Minute), TCP: Duration(15 * time.Minute)},
-		Store:     Store{Cache: 128 << 20, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
+		Store:     Store{Cache: 64 << 20, LogEntries: 200_000, EraseWithin: Duration(7 * 24 * time.Hour)},
 	}
 }
 
