@@ -41,6 +41,8 @@ type Launch struct {
 	// installed within a run; 0 leaves the defaults.
 	LogEntries  int
 	EraseWithin time.Duration
+	// DefaultCache gives the nodes altmail's default block cache instead of a small one.
+	DefaultCache bool
 	// Disks mounts a fault-injecting disk at every data directory.
 	Disks     bool
 	DiskRules disk.Rules
@@ -213,7 +215,10 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 	n, l := c.newNode(name), c.Launch
 	// The socket is outside the data directory, because a simulated disk may hang.
 	n.Socket = n.path("admin.sock")
-	tables := fmt.Sprintf("[admin]\nsocket = %q\n[store]\ncache = \"16MiB\"\n", n.Socket)
+	tables := fmt.Sprintf("[admin]\nsocket = %q\n[store]\n", n.Socket)
+	if !l.DefaultCache {
+		tables += "cache = \"16MiB\"\n"
+	}
 	if l.LogEntries > 0 {
 		tables += fmt.Sprintf("log_entries = %d\n", l.LogEntries)
 	}

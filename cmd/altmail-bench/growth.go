@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 
+	"altmail.se/altmail/bench/perf/capacity"
 	"altmail.se/altmail/bench/perf/load"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/crypto/passwd"
@@ -30,9 +31,55 @@ type benchGrowthCmd struct {
 	Count       int    `help:"Deliveries of one measurement." default:"2000"`
 	Rounds      int    `help:"Measurements of each kind, in turn." default:"3"`
 	Points      string `help:"File of what was measured; a run that finds it goes on from there. Default: in --demo-dir." placeholder:"FILE" type:"path"`
+
+	Previous   string   `group:"Two builds:" help:"Compare with this older altmail program instead: memory, erasure, and what offloading to Garage saves." type:"existingfile" placeholder:"FILE"`
+	Sizes      []int    `group:"Two builds:" help:"Messages of each store that is measured." default:"10000,100000"`
+	Parts      []string `group:"Two builds:" help:"What to measure: memory, erase, offload. Default: all." placeholder:"PART"`
+	StoreNodes int      `group:"Two builds:" help:"Nodes of Garage, 1 or 3. Each holds a copy." default:"1"`
+	Out        string   `group:"Two builds:" help:"Also write the tables as Markdown and JSON into this directory, with a plot." placeholder:"DIR" type:"path"`
+}
+
+// compareBuilds measures this build beside the previous one.
+func (c *benchGrowthCmd) compareBuilds(e *env) error {
+	bin, err := c.program()
+	if err != nil {
+		return err
+	}
+	if err := c.checkRTT(3); err != nil {
+		return err
+	}
+	src, end, err := c.source()
+	if err != nil {
+		return err
+	}
+	defer end()
+	if c.Size > 0 {
+		src = load.Short{Of: src, Size: c.Size}
+	}
+	r, err := capacity.Run(e.ctx, capacity.Options{
+		Altmail: bin, Previous: c.Previous, Dir: c.DemoDir, Sizes: c.Sizes, Parts: c.Parts, Source: src,
+		StoreNodes: c.StoreNodes, RTT: c.RTT, Connections: c.Connections, Count: c.Count, Rounds: c.Rounds,
+		Command: commandLine(os.Args[1:]), Log: e.stderr,
+	})
+	if errors.Is(err, load.ErrTarget) {
+		return exit.With(exit.Usage, err)
+	}
+	if r == nil {
+		return err
+	}
+	if c.Out != "" {
+		err = errors.Join(err, r.WriteFiles(c.Out))
+	}
+	if c.JSON {
+		return errors.Join(err, r.JSON(e.stdout))
+	}
+	return errors.Join(err, r.Text(e.stdout))
 }
 
 func (c *benchGrowthCmd) Run(e *env) error {
+	if c.Previous != "" {
+		return c.compareBuilds(e)
+	}
 	if c.Demo {
 		c.DemoAccounts = 1 // further accounts are created on demand
 		if c.Points == "" && c.DemoDir != "" {

@@ -18,13 +18,15 @@ func TestMain(m *testing.M) {
 // TestScripts runs the scripts in testdata against a new build of altmail.
 func TestScripts(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := lab.Build(t.Context(), dir); err != nil {
+	program, err := lab.Build(t.Context(), dir)
+	if err != nil {
 		t.Fatal(err)
 	}
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata",
 		Setup: func(env *testscript.Env) error {
 			env.Setenv("PATH", dir+":"+env.Getenv("PATH"))
+			env.Setenv("ALTMAIL", program)
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){"exits": cmdExits},

@@ -1,0 +1,237 @@
+package capacity
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/garage"
+	"altmail.se/altmail/bench/lab/process"
+	"altmail.se/altmail/bench/perf/corpus"
+	"altmail.se/altmail/bench/perf/load"
+)
+
+const (
+	accountMessages = 5000 // at most, in one account
+	minAccounts     = 4
+	activeShare     = 4 // one in so many accounts is used after the filling
+
+	fillers       = 4
+	batchMessages = 100 // of one APPEND
+	batchBytes    = 4 << 20
+
+	commandTime = 2 * time.Minute // limits one IMAP command
+	stepTime    = 2 * time.Hour   // limits one wait for background work
+)
+
+// store is a cluster under measurement.
+type store struct {
+	o     *Options
+	point *Point
+	dir   string
+	began time.Time
+
+	cluster  *lab.Cluster
+	garage   *garage.Cluster
+	accounts []load.Account
+	each     int // messages that the filling gave each account
+	erasures int // calls of measureErasure so far
+	joins    int // and of measureDiskAndJoin
+}
+
+func (s *store) node() *lab.Node { return s.cluster.Nodes[0] }
+
+func (s *store) stop() (err error) {
+	if s.cluster != nil {
+		err = s.cluster.Stop()
+	}
+	if s.garage != nil {
+		err = errors.Join(err, s.garage.Stop())
+	}
+	return err
+}
+
+func (s *store) logStep(format string, args ...any) {
+	fmt.Fprintf(s.o.Log, "%d messages, %s: %s\n", s.point.Messages, time.Since(s.began).Round(time.Second), fmt.Sprintf(format, args...))
+}
+
+// fill creates the accounts and gives each the same messages by MULTIAPPEND, which is
+// several times faster than delivery. Each copy is sealed and stored separately.
+func (s *store) fill(ctx context.Context) error {
+	n := max(minAccounts, (s.point.Messages+accountMessages-1)/accountMessages)
+	s.each = s.point.Messages / n
+	commands, size := makeAppends(s.o.Source, s.each)
+	s.point.Accounts, s.point.MailBytes = n, int64(n)*size
+	s.logStep("filling %d accounts with %.0f MB", n, float64(s.point.MailBytes)/1e6)
+	s.accounts = make([]load.Account, n)
+	work, ctx := errgroup.WithContext(ctx)
+	work.SetLimit(fillers)
+	for i := range s.accounts {
+		a := lab.Account{Address: fmt.Sprintf("growth%d@altmail.example", i), Password: s.cluster.Account.Password}
+		s.accounts[i] = load.Account{Address: a.Address, Password: a.Password}
+		work.Go(func() error {
+			if err := s.cluster.AddAccount(ctx, s.node(), a); err != nil {
+				return err
+			}
+			return s.runCommands(i, commands...)
+		})
+	}
+	return work.Wait()
+}
+
+// makeAppends returns APPEND commands for n messages, and the messages' total size.
+func makeAppends(src corpus.Source, n int) (commands []string, size int64) {
+	var b []byte
+	for i := range n {
+		at := i
+		if src.Len() > 0 {
+			at %= src.Len()
+		}
+		m := src.Message(at)
+		size += int64(len(m))
+		b = fmt.Appendf(b, " {%d+}\r\n%s", len(m), m)
+		if (i+1)%batchMessages == 0 || len(b) >= batchBytes || i == n-1 {
+			commands, b = append(commands, "APPEND INBOX"+string(b)), b[:0]
+		}
+	}
+	return commands, size
+}
+
+func (s *store) logIn(account int) (*client.IMAP, error) {
+	c, err := client.DialIMAP(s.node().IMAP, s.accounts[account].Address, s.accounts[account].Password, commandTime)
+	if err == nil {
+		c.Skim = true
+	}
+	return c, err
+}
+
+// runCommands runs IMAP commands in one session of an account.
+func (s *store) runCommands(account int, commands ...string) error {
+	c, err := s.logIn(account)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for _, command := range commands {
+		if _, err := c.Do(command); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *store) countActive() int { return len(s.accounts) / activeShare }
+
+// deliver delivers messages to the active accounts through all nodes.
+func (s *store) deliver(ctx context.Context, src corpus.Source, count int) (*load.Result, error) {
+	t := &load.Target{Delivery: load.Delivery{Proto: load.LMTP}, Accounts: s.accounts[:s.countActive()], PIDs: s.cluster.PIDs}
+	for _, n := range s.cluster.Nodes {
+		t.Delivery.Addrs = append(t.Delivery.Addrs, n.LMTP)
+	}
+	r, err := load.Deliver(ctx, t, load.DeliverOptions{Options: load.Options{Connections: s.o.Connections, Count: count}, Source: src})
+	if err == nil && r.Failed() > 0 {
+		err = fmt.Errorf("%d of %d deliveries failed: %v", r.Failed(), count, r.Errors)
+	}
+	return r, err
+}
+
+// runCLI runs an altmail command on the first node.
+func (s *store) runCLI(ctx context.Context, args ...string) error {
+	_, _, err := s.cluster.CLI(ctx, s.node(), args...)
+	return err
+}
+
+// Values of store.erase_within.
+const (
+	shortestDeadline = time.Minute
+	defaultDeadline  = 7 * 24 * time.Hour
+)
+
+func (s *store) setEraseWithin(ctx context.Context, d time.Duration) error {
+	return s.runCLI(ctx, "config", "set", "store.erase_within", d.String())
+}
+
+// waitFor polls a condition, for at most stepTime.
+func waitFor(ctx context.Context, what string, every time.Duration, cond func() (bool, error)) error {
+	ctx, cancel := context.WithTimeout(ctx, stepTime)
+	defer cancel()
+	if err := process.Poll(ctx, every, cond); err != nil {
+		return fmt.Errorf("waiting for %s: %w", what, err)
+	}
+	return nil
+}
+
+// waitComplete waits until a node reports that every group has a leader, and that every
+// member has all states and bodies.
+func (s *store) waitComplete(ctx context.Context, at *lab.Node) error {
+	return waitFor(ctx, at.Name+" to be complete", 200*time.Millisecond, func() (bool, error) {
+		status, err := s.cluster.Status(ctx, at)
+		if err != nil {
+			return false, err
+		}
+		done := len(status.Nodes) == len(s.cluster.Nodes) && len(status.Groups) > 1
+		for _, n := range status.Nodes {
+			done = done && n.Reachable && n.Complete
+		}
+		for _, g := range status.Groups {
+			done = done && g.Leader != "" && len(g.Replicas) == len(status.Nodes)
+		}
+		return done, nil
+	})
+}
+
+// The metrics that are read.
+const (
+	metricBodies     = "altmail_body_bodies"
+	metricOldestDead = `altmail_erase_oldest_dead_seconds{part="bodies"}`
+	metricWritten    = "altmail_body_reclaim_written_bytes_total"
+	metricStateBytes = "altmail_state_disk_bytes"
+	metricResident   = "process_resident_memory_bytes"
+)
+
+var errNoMetric = errors.New("no such metric")
+
+// readMetric returns the value of one of a node's metrics.
+func readMetric(ctx context.Context, n *lab.Node, name string) (float64, error) {
+	c := http.Client{Timeout: commandTime, Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "unix", n.Socket)
+		},
+	}}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://altmail/metrics", nil)
+	if err != nil {
+		return 0, err
+	}
+	resp, err := c.Do(req)
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	if err != nil {
+		return 0, err
+	}
+	for line := range strings.Lines(string(b)) {
+		if value, ok := strings.CutPrefix(line, name+" "); ok {
+			return strconv.ParseFloat(strings.TrimSpace(value), 64)
+		}
+	}
+	return 0, fmt.Errorf("%s: %w: %s", n.Name, errNoMetric, name)
+}
+
+func median(values []float64) float64 {
+	v := slices.Sorted(slices.Values(values))
+	return (v[(len(v)-1)/2] + v[len(v)/2]) / 2
+}

@@ -1,0 +1,87 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"image/color"
+	"io"
+	"math"
+	"slices"
+
+	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/plotter"
+	"gonum.org/v1/plot/vg"
+	"gonum.org/v1/plot/vg/draw"
+)
+
+// Panel is a plot of costs against a size. The size axis is logarithmic.
+type Panel struct {
+	Title, X string
+	// LogY makes the cost axis logarithmic too; otherwise it begins at 0.
+	LogY  bool
+	Lines []Line
+}
+
+// Line is one curve of a Panel. Its values must be positive.
+type Line struct {
+	Name string
+	X, Y []float64
+}
+
+// WritePanels writes one picture with two panels in a row, as "svg" or "png". It needs at
+// least one panel.
+func WritePanels(w io.Writer, format string, panels []Panel) error {
+	const gap = 4 * vg.Millimeter
+	tiles := draw.Tiles{Cols: min(2, len(panels)), Rows: (len(panels) + 1) / 2, PadX: 2 * gap, PadY: gap, PadTop: gap, PadRight: gap}
+	picture, err := draw.NewFormattedCanvas(plotWidth, vg.Length(tiles.Rows)*plotHeight*0.7, format)
+	if err != nil {
+		return err
+	}
+	canvas := draw.New(picture)
+	canvas.SetColor(color.White)
+	canvas.Fill(canvas.Rectangle.Path())
+	for i, panel := range panels {
+		p, err := panel.makePlot()
+		if err != nil {
+			return fmt.Errorf("plot %s: %w", panel.Title, err)
+		}
+		p.Draw(tiles.At(canvas, i%tiles.Cols, i/tiles.Cols))
+	}
+	_, err = picture.WriteTo(w)
+	return err
+}
+
+func (panel Panel) makePlot() (*plot.Plot, error) {
+	p := newPlot(panel.Title, "")
+	p.Legend.Left, p.Legend.XOffs = true, vg.Points(6)
+	p.X.Label.Text, p.X.Scale = panel.X, plot.LogScale{}
+	var sizes plot.ConstantTicks
+	for i, l := range panel.Lines {
+		var xys plotter.XYs
+		for j, x := range l.X {
+			xys = append(xys, plotter.XY{X: x, Y: l.Y[j]})
+			sizes = append(sizes, plot.Tick{Value: x, Label: groupThousands(int64(x))})
+		}
+		if len(xys) == 0 {
+			continue
+		}
+		line, points, err := plotter.NewLinePoints(xys)
+		if err != nil {
+			return nil, err
+		}
+		line.LineStyle = draw.LineStyle{Color: colours[i%len(colours)], Width: vg.Points(1.6)}
+		points.Color, points.Shape = line.Color, draw.CircleGlyph{}
+		p.Add(line, points)
+		p.Legend.Add(l.Name, line, points)
+	}
+	slices.SortFunc(sizes, func(a, b plot.Tick) int { return cmp.Compare(a.Value, b.Value) })
+	p.X.Tick.Marker = slices.Compact(sizes)
+	p.X.Min, p.X.Max = p.X.Min/1.5, p.X.Max*1.5
+	if !panel.LogY {
+		p.Y.Min, p.Y.Max = 0, p.Y.Max*1.3 // room for the legend
+		return p, nil
+	}
+	p.Y.Scale, p.Y.Tick.Marker = plot.LogScale{}, plot.LogTicks{Prec: -1}
+	p.Y.Min, p.Y.Max = math.Pow(10, math.Floor(math.Log10(p.Y.Min))), math.Pow(10, math.Ceil(math.Log10(3*p.Y.Max)))
+	return p, nil
+}
