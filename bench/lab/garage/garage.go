@@ -59,10 +59,13 @@ type Options struct {
 	// DataDirs, if set, has one directory for each node's data blocks, such as a small
 	// tmpfs. Garage keeps objects under 3 KiB with the metadata instead.
 	DataDirs []string
+	// NoSync lets Garage answer before it has synced, which makes uploads several times
+	// faster. Objects still survive a killed process.
+	NoSync bool
 }
 
-// Cluster is a running Garage cluster with one bucket. It syncs data and metadata
-// before it answers. Its processes end when this program dies.
+// Cluster is a running Garage cluster with one bucket. By default it syncs data and
+// metadata before it answers. Its processes end when this program dies.
 type Cluster struct {
 	Nodes []*Node
 	// KeyFile is the path of the bucket's keys, in the form that --s3-keys takes.
@@ -112,11 +115,11 @@ func randomHex(n int) string {
 const nodeConfig = `metadata_dir = %q
 data_dir = %q
 replication_factor = %d
-data_fsync = true
-metadata_fsync = true
 rpc_bind_addr = %[4]q
 rpc_public_addr = %[4]q
 rpc_secret = %q
+data_fsync = %[6]t
+metadata_fsync = %[6]t
 [s3_api]
 s3_region = %q
 api_bind_addr = %q
@@ -145,7 +148,7 @@ func (c *Cluster) configureNodes(o Options) error {
 		if err := os.MkdirAll(n.dir, 0o700); err != nil {
 			return err
 		}
-		n.config = fmt.Sprintf(nodeConfig, n.path("meta"), n.DataDir, o.Nodes, addrs[2*i+1], rpcSecret, Region, n.Endpoint)
+		n.config = fmt.Sprintf(nodeConfig, n.path("meta"), n.DataDir, o.Nodes, addrs[2*i+1], rpcSecret, !o.NoSync, Region, n.Endpoint)
 		if err := os.WriteFile(n.path("garage.toml"), []byte(n.config), 0o600); err != nil {
 			return err
 		}

@@ -57,8 +57,9 @@ func (s *store) measureDiskAndJoin(ctx context.Context, f Figures) error {
 }
 
 // attachBucket starts Garage and lets the cluster offload every body of 4 KiB or more.
+// Garage does not sync: filling it would take hours, and no target depends on its speed.
 func (s *store) attachBucket(ctx context.Context) (err error) {
-	if s.garage, err = garage.Start(ctx, garage.Options{Dir: filepath.Join(s.dir, "garage"), Nodes: s.o.StoreNodes}); err != nil {
+	if s.garage, err = garage.Start(ctx, garage.Options{Dir: filepath.Join(s.dir, "garage"), Nodes: s.o.StoreNodes, NoSync: true}); err != nil {
 		return err
 	}
 	// A cluster without a backup grant refuses a bucket.
