@@ -13,8 +13,8 @@ const (
 	// minSlow is how long a task must take to count as slow. It keeps a very short
 	// erase_within, or the catching up after a start, from causing warnings.
 	minSlow = 15 * time.Minute
-	// bytesPerBody is the most that the table of bodies takes for one.
-	bytesPerBody = 56
+	// bytesPerBody is the most that a growing table of bodies takes for one.
+	bytesPerBody = 41
 )
 
 // usage is what a node needs of its time and memory.
@@ -85,8 +85,8 @@ func (l *limits) updateWarnings(u usage) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	// The garbage collector lets the heap grow to twice its live size. The warning ends
-	// only well below its threshold.
+	// Twice the table leaves room for the Bloom filters and the garbage collector. The
+	// warning ends only well below its threshold.
 	need := 2*u.table + u.cache
 	l.lowRAM = u.ram > 0 && (need > u.ram/4*3 || l.lowRAM && need > u.ram/3*2)
 	if l.lowRAM {
