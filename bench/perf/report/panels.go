@@ -32,7 +32,7 @@ type Line struct {
 // least one panel.
 func WritePanels(w io.Writer, format string, panels []Panel) error {
 	const gap = 4 * vg.Millimeter
-	tiles := draw.Tiles{Cols: min(2, len(panels)), Rows: (len(panels) + 1) / 2, PadX: 2 * gap, PadY: gap, PadTop: gap, PadRight: gap}
+	tiles := draw.Tiles{Cols: min(2, len(panels)), Rows: (len(panels) + 1) / 2, PadX: 2 * gap, PadY: gap, PadTop: gap, PadLeft: gap, PadRight: gap}
 	picture, err := draw.NewFormattedCanvas(plotWidth, vg.Length(tiles.Rows)*plotHeight*0.7, format)
 	if err != nil {
 		return err
@@ -53,7 +53,7 @@ func WritePanels(w io.Writer, format string, panels []Panel) error {
 
 func (panel Panel) makePlot() (*plot.Plot, error) {
 	p := newPlot(panel.Title, "")
-	p.Legend.Left, p.Legend.XOffs = true, vg.Points(6)
+	p.Legend.Left, p.Legend.XOffs, p.Legend.Padding = true, vg.Points(6), vg.Points(3)
 	p.X.Label.Text, p.X.Scale = panel.X, plot.LogScale{}
 	var sizes plot.ConstantTicks
 	for i, l := range panel.Lines {
