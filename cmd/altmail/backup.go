@@ -278,15 +278,20 @@ func (c *backupPullCmd) Run(e *env) error {
 		return repoError(err)
 	}
 	s := res.Snapshot
+	if res.Unavailable > 0 {
+		err = exit.Errorf(exit.Partly, "the snapshot lacks %s that the cluster's bucket did not supply; see altmail bucket status, then pull again",
+			formatCount(res.Unavailable, "body", "bodies"))
+	}
 	if c.JSON {
 		out := map[string]any{
 			"snapshot": s.ID, "time": s.Time().Format(time.RFC3339), "node": s.Core.Node, "moved": res.Moved,
 			"metadata": res.Sealed, "lists": res.Lists, "new": res.New, "bodies": res.Bodies, "expunged_meanwhile": res.Gone,
+			"unavailable": res.Unavailable,
 		}
 		if !res.Since.IsZero() {
 			out["logs_since"] = res.Since.Format(time.RFC3339)
 		}
-		return writeJSON(e.stdout, out)
+		return c.printResult(e, out, err)
 	}
 	messages := int64(0)
 	for _, g := range s.Core.Groups {
@@ -294,7 +299,7 @@ func (c *backupPullCmd) Run(e *env) error {
 	}
 	fmt.Fprintf(e.stdout, "snapshot %s of %s: %s, %d of them new; %s moved (%s metadata)\n",
 		s.Short(), s.Time().Format(time.RFC3339), formatCount(messages, "body", "bodies"), res.Bodies, humanize.IBytes(uint64(res.Moved)), humanize.IBytes(uint64(res.Sealed+res.Lists)))
-	return nil
+	return err
 }
 
 type backupListCmd struct {

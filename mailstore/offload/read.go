@@ -114,12 +114,27 @@ func (m *Manager) Verify(ctx context.Context, g cluster.GroupID, id cluster.Body
 	})
 }
 
-// Download returns the whole of an offloaded body, checked against its id and without the
-// cache. Its errors are those of Fetch; a local body is cluster.ErrNotHere.
+// Download returns the whole of an offloaded body for a backup, checked against its id. It takes
+// nothing from the readers' cache and limit, so the caller bounds its calls. A missing object is
+// reported. The errors are those of Fetch; a local body is cluster.ErrNotHere.
 func (m *Manager) Download(ctx context.Context, g cluster.GroupID, id cluster.BodyID) (data []byte, err error) {
-	err = m.locateBody(ctx, g, id, func() error { return cluster.ErrNotHere }, func(f *Folder, b state.Body) (err error) {
-		data, err = m.downloadNow(ctx, f, g, b)
-		return err
+	err = m.locateBody(ctx, g, id, func() error { return cluster.ErrNotHere }, func(f *Folder, b state.Body) error {
+		s, err := m.readSettings()
+		if err != nil {
+			return err
+		} else if m.isDown.Load() {
+			return errDown
+		}
+		m.stats.reads.Add(1)
+		if data, err = m.downloadOrReport(ctx, &s, f, g, b); err == nil {
+			m.stats.readBytes.Add(uint64(b.Size))
+			return nil
+		}
+		m.stats.readFailures.Add(1)
+		if !errors.Is(err, errWrongObject) && m.checkDown(ctx, f) {
+			return errDown
+		}
+		return fmt.Errorf("%w: %w", mailstore.ErrBucket, err)
 	})
 	return data, err
 }

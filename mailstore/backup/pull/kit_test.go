@@ -26,6 +26,7 @@ import (
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -102,15 +103,15 @@ func newKit(t testing.TB) *kit {
 			}
 			return k.MailState(g)
 		},
-		Bodies: bodies{k}, Referenced: func(g cluster.GroupID, id cluster.BodyID) (bool, error) {
+		Bodies: bodies{k}, FindBody: func(g cluster.GroupID, id cluster.BodyID) (b state.Body, found bool, err error) {
 			m, ok := k.MailState(g)
 			if !ok {
-				return false, cluster.ErrStopped
+				return b, false, cluster.ErrStopped
 			}
 			if k.behind.Load() {
-				return false, nil
+				return b, false, nil
 			}
-			return m.BodyReferenced(id)
+			return m.Body(id)
 		},
 		Entries: func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error {
 			return k.Solo(g).Entries(ctx, from, to, fn)
@@ -158,6 +159,10 @@ func (b bodies) Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error)
 
 func (b bodies) Verify(ctx context.Context, g cluster.GroupID, id cluster.BodyID) error {
 	return b.k.Bodies.Verify(ctx, g, id)
+}
+
+func (b bodies) Download(ctx context.Context, g cluster.GroupID, id cluster.BodyID) ([]byte, error) {
+	return b.k.Offload.Download(ctx, g, id)
 }
 
 // conn counts bytes and fails on demand.

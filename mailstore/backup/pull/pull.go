@@ -58,6 +58,9 @@ type Result struct {
 	New      int64 // bytes of bodies received
 	Bodies   int   // bodies received
 	Gone     int   // listed, and expunged before they could be copied
+	// Unavailable counts the offloaded bodies that the bucket did not supply. The snapshot
+	// lacks them until a later pull copies them.
+	Unavailable int
 	// Since is the start time of the fetched logs, or zero if there are none.
 	Since time.Time
 }
@@ -123,9 +126,9 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 			return nil, err
 		}
 	}
-	s := &session{p: p}
+	s := &session{}
 	if err := p.retryOnNodes(ctx, func(n *node) error {
-		*s = session{p: p}
+		*s = session{p: p, unavailable: map[repo.ID]bool{}}
 		return s.fetchMetadata(ctx, n)
 	}); err != nil {
 		return nil, err
@@ -133,7 +136,7 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 	if err := s.fetchBodies(ctx); err != nil {
 		return nil, err
 	}
-	p.res.Moved = p.bytesTransferred()
+	p.res.Moved, p.res.Unavailable = p.bytesTransferred(), len(s.unavailable)
 	snap := s.buildSnapshot()
 	if fp := pki.Fingerprint(snap.CACert); fp != o.CA {
 		return nil, fmt.Errorf("%w: the snapshot's CA is not the one in the credential", repo.ErrSignature)
@@ -306,6 +309,8 @@ type session struct {
 	groups []uint32
 	newMD  int64
 	since  *repo.Snapshot // the snapshot that the logs in parts follow
+	// unavailable holds the missing bodies that a node could not get from the bucket.
+	unavailable map[repo.ID]bool
 }
 
 func sessionQuery(session string, group uint32) url.Values {
@@ -466,126 +471,10 @@ func (s *session) fetchBodyList(ctx context.Context, n *node, q url.Values, part
 	})
 }
 
-// Sizes of one request for bodies.
-const (
-	fetchBytes = 8 << 20
-	fetchCount = 1024
-)
-
-// fetchBodies fetches the bodies that the repository lacks, from any node. It holds the
-// list of one group at a time.
-func (s *session) fetchBodies(ctx context.Context) error {
-	p := s.p
-	pr := Progress{Stage: "bodies"}
-	if err := p.w.Flush(ctx); err != nil { // makes the lists readable
-		return err
-	}
-	for i, g := range s.groups {
-		list, _, err := p.w.ReadLists(ctx, s.parts[i].Lists)
-		if err == nil {
-			err = p.w.SelectBodies(ctx, list)
-		}
-		if err != nil {
-			return err
-		}
-		// A message may be in several groups and expunged in only some, so ask each group
-		// for the bodies that are still missing.
-		missing := slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
-		for _, b := range missing {
-			pr.All += int64(b.Size)
-			pr.Of++
-		}
-		p.o.OnProgress(pr)
-		gone := map[repo.ID]bool{}
-		for len(missing) > 0 {
-			var left []repo.Body // nobody had them this time
-			if err := p.retryOnNodes(ctx, func(n *node) error {
-				for len(missing) > 0 {
-					rest, err := s.requestBodies(ctx, n, g, missing, gone, &pr)
-					left = append(left, rest.nowhere...)
-					missing = rest.todo
-					if err != nil {
-						return err
-					}
-				}
-				missing, left = left, nil
-				if len(missing) > 0 {
-					return fmt.Errorf("%w: %d of group %d", ErrIncomplete, len(missing), g)
-				}
-				return nil
-			}); err != nil {
-				return err
-			}
-		}
-		for _, id := range slices.SortedFunc(mapKeys(gone), func(a, b repo.ID) int { return slices.Compare(a[:], b[:]) }) {
-			s.parts[i].Gone = append(s.parts[i].Gone, id[:]...)
-		}
-		p.res.Gone += len(gone)
-	}
-	return nil
-}
-
-func mapKeys(m map[repo.ID]bool) func(func(repo.ID) bool) {
-	return func(yield func(repo.ID) bool) {
-		for id := range m {
-			if !yield(id) {
-				return
-			}
-		}
-	}
-}
-
-type rest struct{ todo, nowhere []repo.Body }
-
-// requestBodies asks for the first bodies of todo.
-func (s *session) requestBodies(ctx context.Context, n *node, g uint32, todo []repo.Body, gone map[repo.ID]bool, pr *Progress) (rest, error) {
-	var req []byte
-	size, count := int64(0), 0
-	for count < len(todo) && count < fetchCount && (count == 0 || size+int64(todo[count].Size) <= fetchBytes) {
-		req = append(req, todo[count].ID[:]...)
-		size += int64(todo[count].Size)
-		count++
-	}
-	out := rest{}
-	got := 0
-	err := n.readFrames(ctx, "POST", "fetch", url.Values{"group": {strconv.FormatUint(uint64(g), 10)}}, req, func(k wire.Kind, b []byte) error {
-		if got >= count || len(b) < 32 || repo.ID(b[:32]) != todo[got].ID {
-			return wire.ErrStream
-		}
-		want := todo[got]
-		switch {
-		case k == wire.KindBody && len(b)-32 == int(want.Size):
-			if err := s.p.storeObject(ctx, repo.KindBody, want.ID, b[32:]); err != nil {
-				return err
-			}
-			s.p.res.Bodies++
-			s.p.res.New += int64(want.Size)
-		case k == wire.KindGone:
-			gone[want.ID] = true
-		case k == wire.KindNotHere:
-			out.nowhere = append(out.nowhere, want)
-			got++
-			return nil
-		default:
-			return wire.ErrStream
-		}
-		got++
-		pr.Done += int64(want.Size)
-		pr.Objects++
-		s.p.o.OnProgress(*pr)
-		return nil
-	})
-	out.todo = todo[got:]
-	if err == nil && got != count {
-		err = wire.ErrStream
-	}
-	return out, err
-}
-
 func (s *session) buildSnapshot() *repo.Snapshot {
 	out := &repo.Snapshot{
 		CoreBytes: s.fin.Core, Signature: s.fin.Signature, NodeCert: s.fin.NodeCert, CACert: s.fin.CACert,
-		Parts: s.parts, Moved: s.p.res.Moved, New: s.p.res.New,
+		Parts: s.parts, Moved: s.p.res.Moved, New: s.p.res.New, Unavailable: s.unavailable,
 	}
 	if s.since != nil {
 		out.Since, s.p.res.Since = &s.since.ID, s.since.Time()

@@ -69,6 +69,9 @@ type Snapshot struct {
 	// ID is the SHA-256 of the file; Name is the file's.
 	ID   ID     `json:"-"`
 	Name string `json:"-"`
+	// Unavailable holds listed bodies that Commit does not require. It is not stored: to all
+	// readers they are missing, until a later pull adds them.
+	Unavailable map[ID]bool `json:"-"`
 }
 
 // Parts names the objects of one group.

@@ -277,7 +277,7 @@ func (w *Writer) indexedEntries(ctx context.Context, pack ID) ([]entry, error) {
 }
 
 // Commit makes all objects durable and then writes the snapshot. It refuses a snapshot
-// that names a missing object.
+// that names a missing object other than those in s.Unavailable.
 func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 	if err := w.Flush(ctx); err != nil {
 		return err
@@ -297,8 +297,8 @@ func (w *Writer) Commit(ctx context.Context, s *Snapshot) error {
 		return err
 	}
 	lost := 0
-	count := func(_ Kind, _ ID, here bool) {
-		if !here {
+	count := func(k Kind, id ID, here bool) {
+		if !here && (k != KindBody || !s.Unavailable[id]) {
 			lost++
 		}
 	}

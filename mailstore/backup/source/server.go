@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/wire"
 	"altmail.se/altmail/mailstore/body"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -42,10 +43,11 @@ type Machine interface {
 	Level() uint32
 }
 
-// Bodies are the sealed bodies on this node: *body.Store.
+// Bodies are the sealed bodies on this node and in the bucket: *offload.Manager.
 type Bodies interface {
 	Open(group cluster.GroupID, id cluster.BodyID) (*body.Handle, error)
 	Verify(ctx context.Context, group cluster.GroupID, id cluster.BodyID) error
+	Download(ctx context.Context, group cluster.GroupID, id cluster.BodyID) ([]byte, error)
 }
 
 // Ring is the part of *keyring.Ring that this package uses.
@@ -69,9 +71,9 @@ type Config struct {
 	Group   func(cluster.GroupID) (cluster.Group, bool)
 	Machine func(cluster.GroupID) (Machine, bool)
 	Bodies  Bodies
-	// Referenced reports whether the state refers to a body.
-	Referenced func(cluster.GroupID, cluster.BodyID) (bool, error)
-	Complete   func(cluster.GroupID) bool
+	// FindBody returns a body if the state refers to it, wherever it is (O7).
+	FindBody func(cluster.GroupID, cluster.BodyID) (b state.Body, found bool, err error)
+	Complete func(cluster.GroupID) bool
 	// Entries reads a group's log, as group.Group.Entries does; nil: no logs are
 	// given.
 	Entries func(ctx context.Context, g cluster.GroupID, from, to uint64, fn func(*cluster.Entry) error) error

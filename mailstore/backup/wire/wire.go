@@ -27,6 +27,8 @@ const (
 	KindGone    Kind = 5 // id 32: expunged meanwhile
 	KindNotHere Kind = 6 // id 32: this node lacks it; another may have it
 	KindError   Kind = 7 // text: the stream ends here
+
+	KindUnavailable Kind = 8 // id 32: it is offloaded, and the bucket does not supply it
 )
 
 // MaxFrame bounds a frame.

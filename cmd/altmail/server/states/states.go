@@ -91,6 +91,15 @@ func (s *Set) Referenced(g cluster.GroupID, id cluster.BodyID) (bool, error) {
 	return m.BodyReferenced(id)
 }
 
+// FindBody is state.Mail.Body for any group on this node.
+func (s *Set) FindBody(g cluster.GroupID, id cluster.BodyID) (b state.Body, found bool, err error) {
+	m, ok := s.Mail(g)
+	if !ok {
+		return b, false, cluster.ErrStopped
+	}
+	return m.Body(id)
+}
+
 // Applied implements body.Liveness.
 func (s *Set) Applied(g cluster.GroupID) uint64 {
 	if g == cluster.Directory {
