@@ -23,6 +23,7 @@ type bucketCmd struct {
 	Status bucketStatusCmd `cmd:"" help:"Show the bytes on the nodes and in the bucket, the backlog and missing objects."`
 	Set    bucketSetCmd    `cmd:"" help:"Change the address, the keys, the age or the size."`
 	Claim  bucketClaimCmd  `cmd:"" help:"Resume offloading after a recovery, or when a copy of the cluster has been stopped."`
+	Repair bucketRepairCmd `cmd:"" help:"Restore missing objects and lost bodies from a backup."`
 	Detach bucketDetachCmd `cmd:"" help:"Bring all bodies back to the nodes, and empty the bucket."`
 }
 

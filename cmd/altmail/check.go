@@ -57,6 +57,9 @@ func (c *checkCmd) Run(e *env) error {
 		for _, p := range r.Problems {
 			fmt.Fprintln(e.stdout, p)
 		}
+		if r.OffloadedBodies > 0 {
+			fmt.Fprintf(e.stdout, "%s in the bucket, not read by this check; %d reported missing\n", formatCount(r.OffloadedBodies, "body", "bodies"), r.MissingObjects)
+		}
 		_, err = fmt.Fprintf(e.stdout, "%s, %s, %s, %s: %d problems\n",
 			formatCount(r.Accounts, "account", "accounts"), formatCount(r.Mailboxes, "mailbox", "mailboxes"),
 			formatCount(r.Messages, "message", "messages"), formatCount(r.Bodies, "body", "bodies"), len(r.Problems))
@@ -69,6 +72,9 @@ func (c *checkCmd) Run(e *env) error {
 	}
 	if len(r.Problems) > 0 {
 		return exit.Errorf(exit.Failed, "the stores are not consistent; run altmail check --repair on the running node")
+	}
+	if r.MissingObjects > 0 {
+		return exit.Errorf(exit.Partly, "objects in the bucket are missing; restore them with: altmail bucket repair --repo REPO")
 	}
 	return nil
 }

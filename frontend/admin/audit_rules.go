@@ -168,6 +168,10 @@ var rules = map[string]rule{
 	adminpbconnect.AdminDetachBucketProcedure: auditWithChange("bucket detach", ""),
 	adminpbconnect.AdminShowBucketProcedure:   auditNever("shows sizes and ids, and no key"),
 
+	adminpbconnect.AdminListMissingBodiesProcedure: auditNever("shows ids, and nobody's mail"),
+	adminpbconnect.AdminRepairBodiesProcedure:      auditBefore("bucket repair", ""),
+	adminpbconnect.AdminDeclareBodiesLostProcedure: auditBefore("bucket repair", "group"),
+
 	adminpbconnect.AdminListAuditProcedure:   auditNever("shows what was done, and nobody's mail"),
 	adminpbconnect.AdminVerifyAuditProcedure: auditNever("shows what was done, and nobody's mail"),
 	adminpbconnect.AdminKeepAuditProcedure:   auditWithChange("audit keep", "days"),

@@ -181,6 +181,31 @@ func (m *Manager) ListMissing(ctx context.Context, g cluster.GroupID, after clus
 	return out, nil
 }
 
+// ListLost is ListMissing for the bodies that are recorded as lost, and needs no bucket. Without
+// one it includes offloaded bodies, which a recovery from a lagging node can leave.
+func (m *Manager) ListLost(ctx context.Context, g cluster.GroupID, after cluster.BodyID) (out MissingPage, err error) {
+	s, err := m.syncSettings(ctx)
+	mail, mailErr := m.findMail(g)
+	if err = errors.Join(err, mailErr, m.lookup.Sync(ctx, g)); err != nil {
+		return out, err
+	}
+	rows := 0
+	for b, err := range mail.AllBodiesAfter(after) {
+		if err != nil {
+			return out, err
+		}
+		if b.Lost || b.Suffix != 0 && !s.IsAttached() {
+			out.Bodies = append(out.Bodies, b.BodyRef)
+		}
+		if rows++; rows == maxRows || len(out.Bodies) == batchBodies {
+			out.Next = b.ID
+			return out, nil
+		}
+	}
+	out.IsLast = true
+	return out, nil
+}
+
 // readMissing returns a group's report, and the bodies that still need its missing objects.
 func (m *Manager) readMissing(s *Settings, g cluster.GroupID) ([]state.Body, Report, error) {
 	r, err := m.readReport(s, g)

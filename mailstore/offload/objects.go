@@ -93,6 +93,25 @@ func (f *Folder) Upload(ctx context.Context, g cluster.GroupID, o Object, data [
 	return f.putKey(ctx, objectKey(g, o), data)
 }
 
+// Restore stores a body from a backup and reads it back (O2), in up to three attempts. With
+// mayExist it first looks for a good object. No cluster may use the folder yet.
+func (f *Folder) Restore(ctx context.Context, g cluster.GroupID, o Object, data []byte, mayExist bool) (err error) {
+	if mayExist {
+		if _, err = f.Download(ctx, g, o, uint32(len(data))); err == nil {
+			return nil
+		}
+	}
+	for range readBacks {
+		if err = f.Upload(ctx, g, o, data); err == nil {
+			_, err = f.Download(ctx, g, o, uint32(len(data)))
+		}
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%w %s: %w; check that the store is up and not full, and run the same command again", ErrUnsuitable, f.at.Name, err)
+}
+
 // putKey sends one PUT with Content-MD5, the only checksum that every measured store checks.
 func (f *Folder) putKey(ctx context.Context, key string, data []byte) error {
 	ctx, cancel := limitRequest(ctx, len(data))

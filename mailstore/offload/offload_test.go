@@ -558,7 +558,7 @@ func TestRecordBytes(t *testing.T) {
 	const object = `"0100000000000000000000000000000000000000000000000000000000000000-00000000000000ff"`
 	for want, record := range map[string]any{
 		`{"generation":1,"address":"s3://h/b","keys":{"access_key":"a","secret_key":"s"},"prefix":"p","attached":2,"after":3,"min_size":4,"detaching":true,` +
-			`"keep_objects":true,"sweep_after":5,"marks":["0000000000000006-0000000000000007"],"floor":5,"foreign":true}`: new(offload.Settings),
+			`"keep_objects":true,"sweep_after":5,"marks":["0000000000000006-0000000000000007"],"floor":5,"foreign":true,"recovered":true}`: new(offload.Settings),
 		`{"prefix":"p","began":1,"backlog":{"bodies":2,"bytes":3},"limits":[4,5],"swept":6,"emptied":7,"scrubbed":"AQ==","missing":[` + object +
 			`],"more_missing":8,"failures":{"sweep":"why"}}`: new(offload.Report),
 	} {

@@ -39,6 +39,8 @@ type Settings struct {
 	Marks   []Mark `json:"marks,omitempty"`
 	Floor   uint64 `json:"floor,omitempty"`
 	Foreign bool   `json:"foreign,omitempty"`
+	// Recovered means that cluster recover has set Foreign, because the former cluster may run.
+	Recovered bool `json:"recovered,omitempty"`
 }
 
 // IsAttached reports whether there is a bucket, which may be being detached.
@@ -48,6 +50,12 @@ func (s *Settings) listLimits() [2]int64 { return [2]int64{s.After, int64(s.MinS
 
 func (s *Settings) raiseGeneration(now time.Time) {
 	s.Generation = max(s.Generation+1, uint64(max(now.UnixMilli(), 0)))
+}
+
+// MarkRecovered stops uploads and deletions until the operator claims the bucket (O6).
+func (s *Settings) MarkRecovered(now time.Time) {
+	s.raiseGeneration(now)
+	s.Foreign, s.Recovered = s.IsAttached(), s.IsAttached()
 }
 
 // Report is what the leaders of a mail group know about its objects. It is the cluster's

@@ -186,7 +186,7 @@ func (m *Manager) Claim(ctx context.Context) error {
 	}
 	return m.changeSettings(ctx, &s, func(s *Settings) {
 		s.raiseGeneration(m.cfg.ClusterTime())
-		s.Floor = s.findHighest(listed)
+		s.Floor, s.Recovered = s.findHighest(listed), false
 		s.Marks, s.Foreign, s.SweepAfter = []Mark{{s.Floor + 1, newRandom()}}, false, m.cfg.ClusterTime().UnixMilli()
 	})
 }
@@ -198,7 +198,9 @@ func (m *Manager) Detach(ctx context.Context, keepObjects bool) error {
 	if err != nil || s.Detaching && s.KeepObjects == keepObjects {
 		return err
 	}
-	if s.Foreign && !keepObjects {
+	if s.Recovered && !keepObjects {
+		return fmt.Errorf("%w: the cluster was recovered, so nothing may be deleted. Add --keep-objects, or run altmail bucket claim first", mailstore.ErrNotPermitted)
+	} else if s.Foreign && !keepObjects {
 		return fmt.Errorf("%w: %w, so nothing may be deleted. Add --keep-objects, or stop the other cluster and run altmail bucket claim", mailstore.ErrNotPermitted, errForeign)
 	}
 	status, err := m.Status(ctx)

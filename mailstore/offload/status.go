@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/state"
 )
 
@@ -68,7 +69,7 @@ func (m *Manager) describeGroup(s *Settings, g cluster.GroupID) (out GroupStatus
 	row, err := readOffloadRow(mail)
 	out = GroupStatus{
 		Group: g, Offloaded: Amount{row.Bodies, row.Bytes}, Backlog: r.Backlog,
-		Missing: min(uint64(len(missing))+r.MoreMissing, row.Bodies), missing: missing,
+		Missing: r.countMissing(missing, row), missing: missing,
 	}
 	out.Local.Bodies, out.Local.Bytes = m.MeasureGroup(g)
 	if r.Swept != 0 {
@@ -80,6 +81,27 @@ func (m *Manager) describeGroup(s *Settings, g cluster.GroupID) (out GroupStatus
 		out.Backlog = nil
 	}
 	return out, err
+}
+
+func (r *Report) countMissing(inUse []state.Body, row state.OffloadRow) uint64 {
+	return min(uint64(len(inUse))+r.MoreMissing, row.Bodies)
+}
+
+// CountBodies returns the number of a group's offloaded bodies, and of those whose objects are
+// reported as missing. It does not contact the store, so it works on a stopped node.
+func CountBodies(records *lookup.Reader, g cluster.GroupID, mail *state.Mail) (offloaded, missing uint64, err error) {
+	row, err := readOffloadRow(mail)
+	if err != nil || row.Bodies == 0 {
+		return 0, 0, err
+	}
+	s, err := lookup.ReadRecord[Settings](records, SettingsRecord)
+	r, reportErr := lookup.ReadRecord[Report](records, reportRecord(g))
+	if err = errors.Join(err, reportErr); err != nil || !s.IsAttached() {
+		return row.Bodies, row.Bodies, err
+	}
+	r.startFor(&s)
+	inUse, err := filterInUse(mail, r.Missing)
+	return row.Bodies, r.countMissing(inUse, row), err
 }
 
 // MissingMessage is a message whose object is missing.
@@ -144,7 +166,9 @@ func (m *Manager) ListWarnings() (out []string) {
 	if err == nil && !s.IsAttached() {
 		return nil
 	}
-	if s.Foreign {
+	if s.Recovered {
+		out = append(out, "the cluster was recovered, so no mail is offloaded or erased in the bucket. Make sure that no former node runs, then run: altmail bucket claim")
+	} else if s.Foreign {
 		out = append(out, "another copy of this cluster uses the bucket, so no mail is offloaded or erased there. Stop that copy, then run: altmail bucket claim")
 	}
 	var missing uint64

@@ -12,6 +12,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/search"
 	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
@@ -77,6 +78,20 @@ func (s *Set) Check(ctx context.Context, bodies *BodyCheck) (*adminpb.CheckRespo
 		out.Messages += row.UsedMessages
 	}
 	return out, nil
+}
+
+// CountOffloaded adds the offloaded bodies and their missing objects to a check result.
+func (s *Set) CountOffloaded(ring *keyring.Ring, out *adminpb.CheckResponse) error {
+	records := lookup.New(lookup.Config{Ring: ring, Directory: s.Directory()})
+	for g, m := range s.listMail() {
+		offloaded, missing, err := offload.CountBodies(records, g, m)
+		if err != nil {
+			return err
+		}
+		out.OffloadedBodies += offloaded
+		out.MissingObjects += missing
+	}
+	return nil
 }
 
 // CheckIndex adds the problems of the search index to a check result. With read, it

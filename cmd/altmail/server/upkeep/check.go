@@ -34,6 +34,9 @@ func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb
 	}
 	out, err := r.States.Check(ctx, &states.BodyCheck{Bodies: r.Bodies, Live: r.States, Read: req.Bodies, Wait: true})
 	if err == nil {
+		err = r.States.CountOffloaded(r.Ring, out)
+	}
+	if err == nil {
 		err = r.States.CheckIndex(ctx, r.Search, r.Ring, r.Mail, req.Bodies, out)
 	}
 	if err != nil {

@@ -241,6 +241,12 @@ const (
 	AdminDetachBucketProcedure = "/altmail.admin.v1.Admin/DetachBucket"
 	// AdminShowBucketProcedure is the fully-qualified name of the Admin's ShowBucket RPC.
 	AdminShowBucketProcedure = "/altmail.admin.v1.Admin/ShowBucket"
+	// AdminListMissingBodiesProcedure is the fully-qualified name of the Admin's ListMissingBodies RPC.
+	AdminListMissingBodiesProcedure = "/altmail.admin.v1.Admin/ListMissingBodies"
+	// AdminRepairBodiesProcedure is the fully-qualified name of the Admin's RepairBodies RPC.
+	AdminRepairBodiesProcedure = "/altmail.admin.v1.Admin/RepairBodies"
+	// AdminDeclareBodiesLostProcedure is the fully-qualified name of the Admin's DeclareBodiesLost RPC.
+	AdminDeclareBodiesLostProcedure = "/altmail.admin.v1.Admin/DeclareBodiesLost"
 	// AdminListAuditProcedure is the fully-qualified name of the Admin's ListAudit RPC.
 	AdminListAuditProcedure = "/altmail.admin.v1.Admin/ListAudit"
 	// AdminVerifyAuditProcedure is the fully-qualified name of the Admin's VerifyAudit RPC.
@@ -378,6 +384,9 @@ type AdminClient interface {
 	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error)
+	RepairBodies(context.Context) *connect.ClientStreamForClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse]
+	DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error)
 	// Audit log.
 	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
 	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
@@ -993,6 +1002,24 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("ShowBucket")),
 			connect.WithClientOptions(opts...),
 		),
+		listMissingBodies: newClient[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse](
+			httpClient,
+			baseURL+AdminListMissingBodiesProcedure,
+			connect.WithSchema(adminMethods.ByName("ListMissingBodies")),
+			connect.WithClientOptions(opts...),
+		),
+		repairBodies: newClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse](
+			httpClient,
+			baseURL+AdminRepairBodiesProcedure,
+			connect.WithSchema(adminMethods.ByName("RepairBodies")),
+			connect.WithClientOptions(opts...),
+		),
+		declareBodiesLost: newClient[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse](
+			httpClient,
+			baseURL+AdminDeclareBodiesLostProcedure,
+			connect.WithSchema(adminMethods.ByName("DeclareBodiesLost")),
+			connect.WithClientOptions(opts...),
+		),
 		listAudit: newClient[adminpb.ListAuditRequest, adminpb.ListAuditResponse](
 			httpClient,
 			baseURL+AdminListAuditProcedure,
@@ -1156,6 +1183,9 @@ type adminClient struct {
 	claimBucket         *client[adminpb.ClaimBucketRequest, adminpb.Bucket]
 	detachBucket        *client[adminpb.DetachBucketRequest, adminpb.Bucket]
 	showBucket          *client[adminpb.ShowBucketRequest, adminpb.Bucket]
+	listMissingBodies   *client[adminpb.ListMissingBodiesRequest, adminpb.ListMissingBodiesResponse]
+	repairBodies        *client[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse]
+	declareBodiesLost   *client[adminpb.DeclareBodiesLostRequest, adminpb.DeclareBodiesLostResponse]
 	listAudit           *client[adminpb.ListAuditRequest, adminpb.ListAuditResponse]
 	verifyAudit         *client[adminpb.VerifyAuditRequest, adminpb.VerifyAuditResponse]
 	keepAudit           *client[adminpb.KeepAuditRequest, adminpb.KeepAuditResponse]
@@ -1658,6 +1688,21 @@ func (c *adminClient) ShowBucket(ctx context.Context, req *connect.Request[admin
 	return c.showBucket.CallUnary(ctx, req)
 }
 
+// ListMissingBodies calls altmail.admin.v1.Admin.ListMissingBodies.
+func (c *adminClient) ListMissingBodies(ctx context.Context, req *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error) {
+	return c.listMissingBodies.CallUnary(ctx, req)
+}
+
+// RepairBodies calls altmail.admin.v1.Admin.RepairBodies.
+func (c *adminClient) RepairBodies(ctx context.Context) *connect.ClientStreamForClient[adminpb.RepairBodiesRequest, adminpb.RepairBodiesResponse] {
+	return streaming(c.repairBodies).CallClientStream(ctx)
+}
+
+// DeclareBodiesLost calls altmail.admin.v1.Admin.DeclareBodiesLost.
+func (c *adminClient) DeclareBodiesLost(ctx context.Context, req *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error) {
+	return c.declareBodiesLost.CallUnary(ctx, req)
+}
+
 // ListAudit calls altmail.admin.v1.Admin.ListAudit.
 func (c *adminClient) ListAudit(ctx context.Context, req *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {
 	return c.listAudit.CallUnary(ctx, req)
@@ -1823,6 +1868,9 @@ type AdminHandler interface {
 	ClaimBucket(context.Context, *connect.Request[adminpb.ClaimBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	DetachBucket(context.Context, *connect.Request[adminpb.DetachBucketRequest]) (*connect.Response[adminpb.Bucket], error)
 	ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error)
+	ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error)
+	RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*connect.Response[adminpb.RepairBodiesResponse], error)
+	DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error)
 	// Audit log.
 	ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error)
 	VerifyAudit(context.Context, *connect.Request[adminpb.VerifyAuditRequest]) (*connect.Response[adminpb.VerifyAuditResponse], error)
@@ -2434,6 +2482,24 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("ShowBucket")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminListMissingBodiesHandler := newUnaryHandler(
+		AdminListMissingBodiesProcedure,
+		svc.ListMissingBodies,
+		connect.WithSchema(adminMethods.ByName("ListMissingBodies")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminRepairBodiesHandler := connect.NewClientStreamHandler(
+		AdminRepairBodiesProcedure,
+		svc.RepairBodies,
+		connect.WithSchema(adminMethods.ByName("RepairBodies")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminDeclareBodiesLostHandler := newUnaryHandler(
+		AdminDeclareBodiesLostProcedure,
+		svc.DeclareBodiesLost,
+		connect.WithSchema(adminMethods.ByName("DeclareBodiesLost")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminListAuditHandler := newUnaryHandler(
 		AdminListAuditProcedure,
 		svc.ListAudit,
@@ -2692,6 +2758,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminDetachBucketHandler.ServeHTTP(w, r)
 		case AdminShowBucketProcedure:
 			adminShowBucketHandler.ServeHTTP(w, r)
+		case AdminListMissingBodiesProcedure:
+			adminListMissingBodiesHandler.ServeHTTP(w, r)
+		case AdminRepairBodiesProcedure:
+			adminRepairBodiesHandler.ServeHTTP(w, r)
+		case AdminDeclareBodiesLostProcedure:
+			adminDeclareBodiesLostHandler.ServeHTTP(w, r)
 		case AdminListAuditProcedure:
 			adminListAuditHandler.ServeHTTP(w, r)
 		case AdminVerifyAuditProcedure:
@@ -3111,6 +3183,18 @@ func (UnimplementedAdminHandler) DetachBucket(context.Context, *connect.Request[
 
 func (UnimplementedAdminHandler) ShowBucket(context.Context, *connect.Request[adminpb.ShowBucketRequest]) (*connect.Response[adminpb.Bucket], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ShowBucket is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListMissingBodies(context.Context, *connect.Request[adminpb.ListMissingBodiesRequest]) (*connect.Response[adminpb.ListMissingBodiesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListMissingBodies is not implemented"))
+}
+
+func (UnimplementedAdminHandler) RepairBodies(context.Context, *connect.ClientStream[adminpb.RepairBodiesRequest]) (*connect.Response[adminpb.RepairBodiesResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.RepairBodies is not implemented"))
+}
+
+func (UnimplementedAdminHandler) DeclareBodiesLost(context.Context, *connect.Request[adminpb.DeclareBodiesLostRequest]) (*connect.Response[adminpb.DeclareBodiesLostResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.DeclareBodiesLost is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ListAudit(context.Context, *connect.Request[adminpb.ListAuditRequest]) (*connect.Response[adminpb.ListAuditResponse], error) {

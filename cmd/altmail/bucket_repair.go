@@ -1,0 +1,164 @@
+package main
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/mailstore/backup/repo"
+)
+
+const (
+	// repairRound bounds the ids in memory. Each round reads the repository's index once.
+	repairRound = 1 << 20
+	// lostPerCall is the number of bodies that one call declares lost.
+	lostPerCall = 1000
+)
+
+type bucketRepairCmd struct {
+	configFlag
+	jsonFlag
+	repoFlag
+	AcceptRisk []string `help:"lose-messages: declare the bodies lost that the backup lacks too." placeholder:"RISK"`
+	Quiet      bool     `help:"Print only the result." short:"q"`
+}
+
+// bucketRepair is one run of the command.
+type bucketRepair struct {
+	*bucketRepairCmd
+	e        *env
+	admin    adminpbconnect.AdminClient
+	backup   *repo.Repo
+	progress *bar
+
+	found, examined int
+	repaired        uint64
+	lacking         int    // missing objects that the backup lacks too
+	declared        uint64 // of those, now lost
+	stillLost       int    // lost before, and not in the backup
+}
+
+func (c *bucketRepairCmd) Run(e *env) (err error) {
+	if i := slices.IndexFunc(c.AcceptRisk, func(risk string) bool { return risk != "lose-messages" }); i >= 0 {
+		return exit.Errorf(exit.Usage, "unknown risk %q; the only one is lose-messages", c.AcceptRisk[i])
+	}
+	r := &bucketRepair{bucketRepairCmd: c, e: e, progress: newBar(e.stderr, c.Quiet)}
+	if r.admin, err = c.dial(); err != nil {
+		return err
+	}
+	if r.backup, err = c.open(e.ctx); err != nil {
+		return err
+	}
+	b, err := callAdmin(e.ctx, r.admin.ShowBucket, &adminpb.ShowBucketRequest{})
+	for _, g := range b.GetGroups() {
+		if err == nil {
+			err = r.repairGroup(g.Group, true)
+		}
+		if err == nil && b.Attached {
+			err = r.repairGroup(g.Group, false)
+		}
+	}
+	if r.progress.end(); err != nil {
+		return fmt.Errorf("%w; %d bodies were repaired, and the same command continues", repoError(err), r.repaired)
+	}
+	fmt.Fprintf(c.textOutput(e), "%s restored from the backup\n", formatCount(r.repaired, "body", "bodies"))
+	if r.stillLost > 0 {
+		fmt.Fprintf(c.textOutput(e), "%s lost earlier, and not in this backup\n", formatCount(r.stillLost, "body", "bodies"))
+	}
+	switch {
+	case r.declared > 0:
+		err = exit.Errorf(exit.Partly, "%s declared lost; the messages are shown without content", formatCount(r.declared, "body", "bodies"))
+	case r.lacking > 0 && len(c.AcceptRisk) == 0:
+		err = exit.Errorf(exit.Partly, "the backup lacks %s too; altmail bucket status names the messages. Try another repository, or give them up with --accept-risk=lose-messages",
+			formatCount(r.lacking, "body", "bodies"))
+	}
+	return c.printResult(e, object{"repaired": r.repaired, "not_in_backup": r.lacking, "declared_lost": r.declared, "lost_earlier": r.stillLost}, err)
+}
+
+// repairGroup repairs a group's lost bodies, or its missing objects.
+func (r *bucketRepair) repairGroup(group uint32, lost bool) error {
+	var round []repo.Body
+	for request := (&adminpb.ListMissingBodiesRequest{Group: group, Lost: lost}); ; {
+		page, err := callAdmin(r.e.ctx, r.admin.ListMissingBodies, request)
+		if err != nil {
+			return err
+		}
+		if own := repo.Lineage(page.Cluster); own != r.backup.Cluster() {
+			return fmt.Errorf("%w: it belongs to %s, not to %s", repo.ErrOther, r.backup.Cluster(), own)
+		}
+		for _, id := range page.Ids {
+			round = append(round, repo.Body{ID: repo.ID(id)})
+		}
+		r.progress.show(fmt.Sprintf("group %d: %d missing bodies found", group, len(round)), 0, 0)
+		if len(round) >= repairRound || len(round) > 0 && len(page.Next) == 0 {
+			if err := r.repairBodies(group, round, lost); err != nil {
+				return err
+			}
+			round = nil
+		}
+		if request.After = page.Next; len(page.Next) == 0 {
+			return nil
+		}
+	}
+}
+
+// repairBodies sends the bodies that the backup has, and gives up the others if that is allowed.
+func (r *bucketRepair) repairBodies(group uint32, list []repo.Body, lost bool) error {
+	slices.SortFunc(list, func(a, b repo.Body) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	list = slices.Compact(list)
+	r.found += len(list)
+	if err := r.backup.SelectBodies(r.e.ctx, list); err != nil {
+		return err
+	}
+	stream := r.admin.RepairBodies(r.e.ctx)
+	lacking, err := r.sendBodies(group, list, stream.Send)
+	// The reason for a refusal is in the node's response, not in the stream error.
+	resp, refused := stream.CloseAndReceive()
+	if refused == nil {
+		r.repaired += resp.Msg.Repaired
+	}
+	if err = cmp.Or(refused, err); err != nil {
+		return err
+	} else if lost {
+		r.stillLost += len(lacking)
+		return nil
+	}
+	if r.lacking += len(lacking); len(r.AcceptRisk) == 0 {
+		return nil
+	}
+	for ids := range slices.Chunk(lacking, lostPerCall) {
+		resp, err := callAdmin(r.e.ctx, r.admin.DeclareBodiesLost, &adminpb.DeclareBodiesLostRequest{Group: group, Ids: ids, AcceptRisk: r.AcceptRisk})
+		if err != nil {
+			return err
+		}
+		r.declared += resp.Lost
+	}
+	return nil
+}
+
+// sendBodies returns the ids of the bodies that the backup lacks.
+func (r *bucketRepair) sendBodies(group uint32, list []repo.Body, send func(*adminpb.RepairBodiesRequest) error) (lacking [][]byte, err error) {
+	for _, b := range list {
+		r.examined++
+		r.progress.showCount("repairing", r.examined, r.found, "bodies")
+		data, err := r.backup.Get(r.e.ctx, repo.KindBody, b.ID)
+		if errors.Is(err, repo.ErrMissing) || errors.Is(err, repo.ErrDamaged) {
+			lacking = append(lacking, b.ID[:])
+			continue
+		}
+		for err == nil && len(data) > 0 {
+			n := min(len(data), octetsStep)
+			err = send(&adminpb.RepairBodiesRequest{Group: group, Data: data[:n], Last: n == len(data)})
+			data = data[n:]
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return lacking, nil
+}
