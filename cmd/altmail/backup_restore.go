@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/server/offline"
 	"altmail.se/altmail/mailstore/backup/repo"
 	"altmail.se/altmail/mailstore/backup/restore"
+	"altmail.se/altmail/mailstore/offload"
 )
 
 type backupRestoreCmd struct {
@@ -35,6 +36,8 @@ type backupRestoreCmd struct {
 	Out          string `help:"With --account: write the mail to this new file, sealed with a one-time key, for altmail backup load. This keeps the identity off the nodes." placeholder:"FILE" type:"path"`
 	PasswordFile string `help:"For a locked account: file whose first line is the password (or recovery code) valid when the backup was made." placeholder:"FILE"`
 	Open         bool   `help:"Let users log in to the restored cluster at once, without altmail cluster open."`
+	Bucket       string `help:"Put the offloaded bodies into a new folder of this bucket, instead of on the node: s3://HOST/BUCKET." placeholder:"URL"`
+	BucketKeys   string `help:"File with the keys of that bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path"`
 }
 
 func (c *backupRestoreCmd) Run(e *env) (err error) {
@@ -47,6 +50,9 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 	}
 	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")
+	}
+	if (c.Bucket == "") != (c.BucketKeys == "") || c.Bucket != "" && c.Account != "" {
+		return exit.Errorf(exit.Usage, "--bucket and --bucket-keys need each other, and cannot be used with --account")
 	}
 	src, err := c.openSnapshot(e)
 	if err != nil {
@@ -139,6 +145,9 @@ type restorePlan struct {
 	Repo     string `json:"repo"`
 	Snapshot string `json:"snapshot"`
 	At       int64  `json:"at,omitempty"` // ms; 0 means the time of the snapshot
+	// Bucket and Prefix are the address and the new folder of the offloaded bodies.
+	Bucket string `json:"bucket,omitempty"`
+	Prefix string `json:"prefix,omitempty"`
 }
 
 const planFile = "restore"
@@ -161,8 +170,18 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if c.At != "" {
 		plan.At = src.Time().UnixMilli()
 	}
-	if err := beginRestore(cfg, plan); err != nil {
+	bucket, err := c.checkBucket(e)
+	if err != nil {
 		return err
+	} else if bucket != nil {
+		plan.Bucket, plan.Prefix = bucket.Address, bucket.Prefix
+	}
+	if err := beginRestore(e, cfg, &plan); err != nil {
+		return err
+	}
+	isResumed := bucket != nil && bucket.Prefix != plan.Prefix
+	if isResumed {
+		bucket.Prefix = plan.Prefix
 	}
 	// This refuses the directory of an existing node before anything is cleared.
 	cfg, ring, err := newKeyring(e, c.Config, true)
@@ -188,6 +207,7 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	bar := newBar(e.stderr, c.Quiet)
 	done, err := offline.Restore(e.ctx, cfg, ring, src, next, offline.RestoreOptions{
 		LoginsClosed: loginsClosedReason(c.Open, "restore"), LoseMessages: slices.Contains(c.AcceptRisk, "lose-messages"),
+		Bucket: bucket, IsResumed: isResumed,
 		Metadata: func(g cluster.GroupID, done, all int) {
 			bar.showCount(fmt.Sprintf("group %d:", g), done, all, "pieces of metadata")
 		},
@@ -215,6 +235,13 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 		"Keep a copy of %s. Now start it: %s\n"+
 		"Then add the other nodes, with empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", cfg.KeyPlace(), c.startCommand())
+	if bucket != nil {
+		fmt.Fprintf(c.textOutput(e), "%s in the bucket %s, folder %s\n", formatBodies(done.InBucket.Bodies, done.InBucket.Bytes), bucket.Address, bucket.Prefix)
+		fmt.Fprintln(e.stderr, "Keep this backup, and pull into the same repository: the nodes hold no copy of those bodies.")
+	}
+	if done.FormerPrefix != "" {
+		fmt.Fprintf(e.stderr, "This cluster never uses the former folder %s of %s. Delete it once no former node can run again.\n", done.FormerPrefix, done.FormerAddress)
+	}
 	reportLoginsClosed(e, c.Open)
 	if done.Lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
@@ -222,13 +249,32 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	return c.printResult(e, object{
 		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
 		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
+		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix,
 	}, err)
 }
 
-// beginRestore saves the restore plan. It refuses a directory that holds other data.
-func beginRestore(cfg *config.Config, p restorePlan) error {
+// checkBucket returns the settings of a new folder in the bucket of --bucket, or nil without one.
+func (c *backupRestoreCmd) checkBucket(e *env) (*offload.Settings, error) {
+	if c.Bucket == "" {
+		return nil, nil
+	}
+	keys, err := readS3Keys(c.BucketKeys)
+	if err != nil {
+		return nil, err
+	}
+	s, err := offload.NewSettings(e.ctx, offload.Change{Address: c.Bucket, Keys: keys}, 0, time.Now())
+	if errors.Is(err, offload.ErrInvalid) {
+		return nil, exit.With(exit.Usage, err)
+	}
+	return &s, err
+}
+
+// beginRestore saves the restore plan. It refuses a directory that holds other data. If an
+// interrupted restore had the same bucket, p gets its folder.
+func beginRestore(e *env, cfg *config.Config, p *restorePlan) error {
 	path := filepath.Join(cfg.DataDir, planFile)
 	b, err := os.ReadFile(path)
+	var old restorePlan
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		for _, name := range []string{"keyring", "state", "groups", "bodies", "journal"} {
@@ -236,18 +282,20 @@ func beginRestore(cfg *config.Config, p restorePlan) error {
 				return exit.Errorf(exit.NotAllowed, "%s is not empty (%s); restore into an empty data directory", cfg.DataDir, name)
 			}
 		}
-		if b, err = json.Marshal(p); err != nil {
-			return err
-		}
-		return datadir.WriteFile(path, b)
 	case err != nil:
 		return err
-	}
-	var old restorePlan
-	if err := json.Unmarshal(b, &old); err != nil || old != p {
+	case json.Unmarshal(b, &old) != nil || old.Repo != p.Repo || old.Snapshot != p.Snapshot || old.At != p.At:
 		return exit.Errorf(exit.NotAllowed, "a restore of another snapshot (%.12s) is unfinished in %s; finish it, or empty the directory", old.Snapshot, cfg.DataDir)
+	case old.Bucket == p.Bucket:
+		p.Prefix = old.Prefix
+		return nil
+	case old.Bucket != "":
+		fmt.Fprintf(e.stderr, "! the interrupted restore may have left objects in the folder %s of %s; delete it\n", old.Prefix, old.Bucket)
 	}
-	return nil
+	if b, err = json.Marshal(p); err != nil {
+		return err
+	}
+	return datadir.WriteFile(path, b)
 }
 
 // loginsClosedReason returns the reason why logins stay closed afterwards.

@@ -327,10 +327,18 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 		"Then bring in other nodes, on empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", c.startCommand())
 	reportLoginsClosed(e, c.Open)
+	if r.NeedsClaim {
+		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, because the former cluster may still use it.\n"+
+			"Once no former node can run again: altmail bucket claim")
+	}
+	if r.Stranded > 0 {
+		err = exit.Errorf(exit.Partly, "%d bodies are in a bucket that this node does not know; restore them with: altmail bucket repair --repo REPO", r.Stranded)
+	}
 	if sum.Lost > 0 {
-		err = exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost)
+		err = errors.Join(err, exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost))
 	}
 	return c.printResult(e, object{
 		"cluster": r.Plan.Cluster, "name": r.Plan.Self.Name, "accounts": sum.Accounts, "messages": sum.Messages, "lost": sum.Lost, "logins_open": c.Open,
+		"needs_claim": r.NeedsClaim,
 	}, err)
 }

@@ -31,6 +31,11 @@ type Recovery struct {
 	LoginsClosed string // why logins are closed afterwards
 	// AfterStep, if set, is called when a step is done and noted; for tests.
 	AfterStep func(step string) error
+
+	// Run sets these. NeedsClaim means that there is a bucket. Stranded counts offloaded bodies
+	// although there is none, because this node's groups are from different times.
+	NeedsClaim bool
+	Stranded   uint64
 }
 
 // Steps of a plan that are done. The numbers are on the disk.
@@ -101,6 +106,13 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 			return sum, err
 		}
 	}
+	bucket, err := restore.ReadBucket(r.Ring, o.states.Directory(), o.listMail())
+	if err != nil {
+		return sum, err
+	}
+	if r.NeedsClaim = bucket.IsAttached(); !r.NeedsClaim {
+		r.Stranded = bucket.Offloaded.Bodies
+	}
 	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {
 		return sum, err
 	}
@@ -169,6 +181,9 @@ func (r *Recovery) adoptStates(o *stores) (sum restore.Adopted, err error) {
 			return sum, err
 		}
 		missing[g] = restore.Missing{Lost: lost}
+	}
+	if err := restore.SuspendBucket(r.Ring, o.states.Directory(), o.listMail(), time.Now()); err != nil {
+		return sum, err
 	}
 	// The same disk, or another of that time, may be recovered again.
 	of := time.UnixMilli(int64(o.states.Directory().Time()))

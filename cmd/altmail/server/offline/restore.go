@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
@@ -16,7 +18,9 @@ import (
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
+	"altmail.se/altmail/mailstore/body"
 	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/offload"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -24,16 +28,28 @@ import (
 type RestoreOptions struct {
 	LoginsClosed string // why logins are closed afterwards; empty leaves them open
 	LoseMessages bool   // continue although the repository has lost bodies
+	// Bucket is the new folder for offloaded bodies; nil brings them to the node. IsResumed means
+	// that an earlier run may have stored some there.
+	Bucket    *offload.Settings
+	IsResumed bool
 
 	// Metadata and Bodies report progress, in pieces and in bytes.
 	Metadata func(g cluster.GroupID, done, all int)
 	Bodies   func(done, all int64)
 }
 
+// Restored is the result of Restore.
+type Restored struct {
+	restore.Adopted
+	// FormerAddress and FormerPrefix name the snapshot's bucket and its folder, if it had one.
+	FormerAddress, FormerPrefix string
+	InBucket                    offload.Amount
+}
+
 // Restore fills a data directory from a backup, for the first node of the
 // incarnation next. It replaces any state and logs there: the caller holds the
 // lock and has checked that the directory does not belong to a node.
-func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *restore.Source, next *member.Refounded, opt RestoreOptions) (sum restore.Adopted, err error) {
+func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *restore.Source, next *member.Refounded, opt RestoreOptions) (sum Restored, err error) {
 	if err := clearRestore(cfg); err != nil {
 		return sum, err
 	}
@@ -61,11 +77,42 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	if err := o.journal.Settle(); err != nil {
 		return sum, err
 	}
+	former, err := restore.ReadBucket(ring, o.states.Directory(), o.listMail())
+	if err != nil {
+		return sum, err
+	}
+	sum.FormerAddress, sum.FormerPrefix = former.Address, former.Prefix
+	needed := uint64(all)
+	for _, g := range ids {
+		_, stored := o.bodies.MeasureGroup(g) // by an interrupted run
+		needed -= min(stored, needed)
+	}
+	if err := checkRoom(o.bodies.Usage(), needed, former.Offloaded.Bytes, opt.Bucket != nil); err != nil {
+		return sum, err
+	}
+	if err := restore.ReplaceBucket(ring, o.states.Directory(), o.listMail(), opt.Bucket, time.Now()); errors.Is(err, restore.ErrNoOffloading) {
+		return sum, exit.With(exit.Usage, err)
+	} else if err != nil {
+		return sum, err
+	}
+	var folder *offload.Folder
+	if opt.Bucket != nil {
+		if folder, err = offload.OpenFolder(opt.Bucket); err != nil {
+			return sum, err
+		}
+	}
 	missing := make([]restore.Missing, len(src.Groups()))
 	lost := 0
-	for i, g := range src.Groups() {
-		missing[i], err = src.Bodies(ctx, i, o.machines[ids[i]], func(id cluster.BodyID, b []byte) error {
-			return o.bodies.PutVerified(ctx, cluster.GroupID(g.Group), id, b)
+	for i, g := range ids {
+		missing[i], err = src.Bodies(ctx, i, o.machines[g], func(id cluster.BodyID, data []byte) error {
+			b, _, err := o.states.FindBody(g, id)
+			if err != nil {
+				return err
+			} else if b.Suffix == 0 {
+				return o.bodies.PutVerified(ctx, g, id, data)
+			}
+			// The folder is new, so the row can keep its suffix.
+			return folder.Restore(ctx, g, offload.Object{Body: id, Suffix: b.Suffix}, data, opt.IsResumed)
 		}, func(size int64) { done += size; opt.Bodies(done, all) })
 		if err != nil {
 			return sum, err
@@ -79,10 +126,31 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	for i, g := range src.Groups() {
 		byGroup[cluster.GroupID(g.Group)] = missing[i]
 	}
-	if sum, err = adoptGroups(o.states, byGroup, next, nil, opt.LoginsClosed, src.Time()); err != nil {
+	if sum.Adopted, err = adoptGroups(o.states, byGroup, next, nil, opt.LoginsClosed, src.Time()); err != nil {
+		return sum, err
+	}
+	now, err := restore.ReadBucket(ring, o.states.Directory(), o.listMail())
+	if sum.InBucket = now.Offloaded; err != nil {
 		return sum, err
 	}
 	return sum, o.bootstrapGroups(cfg, ring, next)
+}
+
+// checkRoom returns an error unless the disk can take the bodies. needed includes the offloaded
+// bytes, which may come to the node only if it then still accepts mail.
+func checkRoom(u body.Usage, needed, offloaded uint64, hasBucket bool) error {
+	if hasBucket {
+		needed -= min(offloaded, needed)
+	}
+	switch {
+	case u.Total == 0: // the file system reports no size
+	case !hasBucket && offloaded > 0 && needed > u.Spare:
+		return exit.Errorf(exit.NotAllowed, "the bodies need %s, and this disk can spare %s. %s of them were offloaded; restore those to a bucket with --bucket and --bucket-keys",
+			humanize.IBytes(needed), humanize.IBytes(u.Spare), humanize.IBytes(offloaded))
+	case needed > u.Free:
+		return exit.Errorf(exit.NotAllowed, "the bodies need %s, and this disk has %s free", humanize.IBytes(needed), humanize.IBytes(u.Free))
+	}
+	return nil
 }
 
 // clearRestore removes the leftovers of an interrupted run, except for the bodies,

@@ -27,6 +27,7 @@ import (
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/search"
+	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -94,6 +95,16 @@ func (o *stores) close() (err error) {
 	return errors.Join(err, o.failed)
 }
 
+// listMail returns the states of the mail groups.
+func (o *stores) listMail() (all []*state.Mail) {
+	for g := range o.machines {
+		if m, ok := o.states.Mail(g); ok {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
 // bootstrapGroups makes this node the only voter of every group, as the first node of a new
 // incarnation. No group has a log yet.
 func (o *stores) bootstrapGroups(cfg *config.Config, ring *keyring.Ring, next *member.Refounded) error {
@@ -116,6 +127,9 @@ func Check(ctx context.Context, cfg *config.Config, ring *keyring.Ring, groups [
 	}
 	defer func() { err = errors.Join(err, o.close()) }()
 	out, err := o.states.Check(ctx, &states.BodyCheck{Bodies: o.bodies, Live: o.states, Read: read})
+	if err == nil {
+		err = o.states.CountOffloaded(ring, out)
+	}
 	if err != nil {
 		return nil, err
 	}

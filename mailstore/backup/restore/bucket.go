@@ -1,0 +1,126 @@
+package restore
+
+import (
+	"encoding/json"
+	"errors"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/command"
+	pb "altmail.se/altmail/mailstore/command/commandpb"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/offload"
+	"altmail.se/altmail/mailstore/state"
+	"altmail.se/altmail/mailstore/state/directory"
+)
+
+// Bucket is what the states of a stopped node say about offloading. The directory may be older
+// or newer than the mail groups, so bodies can be offloaded although no bucket is attached.
+type Bucket struct {
+	offload.Settings // with the highest generation of any group
+	Offloaded        offload.Amount
+}
+
+// ReadBucket reads the bucket's record and the sums of the mail groups.
+func ReadBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail) (b Bucket, err error) {
+	records := lookup.New(lookup.Config{Ring: ring, Directory: d})
+	if b.Settings, err = lookup.ReadRecord[offload.Settings](records, offload.SettingsRecord); err != nil {
+		return b, err
+	}
+	for _, m := range mails {
+		r := m.Read()
+		row, err := r.Offload()
+		if err := errors.Join(err, r.Close()); err != nil {
+			return b, err
+		}
+		b.Generation = max(b.Generation, row.Generation)
+		b.Offloaded.Bodies += row.Bodies
+		b.Offloaded.Bytes += row.Bytes
+	}
+	return b, nil
+}
+
+// SuspendBucket keeps a recovered cluster from uploading and deleting until the operator claims
+// the bucket, because the former cluster may still use it (O6).
+func SuspendBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, now time.Time) error {
+	b, err := ReadBucket(ring, d, mails)
+	if err != nil || b.Generation == 0 {
+		return err
+	}
+	b.MarkRecovered(now)
+	return writeBucket(ring, d, &b.Settings, now)
+}
+
+// ErrNoOffloading means that a snapshot's feature level allows no bucket.
+var ErrNoOffloading = errors.New("the snapshot is from a version without offloading; restore it without --bucket")
+
+// ReplaceBucket makes restored states forget the snapshot's bucket. With next, that folder takes
+// its place, with the former age and size, and the caller stores the offloaded bodies there.
+// With nil, all bodies become local, and the caller stores them on the node.
+func ReplaceBucket(ring *keyring.Ring, d *directory.Machine, mails []*state.Mail, next *offload.Settings, now time.Time) error {
+	former, err := ReadBucket(ring, d, mails)
+	if err != nil {
+		return err
+	}
+	var s offload.Settings
+	switch {
+	case next == nil && former.Generation == 0:
+		return nil
+	case next == nil:
+		for _, m := range mails {
+			if err := recallBodies(m, now); err != nil {
+				return err
+			}
+		}
+	case d.Level() < command.LevelGrowth:
+		return ErrNoOffloading
+	default:
+		if s = *next; former.IsAttached() {
+			s.After, s.MinSize = former.After, former.MinSize
+		}
+		// The cluster's time, which may stay behind the clock for long (H21).
+		s.Attached, s.SweepAfter = int64(d.Time()), int64(d.Time())
+	}
+	s.Generation = max(s.Generation, former.Generation+1)
+	return writeBucket(ring, d, &s, now)
+}
+
+// recallBodies makes the rows of all offloaded bodies local.
+func recallBodies(m *state.Mail, now time.Time) error {
+	const commandsPerSync = 64
+	var cmds []*pb.Command
+	var c *pb.Recall
+	for b, err := range m.AllBodiesAfter(cluster.BodyID{}) {
+		if err != nil {
+			return err
+		} else if b.Suffix == 0 {
+			continue
+		}
+		if c == nil || len(c.Bodies) == command.MaxOffload {
+			if len(cmds) == commandsPerSync {
+				if err := applyCommands(m, cmds, now); err != nil {
+					return err
+				}
+				cmds = nil
+			}
+			c = &pb.Recall{}
+			cmds = append(cmds, &pb.Command{Level: command.LevelGrowth, Op: &pb.Command_Recall{Recall: c}})
+		}
+		c.Bodies = append(c.Bodies, b.ID[:])
+	}
+	return applyCommands(m, cmds, now)
+}
+
+func writeBucket(ring *keyring.Ring, d *directory.Machine, s *offload.Settings, now time.Time) error {
+	const name = lookup.SettingsRecord + offload.SettingsRecord
+	plain, err := json.Marshal(s)
+	if err != nil {
+		return err
+	}
+	sealed, err := ring.SealRoot(keyring.KindRecord, []byte(name), plain)
+	if err != nil {
+		return err
+	}
+	return applyCommands(d, []*pb.Command{{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: name, Value: sealed}}}}, now)
+}
