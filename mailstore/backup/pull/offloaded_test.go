@@ -94,6 +94,9 @@ func TestUnavailableBodiesAreNotGone(t *testing.T) {
 				store.WriteObject(key, make([]byte, len(data)))
 			}
 			k.expectPulled(st, 4-lacking, lacking)
+			if n := k.server.Stats().Finished; n != 0 {
+				t.Errorf("an incomplete pull counts as a backup")
+			}
 			first := k.source(st, "latest")
 			if sum := k.restore(first).sum; sum.Expunged != 0 || sum.Lost != lacking {
 				t.Errorf("restored %+v", sum)

@@ -145,6 +145,11 @@ func Pull(ctx context.Context, o Options) (_ *Result, err error) {
 		return nil, err
 	}
 	p.res.Snapshot = snap
+	if s.fin.Confirm && len(s.unavailable) == 0 {
+		if err := p.retryOnNodes(ctx, func(n *node) error { return n.callJSON(ctx, "POST", "confirm", nil, new(struct{})) }); err != nil {
+			o.Log.Warn("the snapshot is complete, but cluster status does not know it", "err", err)
+		}
+	}
 	return &p.res, nil
 }
 
@@ -346,10 +351,8 @@ func (s *session) fetchMetadata(ctx context.Context, n *node) error {
 	}); err != nil {
 		return err
 	}
-	if err := n.callJSON(ctx, "POST", "finish", q, &s.fin); err != nil {
-		return err
-	}
-	return nil
+	q.Set("confirm", "1")
+	return n.callJSON(ctx, "POST", "finish", q, &s.fin)
 }
 
 // storeSealed stores a sealed object and returns its number.

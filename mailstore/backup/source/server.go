@@ -232,6 +232,7 @@ func (s *Server) routes() http.Handler {
 	mux.HandleFunc("GET /v1/bodies", s.requireGrant(s.serveBodyList))
 	mux.HandleFunc("GET /v1/log", s.requireGrant(s.serveLog))
 	mux.HandleFunc("POST /v1/finish", s.requireGrant(s.finishSession))
+	mux.HandleFunc("POST /v1/confirm", s.requireGrant(s.confirmPull))
 	mux.HandleFunc("POST /v1/fetch", s.requireGrant(s.serveFetch))
 	return mux
 }

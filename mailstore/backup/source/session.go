@@ -540,10 +540,24 @@ func (s *Server) finishSession(w http.ResponseWriter, r *http.Request, g *grant.
 	if err := x.close(); err != nil {
 		return err
 	}
+	confirms := r.URL.Query().Has("confirm")
+	if !confirms { // an older puller
+		s.recordPull(r.Context(), g)
+	}
+	s.c.Log.Info("backup has its metadata", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
+	return writeJSON(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert, Confirm: confirms})
+}
+
+// confirmPull is called when the puller has stored its snapshot with all bodies.
+func (s *Server) confirmPull(w http.ResponseWriter, r *http.Request, g *grant.Grant) error {
+	s.recordPull(r.Context(), g)
+	return writeJSON(w, struct{}{})
+}
+
+func (s *Server) recordPull(ctx context.Context, g *grant.Grant) {
 	s.updateStats(func(t *Stats) { t.Finished, t.Last = t.Finished+1, s.c.Now() })
 	if s.c.Finished != nil {
-		s.c.Finished(r.Context(), g.Name)
+		s.c.Finished(ctx, g.Name)
 	}
-	s.c.Log.Info("backup finished", "grant", g.Name, "took", s.c.Now().Sub(x.begun))
-	return writeJSON(w, wire.Finished{Core: b, Signature: repo.Sign(key, b), NodeCert: cert, CACert: s.c.CACert})
+	s.c.Log.Info("backup finished", "grant", g.Name)
 }

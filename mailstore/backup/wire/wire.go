@@ -132,4 +132,6 @@ type Finished struct {
 	Signature []byte `json:"signature"`
 	NodeCert  []byte `json:"node_cert"`
 	CACert    []byte `json:"ca_cert"`
+	// Confirm means that the pull counts as a backup only once the puller confirms it.
+	Confirm bool `json:"confirm,omitempty"`
 }
