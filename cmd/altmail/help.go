@@ -15,7 +15,7 @@ var helpGroups = []struct {
 	commands []string
 }{
 	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "trace", "route", "sieve", "session", "audit"}},
-	{"Cluster", []string{"setup", "cluster", "config"}},
+	{"Cluster", []string{"cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
 	{"Storage", []string{"backup", "bucket"}},
 }
