@@ -36,6 +36,19 @@ type limits struct {
 	took     map[string]time.Duration // by their last complete run
 	lowRAM   bool
 	warnings []string
+
+	bodies, search heldWarning
+}
+
+// heldWarning keeps a warning about the age of deleted data on for erase_within after its
+// cause, because that age falls with every step of erasure. A change of erase_within ends it.
+type heldWarning struct{ within, until time.Duration } // until is an uptime
+
+func (h *heldWarning) update(u usage, isLate bool) (isOn bool) {
+	if isLate {
+		h.within, h.until = u.within, u.uptime+u.within
+	}
+	return h.within == u.within && u.uptime < h.until
 }
 
 // timeTask runs a task and records how long it takes.
@@ -72,19 +85,19 @@ func (l *limits) updateWarnings(u usage) {
 	isSlow := func(took, limit time.Duration) bool { return min(took, u.uptime) > minSlow && took > limit/4*3 }
 	const remedy = "; use a faster disk, or raise store.erase_within (altmail config set)"
 	var out []string
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	// Reclaim begins at half of erase_within and plans for another quarter.
-	if isSlow(u.bodies-u.within/2, u.within/2) {
+	if l.bodies.update(u, isSlow(u.bodies-u.within/2, u.within/2)) {
 		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
 	}
 	// A rewrite must end before the next is due. The search index has two such periods.
-	if isSlow(u.files, u.within/fileParts) || isSlow(u.search, 2*u.within/fileParts) {
+	if l.search.update(u, isSlow(u.search, 2*u.within/fileParts)) || isSlow(u.files, u.within/fileParts) {
 		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
 	}
 	if isSlow(u.scrub, body.ScrubEvery) {
 		out = append(out, "it needs most of a week, or more, for the weekly check of its disk; use a faster disk, or move old mail to a bucket (altmail bucket attach, docs/capacity.md)")
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	// Twice the table leaves room for the Bloom filters and the garbage collector. The
 	// warning ends only well below its threshold.
 	need := 2*u.table + u.cache
