@@ -1,9 +1,11 @@
 package body
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -131,6 +133,12 @@ func (s *Store) newPace(floor int64, within time.Duration) *rate.Limiter {
 // Damaged bodies are set aside and fetched again from a member. It keeps to
 // Options.ScrubRate, unless all groups would then take over half of ScrubEvery.
 func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, error) {
+	return s.ResumeScrub(ctx, group, 0, func(uint32) {})
+}
+
+// ResumeScrub is Scrub for the segments with numbers above after. It reads them in
+// ascending order, and calls finished with the number of each.
+func (s *Store) ResumeScrub(ctx context.Context, group cluster.GroupID, after uint32, finished func(segment uint32)) (Scrubbed, error) {
 	var done Scrubbed
 	g := s.findGroup(group)
 	if g == nil {
@@ -139,11 +147,12 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 	g.mu.Lock()
 	var todo []*segment
 	for _, seg := range g.segs {
-		if seg.sealed != 0 {
+		if seg.sealed != 0 && seg.seq > after {
 			todo = append(todo, seg)
 		}
 	}
 	g.mu.Unlock()
+	slices.SortFunc(todo, func(a, b *segment) int { return cmp.Compare(a.seq, b.seq) })
 	pace := s.newPace(s.opts.ScrubRate, ScrubEvery/2)
 	for _, seg := range todo {
 		err := g.scrubSegment(ctx, seg, pace, &done)
@@ -156,6 +165,7 @@ func (s *Store) Scrub(ctx context.Context, group cluster.GroupID) (Scrubbed, err
 		if err != nil {
 			return done, fmt.Errorf("scrub bodies: %w", err)
 		}
+		finished(seg.seq)
 	}
 	return done, nil
 }

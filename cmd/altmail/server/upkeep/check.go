@@ -22,7 +22,7 @@ func (r *Runner) Check(ctx context.Context, req *adminpb.CheckRequest) (*adminpb
 	var repaired []string
 	if req.Repair {
 		var err error
-		if repaired, err = r.scrubOnce(ctx, func() {}); err != nil {
+		if repaired, err = r.scrubAll(ctx); err != nil {
 			return nil, err
 		}
 		if err := r.awaitHealing(ctx); err != nil {

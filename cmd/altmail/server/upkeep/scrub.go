@@ -2,15 +2,22 @@ package upkeep
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"time"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
 const (
 	scrubFact = "scrubbed-at"
+	// positionFact holds the group of an unfinished scrub and its last verified segment, in four
+	// bytes each, big-endian. A crash loses savePositionEvery of the work.
+	positionFact      = "scrubbed-to"
+	savePositionEvery = 10 * time.Minute
 	// maxRest bounds one pause of the scrub.
 	maxRest = 100 * time.Millisecond
 )
@@ -18,8 +25,11 @@ const (
 // scrubWeekly rereads all data on this node's disk once a week and repairs damage.
 func (r *Runner) scrubWeekly(ctx context.Context) {
 	r.runEvery(ctx, scrubFact, func() time.Duration { return body.ScrubEvery }, "could not finish verifying the disk", func(ctx context.Context) error {
-		begun := time.Now()
-		_, err := r.scrubOnce(ctx, newThrottle(ctx))
+		begun, rest := time.Now(), newThrottle(ctx)
+		err := r.resumeScrub(ctx, r.listGroups(), func(g cluster.GroupID, after uint32, finished func(uint32)) error {
+			_, err := r.scrubGroup(ctx, g, rest, after, finished)
+			return err
+		})
 		if err == nil {
 			r.Log.Info("finished verifying the disk", "took", time.Since(begun).Round(time.Second))
 		}
@@ -37,29 +47,78 @@ func newThrottle(ctx context.Context) func() {
 	}
 }
 
-// scrubOnce verifies the state, log and bodies of every group and returns the damage
-// found. It calls rest periodically.
-func (r *Runner) scrubOnce(ctx context.Context, rest func()) (found []string, err error) {
-	r.scrubbing.Lock()
-	defer r.scrubbing.Unlock()
+// resumeScrub calls scrub for the ascending groups, from the position at which the last run
+// was interrupted. A group that fails does not keep the others from being verified.
+func (r *Runner) resumeScrub(ctx context.Context, groups []cluster.GroupID, scrub func(g cluster.GroupID, after uint32, finished func(segment uint32)) error) error {
+	var group, segment uint32
+	if b, _ := r.Ring.Get(positionFact); len(b) == 8 {
+		group, segment = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:])
+	}
+	saved := time.Now()
+	save := func() {
+		saved = time.Now()
+		if err := r.Ring.Put(positionFact, binary.BigEndian.AppendUint64(nil, uint64(group)<<32|uint64(segment))); err != nil {
+			r.Log.Warn("could not save how much of the disk is verified", "err", err)
+		}
+	}
+	advance := func(g, finished uint32) {
+		if group, segment = g, finished; time.Since(saved) >= savePositionEvery {
+			save()
+		}
+	}
+	var errs error
+	for _, g := range groups {
+		if uint32(g) < group {
+			continue
+		} else if uint32(g) > group {
+			advance(uint32(g), 0)
+		}
+		err := scrub(g, segment, func(finished uint32) { advance(group, finished) })
+		if errs = errors.Join(errs, err); err != nil && (ctx.Err() != nil || errors.Is(err, cluster.ErrStopped)) {
+			save()
+			return errs
+		}
+	}
+	return errors.Join(errs, r.Ring.Put(positionFact, nil))
+}
+
+func (r *Runner) listGroups() (groups []cluster.GroupID) {
 	for _, replica := range r.Node.Replicas() {
-		g := replica.ID()
+		groups = append(groups, replica.ID())
+	}
+	return groups
+}
+
+// scrubAll verifies every group from its beginning and returns the damage found.
+func (r *Runner) scrubAll(ctx context.Context) (found []string, err error) {
+	for _, g := range r.listGroups() {
+		more, err := r.scrubGroup(ctx, g, func() {}, 0, func(uint32) {})
+		if found = append(found, more...); err != nil {
+			return found, err
+		}
+	}
+	return found, nil
+}
+
+// scrubGroup verifies the state, log and bodies of a group and returns the damage found. It
+// calls rest periodically. If after is not 0, only the segments above it are left to verify.
+func (r *Runner) scrubGroup(ctx context.Context, g cluster.GroupID, rest func(), after uint32, finished func(segment uint32)) (found []string, err error) {
+	if after == 0 {
+		r.scrubbing.Lock()
 		done, err := r.Node.Scrub(ctx, g, rest)
+		r.scrubbing.Unlock()
 		if err != nil {
-			return found, fmt.Errorf("group %s: %w", g, err)
+			return nil, fmt.Errorf("group %s: %w", g, err)
 		}
 		if done.Repaired {
 			found = append(found, fmt.Sprintf("group %s: the state was damaged and was replaced by a copy from another node", g))
 		}
-		bodies, err := r.Bodies.Scrub(ctx, g)
-		if err != nil {
-			return found, err
-		}
-		if bodies.Damaged > 0 {
-			found = append(found, fmt.Sprintf("group %s: %d bodies were damaged and come from other nodes", g, bodies.Damaged))
-		}
 	}
-	return found, nil
+	bodies, err := r.Bodies.ResumeScrub(ctx, g, after, finished)
+	if bodies.Damaged > 0 {
+		found = append(found, fmt.Sprintf("group %s: %d bodies were damaged and come from other nodes", g, bodies.Damaged))
+	}
+	return found, err
 }
 
 // verifyLater reads a state that OpenState did not read completely. Damage ends the

@@ -1,16 +1,20 @@
 package upkeep
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/state/machine"
 )
 
@@ -58,4 +62,51 @@ func TestVerifyLaterSurvivesFailedRead(t *testing.T) {
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// The weekly scrub continues after a stop and after a crash, and passes a group that fails.
+func TestResumeScrub(t *testing.T) {
+	ring := newRing(t)
+	defer ring.Close()
+	synctest.Test(t, func(t *testing.T) {
+		for _, run := range []struct {
+			at, event string // group.segment
+			want      string
+		}{
+			{"1.2", "stop", "0.1 0.2 1.1 "},
+			{"2.1", "stop", "1.2 "},
+			{"", "", "2.1 2.2 "},
+			{"1.2", "crash", "0.1 0.2 1.1 "},
+			{"1.2", "fail", "2.1 2.2 "},
+			{"", "", "0.1 0.2 1.1 1.2 2.1 2.2 "},
+		} {
+			ctx, cancel := context.WithCancel(t.Context())
+			r, got := &Runner{Ring: ring}, ""
+			var onDisk []byte
+			err := r.resumeScrub(ctx, []cluster.GroupID{0, 1, 2}, func(g cluster.GroupID, after uint32, finished func(uint32)) error {
+				for segment := after + 1; segment <= 2; segment++ {
+					at := fmt.Sprintf("%d.%d", g, segment)
+					if at == run.at {
+						if onDisk, _ = ring.Get(positionFact); run.event != "fail" {
+							cancel()
+						}
+						return errors.New(run.event)
+					}
+					if got += at + " "; run.event == "crash" {
+						Sleep(ctx, savePositionEvery)
+					}
+					finished(segment)
+				}
+				return nil
+			})
+			if cancel(); got != run.want || (err == nil) != (run.event == "") {
+				t.Fatalf("%+v: verified %q: %v", run, got, err)
+			}
+			if run.event == "crash" {
+				if err := ring.Put(positionFact, onDisk); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+	})
 }

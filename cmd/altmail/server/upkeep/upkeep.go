@@ -48,7 +48,7 @@ type Runner struct {
 	Log         *slog.Logger
 	Now         func() time.Time
 
-	scrubbing sync.Mutex // one scrub at a time
+	scrubbing sync.Mutex // one scrub of a state and log at a time
 	limits    limits
 }
 
