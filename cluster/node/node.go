@@ -173,7 +173,7 @@ func (n *Node) openReplica(g cluster.GroupID, voters []cluster.NodeID) (*replica
 			i.Groups = append(i.Groups, g)
 		}
 	}
-	if inc == 1 && voters == nil && n.wasCopy {
+	if inc == 1 && n.wasCopy && (voters == nil || n.isCopied(cluster.Directory)) {
 		// The group may have been added after the copy was made, and count on this replica.
 		n.markCopied(g)
 	}
@@ -215,7 +215,7 @@ func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.
 	}
 	o := group.Options{
 		Group: g, Node: n.c.Peers.Self(), Incarnation: inc, Dir: n.groupDir(g),
-		Copied: n.isCopied(g), CaughtUp: func() { n.renewOrigin(g) },
+		Copied: n.isCopied(g), CaughtUp: func() { n.noteCaughtUp(g) },
 		Machine: m, Gate: n.c.Gate, Stream: n.c.Layer(g), Router: n.router, Keys: n.c.Keys, Journal: n.c.Journal,
 		Log: n.c.Log, Fatal: n.c.Fatal, Tuning: n.c.Tuning, Wall: n.c.Wall, Space: n.c.Space, Full: n.c.Full,
 		Alarm: func(a group.Alarm) {

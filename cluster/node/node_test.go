@@ -40,6 +40,7 @@ type host struct {
 	machines map[cluster.GroupID]*grouptest.Machine
 	resets   []cluster.GroupID
 	started  []cluster.GroupID
+	forming  []cluster.GroupID
 	journal  *journal.Journal
 	n        *Node
 }
@@ -97,6 +98,7 @@ func (h *host) start() error {
 			}
 			return lasting{h.machines[g]}, nil
 		},
+		Forming: func() []cluster.GroupID { return h.forming },
 		Started: func(g cluster.Group) { h.started = append(h.started, g.ID()) },
 		Fatal:   func(err error) { h.t.Errorf("fatal: %v", err) },
 		Drain:   func(context.Context) error { return nil },
@@ -372,4 +374,40 @@ func TestFormingGroup(t *testing.T) {
 	}
 	h.update(func(i *member.Identity) { i.Groups = []cluster.GroupID{6} }) // so that EnsureGroup finds the loss
 	ensure(2, 0)
+}
+
+// TestFormingGroupInCopy: a copy of the data directory may be older than a forming group in which
+// the node has voted. Its replica then counts as copied; that of a later group does not.
+func TestFormingGroupInCopy(t *testing.T) {
+	h := newHost(t, &member.Seed{}, cluster.Directory)
+	if err := h.start(); err != nil {
+		t.Fatal(err)
+	}
+	h.stop()
+	h.update(func(i *member.Identity) { i.Seed = nil })
+	origin := filepath.Join(h.dir, OriginFile)
+	if err := os.WriteFile(origin, []byte("1"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if copied, _ := isCopy(h.dir); !copied {
+		t.Skip("files have no identity here")
+	}
+	h.forming = []cluster.GroupID{5}
+	if err := h.start(); err != nil {
+		t.Fatal(err)
+	}
+	defer h.stop()
+	for deadline := time.Now().Add(time.Minute); h.n.isCopied(cluster.Directory); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the directory does not catch up")
+		}
+	}
+	if copied, err := isCopy(h.dir); !copied {
+		t.Errorf("a restart would forget the copy: %v", err)
+	}
+	for g, want := range map[cluster.GroupID]bool{5: true, 6: false} {
+		if err := h.n.EnsureGroup(g, h.id, cluster.NodeID{2}, cluster.NodeID{3}); err != nil || h.n.isCopied(g) != want {
+			t.Errorf("group %s: copied is not %v: %v", g, want, err)
+		}
+	}
 }

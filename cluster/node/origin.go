@@ -56,6 +56,20 @@ func (n *Node) checkOrigin() {
 	n.renewOrigin()
 }
 
+// noteCaughtUp ends the suspicion of a group. When the directory of a copy has caught up, it
+// passes to the forming groups that the copy lacks: this node may have voted in them, and could
+// begin a second history with another first voter.
+func (n *Node) noteCaughtUp(g cluster.GroupID) {
+	if g == cluster.Directory && n.isCopied(g) && n.c.Forming != nil {
+		for _, forming := range n.c.Forming() {
+			if n.c.Local.Identity().Incarnations[forming] == 0 {
+				n.markCopied(forming)
+			}
+		}
+	}
+	n.renewOrigin(g)
+}
+
 // renewOrigin notes the groups that have caught up, and stamps the directory if
 // no other group has to. It also runs at every start and stop, which exposes an
 // older copy that is later written over the existing files.
