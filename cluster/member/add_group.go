@@ -168,6 +168,18 @@ func (m *Manager) hostFormingGroups(ctx context.Context) error {
 	return err
 }
 
+// isAwaitedVoter reports whether a forming group has no majority until a node starts it. The node
+// needs the directory for that.
+func (m *Manager) isAwaitedVoter(id cluster.NodeID, report NodeReport) (bool, error) {
+	forming, err := m.Store.FormingGroups()
+	for g, voters := range forming {
+		if _, hosts := report.group(g); !hosts && len(voters) == 2 && slices.Contains(voters, id) {
+			return true, err
+		}
+	}
+	return false, err
+}
+
 // awaitFormingGroups waits until the members that answer run the groups that are being added,
 // so that the risk of a removal can be judged for those too.
 func (m *Manager) awaitFormingGroups(ctx context.Context) error {

@@ -2,6 +2,7 @@ package member
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -33,5 +34,22 @@ func TestGroupLimit(t *testing.T) {
 	w := newWorld(t, MaxMailGroups)
 	if _, _, err := w.cluster(1)[0].m.beginGroup(t.Context(), 0); !errors.Is(err, cluster.ErrRefused) || len(w.forming) > 0 {
 		t.Errorf("forming %v: %v", w.forming, err)
+	}
+}
+
+// One of two first voters that begins to leave stays in the directory until it runs the group.
+func TestLeaveBeforeFormingGroupStarts(t *testing.T) {
+	w := newWorld(t, 1)
+	nodes := w.cluster(2)
+	w.forming = map[cluster.GroupID][]cluster.NodeID{2: {nodes[0].id, nodes[1].id}}
+	w.conf[2] = &conf{servers: slices.Clone(w.conf[1].servers)}
+	w.row(nodes[1].id, func(n *Node) { n.Leaving = true })
+	for _, want := range []int{2, 1} {
+		if err := errors.Join(nodes[0].step(), nodes[1].step()); err != nil {
+			t.Fatal(err)
+		}
+		if got := w.conf[cluster.Directory].servers; len(got) != want {
+			t.Fatalf("the directory has %v, want %d servers", got, want)
+		}
 	}
 }

@@ -407,6 +407,11 @@ func (m *Manager) reconcileGroup(ctx context.Context, r Replica, nodes []Node, r
 			if stays, err := m.isStaying(ctx, s.Node); err != nil || stays {
 				return true, err
 			}
+			if member && r.ID() == cluster.Directory {
+				if awaited, err := m.isAwaitedVoter(s.Node, reports[s.Node]); err != nil || awaited {
+					return true, err
+				}
+			}
 			log.Info("removing a replica", "server", s.ID)
 			return true, r.Remove(ctx, s.ID)
 		}
