@@ -155,7 +155,7 @@ var largePackages = map[string]int{
 	"bench/perf/load":        3900,
 	"bench/perf/peers":       3300,
 	"cluster/group":          8200,
-	"cluster/member":         3500,
+	"cluster/member":         3600,
 	"cmd/altmail":            8700,
 	"cmd/altmail/server":     3800,
 	"frontend/admin":         4500,

@@ -204,7 +204,10 @@ func readError(name string, err error) error {
 	case "InvalidRange":
 		return fmt.Errorf("%w: %s ends too early", repo.ErrDamaged, name)
 	}
-	return fmt.Errorf("read %s: %w", name, err)
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("read %s: %w", name, err) // Read decides whether that is damage
+	}
+	return fmt.Errorf("read %s: %w: %w", name, repo.ErrNoAnswer, err)
 }
 
 // checkOwnLock returns repo.ErrLocked if another writer has removed this writer's lock as

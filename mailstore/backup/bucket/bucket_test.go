@@ -134,6 +134,34 @@ func TestStorage(t *testing.T) {
 	}
 }
 
+// TestOutageIsNoDamage: a restore that may lose messages must not give up a pack that exists.
+func TestOutageIsNoDamage(t *testing.T) {
+	backend := s3mem.New()
+	if err := backend.CreateBucket("mail"); err != nil {
+		t.Fatal(err)
+	}
+	real := gofakes3.New(backend).Server()
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet && strings.Contains(r.URL.Path, "/packs/") {
+			w.WriteHeader(http.StatusForbidden)
+			return
+		}
+		real.ServeHTTP(w, r)
+	}))
+	defer s.Close()
+	b := open(t, "s3+http://"+strings.TrimPrefix(s.URL, "http://")+"/mail?region=us-east-1")
+	w, err := repo.NewWriter(t.Context(), b, "cluster")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(w.Close(), b.Write(t.Context(), "packs/"+strings.Repeat("ab", 32), make([]byte, 1000))); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := repo.Open(t.Context(), b); !errors.Is(err, repo.ErrNoAnswer) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestLock(t *testing.T) {
 	ctx, address := t.Context(), server(t)
 	a, b := open(t, address), open(t, address)

@@ -193,6 +193,9 @@ func (r *Repo) readIndexFiles(ctx context.Context, failed map[string]error) (who
 			whole = false
 			continue
 		}
+		if errors.Is(err, ErrNoAnswer) {
+			return false, err // its objects would count as lost
+		}
 		if err != nil {
 			r.Bad[packFolder+"/"+id.String()] = err
 			continue

@@ -42,6 +42,7 @@ var (
 	ErrMissing   = errors.New("not in the repository")
 	ErrDamaged   = errors.New("damaged backup data")
 	ErrNotStored = errors.New("the storage accepted a file but does not return it; check its free space")
+	ErrNoAnswer  = errors.New("the storage server does not supply it")
 	ErrLocked    = errors.New("another pull or prune is running")
 	ErrNoRepo    = errors.New("not a backup repository")
 	ErrExists    = errors.New("not empty")
