@@ -81,7 +81,7 @@ func checkBucket(ctx context.Context, s *Settings) (*Folder, error) {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	if err := f.Check(ctx); err != nil {
-		return nil, fmt.Errorf("%w %s: %w", ErrUnsuitable, f.at.Name, err)
+		return nil, fmt.Errorf("%w %s: %w", ErrUnsuitable, f.at.Name, addAdvice(err))
 	}
 	return f, nil
 }
@@ -103,7 +103,7 @@ func (m *Manager) Attach(ctx context.Context, c Change) error {
 	}
 	if was.IsAttached() {
 		if was.Address != c.Address {
-			return fmt.Errorf("%w: another bucket is attached. altmail bucket set --address moves to a copy of it, and altmail bucket detach ends it", mailstore.ErrExists)
+			return fmt.Errorf("%w: %s is attached. altmail bucket set --address moves to a copy of it, and altmail bucket detach ends it", mailstore.ErrExists, was.Address)
 		}
 		return m.applyChange(ctx, &was, c, false)
 	}
