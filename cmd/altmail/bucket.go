@@ -59,6 +59,9 @@ func (f *bucketFlags) buildRequest(address string, needsKeys bool) (*adminpb.Buc
 		if _, err := bucket.Locate(address, bucket.Keys{}, 0); err != nil {
 			return nil, exit.With(exit.Usage, err)
 		}
+		if _, query, _ := strings.Cut(address, "?"); query != "" && (!strings.HasPrefix(query, "region=") || strings.ContainsAny(query, "&;")) {
+			return nil, exit.With(exit.Usage, bucket.ErrURL)
+		}
 	}
 	if needsKeys || f.S3Keys != "" {
 		keys, err := readS3Keys(f.S3Keys)
@@ -115,7 +118,7 @@ func followBucket(e *env, a adminpbconnect.AdminClient, isDone func(*adminpb.Buc
 			if now := sumGroups(b).OffloadedBodies; now != offloaded || len(b.Warnings) == 0 {
 				moved, offloaded = time.Now(), now
 			} else if time.Since(moved) > min(time.Minute, 2*time.Duration(b.SettleSeconds)*time.Second) {
-				return b, exit.Errorf(exit.Partly, "the nodes keep trying, but %s", strings.Join(b.Warnings, "\nand "))
+				return b, exit.Errorf(exit.Partly, "the nodes keep trying, but %s", strings.Join(b.Warnings, "\n"))
 			}
 		}
 		select {
@@ -229,7 +232,7 @@ func (c *bucketStatusCmd) Run(e *env) error {
 		return err
 	}
 	if len(b.Warnings) > 0 {
-		err = exit.Errorf(exit.Partly, "%s", strings.Join(b.Warnings, "\nand "))
+		err = exit.Errorf(exit.Partly, "%s", strings.Join(b.Warnings, "\n"))
 	}
 	return c.printResult(e, b, err)
 }

@@ -109,6 +109,8 @@ func (o *offloading) attachAndPull() {
 	o.grant(o.cluster, "vault")
 	o.expect(n, exit.Usage, "bucket attach BUCKET", "--s3-keys")
 	o.expect(n, exit.Usage, "bucket attach https://host/bucket --s3-keys KEYS")
+	o.expect(n, exit.Usage, "bucket attach s3://host/bucket?secret_key="+offloadtest.Keys.Secret+" --s3-keys KEYS", "region")
+	o.expect(n, exit.Unavailable, "bucket attach s3+http://127.0.0.1:1/bucket?region=r --s3-keys KEYS", "connection refused")
 	o.expect(n, exit.Data, "bucket attach BUCKET --s3-keys IDENTITY")
 	o.expect(n, exit.Data, "bucket attach BUCKET --s3-keys KEYS --min-size 2GiB", "1 GiB")
 	o.store.SetFault(offloadtest.Refuse)
@@ -121,13 +123,14 @@ func (o *offloading) attachAndPull() {
 	// The former root key is destroyed, so the records must have been sealed again.
 	o.expect(n, exit.Done, "key rotate", "the former one is destroyed")
 	o.expect(n, exit.Done, "bucket status", "(3 bodies)")
-	o.compareMail(n)
 
 	o.store.SetFault(offloadtest.Refuse)
+	o.expect(n, exit.TryAgain, "account export --to DIR/export "+o.account.Address, "altmail bucket status")
 	o.expect(nil, exit.Partly, "backup pull --credential DIR/vault.json --repo DIR/partial --json", `"unavailable": 3`, `"expunged_meanwhile": 0`)
 	o.store.SetFault(nil)
 	// The node needs a moment to find that the store is back.
 	o.awaitOutput(nil, "backup pull --credential DIR/vault.json --repo REPO --json", `"unavailable": 0`)
+	o.compareMail(n)
 }
 
 // startRestored configures a node, lets restore fill it, and compares its mail.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"net"
 	"time"
 
 	"connectrpc.com/connect"
@@ -80,6 +81,8 @@ func mapBucketError(err error) error {
 		return connect.NewError(connect.CodeInvalidArgument, err)
 	case errors.Is(err, offload.ErrNoBucket):
 		return connect.NewError(connect.CodeFailedPrecondition, fmt.Errorf("%w; see altmail bucket attach", err))
+	case errors.As(err, new(*net.OpError)):
+		return connect.NewError(connect.CodeUnavailable, err)
 	case errors.Is(err, offload.ErrUnsuitable), errors.Is(err, cluster.ErrNoSpace):
 		return connect.NewError(connect.CodeFailedPrecondition, err)
 	}

@@ -231,6 +231,8 @@ func apiError(err error) error {
 		code = connect.CodeResourceExhausted
 	case errors.Is(err, mailstore.ErrConflict):
 		code = connect.CodeAborted
+	case errors.Is(err, mailstore.ErrBucket):
+		code, err = connect.CodeAborted, fmt.Errorf("%w; see altmail bucket status, then try again", err)
 	}
 	return connect.NewError(code, err)
 }

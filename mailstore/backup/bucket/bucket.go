@@ -34,7 +34,7 @@ const (
 
 // The errors of this package.
 var (
-	ErrURL  = errors.New("invalid bucket address: use s3://HOST/BUCKET or s3://HOST/BUCKET/FOLDER, with ?region=NAME if needed")
+	ErrURL  = errors.New("invalid bucket address: use s3://HOST/BUCKET or s3://HOST/BUCKET/FOLDER, with ?region=NAME if needed and without keys; s3+http:// uses no TLS")
 	ErrKeys = errors.New("invalid S3 key file: expected JSON with access_key and secret_key")
 )
 
