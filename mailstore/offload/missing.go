@@ -144,9 +144,15 @@ func (w *sweeper) reviewMissing(ctx context.Context, s *Settings, f *Folder) err
 	}) {
 		still[Object{bodies[i].ID, bodies[i].Suffix}] = err != nil
 	}
-	return w.changeReport(ctx, s, w.group, func(now *Report) {
+	if !slices.ContainsFunc(r.Missing, func(o Object) bool { return !still[o] }) {
+		return nil
+	}
+	if err := w.changeReport(ctx, s, w.group, func(now *Report) {
 		now.Missing = slices.DeleteFunc(now.Missing, func(o Object) bool { return slices.Contains(r.Missing, o) && !still[o] })
-	})
+	}); err != nil {
+		return err
+	}
+	return w.requestSweep(ctx, w.group)
 }
 
 // MissingPage is one part of a group's missing objects.

@@ -57,7 +57,8 @@ func (m *Manager) sweepGroups(ctx context.Context, s *Settings, f *Folder) bool 
 		if err = w.reviewMissing(ctx, s, f); err == nil {
 			more, err = w.scrubBatch(ctx, s, f)
 		}
-		if err != nil {
+		// A sweep records its success when it ends, but the next one may be days away.
+		if err != nil || w.sweep == nil {
 			err = w.recordOutcome(ctx, s, taskSweep, err)
 		}
 		return more, err

@@ -240,9 +240,11 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 	}
 	batch := v.waiting[:n:n]
 	v.waiting = v.waiting[n:]
+	dead := make([]bool, n)
 	errs := runBatch(n, func(i int) error {
 		// The sweep may have deleted the object of a body that has died.
 		if _, found, err := v.mail.Body(batch[i].object.Body); err != nil || !found {
+			dead[i] = err == nil
 			return err
 		}
 		_, err := f.Download(ctx, v.group, batch[i].object, batch[i].size)
@@ -257,7 +259,7 @@ func (v *mover) offloadBatch(ctx context.Context, s *Settings, f *Folder, row st
 			continue
 		}
 		delete(v.uploaded, u.object.Body)
-		if errs[i] != nil || u.recalls != row.Recalls {
+		if errs[i] != nil || dead[i] || u.recalls != row.Recalls {
 			abandoned = append(abandoned, u.object)
 			continue
 		}
