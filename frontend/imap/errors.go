@@ -31,6 +31,7 @@ var (
 	errIdleOver      = errors.New("idle for too long")
 	errTooBad        = errors.New("too many bad commands")
 	errTooManyLogins = errors.New("too many failed logins")
+	errDownload      = errors.New("a pipelined download cannot continue")
 )
 
 // errTryCreate answers a command whose destination does not exist (RFC 9051 section 6.3.12).
@@ -83,7 +84,7 @@ func isFatal(err error) bool {
 }
 
 var fatalErrors = []error{errLogout, errBoxGone, errShutdown, errKicked, errLoginDue,
-	errTooManyLogins, errIdleOver, imapwire.ErrTooMuch}
+	errTooManyLogins, errIdleOver, errDownload, imapwire.ErrTooMuch}
 
 // answers maps errors of lower packages to responses; the first match wins. RFC 5530
 // defines the codes.

@@ -6,6 +6,7 @@ import (
 
 	goimap "github.com/emersion/go-imap/v2"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore"
@@ -102,8 +103,9 @@ func cmdFetch(c *call) error {
 	if since == 0 {
 		uids = c.applyMessageLimit(uids)
 	}
+	s.downloads = s.downloads || f.need == needBody && s.rd.Buffered()
 	if err := f.sendBatches(uids, since); err != nil {
-		return err
+		return f.endDownload(err)
 	}
 	if len(f.seen) == 0 && s.pipeline == nil {
 		return f.explainOmissions(missing)
@@ -117,13 +119,23 @@ func cmdFetch(c *call) error {
 	return nil
 }
 
+// endDownload ends the session of a client that pipelines FETCHes of bodies, if a body is
+// unavailable for now. After a NO, mbsync 1.4.4 reports success and never asks for that message
+// again; after a BYE it does. Other errors are returned unchanged.
+func (f *fetcher) endDownload(err error) error {
+	if f.s.downloads && f.need == needBody && errors.Is(err, cluster.ErrNotHere) && !isFatal(err) {
+		return errDownload
+	}
+	return err
+}
+
 // explainOmissions returns the error for the messages that were not sent. missing is set if
 // one was known to be expunged.
 func (f *fetcher) explainOmissions(missing bool) error {
 	c := f.c
 	switch {
 	case f.damaged != nil:
-		return f.damaged
+		return f.endDownload(f.damaged)
 	case f.unknownEncoding:
 		return message.ErrUnknownEncoding
 	case missing || f.expunged && !c.isUIDCommand():
