@@ -230,6 +230,7 @@ type Status struct {
 		} `json:"replicas"`
 	} `json:"groups"`
 	Problems []string `json:"problems"`
+	Warnings []string `json:"warnings"`
 }
 
 // Status asks a node for the cluster's status.

@@ -188,6 +188,15 @@ func (h *Host) Dial(addr string, timeout time.Duration) (conn net.Conn, err erro
 	return conn, err
 }
 
+// Listen listens at a TCP address of the host, which may be on its own loopback interface.
+func (h *Host) Listen(addr string) (l net.Listener, err error) {
+	err = h.runInNamespace(func() (err error) {
+		l, err = net.Listen("tcp", addr)
+		return err
+	})
+	return l, err
+}
+
 // Start starts a command inside the host's namespace. The kernel kills it when
 // this process ends or the Network is closed, whatever ended it.
 func (h *Host) Start(cmd *exec.Cmd) error {

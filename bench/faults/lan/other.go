@@ -35,6 +35,9 @@ func (n *Network) AddHost(string) (*Host, error) { return nil, errUnsupported }
 // Dial fails on this system.
 func (h *Host) Dial(string, time.Duration) (net.Conn, error) { return nil, errUnsupported }
 
+// Listen fails on this system.
+func (h *Host) Listen(string) (net.Listener, error) { return nil, errUnsupported }
+
 // Start fails on this system.
 func (h *Host) Start(*exec.Cmd) error { return errUnsupported }
 

@@ -1,0 +1,344 @@
+//go:build e2e
+
+package bucket
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"filippo.io/age"
+	"github.com/minio/minio-go/v7"
+
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/garage"
+	"altmail.se/altmail/bench/lab/process"
+)
+
+var (
+	program = flag.String("altmail", "", "test this program, such as one with the race detector, instead of a new build")
+	rounds  = flag.Int("rounds", 1, "how often TestStoreFaults and TestLeaderFaults repeat their faults")
+)
+
+const (
+	// eraseWithin is the lowest setting. It shortens each wait of an hour to five seconds.
+	eraseWithin = time.Minute
+	// patience is the deadline of each wait and each client.
+	patience = 3 * time.Minute
+)
+
+func TestMain(m *testing.M) {
+	// The tests mostly wait, so their number is not limited to that of the cores.
+	err := flag.Set("test.parallel", "10")
+	flag.Parse()
+	dir, dirErr := os.MkdirTemp("", "altmail-bucket-")
+	if err = errors.Join(err, dirErr); err == nil && *program == "" {
+		*program, err = lab.Build(context.Background(), dir)
+	}
+	code := 1
+	if err == nil {
+		code = m.Run()
+	}
+	if err = errors.Join(err, os.RemoveAll(dir)); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		code = 1
+	}
+	os.Exit(code)
+}
+
+// cluster is three nodes with one mail group, which offload every body at once.
+type cluster struct {
+	*lab.Cluster
+	t     *testing.T
+	ctx   context.Context
+	store *garage.Cluster
+	mail  *ledger // of the first account
+	began time.Time
+}
+
+// startCluster takes EraseWithin and LogEntries from l.
+func startCluster(t *testing.T, o garage.Options, l lab.Launch) *cluster {
+	t.Parallel()
+	c := &cluster{t: t, ctx: t.Context(), began: time.Now()}
+	ctx, cancel := context.WithTimeout(c.ctx, patience)
+	defer cancel()
+	var err error
+	o.Dir = t.TempDir()
+	c.store, err = garage.Start(ctx, o)
+	c.must(err)
+	t.Cleanup(func() { c.must(c.store.Stop()) })
+	l.Bin, l.Dir, l.Nodes, l.MailGroups, l.Plain, l.EraseWithin = *program, t.TempDir(), 3, 1, true, cmp.Or(l.EraseWithin, eraseWithin)
+	c.Cluster, err = l.Start(ctx)
+	c.must(err)
+	t.Cleanup(c.stopNodes)
+	c.mail = newLedger(c.Account)
+	id, err := age.GenerateX25519Identity()
+	c.must(err)
+	c.run("backup", "grant", "test", "--recipient", id.Recipient().String(), "--out", filepath.Join(t.TempDir(), "credential"))
+	c.run("bucket", "attach", c.store.Address(""), "--s3-keys", c.store.KeyFile, "--after", "0s", "--min-size", "1")
+	return c
+}
+
+func (c *cluster) stopNodes() {
+	for _, n := range c.Nodes {
+		if ended, err := n.Ended(); ended {
+			c.t.Errorf("%s has ended by itself: %v", n.Name, err)
+		}
+		if _, report, found := strings.Cut(n.Log(1<<20), "WARNING: DATA RACE"); found {
+			c.t.Errorf("%s has a data race:%.5000s", n.Name, report)
+		}
+		if c.t.Failed() {
+			c.t.Logf("--- %s\n%s", n.Name, n.Log(30))
+		}
+	}
+	c.must(c.Stop())
+}
+
+func (c *cluster) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// await calls try until it succeeds. It ends the test early if something else has failed.
+func (c *cluster) await(what string, try func() error) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.ctx, patience)
+	defer cancel()
+	begun := time.Now()
+	var last error
+	err := process.Poll(ctx, 500*time.Millisecond, func() (bool, error) {
+		last = try()
+		return last == nil || c.t.Failed(), nil
+	})
+	if err != nil || c.t.Failed() {
+		c.t.Fatalf("waiting for %s: %v", what, last)
+	}
+	c.t.Logf("at %3.0f s, after %4.1f s: %s", time.Since(c.began).Seconds(), time.Since(begun).Seconds(), what)
+}
+
+// expect returns an error with the text unless ok.
+func expect(ok bool, format string, args ...any) error {
+	if ok {
+		return nil
+	}
+	return fmt.Errorf(format, args...)
+}
+
+// paused holds the nodes that SIGSTOP has frozen.
+var paused sync.Map
+
+func (c *cluster) listServing() []*lab.Node {
+	return slices.DeleteFunc(slices.Clone(c.Nodes), func(n *lab.Node) bool {
+		_, frozen := paused.Load(n)
+		return frozen || !n.Up()
+	})
+}
+
+// run runs a command that must succeed.
+func (c *cluster) run(args ...string) {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.ctx, patience)
+	defer cancel()
+	_, err := c.Pipe(ctx, c.listServing()[0], "", args...)
+	c.must(err)
+}
+
+func (c *cluster) serve(nodes ...*lab.Node) {
+	c.t.Helper()
+	for _, n := range nodes {
+		c.must(c.StartNode(c.ctx, n))
+	}
+	for _, n := range nodes {
+		c.await(n.Name+" to serve", func() error { _, err := c.Status(c.ctx, n); return err })
+	}
+}
+
+func (c *cluster) killAll() (killed []*lab.Node) {
+	killed = c.listServing()
+	for _, n := range killed {
+		c.must(n.Kill())
+	}
+	return killed
+}
+
+func (c *cluster) findLeader() (leader *lab.Node) {
+	c.t.Helper()
+	c.await("a leader", func() (err error) {
+		leader, err = c.Leader(c.ctx, c.listServing()[0], 1)
+		return err
+	})
+	return leader
+}
+
+// status is the output of altmail bucket status --json, with sums of the groups.
+type status struct {
+	Attached   bool `json:"attached"`
+	NeedsClaim bool `json:"needs_claim"`
+	Groups     []struct {
+		Local     json.Number `json:"local_bodies"`
+		Offloaded json.Number `json:"offloaded_bodies"`
+	} `json:"groups"`
+	Missing []struct {
+		Object string `json:"object"`
+	} `json:"missing_messages"`
+	Warnings []string `json:"warnings"`
+
+	local, offloaded int
+}
+
+func (c *cluster) readStatus(n *lab.Node) (s status, err error) {
+	out, _, err := c.CLI(c.ctx, n, "bucket", "status", "--json")
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &s)
+	}
+	for _, g := range s.Groups {
+		local, localErr := g.Local.Int64()
+		offloaded, offloadedErr := g.Offloaded.Int64()
+		err = errors.Join(err, localErr, offloadedErr)
+		s.local, s.offloaded = s.local+int(local), s.offloaded+int(offloaded)
+	}
+	return s, err
+}
+
+// awaitStatus waits until the status at each serving node has been accepted.
+func (c *cluster) awaitStatus(what string, accept func(status) bool) {
+	c.t.Helper()
+	nodes := c.listServing()
+	c.await(what, func() error {
+		for ; len(nodes) > 0; nodes = nodes[1:] {
+			if s, err := c.readStatus(nodes[0]); err != nil || !accept(s) {
+				return errors.Join(err, fmt.Errorf("%s has the status %+v", nodes[0].Name, s))
+			}
+		}
+		return nil
+	})
+}
+
+func (c *cluster) awaitOffloaded() {
+	c.t.Helper()
+	c.awaitStatus("all bodies to leave the nodes", func(s status) bool { return s.local == 0 && s.offloaded > 0 })
+}
+
+// awaitWarning waits for a line of cluster status.
+func (c *cluster) awaitWarning(text string) {
+	c.t.Helper()
+	c.await("cluster status to say "+text, func() error {
+		s, err := c.Status(c.ctx, c.listServing()[0])
+		if err != nil {
+			return err
+		}
+		return expect(strings.Contains(strings.Join(s.Warnings, "\n"), text), "it says %q", s.Warnings)
+	})
+}
+
+func (c *cluster) awaitHealthy() {
+	c.t.Helper()
+	c.await("a healthy cluster", func() error {
+		s, err := c.Status(c.ctx, c.listServing()[0])
+		if err != nil {
+			return err
+		}
+		return expect(s.Healthy && !strings.Contains(strings.Join(s.Warnings, "\n"), "bucket"), "%q, %q", s.Problems, s.Warnings)
+	})
+}
+
+// listObjects returns the keys of the bodies, or else of the marks.
+func (c *cluster) listObjects(marks bool) (keys []string, err error) {
+	for o := range c.store.Client().ListObjectsIter(c.ctx, garage.Bucket, minio.ListObjectsOptions{Recursive: true}) {
+		if o.Err != nil {
+			return nil, o.Err
+		} else if strings.Contains(o.Key, "/owner/") == marks {
+			keys = append(keys, o.Key)
+		}
+	}
+	return keys, nil
+}
+
+func (c *cluster) mustListBodies() []string {
+	c.t.Helper()
+	keys, err := c.listObjects(false)
+	c.must(err)
+	return keys
+}
+
+func (c *cluster) readObject(key string) []byte {
+	c.t.Helper()
+	o, err := c.store.Client().GetObject(c.ctx, garage.Bucket, key, minio.GetObjectOptions{})
+	c.must(err)
+	data, err := io.ReadAll(o)
+	c.must(errors.Join(err, o.Close()))
+	return data
+}
+
+// awaitMarks waits until n more marks are stored. Each shows that one wait has passed.
+func (c *cluster) awaitMarks(n int) {
+	c.t.Helper()
+	var first, last int
+	c.await(fmt.Sprint(n, " marks"), func() error {
+		keys, err := c.listObjects(true)
+		if err != nil || len(keys) == 0 {
+			return errors.Join(err, errors.New("no mark"))
+		}
+		if _, err := fmt.Sscanf(filepath.Base(slices.Max(keys)), "%x-", &last); err != nil {
+			return err
+		} else if first == 0 {
+			first = last
+		}
+		return expect(last >= first+n, "mark %d after %d", last, first)
+	})
+}
+
+// verifyMail restarts the nodes, which empties their caches, and checks all mail at each.
+func (c *cluster) verifyMail(ledgers ...*ledger) {
+	c.t.Helper()
+	c.serve(c.killAll()...)
+	for _, n := range c.listServing() {
+		for _, l := range ledgers {
+			c.await("all mail at "+n.Name, func() error { return l.verify(c.t, n) })
+		}
+	}
+	c.await("clean checks", func() error { return errors.Join(c.Check(c.ctx), c.Compare(c.ctx, c.listServing()[0])) })
+}
+
+// awaitObjects waits until all bodies are offloaded and the bucket has no other object, such as
+// an upload of an earlier leader. It returns the keys.
+func (c *cluster) awaitObjects() (keys []string) {
+	c.t.Helper()
+	c.awaitOffloaded()
+	c.await("the garbage to leave the bucket", func() error {
+		s, err := c.readStatus(c.listServing()[0])
+		var listErr error
+		keys, listErr = c.listObjects(false)
+		return errors.Join(err, listErr, expect(s.local == 0 && len(s.Missing) == 0 && len(keys) == s.offloaded, "%d objects, status %+v", len(keys), s))
+	})
+	return keys
+}
+
+// verifyAll checks that the cluster heals: the bucket holds exactly one object for each message,
+// the nodes hold none, and all mail is intact.
+func (c *cluster) verifyAll(ledgers ...*ledger) {
+	c.t.Helper()
+	c.awaitObjects()
+	c.awaitHealthy()
+	c.verifyMail(ledgers...)
+	messages := 0
+	for _, l := range ledgers {
+		messages += l.present
+	}
+	if objects := len(c.mustListBodies()); objects != messages {
+		c.t.Errorf("%d objects for %d messages", objects, messages)
+	}
+}

@@ -1,0 +1,203 @@
+//go:build e2e
+
+package bucket
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/minio/minio-go/v7"
+
+	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/bench/lab/client"
+	"altmail.se/altmail/bench/lab/garage"
+)
+
+// awaitUpload waits for an object that is not in the bucket yet.
+func (c *cluster) awaitUpload() {
+	c.t.Helper()
+	before := c.mustListBodies()
+	c.await("an upload", func() error {
+		keys, err := c.listObjects(false)
+		return errors.Join(err, expect(slices.ContainsFunc(keys, func(k string) bool { return !slices.Contains(before, k) }), "none"))
+	})
+}
+
+// TestStoreFaults kills one node of the store, which must change nothing, and then its majority.
+func TestStoreFaults(t *testing.T) {
+	c := startCluster(t, garage.Options{}, lab.Launch{})
+	stop := c.startLoad()
+	for round := range *rounds {
+		c.awaitUpload()
+		c.must(c.store.Nodes[1+round%2].Kill())
+		c.awaitMarks(2)
+		c.awaitUpload()
+		c.must(c.store.Nodes[[]int{2, 0}[round%2]].Kill()) // first not the endpoint, then it
+		c.awaitWarning("the bucket fails")
+		c.must(c.store.Restart(c.ctx))
+	}
+	c.awaitUpload()
+	stop()
+	c.verifyAll(c.mail)
+}
+
+// TestLeaderFaults takes away leaders whose uploads wait for their read-back. The paused one
+// returns when its successor has offloaded the same bodies under other names.
+func TestLeaderFaults(t *testing.T) {
+	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	stop := c.startLoad()
+	for range *rounds {
+		leader := c.findLeader()
+		c.awaitUpload()
+		c.must(leader.Kill())
+		c.awaitUpload()
+		c.serve(leader)
+
+		leader = c.findLeader()
+		c.awaitUpload()
+		paused.Store(leader, true)
+		c.must(leader.Signal(syscall.SIGSTOP))
+		c.awaitMarks(3)
+		c.must(leader.Signal(syscall.SIGCONT))
+		paused.Delete(leader)
+		c.awaitUpload()
+	}
+	stop()
+	c.verifyAll(c.mail)
+}
+
+// TestFullStore fills the store's disks. Garage then answers a PUT with 200 and loses the bytes,
+// so only the read-back keeps the nodes from freeing the last copy (O2).
+func TestFullStore(t *testing.T) {
+	var disks []string
+	for range 3 {
+		dir := t.TempDir()
+		if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=32m"); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
+				t.Error(err)
+			}
+		})
+		disks = append(disks, dir)
+	}
+	c := startCluster(t, garage.Options{DataDirs: disks}, lab.Launch{})
+	c.deliverMail(c.mail, 10)
+	c.awaitOffloaded()
+	for _, dir := range disks {
+		if err := os.WriteFile(filepath.Join(dir, "filler"), make([]byte, 32<<20), 0o600); !errors.Is(err, syscall.ENOSPC) {
+			t.Fatalf("the disk is not full: %v", err)
+		}
+	}
+	c.deliverMail(c.mail, 10)
+	c.awaitStatus("a warning", func(s status) bool {
+		if s.offloaded > len(c.mail.fates)-10 {
+			t.Errorf("the nodes freed bodies that the full store cannot have: %+v", s)
+		}
+		return strings.Contains(strings.Join(s.Warnings, "\n"), "not full")
+	})
+	c.await("all mail", func() error { return c.mail.verify(t, c.Nodes[1]) })
+	c.expungeMail(c.mail.listStored()[8:12]...)
+	for _, dir := range disks {
+		c.must(os.Remove(filepath.Join(dir, "filler")))
+	}
+	c.verifyAll(c.mail)
+}
+
+func (c *cluster) writeObject(key string, data []byte) {
+	c.t.Helper()
+	_, err := c.store.Client().PutObject(c.ctx, garage.Bucket, key, bytes.NewReader(data), int64(len(data)), minio.PutObjectOptions{DisableContentSha256: true})
+	c.must(err)
+}
+
+// TestDamagedObjects deletes and alters objects. Their messages are unavailable but stay, the
+// others can be read, and the status names the objects and the remedy (O8).
+func TestDamagedObjects(t *testing.T) {
+	c := startCluster(t, garage.Options{Nodes: 1}, lab.Launch{})
+	c.deliverMail(c.mail, 16)
+	keys, saved := c.awaitObjects(), map[string][]byte{}
+	for _, key := range keys {
+		saved[key] = c.readObject(key)
+	}
+	slices.SortFunc(keys, func(a, b string) int { return len(saved[a]) - len(saved[b]) })
+	flipBit := func(key string, at int) {
+		data := bytes.Clone(saved[key])
+		data[at] ^= 1
+		c.writeObject(key, data)
+	}
+
+	// The sweep finds a deleted object without a reader.
+	c.must(c.store.Client().RemoveObject(c.ctx, garage.Bucket, keys[0], minio.RemoveObjectOptions{}))
+	c.awaitWarning("altmail bucket repair")
+	flipBit(keys[1], 200)
+	c.writeObject(keys[2], saved[keys[2]][:1000])
+	c.writeObject(keys[3], saved[keys[4]])
+	large := keys[len(keys)-1]
+	flipBit(large, len(saved[large])/2)
+	damaged := append(slices.Clone(keys[:4]), large)
+
+	names := c.mail.listStored()
+	for _, n := range c.Nodes {
+		failed := 0
+		for _, name := range names {
+			// A session ends if the damage shows after the first bytes were sent.
+			if err := c.mail.useInbox(n, patience, func(conn *client.IMAP) error { return c.mail.read(t, conn, name) }); err != nil {
+				t.Logf("%s, %s: %v", n.Name, name, err)
+				failed++
+			}
+		}
+		if failed < len(damaged) {
+			t.Errorf("only %d reads fail at %s", failed, n.Name)
+		}
+	}
+	slices.Sort(damaged)
+	c.awaitStatus("the names of the damaged objects", func(s status) bool {
+		var named []string
+		for _, m := range s.Missing {
+			named = append(named, m.Object)
+		}
+		slices.Sort(named)
+		return slices.Equal(named, damaged)
+	})
+	c.awaitWarning(fmt.Sprint(len(damaged), " objects in the bucket are missing or damaged"))
+
+	for _, key := range damaged {
+		c.writeObject(key, saved[key])
+	}
+	c.awaitHealthy()
+	for _, n := range c.Nodes {
+		c.await("all mail, despite the cache", func() error { return c.mail.verify(t, n) })
+	}
+	c.verifyAll(c.mail)
+}
+
+// TestSeededBugs shows that the tests can fail.
+func TestSeededBugs(t *testing.T) {
+	if testing.Short() {
+		t.Skip("each bug needs a build")
+	}
+	for _, bug := range []struct{ name, test, finding string }{
+		{"no_read_back", "TestFullStore", "the nodes freed bodies"},
+		{"no_owner_check", "TestClone", "were deleted while both clusters ran"},
+	} {
+		t.Run(bug.name, func(t *testing.T) {
+			bin, err := lab.BuildWithBug(t.Context(), t.TempDir(), bug.name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			out, err := exec.CommandContext(t.Context(), os.Args[0], "-test.run", bug.test+"$", "-altmail", bin).CombinedOutput()
+			if err == nil || !strings.Contains(string(out), bug.finding) {
+				t.Errorf("%s does not find the bug: %v\n%s", bug.test, err, out)
+			}
+		})
+	}
+}
