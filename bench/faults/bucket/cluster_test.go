@@ -147,13 +147,17 @@ func (c *cluster) listServing() []*lab.Node {
 	})
 }
 
-// run runs a command that must succeed.
+// run runs a command that must succeed. On a busy machine, a group may lack a leader at first.
 func (c *cluster) run(args ...string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.ctx, patience)
-	defer cancel()
-	_, err := c.Pipe(ctx, c.listServing()[0], "", args...)
-	c.must(err)
+	c.await("altmail "+strings.Join(args[:2], " "), func() error {
+		const unavailable = 69
+		_, code, err := c.CLI(c.ctx, c.listServing()[0], args...)
+		if code != unavailable && code != 0 {
+			c.t.Fatalf("%q exits with %d: %v", args, code, err)
+		}
+		return err
+	})
 }
 
 func (c *cluster) serve(nodes ...*lab.Node) {
