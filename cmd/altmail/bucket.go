@@ -318,7 +318,7 @@ func (c *bucketDetachCmd) Run(e *env) error {
 	case !b.Attached:
 		fmt.Fprintln(c.textOutput(e), "all mail is on the nodes, and the bucket is detached")
 	case b.Detaching:
-		fmt.Fprintf(c.textOutput(e), "all mail is on the nodes. Deleting the objects begins in %s; keep the bucket and its keys until altmail bucket status shows none\n",
+		fmt.Fprintf(c.textOutput(e), "all mail is on the nodes. Deleting the objects begins in %s; keep the bucket and its keys until altmail bucket status says that no bucket is attached\n",
 			formatSeconds(2*b.SettleSeconds))
 	default:
 		err = exit.Errorf(exit.Failed, "somebody cancelled the detach")

@@ -334,6 +334,9 @@ func TestCancelDetach(t *testing.T) {
 	f.PassHours(1) // the first object is garbage now
 	f.want(false, m)
 	f.check(f.Offload.Attach(f.Context(), offload.Change{Address: f.store.Address}))
+	if b := f.groupStatus().Backlog; b != nil {
+		t.Errorf("the backlog from before the detach still counts: %+v", b)
+	}
 	f.PassHours(2 * sweepHours)
 	f.want(true, m)
 	f.wantObjects(1)
@@ -559,7 +562,7 @@ func TestRecordBytes(t *testing.T) {
 	for want, record := range map[string]any{
 		`{"generation":1,"address":"s3://h/b","keys":{"access_key":"a","secret_key":"s"},"prefix":"p","attached":2,"after":3,"min_size":4,"detaching":true,` +
 			`"keep_objects":true,"sweep_after":5,"marks":["0000000000000006-0000000000000007"],"floor":5,"foreign":true,"recovered":true}`: new(offload.Settings),
-		`{"prefix":"p","began":1,"backlog":{"bodies":2,"bytes":3},"limits":[4,5],"swept":6,"emptied":7,"scrubbed":"AQ==","missing":[` + object +
+		`{"prefix":"p","began":1,"backlog":{"bodies":2,"bytes":3},"limits":[4,5,7],"swept":6,"emptied":7,"scrubbed":"AQ==","missing":[` + object +
 			`],"more_missing":8,"failures":{"sweep":"why"}}`: new(offload.Report),
 	} {
 		err := json.Unmarshal([]byte(want), record)

@@ -46,7 +46,9 @@ type Settings struct {
 // IsAttached reports whether there is a bucket, which may be being detached.
 func (s *Settings) IsAttached() bool { return s.Prefix != "" }
 
-func (s *Settings) listLimits() [2]int64 { return [2]int64{s.After, int64(s.MinSize)} }
+func (s *Settings) listLimits() [3]int64 {
+	return [3]int64{s.After, int64(s.MinSize), int64(s.Generation)}
+}
 
 func (s *Settings) raiseGeneration(now time.Time) {
 	s.Generation = max(s.Generation+1, uint64(max(now.UnixMilli(), 0)))
@@ -68,7 +70,7 @@ type Report struct {
 	// Backlog counts the bodies that are old and large enough and still on the nodes. It is
 	// nil before the first count.
 	Backlog *Amount  `json:"backlog,omitempty"`
-	Limits  [2]int64 `json:"limits,omitzero"` // After and MinSize, as the backlog was counted
+	Limits  [3]int64 `json:"limits,omitzero"` // After, MinSize and Generation, as the backlog was counted
 	// Swept is when the last complete sweep began, in Unix milliseconds. The objects of bodies
 	// that died earlier are deleted.
 	Swept int64 `json:"swept,omitempty"`

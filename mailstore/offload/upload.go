@@ -31,7 +31,7 @@ type mover struct {
 	// A pass walks the content rows twice: it counts the backlog, and then uploads it.
 	pass     *pass
 	nextPass time.Time
-	limits   [2]int64 // After and MinSize of the last pass
+	limits   [3]int64 // of the last pass; see Report.Limits
 
 	waiting  []upload // in the order of their due times
 	uploaded map[cluster.BodyID]bool

@@ -69,7 +69,7 @@ type Result struct {
 var ErrUnreachable = errors.New("no node answers")
 
 // ErrIncomplete: no node has some bodies that the snapshot needs.
-var ErrIncomplete = errors.New("some message bodies are not available on any node; check altmail cluster status and pull again")
+var ErrIncomplete = errors.New("neither a node nor the bucket supplies some message bodies; check altmail cluster status and pull again")
 
 type puller struct {
 	o     Options
