@@ -427,7 +427,7 @@ func TestLostBucket(t *testing.T) {
 	}
 	f.check(f.Offload.Set(f.Context(), offload.Change{Address: empty.Address, AcceptMissing: true}))
 	f.PassHours(1)
-	f.wantWarning("600 objects")
+	f.wantWarning("600 in all")
 	for page := (offload.MissingPage{}); !page.IsLast; {
 		var err error
 		page, err = f.Offload.ListMissing(f.Context(), f.account.Group(), page.Next)

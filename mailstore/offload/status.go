@@ -183,7 +183,7 @@ func (m *Manager) ListWarnings() (out []string) {
 		}
 	}
 	if missing > 0 {
-		out = append(out, fmt.Sprintf("%d objects in the bucket are missing or damaged, so their messages cannot be read. "+
+		out = append(out, fmt.Sprintf("objects in the bucket are missing or damaged, %d in all, so their messages cannot be read. "+
 			"altmail bucket status names them; restore them from a backup with: altmail bucket repair --repo REPO", missing))
 	}
 	oldest, deadErr := m.FindOldestDead()

@@ -45,7 +45,7 @@ func TestReturnedObjectsAreCounted(t *testing.T) {
 		f.store.DeleteObject(key)
 	}
 	f.PassHours(sweepHours)
-	f.wantWarning("300 objects")
+	f.wantWarning("300 in all")
 	for key, data := range saved {
 		f.store.WriteObject(key, data)
 	}

@@ -168,7 +168,7 @@ func TestDamagedObjects(t *testing.T) {
 		slices.Sort(named)
 		return slices.Equal(named, damaged)
 	})
-	c.awaitWarning(fmt.Sprint(len(damaged), " objects in the bucket are missing or damaged"))
+	c.awaitWarning(fmt.Sprintf("missing or damaged, %d in all", len(damaged)))
 
 	for _, key := range damaged {
 		c.writeObject(key, saved[key])
