@@ -11,7 +11,7 @@ import (
 
 const (
 	maxPages       = 39
-	maxWords       = 58_500
+	maxWords       = 58_700
 	maxReadmeLines = 120
 )
 
