@@ -124,6 +124,7 @@ func (o *offloading) attachAndPull() {
 	o.expect(n, exit.Done, "key rotate", "the former one is destroyed")
 	o.expect(n, exit.Done, "bucket status", "(3 bodies)")
 
+	o.awaitOutput(n, "bucket status --json", `"local_bodies": "1"`) // the node has freed its copies
 	o.store.SetFault(offloadtest.Refuse)
 	o.expect(n, exit.TryAgain, "account export --to DIR/export "+o.account.Address, "altmail bucket status")
 	o.expect(nil, exit.Partly, "backup pull --credential DIR/vault.json --repo DIR/partial --json", `"unavailable": 3`, `"expunged_meanwhile": 0`)

@@ -342,7 +342,9 @@ func (c *cluster) verifyAll(ledgers ...*ledger) {
 	for _, l := range ledgers {
 		messages += l.present
 	}
-	if objects := len(c.mustListBodies()); objects != messages {
-		c.t.Errorf("%d objects for %d messages", objects, messages)
-	}
+	// After one of its nodes was away, some of Garage's listings show deleted objects again.
+	c.await("one object for each message", func() error {
+		keys, err := c.listObjects(false)
+		return errors.Join(err, expect(len(keys) == messages, "%d objects for %d messages", len(keys), messages))
+	})
 }
