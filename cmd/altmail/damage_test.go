@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -15,12 +17,22 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 )
 
-// flip changes one bit of a file, at the given eighth of its non-zero content.
-func flip(t *testing.T, path string, eighth int) {
-	t.Helper()
+// flipBit changes one bit of the largest file of a node that a pattern names, at the
+// given eighth of its non-zero content.
+func flipBit(n *demo.Node, pattern string, eighth int) error {
+	files, err := filepath.Glob(filepath.Join(n.DataDir, pattern))
+	if err != nil {
+		return err
+	}
+	path, size := pattern, int64(-1)
+	for _, f := range files {
+		if st, err := os.Stat(f); err == nil && st.Size() > size {
+			path, size = f, st.Size()
+		}
+	}
 	b, err := os.ReadFile(path)
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
 	best, from, run := 0, 0, 0
 	for i, c := range b {
@@ -35,38 +47,15 @@ func flip(t *testing.T, path string, eighth int) {
 		}
 	}
 	if best < 16 {
-		t.Fatalf("%s has nothing to damage", path)
+		return fmt.Errorf("%s has nothing to damage", path)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
-		t.Fatal(err)
+		return err
 	}
 	at := from + best*eighth/8
-	if _, err := f.WriteAt([]byte{b[at] ^ 0x10}, int64(at)); err != nil {
-		t.Fatal(err)
-	}
-	if err := f.Close(); err != nil {
-		t.Fatal(err)
-	}
-}
-
-// largest returns the largest file of a node that a pattern names.
-func largest(t *testing.T, n *demo.Node, pattern string) (path string) {
-	t.Helper()
-	files, err := filepath.Glob(filepath.Join(n.DataDir, pattern))
-	if err != nil {
-		t.Fatal(err)
-	}
-	size := int64(-1)
-	for _, f := range files {
-		if st, err := os.Stat(f); err == nil && st.Size() > size {
-			path, size = f, st.Size()
-		}
-	}
-	if path == "" {
-		t.Fatalf("no %s", pattern)
-	}
-	return path
+	_, err = f.WriteAt([]byte{b[at] ^ 0x10}, int64(at))
+	return errors.Join(err, f.Close())
 }
 
 // TestDamage flips one bit in each kind of file of a node, which runs or does
@@ -109,6 +98,8 @@ func TestDamage(t *testing.T) {
 		{"search index", "search/*/*.seg", false, ""},
 	} {
 		t.Run(strings.ReplaceAll(c.name, " ", "-"), func(t *testing.T) {
+			o := *o
+			o.t = t
 			if strings.HasPrefix(c.file, "search/") {
 				// An account is indexed once somebody searches it.
 				m := o.imap(n, d.Info.Account)
@@ -123,6 +114,7 @@ func TestDamage(t *testing.T) {
 				// journal until the node starts again.
 				stopNode(t, d, n)
 				o.must(d.Serve(n))
+				o.must(d.WaitHealthy(3, 2*patience))
 			}
 			for until := time.Now().Add(2 * patience); ; {
 				files, err := filepath.Glob(filepath.Join(n.DataDir, c.file))
@@ -160,8 +152,13 @@ func (o *outside) hurt(d *demo.Cluster, n *demo.Node, file string, running bool,
 	logPath := filepath.Join(filepath.Dir(n.Config), "log")
 	before, err := os.ReadFile(logPath)
 	o.must(err)
-	flip(o.t, largest(o.t, n, file), eighth)
 	deadline := time.Now().Add(4 * patience)
+	// A running node may have just created the file, or removed it.
+	for err := flipBit(n, file, eighth); err != nil; err = flipBit(n, file, eighth) {
+		if !running || time.Now().After(deadline) || !pause(o.t.Context(), 100*time.Millisecond) {
+			o.t.Fatal(err)
+		}
+	}
 	for {
 		// systemd starts it again whenever it ends.
 		if hasEnded(d, n) {
