@@ -11,6 +11,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"sync"
 	"testing"
@@ -48,7 +49,6 @@ type Authority struct {
 func Start(t *testing.T, resolver string, httpPort, tlsPort int) *Authority {
 	t.Helper()
 	t.Setenv("PEBBLE_VA_NOSLEEP", "1")
-	t.Setenv("PEBBLE_AUTHZREUSE", "0")
 	t.Setenv("PEBBLE_WFE_NONCEREJECT", "0")
 	quiet := log.New(io.Discard, "", 0)
 	a := &Authority{DB: db.NewMemoryStore(), Roots: x509.NewCertPool(), RootFile: filepath.Join(t.TempDir(), "roots.pem")}
@@ -57,6 +57,10 @@ func Start(t *testing.T, resolver string, httpPort, tlsPort int) *Authority {
 		"classic": {ValidityPeriod: life, PromoteCommonName: true}, "tlsserver": {ValidityPeriod: life},
 	})
 	front := wfe.New(quiet, a.DB, va.New(quiet, httpPort, tlsPort, false, resolver, a.DB), issuer, []string{"ca.example"}, false, false, 0, 0)
+	// PEBBLE_AUTHZREUSE=0 still reuses an authorization in one order of 100, and the variable
+	// takes no negative value (findings/pebble-reuses-authorizations.sh).
+	reuse := reflect.ValueOf(&front).Elem().FieldByName("authzReusePercent")
+	reflect.NewAt(reuse.Type(), reuse.Addr().UnsafePointer()).Elem().SetInt(-1)
 	handler := front.Handler()
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		a.mu.Lock()
