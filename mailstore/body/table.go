@@ -86,7 +86,7 @@ func (t *table) get(k key) (place, bool) {
 func (t *table) put(k key, p place) (old place, had bool) {
 	s := t.shard(&k)
 	if int64(s.n+1)*100 > int64(len(s.slots))*maxLoad {
-		s.resize()
+		s.resizeSlots()
 	}
 	for i := s.homeSlot(&k); ; i = s.nextSlot(i) {
 		e := &s.slots[i]
@@ -132,12 +132,12 @@ func (t *table) del(k key) (old place, had bool) {
 	s.n--
 	t.n--
 	if len(s.slots) > shardMin && int64(s.n)*100 < int64(len(s.slots))*minLoad {
-		s.resize()
+		s.resizeSlots()
 	}
 	return old, true
 }
 
-func (s *shard) resize() {
+func (s *shard) resizeSlots() {
 	old := s.slots
 	s.slots = make([]slot, max(shardMin, int64(s.n)*100/resizedLoad))
 	for j := range old {

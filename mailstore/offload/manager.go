@@ -212,11 +212,11 @@ type worker struct {
 	resume     time.Time // after a failure
 }
 
-func (w *worker) base() *worker { return w }
+func (w *worker) getWorker() *worker { return w }
 
 // runLed calls step for each group that this node leads, with the group's worker in workers.
 // A failure pauses that worker.
-func runLed[W interface{ base() *worker }](m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error)) (more bool) {
+func runLed[W interface{ getWorker() *worker }](m *Manager, s *Settings, workers map[cluster.GroupID]W, create func(worker) W, step func(W) (bool, error)) (more bool) {
 	for _, g := range m.cfg.Groups.Mail() {
 		mail, ok := m.cfg.Mail(g)
 		if !ok || !m.isLeader(g) {
@@ -224,16 +224,16 @@ func runLed[W interface{ base() *worker }](m *Manager, s *Settings, workers map[
 			continue
 		}
 		w, ok := workers[g]
-		if !ok || w.base().generation != s.Generation || w.base().mail != mail {
+		if !ok || w.getWorker().generation != s.Generation || w.getWorker().mail != mail {
 			w = create(worker{Manager: m, group: g, mail: mail, generation: s.Generation})
 			workers[g] = w
 		}
-		if m.cfg.Now().Before(w.base().resume) {
+		if m.cfg.Now().Before(w.getWorker().resume) {
 			continue
 		}
 		again, err := step(w)
 		if err != nil {
-			w.base().resume = m.cfg.Now().Add(m.retryTime())
+			w.getWorker().resume = m.cfg.Now().Add(m.retryTime())
 		}
 		more = more || again && err == nil
 	}

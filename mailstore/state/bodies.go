@@ -20,7 +20,7 @@ type Body struct {
 // IsLocal reports whether every member must hold the body.
 func (b Body) IsLocal() bool { return b.Suffix == 0 && !b.Lost }
 
-func (r *bodyRow) describe(id cluster.BodyID) Body {
+func (r *bodyRow) describeBody(id cluster.BodyID) Body {
 	return Body{cluster.BodyRef{ID: id, Size: r.size}, r.suffix, r.lost}
 }
 
@@ -28,7 +28,7 @@ func (r *bodyRow) describe(id cluster.BodyID) Body {
 func (m *Mail) Body(id cluster.BodyID) (b Body, found bool, err error) {
 	var row bodyRow
 	found, err = machine.Get(m.db.Pebble(), m.IDKey(nil, tabBody, id[:]), row.decode)
-	return row.describe(id), found, err
+	return row.describeBody(id), found, err
 }
 
 // BodyReferenced reports whether the applied or the durable state references a node's copy
@@ -66,7 +66,7 @@ func (m *Mail) AllBodiesAfter(after cluster.BodyID) iter.Seq2[Body, error] {
 			if len(k) != 32 {
 				return false, machine.Corrupt("body key")
 			}
-			going = yield(b.describe(cluster.BodyID(k)), nil)
+			going = yield(b.describeBody(cluster.BodyID(k)), nil)
 			return going, nil
 		})
 		if err = errors.Join(err, r.Close()); err != nil && going {

@@ -132,7 +132,7 @@ func (s *store) compareBuilds(ctx context.Context) (err error) {
 	if s.cluster, err = launch.Start(ctx); err != nil {
 		return err
 	}
-	if err := s.fill(ctx); err != nil {
+	if err := s.fillAccounts(ctx); err != nil {
 		return err
 	}
 	if err := s.measureMemoryAndErasure(ctx, s.point.Previous); err != nil {
@@ -151,7 +151,7 @@ func (s *store) compareBuilds(ctx context.Context) (err error) {
 	if !s.o.hasPart(partOffload) {
 		return nil
 	}
-	if err := s.offload(ctx); err != nil {
+	if err := s.offloadBodies(ctx); err != nil {
 		return err
 	}
 	if err := s.measureDiskAndJoin(ctx, s.point.Current); err != nil {
@@ -189,7 +189,7 @@ func (s *store) measureAtDistance(ctx context.Context) error {
 		return err
 	}
 	s.cluster = c
-	if err := s.fill(ctx); err != nil {
+	if err := s.fillAccounts(ctx); err != nil {
 		return err
 	}
 	if err := s.attachBucket(ctx); err != nil {

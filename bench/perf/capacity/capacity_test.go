@@ -37,7 +37,7 @@ func TestWriteWatcher(t *testing.T) {
 		{"modified in place", func() error { return os.Chtimes(segment, time.Time{}, time.Unix(1, 0)) }, 2000, true},
 	} {
 		must(t, step.do())
-		changed, err := w.scan()
+		changed, err := w.scanFiles()
 		must(t, err)
 		if w.written != step.written || changed != step.changed {
 			t.Fatalf("%s: %d bytes, changed %v", step.name, w.written, changed)

@@ -94,7 +94,7 @@ func (s *store) expungeScattered() error {
 func (s *store) waitErased(ctx context.Context, w *writeWatcher, quiet time.Duration, maxBodies float64) error {
 	busy := time.Now()
 	return waitFor(ctx, "erasure", 100*time.Millisecond, func() (bool, error) {
-		changed, err := w.scan()
+		changed, err := w.scanFiles()
 		if changed {
 			busy = time.Now()
 		}
@@ -126,8 +126,8 @@ type watchedFile struct {
 	info fs.FileInfo // at the last scan
 }
 
-// scan updates the counts and reports whether a file has changed since the last scan.
-func (w *writeWatcher) scan() (changed bool, err error) {
+// scanFiles updates the counts and reports whether a file has changed since the last scan.
+func (w *writeWatcher) scanFiles() (changed bool, err error) {
 	present := map[*watchedFile]bool{}
 	err = filepath.WalkDir(w.dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {

@@ -73,8 +73,8 @@ func (s *store) attachBucket(ctx context.Context) (err error) {
 	return s.runCLI(ctx, "bucket", "attach", s.garage.Address("growth"), "--s3-keys", s.garage.KeyFile, "--after", "0s", "--min-size", "4KiB")
 }
 
-// offload attaches a bucket and waits until the node has freed all that it can offload.
-func (s *store) offload(ctx context.Context) (err error) {
+// offloadBodies attaches a bucket and waits until the node has freed all that it can offload.
+func (s *store) offloadBodies(ctx context.Context) (err error) {
 	s.logStep("offloading")
 	if err := s.setEraseWithin(ctx, uploadDeadline); err != nil {
 		return err

@@ -66,9 +66,9 @@ func (s *store) logStep(format string, args ...any) {
 	fmt.Fprintf(s.o.Log, "%d messages, %s: %s\n", s.point.Messages, time.Since(s.began).Round(time.Second), fmt.Sprintf(format, args...))
 }
 
-// fill creates the accounts and gives each the same messages by MULTIAPPEND, which is
+// fillAccounts creates the accounts and gives each the same messages by MULTIAPPEND, which is
 // several times faster than delivery. Each copy is sealed and stored separately.
-func (s *store) fill(ctx context.Context) error {
+func (s *store) fillAccounts(ctx context.Context) error {
 	n := max(minAccounts, (s.point.Messages+accountMessages-1)/accountMessages)
 	s.each = s.point.Messages / n
 	commands, size := makeAppends(s.o.Source, s.each)

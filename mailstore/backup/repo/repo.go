@@ -281,7 +281,7 @@ func (r *Repo) addPack(p packIndex) {
 	for i := range p.entries {
 		e := &p.entries[i]
 		k := object{e.kind, e.id}
-		if _, have := r.locate(k); !have {
+		if _, have := r.locateObject(k); !have {
 			r.setLocation(k, loc{n, e.off, e.size, e.sum})
 		}
 	}
@@ -289,20 +289,20 @@ func (r *Repo) addPack(p packIndex) {
 
 // Has reports whether an object is here, as far as the index knows.
 func (r *Repo) Has(k Kind, id ID) bool {
-	_, ok := r.locate(object{k, id})
+	_, ok := r.locateObject(object{k, id})
 	return ok
 }
 
 // Size returns the size of an object, and whether it is here.
 func (r *Repo) Size(k Kind, id ID) (int64, bool) {
-	l, ok := r.locate(object{k, id})
+	l, ok := r.locateObject(object{k, id})
 	return int64(l.size), ok
 }
 
 // Get reads and verifies an object. It returns ErrMissing if the object is absent and
 // ErrDamaged if its bytes have changed.
 func (r *Repo) Get(ctx context.Context, k Kind, id ID) ([]byte, error) {
-	l, ok := r.locate(object{k, id})
+	l, ok := r.locateObject(object{k, id})
 	if !ok {
 		return nil, fmt.Errorf("%w: object %s", ErrMissing, id)
 	}

@@ -44,8 +44,8 @@ func (s *selection) rangeOf(id ID) uint64 {
 	return uint64(binary.BigEndian.Uint32(id[:])) * uint64(len(s.starts)-1) >> 32
 }
 
-// find returns nil for a body that is not selected.
-func (s *selection) find(id ID) *selectedBody {
+// findBody returns nil for a body that is not selected.
+func (s *selection) findBody(id ID) *selectedBody {
 	n := s.rangeOf(id)
 	near := s.bodies[s.starts[n]:s.starts[n+1]]
 	if i, ok := slices.BinarySearchFunc(near, id, func(b selectedBody, id ID) int { return bytes.Compare(b.id[:], id[:]) }); ok {
@@ -54,13 +54,13 @@ func (s *selection) find(id ID) *selectedBody {
 	return nil
 }
 
-// locate returns where an object is.
-func (r *Repo) locate(k object) (loc, bool) {
+// locateObject returns where an object is.
+func (r *Repo) locateObject(k object) (loc, bool) {
 	if r.selected == nil || k.kind != KindBody {
 		l, ok := r.objects[k]
 		return l, ok
 	}
-	if b := r.selected.find(k.id); b != nil && b.off != 0 {
+	if b := r.selected.findBody(k.id); b != nil && b.off != 0 {
 		return loc{b.pack, b.off, b.size, k.id}, true
 	}
 	return loc{}, false
@@ -70,7 +70,7 @@ func (r *Repo) locate(k object) (loc, bool) {
 func (r *Repo) setLocation(k object, l loc) {
 	if r.selected == nil || k.kind != KindBody {
 		r.objects[k] = l
-	} else if b := r.selected.find(k.id); b != nil {
+	} else if b := r.selected.findBody(k.id); b != nil {
 		b.pack, b.off, b.size = l.pack, l.off, l.size
 	}
 }

@@ -107,7 +107,7 @@ func (r *Repo) countMissing(ctx context.Context, snaps []*Snapshot, lost map[ID]
 	missing := map[*Snapshot]int{}
 	count := func(s *Snapshot) func(Kind, ID, bool) {
 		return func(k Kind, id ID, here bool) {
-			if l, _ := r.locate(object{k, id}); !here || lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
+			if l, _ := r.locateObject(object{k, id}); !here || lost[r.packs[l.pack]] && !r.readIntactObject(ctx, k, id) {
 				missing[s]++
 			}
 		}

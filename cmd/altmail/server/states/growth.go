@@ -42,7 +42,7 @@ func NewGrowthAdvice(s *Set, now func() time.Time) *GrowthAdvice {
 func (a *GrowthAdvice) ListWarnings() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	switch err := a.recount(); {
+	switch err := a.countGroups(); {
 	case err != nil:
 		return []string{fmt.Sprintf("could not count the messages of the groups: %v; run altmail check", err)}
 	case a.full && len(a.groups) < member.MaxMailGroups:
@@ -51,8 +51,8 @@ func (a *GrowthAdvice) ListWarnings() []string {
 	return nil
 }
 
-// recount counts the groups, newest first, up to the first that is not full.
-func (a *GrowthAdvice) recount() error {
+// countGroups counts the groups, newest first, up to the first that is not full.
+func (a *GrowthAdvice) countGroups() error {
 	groups, err := a.listGroups()
 	now := a.now()
 	if err != nil || slices.Equal(groups, a.groups) && now.Sub(a.counted).Abs() < recountAfter {

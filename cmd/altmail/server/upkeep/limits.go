@@ -44,7 +44,7 @@ type limits struct {
 // cause, because that age falls with every step of erasure. A change of erase_within ends it.
 type heldWarning struct{ within, until time.Duration } // until is an uptime
 
-func (h *heldWarning) update(u usage, isLate bool) (isOn bool) {
+func (h *heldWarning) holdWarning(u usage, isLate bool) (isOn bool) {
 	if isLate {
 		h.within, h.until = u.within, u.uptime+u.within
 	}
@@ -88,11 +88,11 @@ func (l *limits) updateWarnings(u usage) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// Reclaim begins at half of erase_within and plans for another quarter.
-	if l.bodies.update(u, isSlow(u.bodies-u.within/2, u.within/2)) {
+	if l.bodies.holdWarning(u, isSlow(u.bodies-u.within/2, u.within/2)) {
 		out = append(out, "it may not erase deleted messages in time (altmail check --erased). If its log has no reclaim error, its disk is too slow"+remedy)
 	}
 	// A rewrite must end before the next is due. The search index has two such periods.
-	if l.search.update(u, isSlow(u.search, 2*u.within/fileParts)) || isSlow(u.files, u.within/fileParts) {
+	if l.search.holdWarning(u, isSlow(u.search, 2*u.within/fileParts)) || isSlow(u.files, u.within/fileParts) {
 		out = append(out, "it may not erase deleted mail from its state and search index in time (altmail check --erased)"+remedy)
 	}
 	if isSlow(u.scrub, body.ScrubEvery) {
