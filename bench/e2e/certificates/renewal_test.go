@@ -47,7 +47,9 @@ func TestRenewal(t *testing.T) {
 	bin, err := lab.Build(ctx, dir)
 	check(err)
 	c, err := lab.Launch{Bin: bin, Dir: dir, Nodes: 3, Plain: true, MailGroups: 1, Settings: func(node string) string {
-		return fmt.Sprintf("[provider]\ndomain = 'altmail.example'\n[acme]\ndirectory = %q\n[outbound]\nresolver = %q\nca_file = %q\nloopback_only = true\n"+
+		// The zone has only addresses, so the check of DNS would soon warn about it.
+		return fmt.Sprintf("[provider]\ndomain = 'altmail.example'\nunchecked_domains = ['altmail.example']\n"+
+			"[acme]\ndirectory = %q\n[outbound]\nresolver = %q\nca_file = %q\nloopback_only = true\n"+
 			"[web]\nplain = ['%[4]s:%[5]d']\nlisten = ['%[4]s:%[6]d']\n", ca.Directory, zone.Addr, ca.RootFile, findAddress(node), plain, secure)
 	}}.Start(ctx)
 	check(err)
