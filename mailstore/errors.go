@@ -15,6 +15,7 @@ var (
 	ErrSuspended     = errors.New("account suspended")
 	ErrReadOnly      = fmt.Errorf("%w: the account is unpaid and read-only, or closed", ErrNotPermitted)
 	ErrLoginsClosed  = errors.New("logins are closed until the operator opens them")
+	ErrImporting     = errors.New("an import of INBOX is unfinished")
 	ErrLocked        = errors.New("locked with its owner's password")
 	ErrNoMailbox     = errors.New("no such mailbox")
 	ErrMailboxExists = errors.New("mailbox exists")

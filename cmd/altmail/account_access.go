@@ -47,7 +47,7 @@ type appPasswordAddCmd struct {
 	jsonFlag
 	Address      string   `arg:"" help:"Any address of the account."`
 	Name         string   `arg:"" help:"What it is for, such as phone."`
-	Scope        []string `help:"Where it logs in: imap, smtp, sieve. Default: all." placeholder:"SCOPE"`
+	Scope        []string `help:"Where it logs in: imap, pop3, smtp, sieve. Default: all." placeholder:"SCOPE"`
 	PasswordFile string   `help:"For a locked account: file whose first line is its password or recovery code; - is standard input." placeholder:"FILE"`
 }
 

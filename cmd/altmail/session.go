@@ -12,7 +12,7 @@ import (
 
 // sessionCmd groups the session commands.
 type sessionCmd struct {
-	List sessionListCmd `cmd:"" help:"List the IMAP and ManageSieve connections of all nodes."`
+	List sessionListCmd `cmd:"" help:"List the IMAP, POP3 and ManageSieve connections of all nodes."`
 	Kick sessionKickCmd `cmd:"" help:"Close connections. Clients can reconnect at once."`
 }
 

@@ -22,7 +22,7 @@ var ErrClosed = session.ErrClosed
 
 // Server serves IMAP on any number of listeners.
 type Server struct {
-	// Registry and Logins also serve ManageSieve. Shutdown says BYE to all clients.
+	// Registry and Logins also serve POP3 and ManageSieve. Shutdown says BYE to all clients.
 	*session.Registry
 	Logins *session.Logins
 

@@ -175,7 +175,7 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 		err = c.HandshakeContext(s.link.Context)
 	}
 	if err != nil {
-		s.handshakes.Add(1)
+		s.Counters.FailedHandshakes.Add(1)
 		return nil, &connError{err}
 	}
 	// The new reader drops plaintext that followed the command; it may not come from the
@@ -202,13 +202,13 @@ func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	}
 	switch {
 	case err == nil:
-		s.logins.Add(1)
+		s.Counters.Logins.Add(1)
 		s.budget = s.cfg.Conns.Fair.Join(s.account.ID())
 		return &response{status: "OK", text: "Logged in"}, nil
 	case errors.Is(err, mailstore.ErrLimit):
 		return nil, no("TRYLATER", "Too many connections of this account")
 	case errors.Is(err, sasl.ErrCredentials):
-		s.failedLogins.Add(1)
+		s.Counters.BadLogins.Add(1)
 		if s.badLogins++; s.badLogins >= maxBadLogins {
 			return nil, bye("", "Too many failed logins")
 		}

@@ -16,7 +16,6 @@ import (
 	"net"
 	"os"
 	"runtime/debug"
-	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/frontend/session"
@@ -54,28 +53,10 @@ const scriptMemory = 16 << 20
 
 // Server serves ManageSieve on any number of listeners.
 type Server struct {
+	Counters session.Counters
+
 	cfg    Config
 	memory *membudget.Budget
-
-	open                           atomic.Int64
-	accepted, rejected, handshakes atomic.Uint64
-	logins, failedLogins           atomic.Uint64
-}
-
-// Stats holds counts since the start, except for Open.
-type Stats struct {
-	Open               int64  // connections now
-	Accepted, Rejected uint64 // connections within and over the limits
-	FailedHandshakes   uint64
-	Logins, BadLogins  uint64
-}
-
-// Stats returns the counters.
-func (srv *Server) Stats() Stats {
-	return Stats{
-		Open: srv.open.Load(), Accepted: srv.accepted.Load(), Rejected: srv.rejected.Load(),
-		FailedHandshakes: srv.handshakes.Load(), Logins: srv.logins.Load(), BadLogins: srv.failedLogins.Load(),
-	}
 }
 
 // New returns a server.
@@ -87,7 +68,7 @@ func New(cfg Config) *Server {
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
 	refusal := func(why error) string {
-		srv.rejected.Add(1)
+		srv.Counters.Rejected.Add(1)
 		return errorResponse(why).line()
 	}
 	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Run: srv.serveConn, Refusal: refusal})
@@ -111,9 +92,9 @@ type clientSession struct {
 }
 
 func (srv *Server) serveConn(c *session.Conn) {
-	srv.accepted.Add(1)
-	srv.open.Add(1)
-	defer srv.open.Add(-1)
+	srv.Counters.Accepted.Add(1)
+	srv.Counters.Open.Add(1)
+	defer srv.Counters.Open.Add(-1)
 	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
 	defer func() {
 		if p := recover(); p != nil {

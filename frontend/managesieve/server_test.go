@@ -327,8 +327,8 @@ func TestLimits(t *testing.T) {
 	k := newKit(t, true)
 	wrong := `C: AUTHENTICATE "PLAIN" "` + plain("anna", "wrong") + "\"\n"
 	k.dial().play(strings.Repeat(wrong+"S: NO \"Wrong user\n", maxBadLogins-1) + wrong + "S: BYE\nS: EOF")
-	if s, counts := k.srv.Stats(), k.srv.cfg.Logins.Counts.Counts(); s.BadLogins < maxBadLogins || s.Accepted == 0 ||
-		counts[auth.LoginResult{Protocol: "managesieve", Result: "wrong-password"}] != s.BadLogins {
+	if s, counts := &k.srv.Counters, k.srv.cfg.Logins.Counts.Counts(); s.BadLogins.Load() < maxBadLogins || s.Accepted.Load() == 0 ||
+		counts[auth.LoginResult{Protocol: "managesieve", Result: "wrong-password"}] != s.BadLogins.Load() {
 		t.Errorf("counted %+v and %v", s, counts)
 	}
 	k.dial().play(strings.Repeat("C: X\nS: NO\n", maxBadPreAuth) + "C: X\nS: BYE\nS: EOF")

@@ -1,8 +1,8 @@
-// Package session keeps the client connections of IMAP and ManageSieve: it accepts them,
-// applies their limits, logs users in, and ends them for an operator or a shutdown.
+// Package session keeps the client connections of IMAP, POP3 and ManageSieve: it accepts
+// them, applies their limits, logs users in, and ends them for an operator or a shutdown.
 //
-// Both protocols share one Registry, so a limit counts the connections of both, and a
-// changed password ends both. Cluster lists and closes the connections of all nodes.
+// The protocols share one Registry, so a limit counts the connections of all, and a
+// changed password ends all. Cluster lists and closes the connections of all nodes.
 //
 // The packages below it serve every protocol: auth checks passwords and limits failed
 // logins, sasl has the mechanisms, proxyproto reads a load balancer's header, fairshare
@@ -85,6 +85,14 @@ func (r *Registry) SetLimits(limits Limits) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.limits = limits
+}
+
+// Counters holds a protocol's counts since the start, except for Open.
+type Counters struct {
+	Open               atomic.Int64  // connections now
+	Accepted, Rejected atomic.Uint64 // connections within and over the limits
+	FailedHandshakes   atomic.Uint64
+	Logins, BadLogins  atomic.Uint64
 }
 
 // Protocol handles the connections of one listener.

@@ -43,7 +43,7 @@ type Challenges interface {
 }
 
 // Ports are the ports that mail clients connect to. A service that is off has 0.
-type Ports struct{ IMAPS, IMAP, Submissions, Submission, ManageSieve int }
+type Ports struct{ IMAPS, IMAP, POP3S, POP3, Submissions, Submission, ManageSieve int }
 
 // Config configures a Server.
 type Config struct {

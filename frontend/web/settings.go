@@ -20,8 +20,8 @@ type service struct {
 
 // settings are what a mail client needs. The names are escaped for HTML and XML.
 type settings struct {
-	provider, host string
-	imap, smtp     []service // the best first (RFC 8314 section 3)
+	provider, host   string
+	imap, pop3, smtp []service // the best first (RFC 8314 section 3)
 }
 
 func (s *Server) describeSettings() settings {
@@ -31,7 +31,7 @@ func (s *Server) describeSettings() settings {
 	p, ports := s.cfg.Provider(), s.cfg.Ports
 	return settings{
 		provider: html.EscapeString(cmp.Or(p.Domain, s.cfg.Host)), host: html.EscapeString(cmp.Or(p.MailHost, s.cfg.Host)),
-		imap: list(ports.IMAPS, ports.IMAP), smtp: list(ports.Submissions, ports.Submission),
+		imap: list(ports.IMAPS, ports.IMAP), pop3: list(ports.POP3S, ports.POP3), smtp: list(ports.Submissions, ports.Submission),
 	}
 }
 
@@ -61,6 +61,7 @@ func (s *Server) serveAutoconfig(w http.ResponseWriter, _ *http.Request) {
 		}
 	}
 	write("incomingServer", "imap", c.imap)
+	write("incomingServer", "pop3", c.pop3)
 	write("outgoingServer", "smtp", c.smtp)
 	b.WriteString("  </emailProvider>\n</clientConfig>\n")
 	s.writeDocument(w, "application/xml; charset=utf-8", b.String())
@@ -137,6 +138,7 @@ func (s *Server) servePage(w http.ResponseWriter, _ *http.Request) {
 		}
 	}
 	write("Incoming mail (IMAP)", c.imap...)
+	write("Incoming mail (POP3)", c.pop3...)
 	write("Outgoing mail (SMTP)", c.smtp...)
 	if port := s.cfg.Ports.ManageSieve; port != 0 {
 		write("Filters (ManageSieve)", service{port, "STARTTLS"})

@@ -231,11 +231,21 @@ func (w *Writer) Remove(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		return err
 	}
 	return w.forEachPiece(ctx, exist, func(ctx context.Context, uids []mailstore.UID) error {
+		return w.RemoveAtOnce(ctx, a, box, uids)
+	})
+}
+
+// RemoveAtOnce is Remove for ascending UIDs, without pacing. Up to 10,000 messages, the most
+// that one command may change, go all together or not at all.
+func (w *Writer) RemoveAtOnce(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uids []mailstore.UID) error {
+	for uids := range slices.Chunk(uids, state.MaxAffected) {
 		c := &commandpb.Expunge{Account: uint64(a.ID()), Mailbox: uint32(box), Uids: command.EncodeUIDs(mailstore.UIDSetOf(uids)), Any: true}
 		need := need{box, mailstore.RightDeleted | mailstore.RightExpunge}
-		_, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need)
-		return err
-	})
+		if _, err := w.proposeAsUser(ctx, a, &commandpb.Command{Op: &commandpb.Command_Expunge{Expunge: c}}, need); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Copy adds the messages of the ranges that still exist to another mailbox of

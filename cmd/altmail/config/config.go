@@ -46,6 +46,8 @@ type Config struct {
 	LMTP        Listen  `toml:"lmtp" scope:"node" comment:"Mail from a local MTA: host:port or unix:/path. Every user who can enter the socket's directory can deliver."`
 	IMAP        Listen  `toml:"imap" scope:"node" comment:"IMAP, STARTTLS."`
 	IMAPS       Listen  `toml:"imaps" scope:"node" comment:"IMAP, implicit TLS."`
+	POP3        Listen  `toml:"pop3" scope:"node" comment:"POP3, STLS, usually on :110. Off unless set."`
+	POP3S       Listen  `toml:"pop3s" scope:"node" comment:"POP3, implicit TLS, usually on :995. Off unless set."`
 	ManageSieve Listen  `toml:"managesieve" scope:"node" comment:"Editing of Sieve scripts by mail clients, STARTTLS. Off if this section is missing."`
 	Web         Web     `toml:"web" scope:"node" comment:"ACME challenges, the MTA-STS policy, settings for mail clients and the user's page. Off if this section is missing."`
 	Admin       Admin   `toml:"admin" scope:"node" comment:"The operator's socket, health checks and metrics."`

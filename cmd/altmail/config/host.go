@@ -25,6 +25,8 @@ func (c *Config) Listeners() []Listener {
 	add("lmtp.listen", c.LMTP.Listen...)
 	add("imap.listen", c.IMAP.Listen...)
 	add("imaps.listen", c.IMAPS.Listen...)
+	add("pop3.listen", c.POP3.Listen...)
+	add("pop3s.listen", c.POP3S.Listen...)
 	add("managesieve.listen", c.ManageSieve.Listen...)
 	add("web.listen", c.Web.Listen...)
 	add("web.plain", c.Web.Plain...)

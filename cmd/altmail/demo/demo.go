@@ -5,6 +5,7 @@ package demo
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/base32"
@@ -45,6 +46,8 @@ type Node struct {
 	Socket      string `json:"socket"`
 	ManageSieve string `json:"managesieve"`
 	Web         string `json:"web"` // HTTPS
+	POP3S       string `json:"pop3s"`
+	POP3        string `json:"pop3"`
 }
 
 // Account is the demo's mail account.
@@ -160,7 +163,7 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, err
 		}
-		p, err := ports.Free(9)
+		p, err := ports.Free(11)
 		if err != nil {
 			return nil, err
 		}
@@ -170,7 +173,7 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 		cfg.Cluster.Listen = p[0]
 		cfg.SMTP.Listen, cfg.Submission.Listen, cfg.Submissions.Listen = p[1:2], p[2:3], p[3:4]
 		cfg.LMTP.Listen, cfg.IMAP.Listen, cfg.IMAPS.Listen = p[4:5], p[5:6], p[6:7]
-		cfg.Admin.HTTP, cfg.ManageSieve.Listen = p[7], p[8:9]
+		cfg.Admin.HTTP, cfg.ManageSieve.Listen, cfg.POP3.Listen, cfg.POP3S.Listen = p[7], p[8:9], p[9:10], p[10:11]
 	} else if err != nil {
 		return nil, err
 	}
@@ -193,9 +196,8 @@ func (d *Cluster) Configure(name string) (*Node, error) {
 	n.SMTP, n.Submission, n.Submissions = cfg.SMTP.Listen[0], cfg.Submission.Listen[0], cfg.Submissions.Listen[0]
 	n.LMTP, n.IMAP, n.IMAPS = cfg.LMTP.Listen[0], cfg.IMAP.Listen[0], cfg.IMAPS.Listen[0]
 	n.Admin, n.Socket, n.Web = cfg.Admin.HTTP, cfg.AdminSocket(), cfg.Web.Listen[0]
-	if l := cfg.ManageSieve.Listen; len(l) > 0 { // an older demo has none
-		n.ManageSieve = l[0]
-	}
+	// An older demo has none of these.
+	n.ManageSieve, n.POP3, n.POP3S = cmp.Or(cfg.ManageSieve.Listen...), cmp.Or(cfg.POP3.Listen...), cmp.Or(cfg.POP3S.Listen...)
 	return n, nil
 }
 

@@ -19,7 +19,7 @@ func TestDemoJSON(t *testing.T) {
 			Name: "node1", PID: 4711, DataDir: "/d/node1/data", Config: "/d/node1/altmail.toml",
 			SMTP: "127.0.0.1:1", Submission: "127.0.0.1:2", Submissions: "127.0.0.1:3",
 			IMAP: "127.0.0.1:4", IMAPS: "127.0.0.1:5", LMTP: "127.0.0.1:6",
-			Admin: "127.0.0.1:7", Socket: "/d/node1/data/admin.sock", ManageSieve: "127.0.0.1:8", Web: "127.0.0.1:9",
+			Admin: "127.0.0.1:7", Socket: "/d/node1/data/admin.sock", ManageSieve: "127.0.0.1:8", Web: "127.0.0.1:9", POP3S: "127.0.0.1:10", POP3: "127.0.0.1:11",
 		}},
 		Account: Account{Address: "demo@altmail.example", Password: "secret"},
 	})
@@ -29,7 +29,7 @@ func TestDemoJSON(t *testing.T) {
 	const want = `{"nodes":[{"name":"node1","pid":4711,"data_dir":"/d/node1/data","config":"/d/node1/altmail.toml",` +
 		`"smtp":"127.0.0.1:1","submission":"127.0.0.1:2","submissions":"127.0.0.1:3",` +
 		`"imap":"127.0.0.1:4","imaps":"127.0.0.1:5","lmtp":"127.0.0.1:6","admin":"127.0.0.1:7",` +
-		`"socket":"/d/node1/data/admin.sock","managesieve":"127.0.0.1:8","web":"127.0.0.1:9"}],` +
+		`"socket":"/d/node1/data/admin.sock","managesieve":"127.0.0.1:8","web":"127.0.0.1:9","pop3s":"127.0.0.1:10","pop3":"127.0.0.1:11"}],` +
 		`"account":{"address":"demo@altmail.example","password":"secret"}}`
 	if string(b) != want {
 		t.Errorf("demo --json prints\n%s\nwant\n%s", b, want)

@@ -53,7 +53,7 @@ func (n *Node) localWarnings() (out []string) {
 
 // intakeWarnings returns the lines of cluster status about deferred mail.
 func (n *Node) intakeWarnings() (out []string) {
-	out = append(n.ports.listWarnings(), n.sources.listWarnings()...)
+	out = slices.Concat(n.ports.listWarnings(), n.sources.listWarnings(), n.pop3.ListWarnings())
 	if checker := n.policy.checker.Load(); checker != nil {
 		out = append(out, checker.ListWarnings()...)
 	}

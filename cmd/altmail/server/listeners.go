@@ -20,6 +20,7 @@ import (
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/managesieve"
+	"altmail.se/altmail/frontend/pop3"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/frontend/session/proxyproto"
@@ -162,15 +163,19 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		n.listeners = append(n.listeners, listener{r.name, r.addrs, s.Serve, s.Shutdown, smtpMetrics(r.name, s)})
 	}
 	n.imap.Logins.Counts = &n.logins
-	// ManageSieve connections are in the registry of the IMAP server, whose Shutdown ends them.
+	// POP3 and ManageSieve connections are in the registry of the IMAP server, whose Shutdown ends them.
+	allowPlaintext := func() bool { return n.currentConfig().Limits.AllowPlaintext }
+	n.pop3 = pop3.New(pop3.Config{Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit, TLS: tlsConfig, AllowPlaintext: allowPlaintext, Logger: n.log})
 	sieve := managesieve.New(managesieve.Config{
 		Conns: n.imap.Registry, Logins: n.imap.Logins, Commit: n.commit,
-		TLS: n.cert.config(), AllowPlaintext: func() bool { return n.currentConfig().Limits.AllowPlaintext }, Logger: n.log,
+		TLS: n.cert.config(), AllowPlaintext: allowPlaintext, Logger: n.log,
 	})
 	n.listeners = append(n.listeners,
 		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, n.imap.Shutdown, imapMetrics(n.imap)},
 		listener{"imaps", n.cfg.IMAPS.Listen, func(l net.Listener) error { return n.imap.Serve(l, true) }, nil, nil},
-		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, nil, manageSieveMetrics(sieve)},
+		listener{"pop3", n.cfg.POP3.Listen, func(l net.Listener) error { return n.pop3.Serve(l, false) }, nil, sessionMetrics("POP3", &n.pop3.Counters)},
+		listener{"pop3s", n.cfg.POP3S.Listen, func(l net.Listener) error { return n.pop3.Serve(l, true) }, nil, nil},
+		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, nil, sessionMetrics("ManageSieve", &sieve.Counters)},
 	)
 	n.listeners = append(n.listeners, n.openWeb()...)
 	return nil

@@ -3,12 +3,13 @@ package server
 import (
 	"context"
 	"runtime"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"altmail.se/altmail/frontend/imap"
-	"altmail.se/altmail/frontend/managesieve"
+	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/smtp"
 )
 
@@ -224,14 +225,15 @@ func imapMetrics(s *imap.Server) func(gaugeFunc, countFunc) {
 	}
 }
 
-func manageSieveMetrics(s *managesieve.Server) func(gaugeFunc, countFunc) {
+// sessionMetrics reports the counters of a protocol, given as people spell it.
+func sessionMetrics(protocol string, m *session.Counters) func(gaugeFunc, countFunc) {
+	prefix := "altmail_" + strings.ToLower(protocol)
 	return func(gauge gaugeFunc, count countFunc) {
-		m := s.Stats()
-		gauge("altmail_managesieve_sessions", "ManageSieve connections open.", float64(m.Open))
-		count("altmail_managesieve_connections_total", "ManageSieve connections, including the rejected ones.", m.Accepted+m.Rejected)
-		count("altmail_managesieve_rejected_connections_total", "ManageSieve connections over a limit.", m.Rejected)
-		count("altmail_managesieve_failed_handshakes_total", "ManageSieve connections that ended in the TLS handshake.", m.FailedHandshakes)
-		count("altmail_managesieve_logins_total", "Successful ManageSieve logins.", m.Logins)
-		count("altmail_managesieve_failed_logins_total", "ManageSieve logins with a wrong user name or password.", m.BadLogins)
+		gauge(prefix+"_sessions", protocol+" connections open.", float64(m.Open.Load()))
+		count(prefix+"_connections_total", protocol+" connections, including the rejected ones.", m.Accepted.Load()+m.Rejected.Load())
+		count(prefix+"_rejected_connections_total", protocol+" connections over a limit.", m.Rejected.Load())
+		count(prefix+"_failed_handshakes_total", protocol+" connections that ended in the TLS handshake.", m.FailedHandshakes.Load())
+		count(prefix+"_logins_total", "Successful "+protocol+" logins.", m.Logins.Load())
+		count(prefix+"_failed_logins_total", protocol+" logins with a wrong user name or password.", m.BadLogins.Load())
 	}
 }

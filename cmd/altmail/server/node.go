@@ -35,6 +35,7 @@ import (
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/fulltext"
+	"altmail.se/altmail/frontend/pop3"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/queue/receipt"
@@ -102,6 +103,7 @@ type Node struct {
 	policy    authentication
 	junk      filtering
 	imap      *imap.Server
+	pop3      *pop3.Server
 	logins    auth.LoginCounts
 	access    *access.Service
 	recorder  *access.Recorder

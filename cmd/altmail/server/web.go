@@ -187,6 +187,7 @@ func (n *Node) openWeb() []listener {
 		Provider: n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
 		Ports: web.Ports{
 			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
+			POP3S: choosePort(n.cfg.POP3S, 995), POP3: choosePort(n.cfg.POP3, 110),
 			Submissions: choosePort(n.cfg.Submissions, 465), Submission: choosePort(n.cfg.Submission, 587),
 		},
 	})

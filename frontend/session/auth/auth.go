@@ -51,7 +51,7 @@ func New(d *lookup.Reader, parallel int, upgrade Upgrade, log *slog.Logger) (*Au
 func (a *Authenticator) CacheStats() passwd.CacheStats { return a.cache.Stats() }
 
 // scopes maps each protocol that takes app passwords to its name among their scopes.
-var scopes = map[string]string{"imap": "imap", "submission": "smtp", "managesieve": "sieve"}
+var scopes = map[string]string{"imap": "imap", "pop3": "pop3", "submission": "smtp", "managesieve": "sieve"}
 
 // ListScopes returns the scopes that an app password can have, sorted.
 func ListScopes() []string { return slices.Sorted(maps.Values(scopes)) }

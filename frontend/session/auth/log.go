@@ -27,6 +27,7 @@ var reasons = []struct {
 	{sasl.ErrMalformed, "malformed"},
 	{mailstore.ErrSuspended, "suspended"},
 	{mailstore.ErrLoginsClosed, "logins-closed"},
+	{mailstore.ErrImporting, "importing"},
 	{mailstore.ErrLimit, "too-many-sessions"},
 }
 

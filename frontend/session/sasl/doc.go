@@ -1,5 +1,5 @@
 // Package sasl runs the server side of an authentication exchange (RFC 4422)
-// for any protocol: SMTP, IMAP and ManageSieve carry the same messages.
+// for any protocol: SMTP, IMAP, POP3 and ManageSieve carry the same messages.
 //
 // Mechanisms: PLAIN (RFC 4616), LOGIN (draft-murchison-sasl-login), which old
 // mail programs need, SCRAM-SHA-256 and SCRAM-SHA-256-PLUS (RFC 5802, RFC

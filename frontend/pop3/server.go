@@ -1,0 +1,232 @@
+// Package pop3 serves INBOX by POP3 (RFC 1939), with CAPA, pipelining and response codes
+// (RFC 2449, RFC 3206), STLS (RFC 2595) and SASL (RFC 5034).
+//
+// It shares its connection limits, logins and shutdown with IMAP through package session. A
+// login takes a read index and fixes the list of messages. No lock is taken and no flag is
+// set. Only QUIT deletes, and its +OK means that the deletion is committed (P1).
+package pop3
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"runtime/debug"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/fairshare"
+	"altmail.se/altmail/frontend/session/membudget"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// Config is what a server needs.
+type Config struct {
+	// Conns holds the connections. Its Shutdown ends the server.
+	Conns  *session.Registry
+	Logins *session.Logins
+	Commit *commit.Writer
+	TLS    *tls.Config
+	// AllowPlaintext reports whether clients may log in without TLS.
+	AllowPlaintext func() bool
+	Logger         *slog.Logger
+}
+
+const (
+	handshakeTime = 5 * time.Second
+	loginTime     = 5 * time.Minute  // from the connection to the login
+	idleTime      = 10 * time.Minute // between commands after login (RFC 1939 section 3)
+	stepTime      = time.Minute      // for one write, and between commands before login
+	maxBadLogins  = 3
+	maxBadPreAuth = 5  // malformed commands in a row before login
+	maxBad        = 50 // and afterwards
+
+	maxLine    = 16 << 10  // bytes of a command or a SASL response
+	maxSkipped = 1 << 20   // bytes of a longer line after which the connection ends
+	writeSize  = 64 << 10  // bytes that are collected for one write
+	listMemory = 256 << 20 // bytes of the message lists of all sessions
+)
+
+// Server serves POP3 on any number of listeners.
+type Server struct {
+	Counters session.Counters
+
+	cfg    Config
+	memory *membudget.Budget
+	// waiting is the account whose login an unfinished import has last refused.
+	waiting atomic.Pointer[lookup.Account]
+}
+
+// New returns a server.
+func New(cfg Config) *Server {
+	return &Server{cfg: cfg, memory: membudget.NewBudget(listMemory, slog.New(slog.DiscardHandler))}
+}
+
+// Serve accepts connections until the listener fails, or returns session.ErrClosed after a
+// shutdown. With implicitTLS, they begin with a TLS handshake (RFC 8314).
+func (srv *Server) Serve(l net.Listener, implicitTLS bool) error {
+	run := func(c *session.Conn) { srv.serveConn(c, implicitTLS) }
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "pop3", Run: run, Refusal: func(why error) string {
+		if srv.Counters.Rejected.Add(1); implicitTLS {
+			return ""
+		}
+		return "-ERR " + srv.findRefusal(why).text + "\r\n"
+	}})
+}
+
+// clientSession is one connection.
+type clientSession struct {
+	*Server
+	link   *session.Conn
+	conn   net.Conn  // link.Raw, or tls
+	tls    *tls.Conn // nil before the handshake
+	r      *bufio.Reader
+	out    []byte // responses that are not sent yet
+	writes int    // to conn
+
+	loginDue  time.Time
+	user      string    // of the USER command
+	drop      *maildrop // nil before login, as is budget
+	budget    *fairshare.Client
+	meter     fairshare.Meter
+	bad       int // malformed commands in a row
+	badLogins int
+	done      bool // the response to this command is the last
+}
+
+func (srv *Server) serveConn(c *session.Conn, implicitTLS bool) {
+	srv.Counters.Accepted.Add(1)
+	srv.Counters.Open.Add(1)
+	defer srv.Counters.Open.Add(-1)
+	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReaderSize(c.Raw, maxLine), loginDue: time.Now().Add(loginTime)}
+	s.meter = s.budget.Meter(c.Context)
+	defer func() {
+		if p := recover(); p != nil { // its value may contain mail
+			srv.cfg.Logger.Error("pop3: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
+		}
+		s.closeMaildrop()
+	}()
+	if err := s.serveCommands(implicitTLS); err != nil {
+		srv.cfg.Logger.Debug("pop3: connection ended", "err", err)
+	}
+}
+
+// serveCommands answers commands until the connection ends.
+func (s *clientSession) serveCommands(implicitTLS bool) error {
+	if implicitTLS {
+		if err := s.shakeHands(); err != nil {
+			return err
+		}
+	}
+	s.writeLine("+OK altmail ready")
+	for !s.done {
+		line, err := s.readLine()
+		if err == nil {
+			err = s.executeCommand(line)
+		}
+		if broken, ok := errors.AsType[connError](err); ok {
+			return broken.error
+		} else if err != nil {
+			s.writeError(err)
+		}
+	}
+	s.link.Part()
+	if err := s.flushOutput(); err != nil || s.tls == nil {
+		return err
+	}
+	return s.tls.CloseWrite()
+}
+
+// connError ends the connection without a response.
+type connError struct{ error }
+
+func (s *clientSession) shakeHands() error {
+	c := tls.Server(s.link.Raw, s.cfg.TLS)
+	err := cmp.Or(c.SetDeadline(time.Now().Add(handshakeTime)), s.link.Ending())
+	if err == nil {
+		err = c.HandshakeContext(s.link.Context)
+	}
+	if err != nil {
+		s.Counters.FailedHandshakes.Add(1)
+		return connError{err}
+	}
+	// RFC 2595 section 4: forget all that the client has sent so far, even if it is unread.
+	s.conn, s.tls, s.user = c, c, ""
+	s.r.Reset(c)
+	s.link.TLS.Store(true)
+	return nil
+}
+
+func (s *clientSession) writeLine(format string, args ...any) {
+	s.out = append(fmt.Appendf(s.out, format, args...), "\r\n"...)
+}
+
+// flushOutput sends the collected responses. The wait for the client is not charged to it.
+func (s *clientSession) flushOutput() error {
+	if len(s.out) == 0 {
+		return nil
+	}
+	s.meter.Pay()
+	s.budget.Work(s.link.Context, time.Duration(len(s.out))*time.Nanosecond)
+	defer s.meter.Skip()
+	err := s.conn.SetWriteDeadline(time.Now().Add(stepTime))
+	if err == nil {
+		_, err = s.conn.Write(s.out)
+	}
+	if s.out, s.writes = s.out[:0], s.writes+1; err != nil {
+		return connError{err}
+	}
+	return nil
+}
+
+func (s *clientSession) flushIfFull() error {
+	if len(s.out) < writeSize {
+		return nil
+	}
+	return s.flushOutput()
+}
+
+// readLine returns the next command or SASL response without its line end. The responses to
+// pipelined commands are sent together. A line that the client did not finish is never returned.
+func (s *clientSession) readLine() (string, error) {
+	ahead, err := s.r.Peek(s.r.Buffered())
+	waits := bytes.IndexByte(ahead, '\n') < 0
+	if err == nil && (waits || len(s.out) >= writeSize) {
+		err = s.flushOutput()
+	}
+	if err == nil && waits {
+		due := time.Now().Add(idleTime)
+		if s.drop == nil {
+			due = time.Now().Add(min(stepTime, time.Until(s.loginDue)))
+		}
+		err = s.conn.SetReadDeadline(due)
+		defer s.meter.Skip()
+	}
+	var line []byte
+	skipped := 0
+	if err == nil && s.link.Ending() == nil {
+		s.link.Idle.Store(waits)
+		line, err = s.r.ReadSlice('\n')
+		for ; errors.Is(err, bufio.ErrBufferFull) && skipped < maxSkipped; skipped += maxLine {
+			_, err = s.r.ReadSlice('\n')
+		}
+		s.link.Idle.Store(false)
+	}
+	switch why := s.link.Ending(); {
+	case why != nil:
+		return "", why
+	case errors.Is(err, bufio.ErrBufferFull):
+		return "", refusal{"Command too long", final}
+	case err != nil: // also a timeout gets no response (RFC 1939 section 3)
+		return "", connError{err}
+	case skipped > 0:
+		return "", refusal{"Command too long", malformed}
+	}
+	return string(bytes.TrimSuffix(line[:len(line)-1], []byte("\r"))), nil
+}
