@@ -3,7 +3,6 @@ package managesieve
 import (
 	"bufio"
 	"context"
-	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
@@ -166,22 +165,16 @@ func (s *clientSession) startTLS([][]byte) (*response, error) {
 	if s.tls != nil || s.cfg.TLS == nil {
 		return nil, no("", "TLS is active or not available")
 	}
-	c := tls.Server(s.link.Raw, s.cfg.TLS)
-	err := s.sendResponse("OK \"Begin TLS now\"\r\n")
-	if err == nil {
-		err = s.setReadDeadline(handshakeTime)
+	if err := s.sendResponse("OK \"Begin TLS now\"\r\n"); err != nil {
+		return nil, &connError{err}
 	}
-	if err == nil {
-		err = c.HandshakeContext(s.link.Context)
-	}
+	c, err := s.link.StartTLS(s.cfg.TLS)
 	if err != nil {
-		s.Counters.FailedHandshakes.Add(1)
 		return nil, &connError{err}
 	}
 	// The new reader drops plaintext that followed the command; it may not come from the
 	// TLS peer.
 	s.conn, s.tls, s.r = c, c, bufio.NewReader(c)
-	s.link.TLS.Store(true)
 	s.writeCapabilities()
 	return nil, nil
 }
@@ -195,20 +188,18 @@ func (s *clientSession) authenticate(args [][]byte) (*response, error) {
 	x, err := s.cfg.Logins.SASL(s.tls).Start(string(args[0]))
 	d := session.Dialogue{Exchange: x, Ask: s.sendChallenge}
 	if err == nil && len(args) == 2 {
-		d.Initial, err = decodeResponse(args[1])
+		d.Initial, err = sasl.DecodeResponse(args[1])
 	}
 	if err == nil {
 		s.account, err = s.cfg.Logins.Run(s.link, d)
 	}
 	switch {
 	case err == nil:
-		s.Counters.Logins.Add(1)
 		s.budget = s.cfg.Conns.Fair.Join(s.account.ID())
 		return &response{status: "OK", text: "Logged in"}, nil
 	case errors.Is(err, mailstore.ErrLimit):
 		return nil, no("TRYLATER", "Too many connections of this account")
 	case errors.Is(err, sasl.ErrCredentials):
-		s.Counters.BadLogins.Add(1)
 		if s.badLogins++; s.badLogins >= maxBadLogins {
 			return nil, bye("", "Too many failed logins")
 		}
@@ -230,16 +221,7 @@ func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
 	case string(words[0].text) == "*":
 		return nil, no("", "Authentication cancelled")
 	}
-	return decodeResponse(words[0].text)
-}
-
-// decodeResponse returns an empty response as a slice that is not nil.
-func decodeResponse(text []byte) ([]byte, error) {
-	b, err := base64.StdEncoding.AppendDecode([]byte{}, text)
-	if err != nil {
-		return nil, sasl.ErrMalformed
-	}
-	return b, nil
+	return sasl.DecodeResponse(words[0].text)
 }
 
 // haveSpace implements RFC 5804 section 2.5. It does not count the size of all scripts

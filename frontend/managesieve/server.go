@@ -11,11 +11,9 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
 	"os"
-	"runtime/debug"
 	"time"
 
 	"altmail.se/altmail/frontend/session"
@@ -39,7 +37,6 @@ type Config struct {
 
 // The limits that IMAP has by default.
 const (
-	handshakeTime = 5 * time.Second
 	loginTime     = 5 * time.Minute  // from the connection to the login
 	idleTime      = 30 * time.Minute // between commands after login (RFC 5804 section 1.2)
 	stepTime      = time.Minute      // for one command or response, and between commands before login
@@ -67,11 +64,8 @@ func New(cfg Config) *Server {
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
-	refusal := func(why error) string {
-		srv.Counters.Rejected.Add(1)
-		return errorResponse(why).line()
-	}
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Run: srv.serveConn, Refusal: refusal})
+	refusal := func(why error) string { return errorResponse(why).line() }
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Counters: &srv.Counters, Run: srv.serveConn, Refusal: refusal})
 }
 
 // clientSession is one connection.
@@ -92,15 +86,8 @@ type clientSession struct {
 }
 
 func (srv *Server) serveConn(c *session.Conn) {
-	srv.Counters.Accepted.Add(1)
-	srv.Counters.Open.Add(1)
-	defer srv.Counters.Open.Add(-1)
 	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReader(c.Raw), loginDue: time.Now().Add(loginTime)}
 	defer func() {
-		if p := recover(); p != nil {
-			// The panic value may contain a script; the stack does not.
-			srv.cfg.Logger.Error("managesieve: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
-		}
 		s.releaseMemory()
 		if s.budget != nil {
 			s.budget.Leave()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"net"
 	"time"
 
@@ -84,6 +85,11 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 	}
 	if err == nil {
 		a, err = l.admitAccount(c, d, last)
+	}
+	if err == nil {
+		c.counters.Logins.Add(1)
+	} else if errors.Is(err, sasl.ErrCredentials) {
+		c.counters.BadLogins.Add(1)
 	}
 	id, _ := d.Exchange.Identity()
 	l.Counts.Add(c.protocol, c.Raw.RemoteAddr(), id, err)

@@ -12,12 +12,14 @@ package session
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/netip"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -97,7 +99,8 @@ type Counters struct {
 
 // Protocol handles the connections of one listener.
 type Protocol struct {
-	Name string
+	Name     string
+	Counters *Counters // nil for none
 	// Run serves a connection on a goroutine of its own. The Registry closes it afterwards.
 	Run func(*Conn)
 	// Refusal returns the last line for a connection that is refused with ErrShutdown,
@@ -148,11 +151,12 @@ func (r *Registry) Serve(l net.Listener, p Protocol) error {
 }
 
 func (r *Registry) startConn(raw net.Conn, p Protocol) {
-	c := &Conn{Raw: raw, r: r, protocol: p.Name, born: time.Now()}
+	c := &Conn{Raw: raw, r: r, protocol: p.Name, counters: cmp.Or(p.Counters, new(Counters)), born: time.Now()}
 	if a, ok := auth.Origin(raw.RemoteAddr()); ok && !a.IsLoopback() {
 		c.place = a
 	}
 	if why := r.add(c); why != nil {
+		c.counters.Rejected.Add(1)
 		// Best effort: do not wait for a client that is not reading.
 		if line := p.Refusal(why); line != "" && raw.SetWriteDeadline(time.Now().Add(10*time.Millisecond)) == nil {
 			if _, err := raw.Write([]byte(line)); err != nil {
@@ -166,6 +170,14 @@ func (r *Registry) startConn(raw net.Conn, p Protocol) {
 		defer r.done.Done()
 		defer c.abortConn()
 		defer r.remove(c)
+		c.counters.Accepted.Add(1)
+		c.counters.Open.Add(1)
+		defer c.counters.Open.Add(-1)
+		defer func() {
+			if v := recover(); v != nil { // its value may contain mail; the stack does not
+				r.log.Error(p.Name+": panic", "type", fmt.Sprintf("%T", v), "stack", string(debug.Stack()))
+			}
+		}()
 		p.Run(c)
 	}()
 }
@@ -283,6 +295,7 @@ type Conn struct {
 
 	r        *Registry
 	protocol string
+	counters *Counters
 	id       uint64
 	born     time.Time
 	cancel   context.CancelFunc
@@ -325,6 +338,18 @@ func (c *Conn) countAgainstAccount(a mailstore.AccountID) bool {
 	}
 	c.updateCounts(a, false)
 	return true
+}
+
+// StartTLS runs the server's side of a TLS handshake, for at most five seconds.
+func (c *Conn) StartTLS(cfg *tls.Config) (*tls.Conn, error) {
+	conn := tls.Server(c.Raw, cfg)
+	ctx, cancel := context.WithTimeout(c.Context, 5*time.Second)
+	defer cancel()
+	err := conn.HandshakeContext(ctx)
+	if c.TLS.Store(err == nil); err != nil {
+		c.counters.FailedHandshakes.Add(1)
+	}
+	return conn, err
 }
 
 // Logout counts the connection as one without a login again.

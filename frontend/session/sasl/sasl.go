@@ -3,6 +3,7 @@ package sasl
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"strings"
 	"unicode/utf8"
@@ -196,6 +197,15 @@ func (e *Exchange) Next(ctx context.Context, msg []byte) (challenge []byte, done
 
 // Identity returns the authenticated user. ok is false until Next has reported done.
 func (e *Exchange) Identity() (id Identity, ok bool) { return e.id, e.done }
+
+// DecodeResponse decodes a client's base64. An empty response is a slice that is not nil.
+func DecodeResponse(text []byte) ([]byte, error) {
+	b, err := base64.StdEncoding.AppendDecode([]byte{}, text)
+	if err != nil {
+		return nil, ErrMalformed
+	}
+	return b, nil
+}
 
 // stepPlain takes authzid NUL authcid NUL password (RFC 4616 section 2).
 func stepPlain(ctx context.Context, e *Exchange, msg []byte) ([]byte, step, error) {
