@@ -3,6 +3,7 @@ package mailstore
 import (
 	"encoding/binary"
 	"encoding/hex"
+	"fmt"
 	"strconv"
 	"time"
 
@@ -164,4 +165,12 @@ type Script struct {
 	Name   string
 	Active bool
 	Text   []byte
+}
+
+// FormatUIDL returns a message's unique id for POP3 in the default format of Dovecot, or of Cyrus.
+func (u UID) FormatUIDL(validity uint32, cyrus bool) string {
+	if cyrus {
+		return fmt.Sprintf("%d.%d", validity, uint32(u))
+	}
+	return fmt.Sprintf("%08x%08x", uint32(u), validity)
 }

@@ -175,7 +175,7 @@ func (x *export) takePart(r *adminpb.ExportAccountResponse) (whole bool, err err
 	case *adminpb.ExportAccountResponse_Message_:
 		m := p.Message
 		x.msg = &migrate.Message{
-			UID: m.Uid, Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords,
+			UID: m.Uid, UIDL: m.Uidl, Flags: mailstore.Flags(m.Flags), Keywords: m.Keywords,
 			Date: time.Unix(m.Date, 0).In(time.FixedZone("", int(m.Zone)*60)), Raw: make([]byte, 0, m.Size),
 		}
 		x.missing = int(m.Size)

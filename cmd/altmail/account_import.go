@@ -39,19 +39,21 @@ type accountImportCmd struct {
 	MH           string   `name:"mh" help:"Import MH folders." placeholder:"DIR" type:"path" xor:"source"`
 	Cyrus        string   `help:"Import one user's directory of a Cyrus spool." placeholder:"DIR" type:"path" xor:"source"`
 	IMAP         string   `name:"imap" help:"Import from another IMAP server." placeholder:"HOST:PORT" xor:"source"`
+	POP3         string   `name:"pop3" help:"Take the UIDLs, by which POP3 clients know their mail, from the old server; --check compares them." placeholder:"HOST:PORT" xor:"oauth2"`
+	Abandon      bool     `help:"Give up an unfinished import, so that POP3 logins work again." xor:"source,check"`
 	Sieve        string   `help:"Import Sieve scripts from the directory that holds sieve/ and .dovecot.sieve. Default: the Maildir, or the directory above Maildir or mbox." placeholder:"DIR" type:"path"`
 	Follow       bool     `help:"Also copy flag changes and removals since earlier runs. This overwrites flags changed here, but never removes mail that arrived here."`
-	Check        bool     `help:"Change nothing. Compare every message of the source with the account and print a report."`
+	Check        bool     `help:"Change nothing. Compare every message of the source with the account and print a report." xor:"check"`
 	Include      []string `help:"Import only matching mailboxes and their subfolders; * and ? are wildcards. Can be repeated." placeholder:"PATTERN" sep:"none"`
 	Exclude      []string `help:"Leave out matching mailboxes and their subfolders. Can be repeated." placeholder:"PATTERN" sep:"none"`
 	Manifest     string   `help:"Write what was left out, and why, to this file as JSON lines. The file is replaced." placeholder:"FILE" type:"path"`
 	JSON         bool     `name:"json" help:"Print the report as JSON."`
 	Mailbox      string   `help:"Mailbox for a single mbox file. Default: the name of the file."`
-	User         string   `help:"Login name at the IMAP server. Default: the address."`
-	PasswordFile string   `help:"File whose first line is the IMAP password, readable only by its owner; - is standard input. Default: ask." placeholder:"FILE"`
-	OAuth2       bool     `name:"oauth2" help:"The password is an OAuth 2 access token (Outlook.com, Microsoft 365, Gmail)."`
-	TLS          string   `name:"tls" help:"Encryption of IMAP: implicit, starttls, none." enum:"implicit,starttls,none" default:"implicit"`
-	CAFile       string   `name:"ca-file" help:"Trust this certificate authority for the IMAP server." placeholder:"FILE" type:"path"`
+	User         string   `help:"Login name at the old server. Default: the address."`
+	PasswordFile string   `help:"File whose first line is the password there, readable only by its owner; - is standard input. Default: ask." placeholder:"FILE"`
+	OAuth2       bool     `name:"oauth2" help:"The password is an OAuth 2 access token (Outlook.com, Microsoft 365, Gmail)." xor:"oauth2"`
+	TLS          string   `name:"tls" help:"Encryption of IMAP and POP3: implicit, starttls, none." enum:"implicit,starttls,none" default:"implicit"`
+	CAFile       string   `name:"ca-file" help:"Trust this certificate authority for the old server." placeholder:"FILE" type:"path"`
 	AcceptRisk   []string `help:"Accept a named risk: mix-mail, cleartext, mass-removal, incomplete-source, wrong-size." placeholder:"RISK"`
 }
 
@@ -63,17 +65,35 @@ func (c *accountImportCmd) Run(e *env) error {
 	if _, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err != nil {
 		return err
 	}
+	if c.Abandon {
+		_, _, err := (&account.Sink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil)
+		if err != nil {
+			return err
+		}
+		return c.printReport(e.stdout, &migrate.Report{})
+	}
 	if c.Sieve != "" && cmp.Or(c.IMAP, c.Maildir, c.Mbox, c.MH, c.Cyrus) == "" {
 		return c.onlyScripts(e, a)
 	}
-	src, err := c.openSource(e)
+	login, err := c.readLogin(e)
+	if err != nil {
+		return err
+	}
+	defer clear(login.Password)
+	var listed []migrate.FormerUIDL
+	if login.Address = c.POP3; c.POP3 != "" {
+		if listed, err = remote.ListPOP3(e.ctx, login); err != nil {
+			return explainDialError(err)
+		}
+	}
+	src, err := c.openSource(e, login)
 	if err != nil {
 		return err
 	}
 	bar := newProgress(e, "imported")
 	o := migrate.Options{
 		Progress: bar.show, Found: func(f migrate.Finding) { bar.printNote("%s", f) }, Patience: 2 * time.Minute,
-		Follow: c.Follow, Check: c.Check, Include: c.Include, Exclude: c.Exclude, AcceptRisk: c.AcceptRisk,
+		Follow: c.Follow, Check: c.Check, Include: c.Include, Exclude: c.Exclude, AcceptRisk: c.AcceptRisk, KeepUIDLs: true, POP3: listed,
 	}
 	if c.Check {
 		bar.verb, o.Found = "compared", nil
@@ -110,6 +130,9 @@ func (c *accountImportCmd) printReport(out io.Writer, r *migrate.Report) error {
 		return json.NewEncoder(out).Encode(r)
 	}
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	if c.POP3 != "" {
+		fmt.Fprintf(w, "%d messages have the UIDL that the POP3 server lists.\n", r.UIDLs)
+	}
 	if !c.Check {
 		fmt.Fprintf(w, "%d messages, %d bytes stored in this run; %d mailboxes complete; %d messages left out\n", r.Stored, r.Bytes, r.Complete, r.Skipped)
 		if c.Follow {
@@ -163,10 +186,12 @@ func (c *accountImportCmd) writeManifest(r *migrate.Report) error {
 	return os.Rename(tmp, c.Manifest)
 }
 
-func (c *accountImportCmd) openSource(e *env) (src migrate.Source, err error) {
+func (c *accountImportCmd) openSource(e *env, login remote.Config) (src migrate.Source, err error) {
 	switch {
 	case c.IMAP != "":
-		return c.dialIMAP(e)
+		login.Address = c.IMAP
+		src, err = remote.Dial(e.ctx, login)
+		return src, explainDialError(err)
 	case c.Maildir != "":
 		src, err = c.openMaildir(e.ctx)
 	case c.Mbox != "":
@@ -197,39 +222,41 @@ func (c *accountImportCmd) openMaildir(ctx context.Context) (migrate.Source, err
 	return s, nil
 }
 
-func (c *accountImportCmd) dialIMAP(e *env) (migrate.Source, error) {
-	if c.TLS == string(remote.None) && !isLoopback(c.IMAP) && !slices.Contains(c.AcceptRisk, riskClear) {
-		return nil, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
+// readLogin returns what IMAP and POP3 need for the old server, except its address.
+func (c *accountImportCmd) readLogin(e *env) (cfg remote.Config, err error) {
+	if c.IMAP == "" && c.POP3 == "" {
+		return cfg, nil
 	}
-	cfg := remote.Config{Address: c.IMAP, User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
+	isRemote := func(address string) bool { return address != "" && !isLoopback(address) }
+	if c.TLS == string(remote.None) && (isRemote(c.IMAP) || isRemote(c.POP3)) && !slices.Contains(c.AcceptRisk, riskClear) {
+		return cfg, exit.Errorf(exit.NotAllowed, "the password would go over the network in the clear (--accept-risk=%s to do it anyway)", riskClear)
+	}
+	cfg = remote.Config{User: c.User, OAuth2: c.OAuth2, TLS: remote.TLS(c.TLS)}
 	if cfg.User == "" {
 		cfg.User = c.Address
 	}
 	if c.CAFile != "" {
 		pem, err := os.ReadFile(c.CAFile)
 		if err != nil {
-			return nil, exit.With(exit.Data, err)
+			return cfg, exit.With(exit.Data, err)
 		}
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(pem) {
-			return nil, exit.Errorf(exit.Data, "%s holds no certificate", c.CAFile)
+			return cfg, exit.Errorf(exit.Data, "%s holds no certificate", c.CAFile)
 		}
 		cfg.Certificates = &tls.Config{RootCAs: pool}
 	}
-	var err error
-	if cfg.Password, err = readSecret(e, c.PasswordFile, "Password of "+cfg.User+" at "+c.IMAP+": "); err != nil {
-		return nil, err
+	cfg.Password, err = readSecret(e, c.PasswordFile, "Password of "+cfg.User+" at "+cmp.Or(c.IMAP, c.POP3)+": ")
+	return cfg, err
+}
+
+func explainDialError(err error) error {
+	if login, ok := errors.AsType[remote.LoginError](err); ok {
+		return exit.With(exit.NotAllowed, login)
+	} else if err != nil {
+		return exit.With(exit.Unavailable, err)
 	}
-	s, err := remote.Dial(e.ctx, cfg)
-	clear(cfg.Password)
-	var login remote.LoginError
-	switch {
-	case errors.As(err, &login):
-		return nil, exit.With(exit.NotAllowed, login)
-	case err != nil:
-		return nil, exit.With(exit.Unavailable, err)
-	}
-	return s, nil
+	return nil
 }
 
 func isLoopback(address string) bool {

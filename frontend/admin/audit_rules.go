@@ -129,6 +129,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminHashImportMessagesProcedure:  auditMailAccessOnce("account import"),
 	adminpbconnect.AdminUpdateImportProcedure:        auditMailAccessOnce("account import"),
 	adminpbconnect.AdminFinishImportProcedure:        auditMailAccessOnce("account import"),
+	adminpbconnect.AdminImportUIDLsProcedure:         auditMailAccessOnce("account import"),
 	adminpbconnect.AdminImportSubscriptionsProcedure: auditMailAccessOnce("account import"),
 	adminpbconnect.AdminExportAccountProcedure:       auditMailAccess("account export"),
 	adminpbconnect.AdminRestoreMessagesProcedure:     auditMailAccess("backup restore"),

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -414,7 +415,19 @@ func (s *Server) exportMailbox(ctx context.Context, a *lookup.Account, m *mailst
 	}}}); err != nil {
 		return err
 	}
-	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(m *mailstore.Message, b *lookup.Body) error { return exportMessage(m, b, st) })
+	uidls, err := uidl.Read(a)
+	if err == nil && m.Name == lookup.Inbox {
+		err = uidls.Load(a)
+	}
+	if err != nil && !errors.Is(err, mailstore.ErrImporting) {
+		return err
+	}
+	return provision.ReadMessages(ctx, a, provision.ListMailbox(m.ID), func(msg *mailstore.Message, b *lookup.Body) error {
+		if m.Name != lookup.Inbox {
+			return exportMessage(msg, "", b, st)
+		}
+		return exportMessage(msg, uidls.Find(msg.UID), b, st)
+	})
 }
 
 // errPage ends a scan that has enough.
@@ -451,13 +464,13 @@ func (f fileSender) Write(p []byte) (n int, err error) {
 	return n, nil
 }
 
-func exportMessage(m *mailstore.Message, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse]) (err error) {
+func exportMessage(m *mailstore.Message, uidl string, b *lookup.Body, st *connect.ServerStream[adminpb.ExportAccountResponse]) (err error) {
 	if b == nil {
 		return st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Lost{Lost: uint32(m.UID)}})
 	}
 	_, zone := m.InternalDate.Zone()
 	if err := st.Send(&adminpb.ExportAccountResponse{Part: &adminpb.ExportAccountResponse_Message_{Message: &adminpb.ExportAccountResponse_Message{
-		Uid: uint32(m.UID), Flags: uint32(m.Flags), Keywords: m.Keywords, Date: m.InternalDate.Unix(), Zone: int32(zone / 60), Size: uint32(b.Size()),
+		Uid: uint32(m.UID), Flags: uint32(m.Flags), Keywords: m.Keywords, Date: m.InternalDate.Unix(), Zone: int32(zone / 60), Size: uint32(b.Size()), Uidl: uidl,
 	}}}); err != nil {
 		return err
 	}

@@ -5,12 +5,18 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
+	"maps"
 	"slices"
 	"strings"
 
 	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
 
 	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/provision"
+	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -212,6 +218,81 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 		return err
 	}
 	return s.c.Commit.Remove(ctx, a, box, uidRanges(imported...))
+}
+
+// ImportUIDLs compares or stores the UIDLs that the messages of INBOX had on another server.
+func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error) {
+	q, former := &adminpb.ImportUIDLsRequest{}, []*adminpb.ImportedMessage{}
+	for size := 0; st.Receive(); former = append(former, q.Messages...) {
+		q = st.Msg()
+		if size += proto.Size(q); size > maxBatch {
+			return nil, malformedError("too many UIDLs")
+		}
+	}
+	if err := st.Err(); err != nil {
+		return nil, err
+	}
+	a, inbox, err := s.openMailbox(ctx, q.Address, lookup.Inbox)
+	if err != nil {
+		return nil, apiError(err)
+	} else if q.Step == "begin" {
+		return reply(&adminpb.ImportUIDLsResponse{}, uidl.BeginImport(ctx, s.c.Commit, a))
+	}
+	f := uidl.Former{Source: q.Source, Listed: len(former) > 0 && former[0].Header != nil}
+	if f.UIDLs, err = matchMessages(ctx, a, inbox.ID, f, former); err != nil {
+		return nil, apiError(err)
+	}
+	out := &adminpb.ImportUIDLsResponse{Unknown: uint32(len(former) - len(f.UIDLs))}
+	if q.Step == "finish" {
+		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, f)
+		return reply(out, err)
+	}
+	t, err := uidl.Read(a)
+	if err == nil {
+		err = t.Load(a)
+	}
+	for _, uid := range slices.Sorted(maps.Keys(f.UIDLs)) {
+		if t.Find(uid) != f.UIDLs[uid] {
+			out.Different = append(out.Different, uint32(uid))
+		}
+	}
+	return reply(out, err)
+}
+
+// matchMessages returns the former UIDLs by UID. Messages with equal headers are paired in order.
+func matchMessages(ctx context.Context, a *lookup.Account, inbox mailstore.MailboxID, f uidl.Former, former []*adminpb.ImportedMessage) (map[mailstore.UID]string, error) {
+	uidls, byKey := map[mailstore.UID]string{}, map[any][][]byte{}
+	for _, m := range former {
+		var key any = mailstore.Origin(m.Origin)
+		if f.Listed {
+			key = string(m.Header)
+		} else if m.Uid != 0 {
+			key = mailstore.UID(m.Uid)
+		}
+		byKey[key] = append(byKey[key], m.Uidl)
+	}
+	take := func(uid mailstore.UID, key any) {
+		if same := byKey[key]; len(same) > 0 {
+			uidls[uid], byKey[key] = string(same[0]), same[1:]
+		}
+	}
+	if f.Listed {
+		return uidls, provision.ReadMessages(ctx, a, provision.ListMailbox(inbox), func(m *mailstore.Message, b *lookup.Body) error {
+			if b == nil { // it is lost
+				return nil
+			}
+			sum, err := message.HashHeader(io.NewSectionReader(b, 0, b.Size()))
+			take(m.UID, string(sum[:]))
+			return err
+		})
+	}
+	v := a.Read()
+	defer v.Close()
+	return uidls, provision.ListMailbox(inbox)(v, 1, func(m *mailstore.Message) error {
+		take(m.UID, a.Origin(m.Content, f.Source, inbox))
+		take(m.UID, m.UID)
+		return nil
+	})
 }
 
 // keywordSet holds keywords in lower case.

@@ -223,6 +223,8 @@ func apiError(err error) error {
 		code = connect.CodeInvalidArgument
 	case errors.Is(err, mailstore.ErrReadOnly):
 		code, err = connect.CodeFailedPrecondition, fmt.Errorf("%w; end that first, with altmail account set --paid-until or altmail account reopen", err)
+	case errors.Is(err, mailstore.ErrImporting):
+		code, err = connect.CodeFailedPrecondition, fmt.Errorf("%w; run it again, or end it with --abandon", err)
 	case errors.Is(err, cluster.ErrQuorum), errors.Is(err, mailstore.ErrNotPermitted), errors.Is(err, cluster.ErrRefused),
 		errors.Is(err, mailstore.ErrSuspended), errors.Is(err, mailstore.ErrLocked), errors.Is(err, member.ErrRemoved),
 		errors.Is(err, commit.ErrUnsupported):

@@ -1,7 +1,11 @@
 package message
 
 import (
+	"bufio"
 	"bytes"
+	"crypto/sha256"
+	"errors"
+	"io"
 	"iter"
 )
 
@@ -191,6 +195,24 @@ func lower(c byte) byte {
 		return c + 'a' - 'A'
 	}
 	return c
+}
+
+// HashHeader returns the SHA-256 of the visible ASCII characters before a message's first empty
+// line. Servers and protocols differ in line ends and in what they do to NUL.
+func HashHeader(r io.Reader) ([32]byte, error) {
+	var text []byte
+	in, empty := bufio.NewReaderSize(io.LimitReader(r, 1<<20), 512), true
+	for {
+		c, err := in.ReadByte()
+		if errors.Is(err, io.EOF) || c == '\n' && empty {
+			return sha256.Sum256(text), nil
+		} else if err != nil {
+			return [32]byte{}, err
+		}
+		if empty = c == '\n' || empty && c == '\r'; c > ' ' && c <= '~' {
+			text = append(text, c)
+		}
+	}
 }
 
 // Unfold prepares a field value for an ENVELOPE (RFC 9051 section 7.5.2). It removes

@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -116,6 +117,36 @@ func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 		return err
 	}
 	b.planRemoval()
+	if m.Name == "INBOX" && r.o.KeepUIDLs && !b.partial {
+		return r.retryStep(ctx, func() error { return b.importUIDLs(ctx) })
+	}
+	return nil
+}
+
+// importUIDLs stores or compares the UIDLs of INBOX.
+func (b *box) importUIDLs(ctx context.Context) error {
+	step, kind, why, former := "finish", Note, "it is invalid, taken, or from a second source", b.o.POP3
+	if b.o.Check {
+		step, kind, why = "check", Different, "import with --pop3"
+	}
+	for i := 0; i < len(b.items) && b.o.POP3 == nil && !b.o.Check && b.m.UIDValidity != 0; i++ {
+		it := &b.items[i]
+		f := FormerUIDL{UIDL: cmp.Or(it.UIDL, mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)), Origin: it.origin}
+		if it.copy != nil {
+			f.UID = it.copy.UID
+		}
+		former = append(former, f)
+	}
+	different, unknown, err := b.dst.ImportUIDLs(ctx, step, former)
+	if err != nil {
+		return err
+	}
+	if b.report.UIDLs = len(former) - len(different) - unknown; len(different) > 0 {
+		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
+	}
+	if unknown > 0 && b.o.POP3 != nil {
+		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here", unknown)
+	}
 	return nil
 }
 

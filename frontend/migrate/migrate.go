@@ -44,7 +44,8 @@ type Mailbox struct {
 	SpecialUse    mailstore.SpecialUse
 	Messages      int // an estimate, for the progress bar
 	// Lost means that clients know the messages by UIDs that are not available.
-	Lost bool
+	Lost  bool
+	Cyrus bool // its UIDLs have the format of Cyrus; otherwise that of Dovecot is assumed
 	// View is not Ordinary if the mailbox repeats messages of other mailboxes.
 	View View
 	// Notes are remarks for the report.
@@ -71,6 +72,7 @@ type Entry struct {
 	// ID, if not empty, is the same in every mailbox that shows this message.
 	ID       string
 	UID      uint32
+	UIDL     string // for POP3, if the source stores one
 	Flags    mailstore.Flags
 	Keywords []string
 }
@@ -103,6 +105,7 @@ type Source interface {
 // Message is a message that is written to an account or to an export.
 type Message struct {
 	UID      uint32
+	UIDL     string // for POP3; only in an export
 	Origin   mailstore.Origin
 	Flags    mailstore.Flags
 	Keywords []string
@@ -120,6 +123,14 @@ type Stored struct {
 
 // Digest is the SHA-256 of a whole message, or zero if the message cannot be read.
 type Digest [32]byte
+
+// FormerUIDL is the UIDL of a message on the old server. One other field identifies the message.
+type FormerUIDL struct {
+	UIDL   string
+	Header []byte // by message.HashHeader, if the server has listed the UIDL by POP3
+	UID    uint32 // in the Sink
+	Origin mailstore.Origin
+}
 
 // Place is the state of a mailbox in a Sink.
 type Place struct {
@@ -158,6 +169,9 @@ type Sink interface {
 	Update(ctx context.Context, mailbox string, validity uint32, u Update) (droppedKeywords int, err error)
 	// Finish raises UIDNEXT to that of the source.
 	Finish(ctx context.Context, m Mailbox) error
+	// ImportUIDLs takes a step of the admin API: begin, finish or check. It returns the UIDs of
+	// the messages that have another UIDL afterwards, and how many messages it did not find.
+	ImportUIDLs(ctx context.Context, step string, former []FormerUIDL) (different []uint32, unknown int, err error)
 	Subscribe(ctx context.Context, names []string) error
 	// Transient reports whether a failed step is worth repeating.
 	Transient(err error) bool

@@ -59,6 +59,7 @@ type Report struct {
 	Skipped   int       `json:"left_out"` // messages that are missing
 	Changed   int       `json:"changed"`
 	Removed   int       `json:"removed"`
+	UIDLs     int       `json:"uidls"` // messages that have their former UIDL for POP3
 	Mailboxes []Tally   `json:"mailboxes"`
 	Findings  []Finding `json:"findings"`
 }

@@ -38,6 +38,9 @@ type Options struct {
 	// Include and Exclude are patterns for mailbox names.
 	Include, Exclude []string
 	AcceptRisk       []string
+	// KeepUIDLs keeps the UIDLs of INBOX, and refuses POP3 logins until INBOX is imported.
+	KeepUIDLs bool
+	POP3      []FormerUIDL // the old server's listing; if nil, they are derived from the source
 }
 
 // unknownModSeq replaces the HIGHESTMODSEQ of a source that does not report one. No
@@ -103,7 +106,10 @@ func (r *run) migrateAll(ctx context.Context) error {
 		if here, err = r.dst.Mailboxes(ctx); err != nil || r.o.Check {
 			return err
 		}
-		return r.dst.Begin(ctx)
+		if err = r.dst.Begin(ctx); err == nil && r.o.KeepUIDLs && slices.ContainsFunc(boxes, func(m Mailbox) bool { return m.Name == "INBOX" }) {
+			_, _, err = r.dst.ImportUIDLs(ctx, "begin", nil)
+		}
+		return err
 	}); err != nil {
 		return err
 	}

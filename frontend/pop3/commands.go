@@ -1,13 +1,17 @@
 package pop3
 
 import (
+	"context"
 	"encoding/base64"
 	"errors"
 	"strconv"
 	"strings"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -47,7 +51,7 @@ var commands = map[string]command{
 // of PASS is the rest of the line, with its spaces (RFC 1939 section 7).
 func parseCommand(line string) (keyword string, args []string) {
 	keyword, rest, _ := strings.Cut(line, " ")
-	if len(keyword) <= len("PASS") && !strings.ContainsFunc(keyword, func(r rune) bool { return r > '~' }) {
+	if !strings.ContainsFunc(keyword, func(r rune) bool { return r > '~' }) {
 		keyword = strings.ToUpper(keyword)
 	}
 	if keyword == "PASS" && rest != "" {
@@ -59,11 +63,8 @@ func parseCommand(line string) (keyword string, args []string) {
 // parseNumber reads a message number or a number of lines. One that is too large counts as
 // the largest.
 func parseNumber(arg string) (int, error) {
-	if strings.Trim(arg, "0123456789") != "" {
-		return 0, errArguments
-	}
 	n, err := strconv.ParseUint(arg, 10, 31)
-	if errors.Is(err, strconv.ErrSyntax) {
+	if errors.Is(err, strconv.ErrSyntax) || strings.Trim(arg, "0123456789") != "" {
 		return 0, errArguments
 	}
 	return int(n), nil
@@ -153,7 +154,7 @@ func (s *clientSession) runSASL(args []string) (err error) {
 	case len(args) == 2 && args[1] == "=":
 		initial = []byte{}
 	case len(args) == 2:
-		if initial, err = decodeResponse(args[1]); err != nil {
+		if initial, err = sasl.DecodeResponse([]byte(args[1])); err != nil {
 			return err
 		}
 	}
@@ -169,16 +170,7 @@ func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
 	} else if line == "*" {
 		return nil, refusal{"Authentication cancelled", malformed}
 	}
-	return decodeResponse(line)
-}
-
-// decodeResponse returns an empty response as a slice that is not nil.
-func decodeResponse(text string) ([]byte, error) {
-	b, err := base64.StdEncoding.AppendDecode([]byte{}, []byte(text))
-	if err != nil || strings.Contains(text, "\r") { // the decoder skips CR
-		return nil, sasl.ErrMalformed
-	}
-	return b, nil
+	return sasl.DecodeResponse([]byte(line))
 }
 
 func (s *clientSession) logIn(mechanism string, initial []byte) error {
@@ -189,14 +181,98 @@ func (s *clientSession) logIn(mechanism string, initial []byte) error {
 	at := s.cfg.Logins.Lookup.Now()
 	open := func(a *lookup.Account) error { return s.openMaildrop(a, at) }
 	if _, err = s.cfg.Logins.Run(s.link, session.Dialogue{Exchange: x, Initial: initial, Ask: s.sendChallenge, Open: open}); err == nil {
-		s.Counters.Logins.Add(1)
 		s.writeLine("+OK Logged in")
 		return nil
 	}
 	if s.closeMaildrop(); errors.Is(err, sasl.ErrCredentials) {
-		s.Counters.BadLogins.Add(1)
 		s.badLogins++
 		s.done = s.badLogins >= maxBadLogins
 	}
 	return err
+}
+
+// refusal is a -ERR response.
+type refusal struct {
+	text string // begins with the response code, if any
+	kind refusalKind
+}
+
+type refusalKind uint8
+
+const (
+	plain     refusalKind = iota
+	malformed             // counts towards maxBad
+	final                 // ends the connection
+)
+
+func (r refusal) Error() string { return r.text }
+
+var (
+	errArguments = refusal{"Wrong arguments", malformed}
+	errTryLater  = refusal{"[SYS/TEMP] Not available at this time, try again", plain}
+)
+
+// refusals maps errors of lower packages to responses; the first match wins. RFC 3206 defines
+// the codes. Clients ask their user for a new password only after AUTH.
+var refusals = []struct {
+	err error
+	refusal
+}{
+	{session.ErrShutdown, refusal{"[SYS/TEMP] Server is shutting down, connect again", final}},
+	{session.ErrKicked, refusal{"[SYS/TEMP] Connection ended by an operator", final}},
+	{session.ErrFull, refusal{"[SYS/TEMP] Too many connections", final}},
+	{session.ErrCrowded, refusal{"[SYS/TEMP] Too many connections from your address without a login", final}},
+	{sasl.ErrCredentials, refusal{"[AUTH] Wrong user or password", plain}},
+	{sasl.ErrMalformed, refusal{"Malformed response", malformed}},
+	{sasl.ErrMechanism, refusal{"No such mechanism", malformed}},
+	{auth.ErrThrottled, refusal{"[SYS/TEMP] Too many failed logins from your network, try again in 15 minutes", plain}},
+	{mailstore.ErrLimit, refusal{"[SYS/TEMP] Too many connections of this account", plain}},
+	{mailstore.ErrImporting, refusal{"[SYS/TEMP] Your mail is being moved to this server, try again later", plain}},
+	{mailstore.ErrLoginsClosed, refusal{"[SYS/TEMP] Logins are closed until the operator opens them", plain}},
+	{mailstore.ErrSuspended, refusal{"[SYS/PERM] Account is suspended", plain}},
+	{mailstore.ErrReadOnly, refusal{"[SYS/PERM] Account is read-only until it is paid for", plain}},
+	{mailstore.ErrLocked, refusal{"[SYS/TEMP] Mail is locked with its owner's password: log in again", final}},
+	{mailstore.ErrNoAccount, refusal{"[SYS/PERM] Account does not exist any more", final}},
+	{mailstore.ErrExpunged, refusal{"Message was deleted by another client", plain}},
+	{mailstore.ErrBucket, refusal{"[SYS/TEMP] Older mail is not available at this time, try again later", plain}},
+	{cluster.ErrNotHere, errTryLater},
+	{mailstore.ErrDamaged, refusal{"[SYS/PERM] Stored message is damaged", plain}},
+	{mailstore.ErrExpired, errTryLater},
+	{cluster.ErrDiskFull, errTryLater},
+	{cluster.ErrClock, errTryLater},
+	{cluster.ErrUnavailable, errTryLater},
+	{cluster.ErrRefused, errTryLater},
+	{cluster.ErrStopped, errTryLater},
+	{context.DeadlineExceeded, errTryLater},
+	{context.Canceled, errTryLater},
+}
+
+// findRefusal returns the response to an error. It logs the errors that are this node's fault.
+func (srv *Server) findRefusal(err error) refusal {
+	if r, ok := errors.AsType[refusal](err); ok {
+		return r
+	}
+	r := refusal{"[SYS/TEMP] Internal error", plain}
+	for _, known := range refusals {
+		if errors.Is(err, known.err) {
+			if r = known.refusal; !errors.Is(known.err, mailstore.ErrDamaged) {
+				return r
+			}
+			break
+		}
+	}
+	srv.cfg.Logger.Error("pop3: command failed", "err", err)
+	return r
+}
+
+// writeError answers a failed command.
+func (s *clientSession) writeError(err error) {
+	r := s.findRefusal(err)
+	if r.kind == malformed {
+		if s.bad++; s.bad > maxBad || s.drop == nil && s.bad > maxBadPreAuth {
+			r = refusal{"Too many bad commands", final}
+		}
+	}
+	s.writeLine("-ERR %s", r.text)
+	s.done = s.done || r.kind == final
 }

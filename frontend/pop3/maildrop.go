@@ -1,17 +1,18 @@
 package pop3
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
-	"strconv"
 	"time"
 	"unsafe"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
@@ -74,7 +75,7 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 		return err
 	}
 	v.Close()
-	if err = d.uidls.Load(a, inbox); errors.Is(err, mailstore.ErrImporting) {
+	if err = d.uidls.Load(a); errors.Is(err, mailstore.ErrImporting) {
 		s.waiting.Store(a)
 	}
 	return err
@@ -84,8 +85,7 @@ func (s *clientSession) closeMaildrop() {
 	if s.drop != nil {
 		s.memory.Release(s.drop.sender(), s.drop.reserved)
 		s.budget.Leave()
-		s.drop, s.budget = nil, nil
-		s.meter = s.budget.Meter(s.link.Context)
+		s.drop, s.budget, s.meter = nil, nil, fairshare.Meter{}
 	}
 }
 
@@ -93,7 +93,7 @@ func (s *clientSession) closeMaildrop() {
 // for more than an hour.
 func (srv *Server) ListWarnings() []string {
 	if a := srv.waiting.Load(); a != nil {
-		if t, err := uidl.Read(a); err == nil && !t.ImportingSince().IsZero() && time.Since(t.ImportingSince()) > time.Hour {
+		if t, err := uidl.Read(a); err == nil && t.Importing != 0 && time.Since(time.Unix(t.Importing, 0)) > time.Hour {
 			return []string{fmt.Sprintf("it refuses POP3 logins of %[1]s during an unfinished import; repeat that, or run altmail account import %[1]s --abandon", a.Address())}
 		}
 	}
@@ -126,31 +126,26 @@ func (s *clientSession) countMessages([]string) error {
 }
 
 func (s *clientSession) listSizes(args []string) error {
-	return s.listMessages(args, func(b []byte, m message) []byte { return strconv.AppendUint(b, uint64(m.size), 10) })
+	return s.listMessages(args, func(m message) any { return m.size })
 }
 
 func (s *clientSession) listUIDLs(args []string) error {
-	return s.listMessages(args, func(b []byte, m message) []byte { return s.drop.uidls.Append(b, m.uid) })
+	return s.listMessages(args, func(m message) any { return s.drop.uidls.Find(m.uid) })
 }
 
 // listMessages writes the number and one value of a message, or of all that are not deleted.
-func (s *clientSession) listMessages(args []string, appendValue func([]byte, message) []byte) error {
-	writeItem := func(i int) {
-		s.out = append(strconv.AppendInt(s.out, int64(i+1), 10), ' ')
-		s.out = append(appendValue(s.out, s.drop.messages[i]), "\r\n"...)
-	}
+func (s *clientSession) listMessages(args []string, value func(message) any) error {
 	if len(args) == 1 {
 		i, err := s.drop.findMessage(args[0])
 		if err == nil {
-			s.out = append(s.out, "+OK "...)
-			writeItem(i)
+			s.writeLine("+OK %d %v", i+1, value(s.drop.messages[i]))
 		}
 		return err
 	}
 	s.writeLine("+OK")
 	for i, m := range s.drop.messages {
 		if !m.deleted {
-			writeItem(i)
+			s.writeLine("%d %v", i+1, value(m))
 		}
 		if err := s.flushIfFull(); err != nil {
 			return err
@@ -203,4 +198,127 @@ func (s *clientSession) endSession([]string) error {
 	}
 	s.writeLine("+OK Bye")
 	return nil
+}
+
+// prefetchMessages is how many of the next messages are considered for a prefetch.
+const prefetchMessages = 32
+
+// sendMessage answers RETR, and TOP if there is a second argument.
+func (s *clientSession) sendMessage(args []string) error {
+	w := &dotWriter{s: s, lines: math.MaxInt, inHeader: true}
+	i, err := s.drop.findMessage(args[0])
+	if err == nil && len(args) == 2 {
+		w.lines, err = parseNumber(args[1])
+	}
+	if err != nil {
+		return err
+	}
+	start, writes := len(s.out), s.writes
+	err = s.copyMessage(w, i)
+	s.drop.messages[i].failed = err != nil && !errors.Is(err, mailstore.ErrExpunged)
+	if _, broken := errors.AsType[connError](err); err == nil || broken {
+		return err
+	}
+	if s.writes != writes { // the final dot would turn the part that was sent into a message
+		return connError{s.findRefusal(err)}
+	}
+	s.out = s.out[:start]
+	return err
+}
+
+func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
+	d := s.drop
+	var content *lookup.Content
+	if err := d.scanMessages(i, i, func(v *lookup.View, m *mailstore.Message) (err error) {
+		content, err = v.Content(m.Content)
+		return err
+	}); err != nil {
+		return err
+	} else if content == nil {
+		return mailstore.ErrExpunged
+	}
+	body, err := d.account.OpenBody(s.link.Context, content)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, body.Close()) }()
+	if body.IsOffloaded() {
+		var next []mailstore.ContentID
+		if err := d.scanMessages(i, min(i+prefetchMessages, len(d.messages)-1), func(_ *lookup.View, m *mailstore.Message) error {
+			next = append(next, m.Content)
+			return nil
+		}); err != nil {
+			return err
+		}
+		d.account.Prefetch(s.link.Context, len(next), func(n int) mailstore.ContentID { return next[n] }, w.lines > 0)
+		s.meter.Skip() // waiting for the bucket is no work
+	}
+	s.writeLine("+OK %d octets", body.Size())
+	if err := body.WriteRange(w, 0, body.Size()); err != nil && !errors.Is(err, errEnough) {
+		return err
+	}
+	if w.column > 0 {
+		w.endLine()
+	}
+	s.writeLine(".")
+	return nil
+}
+
+// scanMessages calls fn for those messages from index first to last that still exist.
+func (d *maildrop) scanMessages(first, last int, fn func(*lookup.View, *mailstore.Message) error) error {
+	v := d.account.Read()
+	defer v.Close()
+	uids := mailstore.UIDSet{{First: d.messages[first].uid, Last: d.messages[last].uid}}
+	return v.Messages(d.inbox, uids, func(m *mailstore.Message) error { return fn(v, m) })
+}
+
+// errEnough ends the copy of a message after the last line that TOP asks for.
+var errEnough = errors.New("enough lines")
+
+// dotWriter writes a message as the lines of a response (RFC 1939 section 3). It turns a bare
+// LF into CRLF, as Dovecot does, so that all clients agree on where a line begins.
+type dotWriter struct {
+	s        *clientSession
+	lines    int // of the body that may still be written
+	inHeader bool
+	column   int  // bytes of the current line so far
+	afterCR  bool // the last of them is CR
+}
+
+// Write implements io.Writer.
+func (w *dotWriter) Write(p []byte) (int, error) {
+	s := w.s
+	for rest := p; len(rest) > 0; {
+		var text []byte
+		var ended bool
+		if text, rest, ended = bytes.Cut(rest, []byte{'\n'}); len(text) > 0 {
+			if w.column == 0 && text[0] == '.' {
+				s.out = append(s.out, '.')
+			}
+			s.out = append(s.out, text...)
+			w.column, w.afterCR = w.column+len(text), text[len(text)-1] == '\r'
+		}
+		if ended {
+			if w.endLine(); !w.inHeader && w.lines == 0 {
+				return len(p) - len(rest), errEnough
+			}
+		}
+		if err := s.flushIfFull(); err != nil {
+			return len(p) - len(rest), err
+		}
+	}
+	return len(p), nil
+}
+
+func (w *dotWriter) endLine() {
+	if !w.afterCR {
+		w.s.out = append(w.s.out, '\r')
+		w.column++
+	}
+	w.s.out = append(w.s.out, '\n')
+	if !w.inHeader {
+		w.lines--
+	}
+	w.inHeader = w.inHeader && w.column > 1
+	w.column, w.afterCR = 0, false
 }

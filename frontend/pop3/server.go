@@ -9,13 +9,11 @@ package pop3
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
 
@@ -39,7 +37,6 @@ type Config struct {
 }
 
 const (
-	handshakeTime = 5 * time.Second
 	loginTime     = 5 * time.Minute  // from the connection to the login
 	idleTime      = 10 * time.Minute // between commands after login (RFC 1939 section 3)
 	stepTime      = time.Minute      // for one write, and between commands before login
@@ -71,9 +68,14 @@ func New(cfg Config) *Server {
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown. With implicitTLS, they begin with a TLS handshake (RFC 8314).
 func (srv *Server) Serve(l net.Listener, implicitTLS bool) error {
-	run := func(c *session.Conn) { srv.serveConn(c, implicitTLS) }
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "pop3", Run: run, Refusal: func(why error) string {
-		if srv.Counters.Rejected.Add(1); implicitTLS {
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "pop3", Counters: &srv.Counters, Run: func(c *session.Conn) {
+		s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReaderSize(c.Raw, maxLine), loginDue: time.Now().Add(loginTime)}
+		defer s.closeMaildrop()
+		if err := s.serveCommands(implicitTLS); err != nil {
+			srv.cfg.Logger.Debug("pop3: connection ended", "err", err)
+		}
+	}, Refusal: func(why error) string {
+		if implicitTLS {
 			return ""
 		}
 		return "-ERR " + srv.findRefusal(why).text + "\r\n"
@@ -98,23 +100,6 @@ type clientSession struct {
 	bad       int // malformed commands in a row
 	badLogins int
 	done      bool // the response to this command is the last
-}
-
-func (srv *Server) serveConn(c *session.Conn, implicitTLS bool) {
-	srv.Counters.Accepted.Add(1)
-	srv.Counters.Open.Add(1)
-	defer srv.Counters.Open.Add(-1)
-	s := &clientSession{Server: srv, link: c, conn: c.Raw, r: bufio.NewReaderSize(c.Raw, maxLine), loginDue: time.Now().Add(loginTime)}
-	s.meter = s.budget.Meter(c.Context)
-	defer func() {
-		if p := recover(); p != nil { // its value may contain mail
-			srv.cfg.Logger.Error("pop3: panic", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
-		}
-		s.closeMaildrop()
-	}()
-	if err := s.serveCommands(implicitTLS); err != nil {
-		srv.cfg.Logger.Debug("pop3: connection ended", "err", err)
-	}
 }
 
 // serveCommands answers commands until the connection ends.
@@ -147,19 +132,13 @@ func (s *clientSession) serveCommands(implicitTLS bool) error {
 type connError struct{ error }
 
 func (s *clientSession) shakeHands() error {
-	c := tls.Server(s.link.Raw, s.cfg.TLS)
-	err := cmp.Or(c.SetDeadline(time.Now().Add(handshakeTime)), s.link.Ending())
-	if err == nil {
-		err = c.HandshakeContext(s.link.Context)
-	}
+	c, err := s.link.StartTLS(s.cfg.TLS)
 	if err != nil {
-		s.Counters.FailedHandshakes.Add(1)
 		return connError{err}
 	}
 	// RFC 2595 section 4: forget all that the client has sent so far, even if it is unread.
 	s.conn, s.tls, s.user = c, c, ""
 	s.r.Reset(c)
-	s.link.TLS.Store(true)
 	return nil
 }
 

@@ -36,6 +36,7 @@ func TestSampleLoads(t *testing.T) {
 	want.Name, want.DataDir, want.Cluster.Advertise = c.Name, c.DataDir, c.Cluster.Advertise
 	want.Hostname, want.path, want.origins = "node1.example.net", c.path, c.origins
 	want.Addresses, want.IntendedOverrides = []string{}, []string{}
+	c.POP3, c.POP3S = want.POP3, want.POP3S
 	c.LMTP.Listen, want.ManageSieve.Listen = want.LMTP.Listen, []string{":4190"}
 	if !reflect.DeepEqual(c, want) {
 		t.Errorf("sample differs from the defaults:\n%+v\n%+v", c, want)

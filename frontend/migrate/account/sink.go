@@ -2,9 +2,11 @@
 package account
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
@@ -34,6 +36,8 @@ const (
 	callBytes    = 256 << 10
 )
 
+var errOlderNode = errors.New("the running node is older than this program; restart the node, then run the command again")
+
 func call[Q, R any](ctx context.Context, f func(context.Context, *connect.Request[Q]) (*connect.Response[R], error), q *Q) (*R, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
@@ -48,7 +52,7 @@ func call[Q, R any](ctx context.Context, f func(context.Context, *connect.Reques
 func (s *Sink) Mailboxes(ctx context.Context) ([]string, error) {
 	r, err := call(ctx, s.Admin.ListImportMailboxes, &adminpb.ListImportMailboxesRequest{Address: s.Address})
 	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		return nil, errors.New("the running node is older than this program; restart the node, then run the command again")
+		return nil, errOlderNode
 	}
 	return r.GetNames(), err
 }
@@ -184,6 +188,30 @@ func (s *Sink) Update(ctx context.Context, mailbox string, validity uint32, u mi
 func (s *Sink) Finish(ctx context.Context, m migrate.Mailbox) error {
 	_, err := call(ctx, s.Admin.FinishImport, &adminpb.FinishImportRequest{Address: s.Address, Mailbox: m.Name, UidNext: m.UIDNext, Back: s.Back})
 	return err
+}
+
+// ImportUIDLs implements migrate.Sink.
+func (s *Sink) ImportUIDLs(ctx context.Context, step string, former []migrate.FormerUIDL) ([]uint32, int, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
+	defer cancel()
+	st, q := s.Admin.ImportUIDLs(ctx), &adminpb.ImportUIDLsRequest{}
+	ok := true // CloseAndReceive returns the reason for a failed Send
+	for _, f := range former {
+		// The node refuses far shorter UIDLs.
+		q.Messages = append(q.Messages, &adminpb.ImportedMessage{Uidl: []byte(f.UIDL[:min(len(f.UIDL), 512)]), Header: f.Header, Uid: f.UID, Origin: uint64(f.Origin)})
+		if len(q.Messages) == callMessages {
+			ok, q = ok && st.Send(q) == nil, &adminpb.ImportUIDLsRequest{}
+		}
+	}
+	q.Address, q.Source, q.Step = s.Address, s.Source, step
+	ok = ok && st.Send(q) == nil
+	r, err := st.CloseAndReceive()
+	if connect.CodeOf(err) == connect.CodeUnimplemented {
+		return nil, 0, errOlderNode
+	} else if err != nil || !ok {
+		return nil, 0, cmp.Or(err, io.ErrShortWrite)
+	}
+	return r.Msg.Different, int(r.Msg.Unknown), nil
 }
 
 // Subscribe implements migrate.Sink.

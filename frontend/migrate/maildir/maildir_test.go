@@ -15,17 +15,20 @@ import (
 )
 
 func TestParseUIDList(t *testing.T) {
+	none := map[uint32]string{}
 	for _, c := range []struct {
 		text string
 		want *UIDList
 	}{
 		{"3 V1275660208 N25022 G3085f01b7f11094c501100008c4a11c1\n25006 :1276528487.M364837P9451.kurkku,S=1355,W=1394:2,\n" +
 			"25017 W2481 S2400 :1276533073.M242911P3632.kurkku:2,F\n",
-			&UIDList{1275660208, 25022, map[string]uint32{"1276528487.M364837P9451.kurkku,S=1355,W=1394": 25006, "1276533073.M242911P3632.kurkku": 25017}}},
-		{"1 1173189136 221\n1 1173189136.x\n220 1173189137.y:2,S\n", &UIDList{1173189136, 221, map[string]uint32{"1173189136.x": 1, "1173189137.y": 220}}},
-		{"3 V1 N1\n", &UIDList{1, 1, map[string]uint32{}}},
+			&UIDList{1275660208, 25022, map[string]uint32{"1276528487.M364837P9451.kurkku,S=1355,W=1394": 25006, "1276533073.M242911P3632.kurkku": 25017}, none}},
+		{"1 1173189136 221\n1 1173189136.x\n220 1173189137.y:2,S\n", &UIDList{1173189136, 221, map[string]uint32{"1173189136.x": 1, "1173189137.y": 220}, none}},
+		{"3 V1 N1\n", &UIDList{1, 1, map[string]uint32{}, none}},
 		// A file listed twice, and a next UID that lags behind.
-		{"3 V1 N2\n1 :a\n5 :a\n", &UIDList{1, 6, map[string]uint32{"a": 5}}},
+		{"3 V1 N2\n1 :a\n5 :a\n", &UIDList{1, 6, map[string]uint32{"a": 5}, none}},
+		// UIDLs for POP3. A bare P stands for the file name up to the colon.
+		{"3 V1 N4\n1 W20 Pold:1 :a\n2 P :b,S=9:2,S\n3 O1 :P\n", &UIDList{1, 4, map[string]uint32{"a": 1, "b,S=9": 2, "P": 3}, map[uint32]string{1: "old:1", 2: "b,S=9"}}},
 	} {
 		got, err := ParseUIDList(strings.NewReader(c.text))
 		if err != nil || !reflect.DeepEqual(got, c.want) {

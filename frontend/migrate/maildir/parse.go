@@ -2,6 +2,7 @@ package maildir
 
 import (
 	"bufio"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -27,6 +28,7 @@ const (
 type UIDList struct {
 	UIDValidity, NextUID uint32
 	UIDs                 map[string]uint32 // by file name up to the colon
+	UIDLs                map[uint32]string // those for POP3 that are stored, by UID
 }
 
 // ParseUIDList reads version 3 of the file, and version 1 before it.
@@ -39,7 +41,7 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 		return nil, listError(sc, "no header")
 	}
 	head := strings.Fields(sc.Text())
-	l := &UIDList{UIDs: map[string]uint32{}}
+	l := &UIDList{UIDs: map[string]uint32{}, UIDLs: map[uint32]string{}}
 	bad := func(what string) (*UIDList, error) { return nil, listError(sc, what) }
 	if len(head) < 3 {
 		return bad("header")
@@ -71,11 +73,11 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 		if !ok || !isNumber || uid == 0 {
 			return bad("entry")
 		}
-		name := rest
+		name, extensions := rest, ""
 		if head[0] == "3" {
 			// Extensions, each a letter and a value, end at a colon.
 			if i := strings.Index(" "+rest, " :"); i >= 0 {
-				name = rest[i+1:]
+				name, extensions = rest[i+1:], rest[:i]
 			} else {
 				return bad("entry without a file name")
 			}
@@ -86,6 +88,11 @@ func ParseUIDList(r io.Reader) (*UIDList, error) {
 		}
 		if len(l.UIDs) >= maxUIDs {
 			return bad("too many entries")
+		}
+		for extension := range strings.FieldsSeq(extensions) {
+			if uidl, ok := strings.CutPrefix(extension, "P"); ok {
+				l.UIDLs[uid] = cmp.Or(uidl, base) // a bare P stands for the file name
+			}
 		}
 		// A file that is listed twice has the later UID.
 		l.UIDs[base] = max(l.UIDs[base], uid)

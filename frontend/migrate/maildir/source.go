@@ -210,7 +210,7 @@ func (s *Source) List(_ context.Context, m *migrate.Mailbox) ([]migrate.Entry, e
 	}
 	out := make([]migrate.Entry, len(s.files))
 	for i, f := range s.files {
-		e := migrate.Entry{Key: f.key, Name: f.path, UID: f.uid, Flags: f.name.Flags, Keywords: courier[f.name.Base]}
+		e := migrate.Entry{Key: f.key, Name: f.path, UID: f.uid, UIDL: l.UIDLs[f.uid], Flags: f.name.Flags, Keywords: courier[f.name.Base]}
 		for _, k := range f.name.Keywords {
 			if letters[k] != "" {
 				e.Keywords = append(e.Keywords, letters[k])

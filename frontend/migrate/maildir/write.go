@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-// Writer writes a tree from which Dovecot and Open recover UIDs, UIDVALIDITY, flags,
+// Writer writes a tree from which Dovecot and Open recover UIDs, UIDVALIDITY, UIDLs, flags,
 // keywords, dates and subscriptions. It writes messages unchanged, with CRLF.
 type Writer struct {
 	dir string
@@ -110,7 +110,11 @@ func (w *Writer) Message(m *migrate.Message) (path string, lost []string, err er
 	if err := os.Chtimes(path, m.Date, m.Date); err != nil {
 		return "", nil, err
 	}
-	fmt.Fprintf(&b.list, "%d :%s\n", m.UID, base)
+	uidl := ""
+	if m.UIDL != "" && m.UIDL != mailstore.UID(m.UID).FormatUIDL(b.m.UIDValidity, false) {
+		uidl = " P" + m.UIDL
+	}
+	fmt.Fprintf(&b.list, "%d%s :%s\n", m.UID, uidl, base)
 	rel, err := filepath.Rel(w.dir, path)
 	return rel, lost, err
 }

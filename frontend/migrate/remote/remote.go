@@ -1,4 +1,5 @@
-// Package remote reads the mail of an account on another IMAP server without changing it.
+// Package remote reads the mail of an account on another IMAP server, and its UIDLs by POP3.
+// It changes nothing there.
 package remote
 
 import (
@@ -46,6 +47,18 @@ type Config struct {
 	Certificates *tls.Config
 }
 
+// completeTLS replaces Certificates with the whole configuration for the server.
+func (cfg *Config) completeTLS() error {
+	host, _, err := net.SplitHostPort(cfg.Address)
+	if err != nil {
+		return fmt.Errorf("%q is not of the form HOST:PORT", cfg.Address)
+	}
+	tc := cmp.Or(cfg.Certificates.Clone(), &tls.Config{})
+	tc.ServerName, tc.MinVersion = cmp.Or(tc.ServerName, host), tls.VersionTLS12
+	cfg.Certificates = tc
+	return nil
+}
+
 // Source is an account on an IMAP server. It reconnects when a connection is lost.
 type Source struct {
 	cfg       Config
@@ -60,13 +73,9 @@ type Source struct {
 
 // Dial connects and logs in. The Source keeps a copy of the password until Close.
 func Dial(ctx context.Context, cfg Config) (*Source, error) {
-	host, _, err := net.SplitHostPort(cfg.Address)
-	if err != nil {
-		return nil, fmt.Errorf("%q is not of the form HOST:PORT", cfg.Address)
+	if err := cfg.completeTLS(); err != nil {
+		return nil, err
 	}
-	tc := cmp.Or(cfg.Certificates.Clone(), &tls.Config{})
-	tc.ServerName, tc.MinVersion = cmp.Or(tc.ServerName, host), tls.VersionTLS12
-	cfg.Certificates = tc
 	s, err := connect(ctx, &cfg)
 	if err != nil {
 		return nil, err
@@ -136,7 +145,7 @@ func (s *Source) Mailboxes(ctx context.Context) ([]migrate.Mailbox, error) {
 	}
 	for i := range boxes {
 		m := &boxes[i]
-		s.names = append(s.names, m.Name)
+		s.names, m.Cyrus = append(s.names, m.Name), s.s.isCyrus()
 		// STATUS only provides estimates. List reports a mailbox that cannot be opened.
 		if err := s.runCommand(ctx, func(r response) error {
 			if r.data.at(0).is("STATUS") {

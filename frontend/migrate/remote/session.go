@@ -52,17 +52,26 @@ type session struct {
 	r        *bufio.Reader
 	w        io.Writer
 	tag      int
+	greeting string
 	caps     value
 	selected bool
 	closed   bool
 }
 
 func connect(ctx context.Context, cfg *Config) (*session, error) {
+	return openSession(ctx, cfg, func(s *session) error { return s.start(ctx, cfg) })
+}
+
+// openSession connects and calls start, which ctx can interrupt.
+func openSession(ctx context.Context, cfg *Config, start func(*session) error) (*session, error) {
 	conn, err := (&net.Dialer{Timeout: 30 * time.Second, KeepAlive: 30 * time.Second}).DialContext(ctx, "tcp", cfg.Address)
 	if err == nil {
 		s := &session{conn: idleConn{conn}}
 		defer context.AfterFunc(ctx, func() { conn.Close() })()
-		if err = s.start(ctx, cfg); err == nil {
+		if s.switchConn(s.conn); cfg.TLS != None && cfg.TLS != StartTLS {
+			s.switchConn(tls.Client(s.conn, cfg.Certificates))
+		}
+		if err = start(s); err == nil {
 			return s, nil
 		}
 		s.close()
@@ -82,14 +91,11 @@ func (s *session) close() {
 func (s *session) switchConn(c net.Conn) { s.r, s.w = bufio.NewReaderSize(c, 64<<10), c }
 
 func (s *session) start(ctx context.Context, cfg *Config) error {
-	if s.switchConn(s.conn); cfg.TLS != None && cfg.TLS != StartTLS {
-		s.switchConn(tls.Client(s.conn, cfg.Certificates))
-	}
 	greeting, err := readResponse(s.r)
 	if err != nil {
 		return err
 	}
-	if greeting.status != "OK" {
+	if s.greeting = greeting.line; greeting.status != "OK" {
 		return refusal{greeting.line}
 	}
 	if cfg.TLS == StartTLS {
@@ -121,6 +127,11 @@ func (s *session) start(ctx context.Context, cfg *Config) error {
 func (s *session) hasCapability(capability string) bool {
 	_, ok := s.caps.get(capability)
 	return ok
+}
+
+// isCyrus recognises Cyrus by its greeting or, if that is hidden, by the order of its rights.
+func (s *session) isCyrus() bool {
+	return strings.Contains(s.greeting, " Cyrus ") || s.hasCapability("RIGHTS=kxten")
 }
 
 var quoter = strings.NewReplacer(`\`, `\\`, `"`, `\"`)

@@ -117,7 +117,7 @@ func (s *Source) applyCyrusIndex(m *migrate.Mailbox) {
 		m.Notes = append(m.Notes, fmt.Sprintf("flags and UIDs are not imported, and expunged mail may return; an import over IMAP avoids this (%v)", err))
 		return
 	}
-	m.UIDValidity, m.UIDNext = x.validity, x.lastUID+1
+	m.UIDValidity, m.UIDNext, m.Cyrus = x.validity, x.lastUID+1, true
 	s.files = slices.DeleteFunc(s.files, func(f file) bool { return x.known[f.UID] })
 	for _, f := range x.live {
 		f.Name = filepath.Join(m.Path, fmt.Sprint(f.UID, "."))

@@ -2,21 +2,19 @@
 // 1939 section 7), and keeps the UIDLs of an account's former server.
 //
 // A UIDL is the UID and the UIDVALIDITY in hexadecimal, as in Dovecot. It never returns,
-// because no UID does (P3, R23). An import adds a table of the former server's UIDLs. Later
-// mail gets a random tag after its UIDL, because the former server may have given the same
-// UID to a message that was never imported. docs/formats/mailstore.md has the records.
+// because no UID does (P3, R23). An import may choose the format of Cyrus, and stores all other
+// UIDLs. Later mail gets a random tag after its UIDL, because the former server may have given
+// the same UID to a message that was never imported. docs/formats/mailstore.md has the records.
 package uidl
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
-	"encoding/binary"
-	"encoding/hex"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
-	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -27,177 +25,101 @@ import (
 )
 
 const (
-	// MaxLength bounds a UIDL, in bytes. RFC 1939 allows 70, but Dovecot also sends whole
-	// file names.
-	MaxLength = 255
-	// MaxMessages bounds the messages that keep a former UIDL.
-	MaxMessages = 2_000_000
-
+	// MaxLength bounds a UIDL, in bytes. RFC 1939 allows 70, but Dovecot sends whole file names.
+	MaxLength  = 255
 	recordName = "uidl"
-	pageRuns   = 1000 // a page of the longest UIDLs fits into a record
+	pageSize   = 1000 // so many of the longest UIDLs fit into a record
 )
 
-// header is the account's first record. Frozen, as are page and run.
+// header is the account's first record. Frozen, as is page.
 type header struct {
-	// Tag follows the UIDLs from UID From on. The first import sets both.
-	Tag  string        `json:"tag"`
-	From mailstore.UID `json:"from"`
-	// Importing is when an unfinished import began, in Unix seconds.
-	Importing int64 `json:"importing,omitempty"`
-	// Source is the import that supplied the table. Listed means that the former server has
-	// listed its UIDLs, so that no later guess may replace them.
-	Source string `json:"source,omitempty"`
-	Listed bool   `json:"listed,omitempty"`
-	// Pages counts the records of the table. Each has the same random Write.
-	Pages       int    `json:"pages,omitempty"`
-	Write       string `json:"write,omitempty"`
-	UIDValidity uint32 `json:"uid_validity,omitempty"`
+	Importing int64         `json:"importing"` // when an unfinished import began, in Unix seconds
+	Tag       string        `json:"tag"`
+	Own       mailstore.UID `json:"own"`    // UIDNEXT before the first import
+	Tagged    mailstore.UID `json:"tagged"` // the first UID with the tag
+	Cyrus     bool          `json:"cyrus"`  // the format of lower UIDs
+	Source    string        `json:"source"` // of the first UIDLs that were kept
+	Listed    bool          `json:"listed"` // see Former
+	Pages     int           `json:"pages"`
+	Write     string        `json:"write"` // random; the same in all pages
+	Validity  uint32        `json:"validity"`
 }
 
 type page struct {
-	Write string `json:"write"`
-	Runs  []run  `json:"runs"`
+	Write string                   `json:"write"`
+	UIDLs map[mailstore.UID][]byte `json:"uidls"`
 }
 
 func pageName(n int) string { return fmt.Sprint(recordName, "/", n) }
 
-// run gives the UIDs from First to Last a UIDL: Prefix, the UID in Base 10 or 16, and Suffix.
-// With Base 0, the UIDL is Prefix alone.
-type run struct {
-	First  mailstore.UID `json:"first"`
-	Last   mailstore.UID `json:"last"`
-	Prefix []byte        `json:"prefix,omitempty"`
-	Base   int           `json:"base,omitempty"`
-	Suffix []byte        `json:"suffix,omitempty"`
-}
-
-func appendHex(b []byte, n uint32) []byte {
-	return hex.AppendEncode(b, binary.BigEndian.AppendUint32(make([]byte, 0, 4), n))
-}
-
-func (r *run) appendUIDL(b []byte, uid mailstore.UID) []byte {
-	switch b = append(b, r.Prefix...); r.Base {
-	case 10:
-		b = strconv.AppendUint(b, uint64(uid), 10)
-	case 16:
-		b = appendHex(b, uint32(uid))
-	}
-	return append(b, r.Suffix...)
-}
-
-// newRun returns a run that yields a UIDL. Most servers derive it from the UID, so the run
-// usually yields those of the next messages too.
-func newRun(uid mailstore.UID, uidl []byte) run {
-	for _, base := range []int{16, 10} {
-		number := (&run{Base: base}).appendUIDL(nil, uid)
-		if i := bytes.LastIndex(uidl, number); i >= 0 {
-			return run{uid, uid, uidl[:i], base, uidl[i+len(number):]}
-		}
-	}
-	return run{First: uid, Last: uid, Prefix: uidl}
-}
-
 // Table holds the UIDLs of one account.
 type Table struct {
 	header
-	version  uint64
-	validity uint32 // of INBOX
-	runs     []run  // sorted
+	version uint64
+	stored  map[mailstore.UID][]byte
 }
 
-// Read returns the account's table as this node knows it. Append needs a call of Load.
+// Read returns the account's table as this node knows it. Find needs a call of Load.
 func Read(a *lookup.Account) (*Table, error) {
 	h, version, err := lookup.ReadAccountRecord[header](a, recordName)
-	return &Table{header: h, version: version}, err
-}
-
-// ImportingSince returns when an unfinished import began, or the zero time.
-func (t *Table) ImportingSince() time.Time {
-	if t.Importing == 0 {
-		return time.Time{}
-	}
-	return time.Unix(t.Importing, 0)
+	return &Table{h, version, map[mailstore.UID][]byte{}}, err
 }
 
 // EstimateMemory returns about how many bytes Load takes.
-func (t *Table) EstimateMemory() int64 { return int64(t.Pages) * pageRuns * 160 }
+func (t *Table) EstimateMemory() int64 { return int64(t.Pages) * pageSize * 128 }
 
-// Load reads the former UIDLs. It returns mailstore.ErrImporting if an import is unfinished
+// Load reads the stored UIDLs. It returns mailstore.ErrImporting if an import is unfinished
 // or has begun since Read. Then INBOX may be incomplete, and the UIDLs may still change.
-func (t *Table) Load(a *lookup.Account, inbox mailstore.Mailbox) error {
-	complete, err := t.loadRuns(a, inbox)
-	if err != nil {
-		return err
+func (t *Table) Load(a *lookup.Account) error {
+	inbox, err := a.Mailbox(lookup.Inbox)
+	// A restore may take the directory from a later time than the mailbox.
+	intact := t.Write == "" || t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext
+	for n := 0; n < t.Pages && err == nil; n++ {
+		var p page
+		p, _, err = lookup.ReadAccountRecord[page](a, pageName(n))
+		intact = intact && p.Write == t.Write
+		maps.Copy(t.stored, p.UIDLs)
 	}
-	now, err := Read(a)
-	if err == nil && (!complete || t.Importing != 0 || now.version != t.version) {
-		err = mailstore.ErrImporting
+	if t.Validity = inbox.UIDValidity; !intact {
+		t.Tagged, t.Cyrus, t.Listed, t.stored = t.Own, false, false, nil
+	}
+	now, nowErr := Read(a)
+	if err = cmp.Or(err, nowErr); err == nil && (!intact || t.Importing != 0 || now.version != t.version) {
+		return mailstore.ErrImporting
 	}
 	return err
 }
 
-// loadRuns keeps no runs if their writing was interrupted, or if a restore took the
-// directory from a later time than the mailbox.
-func (t *Table) loadRuns(a *lookup.Account, inbox mailstore.Mailbox) (complete bool, err error) {
-	t.validity = inbox.UIDValidity
-	var runs []run
-	for n := range t.Pages {
-		p, _, err := lookup.ReadAccountRecord[page](a, pageName(n))
-		if err != nil || p.Write != t.Write || t.UIDValidity != t.validity || p.Runs[len(p.Runs)-1].Last >= inbox.UIDNext {
-			return false, err
-		}
-		runs = append(runs, p.Runs...)
+// Find returns the UIDL of a message in INBOX.
+func (t *Table) Find(uid mailstore.UID) string {
+	if uidl, ok := t.stored[uid]; ok {
+		return string(uidl)
+	} else if uid >= t.Tagged {
+		return uid.FormatUIDL(t.Validity, false) + t.Tag
 	}
-	t.runs = runs
-	return true, nil
-}
-
-// findRun returns the run that covers a UID, or nil.
-func (t *Table) findRun(uid mailstore.UID) *run {
-	if i := sort.Search(len(t.runs), func(i int) bool { return t.runs[i].Last >= uid }); i < len(t.runs) && t.runs[i].First <= uid {
-		return &t.runs[i]
-	}
-	return nil
-}
-
-// Append appends the UIDL of a message in INBOX to b.
-func (t *Table) Append(b []byte, uid mailstore.UID) []byte {
-	if r := t.findRun(uid); r != nil {
-		return r.appendUIDL(b, uid)
-	}
-	return t.appendOwn(b, uid, uid >= t.From)
-}
-
-func (t *Table) appendOwn(b []byte, uid mailstore.UID, tagged bool) []byte {
-	if b = appendHex(appendHex(b, uint32(uid)), t.validity); tagged {
-		b = append(b, t.Tag...)
-	}
-	return b
+	return uid.FormatUIDL(t.Validity, t.Cyrus)
 }
 
 // mayGive reports whether a former UIDL is valid, and is not one that this cluster gave to
 // another message before the first import.
 func (t *Table) mayGive(uid mailstore.UID, uidl string) bool {
-	if uidl == "" || len(uidl) > MaxLength || strings.ContainsFunc(uidl, func(r rune) bool { return r <= ' ' || r > '~' }) {
+	n, err := strconv.ParseUint(uidl[:min(len(uidl), 8)], 16, 32)
+	if other := mailstore.UID(n); err == nil && other != uid && other < t.Own && uidl == other.FormatUIDL(t.Validity, false) {
 		return false
 	}
-	n, err := strconv.ParseUint(uidl[:min(len(uidl), 8)], 16, 32)
-	other := mailstore.UID(n)
-	return err != nil || other == uid || other >= t.From || uidl != string(t.appendOwn(nil, other, false))
+	return uidl != "" && len(uidl) <= MaxLength && !strings.ContainsFunc(uidl, func(r rune) bool { return r <= ' ' || r > '~' })
 }
 
-// BeginImport makes Load fail until FinishImport, so that no POP3 client sees a part of INBOX.
-// Clients forget the UIDLs that a server does not list, and download those messages again.
+// BeginImport makes Load fail until FinishImport, so that no client sees a part of INBOX.
 func BeginImport(ctx context.Context, w *commit.Writer, a *lookup.Account) error {
 	inbox, err := a.Mailbox(lookup.Inbox)
 	if err != nil {
 		return err
 	}
 	return commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error {
-		if h.Tag == "" {
-			h.Tag, h.From = "."+strings.ToLower(rand.Text()[:6]), inbox.UIDNext
+		if h.Importing = cmp.Or(h.Importing, time.Now().Unix()); h.Tag == "" {
+			h.Tag, h.Own, h.Tagged = "."+rand.Text()[:6], inbox.UIDNext, inbox.UIDNext
 		}
-		h.Importing = cmp.Or(h.Importing, time.Now().Unix())
 		return nil
 	})
 }
@@ -205,90 +127,79 @@ func BeginImport(ctx context.Context, w *commit.Writer, a *lookup.Account) error
 // Former holds the UIDLs that messages had on the former server.
 type Former struct {
 	Source string // as in commit.Writer.BeginImport
-	// Listed means that the server has listed them by POP3. Otherwise they are derived from
-	// its files or UIDs, and count only if Source is the account's first.
+	// Listed means that the server has listed them by POP3. Otherwise they are derived from its
+	// files or UIDs. Then they count only for the account's first source, and replace no listed ones.
 	Listed bool
 	UIDLs  map[mailstore.UID]string
 }
 
 // FinishImport gives messages their former UIDLs and ends what BeginImport began. It returns
-// how many messages did not get theirs. A UIDL that two messages claim goes to neither: a
+// the UIDs of those that did not get theirs. A UIDL that two messages claim goes to neither: a
 // client may then download a message again, but it misses none.
-func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Former) (refused int, err error) {
-	if err := BeginImport(ctx, w, a); err != nil { // it also takes a read index of the directory
-		return 0, err
+func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Former) (refused []uint32, err error) {
+	if err := BeginImport(ctx, w, a); err != nil { // for a repeated call
+		return nil, err
 	}
-	t, err := Read(a)
-	if err != nil {
-		return 0, err
+	old, err := Read(a)
+	if err == nil {
+		err = old.Load(a)
+	}
+	if err != nil && !errors.Is(err, mailstore.ErrImporting) {
+		return nil, err
 	}
 	v := a.Read()
-	defer v.Close()
-	inbox, err := v.MailboxByName(lookup.Inbox)
-	if err != nil {
-		return 0, err
-	}
+	inbox, inboxErr := v.MailboxByName(lookup.Inbox)
 	uids, err := v.UIDs(inbox.ID)
-	if v.Close(); err != nil {
-		return 0, err
+	if v.Close(); cmp.Or(inboxErr, err) != nil {
+		return nil, cmp.Or(inboxErr, err)
 	}
-	if _, err := t.loadRuns(a, inbox); err != nil {
-		return 0, err
-	}
-	runs, refused := t.buildRuns(uids, f)
-	next := t.header
-	next.Importing, next.Pages, next.Write, next.UIDValidity = 0, 0, rand.Text(), t.validity
-	if len(f.UIDLs) > 0 {
-		next.Source, next.Listed = cmp.Or(t.Source, f.Source), t.Listed || f.Listed
-	}
-	for part := range slices.Chunk(runs, pageRuns) {
-		if err := putRecord(ctx, w, a, pageName(next.Pages), page{next.Write, part}); err != nil {
-			return 0, err
-		}
-		next.Pages++
-	}
-	for n := next.Pages; n < t.Pages; n++ {
-		if err := putRecord(ctx, w, a, pageName(n), page{}); err != nil {
-			return 0, err
+	t, refused := old.mergeFormer(uids, inbox.UIDNext, f)
+	pages := slices.Collect(slices.Chunk(slices.Sorted(maps.Keys(t.stored)), pageSize))
+	t.Importing, t.Pages, t.Write = 0, len(pages), rand.Text()
+	for n := range max(t.Pages, old.Pages) {
+		if err := commit.ChangeAccountRecord(ctx, w, a.ID(), pageName(n), func(p *page) error {
+			if *p = (page{}); n < t.Pages {
+				*p = page{t.Write, map[mailstore.UID][]byte{}}
+				for _, uid := range pages[n] {
+					p.UIDLs[uid] = t.stored[uid]
+				}
+			}
+			return nil
+		}); err != nil {
+			return nil, err
 		}
 	}
-	return refused, putRecord(ctx, w, a, recordName, next)
+	return refused, commit.ChangeAccountRecord(ctx, w, a.ID(), recordName, func(h *header) error { *h = t.header; return nil })
 }
 
-func putRecord[T any](ctx context.Context, w *commit.Writer, a *lookup.Account, name string, value T) error {
-	return commit.ChangeAccountRecord(ctx, w, a.ID(), name, func(old *T) error { *old = value; return nil })
-}
-
-// buildRuns returns the table for the given messages once they have their former UIDLs.
-func (t *Table) buildRuns(uids []mailstore.UID, f Former) (runs []run, refused int) {
+// mergeFormer returns the table in which the messages of INBOX have their former UIDLs, or
+// else their present ones.
+func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) (merged *Table, refused []uint32) {
+	merged = &Table{header: t.header, stored: map[mailstore.UID][]byte{}}
+	if merged.Tagged = next; len(f.UIDLs) > 0 {
+		merged.Source, merged.Listed = cmp.Or(t.Source, f.Source), t.Listed || f.Listed
+	}
 	uidls, claims := make([]string, len(uids)), map[string]int{}
 	for i, uid := range uids {
-		former := f.UIDLs[uid]
-		if t.Listed && !f.Listed && t.findRun(uid) != nil {
+		if t.Listed && !f.Listed && uid < t.Tagged {
 			delete(f.UIDLs, uid)
-			former = ""
 		}
-		if uidls[i] = former; !t.mayGive(uid, former) || !f.Listed && cmp.Or(t.Source, f.Source) != f.Source {
-			uidls[i] = string(t.Append(nil, uid))
+		if uidls[i] = f.UIDLs[uid]; !t.mayGive(uid, uidls[i]) || !f.Listed && f.Source != merged.Source {
+			uidls[i] = t.Find(uid)
 		}
 		claims[uidls[i]]++
+		merged.Cyrus = merged.Cyrus || uidls[i] == uid.FormatUIDL(t.Validity, true)
 	}
 	for i, uid := range uids {
-		uidl := []byte(uidls[i])
 		if claims[uidls[i]] > 1 {
-			uidl = t.appendOwn(nil, uid, true)
+			uidls[i] = uid.FormatUIDL(t.Validity, false) + t.Tag
 		}
-		if former, ok := f.UIDLs[uid]; ok && former != string(uidl) {
-			refused++
+		if former, ok := f.UIDLs[uid]; ok && former != uidls[i] {
+			refused = append(refused, uint32(uid))
 		}
-		last := len(runs) - 1
-		switch {
-		case bytes.Equal(uidl, t.appendOwn(nil, uid, uid >= t.From)):
-		case last >= 0 && runs[last].Last == uids[i-1] && bytes.Equal(uidl, runs[last].appendUIDL(nil, uid)):
-			runs[last].Last = uid
-		default:
-			runs = append(runs, newRun(uid, uidl))
+		if merged.Find(uid) != uidls[i] {
+			merged.stored[uid] = []byte(uidls[i])
 		}
 	}
-	return runs, refused
+	return merged, refused
 }

@@ -133,6 +133,8 @@ const (
 	AdminUpdateImportProcedure = "/altmail.admin.v1.Admin/UpdateImport"
 	// AdminFinishImportProcedure is the fully-qualified name of the Admin's FinishImport RPC.
 	AdminFinishImportProcedure = "/altmail.admin.v1.Admin/FinishImport"
+	// AdminImportUIDLsProcedure is the fully-qualified name of the Admin's ImportUIDLs RPC.
+	AdminImportUIDLsProcedure = "/altmail.admin.v1.Admin/ImportUIDLs"
 	// AdminImportSubscriptionsProcedure is the fully-qualified name of the Admin's ImportSubscriptions
 	// RPC.
 	AdminImportSubscriptionsProcedure = "/altmail.admin.v1.Admin/ImportSubscriptions"
@@ -324,6 +326,7 @@ type AdminClient interface {
 	HashImportMessages(context.Context, *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error)
 	UpdateImport(context.Context, *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error)
 	FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
+	ImportUIDLs(context.Context) *connect.ClientStreamForClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse]
 	ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error)
 	ExportAccount(context.Context, *connect.Request[adminpb.ExportAccountRequest]) (*connect.ServerStreamForClient[adminpb.ExportAccountResponse], error)
 	// Sieve scripts.
@@ -682,6 +685,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminFinishImportProcedure,
 			connect.WithSchema(adminMethods.ByName("FinishImport")),
+			connect.WithClientOptions(opts...),
+		),
+		importUIDLs: newClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse](
+			httpClient,
+			baseURL+AdminImportUIDLsProcedure,
+			connect.WithSchema(adminMethods.ByName("ImportUIDLs")),
 			connect.WithClientOptions(opts...),
 		),
 		importSubscriptions: newClient[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse](
@@ -1130,6 +1139,7 @@ type adminClient struct {
 	hashImportMessages  *client[adminpb.HashImportMessagesRequest, adminpb.HashImportMessagesResponse]
 	updateImport        *client[adminpb.UpdateImportRequest, adminpb.UpdateImportResponse]
 	finishImport        *client[adminpb.FinishImportRequest, adminpb.ImportPlace]
+	importUIDLs         *client[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse]
 	importSubscriptions *client[adminpb.ImportSubscriptionsRequest, adminpb.ImportSubscriptionsResponse]
 	exportAccount       *client[adminpb.ExportAccountRequest, adminpb.ExportAccountResponse]
 	listScripts         *client[adminpb.ScriptRequest, adminpb.ListScriptsResponse]
@@ -1421,6 +1431,11 @@ func (c *adminClient) UpdateImport(ctx context.Context, req *connect.Request[adm
 // FinishImport calls altmail.admin.v1.Admin.FinishImport.
 func (c *adminClient) FinishImport(ctx context.Context, req *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
 	return c.finishImport.CallUnary(ctx, req)
+}
+
+// ImportUIDLs calls altmail.admin.v1.Admin.ImportUIDLs.
+func (c *adminClient) ImportUIDLs(ctx context.Context) *connect.ClientStreamForClient[adminpb.ImportUIDLsRequest, adminpb.ImportUIDLsResponse] {
+	return streaming(c.importUIDLs).CallClientStream(ctx)
 }
 
 // ImportSubscriptions calls altmail.admin.v1.Admin.ImportSubscriptions.
@@ -1808,6 +1823,7 @@ type AdminHandler interface {
 	HashImportMessages(context.Context, *connect.Request[adminpb.HashImportMessagesRequest]) (*connect.Response[adminpb.HashImportMessagesResponse], error)
 	UpdateImport(context.Context, *connect.Request[adminpb.UpdateImportRequest]) (*connect.Response[adminpb.UpdateImportResponse], error)
 	FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error)
+	ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error)
 	ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error)
 	ExportAccount(context.Context, *connect.Request[adminpb.ExportAccountRequest], *connect.ServerStream[adminpb.ExportAccountResponse]) error
 	// Sieve scripts.
@@ -2162,6 +2178,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminFinishImportProcedure,
 		svc.FinishImport,
 		connect.WithSchema(adminMethods.ByName("FinishImport")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminImportUIDLsHandler := connect.NewClientStreamHandler(
+		AdminImportUIDLsProcedure,
+		svc.ImportUIDLs,
+		connect.WithSchema(adminMethods.ByName("ImportUIDLs")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminImportSubscriptionsHandler := newUnaryHandler(
@@ -2652,6 +2674,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminUpdateImportHandler.ServeHTTP(w, r)
 		case AdminFinishImportProcedure:
 			adminFinishImportHandler.ServeHTTP(w, r)
+		case AdminImportUIDLsProcedure:
+			adminImportUIDLsHandler.ServeHTTP(w, r)
 		case AdminImportSubscriptionsProcedure:
 			adminImportSubscriptionsHandler.ServeHTTP(w, r)
 		case AdminExportAccountProcedure:
@@ -2971,6 +2995,10 @@ func (UnimplementedAdminHandler) UpdateImport(context.Context, *connect.Request[
 
 func (UnimplementedAdminHandler) FinishImport(context.Context, *connect.Request[adminpb.FinishImportRequest]) (*connect.Response[adminpb.ImportPlace], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.FinishImport is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ImportUIDLs(context.Context, *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ImportUIDLs is not implemented"))
 }
 
 func (UnimplementedAdminHandler) ImportSubscriptions(context.Context, *connect.Request[adminpb.ImportSubscriptionsRequest]) (*connect.Response[adminpb.ImportSubscriptionsResponse], error) {
