@@ -92,12 +92,17 @@ func (s *clientSession) closeMaildrop() {
 // ListWarnings returns the line of cluster status about an import that has kept a user out
 // for more than an hour.
 func (srv *Server) ListWarnings() []string {
-	if a := srv.waiting.Load(); a != nil {
-		if t, err := uidl.Read(a); err == nil && t.Importing != 0 && time.Since(time.Unix(t.Importing, 0)) > time.Hour {
-			return []string{fmt.Sprintf("it refuses POP3 logins of %[1]s during an unfinished import; repeat that, or run altmail account import %[1]s --abandon", a.Address())}
-		}
+	a := srv.waiting.Load()
+	if a == nil {
+		return nil
 	}
-	return nil
+	if t, err := uidl.Read(a); err != nil || time.Since(time.Unix(t.Importing, 0)) < time.Hour {
+		return nil
+	} else if !errors.Is(t.Load(a), mailstore.ErrImporting) {
+		srv.waiting.CompareAndSwap(a, nil)
+		return nil
+	}
+	return []string{fmt.Sprintf("it refuses POP3 logins of %[1]s during an unfinished import; repeat that, or run altmail account import %[1]s --abandon", a.Address())}
 }
 
 // findMessage returns the index of the message with a number.

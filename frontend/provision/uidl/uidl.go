@@ -73,7 +73,7 @@ func (t *Table) EstimateMemory() int64 { return int64(t.Pages) * pageSize * 128 
 func (t *Table) Load(a *lookup.Account) error {
 	inbox, err := a.Mailbox(lookup.Inbox)
 	// A restore may take the directory from a later time than the mailbox.
-	intact := t.Write == "" || t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext
+	intact := t.Tagged <= 1 || t.Validity == inbox.UIDValidity && t.Tagged <= inbox.UIDNext
 	for n := 0; n < t.Pages && err == nil; n++ {
 		var p page
 		p, _, err = lookup.ReadAccountRecord[page](a, pageName(n))

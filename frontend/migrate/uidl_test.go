@@ -1,0 +1,109 @@
+package migrate_test
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/frontend/migrate"
+	"altmail.se/altmail/frontend/provision/uidl"
+	"altmail.se/altmail/mailstore"
+)
+
+var (
+	keep      = migrate.Options{KeepUIDLs: true, Follow: true}
+	taggedAny = regexp.MustCompile(`^[0-9a-f]{16}\.[A-Z2-7]{6}$`)
+)
+
+// listUIDLs returns "subject=UIDL" for INBOX, with "new" for a UIDL that no other server gave.
+func (r *rig) listUIDLs() (string, error) {
+	table, err := uidl.Read(r.anna)
+	r.must(err)
+	err = table.Load(r.anna)
+	var out []string
+	for _, m := range r.contents() {
+		if m.box.Name == "INBOX" {
+			out = append(out, m.subject+"="+taggedAny.ReplaceAllString(table.Find(m.UID), "new"))
+		}
+	}
+	return strings.Join(out, " "), err
+}
+
+func (r *rig) wantUIDLs(want string) {
+	r.Helper()
+	if got, err := r.listUIDLs(); got != want || err != nil {
+		r.Errorf("UIDLs: %v\n got %s\nwant %s", err, got, want)
+	}
+}
+
+func TestKeepUIDLs(t *testing.T) {
+	r := newRig(t)
+	const list = "3 V171 N9\n2 :a\n5 Pold-b :b\n7 W9 P :c,S=14\n"
+	r.write("dovecot-uidlist", list, "cur/a:2,S", mail("a"), "cur/b", mail("b"), "new/c,S=14", mail("c"))
+	r.run(keep)
+	r.deliver("x")
+	r.deliver("y")
+	r.wantUIDLs("a=00000002000000ab b=old-b c=c,S=14 x=new y=new")
+
+	// The old server gave UID 9 to a message that is gone, and UID 10 to one that needs a new UID.
+	r.write("dovecot-uidlist", list+"10 :d\n", "cur/d", mail("d"))
+	r.run(keep, "new-uids")
+	r.wantUIDLs("a=00000002000000ab b=old-b c=c,S=14 x=new d=0000000a000000ab y=new")
+}
+
+func TestUIDLsWithoutTheirUIDs(t *testing.T) {
+	r := newRig(t)
+	r.deliver("x")
+	r.sink.AcceptRisk = []string{"mix-mail"}
+	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 Psame :b\n3 Psame :c\n", "cur/a", mail("a"), "cur/b", mail("b"), "cur/c", mail("c"))
+	r.run(keep, "new-uids", "2 messages do not have their former UIDL")
+	r.wantUIDLs(fmt.Sprintf("x=00000001%08x a=00000001000000ab b=new c=new", r.mailbox("INBOX").UIDValidity))
+}
+
+func TestUnfinishedImportRefusesPOP3(t *testing.T) {
+	r := newRig(t)
+	r.write("dovecot-uidlist", "3 V171 N9\n2 :a\n", "cur/a", mail("a"), ".Sent/cur/b", mail("b"))
+	r.run(migrate.Options{KeepUIDLs: true, Include: []string{"Sent"}}, "new-uids")
+	r.wantUIDLs("")
+	broken := errors.New("broken")
+	r.onAppend(func(msgs []*migrate.Message, store func([]*migrate.Message) error) error {
+		return errors.Join(store(msgs), broken)
+	})
+	if _, err := r.try(keep); !errors.Is(err, broken) {
+		t.Fatal(err)
+	}
+	if _, err := r.listUIDLs(); !errors.Is(err, mailstore.ErrImporting) {
+		t.Errorf("POP3 would show INBOX: %v", err)
+	}
+	if _, err := r.try(migrate.Options{KeepUIDLs: true, Check: true}); !strings.Contains(fmt.Sprint(err), "--abandon") {
+		t.Errorf("the check says: %v", err)
+	}
+	r.run(keep)
+	r.wantUIDLs("a=00000002000000ab")
+}
+
+func TestListedUIDLs(t *testing.T) {
+	r := newRig(t)
+	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 :b\n3 :c\n", "cur/a", "Subject: a\n\nbody\n", "cur/b", mail("same"), "cur/c", mail("same")+"body")
+	listed := keep
+	for _, pair := range [][2]string{{"same", "one"}, {"same", "two"}, {"a", "three"}} {
+		sum, err := message.HashHeader(strings.NewReader(mail(pair[0])))
+		r.must(err)
+		listed.POP3 = append(listed.POP3, migrate.FormerUIDL{UIDL: pair[1], Header: sum[:]})
+	}
+	compare := migrate.Options{KeepUIDLs: true, Check: true, POP3: listed.POP3}
+	r.run(keep)
+	r.run(compare, "different: INBOX: UID 1:3 here: 3 messages do not have")
+	r.wantUIDLs("a=00000001000000ab same=00000002000000ab same=00000003000000ab")
+	r.run(listed)
+	r.run(keep)
+	r.wantUIDLs("a=three same=one same=two")
+	if report := r.run(compare); report.UIDLs != 3 {
+		t.Errorf("%d UIDLs are equal", report.UIDLs)
+	}
+	compare.POP3 = append(compare.POP3, listed.POP3[0])
+	r.run(compare, "different: INBOX: the POP3 server lists 1 messages that are not here")
+}
