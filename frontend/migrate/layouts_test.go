@@ -88,7 +88,8 @@ func TestCyrusSpool(t *testing.T) {
 	r.useSpool()
 	r.write("cyrus.index", r.sample("cyrus/cyrus.index"), "cyrus.header", r.sample("cyrus/cyrus.header"),
 		"1.", mail("a"), "2.", mail("b"), "3.", mail("c"), "v1^2/7.", mail("d"))
-	r.run(plain, "new-uids: v1.2", "flags and UIDs are not imported")
+	r.run(keep, "new-uids: v1.2", "flags and UIDs are not imported")
+	r.wantUIDLs("a=1798167284.1 c=1798167284.3")
 	r.want("INBOX:1=a+S+F+$bar+foo INBOX:3=c+A+$bar v1.2:1=d")
 	if m := r.contents()[0]; m.box.UIDValidity != 1798167284 || m.InternalDate.Year() != 2024 {
 		t.Errorf("%+v", m)

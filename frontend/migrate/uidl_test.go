@@ -107,3 +107,12 @@ func TestListedUIDLs(t *testing.T) {
 	compare.POP3 = append(compare.POP3, listed.POP3[0])
 	r.run(compare, "different: INBOX: the POP3 server lists 1 messages that are not here")
 }
+
+func TestUIDLsOverIMAP(t *testing.T) {
+	for capability, want := range map[string]string{"RIGHTS=kxten": "a=171.1", "RIGHTS=texk": "a=00000001000000ab"} {
+		r := newRig(t)
+		r.serve(&server{folders: []*folder{(&folder{name: "INBOX", validity: 171}).add("a", "")}, caps: capability, separator: "/"})
+		r.run(keep)
+		r.wantUIDLs(want)
+	}
+}

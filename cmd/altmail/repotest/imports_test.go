@@ -112,13 +112,13 @@ var rules = []rule{
 	{
 		name:  "shared packages do not import the protocols",
 		from:  []string{"frontend/message/...", "frontend/session/...", "frontend/mailauth/...", "frontend/sieve/...", "frontend/queue/...", "frontend/dns/...", "frontend/maillog", "frontend/trace"},
-		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/managesieve/...", "./frontend/admin/..."},
+		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/..."},
 		why:   "the protocols share them",
 	},
 	{
 		name:  "provision does not import a protocol",
 		from:  []string{"frontend/provision"},
-		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
+		never: []string{"./frontend/smtp/...", "./frontend/imap/...", "./frontend/pop3/...", "./frontend/managesieve/...", "./frontend/admin/...", "connectrpc.com/..."},
 		why:   "every way to administer a cluster must be able to apply the same rules",
 		tests: true,
 	},
@@ -143,8 +143,8 @@ var rules = []rule{
 		tests: true,
 	},
 	{
-		name:  "SMTP does not import IMAP",
-		from:  []string{"frontend/smtp/...", "frontend/queue/..."},
+		name:  "SMTP and POP3 do not import IMAP",
+		from:  []string{"frontend/smtp/...", "frontend/pop3/...", "frontend/queue/..."},
 		never: []string{"./frontend/imap/..."},
 		why:   "they interact only through the store",
 		tests: true,

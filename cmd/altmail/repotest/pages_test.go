@@ -11,7 +11,7 @@ import (
 
 const (
 	maxPages       = 39
-	maxWords       = 58_700
+	maxWords       = 59_400
 	maxReadmeLines = 120
 )
 

@@ -158,7 +158,7 @@ var largePackages = map[string]int{
 	"cluster/member":         3600,
 	"cmd/altmail":            8700,
 	"cmd/altmail/server":     3800,
-	"frontend/admin":         4500,
+	"frontend/admin":         4600,
 	"frontend/imap":          11200,
 	"frontend/imap/imapwire": 3700,
 	"frontend/message":       3800,

@@ -192,7 +192,9 @@ func TestAppPasswords(t *testing.T) {
 	b.post("apps/add", "name", "phone", "scope", "imap", "password", password).want(422, "already")
 	b.post("apps/add", "name", "x", "scope", "web", "password", password).want(422, "not one of")
 	b.post("apps/add", "name", "x", "password", password).want(422, "Choose")
-	for _, protocol := range []string{"imap", "submission", "managesieve", "web", ""} {
+	collector := b.addApp("Collector", "pop3")
+	for _, protocol := range []string{"imap", "pop3", "submission", "managesieve", "web", ""} {
+		s.wantClient(protocol, collector, protocol == "pop3")
 		s.wantClient(protocol, phone, protocol == "imap")
 		s.wantClient(protocol, printer, protocol == "submission")
 	}

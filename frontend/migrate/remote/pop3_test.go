@@ -1,0 +1,79 @@
+package remote
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/frontend/message"
+)
+
+// listScripted runs ListPOP3 against a server that sends all its lines at once.
+func listScripted(t *testing.T, responses string) (uidls []string, commands string, err error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	received := make(chan string)
+	go func() {
+		c, err := l.Accept()
+		var got []byte
+		if err == nil {
+			defer c.Close()
+			_, err = io.WriteString(c, responses)
+			err = errors.Join(err, c.(*net.TCPConn).CloseWrite())
+		}
+		if err == nil {
+			got, err = io.ReadAll(c)
+		}
+		received <- fmt.Sprint(string(got), err)
+	}()
+	list, err := ListPOP3(t.Context(), Config{Address: l.Addr().String(), User: "anna", Password: []byte("a %s"), TLS: None})
+	want, hashErr := message.HashHeader(strings.NewReader("A: b\n.c\n\nbody"))
+	for _, m := range list {
+		uidls = append(uidls, fmt.Sprint(m.UIDL, "=", bytes.Equal(m.Header, want[:])))
+	}
+	return uidls, <-received, errors.Join(err, hashErr)
+}
+
+const (
+	pop3Login = "+OK hello\r\n+OK\r\n+OK\r\n"
+	pop3List  = "+OK\r\n1 a\r\n3 B%s\r\n4 c\r\n.\r\n+OK\r\nA: b\r\n..c\r\n\r\nmore\r\n.\r\n-ERR gone\r\n+OK\r\nA:\tb\r\n..c\r\n.\r\n"
+)
+
+func TestListPOP3(t *testing.T) {
+	for _, capabilities := range []string{"-ERR\r\n", "+OK\r\nTOP\r\npipelining\r\n.\r\n"} {
+		uidls, commands, err := listScripted(t, pop3Login+capabilities+pop3List)
+		if err != nil || fmt.Sprint(uidls) != "[a=true B%s=false c=true]" ||
+			commands != "USER anna\r\nPASS a %s\r\nCAPA\r\nUIDL\r\nTOP 1 0\r\nTOP 3 0\r\nTOP 4 0\r\n<nil>" {
+			t.Errorf("got %q, %v after %q", uidls, err, commands)
+		}
+	}
+	if _, _, err := listScripted(t, "+OK\r\n+OK\r\n-ERR [AUTH] no\r\n"); !errors.As(err, new(LoginError)) {
+		t.Errorf("a wrong password: %v", err)
+	}
+	// A part of the listing is never taken for all of it.
+	whole := pop3Login + "-ERR\r\n" + pop3List
+	for n := range len(whole) {
+		if uidls, _, err := listScripted(t, whole[:n]); err == nil {
+			t.Errorf("got %q from %q", uidls, whole[:n])
+		}
+	}
+}
+
+func FuzzListPOP3(f *testing.F) {
+	f.Add("+OK\r\nPIPELINING\r\n.\r\n" + pop3List)
+	f.Fuzz(func(t *testing.T, responses string) {
+		var sent strings.Builder
+		list, err := (&session{r: bufio.NewReader(strings.NewReader(responses)), w: &sent}).listPOP3(nil)
+		if err == nil && (strings.Count(sent.String(), "\n") != len(list)+2 || strings.Count(sent.String(), "TOP ") != len(list)) {
+			t.Errorf("sent %q for %d messages", sent.String(), len(list))
+		}
+	})
+}
