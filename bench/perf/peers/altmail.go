@@ -71,7 +71,12 @@ func (a *altmail) Start(ctx context.Context, dir string) (*load.Target, error) {
 	} else if a.cfg.Filter {
 		settings = "[inbound]\ntrusted = []\n[outbound]\nresolver = \"" + nameServer + ":53\"\n"
 	}
-	launch := lab.Launch{Bin: a.cfg.Altmail, Dir: dir, Nodes: a.nodes, Settings: func(string) string { return settings }}
+	launch := lab.Launch{Bin: a.cfg.Altmail, Dir: dir, Nodes: a.nodes, Settings: func(node string) string {
+		if node == "node1" && a.cfg.POP3S != "" {
+			return settings + fmt.Sprintf("[pop3s]\nlisten = [%q]\n", a.cfg.POP3S)
+		}
+		return settings
+	}}
 	if a.nodes > 1 {
 		launch.RTT = a.cfg.RTT
 	}

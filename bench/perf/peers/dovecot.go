@@ -279,6 +279,11 @@ func (d *dovecot) config(dir string, addrs []string, cert, key string, who ident
   process_min_avail = 2
   process_limit = 4
 }`, chroot, port(addrs[1]), port(addrs[2]))
+	if d.cfg.POP3S != "" {
+		add("protocols = $protocols pop3\nservice pop3-login {\n%s  service_count = 0\n  process_min_avail = 2", chroot)
+		add("  inet_listener pop3 {\n    port = 0\n  }")
+		add("  inet_listener pop3s {\n    address = 127.0.0.1\n    port = %s\n  }\n}", port(d.cfg.POP3S))
+	}
 	return c.String()
 }
 

@@ -94,7 +94,7 @@ func TestPeers(t *testing.T) {
 	}
 }
 
-func findAltmail(t *testing.T) string {
+func findAltmail(t testing.TB) string {
 	bin := os.Getenv("ALTMAIL_BIN") // one that was built already
 	if bin == "" {
 		var err error

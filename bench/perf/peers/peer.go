@@ -59,6 +59,9 @@ type Config struct {
 	Filter bool
 	// RTT puts the nodes of altmail-3 apart.
 	RTT lab.RTT
+	// POP3S, if set, is the loopback address at which Dovecot or altmail's first node
+	// serves POP3 with implicit TLS.
+	POP3S string
 }
 
 // DefaultAccounts is the number of mailboxes work is spread over.
