@@ -218,13 +218,14 @@ func skipMessage(r *bufio.Reader) (int64, error) {
 
 // runMpop fetches every message with mpop and discards it.
 func (m maildrop) runMpop(ctx context.Context) error {
+	uidls := filepath.Join(m.dir, "uidls")
 	cmd := exec.CommandContext(ctx, "mpop", "--host=127.0.0.1", "--port="+port(m.addr),
 		"--tls=on", "--tls-starttls=off", "--tls-certcheck=off", "--auth=plain", "--user="+m.account.Address,
-		"--passwordeval=cat "+filepath.Join(m.dir, "passwords"), "--keep=on", "--only-new=off", "--half-quiet",
-		"--uidls-file="+filepath.Join(m.dir, "uidls"), "--delivery=mbox,/dev/null")
+		"--passwordeval=cat "+filepath.Join(m.dir, "passwords"), "--keep=on", "--half-quiet",
+		"--uidls-file="+uidls, "--delivery=mbox,/dev/null")
 	out, err := cmd.CombinedOutput()
 	if err != nil || !bytes.Contains(out, fmt.Appendf(nil, "new: %d messages", m.messages)) {
 		return errors.Join(err, fmt.Errorf("mpop prints %q", out))
 	}
-	return nil
+	return os.Remove(uidls) // so that all mail is new again
 }
