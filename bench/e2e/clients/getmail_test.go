@@ -14,37 +14,7 @@ import (
 // write a Maildir. It tracks messages by UIDVALIDITY and UID. After the kill it must
 // fetch the rest, and may repeat only the interrupted transfer.
 func getmail(s *seat) {
-	for _, sub := range []string{"cur", "new", "tmp"} {
-		s.mkdir("mail/" + sub)
-	}
-	s.mkdir("state")
-	// getmail 6.18.11 can miss the exit of a quick delivery command, and then waits for its
-	// whole timeout. The command therefore lingers.
-	rc := s.file("getmailrc", fmt.Sprintf(`[retriever]
-type = SimpleIMAPSSLRetriever
-server = localhost
-port = %[2]s
-username = %[3]s
-password = %[4]s
-ca_certs = %[5]s
-timeout = 240
-mailboxes = ("INBOX",)
-
-[destination]
-type = MDA_external
-path = /bin/sh
-arguments = ("-c", "cat >mail/tmp/$$ && mv mail/tmp/$$ mail/new/$$ && sleep 0.25")
-unixfrom = false
-allow_root_commands = true
-
-[options]
-read_all = false
-delete = false
-delivered_to = false
-received = false
-message_log = %[1]s/log
-`, s.dir, s.relay.port, s.account.Address, s.account.Password, s.h.ca))
-	args := []string{"--getmaildir", s.dir + "/state", "--rcfile", rc}
+	args := s.configureGetmail("type = SimpleIMAPSSLRetriever\nmailboxes = ('INBOX',)", false)
 	held := s.relay.hold(150 << 10)
 	p := s.start("getmail", args...)
 	s.middle(held, p)
@@ -67,6 +37,40 @@ message_log = %[1]s/log
 	s.again("getmail", args...)
 	_, inbox := s.look("INBOX")
 	s.same("INBOX with new mail", gotten(s.maildir("mail")), gotten(unix(inbox)))
+}
+
+// configureGetmail returns the arguments that deliver new messages to the Maildir "mail".
+func (s *seat) configureGetmail(retriever string, remove bool) []string {
+	for _, sub := range []string{"cur", "new", "tmp"} {
+		s.mkdir("mail/" + sub)
+	}
+	s.mkdir("state")
+	// getmail 6.18.11 can miss the exit of a quick delivery command, and then waits for its
+	// whole timeout. The command therefore lingers.
+	rc := s.file("getmailrc", fmt.Sprintf(`[retriever]
+%[6]s
+server = localhost
+port = %[2]s
+username = %[3]s
+password = %[4]s
+ca_certs = %[5]s
+timeout = 240
+
+[destination]
+type = MDA_external
+path = /bin/sh
+arguments = ("-c", "cat >mail/tmp/$$ && mv mail/tmp/$$ mail/new/$$ && sleep 0.25")
+unixfrom = false
+allow_root_commands = true
+
+[options]
+read_all = false
+delete = %[7]t
+delivered_to = false
+received = false
+message_log = %[1]s/log
+`, s.dir, s.relay.port, s.account.Address, s.account.Password, s.h.ca, retriever, remove))
+	return []string{"--getmaildir", s.dir + "/state", "--rcfile", rc}
 }
 
 // gotten is a message without what getmail does to headers: it folds them at

@@ -16,6 +16,7 @@ import (
 
 	"altmail.se/altmail/bench/e2e/outbound"
 	"altmail.se/altmail/bench/lab"
+	"altmail.se/altmail/cluster/ports"
 )
 
 var thunderbirdMessages = flag.Int("thunderbird", 600, "messages that Thunderbird syncs")
@@ -111,10 +112,17 @@ func open(t *testing.T, names []string) *house {
 		t.Fatal(err)
 	}
 	smarthost := outbound.StartMX(t, "127.0.0.1:0", nil, nil)
+	pop3 := map[string][]string{}
 	c, err := lab.Launch{
 		Bin: bin, Dir: dir, Nodes: 3, Plain: true, CertFile: cert.CertFile, KeyFile: cert.KeyFile,
-		Settings: func(string) string {
-			return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = 'none'\nretry = ['1s']\n", smarthost.Addr)
+		Settings: func(node string) string {
+			free, err := ports.Free(2)
+			if err != nil {
+				t.Fatal(err)
+			}
+			pop3[node] = free
+			return fmt.Sprintf("[outbound]\nsmarthost = %q\nsmarthost_tls = 'none'\nretry = ['1s']\n", smarthost.Addr) +
+				fmt.Sprintf("[pop3]\nlisten = [%q]\n[pop3s]\nlisten = [%q]\n", free[0], free[1])
 		},
 	}.Start(ctx)
 	if err != nil {
@@ -130,6 +138,9 @@ func open(t *testing.T, names []string) *house {
 			t.Error(err)
 		}
 	})
+	for _, n := range c.Nodes {
+		n.POP3, n.POP3S = pop3[n.Name][0], pop3[n.Name][1]
+	}
 	h := &house{Cluster: c, ca: ca.CertFile, smarthost: smarthost, accounts: map[string]lab.Account{}}
 	var raw [8]byte
 	if _, err := rand.Read(raw[:]); err != nil {

@@ -148,7 +148,7 @@ func (d *dovecot) prepare(ctx context.Context, dir string, addrs []string) ([]lo
 	if err != nil {
 		return nil, err
 	}
-	conf := d.config(dir, addrs, cert, key, who)
+	conf := d.config(dir, addrs, cert, key, who) + d.cfg.Dovecot
 	if d.cfg.Filter {
 		sieve, err := configurePigeonhole(mail, who)
 		if err != nil {

@@ -57,6 +57,8 @@ type Config struct {
 	// Filter makes altmail and Postfix check SPF, DKIM and DMARC at the DNS server of
 	// Sender, and run a Sieve script of ten rules for every account.
 	Filter bool
+	// Dovecot is added to dovecot.conf.
+	Dovecot string
 	// RTT puts the nodes of altmail-3 apart.
 	RTT lab.RTT
 	// POP3S, if set, is the loopback address at which Dovecot or altmail's first node
