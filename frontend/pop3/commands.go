@@ -100,6 +100,10 @@ var errPlaintext = refusal{"[SYS/PERM] Log in only over TLS: use STLS first", ma
 
 func (s *clientSession) mayLogin() bool { return s.tls != nil || s.cfg.AllowPlaintext() }
 
+// offerSASL omits channel binding. Mutt 2.2.12 with GNU SASL chooses SCRAM-SHA-256-PLUS, cancels
+// it, and takes the response to that for a refusal of its next login.
+func (srv *Server) offerSASL() *sasl.Options { return srv.cfg.Logins.SASL(nil) }
+
 // listCapabilities implements RFC 2449 section 5. It omits UTF8, because Outlook would send
 // that command after the login.
 func (s *clientSession) listCapabilities([]string) error {
@@ -108,7 +112,7 @@ func (s *clientSession) listCapabilities([]string) error {
 		s.writeLine("STLS")
 	}
 	if s.mayLogin() {
-		s.writeLine("USER\r\nSASL %s", strings.Join(s.cfg.Logins.SASL(s.tls).Mechanisms(), " "))
+		s.writeLine("USER\r\nSASL %s", strings.Join(s.offerSASL().Mechanisms(), " "))
 	}
 	s.writeLine(".")
 	return nil
@@ -149,7 +153,7 @@ func (s *clientSession) runSASL(args []string) (err error) {
 	case !s.mayLogin():
 		return errPlaintext
 	case len(args) == 0:
-		s.writeLine("+OK\r\n%s\r\n.", strings.Join(s.cfg.Logins.SASL(s.tls).Mechanisms(), "\r\n"))
+		s.writeLine("+OK\r\n%s\r\n.", strings.Join(s.offerSASL().Mechanisms(), "\r\n"))
 		return nil
 	case len(args) == 2 && args[1] == "=":
 		initial = []byte{}
@@ -174,7 +178,7 @@ func (s *clientSession) sendChallenge(challenge []byte) ([]byte, error) {
 }
 
 func (s *clientSession) logIn(mechanism string, initial []byte) error {
-	x, err := s.cfg.Logins.SASL(s.tls).Start(mechanism)
+	x, err := s.offerSASL().Start(mechanism)
 	if err != nil {
 		return err
 	}

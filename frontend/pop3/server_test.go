@@ -268,7 +268,7 @@ func TestTLS(t *testing.T) {
 	c.play("C: USER anna@example.org\nS: -ERR [SYS/PERM]\nC: PASS x\nS: -ERR Send USER\nC: AUTH PLAIN\nS: -ERR [SYS/PERM]")
 	// Plaintext after STLS is dropped.
 	c.play("C: STLS\nC: QUIT\nS: +OK Begin").startTLS()
-	if got := c.readText("CAPA"); got != common+"USER\r\nSASL SCRAM-SHA-256-PLUS SCRAM-SHA-256 PLAIN LOGIN\r\n" {
+	if got := c.readText("CAPA"); got != common+"USER\r\nSASL SCRAM-SHA-256 PLAIN LOGIN\r\n" {
 		t.Errorf("with TLS: %q", got)
 	}
 	c.play("C: STLS\nS: -ERR\n" + login + "S: +OK Logged in")
