@@ -25,6 +25,8 @@ type maildrop struct {
 	uidls    *uidl.Table
 	messages []message // by UID; the first has number 1
 	reserved int64     // bytes of Server.memory
+	// view is shared by commands that arrived before it was opened, until the next write.
+	view *lookup.View
 }
 
 type message struct {
@@ -66,15 +68,13 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	}
 	d.reserved, d.inbox, d.messages = need, inbox.ID, make([]message, 0, inbox.Exists)
 	s.meter = s.budget.Meter(s.link.Context)
-	v := a.Read()
-	defer v.Close()
-	if err := v.Messages(d.inbox, mailstore.UIDSet{{First: 1, Last: math.MaxUint32}}, func(m *mailstore.Message) error {
+	if err := d.scanMessages(1, math.MaxUint32, func(m *mailstore.Message) error {
 		d.messages = append(d.messages, message{uid: m.UID, size: m.Size})
 		return nil
 	}); err != nil {
 		return err
 	}
-	v.Close()
+	d.closeView()
 	if err = d.uidls.Load(a); errors.Is(err, mailstore.ErrImporting) {
 		s.waiting.Store(a)
 	}
@@ -83,6 +83,7 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 
 func (s *clientSession) closeMaildrop() {
 	if s.drop != nil {
+		s.drop.closeView()
 		s.memory.Release(s.drop.sender(), s.drop.reserved)
 		s.budget.Leave()
 		s.drop, s.budget, s.meter = nil, nil, fairshare.Meter{}
@@ -234,8 +235,9 @@ func (s *clientSession) sendMessage(args []string) error {
 func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	d := s.drop
 	var content *lookup.Content
-	if err := d.scanMessages(i, i, func(v *lookup.View, m *mailstore.Message) (err error) {
-		content, err = v.Content(m.Content)
+	uid := d.messages[i].uid
+	if err := d.scanMessages(uid, uid, func(m *mailstore.Message) (err error) {
+		content, err = d.view.Content(m.Content)
 		return err
 	}); err != nil {
 		return err
@@ -249,12 +251,13 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	defer func() { err = errors.Join(err, body.Close()) }()
 	if body.IsOffloaded() {
 		var next []mailstore.ContentID
-		if err := d.scanMessages(i, min(i+prefetchMessages, len(d.messages)-1), func(_ *lookup.View, m *mailstore.Message) error {
+		if err := d.scanMessages(uid, d.messages[min(i+prefetchMessages, len(d.messages)-1)].uid, func(m *mailstore.Message) error {
 			next = append(next, m.Content)
 			return nil
 		}); err != nil {
 			return err
 		}
+		d.closeView()
 		d.account.Prefetch(s.link.Context, len(next), func(n int) mailstore.ContentID { return next[n] }, w.lines > 0)
 		s.meter.Skip() // waiting for the bucket is no work
 	}
@@ -269,12 +272,20 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	return nil
 }
 
-// scanMessages calls fn for those messages from index first to last that still exist.
-func (d *maildrop) scanMessages(first, last int, fn func(*lookup.View, *mailstore.Message) error) error {
-	v := d.account.Read()
-	defer v.Close()
-	uids := mailstore.UIDSet{{First: d.messages[first].uid, Last: d.messages[last].uid}}
-	return v.Messages(d.inbox, uids, func(m *mailstore.Message) error { return fn(v, m) })
+// scanMessages calls fn for the messages from UID first to last.
+func (d *maildrop) scanMessages(first, last mailstore.UID, fn func(*mailstore.Message) error) error {
+	if d.view == nil {
+		d.view = d.account.Read()
+	}
+	return d.view.Messages(d.inbox, mailstore.UIDSet{{First: first, Last: last}}, fn)
+}
+
+// closeView must precede every wait for the client, since a view delays erasure (H2).
+func (d *maildrop) closeView() {
+	if d != nil && d.view != nil {
+		d.view.Close()
+		d.view = nil
+	}
 }
 
 // errEnough ends the copy of a message after the last line that TOP asks for.

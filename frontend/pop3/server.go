@@ -148,7 +148,7 @@ func (s *clientSession) writeLine(format string, args ...any) {
 
 // flushOutput sends the collected responses. The wait for the client is not charged to it.
 func (s *clientSession) flushOutput() error {
-	if len(s.out) == 0 {
+	if s.drop.closeView(); len(s.out) == 0 {
 		return nil
 	}
 	s.meter.Pay()

@@ -212,6 +212,7 @@ func TestListIsFixedAtLogin(t *testing.T) {
 	first, second := k.logIn(), k.logIn()
 	k.dial().play(login + "S: -ERR [SYS/TEMP] Too many connections\nC: STAT\nS: -ERR Log in first")
 	k.appendMessages(0, three[0])
+	second.readText("RETR 1") // a view that outlived this response would hide the deletion
 	first.play("C: DELE 1\nC: QUIT\nS: +OK\nS: +OK Bye")
 	second.play("C: STAT\n=: +OK 3 59\nC: RETR 1\nS: -ERR Message was deleted\nC: DELE 1\nC: DELE 3\nC: QUIT\nS: +OK\nS: +OK\nS: +OK Bye")
 	if got := k.logIn().readText("LIST"); got != "1 19\r\n2 19\r\n" {
