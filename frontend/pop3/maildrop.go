@@ -305,6 +305,9 @@ type dotWriter struct {
 func (w *dotWriter) Write(p []byte) (int, error) {
 	s := w.s
 	for rest := p; len(rest) > 0; {
+		if w.column == 0 && !w.inHeader {
+			rest = w.copyLines(rest)
+		}
 		var text []byte
 		var ended bool
 		if text, rest, ended = bytes.Cut(rest, []byte{'\n'}); len(text) > 0 {
@@ -324,6 +327,20 @@ func (w *dotWriter) Write(p []byte) (int, error) {
 		}
 	}
 	return len(p), nil
+}
+
+// copyLines writes the first lines of p that need no change in one piece, and returns the rest.
+func (w *dotWriter) copyLines(p []byte) []byte {
+	n, lines := 0, w.lines
+	for ; lines > 1 && n < min(len(p), writeSize) && p[n] != '.'; lines-- {
+		end := bytes.IndexByte(p[n:], '\n')
+		if end < 1 || p[n+end-1] != '\r' {
+			break
+		}
+		n += end + 1
+	}
+	w.s.out, w.lines = append(w.s.out, p[:n]...), lines
+	return p[n:]
 }
 
 func (w *dotWriter) endLine() {
