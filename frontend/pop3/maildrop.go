@@ -25,8 +25,8 @@ type maildrop struct {
 	uidls    *uidl.Table
 	messages []message // by UID; the first has number 1
 	reserved int64     // bytes of Server.memory
-	// view is shared by commands that arrived before it was opened, until the next write.
-	view *lookup.View
+	// ahead serves only the commands that had arrived when it was filled (H2).
+	ahead map[mailstore.UID]*lookup.Content
 }
 
 type message struct {
@@ -43,7 +43,7 @@ func (d *maildrop) sender() membudget.Sender {
 // openMaildrop lists INBOX with every change that was acknowledged before an instant, or
 // fails: clients forget the UIDLs that a list lacks, and download those messages again.
 func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err error) {
-	d := &maildrop{account: a}
+	d := &maildrop{account: a, ahead: map[mailstore.UID]*lookup.Content{}}
 	s.drop, s.budget = d, s.cfg.Conns.Fair.Join(a.ID())
 	s.budget.Work(s.link.Context, 0) // a new connection does not escape the account's debt
 	ctx, cancel := context.WithTimeout(s.link.Context, s.cfg.Logins.Timeout)
@@ -68,13 +68,12 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 	}
 	d.reserved, d.inbox, d.messages = need, inbox.ID, make([]message, 0, inbox.Exists)
 	s.meter = s.budget.Meter(s.link.Context)
-	if err := d.scanMessages(1, math.MaxUint32, func(m *mailstore.Message) error {
+	if err := d.scanMessages(1, math.MaxUint32, func(_ *lookup.View, m *mailstore.Message) error {
 		d.messages = append(d.messages, message{uid: m.UID, size: m.Size})
 		return nil
 	}); err != nil {
 		return err
 	}
-	d.closeView()
 	if err = d.uidls.Load(a); errors.Is(err, mailstore.ErrImporting) {
 		s.waiting.Store(a)
 	}
@@ -83,7 +82,6 @@ func (s *clientSession) openMaildrop(a *lookup.Account, at lookup.Instant) (err 
 
 func (s *clientSession) closeMaildrop() {
 	if s.drop != nil {
-		s.drop.closeView()
 		s.memory.Release(s.drop.sender(), s.drop.reserved)
 		s.budget.Leave()
 		s.drop, s.budget, s.meter = nil, nil, fairshare.Meter{}
@@ -206,8 +204,9 @@ func (s *clientSession) endSession([]string) error {
 	return nil
 }
 
-// prefetchMessages is how many of the next messages are considered for a prefetch.
-const prefetchMessages = 32
+// readAhead is how many of the next messages are considered for pipelined commands and for a
+// prefetch from the bucket.
+const readAhead = 32
 
 // sendMessage answers RETR, and TOP if there is a second argument.
 func (s *clientSession) sendMessage(args []string) error {
@@ -234,15 +233,9 @@ func (s *clientSession) sendMessage(args []string) error {
 
 func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	d := s.drop
-	var content *lookup.Content
-	uid := d.messages[i].uid
-	if err := d.scanMessages(uid, uid, func(m *mailstore.Message) (err error) {
-		content, err = d.view.Content(m.Content)
+	content, err := d.readContent(i, bytes.Count(s.peekInput(), []byte{'\n'}))
+	if err != nil {
 		return err
-	}); err != nil {
-		return err
-	} else if content == nil {
-		return mailstore.ErrExpunged
 	}
 	body, err := d.account.OpenBody(s.link.Context, content)
 	if err != nil {
@@ -251,13 +244,12 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	defer func() { err = errors.Join(err, body.Close()) }()
 	if body.IsOffloaded() {
 		var next []mailstore.ContentID
-		if err := d.scanMessages(uid, d.messages[min(i+prefetchMessages, len(d.messages)-1)].uid, func(m *mailstore.Message) error {
+		if err := d.scanMessages(d.messages[i].uid, d.findUID(i+readAhead), func(_ *lookup.View, m *mailstore.Message) error {
 			next = append(next, m.Content)
 			return nil
 		}); err != nil {
 			return err
 		}
-		d.closeView()
 		d.account.Prefetch(s.link.Context, len(next), func(n int) mailstore.ContentID { return next[n] }, w.lines > 0)
 		s.meter.Skip() // waiting for the bucket is no work
 	}
@@ -272,24 +264,45 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 	return nil
 }
 
-// scanMessages calls fn for the messages from UID first to last.
-func (d *maildrop) scanMessages(first, last mailstore.UID, fn func(*mailstore.Message) error) error {
-	if d.view == nil {
-		d.view = d.account.Read()
+// readContent returns the content of the message at index i. It reads ahead for the pending
+// commands, because opening a view costs more than reading a row.
+func (d *maildrop) readContent(i, pending int) (*lookup.Content, error) {
+	uid, size := d.messages[i].uid, 0
+	if c := d.ahead[uid]; c != nil {
+		return c, nil
 	}
-	return d.view.Messages(d.inbox, mailstore.UIDSet{{First: first, Last: last}}, fn)
+	clear(d.ahead)
+	err := d.scanMessages(uid, d.findUID(i+min(pending, readAhead)), func(v *lookup.View, m *mailstore.Message) error {
+		c, err := v.Content(m.Content)
+		if err != nil {
+			return err
+		}
+		if d.ahead[m.UID], size = c, size+len(c.Prefix)+len(c.Summary); size >= writeSize {
+			return errEnough
+		}
+		return nil
+	})
+	if c := d.ahead[uid]; c != nil {
+		return c, nil // an error of a later message recurs when that one is asked for
+	} else if len(d.ahead) > 0 || err == nil {
+		return nil, mailstore.ErrExpunged
+	}
+	return nil, err
 }
 
-// closeView must precede every wait for the client, since a view delays erasure (H2).
-func (d *maildrop) closeView() {
-	if d != nil && d.view != nil {
-		d.view.Close()
-		d.view = nil
-	}
+// findUID returns the UID of the message at index i, or of the last if there are fewer.
+func (d *maildrop) findUID(i int) mailstore.UID { return d.messages[min(i, len(d.messages)-1)].uid }
+
+// scanMessages calls fn for the messages from UID first to last. fn must not wait, since an
+// open view delays erasure (P6).
+func (d *maildrop) scanMessages(first, last mailstore.UID, fn func(*lookup.View, *mailstore.Message) error) error {
+	v := d.account.Read()
+	defer v.Close()
+	return v.Messages(d.inbox, mailstore.UIDSet{{First: first, Last: last}}, func(m *mailstore.Message) error { return fn(v, m) })
 }
 
-// errEnough ends the copy of a message after the last line that TOP asks for.
-var errEnough = errors.New("enough lines")
+// errEnough ends a scan, or the copy of a message after the last line that TOP asks for.
+var errEnough = errors.New("enough")
 
 // dotWriter writes a message as the lines of a response (RFC 1939 section 3). It turns a bare
 // LF into CRLF, as Dovecot does, so that all clients agree on where a line begins.

@@ -148,7 +148,7 @@ func (s *clientSession) writeLine(format string, args ...any) {
 
 // flushOutput sends the collected responses. The wait for the client is not charged to it.
 func (s *clientSession) flushOutput() error {
-	if s.drop.closeView(); len(s.out) == 0 {
+	if len(s.out) == 0 {
 		return nil
 	}
 	s.meter.Pay()
@@ -171,12 +171,20 @@ func (s *clientSession) flushIfFull() error {
 	return s.flushOutput()
 }
 
+// peekInput returns the bytes that were received but not yet consumed.
+func (s *clientSession) peekInput() []byte {
+	input, _ := s.r.Peek(s.r.Buffered()) // cannot fail
+	return input
+}
+
 // readLine returns the next command or SASL response without its line end. The responses to
 // pipelined commands are sent together. A line that the client did not finish is never returned.
-func (s *clientSession) readLine() (string, error) {
-	ahead, err := s.r.Peek(s.r.Buffered())
-	waits := bytes.IndexByte(ahead, '\n') < 0
-	if err == nil && (waits || len(s.out) >= writeSize) {
+func (s *clientSession) readLine() (_ string, err error) {
+	waits := bytes.IndexByte(s.peekInput(), '\n') < 0
+	if waits && s.drop != nil {
+		clear(s.drop.ahead)
+	}
+	if waits || len(s.out) >= writeSize {
 		err = s.flushOutput()
 	}
 	if err == nil && waits {

@@ -212,12 +212,52 @@ func TestListIsFixedAtLogin(t *testing.T) {
 	first, second := k.logIn(), k.logIn()
 	k.dial().play(login + "S: -ERR [SYS/TEMP] Too many connections\nC: STAT\nS: -ERR Log in first")
 	k.appendMessages(0, three[0])
-	second.readText("RETR 1") // a view that outlived this response would hide the deletion
+	second.readText("RETR 1") // what was read for this command must not hide the deletion
 	first.play("C: DELE 1\nC: QUIT\nS: +OK\nS: +OK Bye")
 	second.play("C: STAT\n=: +OK 3 59\nC: RETR 1\nS: -ERR Message was deleted\nC: DELE 1\nC: DELE 3\nC: QUIT\nS: +OK\nS: +OK\nS: +OK Bye")
 	if got := k.logIn().readText("LIST"); got != "1 19\r\n2 19\r\n" {
 		t.Errorf("the list is %q", got)
 	}
+}
+
+// Reading a body may wait for another node or the bucket, and an open view delays erasure (P6).
+func TestNoViewWhileReadingBodies(t *testing.T) {
+	k := newKit(t, true, three...)
+	var opened atomic.Int32
+	k.bodies.beforeOpen.Store(new(func() {
+		if opened.Add(1); k.stack.State.Pebble().Metrics().Snapshots.Count > 0 {
+			t.Error("a view is open")
+		}
+	}))
+	k.logIn().play("C: RETR 1\nC: TOP 2 0\nC: RETR 3\nC: QUIT").hangUp()
+	if opened.Load() != 3 {
+		t.Errorf("%d bodies were opened", opened.Load())
+	}
+}
+
+// Each command gets its own message, whichever were read ahead for it.
+func TestPipelinedRETR(t *testing.T) {
+	var messages []string
+	for i := range 3 * readAhead {
+		// Some summaries are so large that they end the reading ahead.
+		messages = append(messages, fmt.Sprintf("Subject: %d %s\r\n\r\n", i+1, strings.Repeat("x", i%20/19*writeSize)))
+	}
+	k := newKit(t, true, messages...)
+	c := k.logIn()
+	k.logIn().play("C: DELE 2\nC: DELE 40\nC: QUIT\nS: +OK\nS: +OK\nS: +OK Bye")
+	var commands, responses string
+	for i := range 2 * len(messages) {
+		n := i + 1 // in order, and then in jumps
+		if i >= len(messages) {
+			n = i*37%len(messages) + 1
+		}
+		if commands += fmt.Sprintf("C: RETR %d\n", n); n == 2 || n == 40 {
+			responses += "S: -ERR Message was deleted\n"
+		} else {
+			responses += fmt.Sprintf("S: +OK\nS: Subject: %d \n=:\n=: .\n", n)
+		}
+	}
+	c.play(commands + responses)
 }
 
 func TestLoginShowsAllOrNothing(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 )
 
 // View is one consistent state of an account. It is for one goroutine, and for
-// no longer than one command, or one batch of pipelined commands.
+// no longer than one command.
 type View struct {
 	a *Account
 	r *state.Reader
