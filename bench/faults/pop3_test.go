@@ -186,9 +186,8 @@ func (m *maildrop) killInQUIT(s *pop3Session, victim *lab.Node) {
 }
 
 func (m *maildrop) killAfterQUIT(s *pop3Session, victim *lab.Node) {
-	err := m.quit(s, m.markMessages(s))
+	m.check(m.quit(s, m.markMessages(s)))
 	m.check(victim.Kill())
-	m.Logf("QUIT: %v", err)
 }
 
 // markMessages sends RETR and DELE for six messages, with a RSET after the second, and
