@@ -59,7 +59,15 @@ func BenchmarkPOP3(b *testing.B) {
 				if _, err := exec.LookPath("mpop"); err != nil {
 					b.Skip(err)
 				}
-				timeSessions(b, drops, func(m maildrop) error { return m.runMpop(b.Context()) })
+				var used []time.Duration
+				timeSessions(b, drops, func(m maildrop) error {
+					cpu, err := m.runMpop(b.Context())
+					used = append(used, cpu)
+					return err
+				})
+				// mpop has one thread, so no session is shorter than this.
+				slices.Sort(used)
+				b.ReportMetric(float64(used[len(used)/2].Milliseconds()), "ms/mpop-cpu")
 			})
 		})
 	}
@@ -216,8 +224,8 @@ func skipMessage(r *bufio.Reader) (int64, error) {
 	}
 }
 
-// runMpop fetches every message with mpop and discards it.
-func (m maildrop) runMpop(ctx context.Context) error {
+// runMpop fetches every message with mpop and discards it. It returns mpop's CPU time.
+func (m maildrop) runMpop(ctx context.Context) (time.Duration, error) {
 	uidls := filepath.Join(m.dir, "uidls")
 	cmd := exec.CommandContext(ctx, "mpop", "--host=127.0.0.1", "--port="+port(m.addr),
 		"--tls=on", "--tls-starttls=off", "--tls-certcheck=off", "--auth=plain", "--user="+m.account.Address,
@@ -225,7 +233,8 @@ func (m maildrop) runMpop(ctx context.Context) error {
 		"--uidls-file="+uidls, "--delivery=mbox,/dev/null")
 	out, err := cmd.CombinedOutput()
 	if err != nil || !bytes.Contains(out, fmt.Appendf(nil, "new: %d messages", m.messages)) {
-		return errors.Join(err, fmt.Errorf("mpop prints %q", out))
+		return 0, errors.Join(err, fmt.Errorf("mpop prints %q", out))
 	}
-	return os.Remove(uidls) // so that all mail is new again
+	// Without its list of UIDLs, all mail is new again.
+	return cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(), os.Remove(uidls)
 }
