@@ -44,13 +44,7 @@ func TestRestoreKeepsUIDLs(t *testing.T) {
 	given := o.listUIDLs(n, acc)
 	o.destroy(d)
 
-	d = o.demo("b")
-	n, err := d.Configure("new")
-	o.must(err)
-	d.Info.Nodes = []*demo.Node{n}
-	o.ok("backup", "restore", "--open", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
-	o.must(d.AddNode(0, n))
-	o.must(d.WaitHealthy(1, patience))
+	n = o.restoreOneNode()
 	o.deliver(n, acc.Address, 100)
 	if now := o.listUIDLs(n, acc); len(given) != 5 || len(now) != 5 || !slices.Equal(now[:4], saved) || slices.Contains(given, now[4]) {
 		t.Errorf("before the restore: %q; after it and a delivery: %q", given, now)

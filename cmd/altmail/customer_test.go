@@ -81,18 +81,24 @@ func TestCustomerData(t *testing.T) {
 	c.visitBoth(one, "the recovery code after a theft", (*customer.Customer).UseCode)
 	o.kill(d, one)
 
-	r := o.demo("b")
-	n, err := r.Configure("new")
-	o.must(err)
-	r.Info.Nodes = []*demo.Node{n}
-	o.ok("backup", "restore", "--open", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
-	o.must(r.AddNode(0, n))
-	o.must(r.WaitHealthy(1, patience))
+	n := o.restoreOneNode()
 	c = &backedUp
 	c.visitBoth(n, "after a restore", (*customer.Customer).Verify)
 	c.visitBoth(n, "the link after a restore", (*customer.Customer).OpenLink)
 	c.restoreSingly(n)
 	c.eraseBoth(n)
+}
+
+// restoreOneNode restores the last backup into a new cluster of one node, with logins open.
+func (o *outside) restoreOneNode() *demo.Node {
+	d := o.demo("b")
+	n, err := d.Configure("new")
+	o.must(err)
+	d.Info.Nodes = []*demo.Node{n}
+	o.ok("backup", "restore", "--open", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
+	o.must(d.AddNode(0, n))
+	o.must(d.WaitHealthy(1, patience))
+	return n
 }
 
 // raceForAliases lets both users claim each of many aliases at two nodes at once.
