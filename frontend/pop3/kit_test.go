@@ -12,16 +12,13 @@ import (
 	"log/slog"
 	"net"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
-	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/mailstore"
-	"altmail.se/altmail/mailstore/body"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
@@ -36,23 +33,9 @@ const (
 type kit struct {
 	testing.TB
 	stack           *storetest.Stack
-	bodies          watchedBodies
 	anna            *lookup.Account
 	srv             *Server
 	plain, implicit string // addresses
-}
-
-// watchedBodies calls a function, if there is one, before it opens a body.
-type watchedBodies struct {
-	lookup.Bodies
-	beforeOpen atomic.Pointer[func()]
-}
-
-func (w *watchedBodies) Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error) {
-	if fn := w.beforeOpen.Load(); fn != nil {
-		(*fn)()
-	}
-	return w.Bodies.Open(g, id)
 }
 
 func (k *kit) Write(line []byte) (int, error) {
@@ -69,11 +52,11 @@ func (k *kit) must(err error) {
 
 // newKit puts the messages into INBOX.
 func newKit(t testing.TB, plaintext bool, messages ...string) *kit {
-	k := &kit{TB: t}
-	k.stack = storetest.NewWith(t, storetest.Options{GiveUp: time.Millisecond, Bodies: func(b lookup.Bodies) lookup.Bodies {
-		k.bodies.Bodies = b
-		return &k.bodies
-	}})
+	return newKitWith(t, storetest.Options{GiveUp: time.Millisecond}, plaintext, messages...)
+}
+
+func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages ...string) *kit {
+	k := &kit{TB: t, stack: storetest.NewWith(t, opts)}
 	k.anna = k.stack.Account("anna@example.org", password)
 	k.appendMessages(0, messages...)
 	public, key, err := ed25519.GenerateKey(nil)

@@ -222,16 +222,17 @@ func TestListIsFixedAtLogin(t *testing.T) {
 
 // Reading a body may wait for another node or the bucket, and an open view delays erasure (P6).
 func TestNoViewWhileReadingBodies(t *testing.T) {
-	k := newKit(t, true, three...)
-	var opened atomic.Int32
-	k.bodies.beforeOpen.Store(new(func() {
-		if opened.Add(1); k.stack.State.Pebble().Metrics().Snapshots.Count > 0 {
+	var away storetest.Away
+	k := newKitWith(t, storetest.Options{Bodies: away.Wrap}, true, three...)
+	away.Set(true)
+	away.OnFetch.Store(new(func() {
+		if k.stack.State.Pebble().Metrics().Snapshots.Count > 0 {
 			t.Error("a view is open")
 		}
 	}))
 	k.logIn().play("C: RETR 1\nC: TOP 2 0\nC: RETR 3\nC: QUIT").hangUp()
-	if opened.Load() != 3 {
-		t.Errorf("%d bodies were opened", opened.Load())
+	if away.Asked() != 3 {
+		t.Errorf("%d bodies were fetched", away.Asked())
 	}
 }
 

@@ -13,9 +13,10 @@ import (
 // Wrap for Options.Bodies.
 type Away struct {
 	lookup.Bodies
-	away  atomic.Bool
-	asked atomic.Int32
-	lost  atomic.Pointer[cluster.BodyID]
+	OnFetch atomic.Pointer[func()] // is called when other nodes are asked
+	away    atomic.Bool
+	asked   atomic.Int32
+	lost    atomic.Pointer[cluster.BodyID]
 }
 
 // Wrap puts the bodies of a stack under a.
@@ -48,7 +49,9 @@ func (a *Away) Open(g cluster.GroupID, id cluster.BodyID) (*body.Handle, error) 
 
 // Fetch implements lookup.Bodies.
 func (a *Away) Fetch(_ context.Context, g cluster.GroupID, ref cluster.BodyRef) (*body.Handle, error) {
-	a.asked.Add(1)
+	if a.asked.Add(1); a.OnFetch.Load() != nil {
+		(*a.OnFetch.Load())()
+	}
 	if a.isLost(ref.ID) {
 		return nil, cluster.ErrNotHere
 	}
