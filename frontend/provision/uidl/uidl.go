@@ -124,12 +124,11 @@ func BeginImport(ctx context.Context, w *commit.Writer, a *lookup.Account) error
 	})
 }
 
-// Former holds the UIDLs that messages had on the former server.
+// Former holds the UIDLs that messages had on the former server. Only the account's first source
+// keeps them, because another may repeat some that clients know.
 type Former struct {
 	Source string // as in commit.Writer.BeginImport
-	// Listed means that the server has listed them by POP3. Otherwise they are derived from its
-	// files or UIDs. Then they count only for the account's first source, and replace no listed ones.
-	Listed bool
+	Listed bool   // by POP3; otherwise they are derived from files or UIDs, and replace no listed ones
 	UIDLs  map[mailstore.UID]string
 }
 
@@ -176,15 +175,15 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 // else their present ones.
 func (t *Table) mergeFormer(uids []mailstore.UID, next mailstore.UID, f Former) (merged *Table, refused []uint32) {
 	merged = &Table{header: t.header, stored: map[mailstore.UID][]byte{}}
-	if merged.Tagged = next; len(f.UIDLs) > 0 {
-		merged.Source, merged.Listed = cmp.Or(t.Source, f.Source), t.Listed || f.Listed
+	if merged.Tagged = next; len(f.UIDLs) > 0 && cmp.Or(t.Source, f.Source) == f.Source {
+		merged.Source, merged.Listed = f.Source, t.Listed || f.Listed
 	}
 	uidls, claims := make([]string, len(uids)), map[string]int{}
 	for i, uid := range uids {
 		if t.Listed && !f.Listed && uid < t.Tagged {
 			delete(f.UIDLs, uid)
 		}
-		if uidls[i] = f.UIDLs[uid]; !t.mayGive(uid, uidls[i]) || !f.Listed && f.Source != merged.Source {
+		if uidls[i] = f.UIDLs[uid]; !t.mayGive(uid, uidls[i]) || f.Source != merged.Source {
 			uidls[i] = t.Find(uid)
 		}
 		claims[uidls[i]]++

@@ -47,7 +47,8 @@ func TestMergeFormer(t *testing.T) {
 		"corrected":     {fresh, []Former{{UIDLs: uidls{1: "a", 2: "b"}}, {UIDLs: uidls{1: "b", 2: "c", 4: "d"}}}, "b c ~.T d ~.T", 4, nil},
 		"listed stays":  {fresh, []Former{{Listed: true, UIDLs: uidls{1: "a"}}, {UIDLs: uidls{1: "b", 4: "d"}}}, "a ~.T ~.T d ~.T", 4, nil},
 		"second source": {fresh, []Former{{Source: "x", UIDLs: uidls{1: "a"}}, {Source: "y", UIDLs: uidls{4: "d"}}}, "a ~.T ~.T ~.T ~.T", 4, []uint32{4}},
-		"second listed": {fresh, []Former{{Source: "x", UIDLs: uidls{1: "a"}}, {Source: "y", Listed: true, UIDLs: uidls{4: "d"}}}, "a ~.T ~.T d ~.T", 4, nil},
+		"second listed": {fresh, []Former{{Source: "x", UIDLs: uidls{1: "a"}}, {Source: "y", Listed: true, UIDLs: uidls{4: "d"}}}, "a ~.T ~.T ~.T ~.T", 4, []uint32{4}},
+		"second takes":  {fresh, []Former{{Source: "x", UIDLs: uidls{1: "a"}}, {Source: "y", Listed: true, UIDLs: uidls{1: "b", 4: "a"}}}, "a ~.T ~.T ~.T ~.T", 4, []uint32{1, 4}},
 	} {
 		table, refused := &Table{header: c.start}, []uint32(nil)
 		for i, f := range c.imports {
