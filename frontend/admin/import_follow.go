@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"sort"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -238,11 +240,12 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 	} else if q.Step == "begin" {
 		return reply(&adminpb.ImportUIDLsResponse{}, uidl.BeginImport(ctx, s.c.Commit, a))
 	}
-	f := uidl.Former{Source: q.Source, Listed: len(former) > 0 && former[0].Header != nil}
-	if f.UIDLs, err = matchMessages(ctx, a, inbox.ID, f, former); err != nil {
+	n := sort.Search(len(former), func(i int) bool { return former[i].Header == nil })
+	f := uidl.Former{Source: q.Source, Listed: n > 0}
+	if f.UIDLs, err = matchMessages(ctx, a, inbox.ID, q.Source, former[:n], former[n:]); err != nil {
 		return nil, apiError(err)
 	}
-	out := &adminpb.ImportUIDLsResponse{Unknown: uint32(len(former) - len(f.UIDLs))}
+	out := &adminpb.ImportUIDLsResponse{Unknown: uint32(cmp.Or(n, len(former)) - len(f.UIDLs))}
 	if q.Step == "finish" {
 		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, f)
 		return reply(out, err)
@@ -259,40 +262,50 @@ func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[admin
 	return reply(out, err)
 }
 
-// matchMessages returns the former UIDLs by UID. Messages with equal headers are paired in order.
-func matchMessages(ctx context.Context, a *lookup.Account, inbox mailstore.MailboxID, f uidl.Former, former []*adminpb.ImportedMessage) (map[mailstore.UID]string, error) {
-	uidls, byKey := map[mailstore.UID]string{}, map[any][][]byte{}
-	for _, m := range former {
-		var key any = mailstore.Origin(m.Origin)
-		if f.Listed {
-			key = string(m.Header)
-		} else if m.Uid != 0 {
-			key = mailstore.UID(m.Uid)
+// matchMessages returns the former UIDLs of the source's messages by UID. A listing is matched
+// by header: equal ones in the source's order, and only if the listing has as many of them.
+func matchMessages(ctx context.Context, a *lookup.Account, inbox mailstore.MailboxID, source string, listed, entries []*adminpb.ImportedMessage) (map[mailstore.UID]string, error) {
+	uidls, position, byKey := map[mailstore.UID]string{}, map[mailstore.UID]int{}, map[any]int{}
+	for i, m := range entries {
+		if m.Uid != 0 {
+			byKey[mailstore.UID(m.Uid)] = i
+		} else {
+			byKey[mailstore.Origin(m.Origin)] = i
 		}
-		byKey[key] = append(byKey[key], m.Uidl)
-	}
-	take := func(uid mailstore.UID, key any) {
-		if same := byKey[key]; len(same) > 0 {
-			uidls[uid], byKey[key] = string(same[0]), same[1:]
-		}
-	}
-	if f.Listed {
-		return uidls, provision.ReadMessages(ctx, a, provision.ListMailbox(inbox), func(m *mailstore.Message, b *lookup.Body) error {
-			if b == nil { // it is lost
-				return nil
-			}
-			sum, err := message.HashHeader(io.NewSectionReader(b, 0, b.Size()))
-			take(m.UID, string(sum[:]))
-			return err
-		})
 	}
 	v := a.Read()
-	defer v.Close()
-	return uidls, provision.ListMailbox(inbox)(v, 1, func(m *mailstore.Message) error {
-		take(m.UID, a.Origin(m.Content, f.Source, inbox))
-		take(m.UID, m.UID)
+	err := provision.ListMailbox(inbox)(v, 1, func(m *mailstore.Message) error {
+		for _, key := range []any{a.Origin(m.Content, source, inbox), m.UID} {
+			if i, ok := byKey[key]; ok {
+				uidls[m.UID], position[m.UID] = string(entries[i].Uidl), i
+				delete(byKey, key)
+			}
+		}
 		return nil
 	})
+	if v.Close(); err != nil || len(listed) == 0 {
+		return uidls, err
+	}
+	here, there := map[string][]mailstore.UID{}, map[string][]string{}
+	for _, m := range listed {
+		there[string(m.Header)] = append(there[string(m.Header)], string(m.Uidl))
+	}
+	err = provision.ReadMessages(ctx, a, provision.ListMailbox(inbox), func(m *mailstore.Message, b *lookup.Body) error {
+		if _, ok := position[m.UID]; !ok || b == nil { // it is not at the source, or lost here
+			return nil
+		}
+		sum, err := message.HashHeader(io.NewSectionReader(b, 0, b.Size()))
+		here[string(sum[:])] = append(here[string(sum[:])], m.UID)
+		return err
+	})
+	clear(uidls)
+	for header, uids := range here {
+		slices.SortFunc(uids, func(x, y mailstore.UID) int { return position[x] - position[y] })
+		for i := 0; i < len(uids) && len(uids) == len(there[header]); i++ {
+			uidls[uids[i]] = there[header][i]
+		}
+	}
+	return uidls, err
 }
 
 // keywordSet holds keywords in lower case.

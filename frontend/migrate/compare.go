@@ -125,11 +125,11 @@ func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 
 // importUIDLs stores or compares the UIDLs of INBOX.
 func (b *box) importUIDLs(ctx context.Context) error {
-	step, kind, why, former := "finish", Note, "it is invalid, taken, or from a second source", b.o.POP3
+	step, kind, why, former := "finish", Note, "it is invalid, taken, or from a second source", slices.Clip(b.o.POP3)
 	if b.o.Check {
-		step, kind, why = "check", Different, "import with --pop3"
+		step, kind, why = "check", Different, "an import with --pop3 keeps them unless they are invalid, taken, or from a second source"
 	}
-	for i := 0; i < len(b.items) && b.o.POP3 == nil && !b.o.Check && b.m.UIDValidity != 0; i++ {
+	for i := 0; i < len(b.items) && (len(b.o.POP3) > 0 || b.o.POP3 == nil && !b.o.Check && b.m.UIDValidity != 0); i++ {
 		it := &b.items[i]
 		f := FormerUIDL{UIDL: cmp.Or(it.UIDL, mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)), Origin: it.origin}
 		if it.copy != nil {
@@ -141,11 +141,11 @@ func (b *box) importUIDLs(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if b.report.UIDLs = len(former) - len(different) - unknown; len(different) > 0 {
+	if b.report.UIDLs = cmp.Or(len(b.o.POP3), len(former)) - len(different) - unknown; len(different) > 0 {
 		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
 	}
 	if unknown > 0 && b.o.POP3 != nil {
-		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here", unknown)
+		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here or cannot be told apart", unknown)
 	}
 	return nil
 }

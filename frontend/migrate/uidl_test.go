@@ -3,7 +3,10 @@ package migrate_test
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -85,15 +88,61 @@ func TestUnfinishedImportRefusesPOP3(t *testing.T) {
 	r.wantUIDLs("a=00000002000000ab")
 }
 
+// withListing returns the options of an import whose POP3 server lists these "subject=UIDL".
+func (r *rig) withListing(listing string) migrate.Options {
+	o := keep
+	for pair := range strings.FieldsSeq(listing) {
+		subject, uidl, _ := strings.Cut(pair, "=")
+		sum, err := message.HashHeader(strings.NewReader(mail(subject)))
+		r.must(err)
+		o.POP3 = append(o.POP3, migrate.FormerUIDL{UIDL: uidl, Header: sum[:]})
+	}
+	return o
+}
+
+// A client never fetches a message that has got the UIDL of another with the same header.
+func TestListedUIDLsOfEqualHeaders(t *testing.T) {
+	r := newRig(t)
+	want := func(uidls ...string) { // by the number of digits at the end of the body
+		t.Helper()
+		table, err := uidl.Read(r.anna)
+		r.must(errors.Join(err, table.Load(r.anna)))
+		got := make([]string, len(uidls))
+		for _, m := range r.contents() {
+			if n := int(m.Size) - len(strings.NewReplacer("\r\n", "\r\n", "\n", "\r\n").Replace(mail("same"))); m.subject == "same" {
+				got[n-1] = taggedAny.ReplaceAllString(table.Find(m.UID), "new")
+			}
+		}
+		if !slices.Equal(got, uidls) {
+			t.Errorf("got %q, want %q", got, uidls)
+		}
+	}
+	r.write("dovecot-uidlist", "3 V171 N2\n1 :a\n", "cur/a", mail("a"))
+	r.run(r.withListing("a=a"))
+	r.deliver("x")
+
+	// The first of them needs a new UID, which puts it behind the others.
+	r.write("dovecot-uidlist", "3 V171 N5\n1 :a\n2 :d1\n3 :d2\n4 :d3\n", "cur/d1", mail("same")+"1", "cur/d2", mail("same")+"22", "cur/d3", mail("same")+"333")
+	r.run(r.withListing("a=a same=one same=two same=three"), "new-uids")
+	want("one", "two", "three")
+
+	// One is gone at the source, and still here when the UIDLs are paired.
+	r.must(os.Remove(filepath.Join(r.dir, "cur/d2")))
+	o := r.withListing("a=a same=one same=three")
+	o.Follow = false
+	r.run(o, "no longer at the source")
+	want("one", "two", "three")
+
+	// The listing lacks one, so nothing shows which UIDL belongs to which.
+	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 :d1\n4 :d3\n8 :d4\n", "cur/d4", mail("same")+"4444")
+	r.run(r.withListing("a=a same=three same=four"), "new-uids", "lists 2 messages that are not here or cannot be told apart")
+	want("one", "", "three", "new")
+}
+
 func TestListedUIDLs(t *testing.T) {
 	r := newRig(t)
 	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 :b\n3 :c\n", "cur/a", "Subject: a\n\nbody\n", "cur/b", mail("same"), "cur/c", mail("same")+"body")
-	listed := keep
-	for _, pair := range [][2]string{{"same", "one"}, {"same", "two"}, {"a", "three"}} {
-		sum, err := message.HashHeader(strings.NewReader(mail(pair[0])))
-		r.must(err)
-		listed.POP3 = append(listed.POP3, migrate.FormerUIDL{UIDL: pair[1], Header: sum[:]})
-	}
+	listed := r.withListing("same=one same=two a=three")
 	compare := migrate.Options{KeepUIDLs: true, Check: true, POP3: listed.POP3}
 	r.run(keep)
 	r.run(compare, "different: INBOX: UID 1:3 here: 3 messages do not have")
@@ -104,7 +153,7 @@ func TestListedUIDLs(t *testing.T) {
 	if report := r.run(compare); report.UIDLs != 3 {
 		t.Errorf("%d UIDLs are equal", report.UIDLs)
 	}
-	compare.POP3 = append(compare.POP3, listed.POP3[0])
+	compare.POP3 = append(compare.POP3, r.withListing("b=four").POP3...)
 	r.run(compare, "different: INBOX: the POP3 server lists 1 messages that are not here")
 }
 

@@ -6768,7 +6768,8 @@ func (x *FinishImportRequest) GetBack() string {
 // the last of a stream has more than messages.
 type ImportUIDLsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Those that the server has listed are found by header, others by uid or else by origin.
+	// First the listing of a POP3 server, if any, with header. Then the messages of the source
+	// in its order, which are found by uid or else by origin.
 	Messages []*ImportedMessage `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
 	Address  string             `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
 	Source   string             `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
@@ -6839,7 +6840,7 @@ func (x *ImportUIDLsRequest) GetStep() string {
 type ImportUIDLsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Different     []uint32               `protobuf:"varint,1,rep,packed,name=different,proto3" json:"different,omitempty"` // the UIDs of messages that have another UIDL
-	Unknown       uint32                 `protobuf:"varint,2,opt,name=unknown,proto3" json:"unknown,omitempty"`            // UIDLs whose message is not in INBOX
+	Unknown       uint32                 `protobuf:"varint,2,opt,name=unknown,proto3" json:"unknown,omitempty"`            // UIDLs whose message was not found in INBOX
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
