@@ -429,7 +429,7 @@ func (d *Cluster) Explain(w io.Writer) {
 	read := func(uid int) {
 		fmt.Fprintf(w, "  curl -sSk 'imaps://%s/INBOX;UID=%d' -u %s:%s\n", last.IMAPS, uid, a.Address, a.Password)
 	}
-	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\nThe user's page is at https://%s/account/\n", last.IMAPS, last.Submissions, last.Web)
+	fmt.Fprintf(w, "\nIn a mail client, use IMAP %s and SMTP %s, both with SSL/TLS.\nThe user name is the whole address. Accept the self-signed certificate.\nPOP3 with SSL/TLS is at %s.\nThe user's page is at https://%s/account/\n", last.IMAPS, last.Submissions, last.POP3S, last.Web)
 	fmt.Fprintf(w, "\nIn another terminal, deliver a message to %s:\n", first.Name)
 	send(first, "one", "It works.")
 	if len(n) < 3 { // the cluster would not survive a kill
