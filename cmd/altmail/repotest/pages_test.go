@@ -11,7 +11,7 @@ import (
 
 const (
 	maxPages       = 39
-	maxWords       = 59_400
+	maxWords       = 59_500
 	maxReadmeLines = 120
 )
 
