@@ -66,7 +66,7 @@ func (c *accountImportCmd) Run(e *env) error {
 		return err
 	}
 	if c.Abandon {
-		_, _, err := (&account.Sink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil)
+		_, err := (&account.Sink{Admin: a, Address: c.Address}).ImportUIDLs(e.ctx, "finish", nil, false)
 		if err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ func (c *accountImportCmd) Run(e *env) error {
 		return err
 	}
 	defer clear(login.Password)
-	var listed []migrate.FormerUIDL
+	var listed []migrate.ListedUIDL
 	if login.Address = c.POP3; c.POP3 != "" {
 		if listed, err = remote.ListPOP3(e.ctx, login); err != nil {
 			return fmt.Errorf("--pop3: %w", explainDialError(err))

@@ -1,15 +1,12 @@
 package admin
 
 import (
-	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
-	"maps"
+	"hash"
 	"slices"
-	"sort"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -17,7 +14,6 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/message"
-	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/uidl"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -99,7 +95,11 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 	}
 	out, total := &adminpb.HashImportMessagesResponse{}, int64(0)
 	for _, uid := range r.Msg.Uids {
-		sum, size, err := hashMessage(ctx, a, box.ID, uid)
+		h := sha256.New()
+		if r.Msg.Relaxed {
+			h = message.RelaxedHash{Hash: h}
+		}
+		sum, size, err := hashMessage(ctx, h, a, box.ID, uid)
 		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
 			return nil, apiError(err)
 		}
@@ -111,7 +111,7 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 	return connect.NewResponse(out), nil
 }
 
-func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32) (sum []byte, size int64, err error) {
+func hashMessage(ctx context.Context, h hash.Hash, a *lookup.Account, box mailstore.MailboxID, uid uint32) (sum []byte, size int64, err error) {
 	var c *lookup.Content
 	v := a.Read()
 	err = v.Messages(box, uidRanges(uid), func(m *mailstore.Message) (err error) {
@@ -127,7 +127,6 @@ func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID
 		return nil, 0, err
 	}
 	defer b.Close()
-	h := sha256.New()
 	if err := b.WriteRange(h, 0, b.Size()); err != nil {
 		return nil, 0, err
 	}
@@ -224,88 +223,32 @@ func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mail
 
 // ImportUIDLs compares or stores the UIDLs that the messages of INBOX had on another server.
 func (s *Server) ImportUIDLs(ctx context.Context, st *connect.ClientStream[adminpb.ImportUIDLsRequest]) (*connect.Response[adminpb.ImportUIDLsResponse], error) {
-	q, former := &adminpb.ImportUIDLsRequest{}, []*adminpb.ImportedMessage{}
-	for size := 0; st.Receive(); former = append(former, q.Messages...) {
+	q, former, out := &adminpb.ImportUIDLsRequest{}, map[mailstore.UID]string{}, &adminpb.ImportUIDLsResponse{}
+	for size := 0; st.Receive(); {
 		q = st.Msg()
 		if size += proto.Size(q); size > maxBatch {
 			return nil, malformedError("too many UIDLs")
 		}
+		for _, m := range q.Messages {
+			former[mailstore.UID(m.Uid)] = string(m.Uidl)
+		}
 	}
 	if err := st.Err(); err != nil {
 		return nil, err
+	} else if _, ok := former[0]; ok {
+		return nil, malformedError("a UIDL has no UID")
 	}
-	a, inbox, err := s.openMailbox(ctx, q.Address, lookup.Inbox)
-	if err != nil {
-		return nil, apiError(err)
-	} else if q.Step == "begin" {
-		return reply(&adminpb.ImportUIDLsResponse{}, uidl.BeginImport(ctx, s.c.Commit, a))
-	}
-	n := sort.Search(len(former), func(i int) bool { return former[i].Header == nil })
-	f := uidl.Former{Source: q.Source, Listed: n > 0}
-	if f.UIDLs, err = matchMessages(ctx, a, inbox.ID, q.Source, former[:n], former[n:]); err != nil {
-		return nil, apiError(err)
-	}
-	out := &adminpb.ImportUIDLsResponse{Unknown: uint32(cmp.Or(n, len(former)) - len(f.UIDLs))}
-	if q.Step == "finish" {
-		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, f)
-		return reply(out, err)
-	}
-	t, err := uidl.Read(a)
-	if err == nil {
-		err = t.Load(a)
-	}
-	for _, uid := range slices.Sorted(maps.Keys(f.UIDLs)) {
-		if t.Find(uid) != f.UIDLs[uid] {
-			out.Different = append(out.Different, uint32(uid))
-		}
+	a, err := s.c.Provision.Open(ctx, q.Address)
+	switch {
+	case err != nil:
+	case q.Step == "begin":
+		err = uidl.BeginImport(ctx, s.c.Commit, a)
+	case q.Step == "finish":
+		out.Different, err = uidl.FinishImport(ctx, s.c.Commit, a, uidl.Former{Source: q.Source, Listed: q.Listed, UIDLs: former})
+	default:
+		out.Different, err = uidl.CompareFormer(a, former)
 	}
 	return reply(out, err)
-}
-
-// matchMessages returns the former UIDLs of the source's messages by UID. A listing is matched
-// by header: equal ones in the source's order, and only if the listing has as many of them.
-func matchMessages(ctx context.Context, a *lookup.Account, inbox mailstore.MailboxID, source string, listed, entries []*adminpb.ImportedMessage) (map[mailstore.UID]string, error) {
-	uidls, position, byKey := map[mailstore.UID]string{}, map[mailstore.UID]int{}, map[any]int{}
-	for i, m := range entries {
-		if m.Uid != 0 {
-			byKey[mailstore.UID(m.Uid)] = i
-		} else {
-			byKey[mailstore.Origin(m.Origin)] = i
-		}
-	}
-	v := a.Read()
-	err := provision.ListMailbox(inbox)(v, 1, func(m *mailstore.Message) error {
-		for _, key := range []any{a.Origin(m.Content, source, inbox), m.UID} {
-			if i, ok := byKey[key]; ok {
-				uidls[m.UID], position[m.UID] = string(entries[i].Uidl), i
-				delete(byKey, key)
-			}
-		}
-		return nil
-	})
-	if v.Close(); err != nil || len(listed) == 0 {
-		return uidls, err
-	}
-	here, there := map[string][]mailstore.UID{}, map[string][]string{}
-	for _, m := range listed {
-		there[string(m.Header)] = append(there[string(m.Header)], string(m.Uidl))
-	}
-	err = provision.ReadMessages(ctx, a, provision.ListMailbox(inbox), func(m *mailstore.Message, b *lookup.Body) error {
-		if _, ok := position[m.UID]; !ok || b == nil { // it is not at the source, or lost here
-			return nil
-		}
-		sum, err := message.HashHeader(io.NewSectionReader(b, 0, b.Size()))
-		here[string(sum[:])] = append(here[string(sum[:])], m.UID)
-		return err
-	})
-	clear(uidls)
-	for header, uids := range here {
-		slices.SortFunc(uids, func(x, y mailstore.UID) int { return position[x] - position[y] })
-		for i := 0; i < len(uids) && len(uids) == len(there[header]); i++ {
-			uidls[uids[i]] = there[header][i]
-		}
-	}
-	return uidls, err
 }
 
 // keywordSet holds keywords in lower case.

@@ -1,12 +1,10 @@
 package message
 
 import (
-	"bufio"
 	"bytes"
-	"crypto/sha256"
-	"errors"
-	"io"
+	"hash"
 	"iter"
+	"slices"
 )
 
 // maxHeader is how much of one header block is looked at for its fields. The
@@ -197,22 +195,14 @@ func lower(c byte) byte {
 	return c
 }
 
-// HashHeader returns the SHA-256 of the visible ASCII characters before a message's first empty
-// line. Servers and protocols differ in line ends and in what they do to NUL.
-func HashHeader(r io.Reader) ([32]byte, error) {
-	var text []byte
-	in, empty := bufio.NewReaderSize(io.LimitReader(r, 1<<20), 512), true
-	for {
-		c, err := in.ReadByte()
-		if errors.Is(err, io.EOF) || c == '\n' && empty {
-			return sha256.Sum256(text), nil
-		} else if err != nil {
-			return [32]byte{}, err
-		}
-		if empty = c == '\n' || empty && c == '\r'; c > ' ' && c <= '~' {
-			text = append(text, c)
-		}
-	}
+// RelaxedHash hashes a message without the bytes in which its copies from POP3, IMAP and disk
+// may differ: line ends, NUL, the 0x80 that Dovecot sends for NUL, and the ">" of mbox.
+type RelaxedHash struct{ hash.Hash }
+
+// Write adds a part of the message to the hash.
+func (h RelaxedHash) Write(p []byte) (int, error) {
+	_, err := h.Hash.Write(slices.DeleteFunc(slices.Clone(p), func(c byte) bool { return c == '\r' || c == '\n' || c == 0 || c == 0x80 || c == '>' }))
+	return len(p), err
 }
 
 // Unfold prepares a field value for an ENVELOPE (RFC 9051 section 7.5.2). It removes

@@ -125,29 +125,63 @@ func (r *run) migrateMailbox(ctx context.Context, m Mailbox) error {
 
 // importUIDLs stores or compares the UIDLs of INBOX.
 func (b *box) importUIDLs(ctx context.Context) error {
-	step, kind, why, former := "finish", Note, "it is invalid, taken, or from a second source", slices.Clip(b.o.POP3)
+	step, kind, why := "finish", Note, "it is invalid, taken, or from a second source"
 	if b.o.Check {
 		step, kind, why = "check", Different, "an import with --pop3 keeps them unless they are invalid, taken, or from a second source"
 	}
-	for i := 0; i < len(b.items) && (len(b.o.POP3) > 0 || b.o.POP3 == nil && !b.o.Check && b.m.UIDValidity != 0); i++ {
-		it := &b.items[i]
-		f := FormerUIDL{UIDL: cmp.Or(it.UIDL, mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)), Origin: it.origin}
-		if it.copy != nil {
-			f.UID = it.copy.UID
-		}
-		former = append(former, f)
-	}
-	different, unknown, err := b.dst.ImportUIDLs(ctx, step, former)
+	former, err := b.findFormerUIDLs(ctx)
 	if err != nil {
 		return err
 	}
-	if b.report.UIDLs = cmp.Or(len(b.o.POP3), len(former)) - len(different) - unknown; len(different) > 0 {
+	different, err := b.dst.ImportUIDLs(ctx, step, former, b.o.POP3 != nil)
+	if err != nil {
+		return err
+	}
+	if b.report.UIDLs = len(former) - len(different); len(different) > 0 {
 		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
 	}
-	if unknown > 0 && b.o.POP3 != nil {
-		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here or cannot be told apart", unknown)
+	if unknown := len(b.o.POP3) - len(former); unknown > 0 {
+		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here with the same content", unknown)
 	}
 	return nil
+}
+
+// findFormerUIDLs returns the UIDLs of the source's messages by their UIDs here.
+func (b *box) findFormerUIDLs(ctx context.Context) (map[uint32]string, error) {
+	if b.o.POP3 == nil && (b.o.Check || b.m.UIDValidity == 0) {
+		return nil, nil
+	}
+	list, _, err := b.dst.List(ctx, b.m.Name)
+	byOrigin, former, uids := map[mailstore.Origin]uint32{}, map[uint32]string{}, []uint32{}
+	for _, s := range slices.Backward(list) {
+		byOrigin[s.Origin] = s.UID
+	}
+	for _, it := range b.items {
+		uid := byOrigin[it.origin]
+		if it.copy != nil {
+			uid = it.copy.UID
+		}
+		if uid != 0 {
+			former[uid], uids = cmp.Or(it.UIDL, mailstore.UID(it.UID).FormatUIDL(b.m.UIDValidity, b.m.Cyrus)), append(uids, uid)
+		}
+	}
+	if err != nil || b.o.POP3 == nil {
+		return former, err
+	}
+	// Only the whole content ties a listed UIDL to a message: the listing is older than the
+	// items, and may have another order. Copies of one message are paired in order.
+	clear(former)
+	listed := map[Digest][]string{}
+	for _, m := range b.o.POP3 {
+		listed[m.Digest] = append(listed[m.Digest], m.UIDL)
+	}
+	digests, err := b.dst.Hash(ctx, b.m.Name, uids, true)
+	for i, d := range digests {
+		if same := listed[d]; len(same) > 0 && d != (Digest{}) {
+			former[uids[i]], listed[d] = same[0], same[1:]
+		}
+	}
+	return former, err
 }
 
 // prepareItems turns the listing into items with unique origins and valid keywords.
@@ -231,7 +265,7 @@ func (b *box) fetchDigests(ctx context.Context, pending bool) error {
 			uids, asked = append(uids, c.UID), append(asked, c)
 		}
 	}
-	digests, err := b.dst.Hash(ctx, b.m.Name, uids)
+	digests, err := b.dst.Hash(ctx, b.m.Name, uids, false)
 	if err != nil {
 		return err
 	}

@@ -124,12 +124,10 @@ type Stored struct {
 // Digest is the SHA-256 of a whole message, or zero if the message cannot be read.
 type Digest [32]byte
 
-// FormerUIDL is the UIDL of a message on the old server. One other field identifies the message.
-type FormerUIDL struct {
+// ListedUIDL is a message as a POP3 server lists it.
+type ListedUIDL struct {
 	UIDL   string
-	Header []byte // by message.HashHeader, if the server has listed the UIDL by POP3
-	UID    uint32 // in the Sink
-	Origin mailstore.Origin
+	Digest Digest // by message.RelaxedHash
 }
 
 // Place is the state of a mailbox in a Sink.
@@ -156,8 +154,8 @@ type Sink interface {
 	Mailboxes(ctx context.Context) ([]string, error)
 	// List returns the messages of a mailbox. UIDVALIDITY is 0 if it does not exist.
 	List(ctx context.Context, mailbox string) (msgs []Stored, validity uint32, err error)
-	// Hash returns one digest for each UID.
-	Hash(ctx context.Context, mailbox string, uids []uint32) ([]Digest, error)
+	// Hash returns one digest for each UID; if relaxed, by message.RelaxedHash.
+	Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) ([]Digest, error)
 
 	// Begin prepares the account for changes.
 	Begin(ctx context.Context) error
@@ -169,9 +167,9 @@ type Sink interface {
 	Update(ctx context.Context, mailbox string, validity uint32, u Update) (droppedKeywords int, err error)
 	// Finish raises UIDNEXT to that of the source.
 	Finish(ctx context.Context, m Mailbox) error
-	// ImportUIDLs takes a step of the admin API: begin, finish or check. It returns the UIDs of
-	// the messages that have another UIDL afterwards, and how many messages it did not find.
-	ImportUIDLs(ctx context.Context, step string, former []FormerUIDL) (different []uint32, unknown int, err error)
+	// ImportUIDLs takes a step of the admin API: begin, finish or check. former has UIDLs by UID,
+	// which are listed by POP3 or else derived. It returns the UIDs that have another afterwards.
+	ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) (different []uint32, err error)
 	Subscribe(ctx context.Context, names []string) error
 	// Transient reports whether a failed step is worth repeating.
 	Transient(err error) bool

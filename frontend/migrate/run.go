@@ -40,7 +40,7 @@ type Options struct {
 	AcceptRisk       []string
 	// KeepUIDLs keeps the UIDLs of INBOX, and refuses POP3 logins until INBOX is imported.
 	KeepUIDLs bool
-	POP3      []FormerUIDL // the old server's listing; if nil, they are derived from the source
+	POP3      []ListedUIDL // the old server's listing; if nil, they are derived from the source
 }
 
 // unknownModSeq replaces the HIGHESTMODSEQ of a source that does not report one. No
@@ -107,7 +107,7 @@ func (r *run) migrateAll(ctx context.Context) error {
 			return err
 		}
 		if err = r.dst.Begin(ctx); err == nil && r.o.KeepUIDLs && slices.ContainsFunc(boxes, func(m Mailbox) bool { return m.Name == "INBOX" }) {
-			_, _, err = r.dst.ImportUIDLs(ctx, "begin", nil)
+			_, err = r.dst.ImportUIDLs(ctx, "begin", nil, false)
 		}
 		return err
 	}); err != nil {

@@ -1,12 +1,13 @@
 package migrate_test
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -88,61 +89,68 @@ func TestUnfinishedImportRefusesPOP3(t *testing.T) {
 	r.wantUIDLs("a=00000002000000ab")
 }
 
-// withListing returns the options of an import whose POP3 server lists these "subject=UIDL".
+// withListing returns the options of an import whose POP3 server lists these "subject=UIDL" or
+// "subject+body=UIDL".
 func (r *rig) withListing(listing string) migrate.Options {
 	o := keep
 	for pair := range strings.FieldsSeq(listing) {
-		subject, uidl, _ := strings.Cut(pair, "=")
-		sum, err := message.HashHeader(strings.NewReader(mail(subject)))
+		text, uidl, _ := strings.Cut(pair, "=")
+		subject, body, _ := strings.Cut(text, "+")
+		h := message.RelaxedHash{Hash: sha256.New()}
+		_, err := io.WriteString(h, mail(subject)+body)
 		r.must(err)
-		o.POP3 = append(o.POP3, migrate.FormerUIDL{UIDL: uidl, Header: sum[:]})
+		o.POP3 = append(o.POP3, migrate.ListedUIDL{UIDL: uidl, Digest: migrate.Digest(h.Sum(nil))})
 	}
 	return o
 }
 
-// A client never fetches a message that has got the UIDL of another with the same header.
+// A client never fetches a message that has got the UIDL of another.
 func TestListedUIDLsOfEqualHeaders(t *testing.T) {
-	r := newRig(t)
-	want := func(uidls ...string) { // by the number of digits at the end of the body
-		t.Helper()
-		table, err := uidl.Read(r.anna)
-		r.must(errors.Join(err, table.Load(r.anna)))
-		got := make([]string, len(uidls))
-		for _, m := range r.contents() {
-			if n := int(m.Size) - len(strings.NewReplacer("\r\n", "\r\n", "\n", "\r\n").Replace(mail("same"))); m.subject == "same" {
-				got[n-1] = taggedAny.ReplaceAllString(table.Find(m.UID), "new")
-			}
-		}
-		if !slices.Equal(got, uidls) {
-			t.Errorf("got %q, want %q", got, uidls)
-		}
+	unpaired := []string{"lists 1 messages that are not here"}
+	for name, c := range map[string]struct {
+		listing, want string
+		findings      []string
+	}{
+		"another order":            {"same+3=c same+1=a same+2=b", "same=a same=b same=c only=new", nil},
+		"one came later":           {"same+1=a same+3=c only+4=d", "same=a same=new same=c only=d", nil},
+		"one went, and one came":   {"same+0=z same+1=a same+2=b", "same=a same=b same=new only=new", unpaired},
+		"the only one is replaced": {"only+0=z", "same=new same=new same=new only=new", unpaired},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRig(t)
+			r.write("dovecot-uidlist", "3 V171 N5\n1 :1\n2 :2\n3 :3\n4 :4\n",
+				"cur/1", mail("same")+"1", "cur/2", mail("same")+"2", "cur/3", mail("same")+"3", "cur/4", mail("only")+"4")
+			r.run(r.withListing(c.listing), c.findings...)
+			r.wantUIDLs(c.want)
+		})
 	}
+}
+
+// Copies of one message keep their UIDLs from run to run.
+func TestListedUIDLsOfEqualMessages(t *testing.T) {
+	r := newRig(t)
 	r.write("dovecot-uidlist", "3 V171 N2\n1 :a\n", "cur/a", mail("a"))
 	r.run(r.withListing("a=a"))
 	r.deliver("x")
 
 	// The first of them needs a new UID, which puts it behind the others.
-	r.write("dovecot-uidlist", "3 V171 N5\n1 :a\n2 :d1\n3 :d2\n4 :d3\n", "cur/d1", mail("same")+"1", "cur/d2", mail("same")+"22", "cur/d3", mail("same")+"333")
+	r.write("dovecot-uidlist", "3 V171 N5\n1 :a\n2 :d1\n3 :d2\n4 :d3\n", "cur/d1", mail("same"), "cur/d2", mail("same"), "cur/d3", mail("same"))
 	r.run(r.withListing("a=a same=one same=two same=three"), "new-uids")
-	want("one", "two", "three")
+	const want = "a=a same=two same=three same=one x=new"
+	r.wantUIDLs(want)
 
 	// One is gone at the source, and still here when the UIDLs are paired.
 	r.must(os.Remove(filepath.Join(r.dir, "cur/d2")))
 	o := r.withListing("a=a same=one same=three")
 	o.Follow = false
 	r.run(o, "no longer at the source")
-	want("one", "two", "three")
-
-	// The listing lacks one, so nothing shows which UIDL belongs to which.
-	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 :d1\n4 :d3\n8 :d4\n", "cur/d4", mail("same")+"4444")
-	r.run(r.withListing("a=a same=three same=four"), "new-uids", "lists 2 messages that are not here or cannot be told apart")
-	want("one", "", "three", "new")
+	r.wantUIDLs(want)
 }
 
 func TestListedUIDLs(t *testing.T) {
 	r := newRig(t)
 	r.write("dovecot-uidlist", "3 V171 N9\n1 :a\n2 :b\n3 :c\n", "cur/a", "Subject: a\n\nbody\n", "cur/b", mail("same"), "cur/c", mail("same")+"body")
-	listed := r.withListing("same=one same=two a=three")
+	listed := r.withListing("same=one same+body=two a+body=three")
 	compare := migrate.Options{KeepUIDLs: true, Check: true, POP3: listed.POP3}
 	r.run(keep)
 	r.run(compare, "different: INBOX: UID 1:3 here: 3 messages do not have")

@@ -6360,8 +6360,7 @@ type ImportedMessage struct {
 	Keywords      []string               `protobuf:"bytes,3,rep,name=keywords,proto3" json:"keywords,omitempty"`
 	Size          uint32                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	Origin        uint64                 `protobuf:"varint,5,opt,name=origin,proto3" json:"origin,omitempty"` // 0 unless imported from this source into this mailbox
-	Uidl          []byte                 `protobuf:"bytes,6,opt,name=uidl,proto3" json:"uidl,omitempty"`      // only in ImportUIDLs, as is header
-	Header        []byte                 `protobuf:"bytes,7,opt,name=header,proto3" json:"header,omitempty"`  // by message.HashHeader
+	Uidl          []byte                 `protobuf:"bytes,6,opt,name=uidl,proto3" json:"uidl,omitempty"`      // only in ImportUIDLs
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6438,18 +6437,12 @@ func (x *ImportedMessage) GetUidl() []byte {
 	return nil
 }
 
-func (x *ImportedMessage) GetHeader() []byte {
-	if x != nil {
-		return x.Header
-	}
-	return nil
-}
-
 type HashImportMessagesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	Uids          []uint32               `protobuf:"varint,3,rep,packed,name=uids,proto3" json:"uids,omitempty"`
+	Relaxed       bool                   `protobuf:"varint,4,opt,name=relaxed,proto3" json:"relaxed,omitempty"` // hash as message.RelaxedHash does
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6503,6 +6496,13 @@ func (x *HashImportMessagesRequest) GetUids() []uint32 {
 		return x.Uids
 	}
 	return nil
+}
+
+func (x *HashImportMessagesRequest) GetRelaxed() bool {
+	if x != nil {
+		return x.Relaxed
+	}
+	return false
 }
 
 type HashImportMessagesResponse struct {
@@ -6767,14 +6767,13 @@ func (x *FinishImportRequest) GetBack() string {
 // ImportUIDLsRequest carries the UIDLs that messages in INBOX had on another server. Only
 // the last of a stream has more than messages.
 type ImportUIDLsRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// First the listing of a POP3 server, if any, with header. Then the messages of the source
-	// in its order, which are found by uid or else by origin.
-	Messages []*ImportedMessage `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`
-	Address  string             `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
-	Source   string             `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Messages []*ImportedMessage     `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"` // with uid and uidl
+	Address  string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	Source   string                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`
 	// begin: refuse POP3 logins; finish: store the UIDLs and allow logins; check: compare them.
 	Step          string `protobuf:"bytes,4,opt,name=step,proto3" json:"step,omitempty"`
+	Listed        bool   `protobuf:"varint,5,opt,name=listed,proto3" json:"listed,omitempty"` // a POP3 server has listed them; otherwise they are derived from the source
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6837,10 +6836,16 @@ func (x *ImportUIDLsRequest) GetStep() string {
 	return ""
 }
 
+func (x *ImportUIDLsRequest) GetListed() bool {
+	if x != nil {
+		return x.Listed
+	}
+	return false
+}
+
 type ImportUIDLsResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Different     []uint32               `protobuf:"varint,1,rep,packed,name=different,proto3" json:"different,omitempty"` // the UIDs of messages that have another UIDL
-	Unknown       uint32                 `protobuf:"varint,2,opt,name=unknown,proto3" json:"unknown,omitempty"`            // UIDLs whose message was not found in INBOX
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6880,13 +6885,6 @@ func (x *ImportUIDLsResponse) GetDifferent() []uint32 {
 		return x.Different
 	}
 	return nil
-}
-
-func (x *ImportUIDLsResponse) GetUnknown() uint32 {
-	if x != nil {
-		return x.Unknown
-	}
-	return 0
 }
 
 type ImportSubscriptionsRequest struct {
@@ -13890,19 +13888,19 @@ const file_admin_proto_rawDesc = "" +
 	"\x1aListImportMessagesResponse\x12=\n" +
 	"\bmessages\x18\x01 \x03(\v2!.altmail.admin.v1.ImportedMessageR\bmessages\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\rR\x04next\x12!\n" +
-	"\fuid_validity\x18\x03 \x01(\rR\vuidValidity\"\xad\x01\n" +
+	"\fuid_validity\x18\x03 \x01(\rR\vuidValidity\"\x9b\x01\n" +
 	"\x0fImportedMessage\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x14\n" +
 	"\x05flags\x18\x02 \x01(\rR\x05flags\x12\x1a\n" +
 	"\bkeywords\x18\x03 \x03(\tR\bkeywords\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\rR\x04size\x12\x16\n" +
 	"\x06origin\x18\x05 \x01(\x04R\x06origin\x12\x12\n" +
-	"\x04uidl\x18\x06 \x01(\fR\x04uidl\x12\x16\n" +
-	"\x06header\x18\a \x01(\fR\x06header\"c\n" +
+	"\x04uidl\x18\x06 \x01(\fR\x04uidlJ\x04\b\a\x10\b\"}\n" +
 	"\x19HashImportMessagesRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x12\n" +
-	"\x04uids\x18\x03 \x03(\rR\x04uids\"4\n" +
+	"\x04uids\x18\x03 \x03(\rR\x04uids\x12\x18\n" +
+	"\arelaxed\x18\x04 \x01(\bR\arelaxed\"4\n" +
 	"\x1aHashImportMessagesResponse\x12\x16\n" +
 	"\x06sha256\x18\x01 \x03(\fR\x06sha256\"\x93\x02\n" +
 	"\x13UpdateImportRequest\x12\x18\n" +
@@ -13920,15 +13918,15 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x18\n" +
 	"\amailbox\x18\x02 \x01(\tR\amailbox\x12\x19\n" +
 	"\buid_next\x18\x03 \x01(\rR\auidNext\x12\x12\n" +
-	"\x04back\x18\x04 \x01(\tR\x04back\"\x99\x01\n" +
+	"\x04back\x18\x04 \x01(\tR\x04back\"\xb1\x01\n" +
 	"\x12ImportUIDLsRequest\x12=\n" +
 	"\bmessages\x18\x01 \x03(\v2!.altmail.admin.v1.ImportedMessageR\bmessages\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\tR\x06source\x12\x12\n" +
-	"\x04step\x18\x04 \x01(\tR\x04step\"M\n" +
+	"\x04step\x18\x04 \x01(\tR\x04step\x12\x16\n" +
+	"\x06listed\x18\x05 \x01(\bR\x06listed\"9\n" +
 	"\x13ImportUIDLsResponse\x12\x1c\n" +
-	"\tdifferent\x18\x01 \x03(\rR\tdifferent\x12\x18\n" +
-	"\aunknown\x18\x02 \x01(\rR\aunknown\"L\n" +
+	"\tdifferent\x18\x01 \x03(\rR\tdifferentJ\x04\b\x02\x10\x03\"L\n" +
 	"\x1aImportSubscriptionsRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x14\n" +
 	"\x05names\x18\x02 \x03(\tR\x05names\"7\n" +

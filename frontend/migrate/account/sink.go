@@ -76,10 +76,10 @@ func (s *Sink) List(ctx context.Context, mailbox string) (out []migrate.Stored, 
 }
 
 // Hash implements migrate.Sink.
-func (s *Sink) Hash(ctx context.Context, mailbox string, uids []uint32) (out []migrate.Digest, err error) {
+func (s *Sink) Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) (out []migrate.Digest, err error) {
 	for len(out) < len(uids) {
 		page := uids[len(out):min(len(out)+callMessages, len(uids))]
-		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Uids: page})
+		r, err := call(ctx, s.Admin.HashImportMessages, &adminpb.HashImportMessagesRequest{Address: s.Address, Mailbox: mailbox, Uids: page, Relaxed: relaxed})
 		if err != nil {
 			return nil, err
 		}
@@ -191,27 +191,27 @@ func (s *Sink) Finish(ctx context.Context, m migrate.Mailbox) error {
 }
 
 // ImportUIDLs implements migrate.Sink.
-func (s *Sink) ImportUIDLs(ctx context.Context, step string, former []migrate.FormerUIDL) ([]uint32, int, error) {
+func (s *Sink) ImportUIDLs(ctx context.Context, step string, former map[uint32]string, listed bool) ([]uint32, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTime*time.Duration(1+len(former)/callMessages))
 	defer cancel()
 	st, q := s.Admin.ImportUIDLs(ctx), &adminpb.ImportUIDLsRequest{}
 	ok := true // CloseAndReceive returns the reason for a failed Send
-	for _, f := range former {
+	for uid, uidl := range former {
 		// The node refuses far shorter UIDLs.
-		q.Messages = append(q.Messages, &adminpb.ImportedMessage{Uidl: []byte(f.UIDL[:min(len(f.UIDL), 512)]), Header: f.Header, Uid: f.UID, Origin: uint64(f.Origin)})
+		q.Messages = append(q.Messages, &adminpb.ImportedMessage{Uid: uid, Uidl: []byte(uidl[:min(len(uidl), 512)])})
 		if len(q.Messages) == callMessages {
 			ok, q = ok && st.Send(q) == nil, &adminpb.ImportUIDLsRequest{}
 		}
 	}
-	q.Address, q.Source, q.Step = s.Address, s.Source, step
+	q.Address, q.Source, q.Step, q.Listed = s.Address, s.Source, step, listed
 	ok = ok && st.Send(q) == nil
 	r, err := st.CloseAndReceive()
 	if connect.CodeOf(err) == connect.CodeUnimplemented {
-		return nil, 0, errOlderNode
+		return nil, errOlderNode
 	} else if err != nil || !ok {
-		return nil, 0, cmp.Or(err, io.ErrShortWrite)
+		return nil, cmp.Or(err, io.ErrShortWrite)
 	}
-	return r.Msg.Different, int(r.Msg.Unknown), nil
+	return r.Msg.Different, nil
 }
 
 // Subscribe implements migrate.Sink.

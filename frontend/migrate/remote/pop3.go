@@ -3,9 +3,10 @@ package remote
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net/textproto"
@@ -15,10 +16,10 @@ import (
 	"altmail.se/altmail/frontend/migrate"
 )
 
-// ListPOP3 logs in to a POP3 server and returns its UIDLs, never nil. It reads only headers,
+// ListPOP3 logs in to a POP3 server and returns its UIDLs, never nil. It reads every message
 // by TOP, which marks no message as read. The errors are those of Dial.
-func ListPOP3(ctx context.Context, cfg Config) ([]migrate.FormerUIDL, error) {
-	list := []migrate.FormerUIDL{}
+func ListPOP3(ctx context.Context, cfg Config) ([]migrate.ListedUIDL, error) {
+	list := []migrate.ListedUIDL{}
 	if err := cfg.completeTLS(); err != nil {
 		return nil, err
 	}
@@ -39,8 +40,10 @@ func (s *session) askPOP3(format string, args ...any) (io.Reader, error) {
 		return nil, err
 	}
 	line, err := s.r.ReadSlice('\n')
-	if err == nil && !bytes.HasPrefix(line, []byte("+OK")) {
+	if err == nil && bytes.HasPrefix(line, []byte("-ERR")) {
 		err = refusal{string(bytes.TrimSpace(line))}
+	} else if err == nil && !bytes.HasPrefix(line, []byte("+OK")) {
+		err = errors.New("the server's response does not follow POP3") // the line may be mail
 	}
 	return textproto.NewReader(s.r).DotReader(), err
 }
@@ -62,7 +65,7 @@ func (s *session) startPOP3(cfg *Config) error {
 	return err
 }
 
-func (s *session) listPOP3(list []migrate.FormerUIDL) ([]migrate.FormerUIDL, error) {
+func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, error) {
 	window := 1 // commands that are sent together
 	text, err := s.askPOP3("CAPA\r\n")
 	for lines := bufio.NewScanner(text); err == nil && lines.Scan(); {
@@ -75,27 +78,27 @@ func (s *session) listPOP3(list []migrate.FormerUIDL) ([]migrate.FormerUIDL, err
 	}
 	var commands []string
 	lines := bufio.NewScanner(text)
-	for n, uidl := 0, ""; lines.Scan(); list = append(list, migrate.FormerUIDL{UIDL: uidl}) {
+	for n, uidl := 0, ""; lines.Scan(); list = append(list, migrate.ListedUIDL{UIDL: uidl}) {
 		if _, err := fmt.Sscanf(lines.Text(), "%d %256s", &n, &uidl); err != nil || len(list) == migrate.MaxEntries {
 			return nil, fmt.Errorf("the list of UIDLs is invalid or too long at %.100q", lines.Text())
 		}
-		commands = append(commands, fmt.Sprintf("TOP %d 0\r\n", n))
+		commands = append(commands, fmt.Sprintf("TOP %d 99999999\r\n", n))
 	}
 	for i := 0; i < len(list) && lines.Err() == nil; i++ {
 		ahead := ""
 		if i%window == 0 {
 			ahead = strings.Join(commands[i:min(i+window, len(list))], "")
 		}
+		h := message.RelaxedHash{Hash: sha256.New()}
 		if text, err = s.askPOP3("%s", ahead); isRefusal(err) {
-			text = strings.NewReader(list[i].UIDL) // it was deleted meanwhile, and matches no message
-		} else if err != nil {
+			continue // it was deleted meanwhile, and matches no message
+		} else if err == nil {
+			_, err = io.Copy(h, text)
+		}
+		if err != nil {
 			return nil, err
 		}
-		sum, err := message.HashHeader(text)
-		if _, skipErr := io.Copy(io.Discard, text); err != nil || skipErr != nil {
-			return nil, cmp.Or(err, skipErr)
-		}
-		list[i].Header = sum[:]
+		list[i].Digest = migrate.Digest(h.Sum(nil))
 	}
 	return list, lines.Err()
 }

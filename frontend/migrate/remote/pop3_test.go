@@ -2,15 +2,13 @@ package remote
 
 import (
 	"bufio"
-	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"net"
 	"strings"
 	"testing"
-
-	"altmail.se/altmail/frontend/message"
 )
 
 // listScripted runs ListPOP3 against a server that sends all its lines at once.
@@ -35,28 +33,33 @@ func listScripted(t *testing.T, responses string) (uidls []string, commands stri
 		received <- fmt.Sprint(string(got), err)
 	}()
 	list, err := ListPOP3(t.Context(), Config{Address: l.Addr().String(), User: "anna", Password: []byte("a %s"), TLS: None})
-	want, hashErr := message.HashHeader(strings.NewReader("A: b\n.c\n\nbody"))
+	want := sha256.Sum256([]byte("A: b.cFrom ö"))
 	for _, m := range list {
-		uidls = append(uidls, fmt.Sprint(m.UIDL, "=", bytes.Equal(m.Header, want[:])))
+		uidls = append(uidls, fmt.Sprint(m.UIDL, "=", m.Digest == want))
 	}
-	return uidls, <-received, errors.Join(err, hashErr)
+	return uidls, <-received, err
 }
 
 const (
 	pop3Login = "+OK hello\r\n+OK\r\n+OK\r\n"
-	pop3List  = "+OK\r\n1 a\r\n3 B%s\r\n4 c\r\n.\r\n+OK\r\nA: b\r\n..c\r\n\r\nmore\r\n.\r\n-ERR gone\r\n+OK\r\nA:\tb\r\n..c\r\n.\r\n"
+	pop3List  = "+OK\r\n1 a\r\n3 B%s\r\n4 c\r\n5 d\r\n.\r\n" +
+		"+OK\r\nA: b\r\n..c\r\n\r\nFrom ö\x00\r\n.\r\n-ERR gone\r\n+OK\r\nA: b\n..c\n\n>From ö\x80\r\n.\r\n+OK\r\nA: b\r\n..c\r\n\r\nFrom ä\r\n.\r\n"
 )
 
 func TestListPOP3(t *testing.T) {
 	for _, capabilities := range []string{"-ERR\r\n", "+OK\r\nTOP\r\npipelining\r\n.\r\n"} {
 		uidls, commands, err := listScripted(t, pop3Login+capabilities+pop3List)
-		if err != nil || fmt.Sprint(uidls) != "[a=true B%s=false c=true]" ||
-			commands != "USER anna\r\nPASS a %s\r\nCAPA\r\nUIDL\r\nTOP 1 0\r\nTOP 3 0\r\nTOP 4 0\r\n<nil>" {
+		if err != nil || fmt.Sprint(uidls) != "[a=true B%s=false c=true d=false]" ||
+			commands != "USER anna\r\nPASS a %s\r\nCAPA\r\nUIDL\r\nTOP 1 99999999\r\nTOP 3 99999999\r\nTOP 4 99999999\r\nTOP 5 99999999\r\n<nil>" {
 			t.Errorf("got %q, %v after %q", uidls, err, commands)
 		}
 	}
 	if _, _, err := listScripted(t, "+OK\r\n+OK\r\n-ERR [AUTH] no\r\n"); !errors.As(err, new(LoginError)) {
 		t.Errorf("a wrong password: %v", err)
+	}
+	// If a message ends early, the later ones would be taken for those of other UIDLs.
+	if uidls, _, err := listScripted(t, pop3Login+"-ERR\r\n"+strings.Replace(pop3List, "..c\r\n\r\n", ".\r\n", 1)); err == nil {
+		t.Errorf("got %q from a message without dot stuffing", uidls)
 	}
 	// A part of the listing is never taken for all of it.
 	whole := pop3Login + "-ERR\r\n" + pop3List

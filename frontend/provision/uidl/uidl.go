@@ -132,6 +132,21 @@ type Former struct {
 	UIDLs  map[mailstore.UID]string
 }
 
+// CompareFormer returns the UIDs, in ascending order, of the messages that do not have their
+// former UIDL. The errors are those of Load.
+func CompareFormer(a *lookup.Account, former map[mailstore.UID]string) (different []uint32, err error) {
+	t, err := Read(a)
+	if err == nil {
+		err = t.Load(a)
+	}
+	for _, uid := range slices.Sorted(maps.Keys(former)) {
+		if t.Find(uid) != former[uid] {
+			different = append(different, uint32(uid))
+		}
+	}
+	return different, err
+}
+
 // FinishImport gives messages their former UIDLs and ends what BeginImport began. It returns
 // the UIDs of those that did not get theirs. A UIDL that two messages claim goes to neither: a
 // client may then download a message again, but it misses none.
