@@ -40,7 +40,7 @@ type accountImportCmd struct {
 	Cyrus        string   `help:"Import one user's directory of a Cyrus spool." placeholder:"DIR" type:"path" xor:"source"`
 	IMAP         string   `name:"imap" help:"Import from another IMAP server." placeholder:"HOST:PORT" xor:"source"`
 	POP3         string   `name:"pop3" help:"Take the UIDLs, by which POP3 clients know their mail, from the old server; --check compares them." placeholder:"HOST:PORT" xor:"oauth2"`
-	Abandon      bool     `help:"Give up an unfinished import, so that POP3 logins work again. Its messages get new UIDLs." xor:"source,check"`
+	Abandon      bool     `help:"Give up an unfinished import, so that POP3 logins work again. The messages of that run get new UIDLs." xor:"source,check"`
 	Sieve        string   `help:"Import Sieve scripts from the directory that holds sieve/ and .dovecot.sieve. Default: the Maildir, or the directory above Maildir or mbox." placeholder:"DIR" type:"path"`
 	Follow       bool     `help:"Also copy flag changes and removals since earlier runs. This overwrites flags changed here, but never removes mail that arrived here."`
 	Check        bool     `help:"Change nothing. Compare every message of the source with the account and print a report." xor:"check"`

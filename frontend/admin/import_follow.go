@@ -5,7 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"hash"
+	"io"
 	"slices"
 	"strings"
 
@@ -95,11 +95,7 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 	}
 	out, total := &adminpb.HashImportMessagesResponse{}, int64(0)
 	for _, uid := range r.Msg.Uids {
-		h := sha256.New()
-		if r.Msg.Relaxed {
-			h = message.RelaxedHash{Hash: h}
-		}
-		sum, size, err := hashMessage(ctx, h, a, box.ID, uid)
+		sum, size, err := hashMessage(ctx, a, box.ID, uid, r.Msg.Relaxed)
 		if err != nil && !errors.Is(err, mailstore.ErrLocked) && !errors.Is(err, mailstore.ErrDamaged) && !errors.Is(err, mailstore.ErrExpunged) {
 			return nil, apiError(err)
 		}
@@ -111,7 +107,7 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 	return connect.NewResponse(out), nil
 }
 
-func hashMessage(ctx context.Context, h hash.Hash, a *lookup.Account, box mailstore.MailboxID, uid uint32) (sum []byte, size int64, err error) {
+func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool) (sum []byte, size int64, err error) {
 	var c *lookup.Content
 	v := a.Read()
 	err = v.Messages(box, uidRanges(uid), func(m *mailstore.Message) (err error) {
@@ -127,6 +123,11 @@ func hashMessage(ctx context.Context, h hash.Hash, a *lookup.Account, box mailst
 		return nil, 0, err
 	}
 	defer b.Close()
+	if relaxed {
+		sum, err := message.HashRelaxed(io.NewSectionReader(b, 0, b.Size()))
+		return sum[:], b.Size(), err
+	}
+	h := sha256.New()
 	if err := b.WriteRange(h, 0, b.Size()); err != nil {
 		return nil, 0, err
 	}

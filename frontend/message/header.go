@@ -1,10 +1,12 @@
 package message
 
 import (
+	"bufio"
 	"bytes"
-	"hash"
+	"crypto/sha256"
+	"errors"
+	"io"
 	"iter"
-	"slices"
 )
 
 // maxHeader is how much of one header block is looked at for its fields. The
@@ -195,14 +197,25 @@ func lower(c byte) byte {
 	return c
 }
 
-// RelaxedHash hashes a message without the bytes in which its copies from POP3, IMAP and disk
-// may differ: line ends, NUL, the 0x80 that Dovecot sends for NUL, and the ">" of mbox.
-type RelaxedHash struct{ hash.Hash }
-
-// Write adds a part of the message to the hash.
-func (h RelaxedHash) Write(p []byte) (int, error) {
-	_, err := h.Hash.Write(slices.DeleteFunc(slices.Clone(p), func(c byte) bool { return c == '\r' || c == '\n' || c == 0 || c == 0x80 || c == '>' }))
-	return len(p), err
+// HashRelaxed returns the SHA-256 of a message without what differs between its copies from
+// POP3, IMAP and disk: line ends, empty lines, mbox's ">From ", and Dovecot's 0x80 for NUL.
+func HashRelaxed(r io.Reader) ([32]byte, error) {
+	h, in := sha256.New(), bufio.NewReaderSize(r, 64<<10)
+	for start := true; ; {
+		line, err := in.ReadSlice('\n')
+		if rest := bytes.TrimLeft(line, ">"); start && bytes.HasPrefix(rest, []byte("From ")) {
+			line = rest
+		}
+		if line = bytes.ReplaceAll(bytes.TrimRight(line, "\r\n"), []byte{0}, []byte{0x80}); start && len(line) > 0 {
+			h.Write([]byte("\n"))
+		}
+		h.Write(line)
+		if start = err == nil; errors.Is(err, io.EOF) {
+			return [32]byte(h.Sum(nil)), nil
+		} else if err != nil && !errors.Is(err, bufio.ErrBufferFull) {
+			return [32]byte{}, err
+		}
+	}
 }
 
 // Unfold prepares a field value for an ENVELOPE (RFC 9051 section 7.5.2). It removes

@@ -140,8 +140,11 @@ func (b *box) importUIDLs(ctx context.Context) error {
 	if b.report.UIDLs = len(former) - len(different); len(different) > 0 {
 		b.recordFinding(kind, b.m.Name, "UID "+uidList(different)+" here", "%d messages do not have their former UIDL, so POP3 clients will download them again; %s", len(different), why)
 	}
-	if unknown := len(b.o.POP3) - len(former); unknown > 0 {
-		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here with the same content", unknown)
+	if n := len(b.items) - len(former); n > 0 && b.o.POP3 != nil {
+		b.recordFinding(Note, b.m.Name, "", "%d messages match none that the POP3 server lists, so POP3 clients will download them", n)
+	}
+	if n := len(b.o.POP3) - len(former); n > 0 {
+		b.recordFinding(kind, b.m.Name, "", "the POP3 server lists %d messages that are not here with the same content; if mail has changed meanwhile, run the import again", n)
 	}
 	return nil
 }

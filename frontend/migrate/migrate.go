@@ -127,7 +127,7 @@ type Digest [32]byte
 // ListedUIDL is a message as a POP3 server lists it.
 type ListedUIDL struct {
 	UIDL   string
-	Digest Digest // by message.RelaxedHash
+	Digest Digest // by message.HashRelaxed
 }
 
 // Place is the state of a mailbox in a Sink.
@@ -154,7 +154,7 @@ type Sink interface {
 	Mailboxes(ctx context.Context) ([]string, error)
 	// List returns the messages of a mailbox. UIDVALIDITY is 0 if it does not exist.
 	List(ctx context.Context, mailbox string) (msgs []Stored, validity uint32, err error)
-	// Hash returns one digest for each UID; if relaxed, by message.RelaxedHash.
+	// Hash returns one digest for each UID; if relaxed, by message.HashRelaxed.
 	Hash(ctx context.Context, mailbox string, uids []uint32, relaxed bool) ([]Digest, error)
 
 	// Begin prepares the account for changes.

@@ -101,12 +101,16 @@ func (r *run) migrateAll(ctx context.Context) error {
 		return err
 	}
 	boxes = r.chooseMailboxes(boxes)
+	hasInbox := slices.ContainsFunc(boxes, func(m Mailbox) bool { return m.Name == "INBOX" })
+	if len(r.o.POP3) > 0 && !hasInbox {
+		r.recordFinding(Missing, "INBOX", "", "the POP3 server lists %d messages, but no mailbox of this run is INBOX", len(r.o.POP3))
+	}
 	var here []string
 	if err := r.retryStep(ctx, func() (err error) {
 		if here, err = r.dst.Mailboxes(ctx); err != nil || r.o.Check {
 			return err
 		}
-		if err = r.dst.Begin(ctx); err == nil && r.o.KeepUIDLs && slices.ContainsFunc(boxes, func(m Mailbox) bool { return m.Name == "INBOX" }) {
+		if err = r.dst.Begin(ctx); err == nil && r.o.KeepUIDLs && hasInbox {
 			_, err = r.dst.ImportUIDLs(ctx, "begin", nil, false)
 		}
 		return err

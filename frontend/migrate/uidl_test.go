@@ -1,10 +1,8 @@
 package migrate_test
 
 import (
-	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -96,25 +94,24 @@ func (r *rig) withListing(listing string) migrate.Options {
 	for pair := range strings.FieldsSeq(listing) {
 		text, uidl, _ := strings.Cut(pair, "=")
 		subject, body, _ := strings.Cut(text, "+")
-		h := message.RelaxedHash{Hash: sha256.New()}
-		_, err := io.WriteString(h, mail(subject)+body)
+		sum, err := message.HashRelaxed(strings.NewReader(mail(subject) + body))
 		r.must(err)
-		o.POP3 = append(o.POP3, migrate.ListedUIDL{UIDL: uidl, Digest: migrate.Digest(h.Sum(nil))})
+		o.POP3 = append(o.POP3, migrate.ListedUIDL{UIDL: uidl, Digest: sum})
 	}
 	return o
 }
 
 // A client never fetches a message that has got the UIDL of another.
 func TestListedUIDLsOfEqualHeaders(t *testing.T) {
-	unpaired := []string{"lists 1 messages that are not here"}
+	const unlisted, unknown = "messages match none that the POP3 server lists", "lists 1 messages that are not here"
 	for name, c := range map[string]struct {
 		listing, want string
 		findings      []string
 	}{
-		"another order":            {"same+3=c same+1=a same+2=b", "same=a same=b same=c only=new", nil},
-		"one came later":           {"same+1=a same+3=c only+4=d", "same=a same=new same=c only=d", nil},
-		"one went, and one came":   {"same+0=z same+1=a same+2=b", "same=a same=b same=new only=new", unpaired},
-		"the only one is replaced": {"only+0=z", "same=new same=new same=new only=new", unpaired},
+		"another order":            {"same+3=c same+1=a same+2=b", "same=a same=b same=c only=new", []string{"1 " + unlisted}},
+		"one came later":           {"same+1=a same+3=c only+4=d", "same=a same=new same=c only=d", []string{"1 " + unlisted}},
+		"one went, and one came":   {"same+0=z same+1=a same+2=b", "same=a same=b same=new only=new", []string{"2 " + unlisted, unknown}},
+		"the only one is replaced": {"only+0=z", "same=new same=new same=new only=new", []string{"4 " + unlisted, unknown}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t)
@@ -124,6 +121,21 @@ func TestListedUIDLsOfEqualHeaders(t *testing.T) {
 			r.wantUIDLs(c.want)
 		})
 	}
+}
+
+func TestListedUIDLsOfSimilarBodies(t *testing.T) {
+	r := newRig(t)
+	r.write("dovecot-uidlist", "3 V171 N3\n1 :1\n2 :2\n", "cur/1", mail("same")+"a>b", "cur/2", mail("same")+"ab>")
+	r.run(r.withListing("same+ab>=two same+a>b=one"))
+	r.wantUIDLs("same=one same=two")
+}
+
+func TestListingWithoutInbox(t *testing.T) {
+	r := newRig(t)
+	r.write("cur/a", mail("a"), ".Sent/dovecot-uidlist", "3 V171 N2\n1 :b\n", ".Sent/cur/b", mail("b"))
+	o := r.withListing("a=a")
+	o.Include = []string{"Sent"}
+	r.run(o, "missing: INBOX: the POP3 server lists 1 messages")
 }
 
 // Copies of one message keep their UIDLs from run to run.
@@ -163,6 +175,13 @@ func TestListedUIDLs(t *testing.T) {
 	}
 	compare.POP3 = append(compare.POP3, r.withListing("b=four").POP3...)
 	r.run(compare, "different: INBOX: the POP3 server lists 1 messages that are not here")
+}
+
+func TestUIDLWithoutUID(t *testing.T) {
+	r := newRig(t)
+	if _, err := r.sink.ImportUIDLs(t.Context(), "finish", map[uint32]string{0: "a"}, true); !strings.Contains(fmt.Sprint(err), "has no UID") {
+		t.Errorf("got %v", err)
+	}
 }
 
 func TestUIDLsOverIMAP(t *testing.T) {

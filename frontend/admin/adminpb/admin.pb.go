@@ -6442,7 +6442,7 @@ type HashImportMessagesRequest struct {
 	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
 	Mailbox       string                 `protobuf:"bytes,2,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
 	Uids          []uint32               `protobuf:"varint,3,rep,packed,name=uids,proto3" json:"uids,omitempty"`
-	Relaxed       bool                   `protobuf:"varint,4,opt,name=relaxed,proto3" json:"relaxed,omitempty"` // hash as message.RelaxedHash does
+	Relaxed       bool                   `protobuf:"varint,4,opt,name=relaxed,proto3" json:"relaxed,omitempty"` // hash as message.HashRelaxed does
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

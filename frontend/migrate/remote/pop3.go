@@ -4,12 +4,12 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
 	"net/textproto"
+	"strconv"
 	"strings"
 
 	"altmail.se/altmail/frontend/message"
@@ -17,7 +17,7 @@ import (
 )
 
 // ListPOP3 logs in to a POP3 server and returns its UIDLs, never nil. It reads every message
-// by TOP, which marks no message as read. The errors are those of Dial.
+// by TOP, which sets no \Seen. The errors are those of Dial.
 func ListPOP3(ctx context.Context, cfg Config) ([]migrate.ListedUIDL, error) {
 	list := []migrate.ListedUIDL{}
 	if err := cfg.completeTLS(); err != nil {
@@ -78,10 +78,14 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 	}
 	var commands []string
 	lines := bufio.NewScanner(text)
-	for n, uidl := 0, ""; lines.Scan(); list = append(list, migrate.ListedUIDL{UIDL: uidl}) {
-		if _, err := fmt.Sscanf(lines.Text(), "%d %256s", &n, &uidl); err != nil || len(list) == migrate.MaxEntries {
+	for lines.Scan() {
+		number, uidl, _ := strings.Cut(strings.TrimSpace(lines.Text()), " ")
+		n, err := strconv.Atoi(number)
+		if err != nil || uidl == "" || len(list) == migrate.MaxEntries {
 			return nil, fmt.Errorf("the list of UIDLs is invalid or too long at %.100q", lines.Text())
 		}
+		// The precision bounds the memory. A UIDL with a space stays whole, so that it is reported.
+		list = append(list, migrate.ListedUIDL{UIDL: fmt.Sprintf("%.256s", strings.TrimSpace(uidl))})
 		commands = append(commands, fmt.Sprintf("TOP %d 99999999\r\n", n))
 	}
 	for i := 0; i < len(list) && lines.Err() == nil; i++ {
@@ -89,16 +93,12 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 		if i%window == 0 {
 			ahead = strings.Join(commands[i:min(i+window, len(list))], "")
 		}
-		h := message.RelaxedHash{Hash: sha256.New()}
-		if text, err = s.askPOP3("%s", ahead); isRefusal(err) {
-			continue // it was deleted meanwhile, and matches no message
-		} else if err == nil {
-			_, err = io.Copy(h, text)
+		if text, err = s.askPOP3("%s", ahead); err == nil {
+			list[i].Digest, err = message.HashRelaxed(text)
 		}
-		if err != nil {
+		if err != nil && !isRefusal(err) { // if refused, it was deleted meanwhile and matches no message
 			return nil, err
 		}
-		list[i].Digest = migrate.Digest(h.Sum(nil))
 	}
 	return list, lines.Err()
 }

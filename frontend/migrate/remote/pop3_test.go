@@ -33,7 +33,7 @@ func listScripted(t *testing.T, responses string) (uidls []string, commands stri
 		received <- fmt.Sprint(string(got), err)
 	}()
 	list, err := ListPOP3(t.Context(), Config{Address: l.Addr().String(), User: "anna", Password: []byte("a %s"), TLS: None})
-	want := sha256.Sum256([]byte("A: b.cFrom ö"))
+	want := sha256.Sum256([]byte("\nA: b\n.c\nFrom ö\x80"))
 	for _, m := range list {
 		uidls = append(uidls, fmt.Sprint(m.UIDL, "=", m.Digest == want))
 	}
@@ -42,14 +42,14 @@ func listScripted(t *testing.T, responses string) (uidls []string, commands stri
 
 const (
 	pop3Login = "+OK hello\r\n+OK\r\n+OK\r\n"
-	pop3List  = "+OK\r\n1 a\r\n3 B%s\r\n4 c\r\n5 d\r\n.\r\n" +
+	pop3List  = "+OK\r\n1 a\r\n3 B%s\r\n4 c\r\n5 d e \r\n.\r\n" +
 		"+OK\r\nA: b\r\n..c\r\n\r\nFrom ö\x00\r\n.\r\n-ERR gone\r\n+OK\r\nA: b\n..c\n\n>From ö\x80\r\n.\r\n+OK\r\nA: b\r\n..c\r\n\r\nFrom ä\r\n.\r\n"
 )
 
 func TestListPOP3(t *testing.T) {
 	for _, capabilities := range []string{"-ERR\r\n", "+OK\r\nTOP\r\npipelining\r\n.\r\n"} {
 		uidls, commands, err := listScripted(t, pop3Login+capabilities+pop3List)
-		if err != nil || fmt.Sprint(uidls) != "[a=true B%s=false c=true d=false]" ||
+		if err != nil || fmt.Sprint(uidls) != "[a=true B%s=false c=true d e=false]" ||
 			commands != "USER anna\r\nPASS a %s\r\nCAPA\r\nUIDL\r\nTOP 1 99999999\r\nTOP 3 99999999\r\nTOP 4 99999999\r\nTOP 5 99999999\r\n<nil>" {
 			t.Errorf("got %q, %v after %q", uidls, err, commands)
 		}
