@@ -16,7 +16,7 @@ dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
 cd "$dir"
 apt-get download -qq dovecot-core="$version" dovecot-pop3d="$version" 2>/dev/null
-for package in *.deb; do dpkg -x "$package" root; done
+for package in *.deb; do dpkg -x "$package" dovecot; done
 
 mkdir -p mail/{cur,new,tmp}
 printf '.First: a\r\n.Second: b\r\nFrom: anna@example.org\r\n\r\ntext\r\n' >mail/new/1
@@ -25,8 +25,8 @@ chown -R nobody "$dir"
 # Without a master process, the program serves $USER on standard input and output.
 for command in 'RETR 1' 'TOP 1 0'; do
 	printf '%s\r\nQUIT\r\n' "$command" |
-		USER=anna HOME=$dir LD_LIBRARY_PATH=$dir/root/usr/lib/dovecot setpriv --reuid nobody --regid nogroup --clear-groups \
-			root/usr/lib/dovecot/pop3 -O -o "mail_location=maildir:$dir/mail" -o "base_dir=$dir" -o stats_writer_socket_path= 2>log | cat >session
+		USER=anna HOME=$dir LD_LIBRARY_PATH=$dir/dovecot/usr/lib/dovecot setpriv --reuid nobody --regid nogroup --clear-groups \
+			dovecot/usr/lib/dovecot/pop3 -O -o "mail_location=maildir:$dir/mail" -o "base_dir=$dir" -o stats_writer_socket_path= 2>log | cat >session
 	echo "$command: $(grep '^\..*:' session | tr -d '\r' | tr '\n' '|')"
 done | tee got
 diff - got <<'WANT'
