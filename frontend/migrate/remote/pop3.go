@@ -3,6 +3,7 @@ package remote
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -33,6 +34,8 @@ func ListPOP3(ctx context.Context, cfg Config) ([]migrate.ListedUIDL, error) {
 	return list, err
 }
 
+var errNotPOP3 = errors.New("the server's response does not follow POP3")
+
 // askPOP3 sends commands, if any, and reads one status line. It returns a reader of the lines
 // that follow.
 func (s *session) askPOP3(format string, args ...any) (io.Reader, error) {
@@ -43,7 +46,7 @@ func (s *session) askPOP3(format string, args ...any) (io.Reader, error) {
 	if err == nil && bytes.HasPrefix(line, []byte("-ERR")) {
 		err = refusal{string(bytes.TrimSpace(line))}
 	} else if err == nil && !bytes.HasPrefix(line, []byte("+OK")) {
-		err = errors.New("the server's response does not follow POP3") // the line may be mail
+		err = errNotPOP3 // without the line, which may be mail
 	}
 	return textproto.NewReader(s.r).DotReader(), err
 }
@@ -99,6 +102,11 @@ func (s *session) listPOP3(list []migrate.ListedUIDL) ([]migrate.ListedUIDL, err
 		if err != nil && !isRefusal(err) { // if refused, it was deleted meanwhile and matches no message
 			return nil, err
 		}
+	}
+	// There is no message 0. If a message has ended early, its successors have the wrong
+	// digests, and one of them is still unread.
+	if _, err := s.askPOP3("TOP 0 0\r\n"); !isRefusal(err) {
+		return nil, cmp.Or(lines.Err(), err, errNotPOP3)
 	}
 	return list, lines.Err()
 }
