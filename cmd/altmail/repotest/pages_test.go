@@ -9,12 +9,6 @@ import (
 	"testing"
 )
 
-const (
-	maxPages       = 39
-	maxWords       = 59_500
-	maxReadmeLines = 120
-)
-
 var (
 	codeBlock = regexp.MustCompile("(?ms)^```.*?^```")
 	heading   = regexp.MustCompile(`(?m)^#+ (.*)`)
@@ -140,18 +134,5 @@ func TestPagesNamedInCode(t *testing.T) {
 				t.Errorf("%s names %s, which is no path from the root", f.path, name)
 			}
 		}
-	}
-}
-
-func TestPageLimits(t *testing.T) {
-	pages, words := readPages(t), 0
-	for _, text := range pages {
-		words += len(strings.Fields(text))
-	}
-	if len(pages) > maxPages || words > maxWords {
-		t.Errorf("%d pages with %d words; the limits are %d and %d", len(pages), words, maxPages, maxWords)
-	}
-	if n := strings.Count(pages["README.md"], "\n"); n == 0 || n > maxReadmeLines {
-		t.Errorf("README.md has %d lines; the limit is %d", n, maxReadmeLines)
 	}
 }

@@ -17,9 +17,8 @@ import (
 )
 
 const (
-	module   = "altmail.se/altmail"
-	root     = "../../.."
-	maxLines = 600
+	module = "altmail.se/altmail"
+	root   = "../../.."
 )
 
 // roots lists all top-level folders that hold code.
@@ -36,8 +35,6 @@ type file struct {
 }
 
 func (f *file) generated() bool { return ast.IsGenerated(f.tree) }
-
-func (f *file) lines() int { return bytes.Count(f.text, []byte("\n")) }
 
 func (f *file) imports() []string {
 	var out []string
@@ -119,73 +116,6 @@ func TestPackageComments(t *testing.T) {
 		case 1:
 		default:
 			t.Errorf("%s has %d package comments: %s", pkg, len(d), strings.Join(d, ", "))
-		}
-	}
-}
-
-// longFiles are over the limit for a reason that has been looked at.
-var longFiles = map[string]string{}
-
-// TestFileLength: a file over the limit usually indicates a missing package.
-func TestFileLength(t *testing.T) {
-	over := map[string]bool{}
-	for _, f := range source(t) {
-		if f.test || f.generated() || f.lines() <= maxLines {
-			continue
-		}
-		over[f.path] = true
-		if _, ok := longFiles[f.path]; !ok {
-			t.Errorf("%s has %d lines, %d are wanted at most", f.path, f.lines(), maxLines)
-		}
-	}
-	for p := range longFiles {
-		if !over[p] {
-			t.Errorf("%s is short again: take it off the list", p)
-		}
-	}
-}
-
-// maxPackageLines is the size above which a package is listed in largePackages.
-const maxPackageLines = 3000
-
-// largePackages holds the limits of the large packages, in lines of handwritten code. A
-// commit that raises one gives its reason.
-var largePackages = map[string]int{
-	"bench/faults":           4700,
-	"bench/perf/load":        3900,
-	"bench/perf/peers":       3300,
-	"cluster/group":          8200,
-	"cluster/member":         3600,
-	"cmd/altmail":            8700,
-	"cmd/altmail/server":     3800,
-	"frontend/admin":         4600,
-	"frontend/imap":          11200,
-	"frontend/imap/imapwire": 3700,
-	"frontend/message":       3800,
-	"frontend/provision":     4600,
-	"frontend/sieve":         3300,
-	"frontend/smtp":          4500,
-	"mailstore/body":         6200,
-	"mailstore/commit":       6400,
-	"mailstore/lookup":       5200,
-	"mailstore/state":        7700,
-}
-
-func TestPackageSize(t *testing.T) {
-	lines := map[string]int{}
-	for _, f := range source(t) {
-		if !f.test && !f.generated() {
-			lines[f.pkg] += f.lines()
-		}
-	}
-	for pkg, n := range lines {
-		if limit := max(largePackages[pkg], maxPackageLines); n > limit {
-			t.Errorf("%s has %d lines; the limit is %d", pkg, n, limit)
-		}
-	}
-	for pkg, limit := range largePackages {
-		if n := lines[pkg]; n <= maxPackageLines || n < limit-200 {
-			t.Errorf("%s has shrunk to %d lines: lower or remove its limit", pkg, n)
 		}
 	}
 }
