@@ -44,8 +44,20 @@ func (s *Server) ShareMailbox(ctx context.Context, r *connect.Request[adminpb.Sh
 	if err != nil {
 		return nil, apiError(err)
 	}
+	info, err := s.c.Lookup.AccountByID(user.ID())
+	if err != nil {
+		return nil, apiError(err)
+	}
+	// The subscriptions of a suspended or closed account cannot change. One without rights shows nothing.
+	isFrozen := info.Status != lookup.Active
+	if isFrozen && rights != 0 {
+		return nil, apiError(fmt.Errorf("%w: %s is suspended or closed; see altmail account show", mailstore.ErrNotPermitted, r.Msg.User))
+	}
 	if err := s.c.Commit.SetACL(step, owner, box.ID, user.ID(), commit.Set, rights); err != nil {
 		return nil, apiError(err)
+	}
+	if isFrozen {
+		return connect.NewResponse(shareOf(owner, box.Name, user, rights)), nil
 	}
 	if err := s.c.Commit.Subscribe(ctx, user, owner.SharedName(box.Name), rights != 0); err != nil {
 		return nil, apiError(fmt.Errorf("the rights are set, but the subscription of %s could not be changed: %w", r.Msg.User, err))
