@@ -61,7 +61,7 @@ func (r *Runner) eraseLogs(ctx context.Context) error {
 	if err := r.States.CheckArrived(); err != nil {
 		return err
 	}
-	if at, ok := r.Indexer.Compared(); ok {
+	if at, ok := r.findCompared(); ok {
 		if err := putTime(r.Ring, searchFact, at); err != nil {
 			return err
 		}

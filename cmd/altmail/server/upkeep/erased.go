@@ -77,8 +77,14 @@ func (r *Runner) filesSince() time.Time {
 	return at
 }
 
+// findCompared is Indexer.Compared by the Runner's clock, which all other parts use.
+func (r *Runner) findCompared() (time.Time, bool) {
+	at, ok := r.Indexer.Compared()
+	return r.Now().Add(-time.Since(at)), ok
+}
+
 func (r *Runner) searchSince() time.Time {
-	if at, ok := r.Indexer.Compared(); ok {
+	if at, ok := r.findCompared(); ok {
 		return at
 	}
 	if at, ok := factTime(r.Ring, searchFact); ok {
