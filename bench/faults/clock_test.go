@@ -5,44 +5,15 @@ package faults
 import (
 	"context"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
-	"path/filepath"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/bench/lab"
 )
 
-// setClock puts a node's clock wrong, in the build with the tag faults.
-func setClock(ctx context.Context, n *lab.Node, offset time.Duration, drift float64) error {
-	client := &http.Client{Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(n.DataDir, "admin.sock"))
-		},
-	}}
-	url := fmt.Sprintf("http://node/faults/clock?offset=%s&drift=%g", offset, drift)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, url, nil)
-	if err != nil {
-		return err
-	}
-	resp, err := client.Do(req)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode != http.StatusOK {
-		b, err := io.ReadAll(io.LimitReader(resp.Body, 1000))
-		return fmt.Errorf("%s: %s %w", resp.Status, b, err)
-	}
-	return nil
-}
-
 // TestClocks: a leader whose clock is wrong by a day, either way, hands over;
 // a clock that runs twice as fast is as good as right until it is far; wrong
-// canSkewClocks of others do no harm. Mail flows at every node all the time, and
+// clocks of others do no harm. Mail flows at every node all the time, and
 // nothing is lost or doubled.
 func TestClocks(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
@@ -102,7 +73,7 @@ func TestClocks(t *testing.T) {
 	}
 	set := func(n *lab.Node, offset time.Duration, drift float64) {
 		t.Helper()
-		if err := setClock(ctx, n, offset, drift); err != nil {
+		if err := n.SetClock(offset, drift); err != nil {
 			t.Fatal(err)
 		}
 	}

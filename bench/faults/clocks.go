@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
-	"net/http"
-	"net/url"
 	"strings"
 	"time"
 
@@ -22,35 +19,6 @@ var clockKinds = []kind{
 	{name: "clockjump", tag: true, play: playClockJump},
 }
 
-// clockPath is the clock endpoint on the admin socket.
-const clockPath = "/faults/clock"
-
-// askSocket sends one request to a node's admin socket and returns its status.
-func askSocket(ctx context.Context, n *lab.Node, method, target string) (int, error) {
-	c := http.Client{Transport: &http.Transport{
-		DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			var d net.Dialer
-			return d.DialContext(ctx, "unix", n.Socket)
-		},
-	}, Timeout: 10 * time.Second}
-	req, err := http.NewRequestWithContext(ctx, method, "http://node"+target, nil)
-	if err != nil {
-		return 0, err
-	}
-	resp, err := c.Do(req)
-	if err != nil {
-		return 0, err
-	}
-	return resp.StatusCode, resp.Body.Close()
-}
-
-// canSkewClocks reports whether the binary supports clock faults.
-func canSkewClocks(ctx context.Context, c *lab.Cluster) (bool, error) {
-	code, err := askSocket(ctx, c.Nodes[0], http.MethodGet, clockPath)
-	return code == http.StatusOK, err
-}
-
 // playClock lets the clock of one node jump, either way, and run fast or slow.
 func playClock(ctx context.Context, f *field, rng *rand.Rand) error {
 	n, release, err := f.reserveOneNode(ctx, rng)
@@ -63,21 +31,11 @@ func playClock(ctx context.Context, f *field, rng *rand.Rand) error {
 	drift := []float64{0, 0, 0.01, 1, -0.5}[rng.IntN(5)]
 	over := f.rec.recordFault(fmt.Sprintf("the clock of %s jumps by %s and drifts by %g", n.Name, offset.Round(time.Millisecond), drift))
 	defer over()
-	if err := skewClock(n, offset, drift); err != nil {
+	if err := n.SetClock(offset, drift); err != nil {
 		return err
 	}
 	waitInRound(ctx, randomDuration(rng, time.Second, 12*time.Second))
-	return skewClock(n, 0, 0)
-}
-
-// skewClock sets the offset of a node's clock, and its drift in seconds per second.
-func skewClock(n *lab.Node, offset time.Duration, drift float64) error {
-	q := url.Values{"offset": {offset.String()}, "drift": {fmt.Sprint(drift)}}
-	code, err := askSocket(context.Background(), n, http.MethodPost, clockPath+"?"+q.Encode())
-	if err == nil && code != http.StatusOK {
-		err = fmt.Errorf("%s: its clock can not be set: status %d", n.Name, code)
-	}
-	return err
+	return n.SetClock(0, 0)
 }
 
 // takeRunning reserves n nodes and restarts those that a disk fault has ended.
@@ -106,11 +64,11 @@ func playClockSkew(ctx context.Context, f *field, rng *rand.Rand) error {
 	offset := []time.Duration{-45 * time.Second, 45 * time.Second, -3 * time.Hour, 3 * time.Hour}[rng.IntN(4)]
 	over := f.rec.recordFault(fmt.Sprintf("kill -9 %s while the clock of %s is %s off", killed.Name, skewed.Name, offset))
 	defer over()
-	if err := errors.Join(skewClock(skewed, offset, 0), killed.Kill()); err != nil {
+	if err := errors.Join(skewed.SetClock(offset, 0), killed.Kill()); err != nil {
 		return err
 	}
 	waitInRound(ctx, randomDuration(rng, 2*time.Second, 8*time.Second))
-	return errors.Join(waitReady(f.c, otherNodes(f.c, killed)), skewClock(skewed, 0, 0), f.restartNode(killed))
+	return errors.Join(waitReady(f.c, otherNodes(f.c, killed)), skewed.SetClock(0, 0), f.restartNode(killed))
 }
 
 // playClockJump sets all clocks two years ahead and changes the leaders. Entry time must
@@ -125,11 +83,11 @@ func playClockJump(ctx context.Context, f *field, rng *rand.Rand) error {
 	defer over()
 	var errs []error
 	for _, n := range nodes {
-		errs = append(errs, skewClock(n, 2*365*24*time.Hour, 0))
+		errs = append(errs, n.SetClock(2*365*24*time.Hour, 0))
 	}
 	errs = append(errs, playTransfer(ctx, f, rng), playTransfer(ctx, f, rng))
 	for _, n := range nodes {
-		errs = append(errs, skewClock(n, 0, 0))
+		errs = append(errs, n.SetClock(0, 0))
 	}
 	// The command needs a majority, which a slow link may deny for a moment.
 	if out, _, err := f.c.CLI(ctx, nodes[0], "audit", "verify"); err == nil && strings.Contains(out, "dropped") {

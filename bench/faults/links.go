@@ -91,7 +91,7 @@ func waitReady(c *lab.Cluster, nodes []*lab.Node) error {
 	defer cancel()
 	err := c.Wait(ctx, func() (bool, error) {
 		return slices.ContainsFunc(nodes, func(n *lab.Node) bool {
-			code, err := askSocket(ctx, n, http.MethodGet, "/readyz")
+			code, err := n.AskSocket(ctx, http.MethodGet, "/readyz")
 			return err == nil && code == http.StatusOK
 		}), nil
 	})

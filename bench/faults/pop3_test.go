@@ -3,7 +3,6 @@
 package faults
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -11,7 +10,6 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net"
-	"net/textproto"
 	"slices"
 	"strings"
 	"sync"
@@ -200,10 +198,10 @@ func (m *maildrop) markMessages(s *pop3Session) (marked []string) {
 			continue
 		}
 		m.check(m.retrieve(s, i, func() {}))
-		m.check(s.send("DELE %d", i+1))
+		m.check(s.Do("DELE %d", i+1))
 		marked = append(marked, s.names[i])
 		if done++; done == 2 {
-			m.check(s.send("RSET"))
+			m.check(s.Do("RSET"))
 			marked = nil
 		} else if done == 6 {
 			return marked
@@ -214,7 +212,7 @@ func (m *maildrop) markMessages(s *pop3Session) (marked []string) {
 }
 
 func (m *maildrop) quit(s *pop3Session, marked []string) error {
-	err := s.send("QUIT")
+	err := s.Do("QUIT")
 	if err != nil {
 		m.inDoubt = append(m.inDoubt, marked)
 		return err
@@ -229,9 +227,9 @@ func (m *maildrop) quit(s *pop3Session, marked []string) error {
 // the final dot must be the whole message.
 func (m *maildrop) retrieve(s *pop3Session, i int, begun func()) error {
 	m.Helper()
-	m.check(s.send("RETR %d", i+1))
+	m.check(s.Do("RETR %d", i+1))
 	begun()
-	raw, err := s.readText()
+	raw, err := s.ReadText()
 	if name, damage := client.Judge(raw, true); err == nil && (name != s.names[i] || damage != "") {
 		m.Fatalf("%s: RETR of %s gives %s: %s", s.node.Name, s.names[i], name, damage)
 	}
@@ -255,7 +253,7 @@ func (m *maildrop) login(n *lab.Node) (s *pop3Session) {
 		s, err = dialPOP3(m.ctx, n, m.c.Account)
 		return err
 	})
-	m.check(s.send("UIDL"))
+	m.check(s.Do("UIDL"))
 	lines, err := s.ReadDotLines()
 	m.check(err)
 	after, listed := m.copyOutcomes(), map[string]bool{}
@@ -297,12 +295,12 @@ func (m *maildrop) login(n *lab.Node) (s *pop3Session) {
 // readName returns the name in a message's header.
 func (m *maildrop) readName(s *pop3Session, i int, uidl string) string {
 	m.Helper()
-	err := s.send("TOP %d 0", i+1)
+	err := s.Do("TOP %d 0", i+1)
 	if err != nil && slices.Contains(slices.Concat(m.inDoubt...), m.names[uidl]) {
 		return m.names[uidl] // its QUIT has taken effect since this login
 	}
 	m.check(err)
-	header, err := s.readText()
+	header, err := s.ReadText()
 	m.check(err)
 	return subject(header)
 }
@@ -319,7 +317,7 @@ func (m *maildrop) copyOutcomes() map[string]Outcome {
 
 // pop3Session is a session after its login.
 type pop3Session struct {
-	*textproto.Conn
+	*client.POP3
 	node  *lab.Node
 	names []string // of its messages, in order
 }
@@ -329,32 +327,10 @@ func dialPOP3(ctx context.Context, n *lab.Node, a lab.Account) (*pop3Session, er
 	if err != nil {
 		return nil, err
 	}
-	s := &pop3Session{Conn: textproto.NewConn(tls.Client(&deadlineConn{raw}, &tls.Config{InsecureSkipVerify: true})), node: n}
+	s := &pop3Session{POP3: client.NewPOP3(tls.Client(&deadlineConn{raw}, &tls.Config{InsecureSkipVerify: true})), node: n}
 	// A fixed buffer does not grow to hold the large message.
-	if err := errors.Join(raw.(*net.TCPConn).SetReadBuffer(256<<10), s.readStatus(), s.send("USER %s", a.Address), s.send("PASS %s", a.Password)); err != nil {
+	if err := errors.Join(raw.(*net.TCPConn).SetReadBuffer(256<<10), s.Login(a.Address, a.Password)); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
-}
-
-// send sends a command and returns an error unless the answer is +OK.
-func (s *pop3Session) send(format string, args ...any) error {
-	if err := s.PrintfLine(format, args...); err != nil {
-		return err
-	}
-	return s.readStatus()
-}
-
-func (s *pop3Session) readStatus() error {
-	line, err := s.ReadLine()
-	if err == nil && !strings.HasPrefix(line, "+OK") {
-		err = fmt.Errorf("%s answers %q", s.node.Name, line)
-	}
-	return err
-}
-
-// readText reads up to the final dot.
-func (s *pop3Session) readText() ([]byte, error) {
-	text, err := s.ReadDotBytes()
-	return bytes.ReplaceAll(text, []byte("\n"), []byte("\r\n")), err
 }

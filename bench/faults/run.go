@@ -177,7 +177,7 @@ func (r *trial) runRounds(ctx context.Context) (err error) {
 
 // onlyPossible omits the faults that this binary does not support.
 func (r *trial) onlyPossible(ctx context.Context) error {
-	ok, err := canSkewClocks(ctx, r.c)
+	ok, err := r.c.Nodes[0].CanSetClock(ctx)
 	if err != nil || ok {
 		return err
 	}

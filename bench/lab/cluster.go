@@ -48,12 +48,12 @@ func Build(ctx context.Context, dir string, tags ...string) (string, error) {
 }
 
 // BuildWithBug builds the altmail command with a seeded bug of package sabotage.
-func BuildWithBug(ctx context.Context, dir, bug string) (string, error) {
+func BuildWithBug(ctx context.Context, dir, bug string, tags ...string) (string, error) {
 	overlay, err := sabotage.Overlay(ctx, dir, bug)
 	if err != nil {
 		return "", err
 	}
-	return build(ctx, filepath.Join(dir, "altmail-"+bug), "-overlay", overlay)
+	return build(ctx, filepath.Join(dir, "altmail-"+bug), "-overlay", overlay, "-tags", strings.Join(tags, ","))
 }
 
 func build(ctx context.Context, bin string, flags ...string) (string, error) {
@@ -204,6 +204,27 @@ func (c *Cluster) runCommand(ctx context.Context, n *Node, host *lan.Host, stdin
 		err = fmt.Errorf("altmail %s: %w: %s", strings.Join(args, " "), err, strings.TrimSpace(errb.String()))
 	}
 	return out.String(), cmd.ProcessState.ExitCode(), err
+}
+
+// Result is the outcome of a command.
+type Result struct {
+	Args           []string
+	Stdout, Stderr string
+	Code           int
+}
+
+// Run runs an altmail command with exactly these arguments, outside any network namespace. The
+// error is set only if it could not be run.
+func (c *Cluster) Run(ctx context.Context, stdin string, args ...string) (Result, error) {
+	cmd := exec.CommandContext(ctx, c.Bin, args...)
+	var stdout, stderr strings.Builder
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &stdout, &stderr
+	err := cmd.Run()
+	_, exited := errors.AsType[*exec.ExitError](err)
+	if err != nil && !exited {
+		return Result{}, err
+	}
+	return Result{Args: args, Stdout: stdout.String(), Stderr: stderr.String(), Code: cmd.ProcessState.ExitCode()}, nil
 }
 
 // Wait polls a condition ten times a second until it holds, fails, or ctx ends.

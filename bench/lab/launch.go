@@ -49,6 +49,8 @@ type Launch struct {
 	// CertFile and KeyFile are the certificate that mail clients are shown by
 	// every node; empty: each makes one of its own.
 	CertFile, KeyFile string
+	// POP3AndWeb gives each node on loopback a POP3 and an HTTPS listener.
+	POP3AndWeb bool
 	// Settings, if set, returns further tables for a node's configuration file.
 	Settings func(node string) string
 	Log      *slog.Logger
@@ -241,8 +243,11 @@ func (c *Cluster) Make(ctx context.Context, name string, host *lan.Host) (n *Nod
 			return nil, err
 		}
 		tables += fmt.Sprintf("[inbound]\ntrusted = %s\nexempt = %[1]s\n", hosts)
-	} else if addrs, err = ports.Free(len(listeners)); err != nil {
+	} else if addrs, err = ports.Free(len(listeners) + 2); err != nil {
 		return nil, err
+	} else if l.POP3AndWeb {
+		n.POP3, n.Web = addrs[len(listeners)], addrs[len(listeners)+1]
+		tables += fmt.Sprintf("[pop3]\nlisten = [%q]\n[web]\nlisten = [%q]\n", n.POP3, n.Web)
 	}
 	if err = c.writeConfig(n, addrs, tables); err == nil && l.Disks {
 		n.Disk, err = disk.Mount(ctx, n.path("disk"), n.DataDir, disk.Options{Rules: l.DiskRules, Seed: l.Seed, Log: l.Log})

@@ -31,9 +31,9 @@ type Node struct {
 	LMTP        string `json:"lmtp"`
 	Socket      string `json:"socket"`      // of the admin API
 	ManageSieve string `json:"managesieve"` // only in a demo
-	Web         string `json:"web"`         // HTTPS; only in a demo
-	POP3        string `json:"pop3"`        // only in a demo, as is POP3S
-	POP3S       string `json:"pop3s"`
+	Web         string `json:"web"`         // HTTPS; only in a demo or with Launch.POP3AndWeb
+	POP3        string `json:"pop3"`        // likewise
+	POP3S       string `json:"pop3s"`       // only in a demo
 
 	Host *lan.Host `json:"-"` // set in a simulated network
 	Disk *disk.FS  `json:"-"` // under the data directory, where there is one

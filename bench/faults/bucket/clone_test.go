@@ -102,7 +102,7 @@ func TestClone(t *testing.T) {
 
 	// A claim while the copy runs does not last.
 	c.run("bucket", "claim")
-	c.awaitStatus("the need for another claim", func(s status) bool { return s.NeedsClaim })
+	c.awaitStatus("the need for another claim", func(s lab.BucketStatus) bool { return s.NeedsClaim })
 	clone.await("all mail", func() error { return clone.mail.verify(t, clone.Nodes[1]) })
 
 	clone.killAll()

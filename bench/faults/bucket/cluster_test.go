@@ -5,7 +5,6 @@ package bucket
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -187,43 +186,13 @@ func (c *cluster) findLeader() (leader *lab.Node) {
 	return leader
 }
 
-// status is the output of altmail bucket status --json, with sums of the groups.
-type status struct {
-	Attached   bool `json:"attached"`
-	NeedsClaim bool `json:"needs_claim"`
-	Groups     []struct {
-		Local     json.Number `json:"local_bodies"`
-		Offloaded json.Number `json:"offloaded_bodies"`
-	} `json:"groups"`
-	Missing []struct {
-		Object string `json:"object"`
-	} `json:"missing_messages"`
-	Warnings []string `json:"warnings"`
-
-	local, offloaded int
-}
-
-func (c *cluster) readStatus(n *lab.Node) (s status, err error) {
-	out, _, err := c.CLI(c.ctx, n, "bucket", "status", "--json")
-	if err == nil {
-		err = json.Unmarshal([]byte(out), &s)
-	}
-	for _, g := range s.Groups {
-		local, localErr := g.Local.Int64()
-		offloaded, offloadedErr := g.Offloaded.Int64()
-		err = errors.Join(err, localErr, offloadedErr)
-		s.local, s.offloaded = s.local+int(local), s.offloaded+int(offloaded)
-	}
-	return s, err
-}
-
 // awaitStatus waits until the status at each serving node has been accepted.
-func (c *cluster) awaitStatus(what string, accept func(status) bool) {
+func (c *cluster) awaitStatus(what string, accept func(lab.BucketStatus) bool) {
 	c.t.Helper()
 	nodes := c.listServing()
 	c.await(what, func() error {
 		for ; len(nodes) > 0; nodes = nodes[1:] {
-			if s, err := c.readStatus(nodes[0]); err != nil || !accept(s) {
+			if s, err := c.ReadBucketStatus(c.ctx, nodes[0]); err != nil || !accept(s) {
 				return errors.Join(err, fmt.Errorf("%s has the status %+v", nodes[0].Name, s))
 			}
 		}
@@ -233,7 +202,7 @@ func (c *cluster) awaitStatus(what string, accept func(status) bool) {
 
 func (c *cluster) awaitOffloaded() {
 	c.t.Helper()
-	c.awaitStatus("all bodies to leave the nodes", func(s status) bool { return s.local == 0 && s.offloaded > 0 })
+	c.awaitStatus("all bodies to leave the nodes", func(s lab.BucketStatus) bool { return s.Local == 0 && s.Offloaded > 0 })
 }
 
 // awaitWarning waits for a line of cluster status.
@@ -259,21 +228,9 @@ func (c *cluster) awaitHealthy() {
 	})
 }
 
-// listObjects returns the keys of the bodies, or else of the marks.
-func (c *cluster) listObjects(marks bool) (keys []string, err error) {
-	for o := range c.store.Client().ListObjectsIter(c.ctx, garage.Bucket, minio.ListObjectsOptions{Recursive: true}) {
-		if o.Err != nil {
-			return nil, o.Err
-		} else if strings.Contains(o.Key, "/owner/") == marks {
-			keys = append(keys, o.Key)
-		}
-	}
-	return keys, nil
-}
-
 func (c *cluster) mustListBodies() []string {
 	c.t.Helper()
-	keys, err := c.listObjects(false)
+	keys, err := c.store.ListBodies(c.ctx, "")
 	c.must(err)
 	return keys
 }
@@ -292,7 +249,7 @@ func (c *cluster) awaitMarks(n int) {
 	c.t.Helper()
 	var first, last int
 	c.await(fmt.Sprint(n, " marks"), func() error {
-		keys, err := c.listObjects(true)
+		keys, err := c.store.ListMarks(c.ctx)
 		if err != nil || len(keys) == 0 {
 			return errors.Join(err, errors.New("no mark"))
 		}
@@ -323,10 +280,10 @@ func (c *cluster) awaitObjects() (keys []string) {
 	c.t.Helper()
 	c.awaitOffloaded()
 	c.await("the garbage to leave the bucket", func() error {
-		s, err := c.readStatus(c.listServing()[0])
+		s, err := c.ReadBucketStatus(c.ctx, c.listServing()[0])
 		var listErr error
-		keys, listErr = c.listObjects(false)
-		return errors.Join(err, listErr, expect(s.local == 0 && len(s.Missing) == 0 && len(keys) == s.offloaded, "%d objects, status %+v", len(keys), s))
+		keys, listErr = c.store.ListBodies(c.ctx, "")
+		return errors.Join(err, listErr, expect(s.Local == 0 && len(s.Missing) == 0 && len(keys) == s.Offloaded, "%d objects, status %+v", len(keys), s))
 	})
 	return keys
 }
@@ -344,7 +301,7 @@ func (c *cluster) verifyAll(ledgers ...*ledger) {
 	}
 	// After one of its nodes was away, some of Garage's listings show deleted objects again.
 	c.await("one object for each message", func() error {
-		keys, err := c.listObjects(false)
+		keys, err := c.store.ListBodies(c.ctx, "")
 		return errors.Join(err, expect(len(keys) == messages, "%d objects for %d messages", len(keys), messages))
 	})
 }

@@ -52,13 +52,13 @@ func TestNoiseAndErasure(t *testing.T) {
 			c.must(client.Deliver(c.Nodes[0].SMTP, false, "writer@example.org", []string{to.Address}, raw, patience)[0].Err)
 		}
 	}
-	c.awaitStatus("the new bodies to leave", func(s status) bool { return s.local == 0 && s.offloaded == len(kept)+4 })
+	c.awaitStatus("the new bodies to leave", func(s lab.BucketStatus) bool { return s.Local == 0 && s.Offloaded == len(kept)+4 })
 	needles := []faults.Needle{
 		{What: "subject", Bytes: []byte(subject)}, {What: "body", Bytes: noise[400:440]},
 		{What: "account", Bytes: []byte("quixoticzephyr")}, {What: "domain", Bytes: []byte("altmail.example")},
 	}
 	keys, objects := c.awaitObjects(), t.TempDir()
-	marks, err := c.listObjects(true)
+	marks, err := c.store.ListMarks(c.ctx)
 	c.must(err)
 	for _, key := range append(keys, slices.Max(marks)) {
 		c.must(os.WriteFile(filepath.Join(objects, strings.ReplaceAll(key, "/", "_")), c.readObject(key), 0o600))
@@ -85,7 +85,7 @@ func TestNoiseAndErasure(t *testing.T) {
 		return err
 	}))
 	c.await("the objects of deleted mail to leave", func() error {
-		keys, err := c.listObjects(false)
+		keys, err := c.store.ListBodies(c.ctx, "")
 		return expect(slices.Equal(keys, kept), "%d objects, want %d: %v", len(keys), len(kept), err)
 	})
 	for _, n := range c.Nodes {

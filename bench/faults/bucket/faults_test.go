@@ -26,7 +26,7 @@ func (c *cluster) awaitUpload() {
 	c.t.Helper()
 	before := c.mustListBodies()
 	c.await("an upload", func() error {
-		keys, err := c.listObjects(false)
+		keys, err := c.store.ListBodies(c.ctx, "")
 		return errors.Join(err, expect(slices.ContainsFunc(keys, func(k string) bool { return !slices.Contains(before, k) }), "none"))
 	})
 }
@@ -99,8 +99,8 @@ func TestFullStore(t *testing.T) {
 		}
 	}
 	c.deliverMail(c.mail, 10)
-	c.awaitStatus("a warning", func(s status) bool {
-		if s.offloaded > len(c.mail.fates)-10 {
+	c.awaitStatus("a warning", func(s lab.BucketStatus) bool {
+		if s.Offloaded > len(c.mail.fates)-10 {
 			t.Errorf("the nodes freed bodies that the full store cannot have: %+v", s)
 		}
 		return strings.Contains(strings.Join(s.Warnings, "\n"), "not full")
@@ -160,7 +160,7 @@ func TestDamagedObjects(t *testing.T) {
 		}
 	}
 	slices.Sort(damaged)
-	c.awaitStatus("the names of the damaged objects", func(s status) bool {
+	c.awaitStatus("the names of the damaged objects", func(s lab.BucketStatus) bool {
 		var named []string
 		for _, m := range s.Missing {
 			named = append(named, m.Object)

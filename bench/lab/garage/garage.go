@@ -214,6 +214,29 @@ func (c *Cluster) Address(folder string) string { return c.Nodes[0].Address(fold
 // Client returns the first node's client.
 func (c *Cluster) Client() *minio.Client { return c.Nodes[0].Client }
 
+// ListBodies returns the keys of the offloaded bodies that begin with prefix.
+func (c *Cluster) ListBodies(ctx context.Context, prefix string) ([]string, error) {
+	return c.listKeys(ctx, prefix, false)
+}
+
+// ListMarks returns the keys of the marks by which a cluster shows that it owns its folder (O6).
+func (c *Cluster) ListMarks(ctx context.Context) ([]string, error) {
+	return c.listKeys(ctx, "", true)
+}
+
+func (c *Cluster) listKeys(ctx context.Context, prefix string, marks bool) ([]string, error) {
+	var keys []string
+	for o := range c.Client().ListObjectsIter(ctx, Bucket, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
+		if o.Err != nil {
+			return nil, o.Err
+		}
+		if strings.Contains(o.Key, "/owner/") == marks {
+			keys = append(keys, o.Key)
+		}
+	}
+	return keys, nil
+}
+
 // Stop kills every node. The directories stay, and Restart continues with them.
 func (c *Cluster) Stop() error { return c.eachNode((*Node).Kill) }
 
