@@ -122,7 +122,7 @@ func (c *call) selectMailbox(readOnly bool) error {
 	if err != nil {
 		return err
 	}
-	unpaid := owner.CheckWritable()
+	unpaid := owner.CheckDeletable()
 	if unpaid != nil && !errors.Is(unpaid, mailstore.ErrReadOnly) {
 		return unpaid
 	}

@@ -1,6 +1,7 @@
 package imap
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -29,12 +30,12 @@ func TestReadOnlyAndClosedAccount(t *testing.T) {
 	bob.ok(`SELECT "` + teamOfAlice + `"`)
 
 	k.setStep("alice@example.org", lookup.StepReadOnly)
-	for _, change := range []string{message, `STORE 1 +FLAGS (\Deleted)`, "COPY 1 INBOX", "MOVE 1 INBOX", "CREATE x", "RENAME Team y", "DELETE Trash"} {
+	for _, change := range []string{message, "COPY 1 INBOX", "MOVE 1 INBOX", "CREATE x", "RENAME Team y", "DELETE Trash"} {
 		alice.gets(change, "NO [NOPERM] Account is read-only")
 	}
 	bob.gets(`STORE 1 +FLAGS (\Deleted)`, "NO [NOPERM]")
-	alice.gets("SELECT Team", "OK [READ-ONLY]")
-	if got := strings.Join(alice.ok("FETCH 1 (FLAGS BODY[])"), ""); !strings.Contains(got, "Subject: x") || strings.Contains(got, "Seen") {
+	bob.gets(`SELECT "`+teamOfAlice+`"`, "OK [READ-ONLY]")
+	if got := strings.Join(bob.ok("FETCH 1 (FLAGS BODY[])"), ""); !strings.Contains(got, "Subject: x") || strings.Contains(got, "Seen") {
 		t.Errorf("read %q", got)
 	}
 
@@ -44,5 +45,31 @@ func TestReadOnlyAndClosedAccount(t *testing.T) {
 		if got := c.line(); !strings.HasPrefix(got, "* BYE") {
 			t.Errorf("a closed account answers %q", got)
 		}
+	}
+}
+
+// TestReadOnlyAccountCanBeFetched sends the commands with which fetchmail 6.4.37 and getmail 6.18.11
+// mark or delete a message. Both stop if one fails, and begin with the same message next time.
+func TestReadOnlyAccountCanBeFetched(t *testing.T) {
+	k := newKit(t, nil)
+	for _, subject := range []string{"kept", "deleted", "copied", "moved", "notice"} {
+		k.deliver("INBOX", "Subject: "+subject+"\r\n\r\ntext\r\n")
+	}
+	k.setStep("alice@example.org", lookup.StepReadOnly)
+	c := k.login("alice")
+	c.gets("SELECT INBOX", "OK [READ-WRITE]")
+	c.ok(`STORE 1 +FLAGS (\Seen)`)
+	c.ok(`STORE 2 +FLAGS (\Seen \Deleted)`)
+	c.ok("UID COPY 3 Trash")
+	c.ok(`UID STORE 3 FLAGS (\Deleted \Seen)`)
+	c.ok("EXPUNGE")
+	c.ok("UID MOVE 4 Trash")
+	got := c.ok("UID SEARCH UNSEEN")
+	if !slices.Equal(got, []string{"* SEARCH 5"}) {
+		t.Errorf("the unseen messages are %q", got)
+	}
+	got = c.ok("UID SEARCH ALL")
+	if !slices.Equal(got, []string{"* SEARCH 1 5"}) {
+		t.Errorf("the remaining messages are %q", got)
 	}
 }

@@ -2,7 +2,6 @@ package pop3
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,7 +160,7 @@ func (s *clientSession) listMessages(args []string, value func(message) any) err
 
 func (s *clientSession) markDeleted(args []string) error {
 	i, err := s.drop.findMessage(args[0])
-	if err := cmp.Or(err, s.drop.account.CheckWritable()); err != nil {
+	if err != nil {
 		return err
 	}
 	// A client that pipelines DELE after RETR has not seen the failure yet.

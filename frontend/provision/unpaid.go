@@ -110,8 +110,8 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 // stepTexts holds each step's subject, and what it means.
 var stepTexts = [...]struct{ subject, effect string }{
 	lookup.StepReminder: {"Your mail account needs payment", ""},
-	lookup.StepReadOnly: {"Your mail account is read-only", "you can read and receive mail, but not send, forward, move or delete any"},
-	lookup.StepDeferred: {"Your mail account receives no mail", "you can only read your mail; new mail waits with its senders, who give up after some days"},
+	lookup.StepReadOnly: {"Your mail account is read-only", "you can receive, read and delete mail, but not send, forward, upload or file any"},
+	lookup.StepDeferred: {"Your mail account receives no mail", "you can only read and delete your mail; new mail waits with its senders, who give up after some days"},
 	lookup.StepClosed:   {"Your mail account is closed", "you cannot log in, and mail to you is refused"},
 }
 

@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +35,11 @@ func withActor(a *lookup.Account, c *commandpb.Command, needs ...need) *commandp
 
 // proposeAsUser proposes a command on behalf of the account's acting user.
 func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *commandpb.Command, needs ...need) (*commandpb.Result, error) {
-	if err := w.mayChange(a); err != nil {
+	err := w.mayChange(a)
+	if errors.Is(err, mailstore.ErrReadOnly) {
+		err = checkInReadOnly(a, c)
+	}
+	if err != nil {
 		return nil, err
 	}
 	at := w.cfg.Lookup.Now()
@@ -43,6 +48,37 @@ func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *comman
 		w.cfg.Lookup.RecordSync(a.Group(), at)
 	}
 	return res, err
+}
+
+// checkInReadOnly returns mailstore.ErrReadOnly unless a command is one that a read-only account
+// still allows (H28): it sets flags, deletes messages, or puts them into the trash, which is how
+// many clients delete.
+func checkInReadOnly(a *lookup.Account, c *commandpb.Command) error {
+	err := a.CheckDeletable()
+	if err != nil {
+		return err
+	}
+	if c.GetStoreFlags() != nil || c.GetExpunge() != nil {
+		return nil
+	}
+	copied := c.GetCopy()
+	if copied == nil {
+		return mailstore.ErrReadOnly
+	}
+	boxes, _, err := a.Mailboxes()
+	if err != nil {
+		return err
+	}
+	for _, box := range boxes {
+		if box.SpecialUse&mailstore.UseTrash == 0 {
+			continue
+		}
+		name := a.Keys().NameHash(box.Name)
+		if copied.Target == uint32(box.ID) || bytes.Equal(copied.TargetName, name[:]) {
+			return nil
+		}
+	}
+	return mailstore.ErrReadOnly
 }
 
 // mayChange stops a suspended user from changing another account, whose mail group

@@ -25,7 +25,7 @@ type Step uint8
 const (
 	StepNone     Step = 0
 	StepReminder Step = 1 // restricts nothing
-	StepReadOnly Step = 2 // nothing is changed or sent
+	StepReadOnly Step = 2 // mail can be read, flagged and deleted, but nothing is added or sent
 	StepDeferred Step = 3 // incoming mail gets a temporary failure
 	StepClosed   Step = 4 // see Reopenable
 )
@@ -186,6 +186,23 @@ func (a *Account) CheckWritable() error {
 		err = mailstore.ErrReadOnly
 	}
 	return err
+}
+
+// CheckDeletable is CheckWritable for setting flags and deleting messages, which the owner of a
+// read-only account may still do. Programs that fetch mail mark or delete each message before
+// they ask for the next, so a refusal would keep them from the notice of the restriction (H28).
+func (a *Account) CheckDeletable() error {
+	if a.actor != nil {
+		return a.CheckWritable()
+	}
+	step, err := a.ReadStep()
+	if err != nil {
+		return err
+	}
+	if step >= StepClosed {
+		return mailstore.ErrReadOnly
+	}
+	return nil
 }
 
 // Allowance is an account's plan, as changed by its own terms and its step. Without a plan,
