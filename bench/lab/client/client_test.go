@@ -127,9 +127,9 @@ func TestIMAP(t *testing.T) {
 		"UID EXPUNGE 7", "TAG NO never\r\n",
 		"STATUS \"Done\" (MESSAGES)", "* STATUS Done (MESSAGES 2)\r\nTAG OK done\r\n",
 		"APPEND \"Done\" (kwa) {2}", "+ go on\r\n",
-		"ab", "8 OK [APPENDUID 6 10] done\r\n",
+		"ab", "t8 OK [APPENDUID 6 10] done\r\n",
 		"IDLE", "+ idling\r\n* 3 EXISTS\r\n",
-		"DONE", "* 2 EXPUNGE\r\n9 OK done\r\n",
+		"DONE", "* 2 EXPUNGE\r\nt9 OK done\r\n",
 		"NOOP", "* BYE out\r\n",
 	)
 	c, err := DialIMAP(addr, "a", "b", 5*time.Second)

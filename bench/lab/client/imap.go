@@ -140,10 +140,16 @@ func (c *IMAP) Send(command string) error {
 	return c.writeCommand(step, command)
 }
 
+// makeTag returns the next tag. With plain numbers, altmail would take this client for mbsync,
+// and answer some temporary failures with BYE.
+func (c *IMAP) makeTag() string {
+	c.tags++
+	return "t" + strconv.Itoa(c.tags)
+}
+
 // writeCommand writes a command's first line with a new tag, followed by more.
 func (c *IMAP) writeCommand(step, command string, more ...[]byte) error {
-	c.tags++
-	c.tag, c.step, c.responses = strconv.Itoa(c.tags)+" ", step, nil
+	c.tag, c.step, c.responses = c.makeTag()+" ", step, nil
 	if err := c.renewDeadline(step); err != nil {
 		return err
 	}

@@ -22,9 +22,9 @@ func (c *IMAP) DoAll(commands ...string) (Batch, error) {
 	var out []byte
 	pending := map[string]string{} // the step of each tag
 	for _, command := range commands {
-		c.tags++
-		pending[strconv.Itoa(c.tags)], _, _ = strings.Cut(strings.TrimPrefix(command, "UID "), " ")
-		out = fmt.Appendf(out, "%d %s\r\n", c.tags, command)
+		tag := c.makeTag()
+		pending[tag], _, _ = strings.Cut(strings.TrimPrefix(command, "UID "), " ")
+		out = fmt.Appendf(out, "%s %s\r\n", tag, command)
 	}
 	const step = "pipelined commands"
 	c.step, c.responses = step, nil

@@ -12,13 +12,13 @@ import (
 
 // TestDoAll uses a server that answers only after it has read all commands.
 func TestDoAll(t *testing.T) {
-	const sent = "1 STATUS a (MESSAGES)\r\n2 STATUS b (MESSAGES)\r\n3 UID FETCH 7 FLAGS\r\n"
+	const sent = "t1 STATUS a (MESSAGES)\r\nt2 STATUS b (MESSAGES)\r\nt3 UID FETCH 7 FLAGS\r\n"
 	const data = "* STATUS a (MESSAGES 2)\r\n* STATUS \"b\" (MESSAGES 0 UNSEEN 0)\r\n* 1 FETCH (UID 7 FLAGS ())\r\n"
 	for tagged, failure := range map[string]string{
-		"2 OK a\r\n1 OK b\r\n3 OK c\r\n": "",
-		"1 OK a\r\n2 OK b\r\n3 NO c\r\n": "FETCH",
-		"1 OK a\r\n1 OK b\r\n3 OK c\r\n": ErrProtocol.Error(),
-		"1 OK a\r\n2 OK b\r\n":           "EOF",
+		"t2 OK a\r\nt1 OK b\r\nt3 OK c\r\n": "",
+		"t1 OK a\r\nt2 OK b\r\nt3 NO c\r\n": "FETCH",
+		"t1 OK a\r\nt1 OK b\r\nt3 OK c\r\n": ErrProtocol.Error(),
+		"t1 OK a\r\nt2 OK b\r\n":            "EOF",
 	} {
 		near, far := net.Pipe()
 		go func() {

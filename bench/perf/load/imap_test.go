@@ -307,9 +307,9 @@ func TestBadAnswers(t *testing.T) {
 		"* BYE [UNAVAILABLE] later\r\n": "FETCH: BYE [UNAVAILABLE]",
 		"? what\r\n":                    "FETCH: " + client.ErrProtocol.Error(),
 		"+ go on\r\n":                   "FETCH: " + client.ErrProtocol.Error(),
-		"3 NO [LIMIT] x\r\n":            "FETCH: NO [LIMIT]",
-		"3 BAD secret@x\r\n":            "FETCH: BAD",
-		"3 PERHAPS\r\n":                 "FETCH: no status",
+		"t3 NO [LIMIT] x\r\n":           "FETCH: NO [LIMIT]",
+		"t3 BAD secret@x\r\n":           "FETCH: BAD",
+		"t3 PERHAPS\r\n":                "FETCH: no status",
 	} {
 		s := talker{`SELECT "INBOX"`: "* 3 EXISTS\r\nT OK done\r\n", flags: answer}
 		target := &Target{Accounts: accounts(1), IMAP: IMAP{Addrs: []string{s.listen(t)}}}
