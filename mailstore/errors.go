@@ -28,6 +28,7 @@ var (
 	ErrExpired       = errors.New("operation too old to be executed")
 	ErrExpunged      = errors.New("message was expunged")
 	ErrDamaged       = errors.New("stored bytes are damaged")
+	ErrLost          = fmt.Errorf("%w: its body is lost", ErrDamaged)                      // O7, O8
 	ErrBucket        = fmt.Errorf("%w: the bucket does not supply it", cluster.ErrNotHere) // O8
 	ErrExists        = errors.New("already exists")
 )

@@ -237,6 +237,9 @@ func (s *clientSession) copyMessage(w *dotWriter, i int) (err error) {
 		return err
 	}
 	body, err := d.account.OpenBody(s.link.Context, content)
+	if errors.Is(err, mailstore.ErrLost) {
+		return s.sendLossNotice(w, content)
+	}
 	if err != nil {
 		return err
 	}

@@ -3,8 +3,10 @@ package pop3
 import (
 	"testing"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/storetest"
 )
 
 func (k *kit) setStep(step lookup.Step) {
@@ -30,5 +32,39 @@ func TestReadOnlyAccountDeletes(t *testing.T) {
 	c := k.logIn().play("C: DELE 1\nS: +OK")
 	k.setStep(lookup.StepClosed)
 	c.play("C: QUIT\nS: -ERR")
+	k.wantMessages(1)
+}
+
+// TestLostBodyIsReplacedByNotice covers mpop 1.4.18, which fetches no mail behind a failed RETR.
+func TestLostBodyIsReplacedByNotice(t *testing.T) {
+	const header = "From: bo@example.net\r\nSubject: contract\r\n"
+	var store storetest.Away
+	k := newKitWith(t, storetest.Options{Bodies: store.Wrap}, true, header+"Content-Type: image/png\r\n\r\nimage\r\n")
+	var body cluster.BodyID
+	mail, _ := k.stack.MailState(k.anna.Group())
+	k.must(mail.LiveBodies(func(r cluster.BodyRef) error {
+		body = r.ID
+		return nil
+	}))
+	k.appendMessages(0, three[1])
+
+	// A body that is only missing may come back, so its message must stay.
+	store.Lose(body)
+	k.logIn().play("C: RETR 1\nC: DELE 1\nC: QUIT\nS: -ERR [SYS/TEMP]\nS: -ERR [SYS/TEMP]\nS: +OK Bye")
+	k.wantMessages(2)
+
+	k.stack.RecordLost(k.anna.Group(), body)
+	c := k.logIn()
+	for command, want := range map[string]string{
+		"RETR 1":  header + lossText,
+		"TOP 1 0": header + "Auto-Submitted: auto-generated\r\n\r\n",
+		"RETR 2":  three[1],
+	} {
+		got := c.readText(command)
+		if got != want {
+			t.Errorf("%s: got %q, want %q", command, got, want)
+		}
+	}
+	c.play("C: DELE 1\nC: QUIT\nS: +OK\nS: +OK Bye")
 	k.wantMessages(1)
 }

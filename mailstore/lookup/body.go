@@ -91,7 +91,7 @@ func (a *Account) openBody(b *Body) (_ *Body, err error) {
 		// Retry only if the body is not recorded as lost.
 		lost, lerr := a.mail.BodyLost(b.ref.ID)
 		if lost {
-			return nil, fmt.Errorf("%w: its body is lost", mailstore.ErrDamaged)
+			return nil, mailstore.ErrLost
 		}
 		err = errors.Join(err, lerr)
 	}

@@ -1,0 +1,44 @@
+package pop3
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+
+	mime "altmail.se/altmail/frontend/message"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// lossText ends the header of a loss notice, and is its body.
+const lossText = "Auto-Submitted: auto-generated\r\n" +
+	"\r\n" +
+	"This text is from your mail provider, not from the sender.\r\n" +
+	"\r\n" +
+	"The content of this message was lost on the server. Only its sender, date\r\n" +
+	"and subject remain. Please ask the sender to send it again.\r\n"
+
+// sendLossNotice sends a short text in place of a message whose body is recorded as lost. An error
+// would never end, and mpop 1.4.18 fetches no later mail after one (H28).
+func (s *clientSession) sendLossNotice(w *dotWriter, c *lookup.Content) error {
+	summary, err := mime.OpenSummary(c.Summary)
+	if err != nil {
+		return errors.Join(mailstore.ErrDamaged, err)
+	}
+	notice := slices.Clone(c.Prefix)
+	for _, name := range []string{"Date", "From", "To", "Subject"} {
+		// The summary lacks fields that are very long.
+		fields, kept := summary.AppendFields(nil, []string{name})
+		if kept {
+			notice = append(notice, bytes.TrimSuffix(fields, []byte("\r\n"))...)
+		}
+	}
+	notice = append(notice, lossText...)
+	s.writeLine("+OK %d octets", len(notice))
+	_, err = w.Write(notice)
+	if err != nil && !errors.Is(err, errEnough) {
+		return err
+	}
+	s.writeLine(".")
+	return nil
+}
