@@ -43,6 +43,7 @@ func cmdID(c *call) error {
 	if err := c.args.End(); err != nil {
 		return err
 	}
+	c.s.identified = true
 	c.s.w.Untagged(`ID ("name" "altmail" "support-url" "https://altmail.se/")`).CRLF()
 	return nil
 }

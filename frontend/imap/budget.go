@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	goimap "github.com/emersion/go-imap/v2"
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/frontend/imap/imapwire"
@@ -59,7 +58,7 @@ func (s *clientSession) chargeMemory(n int64) error {
 			return err
 		}
 		if !s.srv.memory.Take(s.ctx, s.sender(), s.reserved, n, s.srv.config().Limits.Quorum) {
-			return no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
+			return errUploadsBusy
 		}
 	}
 	s.reserved += n

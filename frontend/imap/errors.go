@@ -31,11 +31,13 @@ var (
 	errIdleOver      = errors.New("idle for too long")
 	errTooBad        = errors.New("too many bad commands")
 	errTooManyLogins = errors.New("too many failed logins")
-	errDownload      = errors.New("a pipelined download cannot continue")
+	errTransfer      = errors.New("a message cannot be transferred now")
 )
 
 // errTryCreate answers a command whose destination does not exist (RFC 9051 section 6.3.12).
 var errTryCreate = no(goimap.ResponseCodeTryCreate, "No such mailbox")
+
+var errUploadsBusy = no(goimap.ResponseCodeLimit, "Too many messages are being uploaded, try again later")
 
 // explainMissingMailbox tells which mailbox was missing in a change that takes messages from
 // the selected one to another. It returns other errors unchanged.
@@ -84,7 +86,7 @@ func isFatal(err error) bool {
 }
 
 var fatalErrors = []error{errLogout, errBoxGone, errShutdown, errKicked, errLoginDue,
-	errTooManyLogins, errIdleOver, errDownload, imapwire.ErrTooMuch}
+	errTooManyLogins, errIdleOver, errTransfer, imapwire.ErrTooMuch}
 
 // answers maps errors of lower packages to responses; the first match wins. RFC 5530
 // defines the codes.
@@ -151,6 +153,9 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 			s.srv.log.Error("imap: command failed", "command", name, "err", err)
 		}
 	}
+	if isTemporary(err, code) && s.takesRefusalAsFinal(tag, name) {
+		return errTransfer
+	}
 	if status == goimap.StatusResponseTypeBad {
 		s.srv.stats.bad.Add(1)
 		if s.bad++; s.bad > s.srv.config().Limits.Bad || s.account == nil && s.bad > s.srv.config().Limits.BadPreAuth {
@@ -169,6 +174,31 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 	}
 	s.w.Status(tag, status, code, text)
 	return nil
+}
+
+// isTemporary reports whether a command that failed with an error, which is answered with a code,
+// may succeed in a later session although the user changes nothing.
+func isTemporary(err error, code goimap.ResponseCode) bool {
+	switch code {
+	case goimap.ResponseCodeUnavailable, goimap.ResponseCodeInUse:
+		return true
+	case goimap.ResponseCodeServerBug:
+		return !errors.Is(err, mailstore.ErrDamaged)
+	}
+	return errors.Is(err, errUploadsBusy) || errors.Is(err, mailstore.ErrLocked)
+}
+
+// takesRefusalAsFinal reports whether the client might never repeat a command after a NO (H28).
+//
+// mbsync 1.4.4 ignores the response code. After a NO to UID FETCH or APPEND it reports success and
+// never transfers that message again; after a BYE it does. Other clients must keep their session,
+// because mutt, for example, closes the mailbox after a BYE. mbsync sends no ID, and its tags are
+// 1, 2, 3 and so on. Thunderbird has such tags too, but sends ID.
+func (s *clientSession) takesRefusalAsFinal(tag, name string) bool {
+	if s.identified || name != "UID FETCH" && name != "APPEND" {
+		return false
+	}
+	return strings.Trim(tag, "0123456789") == "" && !strings.HasPrefix(tag, "0")
 }
 
 func capitalize(s string) string {

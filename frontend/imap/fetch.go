@@ -103,9 +103,12 @@ func cmdFetch(c *call) error {
 	if since == 0 {
 		uids = c.applyMessageLimit(uids)
 	}
-	s.downloads = s.downloads || f.need == needBody && s.rd.Buffered()
-	if err := f.sendBatches(uids, since); err != nil {
-		return f.endDownload(err)
+	err = f.sendBatches(uids, since)
+	if errors.Is(err, cluster.ErrNotHere) && !isFatal(err) {
+		f.warnOfOmission()
+	}
+	if err != nil {
+		return err
 	}
 	if len(f.seen) == 0 && s.pipeline == nil {
 		return f.explainOmissions(missing)
@@ -119,14 +122,16 @@ func cmdFetch(c *call) error {
 	return nil
 }
 
-// endDownload ends the session of a client that pipelines FETCHes of bodies, if a body is
-// unavailable for now. After a NO, mbsync 1.4.4 reports success and never asks for that message
-// again; after a BYE it does. Other errors are returned unchanged.
-func (f *fetcher) endDownload(err error) error {
-	if f.s.downloads && f.need == needBody && errors.Is(err, cluster.ErrNotHere) && !isFatal(err) {
-		return errDownload
+// warnOfOmission sends an untagged NO if a header was asked for as fetchmail does. With it,
+// fetchmail 6.4.37 skips the message until its next poll. After only a tagged NO it gives up, and
+// never reaches later mail (H28).
+func (f *fetcher) warnOfOmission() {
+	for _, a := range f.atts {
+		if a.Section != nil && a.Section.Name == "RFC822.HEADER" {
+			f.s.w.Status("*", goimap.StatusResponseTypeNo, "", "A message cannot be read")
+			return
+		}
 	}
-	return err
 }
 
 // explainOmissions returns the error for the messages that were not sent. missing is set if
@@ -135,7 +140,8 @@ func (f *fetcher) explainOmissions(missing bool) error {
 	c := f.c
 	switch {
 	case f.damaged != nil:
-		return f.endDownload(f.damaged)
+		f.warnOfOmission()
+		return f.damaged
 	case f.unknownEncoding:
 		return message.ErrUnknownEncoding
 	case missing || f.expunged && !c.isUIDCommand():

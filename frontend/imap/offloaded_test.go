@@ -146,23 +146,3 @@ func TestOffloadedMailIsReadAhead(t *testing.T) {
 		})
 	}
 }
-
-// TestPipelinedDownloadEnds covers mbsync, which never asks again for a message that got a NO.
-func TestPipelinedDownloadEnds(t *testing.T) {
-	for name, commands := range map[string]string{
-		"first": "a UID FETCH 1 (BODY.PEEK[])\r\nb UID FETCH 2 (BODY.PEEK[])\r\n",
-		"last":  "a UID FETCH 2 (BODY.PEEK[])\r\nb UID FETCH 1 (BODY.PEEK[])\r\n",
-		"seen":  "a UID FETCH 2 (BODY[])\r\nb UID FETCH 1 (BODY[])\r\n",
-	} {
-		t.Run(name, func(t *testing.T) {
-			_, c, store := newOffloadedKit(t, storetest.Options{}, "Subject: old\r\n\r\nold text\r\n")
-			store.SetFault(offloadtest.Refuse)
-			c.send(commands)
-			for line := c.line(); !strings.HasPrefix(line, "* BYE [UNAVAILABLE]"); line = c.line() {
-				if strings.Contains(line, " NO ") {
-					t.Fatal(line)
-				}
-			}
-		})
-	}
-}

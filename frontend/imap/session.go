@@ -65,8 +65,8 @@ type clientSession struct {
 	received int64
 	arrived  lookup.Instant
 	pipeline *pipeline // nil if no command is deferred
-	// downloads is set once the client has sent a command behind a FETCH of bodies.
-	downloads bool
+	// identified is set once the client has sent ID.
+	identified bool
 
 	tls     bool
 	rev2    bool // ENABLE IMAP4rev2
@@ -260,9 +260,9 @@ func (s *clientSession) serve(implicitTLS bool) {
 		s.bye("", "Compressed data is corrupt")
 	case errors.Is(err, errBoxGone):
 		s.bye("", "Selected mailbox is gone, connect again")
-	case errors.Is(err, errDownload):
+	case errors.Is(err, errTransfer):
 		s.srv.stats.unavailable.Add(1)
-		s.bye(goimap.ResponseCodeUnavailable, "A message is not available at this time, try again later")
+		s.bye(goimap.ResponseCodeUnavailable, "A message cannot be transferred at this time, try again later")
 	case errors.Is(err, errTooBad):
 		s.bye("", "Too many bad commands")
 	case errors.Is(err, errTooManyLogins):
