@@ -30,7 +30,7 @@ func TestReadOnlyAndClosedAccount(t *testing.T) {
 	bob.ok(`SELECT "` + teamOfAlice + `"`)
 
 	k.setStep("alice@example.org", lookup.StepReadOnly)
-	for _, change := range []string{message, "COPY 1 INBOX", "MOVE 1 INBOX", "CREATE x", "RENAME Team y", "DELETE Trash"} {
+	for _, change := range []string{message, "COPY 1 INBOX", "MOVE 1 INBOX", "RENAME Team y", "DELETE Trash"} {
 		alice.gets(change, "NO [NOPERM] Account is read-only")
 	}
 	bob.gets(`STORE 1 +FLAGS (\Deleted)`, "NO [NOPERM]")
@@ -57,6 +57,7 @@ func TestReadOnlyAccountCanBeFetched(t *testing.T) {
 	}
 	k.setStep("alice@example.org", lookup.StepReadOnly)
 	c := k.login("alice")
+	c.ok("CREATE New") // offlineimap 8.0.0 fetches nothing if this fails
 	c.gets("SELECT INBOX", "OK [READ-WRITE]")
 	c.ok(`STORE 1 +FLAGS (\Seen)`)
 	c.ok(`STORE 2 +FLAGS (\Seen \Deleted)`)

@@ -52,13 +52,14 @@ func (w *Writer) proposeAsUser(ctx context.Context, a *lookup.Account, c *comman
 
 // checkInReadOnly returns mailstore.ErrReadOnly unless a command is one that a read-only account
 // still allows (H28): it sets flags, deletes messages, or puts them into the trash, which is how
-// many clients delete.
+// many clients delete. It may also create a mailbox, because offlineimap 8.0.0 fetches nothing
+// until the server has all of its folders.
 func checkInReadOnly(a *lookup.Account, c *commandpb.Command) error {
 	err := a.CheckDeletable()
 	if err != nil {
 		return err
 	}
-	if c.GetStoreFlags() != nil || c.GetExpunge() != nil {
+	if c.GetStoreFlags() != nil || c.GetExpunge() != nil || c.GetCreateMailbox() != nil {
 		return nil
 	}
 	copied := c.GetCopy()
