@@ -41,7 +41,7 @@ type Group struct {
 	// life serializes starts and stops of the raft instance.
 	life sync.Mutex
 	raft atomic.Pointer[raft.Raft]
-	done chan struct{} // closed when the instance has ended
+	done atomic.Pointer[chan struct{}] // closed when the instance has ended
 	// reloading serializes changes of the instance's settings.
 	reloading sync.Mutex
 
@@ -369,9 +369,9 @@ func (g *Group) startRaft() error {
 		return false
 	})
 	r.RegisterObserver(obs)
-	g.raft.Store(r)
 	done := make(chan struct{})
-	g.done = done
+	g.done.Store(&done)
+	g.raft.Store(r)
 	g.spawn(func() { g.keepTime(r, done) })
 	g.spawn(func() {
 		defer r.DeregisterObserver(obs)
@@ -405,7 +405,7 @@ func (g *Group) stopRaft() error {
 	f := r.Shutdown()
 	g.trans.s.closeAll(false)
 	err := f.Error()
-	close(g.done)
+	close(*g.done.Load())
 	g.lane.giveUp()
 	g.inflight.abortAll()
 	g.signalLeaderChange()

@@ -58,9 +58,9 @@ func (g *Group) leaderRaft() (*raft.Raft, error) {
 }
 
 // awaitFuture waits for a future within ctx. The change may happen after ctx ends.
-func awaitFuture(ctx context.Context, f raft.Future) error {
+func (g *Group) awaitFuture(ctx context.Context, r *raft.Raft, f raft.Future) error {
 	ch := make(chan error, 1)
-	go func() { ch <- f.Error() }()
+	go func() { ch <- g.awaitApply(r, f) }()
 	select {
 	case err := <-ch:
 		if errors.Is(err, raft.ErrNotLeader) {
@@ -93,7 +93,7 @@ func (g *Group) AddNonvoter(ctx context.Context, node cluster.NodeID, incarnatio
 		}
 		return fmt.Errorf("%w: the node is a member under another incarnation, remove that first", cluster.ErrRefused)
 	}
-	return awaitFuture(ctx, r.AddNonvoter(raft.ServerID(name), raft.ServerAddress(name), 0, changeTimeout(ctx)))
+	return g.awaitFuture(ctx, r, r.AddNonvoter(raft.ServerID(name), raft.ServerAddress(name), 0, changeTimeout(ctx)))
 }
 
 // Promote makes a non-voter a voter, if it has caught up and has all bodies.
@@ -127,7 +127,7 @@ func (g *Group) Promote(ctx context.Context, node cluster.NodeID, risk bool) err
 	if err := g.checkCompleteMajority(next, risk); err != nil {
 		return err
 	}
-	return awaitFuture(ctx, r.AddVoter(s.ID, s.Address, 0, changeTimeout(ctx)))
+	return g.awaitFuture(ctx, r, r.AddVoter(s.ID, s.Address, 0, changeTimeout(ctx)))
 }
 
 // Remove takes a node out of the group.
@@ -139,7 +139,7 @@ func (g *Group) Remove(ctx context.Context, node cluster.NodeID, risk bool) erro
 	if err != nil {
 		return err
 	}
-	return awaitFuture(ctx, r.RemoveServer(s.ID, 0, changeTimeout(ctx)))
+	return g.awaitFuture(ctx, r, r.RemoveServer(s.ID, 0, changeTimeout(ctx)))
 }
 
 func (g *Group) prepareRemoval(ctx context.Context, node cluster.NodeID, risk bool) (*raft.Raft, raft.Server, error) {
@@ -220,7 +220,7 @@ func (g *Group) TransferLeadership(ctx context.Context, to cluster.NodeID) error
 	if err != nil {
 		return err
 	}
-	return g.transferLeadership(r, s, func(f raft.Future) error { return awaitFuture(ctx, f) })
+	return g.transferLeadership(r, s, func(f raft.Future) error { return g.awaitFuture(ctx, r, f) })
 }
 
 // asked records the targets of unanswered leadership transfers, with the last log

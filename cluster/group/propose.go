@@ -359,29 +359,6 @@ func (g *Group) applyTo(r *raft.Raft, term uint64, buf []byte) (res cluster.Resu
 	return res, index, term, nil
 }
 
-// awaitApply waits for a raft future. Raft never completes futures that are queued during
-// or after its shutdown. The wait therefore also ends, with an unknown outcome, when
-// the group or this raft instance stops (an install starts a new one).
-func (g *Group) awaitApply(r *raft.Raft, fut raft.Future) error {
-	answered := make(chan error, 1)
-	go func() { answered <- fut.Error() }()
-	t := time.NewTicker(time.Second)
-	defer t.Stop()
-	for down := false; ; {
-		select {
-		case err := <-answered:
-			return err
-		case <-g.ctx.Done():
-			return raft.ErrRaftShutdown
-		case <-t.C:
-			if down {
-				return raft.ErrRaftShutdown
-			}
-			down = r.State() == raft.Shutdown // wait once more, in case a response is in flight
-		}
-	}
-}
-
 // lastIndex is the last index this node holds, in the log or under its marker.
 func (g *Group) lastIndex() uint64 {
 	if r := g.raft.Load(); r != nil {

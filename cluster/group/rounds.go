@@ -22,7 +22,7 @@ import (
 // Between near nodes one round runs at a time, because each costs every node a synced
 // write. Over a longer round trip, rounds overlap.
 type lane struct {
-	propose   func(batch []*offer) // ends each offer; may never return if raft ends
+	propose   func(batch []*offer) // ends each offer
 	roundTrip func() time.Duration // to a majority
 	life      <-chan struct{}
 
@@ -164,7 +164,6 @@ func (l *lane) giveUp() {
 }
 
 // submitEntries stamps entries, submits them to raft and completes each offer with its result.
-// It may never return if raft stops in the meantime.
 func (g *Group) submitEntries(batch []*offer) {
 	r := g.raft.Load()
 	term := g.leadingTerm()
@@ -181,7 +180,7 @@ func (g *Group) submitEntries(batch []*offer) {
 		futs[i] = r.ApplyLog(raft.Log{Data: o.buf}, 0)
 	}
 	for i, o := range batch {
-		res, index, err := g.interpretResponse(futs[i], futs[i].Error(), before)
+		res, index, err := g.interpretResponse(futs[i], g.awaitApply(r, futs[i]), before)
 		if err != nil {
 			o.finishOffer(res, 0, 0, err)
 			continue

@@ -14,7 +14,7 @@ func TestEndWhileYielding(t *testing.T) {
 	n := w.nodes[0]
 	n.open(true, true)
 	w.leader()
-	g, r, ended := n.g, n.g.raft.Load(), n.g.done
+	g, r, ended := n.g, n.g.raft.Load(), *n.g.done.Load()
 	g.spawn(func() {
 		<-ended
 		if g.handOver(r, cluster.NodeID{}) == nil {

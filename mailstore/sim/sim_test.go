@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
@@ -123,7 +124,7 @@ func (l *lab) run(t *testing.T, p *plan) (w *world, err error) {
 	defer func() {
 		// The bubble ends with goroutines that wait forever.
 		if r := recover(); r != nil {
-			w.violation("the bubble: %v", r)
+			w.violation("the bubble: %v\n%s", r, listBlockedGoroutines())
 		}
 		if err == nil && w.failed() {
 			err = errors.New(strings.Join(w.violations, "\n"))
@@ -131,6 +132,20 @@ func (l *lab) run(t *testing.T, p *plan) (w *world, err error) {
 	}()
 	synctest.Test(t, func(*testing.T) { w.run() })
 	return w, nil
+}
+
+// listBlockedGoroutines returns the stacks of the goroutines in bubbles. Those of a schedule that
+// runs in parallel are among them; the first line of each stack names its bubble.
+func listBlockedGoroutines() string {
+	all := make([]byte, 8<<20)
+	all = all[:runtime.Stack(all, true)]
+	var blocked []string
+	for stack := range strings.SplitSeq(string(all), "\n\n") {
+		if strings.Contains(stack, "(durable), synctest bubble") {
+			blocked = append(blocked, stack)
+		}
+	}
+	return strings.Join(blocked, "\n\n")
 }
 
 // TestSchedules runs seeded schedules of faults.
