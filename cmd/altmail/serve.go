@@ -29,6 +29,7 @@ func (c *serveCmd) Run(e *env) error {
 	signal.Ignore(syscall.SIGPIPE)
 	gctune.Start()
 	log := slog.New(slog.NewTextHandler(e.stderr, &slog.HandlerOptions{Level: level}))
+	slog.SetDefault(log) // for package boundary
 	n, err := server.Open(e.ctx, cfg, keySource(e, cfg), log, e.stderr)
 	if err != nil {
 		return err

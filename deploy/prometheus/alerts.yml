@@ -98,6 +98,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found damaged messages on its disk"
           description: "Run: altmail check"
+      - alert: AltmailPanic
+        expr: increase(altmail_panics_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A bug has caused a panic in {{ $labels.part }} on {{ $labels.instance }}"
+          description: "Run: journalctl -u altmail -g panic"
       - alert: AltmailClockSkew
         expr: max by (job) (altmail_cluster_clock_skew_seconds) > 5
         for: 10m

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // Bounds on the HTTP listeners (P9). Every local user can reach the monitoring port.
@@ -29,7 +31,7 @@ const (
 // with streams may a request and its reply take any time.
 func NewHTTPServer(h http.Handler, streams bool) *http.Server {
 	s := &http.Server{
-		Handler: h, ConnContext: ConnContext, ConnState: new(connLimit).track,
+		Handler: boundary.WrapHandler(h), ConnContext: ConnContext, ConnState: new(connLimit).track,
 		MaxHeaderBytes: maxHeader, ReadHeaderTimeout: requestTime, IdleTimeout: idleTime,
 	}
 	if !streams {

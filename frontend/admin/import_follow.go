@@ -110,6 +110,7 @@ func (s *Server) HashImportMessages(ctx context.Context, r *connect.Request[admi
 func hashMessage(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, uid uint32, relaxed bool) (sum []byte, size int64, err error) {
 	var c *lookup.Content
 	v := a.Read()
+	defer v.Close()
 	err = v.Messages(box, uidRanges(uid), func(m *mailstore.Message) (err error) {
 		c, err = v.Content(m.Content)
 		return err
@@ -203,6 +204,7 @@ func (s *Server) setImportedFlags(ctx context.Context, a *lookup.Account, box ma
 func (s *Server) removeImported(ctx context.Context, a *lookup.Account, box mailstore.MailboxID, source string, uids []uint32) error {
 	var imported []uint32
 	v := a.Read()
+	defer v.Close()
 	err := v.Messages(box, uidRanges(uids...), func(m *mailstore.Message) error {
 		if a.Origin(m.Content, source, box) == 0 {
 			return nil

@@ -1,11 +1,11 @@
 package imap
 
 import (
-	"fmt"
 	"runtime"
-	"runtime/debug"
 
 	"golang.org/x/sync/semaphore"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // ahead lets sessions use idle cores. A long command is split into batches, and later
@@ -29,14 +29,6 @@ func newAhead() ahead {
 	}
 }
 
-// workerPanic carries a worker's panic to the session's goroutine.
-type workerPanic struct {
-	value any
-	stack []byte
-}
-
-func (p *workerPanic) Error() string { return fmt.Sprintf("%T on %s", p.value, p.stack) }
-
 // inOrder gets batches and their estimated sizes from next, processes them with do,
 // and passes them to put in their original order. do may run concurrently on other
 // goroutines; next and put run on the caller's. After the first error, inOrder waits
@@ -46,7 +38,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 		b        B
 		reserved int64
 		done     chan struct{} // nil: done already
-		panic    *workerPanic
+		panic    *boundary.Panic
 	}
 	var queue []*job
 	defer func() {
@@ -55,6 +47,9 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 				<-j.done
 			}
 			a.reserved.Release(j.reserved)
+			if j.panic != nil { // an earlier batch has ended the command
+				boundary.Report(boundary.IMAP, j.panic)
+			}
 		}
 	}()
 	// front passes the oldest batch to put.
@@ -125,12 +120,7 @@ func inOrder[B any](a *ahead, next func() (b B, octets int64, last bool, err err
 		go func() {
 			defer close(j.done)
 			defer a.running.Release(1)
-			defer func() {
-				if p := recover(); p != nil {
-					j.panic = &workerPanic{p, debug.Stack()}
-				}
-			}()
-			do(b)
+			j.panic = boundary.Catch(func() { do(b) })
 		}()
 	}
 	for len(queue) > 0 {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -94,8 +95,8 @@ func TestInOrderPanic(t *testing.T) {
 	i := 0
 	func() {
 		defer func() {
-			p, ok := recover().(*workerPanic)
-			if !ok || p.value != "worker" || !strings.Contains(string(p.stack), "TestInOrderPanic") {
+			p, ok := recover().(*boundary.Panic)
+			if !ok || !strings.Contains(p.Stack, "TestInOrderPanic") {
 				t.Errorf("recovered %v", p)
 			}
 		}()

@@ -93,8 +93,11 @@ func (c *call) appendURL(raw []byte, url string, reserve func(int64) error) ([]b
 	if err != nil {
 		return raw, err
 	}
-	raw, ok, err = o.appendSection(raw, u.Section, reserve)
-	if err = errors.Join(err, o.close()); errors.Is(err, mailstore.ErrExpunged) {
+	func() {
+		defer func() { err = errors.Join(err, o.close()) }()
+		raw, ok, err = o.appendSection(raw, u.Section, reserve)
+	}()
+	if errors.Is(err, mailstore.ErrExpunged) {
 		return raw, badURL(url, "No such message")
 	} else if err == nil && !ok {
 		return raw, badURL(url, "No such part")

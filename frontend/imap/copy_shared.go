@@ -30,9 +30,7 @@ func (c *call) copyAcross(uids mailstore.UIDSet, to *found, move bool) error {
 	done := commit.Copied{}
 	most := acrossMessages
 	for len(uids) > 0 {
-		v := s.box.owner.Read()
-		rest, err := collectRows(v, s.box.id, &rows, uids, most)
-		v.Close()
+		rest, err := s.box.readRows(&rows, uids, most)
 		n, size := 0, int64(0)
 		for n < len(rows) && (n == 0 || size+int64(rows[n].Size) <= acrossOctets) {
 			size += int64(rows[n].Size)
@@ -132,9 +130,7 @@ func (c *call) acrossStep(rows []mailstore.Message, size int64, to *found, move 
 // wholeMessage returns the bytes of a message, as FETCH BODY[] has them.
 func (c *call) wholeMessage(m *mailstore.Message) (raw []byte, err error) {
 	owner := c.s.box.owner
-	v := owner.Read()
-	content, err := v.Content(m.Content)
-	v.Close()
+	content, err := owner.ReadContent(m.Content)
 	if err != nil {
 		return nil, err
 	}

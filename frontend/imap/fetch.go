@@ -200,6 +200,7 @@ func (f *fetcher) sendBatches(uids mailstore.UIDSet, since mailstore.ModSeq) err
 	if since > 0 {
 		// Use the MODSEQ index to read only changed messages.
 		v := f.s.box.owner.Read()
+		defer v.Close()
 		ch, err := v.Since(f.s.box.id, since)
 		v.Close()
 		if errors.Is(err, mailstore.ErrNoMailbox) {
@@ -229,10 +230,8 @@ func (f *fetcher) nextBatch(uids *mailstore.UIDSet) (b *fetchBatch, octets int64
 		return b, int64(size) << 10, len(*uids) == 0, nil
 	}
 	if len(f.rows) == 0 && len(*uids) > 0 {
-		v := f.s.box.owner.Read()
 		f.rows = nil // batches have the old ones
-		*uids, err = collectRows(v, f.s.box.id, &f.rows, *uids, rowBatch)
-		v.Close()
+		*uids, err = f.s.box.readRows(&f.rows, *uids, rowBatch)
 		if err != nil {
 			return b, 0, true, err
 		}
@@ -332,13 +331,18 @@ func collectRows(v *lookup.View, box mailstore.MailboxID, rows *[]mailstore.Mess
 	return uids.After(out[len(out)-1].UID), nil
 }
 
+// readRows is collectRows with a view of its own.
+func (b *view) readRows(rows *[]mailstore.Message, uids mailstore.UIDSet, max int) (mailstore.UIDSet, error) {
+	v := b.owner.Read()
+	defer v.Close()
+	return collectRows(v, b.id, rows, uids, max)
+}
+
 // forEachRow calls fn for the messages in the ranges, without a view open.
 func (c *call) forEachRow(uids mailstore.UIDSet, fn func(*mailstore.Message) error) error {
 	var rows []mailstore.Message
 	for len(uids) > 0 {
-		v := c.s.box.owner.Read()
-		rest, err := collectRows(v, c.s.box.id, &rows, uids, rowBatch)
-		v.Close()
+		rest, err := c.s.box.readRows(&rows, uids, rowBatch)
 		if err != nil {
 			return err
 		}

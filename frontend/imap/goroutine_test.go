@@ -4,6 +4,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 func TestApart(t *testing.T) {
@@ -12,8 +14,8 @@ func TestApart(t *testing.T) {
 		t.Error(err)
 	}
 	defer func() {
-		c, ok := recover().(*workerPanic)
-		if !ok || c.value != "here" || !strings.Contains(string(c.stack), "failsHere") {
+		c, ok := recover().(*boundary.Panic)
+		if !ok || !strings.Contains(c.Stack, "failsHere") {
 			t.Errorf("%+v", c)
 		}
 	}()

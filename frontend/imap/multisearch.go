@@ -125,6 +125,7 @@ func (c *call) searchOne(ctx context.Context, q *imapwire.MultiSearch, f *found,
 			return nil
 		}
 		v := f.owner.Read()
+		defer v.Close()
 		uids, err := v.UIDRuns(box.ID)
 		v.Close()
 		if errors.Is(err, mailstore.ErrNoMailbox) {

@@ -148,6 +148,7 @@ func (c *call) reportVanishedEarlier(q *imapwire.Fetch) error {
 	}
 	b := s.box
 	v := s.box.owner.Read()
+	defer v.Close()
 	d, err := v.Since(b.id, mailstore.ModSeq(*q.ChangedSince))
 	v.Close()
 	if err != nil {

@@ -438,6 +438,16 @@ func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, s
 	if b.o, err = b.r.c.s.newMessageReader(b.ctx, &b.meter, b.r.box.owner, &b.content); err != nil {
 		return never, 0, err
 	}
+	defer func() {
+		err = errors.Join(err, b.o.close())
+		if err != nil {
+			answer, score = never, 0
+		}
+		// A lost message has no text to match, and must not make every search fail.
+		if errors.Is(err, mailstore.ErrExpunged) || isLost(err) {
+			err = nil
+		}
+	}()
 	b.o.batch, b.next = b, i+1
 	cand.o, cand.deep, cand.err = &b.o, false, nil
 	if answer = b.r.root.eval(cand); answer == maybe {
@@ -448,14 +458,7 @@ func (b *searchBatch) evaluateContent(i int, cand *candidate) (answer verdict, s
 		cand.deep = true
 		score = b.r.c.computeRelevancy(cand)
 	}
-	if err := errors.Join(cand.err, b.o.close()); err != nil {
-		// A lost message has no text to match, and must not make every search fail.
-		if errors.Is(err, mailstore.ErrExpunged) || isLost(err) {
-			err = nil
-		}
-		return never, 0, err
-	}
-	return answer, score, nil
+	return answer, score, cand.err
 }
 
 // toSave returns the set that SAVE keeps. With only MIN, MAX or PARTIAL, that is just

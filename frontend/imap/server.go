@@ -2,16 +2,15 @@ package imap
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"net"
-	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/semaphore"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/membudget"
 	"altmail.se/altmail/mailstore"
@@ -126,7 +125,10 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 		s.stats.open.Add(1)
 		sess := newSession(s, c)
 		defer s.endSession(sess)
-		sess.serve(implicitTLS)
+		panicked := boundary.Contain(boundary.IMAP, func() { sess.serve(implicitTLS) })
+		if panicked {
+			s.stats.panics.Add(1)
+		}
 	}
 	refusal := func(why error) string {
 		s.stats.connections.Add(1)
@@ -145,17 +147,8 @@ var refusals = map[error]string{
 	session.ErrCrowded:  "[LIMIT] Too many connections from your address without a login",
 }
 
-// endSession releases a session's resources. A panic ends only that session.
+// endSession releases a session's resources.
 func (s *Server) endSession(sess *clientSession) {
-	if p := recover(); p != nil {
-		s.stats.panics.Add(1)
-		stack := debug.Stack()
-		if c, ok := p.(*workerPanic); ok {
-			p, stack = c.value, c.stack
-		}
-		// The panic value may contain mail; the stack does not.
-		s.log.Error("imap: panic", "type", fmt.Sprintf("%T", p), "command", sess.frame.Name, "stack", string(stack))
-	}
 	sess.releaseResources()
 	s.detachBudgets(sess)
 	s.stats.open.Add(-1)

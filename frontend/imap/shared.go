@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/imap/imapwire"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -167,18 +168,10 @@ func (c *call) syncOwner(owner *lookup.Account) error {
 // syncAll is sync for a command that looks at other users' mailboxes too.
 func (c *call) syncAll() (stale bool, err error) {
 	var own, others error
-	var work errgroup.Group
-	work.Go(func() error {
-		stale, own = c.sync()
-		return nil
-	})
-	work.Go(func() error {
-		others = c.syncOthers()
-		return nil
-	})
-	if err := work.Wait(); err != nil {
-		return false, err
-	}
+	var work boundary.Group
+	work.Go(func() { stale, own = c.sync() })
+	work.Go(func() { others = c.syncOthers() })
+	work.Wait()
 	if own != nil || stale {
 		return stale, own
 	}
@@ -199,7 +192,8 @@ func (c *call) syncOthers() error {
 	work, ctx := errgroup.WithContext(ctx)
 	work.SetLimit(8)
 	for _, a := range oneOfEachGroup(owners) {
-		work.Go(func() error { return c.s.srv.config().Lookup.SyncTo(ctx, a.Group(), c.s.arrived) })
+		syncGroup := func() error { return c.s.srv.config().Lookup.SyncTo(ctx, a.Group(), c.s.arrived) }
+		work.Go(func() error { return boundary.Run(boundary.IMAP, syncGroup) })
 	}
 	return work.Wait()
 }

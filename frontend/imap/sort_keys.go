@@ -174,8 +174,9 @@ func (b *keyBatch) readMessage(i int) (err error) {
 	if b.o, err = b.p.c.s.newMessageReader(b.ctx, &b.meter, b.p.c.s.box.owner, &b.content); err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, b.o.close()) }()
 	b.keys, err = b.p.make(b.keys, &b.rows[i], &b.o)
-	return errors.Join(err, b.o.close())
+	return err
 }
 
 // headerValue returns the first field of the header with a name, unfolded; nil if

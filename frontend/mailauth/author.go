@@ -6,8 +6,8 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"sync"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
 )
@@ -87,7 +87,7 @@ func findValidSuffix(name string) string {
 func judgeMalformed(ctx context.Context, resolver *dns.Resolver, from []byte) (domain string, verdict DMARC) {
 	domains, all := listSuspects(from)
 	results := make([]Result, len(domains))
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for i, name := range domains {
 		wg.Go(func() {
 			found := discoverPolicy(ctx, resolver, name)

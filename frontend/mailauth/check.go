@@ -4,15 +4,14 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/message"
 	"altmail.se/altmail/mailstore/lookup"
@@ -30,7 +29,7 @@ type Config struct {
 	Trusted []netip.Prefix
 	// Unconfirmed is set if Trusted is only a default, so that its clients may be proxies.
 	Unconfirmed bool
-	// Log gets warnings and the panics of checks. If it is nil, panics are not recovered.
+	// Log gets warnings. It may be nil.
 	Log *slog.Logger
 }
 
@@ -111,8 +110,15 @@ func (r *Result) IsDisowned() bool {
 }
 
 func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
+	r := c.runChecks(ctx, e, raw)
+	c.countResult(&r)
+	return r
+}
+
+// runChecks passes a panic of any check on to its caller. No result would be right: a failure
+// could reject genuine mail, and a temporary error could admit a forgery.
+func (c *Checker) runChecks(ctx context.Context, e Envelope, raw []byte) Result {
 	r := Result{Client: e.Client, DMARC: DMARC{Status: PermError}}
-	defer c.countResult(&r)
 	var malformed []byte
 	if r.From, malformed, r.BadFrom = authorDomain(raw); r.BadFrom {
 		return r
@@ -123,7 +129,8 @@ func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	defer cancel()
 	// No check waits for another one. A forger could otherwise use up the time with a slow
 	// name server of his own, and turn a DMARC failure into a temporary error.
-	var wg sync.WaitGroup
+	var wg boundary.Group
+	defer wg.Wait() // after a panic, too, no check may still use raw
 	wg.Go(func() { r.SPF = c.checkSPF(ctx, e) })
 	wg.Go(func() { r.ReverseDNS = c.checkReverseDNS(ctx, e.Client) })
 	r.DKIM = c.startDKIM(ctx, &wg, splitMessage(raw, e.ReceivedBody))
@@ -136,18 +143,6 @@ func (c *Checker) check(ctx context.Context, e Envelope, raw []byte) Result {
 	wg.Wait()
 	found.evaluateDMARC(ctx, c.cfg.DNS, &r)
 	return r
-}
-
-// recoverPanic turns a panic into the result of a check. The checks parse strangers' input in
-// goroutines of their own, where a panic would end the node.
-func (c *Checker) recoverPanic(s *Status) {
-	if p := recover(); p != nil {
-		if c.cfg.Log == nil {
-			panic(p)
-		}
-		*s = PermError
-		c.cfg.Log.Error("panic while authenticating a message", "type", fmt.Sprintf("%T", p), "stack", string(debug.Stack()))
-	}
 }
 
 func (c *Checker) countResult(r *Result) {

@@ -11,8 +11,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // Bounds on the work for one message.
@@ -30,12 +31,11 @@ const (
 )
 
 // startDKIM starts the verification of the first signatures. The results are complete when wg is done.
-func (c *Checker) startDKIM(ctx context.Context, wg *sync.WaitGroup, m *signedMessage) []Signature {
+func (c *Checker) startDKIM(ctx context.Context, wg *boundary.Group, m *signedMessage) []Signature {
 	results := make([]Signature, len(m.signatures))
 	for n, i := range m.signatures {
 		wg.Go(func() {
 			s := &results[n]
-			defer c.recoverPanic(&s.Status)
 			s.Status, s.Reason = c.verifySignature(ctx, m, i, s)
 		})
 	}

@@ -5,17 +5,16 @@ import (
 	"crypto/ed25519"
 	"encoding/base64"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/emersion/go-msgauth/dkim"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/dns/dnstest"
 )
@@ -52,16 +51,16 @@ func signed(t testing.TB, raw string, o dkim.SignOptions) string {
 	return b.String()
 }
 
-// The SPF and DKIM checks parse strangers' input outside the session's goroutine.
-func TestPanicInLibraryIsAnError(t *testing.T) {
-	c := New(Config{Log: slog.New(slog.DiscardHandler)}) // each lookup panics
-	if r := c.checkSPF(t.Context(), Envelope{Client: client, From: "a@x.example"}); r.Status != PermError {
-		t.Errorf("SPF is %q", r.Status)
-	}
-	var wg sync.WaitGroup
-	r := c.startDKIM(t.Context(), &wg, splitMessage([]byte(signed(t, mailFrom("x.example"), dkim.SignOptions{Domain: "x.example"})), nil))
-	if wg.Wait(); r[0].Status != PermError {
-		t.Errorf("DKIM is %q", r[0].Status)
+// The checks parse strangers' input outside the session's goroutine. A result in place of the
+// panic could reject genuine mail for good.
+func TestPanicReachesTheCaller(t *testing.T) {
+	c := New(Config{Timeout: time.Minute}) // without a resolver, each lookup panics
+	genuine := signed(t, mailFrom("x.example"), dkim.SignOptions{Domain: "x.example"})
+	for _, raw := range []string{genuine, "From: a@x.example b@y.example <\r\n\r\n"} {
+		caught := boundary.Catch(func() { c.Check(t.Context(), Envelope{Client: client, From: "a@x.example"}, []byte(raw)) })
+		if caught == nil {
+			t.Errorf("%.30q got a result", raw)
+		}
 	}
 }
 

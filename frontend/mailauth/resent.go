@@ -2,7 +2,8 @@ package mailauth
 
 import (
 	"context"
-	"sync"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // DisownsAuthor reports whether the domain in From asks to quarantine or reject a message that
@@ -18,7 +19,8 @@ func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
 	if from == "" {
 		_, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
 	} else {
-		var wg sync.WaitGroup
+		var wg boundary.Group
+		defer wg.Wait() // after a panic, too, no check may still use raw
 		r.DKIM = c.startDKIM(ctx, &wg, splitMessage(raw, nil))
 		found := discoverPolicy(ctx, c.cfg.DNS, from)
 		wg.Wait()

@@ -24,7 +24,6 @@ func (c *Checker) checkSPF(ctx context.Context, e Envelope) (r SPF) {
 			local = e.From[:at]
 		}
 	}
-	defer c.recoverPanic(&r.Status)
 	r = SPF{Status: None, Domain: cleanDomain(domain), Helo: e.From == ""}
 	if strings.Contains(r.Domain, ".") { // RFC 7208 section 4.3
 		// The error only explains the result, and accompanies a pass as well.

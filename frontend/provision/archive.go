@@ -203,8 +203,7 @@ func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(
 	const pageSize = 500
 	for first := mailstore.UID(1); ; {
 		var page []mailstore.Message
-		v := a.Read()
-		err := list(v, first, func(m *mailstore.Message) error {
+		err := listFrom(a, list, first, func(m *mailstore.Message) error {
 			if len(page) == pageSize {
 				first = m.UID
 				return errPageFull
@@ -212,7 +211,6 @@ func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(
 			page = append(page, *m)
 			return nil
 		})
-		v.Close()
 		more := errors.Is(err, errPageFull)
 		if err != nil && !more && !errors.Is(err, mailstore.ErrNoMailbox) {
 			return err
@@ -228,13 +226,17 @@ func ReadMessages(ctx context.Context, a *lookup.Account, list Listing, fn func(
 	}
 }
 
-func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error) error {
+func listFrom(a *lookup.Account, list Listing, first mailstore.UID, fn func(*mailstore.Message) error) error {
+	v := a.Read()
+	defer v.Close()
+	return list(v, first, fn)
+}
+
+func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, fn func(*mailstore.Message, *lookup.Body) error) (err error) {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	v := a.Read()
-	c, err := v.Content(m.Content)
-	v.Close()
+	c, err := a.ReadContent(m.Content)
 	var b *lookup.Body
 	if err == nil {
 		if b, err = a.OpenBody(ctx, c); errors.Is(err, mailstore.ErrDamaged) {
@@ -247,5 +249,6 @@ func readMessage(ctx context.Context, a *lookup.Account, m *mailstore.Message, f
 	case err != nil:
 		return err
 	}
-	return errors.Join(fn(m, b), b.Close())
+	defer func() { err = errors.Join(err, b.Close()) }()
+	return fn(m, b)
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/provision/zone"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
@@ -250,7 +251,8 @@ func (m *Monitor) Run(ctx context.Context) {
 				case <-cluster.Tick(pause):
 				}
 				pause = checkTick
-				if err := step(ctx); err != nil && ctx.Err() == nil {
+				err := boundary.Run(boundary.DNSCheck, func() error { return step(ctx) })
+				if err != nil && ctx.Err() == nil {
 					m.Service.Log.Info("could not check DNS; will try again", "err", err)
 					pause = 10 * checkTick
 				}

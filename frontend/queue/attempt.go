@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/queue/refusal"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 	"altmail.se/altmail/mailstore"
@@ -57,10 +58,15 @@ func (a *attempt) run(ctx context.Context) {
 	var finished func(error)
 	err := a.commitBegin(ctx)
 	if err == nil {
-		stop := a.keepAlive(ctx)
-		outcome = a.send(ctx)
-		finished = a.writeReceipt(&outcome)
-		stop()
+		// After a panic nobody knows what was sent. The attempt stays open, as after a crash,
+		// and the entry is held if that repeats.
+		err = boundary.Run(boundary.Outbound, func() error {
+			stop := a.keepAlive(ctx)
+			defer stop()
+			outcome = a.send(ctx)
+			finished = a.writeReceipt(&outcome)
+			return nil
+		})
 	}
 	// The connection is free, so the next attempt need not wait for this one's commit.
 	r.mu.Lock()
@@ -70,7 +76,7 @@ func (a *attempt) run(ctx context.Context) {
 	r.mu.Unlock()
 	r.wakeUp()
 	if err == nil {
-		err = a.commitOutcome(ctx, &outcome)
+		err = boundary.Run(boundary.Outbound, func() error { return a.commitOutcome(ctx, &outcome) })
 		finished(err)
 	}
 	r.endWork(a.item, 1, err)
@@ -284,9 +290,13 @@ func (a *attempt) commitOutcome(ctx context.Context, o *smtpclient.Outcome) erro
 		reply := mailstore.Reply{Code: result.Code, Remote: result.Remote, Text: result.Reply}
 		f.Results = append(f.Results, commit.RecipientResult{Index: i, Status: status, Reply: reply, Refused: a.isRefusal(result)})
 	}
-	a.describeResults(r.results, f, o)
-	var err error
-	if f.Notice, err = n.buildMessage(r.results); err != nil {
+	// The trace and the notice parse the message. Their panics must not cost the results.
+	boundary.Contain(boundary.Outbound, func() { a.describeResults(r.results, f, o) })
+	err := boundary.Run(boundary.Outbound, func() (err error) {
+		f.Notice, err = n.buildMessage(r.results)
+		return err
+	})
+	if err != nil {
 		// Still record the results: without them, delivered recipients get a second copy.
 		r.afterError(a.key, err)
 		f = withoutFailures(f, r.config().Retry[0])

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/queue/route"
 	"altmail.se/altmail/frontend/queue/smtpclient"
 )
@@ -20,7 +21,16 @@ type nextHop struct {
 
 // findNextHop finds a domain's destination. A domain without one is its own destination, where
 // attempts record the failure. So is the mail of each route.
-func (r *Runner) findNextHop(ctx context.Context, domain string) *nextHop {
+func (r *Runner) findNextHop(ctx context.Context, domain string) (hop *nextHop) {
+	panicked := boundary.Contain(boundary.Outbound, func() { hop = r.lookUpNextHop(ctx, domain) })
+	if panicked {
+		failure := &smtpclient.Result{Status: smtpclient.Deferred, Code: "4.3.0", Reply: "internal error in the lookup of the destination"}
+		return &nextHop{name: "!" + domain, failure: failure, routes: r.routes.Load()}
+	}
+	return hop
+}
+
+func (r *Runner) lookUpNextHop(ctx context.Context, domain string) *nextHop {
 	if r.isLocalDomain(domain) {
 		return &nextHop{name: localKey, routes: r.routes.Load()}
 	}

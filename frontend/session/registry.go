@@ -19,13 +19,13 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
@@ -101,7 +101,8 @@ type Counters struct {
 type Protocol struct {
 	Name     string
 	Counters *Counters // nil for none
-	// Run serves a connection on a goroutine of its own. The Registry closes it afterwards.
+	// Run serves a connection on a goroutine of its own. The Registry closes it afterwards,
+	// also after a panic. It sends no last line then, which could become part of a message.
 	Run func(*Conn)
 	// Refusal returns the last line for a connection that is refused with ErrShutdown,
 	// ErrFull or ErrCrowded, or "" for none.
@@ -173,12 +174,7 @@ func (r *Registry) startConn(raw net.Conn, p Protocol) {
 		c.counters.Accepted.Add(1)
 		c.counters.Open.Add(1)
 		defer c.counters.Open.Add(-1)
-		defer func() {
-			if v := recover(); v != nil { // its value may contain mail; the stack does not
-				r.log.Error(p.Name+": panic", "type", fmt.Sprintf("%T", v), "stack", string(debug.Stack()))
-			}
-		}()
-		p.Run(c)
+		boundary.Contain(boundary.Part(p.Name), func() { p.Run(c) })
 	}()
 }
 

@@ -50,7 +50,7 @@ type compiler struct {
 // Compile checks a script and prepares it for Run. Its error is an *Error.
 func Compile(src []byte) (*Script, error) {
 	c := &compiler{Script: &Script{globals: map[string]bool{}, weight: 512 + 2*len(src)}, enabled: map[string]bool{}, locals: map[string]bool{}}
-	err := catch(func() {
+	err := catchAll(func() {
 		if len(src) > MaxSize {
 			fail(1, "the script is larger than %d bytes", MaxSize)
 		}

@@ -5,6 +5,8 @@ import (
 	"math"
 	"strconv"
 	"strings"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // maxNesting bounds the depth of blocks and tests together.
@@ -45,6 +47,16 @@ func catch(f func()) (err error) {
 	}()
 	f()
 	return nil
+}
+
+// catchAll is catch for a whole compilation or run. It makes any other panic a fault of the
+// script, so that the message is kept (R26).
+func catchAll(f func()) error {
+	err := boundary.Run(boundary.Sieve, func() error { return catch(f) })
+	if boundary.IsPanic(err) {
+		return &Error{Line: 1, Text: "internal error of the server"}
+	}
+	return err
 }
 
 // The kinds of argument. The letters appear in the command table.

@@ -3,7 +3,6 @@ package sieve
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -194,13 +193,7 @@ type run struct {
 // keeps the message (RFC 5228 section 2.10.6). A fault of the script is an *Error.
 func (s *Script) Run(in *Input) (o *Outcome, err error) {
 	r := &run{Input: in, frame: &frame{script: s}, active: []*Script{s}, part: -1, declined: in.Declined}
-	defer func() {
-		// A queued message would otherwise end each node that tries to deliver it.
-		if p := recover(); p != nil {
-			o, err = &Outcome{Cost: r.out.Cost}, &Error{Line: r.line, Text: fmt.Sprintf("internal error: %.200v", p)}
-		}
-	}()
-	err = catch(func() {
+	err = catchAll(func() {
 		r.executeBlock(s.commands)
 		nowhere := len(r.out.Stores)+len(r.out.Redirects) == 0 && !r.out.Rejected
 		if !r.cancelled || r.declined && nowhere {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/sieve"
 )
 
@@ -109,9 +110,14 @@ func sample() (*account, *sieve.Input) {
 func TestPanicIsAFaultOfTheScript(t *testing.T) {
 	_, in := sample()
 	in.Host = nil
+	before := boundary.Count(boundary.Sieve)
 	_, err := compile(t, `fileinto "a";`).Run(in)
-	if _, ok := errors.AsType[*sieve.Error](err); !ok {
+	fault, ok := errors.AsType[*sieve.Error](err)
+	if !ok || fault.Text != "internal error of the server" {
 		t.Fatal(err)
+	}
+	if boundary.Count(boundary.Sieve) != before+1 {
+		t.Error("the panic was not counted")
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	gosmtp "github.com/emersion/go-smtp"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/mailauth"
 )
 
@@ -52,7 +53,8 @@ func (s *session) checkUnconfirmed(tx *transaction, e mailauth.Envelope, raw []b
 		tx.impostor = tx.unconfirmed.IsDisowned()
 	} else if len(raw) <= maxSample && e.ReceivedBody == nil && srv.samples.Allow() {
 		raw = slices.Clone(raw)
-		srv.wg.Go(func() { tx.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw) })
+		checkSample := func() { tx.cfg.Policy.CheckUnconfirmed(srv.ctx, e, raw) }
+		srv.wg.Go(func() { boundary.Contain(boundary.SMTP, checkSample) })
 	}
 }
 

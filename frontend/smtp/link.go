@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/membudget"
 )
 
@@ -98,7 +99,15 @@ func newLink(s *Server, nc net.Conn, ip string) *link {
 }
 
 // Read gives the engine its next command line, or bytes of a chunk.
-func (v *view) Read(p []byte) (int, error) { return v.l.read(v, p) }
+func (v *view) Read(p []byte) (n int, err error) {
+	// The engine recovers from a panic only while it executes a command.
+	panicked := boundary.Contain(boundary.SMTP, func() { n, err = v.l.read(v, p) })
+	if panicked {
+		v.l.bye(421, "4.3.0 internal error, try again later")
+		return 0, errCut
+	}
+	return n, err
+}
 
 // Write queues the engine's replies.
 func (v *view) Write(p []byte) (int, error) { return v.l.writeReplies(v, p) }

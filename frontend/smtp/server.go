@@ -7,6 +7,7 @@ import (
 	"math"
 	"net"
 	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -14,6 +15,7 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/membudget"
 )
 
@@ -127,17 +129,16 @@ func (s *Server) Reconfigure(cfg Config) error {
 
 func (s *Server) config() *Config { return s.cfg.Load() }
 
-// engineLog receives the engine's panic reports. It logs the stack but no address.
+// engineLog receives the engine's reports, and logs them without their addresses.
 type engineLog struct{ log *slog.Logger }
 
+// Printf also receives the panics of commands. The engine has recovered from them and answers 421.
 func (e engineLog) Printf(format string, v ...any) {
-	stack := ""
-	for _, a := range v {
-		if b, ok := a.([]byte); ok {
-			stack = string(b)
-		}
+	if strings.HasPrefix(format, "panic serving") {
+		boundary.Report(boundary.SMTP, boundary.Describe(v[1]))
+		return
 	}
-	e.log.Error("smtp: engine", "event", format, "stack", stack)
+	e.log.Error("smtp: engine", "event", format)
 }
 
 func (e engineLog) Println(...any) { e.log.Error("smtp: engine") }
@@ -249,7 +250,8 @@ func (s *Server) acceptConn(nc net.Conn) {
 	go func() {
 		defer s.wg.Done()
 		if s.config().Implicit {
-			if err := l.handshake(); err != nil {
+			err := boundary.Run(boundary.SMTP, l.handshake)
+			if err != nil {
 				l.close()
 				return
 			}

@@ -2,16 +2,19 @@ package smtp
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/base64"
 	"errors"
 	"fmt"
 	"net"
+	netsmtp "net/smtp"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 )
@@ -514,10 +517,46 @@ func TestLMTPSocket(t *testing.T) {
 // message as commands.
 func TestPanic(t *testing.T) {
 	w := &world{store: func([]commit.Recipient) []error { panic("odd") }}
+	before := boundary.Count(boundary.SMTP)
 	_, addr := start(t, w, MX, nil)
 	c := dial(t, addr)
 	c.talk("S: 220\nC: EHLO x\nS: 250\nC: MAIL FROM:<a@b>\nS: 250\nC: RCPT TO:<anna@here.example>\nS: 250\nC: DATA\nS: 354\nC: A: b\\n\\n.\nS: 421")
 	c.want("EOF")
 	c = dial(t, addr)
 	c.talk("S: 220\nC: QUIT\nS: 221")
+	eventually(t, "the panic is counted", func() bool { return boundary.Count(boundary.SMTP) > before })
+}
+
+// The engine does not recover from a panic between commands, and knows nothing of handshakes.
+func TestPanicInHandshake(t *testing.T) {
+	for _, implicit := range []bool{false, true} {
+		s, addr := start(t, &world{}, Submission, func(c *Config) {
+			c.Implicit = implicit
+			c.TLS = &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { panic("odd") }}
+		})
+		before := boundary.Count(boundary.SMTP)
+		conn, err := net.Dial("tcp", addr)
+		if err != nil {
+			t.Fatal(err)
+		}
+		clientTLS := &tls.Config{ServerName: "mx.here.example"}
+		if implicit {
+			err = tls.Client(conn, clientTLS).Handshake()
+		} else {
+			var c *netsmtp.Client
+			c, err = netsmtp.NewClient(conn, "mx.here.example")
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = c.StartTLS(clientTLS)
+		}
+		if err == nil {
+			t.Error("the handshake succeeded")
+		}
+		eventually(t, "the connection is released", func() bool { return s.Stats().Connections == 0 })
+		if boundary.Count(boundary.SMTP) == before {
+			t.Error("the panic was not counted")
+		}
+		conn.Close()
+	}
 }

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session/auth"
 )
@@ -84,7 +85,7 @@ func New(cfg Config) *Server {
 	mux.HandleFunc("GET /.well-known/autoconfig/mail/config-v1.1.xml", s.serveAutoconfig)
 	mux.HandleFunc("GET /mail.mobileconfig", s.serveProfile)
 	s.http = &http.Server{
-		Handler: mux, ReadTimeout: requestTime, WriteTimeout: requestTime, MaxHeaderBytes: 16 << 10,
+		Handler: boundary.WrapHandler(mux), ReadTimeout: requestTime, WriteTimeout: requestTime, MaxHeaderBytes: 16 << 10,
 		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
 	}
 	s.http.SetKeepAlivesEnabled(false)

@@ -256,8 +256,10 @@ func (w *Writer) commitWrites(ctx context.Context, a *lookup.Account, writes []*
 			failWrites(writes, mapDeadlineError(err))
 			return
 		}
-		w.commitPiece(ctx, a, writes[:n])
-		done()
+		func() {
+			defer done()
+			w.commitPiece(ctx, a, writes[:n])
+		}()
 		writes = writes[n:]
 	}
 }

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/command"
 	"altmail.se/altmail/mailstore/command/commandpb"
@@ -104,7 +104,7 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 	if len(parts) == 1 {
 		w.deliverFresh(ctx, op, parts[0], s, to, errs)
 	} else {
-		var wg sync.WaitGroup
+		var wg boundary.Group
 		for _, p := range parts {
 			wg.Go(func() { w.deliverFresh(ctx, op, p, s, to, errs) })
 		}

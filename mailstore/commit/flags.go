@@ -36,9 +36,11 @@ func (w *Writer) forEachPiece(ctx context.Context, uids []mailstore.UID, fn func
 		if !limited {
 			try, cancel = context.WithTimeout(ctx, w.cfg.Timeout)
 		}
-		err = fn(try, uids[:n])
-		cancel()
-		done()
+		func() {
+			defer done()
+			defer cancel()
+			err = fn(try, uids[:n])
+		}()
 		if err != nil {
 			return err
 		}

@@ -142,6 +142,13 @@ func (a *Account) Subscriptions() ([]string, error) {
 // pins cannot be erased.
 func (a *Account) Read() *View { return &View{a: a, r: a.mail.Read()} }
 
+// ReadContent is View.Content with a view of its own.
+func (a *Account) ReadContent(id mailstore.ContentID) (*Content, error) {
+	v := a.Read()
+	defer v.Close()
+	return v.Content(id)
+}
+
 // openName opens a sealed name, through the cache.
 func (a *Account) openName(row *state.NameRow) (string, error) {
 	a.mu.RLock()

@@ -95,9 +95,7 @@ func (x *indexedAccount) Contents(since mailstore.ModSeq, fn func(mailstore.Cont
 
 // Text implements search.MailAccount.
 func (x *indexedAccount) Text(ctx context.Context, id mailstore.ContentID, dst []byte, limit int) ([]byte, int, error) {
-	v := x.a.Read()
-	c, err := v.Content(id)
-	v.Close()
+	c, err := x.a.ReadContent(id)
 	if err != nil {
 		return dst, 0, err
 	}

@@ -44,7 +44,7 @@ func (b *builder) addDocument(id mailstore.ContentID, off, body int) {
 	b.docs = append(b.docs, collected{id: id, off: off, n: len(b.text) - off, body: body})
 }
 
-// addUnknown takes one that has too much text.
+// addUnknown takes one whose text is too long or cannot be extracted.
 func (b *builder) addUnknown(id mailstore.ContentID) {
 	b.docs = append(b.docs, collected{id: id, unknown: true})
 }

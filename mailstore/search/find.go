@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -82,7 +83,10 @@ func (x *Index) Search(ctx context.Context, id mailstore.AccountID, keys Keys, n
 		}
 		wg.Go(func() {
 			defer x.running.Release(1)
-			hits[i], errs[i] = s.search(ctx, q)
+			errs[i] = boundary.Run(boundary.Search, func() (err error) {
+				hits[i], err = s.search(ctx, q)
+				return err
+			})
 		})
 	}
 	wg.Wait()

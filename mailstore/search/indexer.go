@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 )
 
@@ -78,10 +79,11 @@ type Indexer struct {
 	stale time.Time
 
 	// Of Run's goroutine.
-	known map[mailstore.AccountID]*progress
-	build builder
-	debt  time.Duration // rest still owed
-	began time.Time
+	known  map[mailstore.AccountID]*progress
+	broken map[mailstore.AccountID]bool // see updateUnlessBroken
+	build  builder
+	debt   time.Duration // rest still owed
+	began  time.Time
 }
 
 // progress is how far an account is.
@@ -118,7 +120,7 @@ func NewIndexer(x *Index, m Mail, o IndexerOptions) *Indexer {
 	}
 	in := &Indexer{
 		x: x, mail: m, o: o, created: time.Now(), every: true, wake: make(chan struct{}, 1),
-		dirty: map[mailstore.AccountID]bool{}, known: map[mailstore.AccountID]*progress{},
+		dirty: map[mailstore.AccountID]bool{}, known: map[mailstore.AccountID]*progress{}, broken: map[mailstore.AccountID]bool{},
 	}
 	in.wake <- struct{}{}
 	lost := func(id mailstore.AccountID) { in.markDirty(id, true) }
@@ -216,7 +218,7 @@ func (in *Indexer) Round(ctx context.Context) error {
 	var errs []error
 	compared := true // all due accounts were compared
 	for id, all := range dirty {
-		if err := in.updateAccount(ctx, id, all); err != nil {
+		if err := in.updateUnlessBroken(ctx, id, all); err != nil {
 			errs = append(errs, err)
 			in.retryAccounts(map[mailstore.AccountID]bool{id: all}, false)
 			if ctx.Err() != nil {
@@ -275,6 +277,21 @@ func (in *Indexer) checkDiskSpace() error {
 		return fmt.Errorf("%w: %d bytes are free", errFull, u.AvailBytes)
 	}
 	return nil // usage is unknown; writes will fail if the disk is full
+}
+
+// updateUnlessBroken is updateAccount within a boundary. After a panic the account has no index
+// until the node restarts, because deleted mail could not be erased from it (P6). Its searches
+// read the messages.
+func (in *Indexer) updateUnlessBroken(ctx context.Context, id mailstore.AccountID, all bool) error {
+	if !in.broken[id] {
+		err := boundary.Run(boundary.Search, func() error { return in.updateAccount(ctx, id, all) })
+		if !boundary.IsPanic(err) {
+			return err
+		}
+		in.broken[id] = true
+		delete(in.known, id)
+	}
+	return in.x.Remove(id)
 }
 
 // updateAccount brings one account up to date; with all, everything is compared.
@@ -463,12 +480,18 @@ func (in *Indexer) indexMessages(ctx context.Context, a *account, m MailAccount,
 		}
 		b.grow()
 		off := len(b.text)
-		text, body, err := m.Text(ctx, id, b.text, MaxText)
+		var text []byte
+		var body int
+		err := boundary.Run(boundary.Search, func() (err error) {
+			text, body, err = m.Text(ctx, id, b.text, MaxText)
+			return err
+		})
 		switch {
 		case err == nil:
 			b.text = text
 			b.addDocument(id, off, body)
-		case errors.Is(err, ErrTooLong):
+		case errors.Is(err, ErrTooLong), boundary.IsPanic(err):
+			// The message is not tried again, and each search reads it.
 			b.addUnknown(id)
 		case errors.Is(err, mailstore.ErrExpunged):
 			p.behind--

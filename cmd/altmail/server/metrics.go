@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/smtp"
@@ -88,6 +89,9 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	gauge("altmail_erase_within_seconds", "Limit for that age (store.erase_within).", c.n.eraseWithin().Seconds())
 	for kind, v := range c.n.damage.Counts() {
 		count("altmail_node_alarms_total", "Incidents by kind, such as repaired damage and replaced states.", v, "kind", string(kind))
+	}
+	for _, part := range boundary.Parts {
+		count("altmail_panics_total", "Panics that ended one piece of work, such as a connection.", boundary.Count(part), "part", string(part))
 	}
 	count("altmail_audit_repeats_total", "Repeated remote requests that were counted instead of recorded one by one.", c.n.audit.Repeats())
 	j := c.n.journal.Stats()

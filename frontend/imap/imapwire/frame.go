@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // Limits bound one command.
@@ -233,20 +235,26 @@ func (rd *Reader) Watch(many bool) <-chan struct{} {
 	rd.growBuffer()
 	go func() {
 		defer close(done)
-		for rd.w < len(rd.buf) {
-			n, err := rd.conn.Read(rd.buf[rd.w:])
-			rd.w += n
-			rd.received += int64(n)
-			if err != nil {
-				rd.err = err
-				return
-			}
-			if n > 0 && !many {
-				return
-			}
-		}
+		// The read decrypts and decompresses the client's bytes.
+		rd.err = boundary.Run(boundary.IMAP, func() error { return rd.readInBackground(many) })
 	}()
 	return done
+}
+
+// readInBackground is the work of Watch.
+func (rd *Reader) readInBackground(many bool) error {
+	for rd.w < len(rd.buf) {
+		n, err := rd.conn.Read(rd.buf[rd.w:])
+		rd.w += n
+		rd.received += int64(n)
+		if err != nil {
+			return err
+		}
+		if n > 0 && !many {
+			return nil
+		}
+	}
+	return nil
 }
 
 // Unwatch stops the background read and returns its connection error, if any.

@@ -50,8 +50,8 @@ func Extract(ctx context.Context, a *lookup.Account, c *lookup.Content, dst []by
 	if s.body, err = a.OpenBodyToIndex(ctx, c); err != nil {
 		return dst, 0, err
 	}
-	out, body, err = Append(ctx, dst, s, limit)
-	return out, body, errors.Join(err, s.body.Close())
+	defer func() { err = errors.Join(err, s.body.Close()) }()
+	return Append(ctx, dst, s, limit)
 }
 
 // stored is a message in the store.

@@ -162,6 +162,7 @@ func FinishImport(ctx context.Context, w *commit.Writer, a *lookup.Account, f Fo
 		return nil, err
 	}
 	v := a.Read()
+	defer v.Close()
 	inbox, inboxErr := v.MailboxByName(lookup.Inbox)
 	uids, err := v.UIDs(inbox.ID)
 	if v.Close(); cmp.Or(inboxErr, err) != nil {

@@ -7,11 +7,11 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	wire "github.com/miekg/dns"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 
@@ -183,7 +183,7 @@ func (s *session) probeServers(apex string, records, glue []wire.RR) *authority 
 		}
 	}
 	replies := make([]reply, len(candidates))
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for i := range candidates {
 		wg.Go(func() { replies[i] = s.probeServer(&candidates[i], apex) })
 	}
@@ -270,7 +270,7 @@ func (s *session) askServers(q question) []reply {
 	}
 	a := s.findAuthority(q.name)
 	replies := make([]reply, len(a.servers))
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for i, to := range a.servers {
 		wg.Go(func() { replies[i] = s.exchange(to, q, false) })
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
 
@@ -175,11 +176,8 @@ func (r *Reporter[R]) mergeCounts(ctx context.Context, filter bool) error {
 	defer cancel()
 	for of, rows := range counts {
 		lookups.Go(func() error {
-			if filter && dnsCtx.Err() == nil {
-				// After a DNS failure the counts are kept, and the leader asks again.
-				if req, err := r.kind.Request(dnsCtx, of.Domain); err == nil && len(req.To) == 0 {
-					return nil
-				}
+			if filter && dnsCtx.Err() == nil && r.wantsNoReport(dnsCtx, of.Domain) {
+				return nil
 			}
 			i, err := r.table.Of(of.Domain)
 			if err == nil {
@@ -257,4 +255,16 @@ func (s *sums[R]) evictNewest() (events int64) {
 	}
 	s.Tallies = s.Tallies[:last]
 	return events
+}
+
+// wantsNoReport reports whether a domain certainly asks for no report. After a failure the
+// counts are kept, and the leader asks again.
+func (r *Reporter[R]) wantsNoReport(ctx context.Context, domain string) bool {
+	destinations := 0
+	err := boundary.Run(boundary.Reports, func() error {
+		req, err := r.kind.Request(ctx, domain)
+		destinations = len(req.To)
+		return err
+	})
+	return err == nil && destinations == 0
 }

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/queue/domaintable"
 )
 
@@ -54,7 +55,11 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	var first error
 	done := map[Subject][]*url.URL{} // with the destinations that await an upload
 	for _, t := range due {
-		uploads, err := r.mailReport(ctx, from, t)
+		var uploads []*url.URL
+		err := boundary.Run(boundary.Reports, func() (err error) {
+			uploads, err = r.mailReport(ctx, from, t)
+			return err
+		})
 		if first = cmp.Or(first, err); err == nil {
 			done[t.Subject] = uploads
 		}
@@ -76,7 +81,8 @@ func (r *Reporter[R]) reportShard(ctx context.Context, i int) error {
 	uploads.SetLimit(parallel)
 	for _, t := range due {
 		for _, to := range done[t.Subject] {
-			uploads.Go(func() error { return r.kind.Upload(ctx, to, from, t) })
+			upload := func() error { return r.kind.Upload(ctx, to, from, t) }
+			uploads.Go(func() error { return boundary.Run(boundary.Reports, upload) })
 		}
 	}
 	return cmp.Or(first, uploads.Wait())

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"altmail.se/altmail/cluster/boundary"
 )
 
 // Listener accepts connections from clients and proxies. A proxy must send a header
@@ -146,7 +148,12 @@ func (l *Listener) trackConn(c net.Conn) bool {
 
 // prepareConn reads the header of one connection.
 func (l *Listener) prepareConn(c net.Conn) {
-	client, ahead, err := l.readHeader(c)
+	var client *net.TCPAddr
+	var ahead []byte
+	err := boundary.Run(boundary.Proxy, func() (err error) {
+		client, ahead, err = l.readHeader(c)
+		return err
+	})
 	l.mu.Lock()
 	delete(l.reading, c)
 	l.mu.Unlock()

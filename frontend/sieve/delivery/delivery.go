@@ -17,6 +17,7 @@ import (
 	"unicode"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -254,7 +255,11 @@ func (f *Filter) Run(ctx context.Context, run *commit.FilterRun) (uint64, *commi
 	}
 	var o *commit.Outcome
 	if d.fault == nil {
-		switch o, err = f.convertOutcome(ctx, run, d.out); {
+		err = boundary.Run(boundary.Sieve, func() (err error) {
+			o, err = f.convertOutcome(ctx, run, d.out)
+			return err
+		})
+		switch {
 		case errors.Is(err, mailstore.ErrTooBig):
 			d.fault = &sieve.Error{Line: 1, Text: "the message is too large for its header to be edited"}
 		case err != nil && !errors.Is(err, cluster.ErrUnavailable):

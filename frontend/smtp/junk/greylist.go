@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 )
 
 const (
@@ -105,7 +106,7 @@ func (g *greylist) hasWaited(ctx context.Context, client netip.Addr, from string
 	ctx, cancel := context.WithTimeout(ctx, peerWait)
 	defer cancel()
 	request := encodeSightings(seen)
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for _, id := range g.cfg.Others() {
 		wg.Go(func() {
 			// A missing answer costs the sender at most one more delay.

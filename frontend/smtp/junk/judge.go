@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth"
 	"altmail.se/altmail/frontend/message"
@@ -265,7 +266,7 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 	limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
 	defer cancel()
 	found := make([]finding, len(checks))
-	var wg sync.WaitGroup
+	var wg boundary.Group
 	for i, c := range checks {
 		wg.Go(func() {
 			f, err := c.scan(limited, m)
@@ -424,7 +425,8 @@ func (j *Judge) Run(ctx context.Context) {
 			for due := true; ; due = w.health().Failing {
 				if due {
 					limited, cancel := context.WithTimeout(ctx, j.cfg.Timeout)
-					if err := w.probe(limited); ctx.Err() == nil {
+					err := boundary.Run(boundary.Junk, func() error { return w.probe(limited) })
+					if ctx.Err() == nil {
 						j.recordCheck(w, err)
 					}
 					cancel()

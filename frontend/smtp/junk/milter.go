@@ -11,6 +11,7 @@ import (
 
 	"github.com/d--j/go-milter"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/message"
 )
 
@@ -42,7 +43,7 @@ func (mi milterAt) withSession(ctx context.Context, m *Message, fn func(*milter.
 	defer func() {
 		// go-milter 0.10.1 panics on an empty packet.
 		if p := recover(); p != nil {
-			err = fmt.Errorf("malformed milter packet: %v", p)
+			err = fmt.Errorf("malformed milter packet: %s", boundary.Describe(p).Cause)
 		} else if err != nil && ctx.Err() != nil {
 			err = ctx.Err()
 		}

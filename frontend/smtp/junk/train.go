@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -117,12 +118,16 @@ func (t *Trainer) teachGroup(ctx context.Context, g cluster.GroupID) error {
 		if err != nil || !found || ctx.Err() != nil {
 			return err
 		}
-		learned, err := t.teachMessage(ctx, l)
+		learned := false
+		err = boundary.Run(boundary.Junk, func() (err error) {
+			learned, err = t.teachMessage(ctx, l)
+			return err
+		})
 		if err != nil {
 			if isOutage(err) || t.stuck[g].IsZero() {
 				t.stuck[g] = time.Now()
 			}
-			if time.Since(t.stuck[g]) < giveUpAfter {
+			if time.Since(t.stuck[g]) < giveUpAfter && !boundary.IsPanic(err) {
 				return err
 			}
 			t.cfg.Log.Warn("junk: a message is left out of training", "group", g, "err", err)
@@ -162,9 +167,7 @@ func (t *Trainer) teachMessage(ctx context.Context, l mailstore.Lesson) (learned
 	if err != nil || a.Locked() {
 		return false, err
 	}
-	v := a.Read()
-	c, err := v.Content(l.Content)
-	v.Close()
+	c, err := a.ReadContent(l.Content)
 	if err != nil || c.Size > maxLesson {
 		return false, err
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/grant"
 	"altmail.se/altmail/mailstore/backup/wire"
@@ -183,7 +184,7 @@ func (s *Server) Serve(ctx context.Context, conn net.Conn, spki []byte) {
 	var once sync.Once
 	end := func() { once.Do(func() { close(ended) }) }
 	h := &http.Server{
-		Handler: s.routes(), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: sessionIdle, IdleTimeout: sessionIdle,
+		Handler: boundary.WrapHandler(s.routes()), ReadHeaderTimeout: 10 * time.Second, ReadTimeout: sessionIdle, IdleTimeout: sessionIdle,
 		BaseContext: func(net.Listener) context.Context { return context.WithValue(ctx, keyType{}, spki) },
 		ErrorLog:    slog.NewLogLogger(s.c.Log.Handler(), slog.LevelDebug),
 		ConnState: func(_ net.Conn, st http.ConnState) {
