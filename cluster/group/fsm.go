@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/snapshot"
 )
 
@@ -30,6 +31,9 @@ type fsm struct {
 	paused  bool   // entries are not applied: they are read from the log later
 	upTo    uint64 // the newest entry received while held
 	entries []cluster.Entry
+	// singlyUpTo is the end of the log at the start. Up to there each entry is a batch of its
+	// own, so a node that a batch has stopped finds the entry at its next start.
+	singlyUpTo uint64
 }
 
 // Apply is not used: raft finds ApplyBatch.
@@ -69,10 +73,46 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 // applyEntries executes the entries above the applied index. It skips the others, which were
 // applied before a restart or are part of an installed state. out may be nil.
 func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
-	g := f.g
-	if err := g.failure(); err != nil {
+	err := f.g.failure()
+	if err != nil {
 		return err
 	}
+	for len(logs) > 0 {
+		n := len(logs)
+		if logs[0].Index <= f.singlyUpTo {
+			n = 1
+		}
+		err := f.applyBatch(logs[:n], out)
+		if err != nil {
+			return f.g.explainFailure(logs[:n], err)
+		}
+		logs = logs[n:]
+		if out != nil {
+			out = out[n:]
+		}
+	}
+	return nil
+}
+
+// applyBatch executes entries as one batch of the machine.
+func (f *fsm) applyBatch(logs []*raft.Log, out []applied) error {
+	return f.g.changeState(func() error { return f.executeBatch(logs, out) })
+}
+
+// changeState calls a function that changes the state, and returns its panic as an error. The
+// caller stops the group after any error. A repair changes the state on the goroutine of an
+// operator's request, whose boundary would otherwise swallow the panic (R26).
+func (g *Group) changeState(change func() error) (err error) {
+	caught := boundary.Catch(func() { err = change() })
+	if caught == nil {
+		return err
+	}
+	g.o.Log.Error("a panic interrupted a change of the state", "cause", caught.Cause, "stack", caught.Stack)
+	return errors.New(caught.Cause)
+}
+
+func (f *fsm) executeBatch(logs []*raft.Log, out []applied) error {
+	g := f.g
 	have, haveTerm := g.o.Machine.Applied()
 	skip := 0
 	for skip < len(logs) && logs[skip].Index <= have {
@@ -105,7 +145,7 @@ func (f *fsm) applyEntries(logs []*raft.Log, out []applied) error {
 	}
 	last := &f.entries[len(f.entries)-1]
 	if err != nil {
-		return fmt.Errorf("group %s: apply up to %d: %w", g.o.Group, last.Index, err)
+		return err
 	}
 	for i := range results {
 		if out != nil {

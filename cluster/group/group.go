@@ -286,6 +286,7 @@ func (g *Group) checkDisk() error {
 	if err != nil {
 		return err
 	}
+	g.fsm.singlyUpTo = last
 	durable := g.o.Machine.Durable()
 	marker, has := g.snaps.Newest()
 	if g.lost.Load() {

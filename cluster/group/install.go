@@ -163,7 +163,7 @@ func (g *Group) swapState(f snapshot.Fetched) (bool, error) {
 	if err := g.reachInstallStep("staged"); err != nil {
 		return false, err
 	}
-	if err := f.Stage.Install(); err != nil {
+	if err := g.changeState(f.Stage.Install); err != nil {
 		return false, err
 	}
 	if err := g.reachInstallStep("swapped"); err != nil {

@@ -30,10 +30,6 @@ type Recovered struct {
 // Stream, Router and Fatal of the options are not used. It may be run again
 // after a crash.
 func Recover(o Options, members []Member) (rec Recovered, err error) {
-	o.Create, o.Bootstrap = false, false
-	if err := o.checkLocal(); err != nil {
-		return rec, err
-	}
 	var conf raft.Configuration
 	voters := 0
 	for _, m := range members {
@@ -48,18 +44,16 @@ func Recover(o Options, members []Member) (rec Recovered, err error) {
 	if voters == 0 {
 		return rec, fmt.Errorf("group %s: recover: %w: no voter", o.Group, cluster.ErrRefused)
 	}
-	var broken error
-	o.Fatal = func(err error) { broken = err }
-	g := newGroup(o)
-	defer g.cancel()
-	if err := g.openDisk(); err != nil {
-		return rec, err
-	}
-	defer func() {
-		g.pins.releaseUnlogged(g.pins.all())
-		err = errors.Join(err, broken, g.store.Close())
-	}()
+	err = withStoppedGroup(o, func(g *Group) error {
+		rec, err = g.recoverWith(conf)
+		return err
+	})
+	return rec, err
+}
 
+// recoverWith applies the whole log and replaces it by a marker with the configuration.
+func (g *Group) recoverWith(conf raft.Configuration) (rec Recovered, err error) {
+	o := &g.o
 	last, err := g.store.LastIndex()
 	if err != nil {
 		return rec, err

@@ -166,7 +166,7 @@ func (f *fsm) pauseApply() {
 func (f *fsm) swapStaged(s cluster.Stage) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return s.Install()
+	return f.g.changeState(s.Install)
 }
 
 // resumeApply applies the entries that arrived during the pause, then ends the pause. It must not

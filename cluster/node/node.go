@@ -21,7 +21,7 @@ import (
 	"altmail.se/altmail/cluster/member"
 )
 
-// Config configures a Node. All fields but Space, Full, Forming and Wall are required.
+// Config configures a Node. All fields but Space, Full, Forming, Admit and Wall are required.
 type Config struct {
 	Dir    string // of the groups' logs; the node's data directory
 	Local  *member.Local
@@ -41,6 +41,8 @@ type Config struct {
 	Machine func(g cluster.GroupID, reset bool) (cluster.Machine, error)
 	// Forming, if set, returns the groups that are being added and hold no mail yet.
 	Forming func() []cluster.GroupID
+	// Admit, if set, is asked before a command is proposed. Its error is that of the proposal.
+	Admit func(command []byte) error
 	// Started is called for each started group, before it serves.
 	Started func(g cluster.Group)
 	Fatal   func(error)
@@ -233,7 +235,7 @@ func (n *Node) tryOpenReplica(g cluster.GroupID, inc uint32, create func(*group.
 	if err != nil {
 		return nil, errors.Join(err, m.Close())
 	}
-	return &replica{Group: gr, inc: inc, self: n.c.Peers.Self(), machine: m, local: n.c.Local, space: n.c.Space}, nil
+	return &replica{Group: gr, inc: inc, self: n.c.Peers.Self(), machine: m, local: n.c.Local, space: n.c.Space, admit: n.c.Admit}, nil
 }
 
 // Group returns a group that runs here.

@@ -21,11 +21,18 @@ type replica struct {
 	machine cluster.Machine
 	local   *member.Local
 	space   *diskfull.Waiter
+	admit   func(command []byte) error
 }
 
 var _ member.Replica = (*replica)(nil)
 
 func (r *replica) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
+	if r.admit != nil {
+		err := r.admit(p.Command)
+		if err != nil {
+			return cluster.Outcome{}, err
+		}
+	}
 	out, err := r.Group.Propose(ctx, p)
 	return out, r.explainError(err)
 }

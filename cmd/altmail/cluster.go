@@ -38,6 +38,7 @@ type clusterCmd struct {
 	Open        clusterOpenCmd        `cmd:"" help:"Let users log in after a restore or a recover."`
 	ConfirmTime clusterConfirmTimeCmd `cmd:"" help:"Confirm that the clocks are right after they jumped ahead, or after all nodes were off for more than a day."`
 	Recover     clusterRecoverCmd     `cmd:"" help:"Rebuild the cluster from one node after the majority is permanently lost."`
+	Skip        clusterSkipCmd        `cmd:"" help:"Skip a log entry that stops every node."`
 }
 
 type clusterInitCmd struct {

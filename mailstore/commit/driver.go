@@ -199,9 +199,11 @@ func (r *Driver) deliverHandoffs(ctx context.Context, id cluster.GroupID, rows [
 			g, err := r.deliverHandoff(ctx, id, h)
 			mu.Lock()
 			defer mu.Unlock()
-			if err != nil {
+			switch {
+			case errors.Is(err, ErrDeferred): // it waits alone, and the group's other handoffs go on
+			case err != nil:
 				silent[g] = err
-			} else {
+			default:
 				done++
 			}
 			return nil

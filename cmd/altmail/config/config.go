@@ -172,9 +172,10 @@ type Limits struct {
 
 // Store sizes the stores.
 type Store struct {
-	Cache       Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest."`
-	LogEntries  int      `toml:"log_entries" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
-	EraseWithin Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
+	Cache            Size     `toml:"cache" scope:"node" comment:"Memory for the state database: recent writes take about 32MiB of it, and cached blocks the rest."`
+	LogEntries       int      `toml:"log_entries" comment:"Log entries kept for nodes that are down. A node that missed more receives a full copy of the state."`
+	EraseWithin      Duration `toml:"erase_within" comment:"Deleted mail is erased from each node's disk within this much running time."`
+	DeferredCommands []string `toml:"deferred_commands" comment:"Kinds of change that get a temporary error, because one of them has stopped the cluster. altmail cluster skip adds them. Unset this when all nodes run a corrected version."`
 }
 
 // Size is a number of bytes, written 500MB, 64MiB, 500k or plain.

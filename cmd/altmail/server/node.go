@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
@@ -25,6 +26,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/settings"
+	"altmail.se/altmail/cmd/altmail/server/skipped"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/cmd/altmail/server/unlock"
 	"altmail.se/altmail/cmd/altmail/server/upkeep"
@@ -66,6 +68,7 @@ type Node struct {
 	// cfg is the file at the start. Use it only for the node's own settings; see currentConfig.
 	cfg      *config.Config
 	settings *settings.Manager
+	brake    *skipped.Brake
 	log      *slog.Logger
 
 	data    *Data
@@ -139,6 +142,10 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	n := &Node{ctx: ctx, end: end, cfg: cfg, settings: settings.New(cfg), log: log, ring: ring, local: local, feed: change.New(), clock: new(clock), states: states.New(), damage: upkeep.NewDamage(log)}
 	die := upkeep.MarkDamage(cfg, exitFatally(log))
 	id := local.Identity()
+	n.brake, err = skipped.Open(cfg.DataDir, n.settings)
+	if err != nil {
+		return nil, err
+	}
 
 	n.space = diskfull.NewWaiter(ctx, log, die)
 	disk := n.space.Wrap(vfs.Default)
@@ -194,7 +201,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Dir: cfg.DataDir, Local: local, Peers: n.port, Layer: n.port.RaftLayer,
 		Space: n.space, Full: n.bodies.Full, Gate: n.bodies, Keys: ring.Logs(), Tuning: groupTuning(cfg), Journal: n.journal,
 		Machine: n.openMachine, Forming: n.listFormingGroups, Started: n.onGroupStarted, Fatal: die, Alarm: n.damage.HandleAlarm,
-		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now,
+		Drain: n.drain, Cut: n.port.Disconnect, Log: log, Wall: n.clock.now, Admit: n.brake.AdmitCommand,
 	})
 	opened = append(opened, n.node.Close)
 	// The directory is opened first: everything else asks it.
@@ -266,7 +273,9 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		return nil, err
 	}
 	n.clusterWarnings = append(n.clusterWarnings, n.backupWarnings, n.offload.ListWarnings, states.NewGrowthAdvice(n.states, n.clock.now).ListWarnings)
-	n.warnings = append(n.warnings, n.offload.ListNodeWarnings)
+	n.warnings = append(n.warnings, n.offload.ListNodeWarnings, boundary.ListWarnings)
+	n.clusterWarnings = append(n.clusterWarnings, n.brake.ListWarnings)
+	n.warnings = append(n.warnings, n.brake.ListNodeWarnings)
 	n.onDirectory = append(n.onDirectory, n.offload.Kick)
 	n.wired.Store(true)
 	return n, nil

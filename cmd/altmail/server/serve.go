@@ -220,6 +220,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.upkeep.Load().Run(n.ctx) })
 	n.startJunk()
 	n.followSettings()
+	n.bg.Go(func() { n.brake.Publish(n.ctx, n.audit, n.log) })
 
 	<-greeted
 	if n.local.Identity().Removed {

@@ -12,7 +12,6 @@ import (
 	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/member"
-	"altmail.se/altmail/cluster/node"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/mailstore/backup/restore"
@@ -47,10 +46,7 @@ const (
 
 // options returns a group's options under the node's former identity.
 func (r *Recovery) options(o *stores, g cluster.GroupID) group.Options {
-	return group.Options{
-		Group: g, Node: r.Was.Node, Incarnation: r.Was.Incarnations[g], Dir: node.GroupDir(r.Config.DataDir, g),
-		Machine: o.machines[g], Gate: o.bodies, Keys: r.Ring.Logs(), Journal: o.journal,
-	}
+	return o.describeGroup(r.Config, r.Ring, r.Was, g)
 }
 
 // Look reads what the node holds of each group, and which bodies are missing.

@@ -95,6 +95,14 @@ func (o *stores) close() (err error) {
 	return errors.Join(err, o.failed)
 }
 
+// describeGroup returns the options with which package group opens a stopped replica.
+func (o *stores) describeGroup(cfg *config.Config, ring *keyring.Ring, id member.Identity, g cluster.GroupID) group.Options {
+	return group.Options{
+		Group: g, Node: id.Node, Incarnation: id.Incarnations[g], Dir: node.GroupDir(cfg.DataDir, g),
+		Machine: o.machines[g], Gate: o.bodies, Keys: ring.Logs(), Journal: o.journal,
+	}
+}
+
 // listMail returns the states of the mail groups.
 func (o *stores) listMail() (all []*state.Mail) {
 	for g := range o.machines {

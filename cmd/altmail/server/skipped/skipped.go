@@ -1,0 +1,177 @@
+// Package skipped keeps a retry of a skipped log entry from stopping the cluster again (R26).
+//
+// altmail cluster skip notes the entry's kinds of command in a file of the stopped node. From its
+// start, that node defers such commands. As soon as the cluster works, the node records the skip in
+// the audit log, adds the kinds to the cluster's setting, and removes the file.
+package skipped
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"altmail.se/altmail/cluster/disk"
+	"altmail.se/altmail/cmd/altmail/server/settings"
+	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
+)
+
+// Setting is the key of the setting that lists the deferred kinds of command.
+const Setting = "store.deferred_commands"
+
+// folder holds one file for each skipped entry. The file has the entry's name, and lists its kinds
+// of command, one in a line.
+const folder = "skipped"
+
+// Note durably notes that an entry is about to be skipped.
+func Note(dataDir, entry string, kinds []string) error {
+	dir := filepath.Join(dataDir, folder)
+	err := disk.MakeDir(disk.Private, dir)
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(dir, entry)
+	return disk.ReplaceFile(disk.Private, path, path+".tmp", []byte(strings.Join(kinds, "\n")+"\n"))
+}
+
+// Brake defers the commands that the notes and the setting name.
+type Brake struct {
+	dir      string
+	settings *settings.Manager
+	notes    map[string][]string // kinds by entry
+	// published is set when the setting has taken the place of the notes.
+	published atomic.Bool
+}
+
+// Open reads the notes of a data directory.
+func Open(dataDir string, settings *settings.Manager) (*Brake, error) {
+	b := &Brake{dir: filepath.Join(dataDir, folder), settings: settings, notes: map[string][]string{}}
+	files, err := os.ReadDir(b.dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, err
+	}
+	for _, file := range files {
+		if filepath.Ext(file.Name()) != "" {
+			continue // left by an interrupted Note
+		}
+		text, err := os.ReadFile(filepath.Join(b.dir, file.Name()))
+		if err != nil {
+			return nil, err
+		}
+		b.notes[file.Name()] = strings.Fields(string(text))
+	}
+	return b, nil
+}
+
+// listDeferred returns the kinds of command that this node does not propose.
+func (b *Brake) listDeferred() []string {
+	// The order matters: the setting is in effect before published is set.
+	var kinds []string
+	if !b.published.Load() {
+		for _, noted := range b.notes {
+			kinds = append(kinds, noted...)
+		}
+	}
+	kinds = append(kinds, b.settings.Current().Store.DeferredCommands...)
+	slices.Sort(kinds)
+	return slices.Compact(kinds)
+}
+
+// AdmitCommand returns commit.ErrDeferred if an encoded command must not be proposed.
+func (b *Brake) AdmitCommand(command []byte) error {
+	deferred := b.listDeferred()
+	if len(deferred) == 0 {
+		return nil
+	}
+	kinds, err := commit.ListKinds(command)
+	if err != nil {
+		return err
+	}
+	for _, kind := range kinds {
+		if slices.Contains(deferred, kind) {
+			return commit.ErrDeferred
+		}
+	}
+	return nil
+}
+
+// Publish moves the notes into the audit log and the setting. It returns when that is done or ctx
+// ends. If these very commands are deferred, the notes stay until the operator removes them.
+func (b *Brake) Publish(ctx context.Context, records *audit.Log, log *slog.Logger) {
+	if len(b.notes) == 0 {
+		return
+	}
+	var steps []func(context.Context) error
+	for entry, kinds := range b.notes {
+		log.Warn("the operator has skipped a log entry; commands of its kind are deferred", "entry", entry, "kinds", kinds)
+		event := audit.Event{Verb: "cluster skip", Object: "entry " + entry, Detail: strings.Join(kinds, " "), Outcome: audit.Done}
+		steps = append(steps, func(ctx context.Context) error { return records.Write(ctx, event) })
+	}
+	steps = append(steps, b.extendSetting, b.removeNotes)
+	for len(steps) > 0 {
+		limited, cancel := context.WithTimeout(ctx, 10*time.Second)
+		err := steps[0](limited)
+		cancel()
+		if err == nil {
+			steps = steps[1:]
+			continue
+		}
+		if ctx.Err() != nil || errors.Is(err, commit.ErrDeferred) {
+			return
+		}
+		log.Info("could not record a skipped entry yet", "err", err)
+		select {
+		case <-ctx.Done():
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+func (b *Brake) extendSetting(ctx context.Context) error {
+	_, err := b.settings.List(ctx, true)
+	if err != nil {
+		return err
+	}
+	_, err = b.settings.Change(ctx, map[string]string{Setting: strings.Join(b.listDeferred(), ",")}, nil)
+	if err != nil {
+		return err
+	}
+	// This makes sure that the new value is in effect here.
+	_, err = b.settings.List(ctx, true)
+	return err
+}
+
+func (b *Brake) removeNotes(context.Context) error {
+	b.published.Store(true)
+	err := os.RemoveAll(b.dir)
+	if err != nil {
+		return err
+	}
+	return disk.SyncDir(disk.Private, filepath.Dir(b.dir))
+}
+
+// ListNodeWarnings returns a line for cluster status while this node has notes.
+func (b *Brake) ListNodeWarnings() []string {
+	if len(b.notes) == 0 || b.published.Load() {
+		return nil
+	}
+	return []string{fmt.Sprintf("it defers commands like a skipped log entry (%s) and could not record that in the cluster; "+
+		"when all nodes run a corrected version, remove %s and run systemctl restart altmail", strings.Join(b.listDeferred(), ", "), b.dir)}
+}
+
+// ListWarnings returns a line for cluster status while the setting defers commands.
+func (b *Brake) ListWarnings() []string {
+	kinds := b.settings.Current().Store.DeferredCommands
+	if len(kinds) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("commands like a skipped log entry are deferred (%s); when all nodes run a corrected version, run altmail config unset %s",
+		strings.Join(kinds, ", "), Setting)}
+}
