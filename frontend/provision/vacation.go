@@ -12,6 +12,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"altmail.se/altmail/frontend/sieve"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
@@ -21,7 +22,7 @@ import (
 // which includes the user's own. Its first line is vacationMark and the JSON of the Vacation. Frozen.
 const (
 	vacationScript = "altmail-vacation"
-	vacationMark   = "# altmail-vacation "
+	vacationMark   = sieve.VacationMark
 	// ownScript names the script of a user who had none.
 	ownScript = "main"
 )

@@ -52,6 +52,7 @@ func (r *run) reject(n *node) {
 	if r.out.Rejected {
 		r.fail("a message can be rejected only once")
 	}
+	r.withdrawYieldingReply()
 	r.out.Rejected, r.out.Reason, r.cancelled = true, r.expandArgument(&n.args[0]), true
 	r.checkActionRules()
 }

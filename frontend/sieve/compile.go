@@ -20,6 +20,7 @@ type Script struct {
 	warnings []string
 	weight   int
 	sends    bool
+	yields   bool // it begins with VacationMark
 }
 
 // Warnings returns remarks on parts that are valid but probably not meant, each with its
@@ -50,6 +51,7 @@ type compiler struct {
 // Compile checks a script and prepares it for Run. Its error is an *Error.
 func Compile(src []byte) (*Script, error) {
 	c := &compiler{Script: &Script{globals: map[string]bool{}, weight: 512 + 2*len(src)}, enabled: map[string]bool{}, locals: map[string]bool{}}
+	c.yields = bytes.HasPrefix(src, []byte(VacationMark))
 	err := catchAll(func() {
 		if len(src) > MaxSize {
 			fail(1, "the script is larger than %d bytes", MaxSize)

@@ -205,11 +205,28 @@ func (r *run) threadFields() string {
 	return formatField("In-Reply-To", own[0]) + formatField("References", strings.Join(append(ids("references"), own[0]), " "))
 }
 
+// VacationMark begins the script that turns on an account's vacation reply and then includes the
+// user's own script. Its reply yields to a later reject or vacation, which would otherwise fail.
+// Frozen.
+const VacationMark = "# altmail-vacation "
+
+// withdrawYieldingReply takes back the vacation of a script that begins with VacationMark.
+func (r *run) withdrawYieldingReply() {
+	if !r.replyYields {
+		return
+	}
+	r.out.Mails = slices.DeleteFunc(r.out.Mails, func(m Mail) bool { return m.Vacation })
+	r.vacations = 0
+	r.replyYields = false
+}
+
 // vacation implements RFC 5230 and RFC 6131.
 func (r *run) vacation(n *node) {
+	r.withdrawYieldingReply()
 	if r.vacations++; r.vacations > 1 {
 		r.fail("vacation can run only once")
 	}
+	r.replyYields = r.frame.script.yields
 	r.checkActionRules()
 	own := []string{r.To}
 	if a := n.tag("addresses"); a != nil {

@@ -178,6 +178,8 @@ type run struct {
 	declined  bool // a redirect
 	vacations int
 	notified  []string
+	// replyYields is set while the only vacation is that of a script with VacationMark.
+	replyYields bool
 
 	parsed   *message.Index
 	top      []message.Field
