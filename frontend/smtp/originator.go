@@ -36,8 +36,16 @@ func completePath(line []byte) []byte {
 }
 
 // completeRecipient gives a submitted recipient without a domain that of the user, as Postfix does.
+// A name at localhost means somebody on the user's own machine, so cron's mail for it goes to the user.
 func (s *session) completeRecipient(to string) string {
-	if local, bare := strings.CutSuffix(to, "@"+noDomain); bare && s.user != nil {
+	if s.user == nil {
+		return to
+	}
+	local, domain, _ := splitPath(to)
+	switch strings.ToLower(domain) {
+	case "localhost", "localhost.localdomain":
+		return s.user.Address
+	case noDomain:
 		return local + "@" + lookup.RecipientDomain(s.user.Address)
 	}
 	return to

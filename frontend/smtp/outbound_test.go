@@ -106,6 +106,17 @@ func dialogue(from, to, header, reply string) string {
 	return "C: MAIL FROM:" + from + "\nS: 250\nC: RCPT TO:" + to + "\nS: 250\nC: DATA\nS: 354\nC: " + header + `\n\ntext\n.` + "\nS: " + reply
 }
 
+// TestSubmitToLocalhost covers cron on a user's machine, whose mail nobody would see again after a refusal.
+func TestSubmitToLocalhost(t *testing.T) {
+	p := newProvider(t)
+	c := p.connect(Submission)
+	for _, to := range []string{"<root@localhost>", "<www-data@LocalHost.localdomain>"} {
+		c.talk(dialogue("<root@localhost>", to, `From: root@localhost\nTo: root@localhost`, "250"))
+	}
+	p.inbox(p.anna, 2)
+	p.connect(MX).talk("C: MAIL FROM:<a@x.example>\nS: 250\nC: RCPT TO:<root@localhost>\nS: 550")
+}
+
 func TestSubmitToOutside(t *testing.T) {
 	p := newProvider(t)
 	p.connect(Submission).talk(`
@@ -117,7 +128,7 @@ func TestSubmitToOutside(t *testing.T) {
 		S: 250
 		C: RCPT TO:<nobody@here.example>
 		S: 550 5.1.1
-		C: RCPT TO:<root@localhost>
+		C: RCPT TO:<root@box>
 		S: 550 5.1.2
 		C: RCPT TO:<root@[127.0.0.1]>
 		S: 550 5.1.2
