@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 
@@ -18,7 +19,7 @@ type sendmailCmd struct {
 func (*sendmailCmd) Help() string {
 	return `Reads a message from standard input and queues it. Every local user may run it. Mail for local names goes to provider.contact, or else to the postmaster, who also gets the bounces.
 
-The sender is always the calling user on this host. Another From, or -f ADDRESS, becomes the Reply-To. A user may write to 100 recipients at once, and then to one per minute. While the node is down, nothing is kept and the exit code is 69.
+The sender is always the calling user on this host. Another From, or -f ADDRESS, becomes the Reply-To. A user may write to 100 recipients at once, and then to one per minute. While the node is down or has no majority, the message waits encrypted in /var/spool/altmail-sendmail.
 
 -t adds the recipients in To, Cc and Bcc. With -i or -oi, a line with only a dot does not end the message. -F NAME sets the display name, and -r is the same as -f. -bs speaks SMTP on standard input and output. Other flags of Postfix's sendmail are ignored, but -bd, -bp and -bv are refused. There are no aliases, so newaliases does nothing.`
 }
@@ -37,7 +38,12 @@ func (c *sendmailCmd) sendInput(e *env) error {
 		return err
 	}
 	send := func(o *sendmail.Options, text []byte) error {
-		return sendmail.Send(e.ctx, cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket), o, text)
+		socket := cmp.Or(os.Getenv(sendmail.SocketVariable), sendmail.DefaultSocket)
+		kept, err := sendmail.Send(e.ctx, socket, o, text)
+		if kept {
+			fmt.Fprintf(e.stderr, "note: the node cannot take mail now; the message waits in %s\n", sendmail.FindSpool(socket))
+		}
+		return err
 	}
 	done := make(chan error, 1)
 	go func() { // a signal does not end a read of standard input

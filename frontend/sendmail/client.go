@@ -1,11 +1,13 @@
 // Package sendmail takes mail from the programs of a node's host, such as cron. Send passes
 // a message to the node's Server over a unix socket that every local user can open. The
-// server trusts only the user name that the kernel reports.
+// server trusts only the user name that the kernel reports. While the node is down or has no
+// majority, Send leaves the message in a spool, from which the server takes it later.
 package sendmail
 
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -41,6 +43,8 @@ const (
 	exNoUser      = 67
 	exUnavailable = 69
 	exConfig      = 78
+	// exUnconfirmed marks the failures after which Send keeps the message. It never returns this code.
+	exUnconfirmed = 75
 )
 
 func refuse(code int, format string, a ...any) error { return &Error{code, fmt.Sprintf(format, a...)} }
@@ -135,29 +139,52 @@ func (o *Options) ReadInput(r io.Reader) ([]byte, error) {
 	return nil, refuse(exData, "the message is larger than %d MiB; nothing was sent", maxInput>>20)
 }
 
-// Send passes a message to the node behind a socket. It returns nil once a majority of the
-// nodes has the message on disk.
-func Send(ctx context.Context, socket string, o *Options, text []byte) error {
+// submission is one message with its arguments.
+type submission struct {
+	// ID is random. It keeps a message whose confirmation was lost from being queued twice.
+	ID      string
+	Options *Options
+	text    []byte
+}
+
+// Send passes a message to the node behind a socket. Without an error, a majority of the nodes has
+// the message on disk, or else kept is set and the message is in the spool.
+func Send(ctx context.Context, socket string, o *Options, text []byte) (kept bool, err error) {
+	m := &submission{ID: rand.Text(), Options: o, text: text}
+	err = postMessage(ctx, socket, m)
+	failure, ok := errors.AsType[*Error](err)
+	if !ok || failure.Code != exUnconfirmed {
+		return false, err
+	}
+	err = keepMessage(FindSpool(socket), m)
+	if err != nil {
+		return false, refuse(exUnavailable, "%v. The message could not be kept: %v", failure, err)
+	}
+	return true, nil
+}
+
+func postMessage(ctx context.Context, socket string, m *submission) error {
+	o := m.Options
 	ctx, cancel := context.WithTimeout(ctx, sendTime)
 	defer cancel()
-	query := url.Values{"to": o.To, "from": {o.From}, "name": {o.Name}}
+	query := url.Values{"to": o.To, "from": {o.From}, "name": {o.Name}, "id": {m.ID}}
 	if o.HeaderRecipients {
 		query.Set("t", "")
 	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://altmail/?"+query.Encode(), bytes.NewReader(text))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://altmail/?"+query.Encode(), bytes.NewReader(m.text))
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Expect", "100-continue") // so that an early refusal can be read
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {
-		return refuse(exUnavailable, "the node is not running, so nothing was sent; see systemctl status altmail (%v)", err)
+		return refuse(exUnconfirmed, "the node is not running; see systemctl status altmail (%v)", err)
 	}
 	defer conn.Close()
 	transport := http.Transport{ExpectContinueTimeout: sendTime, DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }}
 	resp, err := transport.RoundTrip(req)
 	if err != nil {
-		return refuse(exUnavailable, "the node did not confirm the message: %v", err)
+		return refuse(exUnconfirmed, "the node did not confirm the message: %v", err)
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusNoContent {
@@ -180,4 +207,5 @@ func Send(ctx context.Context, socket string, o *Options, text []byte) error {
 var statuses = map[int]int{
 	exUsage: http.StatusBadRequest, exData: http.StatusUnprocessableEntity, exNoUser: http.StatusNotFound,
 	exUnavailable: http.StatusServiceUnavailable, exConfig: http.StatusPreconditionFailed,
+	exUnconfirmed: http.StatusGatewayTimeout,
 }

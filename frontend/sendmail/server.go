@@ -2,7 +2,9 @@ package sendmail
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net/http"
@@ -16,6 +18,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -74,13 +77,23 @@ type share struct {
 
 var userName = regexp.MustCompile(`^\w[\w-]*(\.[\w-]+)*$`)
 
+// cleanUser returns the name under which a user sends. Ids without a name share one limit, because
+// a user may own thousands of them.
+func cleanUser(name string) string {
+	if len(name) > 32 || !userName.MatchString(name) {
+		return "unknown"
+	}
+	return name
+}
+
+func (s *Server) findShare(user string) *share {
+	v, _ := s.users.LoadOrStore(user, &share{turn: make(chan struct{}, 1), recipients: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
+	return v.(*share)
+}
+
 // ServeHTTP answers a request of Send.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	// Ids without a name share one limit, because a user may own thousands of them.
-	user := s.User(r.Context())
-	if len(user) > 32 || !userName.MatchString(user) {
-		user = "unknown"
-	}
+	user := cleanUser(s.User(r.Context()))
 	w.Header().Set("Connection", "close")
 	conn := http.NewResponseController(w)
 	err := conn.SetWriteDeadline(time.Now().Add(sendTime))
@@ -94,14 +107,13 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// Otherwise net/http would wait for the rest of the message, outside the user's share.
 	e, ok := errors.AsType[*Error](errors.Join(err, conn.SetReadDeadline(time.Now())))
 	if !ok {
-		e = &Error{exUnavailable, "the cluster did not confirm the message; see altmail cluster status: " + err.Error()}
+		e = &Error{exUnconfirmed, "the cluster did not confirm the message; see altmail cluster status: " + err.Error()}
 	}
 	http.Error(w, e.Text, statuses[e.Code])
 }
 
 func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, user string) error {
-	v, _ := s.users.LoadOrStore(user, &share{turn: make(chan struct{}, 1), recipients: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
-	own := v.(*share)
+	own := s.findShare(user)
 	busy := refuse(exUnavailable, "the node is busy with other mail of the user %s; nothing was sent", user)
 	defer own.waiting.Add(-1)
 	if own.waiting.Add(1) > maxWaiting {
@@ -124,20 +136,26 @@ func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, u
 	if err := errors.Join(err, conn.SetReadDeadline(time.Time{})); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), commitTime)
-	defer cancel()
 	q := r.URL.Query()
 	o := &Options{To: q["to"], From: q.Get("from"), Name: q.Get("name"), HeaderRecipients: q.Has("t")}
+	return s.submitMessage(r.Context(), cfg, user, &submission{ID: q.Get("id"), Options: o, text: text})
+}
+
+// submitMessage checks a user's message and queues it.
+func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, m *submission) error {
+	ctx, cancel := context.WithTimeout(ctx, commitTime)
+	defer cancel()
+	o := m.Options
 	account, g, err := s.findOrigin(ctx, cfg, user)
 	if err != nil {
 		return err
 	}
-	raw := normalizeText(text)
+	raw := normalizeText(m.text)
 	to, err := g.resolveRecipients(listRecipients(o, raw))
 	if err != nil {
 		return err
 	}
-	if !own.recipients.AllowN(time.Now(), len(to)) {
+	if !s.findShare(user).recipients.AllowN(time.Now(), len(to)) {
 		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
 	}
 	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
@@ -149,7 +167,17 @@ func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, u
 	if int64(len(raw)) > cfg.MaxMessage {
 		return refuse(exData, "the encoded message is larger than limits.message_size (%d bytes); nothing was sent", cfg.MaxMessage)
 	}
-	return s.queueMessage(ctx, account, g, to, raw)
+	return s.queueMessage(ctx, deriveOp(g, m.ID), account, g, to, raw)
+}
+
+// deriveOp returns the operation id of a submission. No user can choose that of another operation.
+func deriveOp(g origin, id string) (op cluster.OpID) {
+	if id == "" {
+		return commit.NewOp()
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "sendmail %s@%s %s", g.user, g.host, id))
+	copy(op[:], sum[:])
+	return op
 }
 
 // findOrigin returns the postmaster's account and the names for a user's mail.
@@ -212,7 +240,7 @@ func (s *Server) isUnknown(ctx context.Context, address string) bool {
 	return errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
 }
 
-func (s *Server) queueMessage(ctx context.Context, account mailstore.AccountID, g origin, to []mailstore.Addressee, raw []byte) error {
+func (s *Server) queueMessage(ctx context.Context, op cluster.OpID, account mailstore.AccountID, g origin, to []mailstore.Addressee, raw []byte) error {
 	fields, err := s.Keys.Sign(g.domain, raw)
 	if err != nil {
 		return err
@@ -229,7 +257,7 @@ func (s *Server) queueMessage(ctx context.Context, account mailstore.AccountID, 
 	// Half of the account's queue stays free for the cluster's own mail.
 	out.Limits.Entries -= out.Limits.Entries / 2
 	out.Limits.Bytes -= out.Limits.Bytes / 2
-	if _, _, err = s.Commit.Send(ctx, commit.NewOp(), &m, out, nil); errors.Is(err, mailstore.ErrOverQuota) {
+	if _, _, err = s.Commit.Send(ctx, op, &m, out, nil); errors.Is(err, mailstore.ErrOverQuota) {
 		return refuse(exUnavailable, "too much local mail waits in the queue; nothing was sent. See altmail queue list")
 	} else if err != nil {
 		return err

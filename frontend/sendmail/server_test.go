@@ -29,7 +29,10 @@ func TestBurst(t *testing.T) {
 	defer server.Close()
 	results := make(chan error, maxWaiting+1)
 	for range cap(results) {
-		go func() { results <- Send(t.Context(), socket, &Options{To: []string{"root"}}, []byte("x")) }()
+		go func() {
+			_, err := Send(t.Context(), socket, &Options{To: []string{"root"}}, []byte("x"))
+			results <- err
+		}()
 	}
 	want := exUnavailable
 	for i := range cap(results) {

@@ -128,7 +128,7 @@ func TestPackageLife(t *testing.T) {
 	}
 	l.await("node1", hasMail)
 	check("systemctl stop altmail; " + upgrade + "; " + stopped)
-	check("echo | /tmp/sendmail root || echo exit $?", "the node is not running", "exit 69")
+	check("echo | runuser -u nobody -- /tmp/sendmail root", "the message waits in /var/spool/altmail-sendmail")
 
 	check("systemctl start altmail; dpkg --remove altmail; test ! -e /usr/bin/altmail; " + stopped)
 	check("dpkg --purge altmail; id altmail; find /etc/systemd -name 'altmail*' | wc -l", "/var/lib/altmail is kept", "^0$")

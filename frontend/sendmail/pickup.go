@@ -1,0 +1,279 @@
+package sendmail
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"os"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+
+	"filippo.io/age"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/message"
+)
+
+const (
+	pickupEvery = 5 * time.Second
+	// abandonAfter is the age at which an incomplete file is removed.
+	abandonAfter = time.Hour
+	// maxFile is the size of the largest valid file, with its arguments and encryption.
+	maxFile = maxInput + 4<<20
+	// maxQuoted bounds the text of a refused message that the operator gets, in bytes.
+	maxQuoted = 16 << 10
+	// keysName names the spoolKeys in the keyring.
+	keysName = "sendmail-spool"
+)
+
+// errInvalid marks a file that will never be a message.
+var errInvalid = errors.New("the file is not a message of its owner for this node")
+
+// Pickup queues the messages that Send has left in the spool. All exported fields are required.
+type Pickup struct {
+	Server      *Server
+	Spool       string
+	Ring        *keyring.Ring
+	EraseWithin func() time.Duration
+	Log         *slog.Logger
+
+	keys spoolKeys
+}
+
+// spoolKeys are the private keys of the spool. The JSON names are frozen.
+type spoolKeys struct {
+	// Keys has the published key and then the one before it, which a sender may just have read.
+	Keys []string  `json:"keys"`
+	Made time.Time `json:"made"`
+}
+
+// Open creates the spool and publishes its key.
+func (p *Pickup) Open() error {
+	for _, dir := range []struct {
+		path string
+		mode fs.FileMode
+	}{{p.Spool, 0o755}, {filepath.Join(p.Spool, dropDir), 0o777 | fs.ModeSticky}} {
+		err := os.MkdirAll(dir.path, 0o700)
+		if err != nil {
+			return err
+		}
+		err = os.Chmod(dir.path, dir.mode)
+		if err != nil {
+			return err
+		}
+	}
+	stored, ok := p.Ring.Get(keysName)
+	if !ok {
+		return p.replaceKey()
+	}
+	err := json.Unmarshal(stored, &p.keys)
+	if err != nil {
+		return err
+	}
+	return p.publishKey()
+}
+
+// replaceKey makes a new key, and forgets the oldest. That erases what the blocks of removed files
+// still hold (P6).
+func (p *Pickup) replaceKey() error {
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	keys := spoolKeys{Keys: []string{key.String()}, Made: time.Now()}
+	if len(p.keys.Keys) > 0 {
+		// If the last attempt failed to publish its key, senders still use the one that would be forgotten.
+		err = p.publishKey()
+		if err != nil {
+			return err
+		}
+		keys.Keys = append(keys.Keys, p.keys.Keys[0])
+	}
+	stored, err := json.Marshal(keys)
+	if err != nil {
+		return err
+	}
+	err = p.Ring.Put(keysName, stored)
+	if err != nil {
+		return err
+	}
+	p.keys = keys
+	return p.publishKey()
+}
+
+func (p *Pickup) publishKey() error {
+	key, err := age.ParseX25519Identity(p.keys.Keys[0])
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(p.Spool, keyFile)
+	f, err := os.Create(path + ".new")
+	if err != nil {
+		return err
+	}
+	err = errors.Join(fillFile(f, []byte(key.Recipient().String()+"\n"), 0o644), f.Close())
+	if err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), path)
+}
+
+// Run empties the spool until ctx ends. Open must have succeeded.
+func (p *Pickup) Run(ctx context.Context) {
+	logged := ""
+	for {
+		err := p.emptySpool(ctx)
+		if err == nil {
+			logged = ""
+		} else if ctx.Err() == nil && err.Error() != logged {
+			logged = err.Error()
+			p.Log.Warn("local mail stays in the spool for now", "spool", p.Spool, "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-cluster.Tick(pickupEvery):
+		}
+	}
+}
+
+// emptySpool queues the messages of the spool. A user whose message must wait holds up no other.
+func (p *Pickup) emptySpool(ctx context.Context) error {
+	files, err := listKept(p.Spool)
+	if err != nil {
+		return err
+	}
+	var failure error
+	waiting := map[uint32]bool{}
+	for _, f := range files {
+		if waiting[f.owner] || ctx.Err() != nil {
+			continue
+		}
+		err := p.pickUpFile(ctx, f)
+		if err != nil {
+			waiting[f.owner] = true
+			failure = err
+		}
+	}
+	if len(files) == 0 && time.Since(p.keys.Made).Abs() >= p.EraseWithin()/3 {
+		return p.replaceKey()
+	}
+	return failure
+}
+
+// pickUpFile queues the message of a file and removes the file.
+func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
+	if f.Mode() != keptMode && time.Since(f.ModTime()).Abs() < abandonAfter {
+		return nil // it may still be written
+	}
+	m, err := p.readFile(f)
+	if errors.Is(err, errInvalid) {
+		p.Log.Warn("removing a file from the spool of local mail", "uid", f.owner, "err", err)
+		return os.Remove(f.path)
+	}
+	if err != nil {
+		return err
+	}
+	name, err := findUser(f.owner)
+	if err != nil {
+		return err
+	}
+	m.text = normalizeText(m.text)
+	if message.Lookup(m.text, "Date") == nil {
+		m.text = slices.Concat([]byte("Date: "+f.ModTime().Format(time.RFC1123Z)+"\r\n"), m.text)
+	}
+	cfg := p.Server.Settings()
+	err = p.Server.submitMessage(ctx, cfg, name, m)
+	refusal, ok := errors.AsType[*Error](err)
+	if ok && slices.Contains([]int{exUsage, exData, exNoUser}, refusal.Code) {
+		err = p.Server.submitMessage(ctx, cfg, name, describeRefusal(m, refusal))
+	}
+	if err != nil {
+		return err
+	}
+	return os.Remove(f.path)
+}
+
+func findUser(id uint32) (string, error) {
+	u, err := user.LookupId(strconv.FormatUint(uint64(id), 10))
+	if errors.As(err, new(user.UnknownUserIdError)) {
+		return cleanUser(""), nil
+	}
+	if err != nil {
+		return "", err
+	}
+	return cleanUser(u.Username), nil
+}
+
+// describeRefusal returns a mail to the operator about a message that can never be sent. The
+// program that wrote the message has ended, so it cannot get the error.
+func describeRefusal(m *submission, refusal *Error) *submission {
+	text := fmt.Appendf(nil, "Subject: Local mail could not be sent\n\n"+
+		"A message waited while this node was down, and was then refused:\n\n%.500s\n\nIt begins:\n\n%s",
+		refusal.Text, m.text[:min(len(m.text), maxQuoted)])
+	return &submission{ID: m.ID, Options: &Options{To: []string{"root"}}, text: text}
+}
+
+// readFile returns the message of a file. Its owner may have replaced the file since the listing.
+func (p *Pickup) readFile(listed keptFile) (*submission, error) {
+	if listed.Mode() != keptMode {
+		return nil, errInvalid
+	}
+	f, err := os.OpenFile(listed.path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if info.Mode() != keptMode || findOwner(info) != listed.owner || info.Size() > maxFile {
+		return nil, errInvalid
+	}
+	sealed, err := io.ReadAll(io.LimitReader(f, maxFile))
+	if err != nil {
+		return nil, err
+	}
+	h, err := p.openMessage(sealed)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errInvalid, err)
+	}
+	if h.Owner != listed.owner || h.Options == nil {
+		return nil, errInvalid
+	}
+	return &h.submission, nil
+}
+
+func (p *Pickup) openMessage(sealed []byte) (*keptHeader, error) {
+	var keys []age.Identity
+	for _, text := range p.keys.Keys {
+		key, err := age.ParseX25519Identity(text)
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, key)
+	}
+	r, err := age.Decrypt(bytes.NewReader(sealed), keys...)
+	if err != nil {
+		return nil, err
+	}
+	plain, err := io.ReadAll(r)
+	if err != nil {
+		return nil, err
+	}
+	line, text, _ := bytes.Cut(plain, []byte("\n"))
+	h := &keptHeader{submission: submission{text: text}}
+	err = json.Unmarshal(line, h)
+	return h, err
+}
