@@ -18,7 +18,7 @@ type checkCmd struct {
 	configFlag
 	jsonFlag
 	Bodies bool `help:"Also read every body and compare its hash."`
-	Erased bool `help:"Show how long deleted mail may have been on this node's disk. Fails if that exceeds erase_within." xor:"what"`
+	Erased bool `help:"Show how long deleted mail may have been on this node's disk and in the bucket. Fails if that exceeds erase_within." xor:"what"`
 	Repair bool `help:"Verify all data now, and repair damage from other nodes." xor:"what"`
 }
 
@@ -68,7 +68,7 @@ func (c *checkCmd) Run(e *env) error {
 		return err
 	}
 	if l := overdueParts(r.Dead); len(l) > 0 {
-		return exit.Errorf(exit.Failed, "deleted data has been on this disk for too long: %s", strings.Join(l, ", "))
+		return exit.Errorf(exit.Failed, "deleted data has been kept for too long: %s", strings.Join(l, ", "))
 	}
 	if len(r.Problems) > 0 {
 		return exit.Errorf(exit.Failed, "the stores are not consistent; run altmail check --repair on the running node")

@@ -291,7 +291,7 @@ func TestErased(t *testing.T) {
 				}
 			}
 			o.must(json.Unmarshal([]byte(out), &r))
-			if len(r.Dead) != 7 || len(r.Problems) > 0 {
+			if len(r.Dead) != 8 || len(r.Problems) > 0 {
 				t.Fatalf("check --erased: exit code %d: %s", code, out)
 			}
 			gone, oldest := time.Since(deleted), int64(0)

@@ -155,6 +155,32 @@ func TestSweepDeletesOnlyGarbage(t *testing.T) {
 	f.wantWarning("")
 }
 
+func TestGarbageIsReportedUntilItIsDeleted(t *testing.T) {
+	f := newFixture(t)
+	wantGarbage := func(want bool) {
+		t.Helper()
+		got, err := f.Offload.HasGarbage(f.Context())
+		if err != nil || got != want {
+			t.Errorf("garbage: %t, %v; want %t", got, err, want)
+		}
+	}
+	f.add(100)
+	expunged := f.add(100)
+	f.OffloadAll()
+	wantGarbage(false)
+	f.remove(expunged)
+	wantGarbage(true)
+	f.PassHours(sweepHours)
+	f.wantObjects(1)
+	wantGarbage(false)
+
+	f.store.SetFault(offloadtest.Refuse)
+	_, err := f.Offload.HasGarbage(f.Context())
+	if err == nil {
+		t.Error("a store that is down counts as empty")
+	}
+}
+
 // member is the one other member of every group.
 type member struct {
 	handler cluster.Handler

@@ -160,6 +160,35 @@ func (m *Manager) FindOldestDead() (oldest time.Time, err error) {
 	return oldest, nil
 }
 
+// HasGarbage lists the bucket, and reports whether it still has an object that the sweep must
+// delete (O10).
+func (m *Manager) HasGarbage(ctx context.Context) (bool, error) {
+	_, f, err := m.findFolder()
+	if err != nil {
+		return false, err
+	}
+	for _, g := range m.cfg.Groups.Mail() {
+		mail, err := m.findMail(g)
+		if err != nil {
+			return false, err
+		}
+		for p := (page{}); !p.isLast; {
+			p, err = m.comparePage(ctx, f, g, p.end)
+			if err != nil {
+				return false, err
+			}
+			garbage, err := findGarbage(mail, p.objects)
+			if err != nil {
+				return false, err
+			}
+			if len(garbage) > 0 {
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}
+
 // ListWarnings returns the lines of cluster status about the bucket.
 func (m *Manager) ListWarnings() (out []string) {
 	s, err := m.readSettings()

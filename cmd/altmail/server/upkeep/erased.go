@@ -102,12 +102,12 @@ const (
 	partState    = "state"
 	partSearch   = "search"
 	partFileKeys = "freed_blocks"
-	partBucket   = "bucket" // only while one is attached
+	partBucket   = "bucket"
 )
 
 // ListDead returns, for each part of the disk, the earliest deletion time of data that may
-// remain there. With look, it also checks the key of every file and looks up every
-// body in the state, instead of trusting the recorded times alone.
+// remain there. With look, it also checks the key of every file, looks up every
+// body in the state and lists the bucket, instead of trusting the recorded times alone.
 func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, error) {
 	now := r.Now()
 	within := r.EraseWithin()
@@ -148,11 +148,30 @@ func (r *Runner) ListDead(ctx context.Context, look bool) ([]*adminpb.DeadPart, 
 	add(partState, state)
 	add(partSearch, search)
 	add(partFileKeys, oldestKey(files, r.Ring.FileKeyEpochs()))
-	bucket, err := r.Offload.FindOldestDead()
-	if !bucket.IsZero() {
-		add(partBucket, now.Add(bucket.Sub(r.ClusterTime())))
+	bucket, err := r.findBucketSince(ctx, look)
+	if err != nil {
+		return nil, err
 	}
-	return out, err
+	add(partBucket, bucket)
+	return out, nil
+}
+
+// findBucketSince returns when the last complete sweep began. It returns zero if there is no
+// bucket, or if look shows that no object waits for its deletion.
+func (r *Runner) findBucketSince(ctx context.Context, look bool) (time.Time, error) {
+	swept, err := r.Offload.FindOldestDead()
+	if err != nil || swept.IsZero() {
+		return time.Time{}, err
+	}
+	if look {
+		waiting, err := r.Offload.HasGarbage(ctx)
+		if err != nil {
+			r.Log.Warn("could not list the bucket; the check reports the time of the last sweep", "err", err)
+		} else if !waiting {
+			return time.Time{}, nil
+		}
+	}
+	return r.Now().Add(swept.Sub(r.ClusterTime())), nil
 }
 
 // findRowsSince returns when the state last had no row that should be gone, or zero if look
