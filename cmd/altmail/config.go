@@ -107,6 +107,9 @@ func printChange(e *env, asJSON bool, r *adminpb.ChangeSettingsResponse, args []
 	if len(r.Behind) > 0 {
 		fmt.Fprintln(e.stderr, "note: not yet received by", strings.Join(r.Behind, ", "))
 	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(e.stderr, "note:", note)
+	}
 	if slices.ContainsFunc(args, func(key string) bool { return slices.Contains(keysInDNS, key) }) {
 		fmt.Fprintln(e.stderr, "note: DNS records may have to change too; altmail domain dns --check prints the lines")
 	}

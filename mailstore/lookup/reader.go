@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -235,6 +236,38 @@ func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error
 		return Target{}, err
 	}
 	return r.resolveRoute(key)
+}
+
+// FindForwards returns the account that gets an address's mail, and the outside addresses that it
+// forwards that mail to. It trusts this node's state, so it also answers without a majority.
+func (r *Reader) FindForwards(ctx context.Context, address string) (Target, []string, error) {
+	local, domain, _ := strings.Cut(address, "@")
+	t, err := r.resolveWithFallbacks(local, domain)
+	if err != nil {
+		return Target{}, nil, err
+	}
+	a, err := r.openKeys(ctx, t.Account)
+	if err != nil {
+		return Target{}, nil, err
+	}
+	forwards, err := a.Forwards(t.Address)
+	return t, forwards, err
+}
+
+// resolveWithFallbacks tries an address, then the address without its +tag, and then Fallback.
+func (r *Reader) resolveWithFallbacks(local, domain string) (Target, error) {
+	untagged, _, _ := strings.Cut(local, "+")
+	for _, name := range []string{local, untagged} {
+		_, key, err := CleanAddress(name, domain)
+		if err != nil {
+			return Target{}, err
+		}
+		t, err := r.resolveRoute(key)
+		if !errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, ErrSwitchedOff) {
+			return t, err
+		}
+	}
+	return r.Fallback(local, domain)
 }
 
 func (r *Reader) resolveRoute(key string) (Target, error) {

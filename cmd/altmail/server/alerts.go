@@ -14,13 +14,16 @@ import (
 	"slices"
 	"strings"
 
+	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/crypto/keyring"
 	"altmail.se/altmail/frontend/admin"
 	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/queue/smtpclient"
+	"altmail.se/altmail/frontend/smtp"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -91,8 +94,85 @@ func (n *Node) signAlert(fallback, to string, m *alert.Mail) ([]byte, error) {
 	return slices.Concat(fields, raw), err
 }
 
+// contact says where the mail for provider.contact goes.
+type contact struct {
+	address string
+	// account is 0 for an address at another provider.
+	account mailstore.AccountID
+	// outside has the addresses that can be reached without a majority: the address itself, or
+	// those that its account forwards to.
+	outside []string
+}
+
+// findContact resolves an address from this node's state. The postmaster stands in for an account
+// that is suspended or closed or was never made, because nobody could read the mail there (H28).
+func (n *Node) findContact(ctx context.Context, address string) (contact, error) {
+	local, err := n.lookup.LocalDomain(lookup.RecipientDomain(address))
+	if err != nil {
+		return contact{}, err
+	}
+	if !local {
+		return contact{address: address, outside: []string{address}}, nil
+	}
+	t, forwards, err := n.lookup.FindForwards(ctx, address)
+	unknown := errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrBadName)
+	if err != nil && !unknown {
+		return contact{}, err
+	}
+	if unknown || t.Status != lookup.Active {
+		address, err = n.reportFrom()
+		if err != nil {
+			return contact{}, err
+		}
+		t, forwards, err = n.lookup.FindForwards(ctx, address)
+		if err != nil {
+			return contact{}, err
+		}
+	}
+	return contact{address: address, account: t.Account, outside: forwards}, nil
+}
+
+// listContactNotes returns a note if a contact would get no alert during a lost majority.
+func (n *Node) listContactNotes(ctx context.Context, address string) []string {
+	if address == "" {
+		return nil
+	}
+	c, err := n.findContact(ctx, address)
+	if err != nil {
+		return []string{fmt.Sprintf("provider.contact %s may get no alerts: %v", address, err)}
+	}
+	if len(c.outside) > 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("provider.contact %s is on this cluster, so it hears of a lost majority only afterwards; "+
+		"choose an address at another provider, or forward its mail to one with altmail address forward", address)}
+}
+
+// isRestricted reports whether the contact's account would defer a mail or not forward it, as
+// it does when it is full or unpaid.
+func (n *Node) isRestricted(ctx context.Context, c contact, size int) (bool, error) {
+	if c.account == 0 {
+		return false, nil
+	}
+	a, err := n.lookup.Open(ctx, c.account)
+	if err != nil {
+		return false, err
+	}
+	step, err := a.ReadStep()
+	if err != nil {
+		return false, err
+	}
+	local, domain, _ := strings.Cut(c.address, "@")
+	// The queue adds a few header fields.
+	_, err = smtp.NewDirectory(n.lookup, n.cfg.Host(), nil).Route(ctx, local, domain, int64(size)+4096)
+	if errors.Is(err, cluster.ErrUnavailable) {
+		return false, err
+	}
+	return err != nil || step >= lookup.StepReadOnly, nil
+}
+
 // queueAlert queues a mail outside the sending limits. If the contact's server refuses it, the
-// postmaster gets the bounce.
+// postmaster gets the bounce. For a restricted account it is stored and forwarded at once (H28).
 func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) error {
 	from, err := n.reportFrom()
 	if err != nil {
@@ -102,10 +182,11 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
-	if n.isUnknown(ctx, to) { // its account was closed, or never made
-		to = from
+	c, err := n.findContact(ctx, to)
+	if err != nil {
+		return err
 	}
-	raw, err := n.signAlert(lookup.RecipientDomain(from), to, mail)
+	raw, err := n.signAlert(lookup.RecipientDomain(from), c.address, mail)
 	if err != nil {
 		return err
 	}
@@ -113,17 +194,59 @@ func (n *Node) queueAlert(ctx context.Context, to string, mail *alert.Mail) erro
 	if err != nil {
 		return err
 	}
-	e := mailstore.Envelope{From: from, Report: true, EightBit: sign.Inspect(raw).EightBit, To: []mailstore.Addressee{{Address: to}}}
-	_, _, err = n.commit.Send(ctx, mail.Op(), &m, n.sender.runner.Outgoing(t.Account, e), nil)
-	return err
+	restricted, err := n.isRestricted(ctx, c, len(raw))
+	if err != nil {
+		return err
+	}
+	queued := []string{c.address}
+	var stored []commit.Recipient
+	if restricted {
+		queued = c.outside
+		stored = []commit.Recipient{{Account: c.account, Prefix: []byte("Return-Path: <>\r\n")}}
+	}
+	var out *commit.Outgoing
+	if len(queued) > 0 {
+		e := mailstore.Envelope{From: from, Report: true, EightBit: sign.Inspect(raw).EightBit}
+		for _, address := range queued {
+			e.To = append(e.To, mailstore.Addressee{Address: address})
+		}
+		out = n.sender.runner.Outgoing(t.Account, e)
+	}
+	_, failures, err := n.commit.Send(ctx, mail.Op(), &m, out, stored)
+	if err != nil {
+		return err
+	}
+	return errors.Join(failures...)
 }
 
-// sendAlert sends a mail to an outside address without the queue.
+// sendAlert sends a mail without the queue. It succeeds if one of the contact's outside addresses
+// takes the mail.
 func (n *Node) sendAlert(ctx context.Context, to string, mail *alert.Mail) error {
-	domain := lookup.RecipientDomain(to)
-	if local, err := n.lookup.LocalDomain(domain); err != nil || local {
-		return errors.Join(err, errors.New("the contact is an address of this cluster, which cannot store mail now"))
+	c, err := n.findContact(ctx, to)
+	if err != nil {
+		return err
 	}
+	if len(c.outside) == 0 {
+		return errors.New("the contact is an address of this cluster, which cannot store mail now, and has no forwarding")
+	}
+	var failures []error
+	for _, address := range c.outside {
+		err := n.sendAlertTo(ctx, address, mail)
+		if err != nil {
+			failures = append(failures, err)
+		}
+	}
+	if len(failures) == len(c.outside) {
+		return errors.Join(failures...)
+	}
+	if len(failures) > 0 {
+		n.log.Warn("an alert reached only some forwarding addresses of provider.contact", "err", errors.Join(failures...))
+	}
+	return nil
+}
+
+func (n *Node) sendAlertTo(ctx context.Context, to string, mail *alert.Mail) error {
+	domain := lookup.RecipientDomain(to)
 	raw, err := n.signAlert(strings.ToLower(n.cfg.Host()), to, mail)
 	if err != nil {
 		return err

@@ -24,6 +24,7 @@ func (n *Node) loadSettings() {
 	m := n.settings
 	m.Lookup, m.Commit, m.Reports, m.Log = n.lookup, n.commit, n.members.Reports, n.log
 	m.Members, m.IsUnknown = n.members.Store.Nodes, n.isUnknown
+	m.ListContactNotes = n.listContactNotes
 	if err := m.Load(); err != nil {
 		// A damaged directory is replaced once the node runs, and then read again.
 		n.log.Error("could not read the cluster's settings; starting with the file alone", "err", err)

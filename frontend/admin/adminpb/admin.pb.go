@@ -11485,6 +11485,7 @@ type ChangeSettingsResponse struct {
 	Applied       []string               `protobuf:"bytes,1,rep,name=applied,proto3" json:"applied,omitempty"`     // names of nodes
 	Behind        []string               `protobuf:"bytes,2,rep,name=behind,proto3" json:"behind,omitempty"`       // nodes that have not confirmed the change yet
 	Obstacles     []string               `protobuf:"bytes,3,rep,name=obstacles,proto3" json:"obstacles,omitempty"` // why the change has no effect on a node
+	Notes         []string               `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`         // drawbacks of the new values
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11536,6 +11537,13 @@ func (x *ChangeSettingsResponse) GetBehind() []string {
 func (x *ChangeSettingsResponse) GetObstacles() []string {
 	if x != nil {
 		return x.Obstacles
+	}
+	return nil
+}
+
+func (x *ChangeSettingsResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -14349,11 +14357,12 @@ const file_admin_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"*\n" +
 	"\x14UnsetSettingsRequest\x12\x12\n" +
-	"\x04keys\x18\x01 \x03(\tR\x04keys\"h\n" +
+	"\x04keys\x18\x01 \x03(\tR\x04keys\"~\n" +
 	"\x16ChangeSettingsResponse\x12\x18\n" +
 	"\aapplied\x18\x01 \x03(\tR\aapplied\x12\x16\n" +
 	"\x06behind\x18\x02 \x03(\tR\x06behind\x12\x1c\n" +
-	"\tobstacles\x18\x03 \x03(\tR\tobstacles2\xb9M\n" +
+	"\tobstacles\x18\x03 \x03(\tR\tobstacles\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes2\xb9M\n" +
 	"\x05Admin\x12`\n" +
 	"\rClusterStatus\x12&.altmail.admin.v1.ClusterStatusRequest\x1a'.altmail.admin.v1.ClusterStatusResponse\x12Z\n" +
 	"\vCreateToken\x12$.altmail.admin.v1.CreateTokenRequest\x1a%.altmail.admin.v1.CreateTokenResponse\x12H\n" +

@@ -113,6 +113,9 @@ func (m *Manager) Change(ctx context.Context, set map[string]string, unset []str
 		return nil, err
 	}
 	out := m.awaitNodes(ctx, rec, keys)
+	if parsed.Provider.Contact != "" {
+		out.Notes = m.ListContactNotes(ctx, parsed.Provider.Contact)
+	}
 	nodes, err := m.Members()
 	for _, n := range nodes {
 		if !slices.Contains(out.Applied, n.Name) && !slices.Contains(out.Behind, n.Name) {

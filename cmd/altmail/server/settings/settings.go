@@ -47,7 +47,9 @@ type Manager struct {
 	Members func() ([]member.Node, error)
 	// IsUnknown reports whether an address is in a domain of the cluster and does not exist.
 	IsUnknown func(ctx context.Context, address string) bool
-	Log       *slog.Logger
+	// ListContactNotes returns the reasons why an address would miss alerts.
+	ListContactNotes func(ctx context.Context, address string) []string
+	Log              *slog.Logger
 
 	appliers []func(*config.Config) error
 	wake     chan struct{}

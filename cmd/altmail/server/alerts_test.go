@@ -1,0 +1,107 @@
+package server
+
+import (
+	"slices"
+	"testing"
+
+	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/server/settings"
+	"altmail.se/altmail/frontend/admin/alert"
+	"altmail.se/altmail/frontend/mailauth/sign"
+	"altmail.se/altmail/frontend/queue"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+	"altmail.se/altmail/mailstore/storetest"
+)
+
+// contactFixture is a node with the postmaster anna@example.org and the contact bo@example.org.
+type contactFixture struct {
+	*testing.T
+	stack *storetest.Stack
+	node  *Node
+	bo    *lookup.Account
+}
+
+func (f *contactFixture) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func newContactFixture(t *testing.T) *contactFixture {
+	s := storetest.New(t)
+	cfg := config.Default()
+	n := &Node{ctx: t.Context(), lookup: s.Lookup, commit: s.Commit, cfg: cfg, settings: settings.New(cfg)}
+	n.sender.runner = queue.New(queue.Config{})
+	n.sender.keys = sign.NewKeys(s.Lookup)
+	f := &contactFixture{T: t, stack: s, node: n}
+	f.must(s.Commit.SetPostmaster(t.Context(), s.AddAccount("anna@example.org", "secret")))
+	f.bo = s.Account("bo@example.org", "secret")
+	return f
+}
+
+func (f *contactFixture) setStep(step lookup.Step) {
+	f.must(f.stack.Commit.ChangeAccount(f.Context(), f.bo.ID(), func(c *commit.AccountChange) error {
+		c.Terms.Unpaid.Step = step
+		return nil
+	}))
+}
+
+func TestContactIsFoundWithoutMajority(t *testing.T) {
+	f := newContactFixture(t)
+	if len(f.node.listContactNotes(t.Context(), "bo@example.org")) != 1 {
+		t.Error("a contact without forwarding gets no note")
+	}
+	f.must(f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
+	f.must(f.stack.Commit.SetForward(t.Context(), "anna@example.org", []string{"anna@far.example"}))
+	f.stack.Unavailable(true)
+	defer f.stack.Unavailable(false)
+	for address, want := range map[string]string{
+		"op@far.example":         "op@far.example",
+		"bo@example.org":         "bo@far.example",
+		"Bo+alerts@example.org":  "bo@far.example",
+		"postmaster@example.org": "anna@far.example",
+		"gone@example.org":       "anna@far.example",
+	} {
+		c, err := f.node.findContact(t.Context(), address)
+		if err != nil || !slices.Equal(c.outside, []string{want}) {
+			t.Errorf("%s: got %q, %v; want %s", address, c.outside, err, want)
+		}
+		notes := f.node.listContactNotes(t.Context(), address)
+		if len(notes) > 0 {
+			t.Errorf("%s: %q", address, notes)
+		}
+	}
+}
+
+func TestRestrictedContactGetsAlerts(t *testing.T) {
+	for name, c := range map[string]struct {
+		restrict func(*contactFixture)
+		stored   uint32
+		queued   string
+	}{
+		"unrestricted": {func(*contactFixture) {}, 0, "bo@example.org"},
+		"full":         {func(f *contactFixture) { f.must(f.stack.Commit.SetQuota(f.Context(), f.bo.ID(), 1, 0)) }, 1, "bo@far.example"},
+		"read-only":    {func(f *contactFixture) { f.setStep(lookup.StepReadOnly) }, 1, "bo@far.example"},
+		"deferred":     {func(f *contactFixture) { f.setStep(lookup.StepDeferred) }, 1, "bo@far.example"},
+		"closed":       {func(f *contactFixture) { f.setStep(lookup.StepClosed) }, 0, "postmaster@example.org"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newContactFixture(t)
+			f.must(f.stack.Commit.SetForward(t.Context(), "bo@example.org", []string{"bo@far.example"}))
+			c.restrict(f)
+			f.must(f.node.queueAlert(t.Context(), "bo@example.org", &alert.Mail{}))
+			var queued []string
+			f.must(f.stack.Lookup.Queue(t.Context(), lookup.QueueFilter{}, func(e *lookup.Entry) error {
+				queued = append(queued, e.To[0].Address)
+				return nil
+			}))
+			inbox, err := f.bo.Mailbox(lookup.Inbox)
+			f.must(err)
+			if inbox.Exists != c.stored || !slices.Equal(queued, []string{c.queued}) {
+				t.Errorf("%d stored and queued for %q; want %d and %s", inbox.Exists, queued, c.stored, c.queued)
+			}
+		})
+	}
+}
