@@ -53,6 +53,10 @@ type Machine struct {
 	clockSum Sum
 	head     uint64 // time of the oldest remembered operation; 0: not known
 
+	// excising keeps snapshots from opening and closing while an install replaces the rows. Pebble
+	// 2.1.7 panics if an excise meets one that is half closed; see also its issue 5390.
+	excising sync.RWMutex
+
 	recent recent
 	stats  counters
 

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"fmt"
+	"sync"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -31,6 +32,8 @@ func (s *Snapshot) Time() (uint64, error) {
 
 // Close releases the reader.
 func (s *Snapshot) Close() error {
+	s.excising.RLock()
+	defer s.excising.RUnlock()
 	if err := s.efos.Close(); err != nil {
 		return fmt.Errorf("close reader: %w", err)
 	}
@@ -74,11 +77,15 @@ type Snapshot struct {
 	efos   *pebble.EventuallyFileOnlySnapshot
 	recent *recent
 	least  uint64 // the snapshot includes the entries up to this index, and perhaps more
+
+	excising *sync.RWMutex // of the Machine
 }
 
 // Snapshot opens a snapshot of the currently applied state.
 func (m *Machine) Snapshot() Snapshot {
 	least := m.appliedIndex()
+	m.excising.RLock()
+	defer m.excising.RUnlock()
 	efos := m.db.p.NewEventuallyFileOnlySnapshot([]pebble.KeyRange{{Start: m.prefix[:], End: Upper(m.prefix[:])}})
-	return Snapshot{m.Keys, efos, &m.recent, least}
+	return Snapshot{m.Keys, efos, &m.recent, least, &m.excising}
 }

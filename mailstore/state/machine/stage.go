@@ -249,9 +249,8 @@ func (s *stage) Install() error {
 		return err
 	}
 	p := s.m.db.p
-	span := pebble.KeyRange{Start: s.prefix[:], End: Upper(s.prefix[:])}
 	s.m.recent.clear()
-	if _, err := p.IngestAndExcise(context.Background(), append([]string{applied}, s.files...), nil, nil, span); err != nil {
+	if err := s.replaceRows(append([]string{applied}, s.files...)); err != nil {
 		return s.m.halt(fmt.Errorf("install state: %w", err))
 	}
 	// An ingest may be logged rather than flushed: sync the log it is in.
@@ -266,6 +265,15 @@ func (s *stage) Install() error {
 		return s.m.halt(err)
 	}
 	return s.close()
+}
+
+// replaceRows swaps the group's rows for those of the tables.
+func (s *stage) replaceRows(tables []string) error {
+	s.m.excising.Lock()
+	defer s.m.excising.Unlock()
+	span := pebble.KeyRange{Start: s.prefix[:], End: Upper(s.prefix[:])}
+	_, err := s.m.db.p.IngestAndExcise(context.Background(), tables, nil, nil, span)
+	return err
 }
 
 // appliedTable writes the applied row, which sorts first but is known only now.
