@@ -18,7 +18,7 @@ func checkRecord(level uint32, c *pb.PutRecord) error {
 // The bounds of a ChangeAccount.
 const (
 	MaxStep          = 4
-	maxChangeRecords = 4
+	maxChangeRecords = 4                            // and as many settings
 	maxHold          = 36_500 * 24 * 60 * 60 * 1000 // ms
 )
 
@@ -28,6 +28,8 @@ func checkAccountChange(level uint32, c *pb.ChangeAccount) error {
 		return invalidError("level")
 	case c == nil || c.GetStep() > MaxStep || c.Hold > maxHold || len(c.Records) > maxChangeRecords:
 		return invalidError("step, hold or number of records")
+	case len(c.Settings) > maxChangeRecords:
+		return invalidError("number of settings")
 	case c.Add != nil && checkName(c.Add) != nil, len(c.Main) != 0 && len(c.Main) != 16, len(c.Remove) != 0 && len(c.Remove) != 16:
 		return invalidError("address")
 	}

@@ -66,6 +66,9 @@ func samples() map[string]*pb.Command {
 		"undelete":         {Level: LevelAccounts, Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2, 300}, Mailbox: 4, Limit: 5}}},
 		"undelete_named":   {Level: LevelAccounts, Op: &pb.Command_Undelete{Undelete: &pb.Undelete{Account: 1, Deletions: []uint64{2}, Create: []*pb.CreateMailbox{box}, Limit: 5}}},
 		"purge_deleted":    {Level: LevelAccounts, Op: &pb.Command_PurgeDeleted{PurgeDeleted: &pb.PurgeDeleted{Account: 1, Limit: 2}}},
+		"drop_contents":    {Op: &pb.Command_DropContents{DropContents: &pb.DropContents{Account: 1, Contents: [][]byte{fillBytes(2, 16)}}}},
+		"change_account_guarded": {Level: LevelAccounts, Op: &pb.Command_ChangeAccount{ChangeAccount: &pb.ChangeAccount{Id: 1, Erase: true,
+			Settings: []*pb.ChangeAccount_Setting{{Name: "name", Version: 2}}}}},
 		"open_handoff": {Op: &pb.Command_OpenHandoff{OpenHandoff: &pb.OpenHandoff{Id: fillBytes(1, 16), Body: fillBytes(2, 32), BodySize: 3,
 			Items: []*pb.OpenHandoff_Item{{Group: 4, Op: fillBytes(5, 16), Command: []byte("command")}}}}},
 		"close_handoff":       {Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: fillBytes(1, 16)}}},
@@ -176,7 +179,7 @@ func TestGolden(t *testing.T) {
 	}
 	for name, c := range all {
 		t.Run(name, func(t *testing.T) {
-			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_forming", "", "_labeled", "", "_offloaded", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
+			if got := string(c.ProtoReflect().WhichOneof(c.ProtoReflect().Descriptor().Oneofs().ByName("op")).Name()); got != strings.NewReplacer("_forming", "", "_guarded", "", "_labeled", "", "_offloaded", "", "_shared", "", "_imported", "", "_filtered", "", "_named", "", "_refused", "", "_traced", "").Replace(name) {
 				t.Fatalf("the sample is of %s", got)
 			}
 			b, err := Encode(c)

@@ -31,3 +31,16 @@ func checkUndeleteCommand(c *pb.Command) error {
 	return firstError(checkBetween("deletions", len(u.GetDeletions()), 0, MaxDeletions),
 		checkBetween("mailboxes", len(u.GetCreate()), 0, maxNameLevels), checkBetween("undelete limit", int(u.GetLimit()), 1, MaxPurge))
 }
+
+// MaxDropContents bounds the contents of one DropContents.
+const MaxDropContents = 10_000
+
+func checkDropContents(c *pb.DropContents) error {
+	for _, id := range c.GetContents() {
+		err := checkLength("content id", id, 16)
+		if err != nil {
+			return err
+		}
+	}
+	return checkBetween("contents", len(c.GetContents()), 1, MaxDropContents)
+}

@@ -123,6 +123,8 @@ func checkOperation(c *pb.Command) error {
 		return checkScriptCommand(c)
 	case *pb.Command_SetUndelete, *pb.Command_Undelete, *pb.Command_PurgeDeleted:
 		return checkUndeleteCommand(c)
+	case *pb.Command_DropContents:
+		return checkDropContents(o.DropContents)
 	case *pb.Command_SetLevel:
 		return checkBetween("level", int(o.SetLevel.GetLevel()), 1, 1<<20)
 	default:

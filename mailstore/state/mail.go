@@ -374,6 +374,8 @@ func (m *Mail) Execute(t *machine.Tx, e *cluster.Entry, c *pb.Command) (*pb.Resu
 		return m.undeleteMessages(t, o.Undelete)
 	case *pb.Command_PurgeDeleted:
 		return m.purgeHidden(t, o.PurgeDeleted)
+	case *pb.Command_DropContents:
+		return m.dropContents(t, o.DropContents)
 	case *pb.Command_OpenHandoff:
 		return m.openHandoff(t, o.OpenHandoff)
 	case *pb.Command_CloseHandoff:

@@ -271,11 +271,7 @@ func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) er
 	a.NextValidity = saturatingAdd(a.NextValidity, c.Uids/validityShare)
 	a.List += c.Modseqs
 	seq := m.nextModSeq(a)
-	var boxes []mailstore.MailboxID
-	err = t.Scan(m.AccountKey(nil, tabMailbox, id), func(k, _ []byte) (bool, error) {
-		boxes = append(boxes, mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-4:])))
-		return true, nil
-	})
+	boxes, err := m.listMailboxIDs(t, id)
 	if err != nil {
 		return err
 	}
@@ -290,6 +286,16 @@ func (m *Mail) jumpAccount(t *machine.Tx, id mailstore.AccountID, c *pb.Jump) er
 		m.recordEvent(id, mb, seq)
 	}
 	return nil
+}
+
+// listMailboxIDs returns the ids of an account's mailboxes. The caller has flushed the cached rows.
+func (m *Mail) listMailboxIDs(t *machine.Tx, id mailstore.AccountID) ([]mailstore.MailboxID, error) {
+	var boxes []mailstore.MailboxID
+	err := t.Scan(m.AccountKey(nil, tabMailbox, id), func(k, _ []byte) (bool, error) {
+		boxes = append(boxes, mailstore.MailboxID(binary.BigEndian.Uint32(k[len(k)-4:])))
+		return true, nil
+	})
+	return boxes, err
 }
 
 // saturatingAdd adds without wrapping around: a counter at its end refuses further

@@ -14,7 +14,6 @@ import (
 	pb "altmail.se/altmail/mailstore/command/commandpb"
 	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/members"
-	"altmail.se/altmail/mailstore/state"
 	"altmail.se/altmail/mailstore/state/directory"
 )
 
@@ -61,14 +60,14 @@ type Founding struct {
 // Adopted counts the inconsistencies that the restore resolved.
 type Adopted struct {
 	Accounts, Messages int
-	Expunged           int // messages that were expunged while the snapshot was pulled
+	Expunged           int // messages that were deleted before a pull could copy their bodies
 	Lost               int // bodies that are damaged or missing
 	Closed             int // accounts that were opened or closed while it was pulled
 }
 
 // AdoptDirectory turns the directory into that of a new incarnation with one node. It
-// removes former members, join tokens bound to them and backup grants. closed holds
-// the accounts that are closed in their mail group.
+// removes former members, join tokens bound to them and backup grants, and pauses erasure (H25).
+// closed holds the accounts that are closed in their mail group.
 func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.AccountID]bool, now time.Time) error {
 	n := f.Node
 	r := d.Read()
@@ -152,137 +151,6 @@ func secondsBetween(of, now time.Time) uint64 {
 		return 0
 	}
 	return uint64(now.Sub(of) / time.Second)
-}
-
-// AdoptMail makes a restored mail group consistent. It expunges messages whose bodies
-// were expunged before they were copied, records damaged bodies as lost, closes
-// accounts unknown to the snapshot's directory, and advances every counter. It adds
-// the group's closed accounts to closed. of is the restored time, or zero for now.
-func AdoptMail(m *state.Mail, missing Missing, known func(mailstore.AccountID) bool, closed map[mailstore.AccountID]bool, of, now time.Time) (a Adopted, err error) {
-	r := m.Read()
-	cmds, err := settle(r, missing, known, closed, &a)
-	drops, derr := dropGone(r, missing.Gone)
-	if err := errors.Join(err, derr, r.Close()); err != nil {
-		return a, err
-	}
-	for _, id := range missing.Lost {
-		cmds = append(cmds, &pb.Command{Op: &pb.Command_BodyLost{BodyLost: &pb.BodyLost{Body: id[:]}}})
-	}
-	a.Lost = len(missing.Lost)
-	// The jump comes first: it ends all claims, and a claimed entry cannot be dropped.
-	return a, applyCommands(m, slices.Concat(cmds, []*pb.Command{jumpCommand(of, now)}, drops), now)
-}
-
-// dropGone returns the commands that drop queue entries whose body is gone. Such an
-// entry was finished before its body was copied.
-func dropGone(r *state.Reader, gone map[cluster.BodyID]bool) (cmds []*pb.Command, err error) {
-	err = r.Queue(false, mailstore.EntryID{}, func(e *state.EntryRow) (bool, error) {
-		if gone[e.Body.ID] {
-			drop := &pb.ChangeQueue{Action: pb.ChangeQueue_DROP, Ids: [][]byte{e.ID[:]}}
-			cmds = append(cmds, &pb.Command{Level: command.LevelQueue, Op: &pb.Command_ChangeQueue{ChangeQueue: drop}})
-		}
-		return true, nil
-	})
-	return cmds, err
-}
-
-func settle(r *state.Reader, missing Missing, known func(mailstore.AccountID) bool, closed map[mailstore.AccountID]bool, a *Adopted) (cmds []*pb.Command, err error) {
-	var rows []state.AccountRow
-	if err := r.Accounts(func(row *state.AccountRow) error {
-		switch {
-		case row.Closed:
-			closed[row.ID] = true
-		case !known(row.ID):
-			a.Closed++
-			cmds = append(cmds, &pb.Command{Op: &pb.Command_CloseAccount{CloseAccount: &pb.CloseAccount{Account: uint64(row.ID)}}})
-		default:
-			a.Accounts++
-			a.Messages += int(row.UsedMessages)
-			rows = append(rows, *row)
-		}
-		return nil
-	}); err != nil {
-		return nil, err
-	}
-	if len(missing.Gone) == 0 {
-		return cmds, nil
-	}
-	if err := r.Handoffs(func(h *state.HandoffRow) error {
-		if missing.Gone[h.Body.ID] {
-			cmds = append(cmds, &pb.Command{Op: &pb.Command_CloseHandoff{CloseHandoff: &pb.CloseHandoff{Id: slices.Clone(h.ID[:])}}})
-		}
-		return nil
-	}); err != nil {
-		return nil, err
-	}
-	for i := range rows {
-		expunges, n, err := expungeGone(r, rows[i].ID, missing.Gone)
-		if err != nil {
-			return nil, err
-		}
-		a.Expunged += n
-		if n > 0 && rows[i].Frozen {
-			// Nothing is expunged from a suspended account.
-			expunges = slices.Concat([]*pb.Command{freezeCommand(rows[i].ID, false)}, expunges, []*pb.Command{freezeCommand(rows[i].ID, true)})
-		}
-		cmds = append(cmds, expunges...)
-	}
-	return cmds, nil
-}
-
-func freezeCommand(id mailstore.AccountID, on bool) *pb.Command {
-	return &pb.Command{Op: &pb.Command_UpdateAccount{UpdateAccount: &pb.UpdateAccount{Account: uint64(id), Frozen: &on}}}
-}
-
-// expungeGone makes the commands that expunge an account's messages whose body is
-// gone, and reports how many these are.
-func expungeGone(r *state.Reader, id mailstore.AccountID, gone map[cluster.BodyID]bool) (cmds []*pb.Command, n int, err error) {
-	boxes, err := r.Mailboxes(id)
-	if err != nil {
-		return nil, 0, err
-	}
-	for i := range boxes {
-		uids, err := goneUIDs(r, id, boxes[i].ID, gone)
-		if err != nil {
-			return nil, 0, err
-		}
-		n += len(uids)
-		for piece := range slices.Chunk(uids, 1000) {
-			c := &pb.Expunge{Account: uint64(id), Mailbox: uint32(boxes[i].ID), Any: true}
-			for _, u := range piece {
-				c.Uids = append(c.Uids, &pb.UIDRange{First: uint32(u), Last: uint32(u)})
-			}
-			cmds = append(cmds, &pb.Command{Op: &pb.Command_Expunge{Expunge: c}})
-		}
-	}
-	return cmds, n, nil
-}
-
-// goneUIDs lists the messages of a mailbox whose body is gone.
-func goneUIDs(r *state.Reader, a mailstore.AccountID, box mailstore.MailboxID, gone map[cluster.BodyID]bool) ([]mailstore.UID, error) {
-	var uids []mailstore.UID
-	var contents []mailstore.ContentID
-	if err := r.Messages(a, box, []mailstore.Range{{First: 1, Last: 1<<32 - 1}}, func(m *state.MessageRow) error {
-		uids = append(uids, m.UID)
-		contents = append(contents, m.Content)
-		return nil
-	}); err != nil {
-		return nil, err
-	}
-	dead := make([]bool, len(uids))
-	if err := r.Contents(a, contents, func(i int, c *state.ContentRow) error {
-		dead[i] = gone[c.Body.ID]
-		return nil
-	}); err != nil {
-		return nil, err
-	}
-	var out []mailstore.UID
-	for i, u := range uids {
-		if dead[i] {
-			out = append(out, u)
-		}
-	}
-	return out, nil
 }
 
 // applyCommands executes commands above the applied index, as the only member of a

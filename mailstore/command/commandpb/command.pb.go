@@ -266,7 +266,7 @@ func (x SetACL_Mode) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use SetACL_Mode.Descriptor instead.
 func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34, 0}
+	return file_command_proto_rawDescGZIP(), []int{35, 0}
 }
 
 type ChangeQueue_Action int32
@@ -321,7 +321,7 @@ func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeQueue_Action.Descriptor instead.
 func (ChangeQueue_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42, 0}
+	return file_command_proto_rawDescGZIP(), []int{43, 0}
 }
 
 type ChangeScript_Action int32
@@ -373,7 +373,7 @@ func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ChangeScript_Action.Descriptor instead.
 func (ChangeScript_Action) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47, 0}
+	return file_command_proto_rawDescGZIP(), []int{48, 0}
 }
 
 type Reseal_What int32
@@ -428,7 +428,7 @@ func (x Reseal_What) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Reseal_What.Descriptor instead.
 func (Reseal_What) EnumDescriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75, 0}
+	return file_command_proto_rawDescGZIP(), []int{76, 0}
 }
 
 // Command is what one log entry carries.
@@ -481,6 +481,7 @@ type Command struct {
 	//	*Command_SetOffload
 	//	*Command_Offload
 	//	*Command_Recall
+	//	*Command_DropContents
 	//	*Command_PutNode
 	//	*Command_RemoveNode
 	//	*Command_PutToken
@@ -933,6 +934,15 @@ func (x *Command) GetRecall() *Recall {
 	return nil
 }
 
+func (x *Command) GetDropContents() *DropContents {
+	if x != nil {
+		if x, ok := x.Op.(*Command_DropContents); ok {
+			return x.DropContents
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetPutNode() *PutNode {
 	if x != nil {
 		if x, ok := x.Op.(*Command_PutNode); ok {
@@ -1352,6 +1362,11 @@ type Command_Recall struct {
 	Recall *Recall `protobuf:"bytes,54,opt,name=recall,proto3,oneof"`
 }
 
+type Command_DropContents struct {
+	// Mail groups: only in a restore.
+	DropContents *DropContents `protobuf:"bytes,55,opt,name=drop_contents,json=dropContents,proto3,oneof"`
+}
+
 type Command_PutNode struct {
 	// Directory.
 	PutNode *PutNode `protobuf:"bytes,60,opt,name=put_node,json=putNode,proto3,oneof"`
@@ -1544,6 +1559,8 @@ func (*Command_SetOffload) isCommand_Op() {}
 func (*Command_Offload) isCommand_Op() {}
 
 func (*Command_Recall) isCommand_Op() {}
+
+func (*Command_DropContents) isCommand_Op() {}
 
 func (*Command_PutNode) isCommand_Op() {}
 
@@ -3315,6 +3332,60 @@ func (x *PurgeDeleted) GetLimit() uint32 {
 	return 0
 }
 
+// DropContents removes an account's visible and hidden messages that have one of the contents,
+// whatever its undelete time and even if it is suspended. It reads all of the account's mailboxes.
+type DropContents struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Account       uint64                 `protobuf:"fixed64,1,opt,name=account,proto3" json:"account,omitempty"`
+	Contents      [][]byte               `protobuf:"bytes,2,rep,name=contents,proto3" json:"contents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DropContents) Reset() {
+	*x = DropContents{}
+	mi := &file_command_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DropContents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DropContents) ProtoMessage() {}
+
+func (x *DropContents) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DropContents.ProtoReflect.Descriptor instead.
+func (*DropContents) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *DropContents) GetAccount() uint64 {
+	if x != nil {
+		return x.Account
+	}
+	return 0
+}
+
+func (x *DropContents) GetContents() [][]byte {
+	if x != nil {
+		return x.Contents
+	}
+	return nil
+}
+
 // OpenHandoff keeps deliveries to other groups until they are answered there:
 // commands are encoded Deliver commands by group with their operation ids.
 type OpenHandoff struct {
@@ -3329,7 +3400,7 @@ type OpenHandoff struct {
 
 func (x *OpenHandoff) Reset() {
 	*x = OpenHandoff{}
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3412,7 @@ func (x *OpenHandoff) String() string {
 func (*OpenHandoff) ProtoMessage() {}
 
 func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[26]
+	mi := &file_command_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3425,7 @@ func (x *OpenHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff.ProtoReflect.Descriptor instead.
 func (*OpenHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26}
+	return file_command_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *OpenHandoff) GetId() []byte {
@@ -3394,7 +3465,7 @@ type CloseHandoff struct {
 
 func (x *CloseHandoff) Reset() {
 	*x = CloseHandoff{}
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3406,7 +3477,7 @@ func (x *CloseHandoff) String() string {
 func (*CloseHandoff) ProtoMessage() {}
 
 func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[27]
+	mi := &file_command_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3419,7 +3490,7 @@ func (x *CloseHandoff) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseHandoff.ProtoReflect.Descriptor instead.
 func (*CloseHandoff) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{27}
+	return file_command_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *CloseHandoff) GetId() []byte {
@@ -3440,7 +3511,7 @@ type BodyLost struct {
 
 func (x *BodyLost) Reset() {
 	*x = BodyLost{}
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3452,7 +3523,7 @@ func (x *BodyLost) String() string {
 func (*BodyLost) ProtoMessage() {}
 
 func (x *BodyLost) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[28]
+	mi := &file_command_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3465,7 +3536,7 @@ func (x *BodyLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BodyLost.ProtoReflect.Descriptor instead.
 func (*BodyLost) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{28}
+	return file_command_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *BodyLost) GetBody() []byte {
@@ -3494,7 +3565,7 @@ type SetOffload struct {
 
 func (x *SetOffload) Reset() {
 	*x = SetOffload{}
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3506,7 +3577,7 @@ func (x *SetOffload) String() string {
 func (*SetOffload) ProtoMessage() {}
 
 func (x *SetOffload) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[29]
+	mi := &file_command_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3519,7 +3590,7 @@ func (x *SetOffload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetOffload.ProtoReflect.Descriptor instead.
 func (*SetOffload) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{29}
+	return file_command_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SetOffload) GetGeneration() uint64 {
@@ -3550,7 +3621,7 @@ type Offload struct {
 
 func (x *Offload) Reset() {
 	*x = Offload{}
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3562,7 +3633,7 @@ func (x *Offload) String() string {
 func (*Offload) ProtoMessage() {}
 
 func (x *Offload) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[30]
+	mi := &file_command_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3575,7 +3646,7 @@ func (x *Offload) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offload.ProtoReflect.Descriptor instead.
 func (*Offload) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30}
+	return file_command_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Offload) GetGeneration() uint64 {
@@ -3610,7 +3681,7 @@ type Recall struct {
 
 func (x *Recall) Reset() {
 	*x = Recall{}
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3622,7 +3693,7 @@ func (x *Recall) String() string {
 func (*Recall) ProtoMessage() {}
 
 func (x *Recall) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[31]
+	mi := &file_command_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3635,7 +3706,7 @@ func (x *Recall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recall.ProtoReflect.Descriptor instead.
 func (*Recall) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{31}
+	return file_command_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Recall) GetBodies() [][]byte {
@@ -3657,7 +3728,7 @@ type Jump struct {
 
 func (x *Jump) Reset() {
 	*x = Jump{}
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3669,7 +3740,7 @@ func (x *Jump) String() string {
 func (*Jump) ProtoMessage() {}
 
 func (x *Jump) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[32]
+	mi := &file_command_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3682,7 +3753,7 @@ func (x *Jump) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Jump.ProtoReflect.Descriptor instead.
 func (*Jump) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{32}
+	return file_command_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Jump) GetUids() uint32 {
@@ -3712,7 +3783,7 @@ type SetMetadata struct {
 
 func (x *SetMetadata) Reset() {
 	*x = SetMetadata{}
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3724,7 +3795,7 @@ func (x *SetMetadata) String() string {
 func (*SetMetadata) ProtoMessage() {}
 
 func (x *SetMetadata) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[33]
+	mi := &file_command_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3737,7 +3808,7 @@ func (x *SetMetadata) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata.ProtoReflect.Descriptor instead.
 func (*SetMetadata) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33}
+	return file_command_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SetMetadata) GetAccount() uint64 {
@@ -3778,7 +3849,7 @@ type SetACL struct {
 
 func (x *SetACL) Reset() {
 	*x = SetACL{}
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +3861,7 @@ func (x *SetACL) String() string {
 func (*SetACL) ProtoMessage() {}
 
 func (x *SetACL) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[34]
+	mi := &file_command_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +3874,7 @@ func (x *SetACL) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetACL.ProtoReflect.Descriptor instead.
 func (*SetACL) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{34}
+	return file_command_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *SetACL) GetAccount() uint64 {
@@ -3862,7 +3933,7 @@ type BeginImport struct {
 
 func (x *BeginImport) Reset() {
 	*x = BeginImport{}
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3874,7 +3945,7 @@ func (x *BeginImport) String() string {
 func (*BeginImport) ProtoMessage() {}
 
 func (x *BeginImport) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[35]
+	mi := &file_command_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3887,7 +3958,7 @@ func (x *BeginImport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginImport.ProtoReflect.Descriptor instead.
 func (*BeginImport) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{35}
+	return file_command_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *BeginImport) GetAccount() uint64 {
@@ -3930,7 +4001,7 @@ type AdoptMailbox struct {
 
 func (x *AdoptMailbox) Reset() {
 	*x = AdoptMailbox{}
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3942,7 +4013,7 @@ func (x *AdoptMailbox) String() string {
 func (*AdoptMailbox) ProtoMessage() {}
 
 func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[36]
+	mi := &file_command_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3955,7 +4026,7 @@ func (x *AdoptMailbox) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdoptMailbox.ProtoReflect.Descriptor instead.
 func (*AdoptMailbox) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{36}
+	return file_command_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *AdoptMailbox) GetAccount() uint64 {
@@ -4013,7 +4084,7 @@ type ResealMail struct {
 
 func (x *ResealMail) Reset() {
 	*x = ResealMail{}
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4025,7 +4096,7 @@ func (x *ResealMail) String() string {
 func (*ResealMail) ProtoMessage() {}
 
 func (x *ResealMail) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[37]
+	mi := &file_command_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4038,7 +4109,7 @@ func (x *ResealMail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail.ProtoReflect.Descriptor instead.
 func (*ResealMail) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37}
+	return file_command_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ResealMail) GetAccount() uint64 {
@@ -4079,7 +4150,7 @@ type Enqueue struct {
 
 func (x *Enqueue) Reset() {
 	*x = Enqueue{}
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4091,7 +4162,7 @@ func (x *Enqueue) String() string {
 func (*Enqueue) ProtoMessage() {}
 
 func (x *Enqueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[38]
+	mi := &file_command_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4104,7 +4175,7 @@ func (x *Enqueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue.ProtoReflect.Descriptor instead.
 func (*Enqueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38}
+	return file_command_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Enqueue) GetAccount() uint64 {
@@ -4197,7 +4268,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4280,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[39]
+	mi := &file_command_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4293,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{39}
+	return file_command_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Begin) GetId() []byte {
@@ -4259,7 +4330,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4271,7 +4342,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[40]
+	mi := &file_command_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4284,7 +4355,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{40}
+	return file_command_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Claim) GetId() []byte {
@@ -4335,7 +4406,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4418,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[41]
+	mi := &file_command_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4431,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41}
+	return file_command_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Finish) GetId() []byte {
@@ -4445,7 +4516,7 @@ type ChangeQueue struct {
 
 func (x *ChangeQueue) Reset() {
 	*x = ChangeQueue{}
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4457,7 +4528,7 @@ func (x *ChangeQueue) String() string {
 func (*ChangeQueue) ProtoMessage() {}
 
 func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[42]
+	mi := &file_command_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4470,7 +4541,7 @@ func (x *ChangeQueue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeQueue.ProtoReflect.Descriptor instead.
 func (*ChangeQueue) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{42}
+	return file_command_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ChangeQueue) GetAction() ChangeQueue_Action {
@@ -4502,7 +4573,7 @@ type SetSending struct {
 
 func (x *SetSending) Reset() {
 	*x = SetSending{}
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4514,7 +4585,7 @@ func (x *SetSending) String() string {
 func (*SetSending) ProtoMessage() {}
 
 func (x *SetSending) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[43]
+	mi := &file_command_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4527,7 +4598,7 @@ func (x *SetSending) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSending.ProtoReflect.Descriptor instead.
 func (*SetSending) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{43}
+	return file_command_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SetSending) GetAccount() uint64 {
@@ -4569,7 +4640,7 @@ type AddTrace struct {
 
 func (x *AddTrace) Reset() {
 	*x = AddTrace{}
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4581,7 +4652,7 @@ func (x *AddTrace) String() string {
 func (*AddTrace) ProtoMessage() {}
 
 func (x *AddTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[44]
+	mi := &file_command_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4594,7 +4665,7 @@ func (x *AddTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace.ProtoReflect.Descriptor instead.
 func (*AddTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44}
+	return file_command_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *AddTrace) GetEvents() []*AddTrace_Event {
@@ -4615,7 +4686,7 @@ type ExpireTrace struct {
 
 func (x *ExpireTrace) Reset() {
 	*x = ExpireTrace{}
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4698,7 @@ func (x *ExpireTrace) String() string {
 func (*ExpireTrace) ProtoMessage() {}
 
 func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[45]
+	mi := &file_command_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4711,7 @@ func (x *ExpireTrace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExpireTrace.ProtoReflect.Descriptor instead.
 func (*ExpireTrace) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{45}
+	return file_command_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ExpireTrace) GetKeep() uint32 {
@@ -4672,7 +4743,7 @@ type PutScript struct {
 
 func (x *PutScript) Reset() {
 	*x = PutScript{}
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4684,7 +4755,7 @@ func (x *PutScript) String() string {
 func (*PutScript) ProtoMessage() {}
 
 func (x *PutScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[46]
+	mi := &file_command_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4697,7 +4768,7 @@ func (x *PutScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutScript.ProtoReflect.Descriptor instead.
 func (*PutScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{46}
+	return file_command_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PutScript) GetAccount() uint64 {
@@ -4749,7 +4820,7 @@ type ChangeScript struct {
 
 func (x *ChangeScript) Reset() {
 	*x = ChangeScript{}
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4761,7 +4832,7 @@ func (x *ChangeScript) String() string {
 func (*ChangeScript) ProtoMessage() {}
 
 func (x *ChangeScript) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[47]
+	mi := &file_command_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4774,7 +4845,7 @@ func (x *ChangeScript) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeScript.ProtoReflect.Descriptor instead.
 func (*ChangeScript) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{47}
+	return file_command_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ChangeScript) GetAccount() uint64 {
@@ -4821,7 +4892,7 @@ type SetLevel struct {
 
 func (x *SetLevel) Reset() {
 	*x = SetLevel{}
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4833,7 +4904,7 @@ func (x *SetLevel) String() string {
 func (*SetLevel) ProtoMessage() {}
 
 func (x *SetLevel) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[48]
+	mi := &file_command_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4846,7 +4917,7 @@ func (x *SetLevel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLevel.ProtoReflect.Descriptor instead.
 func (*SetLevel) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{48}
+	return file_command_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *SetLevel) GetLevel() uint32 {
@@ -4873,7 +4944,7 @@ type PutNode struct {
 
 func (x *PutNode) Reset() {
 	*x = PutNode{}
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4885,7 +4956,7 @@ func (x *PutNode) String() string {
 func (*PutNode) ProtoMessage() {}
 
 func (x *PutNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[49]
+	mi := &file_command_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4898,7 +4969,7 @@ func (x *PutNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutNode.ProtoReflect.Descriptor instead.
 func (*PutNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{49}
+	return file_command_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PutNode) GetId() []byte {
@@ -4960,7 +5031,7 @@ type RemoveNode struct {
 
 func (x *RemoveNode) Reset() {
 	*x = RemoveNode{}
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5043,7 @@ func (x *RemoveNode) String() string {
 func (*RemoveNode) ProtoMessage() {}
 
 func (x *RemoveNode) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[50]
+	mi := &file_command_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5056,7 @@ func (x *RemoveNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNode.ProtoReflect.Descriptor instead.
 func (*RemoveNode) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{50}
+	return file_command_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RemoveNode) GetId() []byte {
@@ -5014,7 +5085,7 @@ type PutToken struct {
 
 func (x *PutToken) Reset() {
 	*x = PutToken{}
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5026,7 +5097,7 @@ func (x *PutToken) String() string {
 func (*PutToken) ProtoMessage() {}
 
 func (x *PutToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[51]
+	mi := &file_command_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5039,7 +5110,7 @@ func (x *PutToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutToken.ProtoReflect.Descriptor instead.
 func (*PutToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{51}
+	return file_command_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PutToken) GetId() []byte {
@@ -5074,7 +5145,7 @@ type UseToken struct {
 
 func (x *UseToken) Reset() {
 	*x = UseToken{}
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5086,7 +5157,7 @@ func (x *UseToken) String() string {
 func (*UseToken) ProtoMessage() {}
 
 func (x *UseToken) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[52]
+	mi := &file_command_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5099,7 +5170,7 @@ func (x *UseToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseToken.ProtoReflect.Descriptor instead.
 func (*UseToken) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{52}
+	return file_command_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *UseToken) GetId() []byte {
@@ -5125,7 +5196,7 @@ type PutDomain struct {
 
 func (x *PutDomain) Reset() {
 	*x = PutDomain{}
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5137,7 +5208,7 @@ func (x *PutDomain) String() string {
 func (*PutDomain) ProtoMessage() {}
 
 func (x *PutDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[53]
+	mi := &file_command_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5150,7 +5221,7 @@ func (x *PutDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutDomain.ProtoReflect.Descriptor instead.
 func (*PutDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{53}
+	return file_command_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PutDomain) GetDomain() *Name {
@@ -5169,7 +5240,7 @@ type RemoveDomain struct {
 
 func (x *RemoveDomain) Reset() {
 	*x = RemoveDomain{}
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5181,7 +5252,7 @@ func (x *RemoveDomain) String() string {
 func (*RemoveDomain) ProtoMessage() {}
 
 func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[54]
+	mi := &file_command_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5194,7 +5265,7 @@ func (x *RemoveDomain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveDomain.ProtoReflect.Descriptor instead.
 func (*RemoveDomain) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{54}
+	return file_command_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RemoveDomain) GetHash() []byte {
@@ -5222,7 +5293,7 @@ type AddAccount struct {
 
 func (x *AddAccount) Reset() {
 	*x = AddAccount{}
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5305,7 @@ func (x *AddAccount) String() string {
 func (*AddAccount) ProtoMessage() {}
 
 func (x *AddAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[55]
+	mi := &file_command_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5318,7 @@ func (x *AddAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAccount.ProtoReflect.Descriptor instead.
 func (*AddAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{55}
+	return file_command_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AddAccount) GetId() uint64 {
@@ -5320,7 +5391,7 @@ type Credential struct {
 
 func (x *Credential) Reset() {
 	*x = Credential{}
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5332,7 +5403,7 @@ func (x *Credential) String() string {
 func (*Credential) ProtoMessage() {}
 
 func (x *Credential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[56]
+	mi := &file_command_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5345,7 +5416,7 @@ func (x *Credential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credential.ProtoReflect.Descriptor instead.
 func (*Credential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{56}
+	return file_command_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Credential) GetId() []byte {
@@ -5395,7 +5466,7 @@ type SetAccountStatus struct {
 
 func (x *SetAccountStatus) Reset() {
 	*x = SetAccountStatus{}
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5407,7 +5478,7 @@ func (x *SetAccountStatus) String() string {
 func (*SetAccountStatus) ProtoMessage() {}
 
 func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[57]
+	mi := &file_command_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5420,7 +5491,7 @@ func (x *SetAccountStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAccountStatus.ProtoReflect.Descriptor instead.
 func (*SetAccountStatus) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{57}
+	return file_command_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *SetAccountStatus) GetId() uint64 {
@@ -5457,7 +5528,7 @@ type SetQuota struct {
 
 func (x *SetQuota) Reset() {
 	*x = SetQuota{}
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5469,7 +5540,7 @@ func (x *SetQuota) String() string {
 func (*SetQuota) ProtoMessage() {}
 
 func (x *SetQuota) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[58]
+	mi := &file_command_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5482,7 +5553,7 @@ func (x *SetQuota) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQuota.ProtoReflect.Descriptor instead.
 func (*SetQuota) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{58}
+	return file_command_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *SetQuota) GetId() uint64 {
@@ -5524,7 +5595,7 @@ type SetCredential struct {
 
 func (x *SetCredential) Reset() {
 	*x = SetCredential{}
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5607,7 @@ func (x *SetCredential) String() string {
 func (*SetCredential) ProtoMessage() {}
 
 func (x *SetCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[59]
+	mi := &file_command_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5620,7 @@ func (x *SetCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetCredential.ProtoReflect.Descriptor instead.
 func (*SetCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{59}
+	return file_command_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SetCredential) GetAccount() uint64 {
@@ -5604,7 +5675,7 @@ type RemoveCredential struct {
 
 func (x *RemoveCredential) Reset() {
 	*x = RemoveCredential{}
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5616,7 +5687,7 @@ func (x *RemoveCredential) String() string {
 func (*RemoveCredential) ProtoMessage() {}
 
 func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[60]
+	mi := &file_command_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5629,7 +5700,7 @@ func (x *RemoveCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveCredential.ProtoReflect.Descriptor instead.
 func (*RemoveCredential) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{60}
+	return file_command_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RemoveCredential) GetAccount() uint64 {
@@ -5656,7 +5727,7 @@ type AddAddress struct {
 
 func (x *AddAddress) Reset() {
 	*x = AddAddress{}
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5668,7 +5739,7 @@ func (x *AddAddress) String() string {
 func (*AddAddress) ProtoMessage() {}
 
 func (x *AddAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[61]
+	mi := &file_command_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5681,7 +5752,7 @@ func (x *AddAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddAddress.ProtoReflect.Descriptor instead.
 func (*AddAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{61}
+	return file_command_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AddAddress) GetAccount() uint64 {
@@ -5708,7 +5779,7 @@ type RemoveAddress struct {
 
 func (x *RemoveAddress) Reset() {
 	*x = RemoveAddress{}
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5720,7 +5791,7 @@ func (x *RemoveAddress) String() string {
 func (*RemoveAddress) ProtoMessage() {}
 
 func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[62]
+	mi := &file_command_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5733,7 +5804,7 @@ func (x *RemoveAddress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveAddress.ProtoReflect.Descriptor instead.
 func (*RemoveAddress) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{62}
+	return file_command_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RemoveAddress) GetAccount() uint64 {
@@ -5765,14 +5836,15 @@ type ChangeAccount struct {
 	Erase      bool                   `protobuf:"varint,9,opt,name=erase,proto3" json:"erase,omitempty"`  // the status becomes CLOSING
 	// hold is for how many ms the removed address, or with erase every address, is kept from
 	// other accounts.
-	Hold          uint64 `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
+	Hold          uint64                   `protobuf:"varint,10,opt,name=hold,proto3" json:"hold,omitempty"`
+	Settings      []*ChangeAccount_Setting `protobuf:"bytes,11,rep,name=settings,proto3" json:"settings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ChangeAccount) Reset() {
 	*x = ChangeAccount{}
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +5856,7 @@ func (x *ChangeAccount) String() string {
 func (*ChangeAccount) ProtoMessage() {}
 
 func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[63]
+	mi := &file_command_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +5869,7 @@ func (x *ChangeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeAccount.ProtoReflect.Descriptor instead.
 func (*ChangeAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{63}
+	return file_command_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ChangeAccount) GetId() uint64 {
@@ -5870,6 +5942,13 @@ func (x *ChangeAccount) GetHold() uint64 {
 	return 0
 }
 
+func (x *ChangeAccount) GetSettings() []*ChangeAccount_Setting {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
 // ReleaseHold ends the hold of an address.
 type ReleaseHold struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5880,7 +5959,7 @@ type ReleaseHold struct {
 
 func (x *ReleaseHold) Reset() {
 	*x = ReleaseHold{}
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5892,7 +5971,7 @@ func (x *ReleaseHold) String() string {
 func (*ReleaseHold) ProtoMessage() {}
 
 func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[64]
+	mi := &file_command_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5905,7 +5984,7 @@ func (x *ReleaseHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseHold.ProtoReflect.Descriptor instead.
 func (*ReleaseHold) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{64}
+	return file_command_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReleaseHold) GetHash() []byte {
@@ -5928,7 +6007,7 @@ type PutRecord struct {
 
 func (x *PutRecord) Reset() {
 	*x = PutRecord{}
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5940,7 +6019,7 @@ func (x *PutRecord) String() string {
 func (*PutRecord) ProtoMessage() {}
 
 func (x *PutRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[65]
+	mi := &file_command_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5953,7 +6032,7 @@ func (x *PutRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecord.ProtoReflect.Descriptor instead.
 func (*PutRecord) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{65}
+	return file_command_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *PutRecord) GetAccount() uint64 {
@@ -5994,7 +6073,7 @@ type ShredAccount struct {
 
 func (x *ShredAccount) Reset() {
 	*x = ShredAccount{}
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6006,7 +6085,7 @@ func (x *ShredAccount) String() string {
 func (*ShredAccount) ProtoMessage() {}
 
 func (x *ShredAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[66]
+	mi := &file_command_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6019,7 +6098,7 @@ func (x *ShredAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShredAccount.ProtoReflect.Descriptor instead.
 func (*ShredAccount) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{66}
+	return file_command_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ShredAccount) GetId() uint64 {
@@ -6042,7 +6121,7 @@ type PutGroup struct {
 
 func (x *PutGroup) Reset() {
 	*x = PutGroup{}
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6054,7 +6133,7 @@ func (x *PutGroup) String() string {
 func (*PutGroup) ProtoMessage() {}
 
 func (x *PutGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[67]
+	mi := &file_command_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6067,7 +6146,7 @@ func (x *PutGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutGroup.ProtoReflect.Descriptor instead.
 func (*PutGroup) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{67}
+	return file_command_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *PutGroup) GetGroup() uint32 {
@@ -6104,7 +6183,7 @@ type PutShare struct {
 
 func (x *PutShare) Reset() {
 	*x = PutShare{}
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6116,7 +6195,7 @@ func (x *PutShare) String() string {
 func (*PutShare) ProtoMessage() {}
 
 func (x *PutShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[68]
+	mi := &file_command_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6129,7 +6208,7 @@ func (x *PutShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutShare.ProtoReflect.Descriptor instead.
 func (*PutShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{68}
+	return file_command_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *PutShare) GetOwner() uint64 {
@@ -6158,7 +6237,7 @@ type RemoveShare struct {
 
 func (x *RemoveShare) Reset() {
 	*x = RemoveShare{}
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6170,7 +6249,7 @@ func (x *RemoveShare) String() string {
 func (*RemoveShare) ProtoMessage() {}
 
 func (x *RemoveShare) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[69]
+	mi := &file_command_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6183,7 +6262,7 @@ func (x *RemoveShare) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveShare.ProtoReflect.Descriptor instead.
 func (*RemoveShare) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{69}
+	return file_command_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *RemoveShare) GetOwner() uint64 {
@@ -6220,7 +6299,7 @@ type PutSetting struct {
 
 func (x *PutSetting) Reset() {
 	*x = PutSetting{}
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6232,7 +6311,7 @@ func (x *PutSetting) String() string {
 func (*PutSetting) ProtoMessage() {}
 
 func (x *PutSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[70]
+	mi := &file_command_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6245,7 +6324,7 @@ func (x *PutSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutSetting.ProtoReflect.Descriptor instead.
 func (*PutSetting) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{70}
+	return file_command_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *PutSetting) GetName() string {
@@ -6284,7 +6363,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6296,7 +6375,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[71]
+	mi := &file_command_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6309,7 +6388,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{71}
+	return file_command_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *Audit) GetNode() []byte {
@@ -6343,7 +6422,7 @@ type KeepAudit struct {
 
 func (x *KeepAudit) Reset() {
 	*x = KeepAudit{}
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6355,7 +6434,7 @@ func (x *KeepAudit) String() string {
 func (*KeepAudit) ProtoMessage() {}
 
 func (x *KeepAudit) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[72]
+	mi := &file_command_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6368,7 +6447,7 @@ func (x *KeepAudit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAudit.ProtoReflect.Descriptor instead.
 func (*KeepAudit) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{72}
+	return file_command_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *KeepAudit) GetDays() uint32 {
@@ -6396,7 +6475,7 @@ type BeginRoot struct {
 
 func (x *BeginRoot) Reset() {
 	*x = BeginRoot{}
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6408,7 +6487,7 @@ func (x *BeginRoot) String() string {
 func (*BeginRoot) ProtoMessage() {}
 
 func (x *BeginRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[73]
+	mi := &file_command_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6421,7 +6500,7 @@ func (x *BeginRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginRoot.ProtoReflect.Descriptor instead.
 func (*BeginRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{73}
+	return file_command_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *BeginRoot) GetEpoch() uint32 {
@@ -6470,7 +6549,7 @@ type UseRoot struct {
 
 func (x *UseRoot) Reset() {
 	*x = UseRoot{}
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6482,7 +6561,7 @@ func (x *UseRoot) String() string {
 func (*UseRoot) ProtoMessage() {}
 
 func (x *UseRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[74]
+	mi := &file_command_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6495,7 +6574,7 @@ func (x *UseRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UseRoot.ProtoReflect.Descriptor instead.
 func (*UseRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{74}
+	return file_command_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *UseRoot) GetEpoch() uint32 {
@@ -6516,7 +6595,7 @@ type Reseal struct {
 
 func (x *Reseal) Reset() {
 	*x = Reseal{}
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6528,7 +6607,7 @@ func (x *Reseal) String() string {
 func (*Reseal) ProtoMessage() {}
 
 func (x *Reseal) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[75]
+	mi := &file_command_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6541,7 +6620,7 @@ func (x *Reseal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal.ProtoReflect.Descriptor instead.
 func (*Reseal) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75}
+	return file_command_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Reseal) GetItems() []*Reseal_Item {
@@ -6562,7 +6641,7 @@ type DropRoot struct {
 
 func (x *DropRoot) Reset() {
 	*x = DropRoot{}
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6574,7 +6653,7 @@ func (x *DropRoot) String() string {
 func (*DropRoot) ProtoMessage() {}
 
 func (x *DropRoot) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[76]
+	mi := &file_command_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6587,7 +6666,7 @@ func (x *DropRoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropRoot.ProtoReflect.Descriptor instead.
 func (*DropRoot) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{76}
+	return file_command_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DropRoot) GetEpoch() uint32 {
@@ -6625,7 +6704,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6637,7 +6716,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[77]
+	mi := &file_command_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6650,7 +6729,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{77}
+	return file_command_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Result) GetCode() Code {
@@ -6785,7 +6864,7 @@ type Stored struct {
 
 func (x *Stored) Reset() {
 	*x = Stored{}
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6797,7 +6876,7 @@ func (x *Stored) String() string {
 func (*Stored) ProtoMessage() {}
 
 func (x *Stored) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[78]
+	mi := &file_command_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6810,7 +6889,7 @@ func (x *Stored) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stored.ProtoReflect.Descriptor instead.
 func (*Stored) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{78}
+	return file_command_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Stored) GetCode() Code {
@@ -6857,7 +6936,7 @@ type Changed struct {
 
 func (x *Changed) Reset() {
 	*x = Changed{}
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6869,7 +6948,7 @@ func (x *Changed) String() string {
 func (*Changed) ProtoMessage() {}
 
 func (x *Changed) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[79]
+	mi := &file_command_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6882,7 +6961,7 @@ func (x *Changed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Changed.ProtoReflect.Descriptor instead.
 func (*Changed) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{79}
+	return file_command_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Changed) GetUid() uint32 {
@@ -6902,7 +6981,7 @@ type Actor_Need struct {
 
 func (x *Actor_Need) Reset() {
 	*x = Actor_Need{}
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6914,7 +6993,7 @@ func (x *Actor_Need) String() string {
 func (*Actor_Need) ProtoMessage() {}
 
 func (x *Actor_Need) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[80]
+	mi := &file_command_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6963,7 +7042,7 @@ type Deliver_To struct {
 
 func (x *Deliver_To) Reset() {
 	*x = Deliver_To{}
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6975,7 +7054,7 @@ func (x *Deliver_To) String() string {
 func (*Deliver_To) ProtoMessage() {}
 
 func (x *Deliver_To) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[81]
+	mi := &file_command_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7054,7 +7133,7 @@ type Filtered_Mark struct {
 
 func (x *Filtered_Mark) Reset() {
 	*x = Filtered_Mark{}
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7066,7 +7145,7 @@ func (x *Filtered_Mark) String() string {
 func (*Filtered_Mark) ProtoMessage() {}
 
 func (x *Filtered_Mark) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[82]
+	mi := &file_command_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7117,7 +7196,7 @@ type Filtered_Copy struct {
 
 func (x *Filtered_Copy) Reset() {
 	*x = Filtered_Copy{}
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7129,7 +7208,7 @@ func (x *Filtered_Copy) String() string {
 func (*Filtered_Copy) ProtoMessage() {}
 
 func (x *Filtered_Copy) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[83]
+	mi := &file_command_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7192,7 +7271,7 @@ type Filtered_Effect struct {
 
 func (x *Filtered_Effect) Reset() {
 	*x = Filtered_Effect{}
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7204,7 +7283,7 @@ func (x *Filtered_Effect) String() string {
 func (*Filtered_Effect) ProtoMessage() {}
 
 func (x *Filtered_Effect) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[84]
+	mi := &file_command_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7251,7 +7330,7 @@ type RenameMailboxes_Item struct {
 
 func (x *RenameMailboxes_Item) Reset() {
 	*x = RenameMailboxes_Item{}
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7263,7 +7342,7 @@ func (x *RenameMailboxes_Item) String() string {
 func (*RenameMailboxes_Item) ProtoMessage() {}
 
 func (x *RenameMailboxes_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[85]
+	mi := &file_command_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7304,7 +7383,7 @@ type OpenHandoff_Item struct {
 
 func (x *OpenHandoff_Item) Reset() {
 	*x = OpenHandoff_Item{}
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7316,7 +7395,7 @@ func (x *OpenHandoff_Item) String() string {
 func (*OpenHandoff_Item) ProtoMessage() {}
 
 func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[86]
+	mi := &file_command_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7329,7 +7408,7 @@ func (x *OpenHandoff_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenHandoff_Item.ProtoReflect.Descriptor instead.
 func (*OpenHandoff_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{26, 0}
+	return file_command_proto_rawDescGZIP(), []int{27, 0}
 }
 
 func (x *OpenHandoff_Item) GetGroup() uint32 {
@@ -7365,7 +7444,7 @@ type Offload_Item struct {
 
 func (x *Offload_Item) Reset() {
 	*x = Offload_Item{}
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7377,7 +7456,7 @@ func (x *Offload_Item) String() string {
 func (*Offload_Item) ProtoMessage() {}
 
 func (x *Offload_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[87]
+	mi := &file_command_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7390,7 +7469,7 @@ func (x *Offload_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Offload_Item.ProtoReflect.Descriptor instead.
 func (*Offload_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{30, 0}
+	return file_command_proto_rawDescGZIP(), []int{31, 0}
 }
 
 func (x *Offload_Item) GetAccount() uint64 {
@@ -7431,7 +7510,7 @@ type SetMetadata_Entry struct {
 
 func (x *SetMetadata_Entry) Reset() {
 	*x = SetMetadata_Entry{}
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7443,7 +7522,7 @@ func (x *SetMetadata_Entry) String() string {
 func (*SetMetadata_Entry) ProtoMessage() {}
 
 func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[88]
+	mi := &file_command_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7456,7 +7535,7 @@ func (x *SetMetadata_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetMetadata_Entry.ProtoReflect.Descriptor instead.
 func (*SetMetadata_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{33, 0}
+	return file_command_proto_rawDescGZIP(), []int{34, 0}
 }
 
 func (x *SetMetadata_Entry) GetHash() []byte {
@@ -7485,7 +7564,7 @@ type ResealMail_Item struct {
 
 func (x *ResealMail_Item) Reset() {
 	*x = ResealMail_Item{}
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7497,7 +7576,7 @@ func (x *ResealMail_Item) String() string {
 func (*ResealMail_Item) ProtoMessage() {}
 
 func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[89]
+	mi := &file_command_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7510,7 +7589,7 @@ func (x *ResealMail_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResealMail_Item.ProtoReflect.Descriptor instead.
 func (*ResealMail_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{37, 0}
+	return file_command_proto_rawDescGZIP(), []int{38, 0}
 }
 
 func (x *ResealMail_Item) GetContent() []byte {
@@ -7554,7 +7633,7 @@ type Enqueue_Entry struct {
 
 func (x *Enqueue_Entry) Reset() {
 	*x = Enqueue_Entry{}
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7566,7 +7645,7 @@ func (x *Enqueue_Entry) String() string {
 func (*Enqueue_Entry) ProtoMessage() {}
 
 func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[90]
+	mi := &file_command_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7579,7 +7658,7 @@ func (x *Enqueue_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Entry.ProtoReflect.Descriptor instead.
 func (*Enqueue_Entry) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38, 0}
+	return file_command_proto_rawDescGZIP(), []int{39, 0}
 }
 
 func (x *Enqueue_Entry) GetId() []byte {
@@ -7630,7 +7709,7 @@ type Enqueue_Limits struct {
 
 func (x *Enqueue_Limits) Reset() {
 	*x = Enqueue_Limits{}
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7642,7 +7721,7 @@ func (x *Enqueue_Limits) String() string {
 func (*Enqueue_Limits) ProtoMessage() {}
 
 func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[91]
+	mi := &file_command_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7655,7 +7734,7 @@ func (x *Enqueue_Limits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Enqueue_Limits.ProtoReflect.Descriptor instead.
 func (*Enqueue_Limits) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{38, 1}
+	return file_command_proto_rawDescGZIP(), []int{39, 1}
 }
 
 func (x *Enqueue_Limits) GetRecipients() uint32 {
@@ -7701,7 +7780,7 @@ type Finish_Recipient struct {
 
 func (x *Finish_Recipient) Reset() {
 	*x = Finish_Recipient{}
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7713,7 +7792,7 @@ func (x *Finish_Recipient) String() string {
 func (*Finish_Recipient) ProtoMessage() {}
 
 func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[92]
+	mi := &file_command_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7726,7 +7805,7 @@ func (x *Finish_Recipient) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish_Recipient.ProtoReflect.Descriptor instead.
 func (*Finish_Recipient) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{41, 0}
+	return file_command_proto_rawDescGZIP(), []int{42, 0}
 }
 
 func (x *Finish_Recipient) GetIndex() uint32 {
@@ -7775,7 +7854,7 @@ type AddTrace_Event struct {
 
 func (x *AddTrace_Event) Reset() {
 	*x = AddTrace_Event{}
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7787,7 +7866,7 @@ func (x *AddTrace_Event) String() string {
 func (*AddTrace_Event) ProtoMessage() {}
 
 func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[93]
+	mi := &file_command_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7800,7 +7879,7 @@ func (x *AddTrace_Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddTrace_Event.ProtoReflect.Descriptor instead.
 func (*AddTrace_Event) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{44, 0}
+	return file_command_proto_rawDescGZIP(), []int{45, 0}
 }
 
 func (x *AddTrace_Event) GetAccount() uint64 {
@@ -7824,6 +7903,59 @@ func (x *AddTrace_Event) GetSealed() []byte {
 	return nil
 }
 
+// settings are those that the change was decided by. It is CONFLICT if one has another version.
+type ChangeAccount_Setting struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Version       uint64                 `protobuf:"varint,2,opt,name=version,proto3" json:"version,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeAccount_Setting) Reset() {
+	*x = ChangeAccount_Setting{}
+	mi := &file_command_proto_msgTypes[95]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeAccount_Setting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeAccount_Setting) ProtoMessage() {}
+
+func (x *ChangeAccount_Setting) ProtoReflect() protoreflect.Message {
+	mi := &file_command_proto_msgTypes[95]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeAccount_Setting.ProtoReflect.Descriptor instead.
+func (*ChangeAccount_Setting) Descriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{64, 0}
+}
+
+func (x *ChangeAccount_Setting) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ChangeAccount_Setting) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
 type Reseal_Item struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	What          Reseal_What            `protobuf:"varint,1,opt,name=what,proto3,enum=altmail.command.v1.Reseal_What" json:"what,omitempty"`
@@ -7836,7 +7968,7 @@ type Reseal_Item struct {
 
 func (x *Reseal_Item) Reset() {
 	*x = Reseal_Item{}
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7848,7 +7980,7 @@ func (x *Reseal_Item) String() string {
 func (*Reseal_Item) ProtoMessage() {}
 
 func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
-	mi := &file_command_proto_msgTypes[94]
+	mi := &file_command_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7861,7 +7993,7 @@ func (x *Reseal_Item) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reseal_Item.ProtoReflect.Descriptor instead.
 func (*Reseal_Item) Descriptor() ([]byte, []int) {
-	return file_command_proto_rawDescGZIP(), []int{75, 0}
+	return file_command_proto_rawDescGZIP(), []int{76, 0}
 }
 
 func (x *Reseal_Item) GetWhat() Reseal_What {
@@ -7896,7 +8028,7 @@ var File_command_proto protoreflect.FileDescriptor
 
 const file_command_proto_rawDesc = "" +
 	"\n" +
-	"\rcommand.proto\x12\x12altmail.command.v1\"\x94#\n" +
+	"\rcommand.proto\x12\x12altmail.command.v1\"\xdd#\n" +
 	"\aCommand\x12\x14\n" +
 	"\x05level\x18\x01 \x01(\rR\x05level\x12)\n" +
 	"\x02as\x18\x02 \x01(\v2\x19.altmail.command.v1.ActorR\x02as\x12D\n" +
@@ -7946,7 +8078,8 @@ const file_command_proto_rawDesc = "" +
 	"\vset_offload\x184 \x01(\v2\x1e.altmail.command.v1.SetOffloadH\x00R\n" +
 	"setOffload\x127\n" +
 	"\aoffload\x185 \x01(\v2\x1b.altmail.command.v1.OffloadH\x00R\aoffload\x124\n" +
-	"\x06recall\x186 \x01(\v2\x1a.altmail.command.v1.RecallH\x00R\x06recall\x128\n" +
+	"\x06recall\x186 \x01(\v2\x1a.altmail.command.v1.RecallH\x00R\x06recall\x12G\n" +
+	"\rdrop_contents\x187 \x01(\v2 .altmail.command.v1.DropContentsH\x00R\fdropContents\x128\n" +
 	"\bput_node\x18< \x01(\v2\x1b.altmail.command.v1.PutNodeH\x00R\aputNode\x12A\n" +
 	"\vremove_node\x18= \x01(\v2\x1e.altmail.command.v1.RemoveNodeH\x00R\n" +
 	"removeNode\x12;\n" +
@@ -8151,7 +8284,10 @@ const file_command_proto_rawDesc = "" +
 	"\x05limit\x18\x05 \x01(\rR\x05limit\">\n" +
 	"\fPurgeDeleted\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"\xd2\x01\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\"D\n" +
+	"\fDropContents\x12\x18\n" +
+	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x1a\n" +
+	"\bcontents\x18\x02 \x03(\fR\bcontents\"\xd2\x01\n" +
 	"\vOpenHandoff\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12\x1b\n" +
@@ -8406,7 +8542,7 @@ const file_command_proto_rawDesc = "" +
 	"\aaddress\x18\x02 \x01(\v2\x18.altmail.command.v1.NameR\aaddress\"=\n" +
 	"\rRemoveAddress\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
-	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xdd\x02\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\"\xdd\x03\n" +
 	"\rChangeAccount\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x1d\n" +
 	"\aversion\x18\x02 \x01(\x04H\x00R\aversion\x88\x01\x01\x127\n" +
@@ -8419,7 +8555,11 @@ const file_command_proto_rawDesc = "" +
 	"\x06remove\x18\b \x01(\fR\x06remove\x12\x14\n" +
 	"\x05erase\x18\t \x01(\bR\x05erase\x12\x12\n" +
 	"\x04hold\x18\n" +
-	" \x01(\x04R\x04holdB\n" +
+	" \x01(\x04R\x04hold\x12E\n" +
+	"\bsettings\x18\v \x03(\v2).altmail.command.v1.ChangeAccount.SettingR\bsettings\x1a7\n" +
+	"\aSetting\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversionB\n" +
 	"\n" +
 	"\b_versionB\a\n" +
 	"\x05_stepB\x0e\n" +
@@ -8552,110 +8692,112 @@ func file_command_proto_rawDescGZIP() []byte {
 }
 
 var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
-var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 95)
+var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_command_proto_goTypes = []any{
-	(AccountStatus)(0),           // 0: altmail.command.v1.AccountStatus
-	(Code)(0),                    // 1: altmail.command.v1.Code
-	(StoreFlags_Mode)(0),         // 2: altmail.command.v1.StoreFlags.Mode
-	(SetACL_Mode)(0),             // 3: altmail.command.v1.SetACL.Mode
-	(ChangeQueue_Action)(0),      // 4: altmail.command.v1.ChangeQueue.Action
-	(ChangeScript_Action)(0),     // 5: altmail.command.v1.ChangeScript.Action
-	(Reseal_What)(0),             // 6: altmail.command.v1.Reseal.What
-	(*Command)(nil),              // 7: altmail.command.v1.Command
-	(*Actor)(nil),                // 8: altmail.command.v1.Actor
-	(*Name)(nil),                 // 9: altmail.command.v1.Name
-	(*Keyword)(nil),              // 10: altmail.command.v1.Keyword
-	(*Content)(nil),              // 11: altmail.command.v1.Content
-	(*Placed)(nil),               // 12: altmail.command.v1.Placed
-	(*UIDRange)(nil),             // 13: altmail.command.v1.UIDRange
-	(*OpenAccount)(nil),          // 14: altmail.command.v1.OpenAccount
-	(*UpdateAccount)(nil),        // 15: altmail.command.v1.UpdateAccount
-	(*CloseAccount)(nil),         // 16: altmail.command.v1.CloseAccount
-	(*Deliver)(nil),              // 17: altmail.command.v1.Deliver
-	(*Filtered)(nil),             // 18: altmail.command.v1.Filtered
-	(*Append)(nil),               // 19: altmail.command.v1.Append
-	(*Batch)(nil),                // 20: altmail.command.v1.Batch
-	(*StoreFlags)(nil),           // 21: altmail.command.v1.StoreFlags
-	(*Expunge)(nil),              // 22: altmail.command.v1.Expunge
-	(*Copy)(nil),                 // 23: altmail.command.v1.Copy
-	(*CreateMailbox)(nil),        // 24: altmail.command.v1.CreateMailbox
-	(*DeleteMailbox)(nil),        // 25: altmail.command.v1.DeleteMailbox
-	(*RenameMailboxes)(nil),      // 26: altmail.command.v1.RenameMailboxes
-	(*Subscribe)(nil),            // 27: altmail.command.v1.Subscribe
-	(*TouchRecent)(nil),          // 28: altmail.command.v1.TouchRecent
-	(*Purge)(nil),                // 29: altmail.command.v1.Purge
-	(*SetUndelete)(nil),          // 30: altmail.command.v1.SetUndelete
-	(*Undelete)(nil),             // 31: altmail.command.v1.Undelete
-	(*PurgeDeleted)(nil),         // 32: altmail.command.v1.PurgeDeleted
-	(*OpenHandoff)(nil),          // 33: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),         // 34: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),             // 35: altmail.command.v1.BodyLost
-	(*SetOffload)(nil),           // 36: altmail.command.v1.SetOffload
-	(*Offload)(nil),              // 37: altmail.command.v1.Offload
-	(*Recall)(nil),               // 38: altmail.command.v1.Recall
-	(*Jump)(nil),                 // 39: altmail.command.v1.Jump
-	(*SetMetadata)(nil),          // 40: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),               // 41: altmail.command.v1.SetACL
-	(*BeginImport)(nil),          // 42: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),         // 43: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),           // 44: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),              // 45: altmail.command.v1.Enqueue
-	(*Begin)(nil),                // 46: altmail.command.v1.Begin
-	(*Claim)(nil),                // 47: altmail.command.v1.Claim
-	(*Finish)(nil),               // 48: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),          // 49: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),           // 50: altmail.command.v1.SetSending
-	(*AddTrace)(nil),             // 51: altmail.command.v1.AddTrace
-	(*ExpireTrace)(nil),          // 52: altmail.command.v1.ExpireTrace
-	(*PutScript)(nil),            // 53: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),         // 54: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),             // 55: altmail.command.v1.SetLevel
-	(*PutNode)(nil),              // 56: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),           // 57: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),             // 58: altmail.command.v1.PutToken
-	(*UseToken)(nil),             // 59: altmail.command.v1.UseToken
-	(*PutDomain)(nil),            // 60: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),         // 61: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),           // 62: altmail.command.v1.AddAccount
-	(*Credential)(nil),           // 63: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),     // 64: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),             // 65: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),        // 66: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),     // 67: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),           // 68: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),        // 69: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),        // 70: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),          // 71: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),            // 72: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),         // 73: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),             // 74: altmail.command.v1.PutGroup
-	(*PutShare)(nil),             // 75: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),          // 76: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),           // 77: altmail.command.v1.PutSetting
-	(*Audit)(nil),                // 78: altmail.command.v1.Audit
-	(*KeepAudit)(nil),            // 79: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),            // 80: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),              // 81: altmail.command.v1.UseRoot
-	(*Reseal)(nil),               // 82: altmail.command.v1.Reseal
-	(*DropRoot)(nil),             // 83: altmail.command.v1.DropRoot
-	(*Result)(nil),               // 84: altmail.command.v1.Result
-	(*Stored)(nil),               // 85: altmail.command.v1.Stored
-	(*Changed)(nil),              // 86: altmail.command.v1.Changed
-	(*Actor_Need)(nil),           // 87: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),           // 88: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),        // 89: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),        // 90: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),      // 91: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil), // 92: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),     // 93: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),         // 94: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),    // 95: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),      // 96: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),        // 97: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),       // 98: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),     // 99: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),       // 100: altmail.command.v1.AddTrace.Event
-	(*Reseal_Item)(nil),          // 101: altmail.command.v1.Reseal.Item
+	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
+	(Code)(0),                     // 1: altmail.command.v1.Code
+	(StoreFlags_Mode)(0),          // 2: altmail.command.v1.StoreFlags.Mode
+	(SetACL_Mode)(0),              // 3: altmail.command.v1.SetACL.Mode
+	(ChangeQueue_Action)(0),       // 4: altmail.command.v1.ChangeQueue.Action
+	(ChangeScript_Action)(0),      // 5: altmail.command.v1.ChangeScript.Action
+	(Reseal_What)(0),              // 6: altmail.command.v1.Reseal.What
+	(*Command)(nil),               // 7: altmail.command.v1.Command
+	(*Actor)(nil),                 // 8: altmail.command.v1.Actor
+	(*Name)(nil),                  // 9: altmail.command.v1.Name
+	(*Keyword)(nil),               // 10: altmail.command.v1.Keyword
+	(*Content)(nil),               // 11: altmail.command.v1.Content
+	(*Placed)(nil),                // 12: altmail.command.v1.Placed
+	(*UIDRange)(nil),              // 13: altmail.command.v1.UIDRange
+	(*OpenAccount)(nil),           // 14: altmail.command.v1.OpenAccount
+	(*UpdateAccount)(nil),         // 15: altmail.command.v1.UpdateAccount
+	(*CloseAccount)(nil),          // 16: altmail.command.v1.CloseAccount
+	(*Deliver)(nil),               // 17: altmail.command.v1.Deliver
+	(*Filtered)(nil),              // 18: altmail.command.v1.Filtered
+	(*Append)(nil),                // 19: altmail.command.v1.Append
+	(*Batch)(nil),                 // 20: altmail.command.v1.Batch
+	(*StoreFlags)(nil),            // 21: altmail.command.v1.StoreFlags
+	(*Expunge)(nil),               // 22: altmail.command.v1.Expunge
+	(*Copy)(nil),                  // 23: altmail.command.v1.Copy
+	(*CreateMailbox)(nil),         // 24: altmail.command.v1.CreateMailbox
+	(*DeleteMailbox)(nil),         // 25: altmail.command.v1.DeleteMailbox
+	(*RenameMailboxes)(nil),       // 26: altmail.command.v1.RenameMailboxes
+	(*Subscribe)(nil),             // 27: altmail.command.v1.Subscribe
+	(*TouchRecent)(nil),           // 28: altmail.command.v1.TouchRecent
+	(*Purge)(nil),                 // 29: altmail.command.v1.Purge
+	(*SetUndelete)(nil),           // 30: altmail.command.v1.SetUndelete
+	(*Undelete)(nil),              // 31: altmail.command.v1.Undelete
+	(*PurgeDeleted)(nil),          // 32: altmail.command.v1.PurgeDeleted
+	(*DropContents)(nil),          // 33: altmail.command.v1.DropContents
+	(*OpenHandoff)(nil),           // 34: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),          // 35: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),              // 36: altmail.command.v1.BodyLost
+	(*SetOffload)(nil),            // 37: altmail.command.v1.SetOffload
+	(*Offload)(nil),               // 38: altmail.command.v1.Offload
+	(*Recall)(nil),                // 39: altmail.command.v1.Recall
+	(*Jump)(nil),                  // 40: altmail.command.v1.Jump
+	(*SetMetadata)(nil),           // 41: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),                // 42: altmail.command.v1.SetACL
+	(*BeginImport)(nil),           // 43: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),          // 44: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),            // 45: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),               // 46: altmail.command.v1.Enqueue
+	(*Begin)(nil),                 // 47: altmail.command.v1.Begin
+	(*Claim)(nil),                 // 48: altmail.command.v1.Claim
+	(*Finish)(nil),                // 49: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),           // 50: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),            // 51: altmail.command.v1.SetSending
+	(*AddTrace)(nil),              // 52: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),           // 53: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),             // 54: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),          // 55: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),              // 56: altmail.command.v1.SetLevel
+	(*PutNode)(nil),               // 57: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),            // 58: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),              // 59: altmail.command.v1.PutToken
+	(*UseToken)(nil),              // 60: altmail.command.v1.UseToken
+	(*PutDomain)(nil),             // 61: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),          // 62: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),            // 63: altmail.command.v1.AddAccount
+	(*Credential)(nil),            // 64: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),      // 65: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),              // 66: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),         // 67: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 68: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),            // 69: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),         // 70: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),         // 71: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 72: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 73: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 74: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 75: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 76: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 77: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 78: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 79: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 80: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 81: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 82: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 83: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 84: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 85: altmail.command.v1.Result
+	(*Stored)(nil),                // 86: altmail.command.v1.Stored
+	(*Changed)(nil),               // 87: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
 	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
@@ -8673,125 +8815,127 @@ var file_command_proto_depIdxs = []int32{
 	27,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
 	28,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
 	29,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
-	33,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
-	34,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
-	35,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	39,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	40,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	41,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	42,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	43,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	44,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	45,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	46,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	47,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	48,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	49,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	50,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	51,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
-	52,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
-	55,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	53,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	54,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	34,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
+	35,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
+	36,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
+	40,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	41,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	42,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	43,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	44,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	45,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	46,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	47,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	48,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	49,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	50,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	51,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	52,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
+	53,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
+	56,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	54,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	55,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
 	20,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
 	30,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
 	31,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
 	32,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
-	36,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
-	37,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
-	38,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
-	56,  // 42: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	57,  // 43: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	58,  // 44: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	59,  // 45: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	60,  // 46: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	61,  // 47: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	62,  // 48: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	64,  // 49: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	66,  // 50: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	67,  // 51: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	68,  // 52: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	69,  // 53: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	74,  // 54: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	77,  // 55: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	73,  // 56: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	65,  // 57: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	75,  // 58: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	76,  // 59: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	78,  // 60: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	79,  // 61: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	80,  // 62: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	81,  // 63: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	82,  // 64: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	83,  // 65: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	72,  // 66: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	70,  // 67: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	71,  // 68: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	87,  // 69: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 70: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 71: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 72: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	88,  // 73: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	89,  // 74: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 75: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	90,  // 76: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	91,  // 77: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 78: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 79: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 80: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
-	2,   // 81: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 82: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 83: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 84: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 85: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	92,  // 86: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 87: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	24,  // 88: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	93,  // 89: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	94,  // 90: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	95,  // 91: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
-	3,   // 92: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	96,  // 93: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	97,  // 94: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	98,  // 95: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	99,  // 96: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 97: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 98: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	100, // 99: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	5,   // 100: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 101: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 102: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	63,  // 103: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	72,  // 104: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 105: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 106: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	63,  // 107: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 108: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	72,  // 109: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	9,   // 110: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	7,   // 111: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	101, // 112: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 113: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	85,  // 114: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	86,  // 115: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 116: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	84,  // 117: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 118: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 119: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 120: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	100, // 121: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	24,  // 122: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 123: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	89,  // 124: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	45,  // 125: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	90,  // 126: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 127: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 128: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	129, // [129:129] is the sub-list for method output_type
-	129, // [129:129] is the sub-list for method input_type
-	129, // [129:129] is the sub-list for extension type_name
-	129, // [129:129] is the sub-list for extension extendee
-	0,   // [0:129] is the sub-list for field type_name
+	37,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
+	38,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
+	39,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
+	33,  // 42: altmail.command.v1.Command.drop_contents:type_name -> altmail.command.v1.DropContents
+	57,  // 43: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	58,  // 44: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	59,  // 45: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	60,  // 46: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	61,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	62,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	63,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	65,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	67,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	68,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	69,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	70,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	75,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	78,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	74,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	66,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	76,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	77,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	79,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	80,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	81,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	82,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	83,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	84,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	73,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	71,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	72,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	88,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	11,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	10,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	24,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	89,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	90,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	11,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	91,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	92,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	12,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	7,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	13,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	2,   // 82: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
+	10,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	13,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	13,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	93,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	9,   // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	24,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	94,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	95,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	96,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
+	97,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	98,  // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	99,  // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	100, // 97: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	12,  // 98: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	4,   // 99: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	101, // 100: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	5,   // 101: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	9,   // 102: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	9,   // 103: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	64,  // 104: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	73,  // 105: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 106: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 107: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	64,  // 108: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	9,   // 109: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	73,  // 110: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	9,   // 111: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	102, // 112: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	7,   // 113: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	103, // 114: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 115: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	86,  // 116: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	87,  // 117: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	13,  // 118: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	85,  // 119: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 120: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	12,  // 121: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	18,  // 122: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	101, // 123: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	24,  // 124: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	10,  // 125: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	90,  // 126: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	46,  // 127: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	91,  // 128: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	9,   // 129: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	6,   // 130: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	131, // [131:131] is the sub-list for method output_type
+	131, // [131:131] is the sub-list for method input_type
+	131, // [131:131] is the sub-list for extension type_name
+	131, // [131:131] is the sub-list for extension extendee
+	0,   // [0:131] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -8841,6 +8985,7 @@ func file_command_proto_init() {
 		(*Command_SetOffload)(nil),
 		(*Command_Offload)(nil),
 		(*Command_Recall)(nil),
+		(*Command_DropContents)(nil),
 		(*Command_PutNode)(nil),
 		(*Command_RemoveNode)(nil),
 		(*Command_PutToken)(nil),
@@ -8874,19 +9019,19 @@ func file_command_proto_init() {
 	file_command_proto_msgTypes[17].OneofWrappers = []any{}
 	file_command_proto_msgTypes[18].OneofWrappers = []any{}
 	file_command_proto_msgTypes[19].OneofWrappers = []any{}
-	file_command_proto_msgTypes[43].OneofWrappers = []any{}
-	file_command_proto_msgTypes[59].OneofWrappers = []any{}
-	file_command_proto_msgTypes[63].OneofWrappers = []any{}
-	file_command_proto_msgTypes[70].OneofWrappers = []any{}
-	file_command_proto_msgTypes[81].OneofWrappers = []any{}
+	file_command_proto_msgTypes[44].OneofWrappers = []any{}
+	file_command_proto_msgTypes[60].OneofWrappers = []any{}
+	file_command_proto_msgTypes[64].OneofWrappers = []any{}
+	file_command_proto_msgTypes[71].OneofWrappers = []any{}
 	file_command_proto_msgTypes[82].OneofWrappers = []any{}
+	file_command_proto_msgTypes[83].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
 			NumEnums:      7,
-			NumMessages:   95,
+			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

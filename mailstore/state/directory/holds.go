@@ -187,6 +187,13 @@ func (m *Machine) checkAccountChange(t *machine.Tx, row *AccountRow, c *pb.Chang
 			return pb.Code_CONFLICT, err
 		}
 	}
+	for _, s := range c.Settings {
+		var setting SettingRow
+		_, err := t.Get(m.IDKey(nil, tabSetting, []byte(s.Name)), setting.decode)
+		if err != nil || setting.Version != s.Version {
+			return pb.Code_CONFLICT, err
+		}
+	}
 	if c.Add != nil {
 		if _, taken, err := m.addressOwner(t, c.Add.Hash); err != nil || taken {
 			return pb.Code_EXISTS, err
