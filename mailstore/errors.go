@@ -3,6 +3,7 @@ package mailstore
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"altmail.se/altmail/cluster"
 )
@@ -32,3 +33,19 @@ var (
 	ErrBucket        = fmt.Errorf("%w: the bucket does not supply it", cluster.ErrNotHere) // O8
 	ErrExists        = errors.New("already exists")
 )
+
+// ClosedError is the ErrSuspended of an account that is closed and not erased yet. Its user cannot
+// read the mail that announces the erasure, so a login with the right password gets this text (H28).
+type ClosedError struct {
+	// Erasure is the earliest time of the erasure, or zero if none is planned.
+	Erasure time.Time
+}
+
+func (e *ClosedError) Error() string {
+	if e.Erasure.IsZero() {
+		return "Account is closed; your provider can reopen it"
+	}
+	return "Account is closed, and its mail will be erased after " + e.Erasure.UTC().Format("2006-01-02 15:04 UTC") + "; until then your provider can reopen it"
+}
+
+func (e *ClosedError) Unwrap() error { return ErrSuspended }

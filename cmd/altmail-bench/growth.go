@@ -199,7 +199,7 @@ func (d *demoNodes) ensureAccounts(ctx context.Context, had []load.Account, n in
 	for range growWorkers {
 		wg.Go(func() {
 			for i := range todo {
-				if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode()}); err != nil {
+				if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Verifier: verifier.Encode(), QuotaBytes: new(uint64(0))}); err != nil {
 					cancel(fmt.Errorf("%s: %w", out[i].Address, err))
 					return
 				}

@@ -120,7 +120,7 @@ func (d *demoNodes) benchAccounts(ctx context.Context, n int) ([]load.Account, e
 			}
 			continue
 		}
-		if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password)}); err != nil {
+		if _, err := callAdmin(ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: out[i].Address, Password: []byte(password), QuotaBytes: new(uint64(0))}); err != nil {
 			return nil, err
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -77,13 +76,9 @@ func (c *accountAddCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	quota, err := c.newQuota(e, c.Quota)
-	if err != nil {
-		return err
-	}
 	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{
-		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: quota, QuotaMessages: c.QuotaMessages,
-		Invite: c.Invite, DefaultQuota: c.Quota == nil, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
+		Address: c.Address, Password: pw, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota), QuotaMessages: c.QuotaMessages,
+		Invite: c.Invite, Plan: c.Plan, Customer: c.Customer, PaidUntil: c.PaidUntil,
 	})
 	if err != nil {
 		return err
@@ -216,24 +211,14 @@ func (c *accountQuotaCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	q := &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: uint64(c.Bytes)}
-	if c.Messages != nil {
-		q.QuotaMessages = *c.Messages
-	} else {
-		was, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
-		if err != nil {
-			return err
-		}
-		q.QuotaMessages = was.QuotaMessages
-	}
-	r, err := callAdmin(e.ctx, a.SetQuota, q)
+	r, err := callAdmin(e.ctx, a.SetQuota, &adminpb.SetQuotaRequest{Address: c.Address, QuotaBytes: new(uint64(c.Bytes)), QuotaMessages: c.Messages})
 	if err != nil || c.JSON {
 		return c.printResult(e, r, err)
 	}
-	if q.QuotaBytes > 0 && q.QuotaBytes < 1e6 {
+	if r.QuotaBytes > 0 && r.QuotaBytes < 1e6 {
 		fmt.Fprintln(e.stderr, "! this quota refuses almost all mail; a size without a unit is in bytes")
 	}
-	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, sizeLimit(q.QuotaBytes), formatLimit(q.QuotaMessages))
+	_, err = fmt.Fprintf(e.stdout, "quota of %s: size %s, messages %s\n", c.Address, sizeLimit(r.QuotaBytes), formatLimit(r.QuotaMessages))
 	return err
 }
 
@@ -373,17 +358,10 @@ func listMatchingAccounts(ctx context.Context, a adminpbconnect.AdminClient, cus
 // accountID pads an id to the 16 digits that the mail log shows.
 func accountID(id string) string { return fmt.Sprintf("%016s", id) }
 
-// newQuota returns the quota of a new account: the value of --quota if it was given,
-// otherwise limits.default_quota.
-func (f configFlag) newQuota(e *env, given *config.Size) (uint64, error) {
-	if given != nil {
-		return uint64(*given), nil
+// countQuotaBytes returns the value of --quota, or nil if it was not given.
+func countQuotaBytes(given *config.Size) *uint64 {
+	if given == nil {
+		return nil
 	}
-	s, err := f.fetchSetting(&env{ctx: e.ctx, stderr: io.Discard}, "limits.default_quota")
-	if err != nil {
-		return 0, err
-	}
-	var size config.Size
-	err = size.UnmarshalText([]byte(config.FormatPlain(s.Value)))
-	return uint64(size), err
+	return new(uint64(*given))
 }

@@ -152,11 +152,7 @@ func (c *accountImportPasswdCmd) importUser(e *env, a adminpbconnect.AdminClient
 	if u.check != nil {
 		verifier = u.check.Encode()
 	}
-	quota, err := c.newQuota(e, c.Quota)
-	if err != nil {
-		return "", err
-	}
-	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: quota, DefaultQuota: c.Quota == nil})
+	r, err := callAdmin(e.ctx, a.AddAccount, &adminpb.AddAccountRequest{Address: u.address, Password: u.clear, Verifier: verifier, QuotaBytes: countQuotaBytes(c.Quota)})
 	if err == nil && !r.Existed {
 		printNotes(e, r.Notes)
 		return "made", nil

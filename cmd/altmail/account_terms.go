@@ -38,6 +38,7 @@ func listTerms(a *adminpb.Account) (rows [][]string) {
 	}
 	for _, row := range [][]string{
 		{"plan", a.Plan}, {"customer", a.Customer}, {"paid until", a.PaidUntil}, {"step", a.Step}, {"closed by", a.ClosedBy}, {"next step", next},
+		{"waits because", a.Obstacle},
 	} {
 		if row[1] != "" {
 			rows = append(rows, row)
@@ -105,17 +106,12 @@ func (c *accountCloseCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	when := "now"
-	if !c.Now {
-		// This also fails at a node of an earlier version, which would erase at once.
-		s, err := c.fetchSetting(&env{ctx: e.ctx, stderr: io.Discard}, "accounts.undo_close")
+	if !c.Yes {
+		fate, err := c.describeFate(e)
 		if err != nil {
 			return err
 		}
-		when = "after " + config.FormatPlain(s.Value)
-	}
-	if !c.Yes {
-		fmt.Fprintf(e.stderr, "All mail of %s will be destroyed %s. Type the address to confirm: ", c.Address, when)
+		fmt.Fprintf(e.stderr, "All mail of %s will be %s. Type the address to confirm: ", c.Address, fate)
 		var typed string
 		if _, err := fmt.Fscanln(e.stdin, &typed); err != nil || typed != c.Address {
 			return exit.Errorf(exit.NotAllowed, "not confirmed, nothing was done")
@@ -126,12 +122,30 @@ func (c *accountCloseCmd) Run(e *env) error {
 	switch {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
-	case r.Erasure == "":
+	case !r.Erased && r.Erasure == "":
+		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed, and kept because accounts.undo_close is 0s. To erase it: altmail account close --now %[1]s\n", c.Address)
+	case r.Erased:
 		_, err = fmt.Fprintf(e.stdout, "%s is erased; its data leaves the disks within store.erase_within, and backups when they are pruned\n", c.Address)
 	default:
 		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed; erasure begins at %[2]s. To undo it until then: altmail account reopen %[1]s\n", c.Address, r.Erasure)
 	}
 	return err
+}
+
+// describeFate says what the command does to the account's mail.
+func (c *accountCloseCmd) describeFate(e *env) (string, error) {
+	if c.Now {
+		return "destroyed now", nil
+	}
+	s, err := c.fetchSetting(&env{ctx: e.ctx, stderr: io.Discard}, "accounts.undo_close")
+	if err != nil {
+		return "", err
+	}
+	undo := config.FormatPlain(s.Value)
+	if undo == "0s" {
+		return "kept, but its user cannot read it", nil
+	}
+	return "destroyed after " + undo, nil
 }
 
 type accountReopenCmd struct {

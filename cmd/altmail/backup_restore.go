@@ -226,7 +226,7 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	fmt.Fprintf(c.textOutput(e), "restored cluster %s as of %s: %s, %s\n",
 		next.Cluster, src.Time().Format(time.RFC3339), formatCount(done.Accounts, "account", "accounts"), formatCount(done.Messages-done.Expunged, "message", "messages"))
 	if done.Expunged > 0 {
-		fmt.Fprintf(c.textOutput(e), "%d messages were expunged while that backup was pulled, and are not restored\n", done.Expunged)
+		fmt.Fprintf(c.textOutput(e), "! %s deleted before a pull could copy them, so no backup has them\n", formatCount(done.Expunged, "message was", "messages were"))
 	}
 	if done.Closed > 0 {
 		fmt.Fprintf(c.textOutput(e), "%d accounts were made or closed while that backup was pulled, and are closed\n", done.Closed)
@@ -242,14 +242,14 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if done.FormerPrefix != "" {
 		fmt.Fprintf(e.stderr, "This cluster never uses the former folder %s of %s. Delete it once no former node can run again.\n", done.FormerPrefix, done.FormerAddress)
 	}
-	reportLoginsClosed(e, c.Open)
+	reportNextSteps(e, c.Open, done.Rights)
 	if done.Lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
 	return c.printResult(e, object{
 		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
 		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
-		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix,
+		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix, "access": done.Rights.List,
 	}, err)
 }
 
@@ -304,13 +304,4 @@ func loginsClosedReason(open bool, why string) string {
 		return ""
 	}
 	return why
-}
-
-func reportLoginsClosed(e *env, open bool) {
-	fmt.Fprintln(e.stderr, "Queued mail to the outside is held, because it may have been delivered already. Review it with altmail queue list,\n"+
-		"then run altmail queue release --reason restored. New mail is sent as usual.")
-	if !open {
-		fmt.Fprintln(e.stderr, "Logins are closed, because mail clients delete their copies of mail that the server has lost. Notify the users, then run\n"+
-			"altmail cluster open. Incoming mail is accepted meanwhile.")
-	}
 }

@@ -343,6 +343,9 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 			return err
 		}
 	}
+	for _, note := range r.Notes {
+		fmt.Fprintln(e.stdout, note)
+	}
 	for _, p := range append(r.Problems, r.Warnings...) {
 		fmt.Fprintln(e.stdout, "! "+p)
 	}
@@ -492,43 +495,6 @@ func (c *clusterConfirmTimeCmd) Run(e *env) error {
 	}
 	fmt.Fprintf(e.stdout, "the cluster's time is %s\n", time.UnixMilli(r.Time).UTC().Format(time.RFC3339))
 	return nil
-}
-
-type clusterOpenCmd struct {
-	configFlag
-	jsonFlag
-	List bool `help:"Only list the accounts that may lack mail, so that you can notify their users."`
-}
-
-func (c *clusterOpenCmd) Run(e *env) error {
-	a, err := c.dial()
-	if err != nil {
-		return err
-	}
-	if c.List {
-		r, err := listAccounts(e.ctx, a)
-		if err != nil {
-			return err
-		}
-		accounts := []object{}
-		for _, x := range r.Accounts {
-			if len(x.Addresses) > 0 { // a closed account has none
-				fmt.Fprintln(c.textOutput(e), strings.Join(x.Addresses, " "))
-				accounts = append(accounts, object{"addresses": x.Addresses})
-			}
-		}
-		return c.printResult(e, object{"accounts": accounts}, nil)
-	}
-	r, err := callAdmin(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
-	if err != nil {
-		return err
-	}
-	if r.Held == "" {
-		fmt.Fprintln(c.textOutput(e), "logins were open")
-	} else {
-		fmt.Fprintf(c.textOutput(e), "logins are open, after a %s\n", r.Held)
-	}
-	return c.printResult(e, r, nil)
 }
 
 type clusterCompareCmd struct {

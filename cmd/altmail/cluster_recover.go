@@ -326,7 +326,7 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	fmt.Fprintf(e.stderr, "Now start it: %s\n"+
 		"Then bring in other nodes, on empty data directories: altmail cluster token, altmail cluster join.\n"+
 		"Backups need a new grant.\n", c.startCommand())
-	reportLoginsClosed(e, c.Open)
+	reportNextSteps(e, c.Open, r.Rights)
 	if r.NeedsClaim {
 		fmt.Fprintln(e.stderr, "Mail in the bucket can be read, but nothing is offloaded or erased there, because the former cluster may still use it.\n"+
 			"Once no former node can run again: altmail bucket claim")
@@ -339,6 +339,6 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	}
 	return c.printResult(e, object{
 		"cluster": r.Plan.Cluster, "name": r.Plan.Self.Name, "accounts": sum.Accounts, "messages": sum.Messages, "lost": sum.Lost, "logins_open": c.Open,
-		"needs_claim": r.NeedsClaim,
+		"needs_claim": r.NeedsClaim, "access": r.Rights.List,
 	}, err)
 }

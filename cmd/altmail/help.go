@@ -14,7 +14,7 @@ var helpGroups = []struct {
 	title    string
 	commands []string
 }{
-	{"Daily work", []string{"account", "address", "plan", "domain", "queue", "trace", "route", "sieve", "session", "audit"}},
+	{"Daily work", []string{"account", "address", "erasure", "plan", "domain", "queue", "route", "sieve", "session", "audit"}},
 	{"Cluster", []string{"cluster", "config"}},
 	{"Keys", []string{"key", "certificate", "token"}},
 	{"Storage", []string{"backup", "bucket"}},

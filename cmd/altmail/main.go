@@ -27,6 +27,7 @@ type cli struct {
 	Cluster clusterCmd `cmd:"" help:"Create a cluster, show its status, add and remove nodes."`
 	Account accountCmd `cmd:"" help:"Mail accounts."`
 	Address addressCmd `cmd:"" help:"Aliases and catch-all addresses."`
+	Erasure erasureCmd `cmd:"" help:"List, pause and resume the automatic closing and erasure of accounts."`
 	Plan    planCmd    `cmd:"" help:"Limits and features that accounts share."`
 	Domain  domainCmd  `cmd:"" help:"Domains that the cluster accepts mail for."`
 	Trace   traceCmd   `cmd:"" help:"Show what happened to a message, at any node."`

@@ -8,6 +8,7 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/provision/access"
+	"altmail.se/altmail/mailstore"
 )
 
 // formatMoment returns a time in RFC 3339 form, or "" for the zero time.
@@ -66,4 +67,16 @@ func (s *Server) RemoveAppPassword(ctx context.Context, r *connect.Request[admin
 		out.Removed, err = s.c.Access.RemoveApp(ctx, u, r.Msg.Name)
 		return err
 	}))
+}
+
+// ListAccess returns a page of the rights that a restore may have brought back.
+func (s *Server) ListAccess(ctx context.Context, r *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error) {
+	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
+	defer cancel()
+	rights, next, err := access.ListRights(ctx, s.c.Lookup, mailstore.AccountID(r.Msg.After))
+	out := &adminpb.ListAccessResponse{Next: uint64(next)}
+	for _, right := range rights {
+		out.Rights = append(out.Rights, &adminpb.ListAccessResponse_Right{Description: right.Description, Command: right.Command})
+	}
+	return reply(out, err)
 }

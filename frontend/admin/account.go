@@ -69,11 +69,8 @@ func (s *Server) describeAccount(ctx context.Context, i lookup.AccountInfo) (*ad
 // AddAccount creates an account.
 func (s *Server) AddAccount(ctx context.Context, r *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	n := provision.NewAccount{
-		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaMessages: r.Msg.QuotaMessages, Invite: r.Msg.Invite, Operator: isOperator(ctx),
+		Address: r.Msg.Address, Password: r.Msg.Password, Verifier: r.Msg.Verifier, QuotaBytes: r.Msg.QuotaBytes, QuotaMessages: r.Msg.QuotaMessages, Invite: r.Msg.Invite, Operator: isOperator(ctx),
 		Terms: provision.TermsChange{Plan: r.Msg.Plan, Customer: r.Msg.Customer, PaidUntil: r.Msg.PaidUntil},
-	}
-	if !r.Msg.DefaultQuota && (r.Msg.QuotaBytes > 0 || r.Msg.Plan == "" && n.Operator) {
-		n.QuotaBytes = &r.Msg.QuotaBytes
 	}
 	if n.Invite {
 		if _, err := s.c.Access.PageURL(); err != nil {
@@ -158,10 +155,19 @@ func (s *Server) SetPassword(ctx context.Context, r *connect.Request[adminpb.Set
 	return reply(&adminpb.SetPasswordResponse{}, s.c.Provision.SetPassword(ctx, r.Msg.Address, r.Msg.Former, r.Msg.Password, r.Msg.Verifier))
 }
 
-// SetQuota sets both limits; 0 is none.
+// SetQuota sets the limits that are given; 0 is none.
 func (s *Server) SetQuota(ctx context.Context, r *connect.Request[adminpb.SetQuotaRequest]) (*connect.Response[adminpb.Account], error) {
 	err := s.c.Provision.WithAccount(ctx, r.Msg.Address, func(ctx context.Context, a mailstore.AccountID) error {
-		return s.c.Commit.SetQuota(ctx, a, r.Msg.QuotaBytes, r.Msg.QuotaMessages)
+		if r.Msg.QuotaBytes == nil && r.Msg.QuotaMessages == nil {
+			return connect.NewError(connect.CodeInvalidArgument, errors.New("give quota_bytes, quota_messages or both; 0 is no limit"))
+		}
+		i, err := s.c.Lookup.AccountByID(a)
+		if err != nil {
+			return err
+		}
+		copyIfSet(&i.QuotaBytes, r.Msg.QuotaBytes)
+		copyIfSet(&i.QuotaMessages, r.Msg.QuotaMessages)
+		return s.c.Commit.SetQuota(ctx, a, i.QuotaBytes, i.QuotaMessages)
 	})
 	if err != nil {
 		return nil, apiError(err)
@@ -190,7 +196,7 @@ func (s *Server) SuspendAccount(ctx context.Context, r *connect.Request[adminpb.
 
 // ResumeAccount undoes SuspendAccount.
 func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.ResumeAccountRequest]) (*connect.Response[adminpb.Account], error) {
-	if err := s.c.Provision.WithAccount(ctx, r.Msg.Address, s.c.Commit.ResumeAccount); err != nil {
+	if err := s.c.Provision.ResumeAccount(ctx, r.Msg.Address); err != nil {
 		return nil, apiError(err)
 	}
 	return s.accountResponse(ctx, r.Msg.Address)
@@ -198,8 +204,12 @@ func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.R
 
 // CloseAccount closes or erases an account, unless it has queued mail.
 func (s *Server) CloseAccount(ctx context.Context, r *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	erasure, notes, err := s.c.Provision.CloseAccount(ctx, r.Msg.Address, r.Msg.Now)
-	return reply(&adminpb.CloseAccountResponse{Notes: notes, Erasure: formatOptionalTime(erasure, time.RFC3339)}, err)
+	end := s.c.Provision.CloseAccount
+	if r.Msg.Now {
+		end = s.c.Provision.EraseAccount
+	}
+	closed, err := end(ctx, r.Msg.Address)
+	return reply(&adminpb.CloseAccountResponse{Notes: closed.Notes, Erased: closed.Erased, Erasure: formatMoment(closed.Erasure)}, err)
 }
 
 // LockAccount locks an account's mail with its password.

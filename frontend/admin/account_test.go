@@ -23,7 +23,7 @@ func TestChangesEndConnections(t *testing.T) {
 		left int
 	}{
 		{"quota", func(t *testing.T, s *storetest.Stack, on *connected) {
-			call(t, socketWith(t, s, on).SetQuota, &adminpb.SetQuotaRequest{Address: anna, QuotaBytes: 1 << 30})
+			call(t, socketWith(t, s, on).SetQuota, &adminpb.SetQuotaRequest{Address: anna, QuotaBytes: new(uint64(1 << 30))})
 		}, 3},
 		{"passwd that fails", func(t *testing.T, s *storetest.Stack, on *connected) {
 			call(t, socketWith(t, s, on).SetPassword, &adminpb.SetPasswordRequest{Address: anna, Verifier: "{PLAIN}x"})
@@ -63,7 +63,7 @@ func TestUnfinishedChangeEndsConnections(t *testing.T) {
 		cancel() // else it is tried for seconds
 		return cluster.ErrUnavailable
 	})
-	if _, err := c.CloseAccount(ctx, connect.NewRequest(&adminpb.CloseAccountRequest{Address: "anna@example.org"})); err == nil {
+	if _, err := c.CloseAccount(ctx, connect.NewRequest(&adminpb.CloseAccountRequest{Address: "anna@example.org", Now: true})); err == nil {
 		t.Fatal("it is closed")
 	}
 	for end := time.Now().Add(30 * time.Second); len(on.Sessions()) > 0; time.Sleep(time.Millisecond) {

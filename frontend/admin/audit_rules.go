@@ -64,6 +64,7 @@ var rules = map[string]rule{
 	adminpbconnect.AdminAddGroupProcedure:        auditBefore("cluster add-group", ""),
 	adminpbconnect.AdminConfirmTimeProcedure:     auditBefore("cluster confirm-time", ""),
 	adminpbconnect.AdminOpenLoginsProcedure:      auditWithChange("cluster open", ""),
+	adminpbconnect.AdminListAccessProcedure:      {verb: "cluster open list-access", when: audit.Once, now: true},
 
 	adminpbconnect.AdminListSessionsProcedure:   auditNever("shows addresses and where clients are, and nobody's mail"),
 	adminpbconnect.AdminKickSessionsProcedure:   auditBefore("session kick", "account"),
@@ -100,6 +101,10 @@ var rules = map[string]rule{
 	adminpbconnect.AdminSetUndeleteTimeProcedure:   auditWithChange("account undelete keep", ""),
 	adminpbconnect.AdminUndeleteProcedure:          auditMailAccess("account undelete"),
 	adminpbconnect.AdminPurgeDeletedProcedure:      auditMailAccess("account undelete purge"),
+
+	adminpbconnect.AdminListErasuresProcedure:  auditNever("shows addresses and dates"),
+	adminpbconnect.AdminPauseErasureProcedure:  auditWithChange("erasure pause", ""),
+	adminpbconnect.AdminResumeErasureProcedure: auditWithChange("erasure resume", ""),
 
 	adminpbconnect.AdminShareMailboxProcedure: auditMailAccess("account share"),
 	adminpbconnect.AdminListSharesProcedure:   auditMailAccess("account share list"),
@@ -227,9 +232,7 @@ func acceptedRisks(msg proto.Message) string {
 	msg.ProtoReflect().Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
 		case f.Kind() == protoreflect.BoolKind && !f.IsList():
-			if f.Name() != "default_quota" {
-				out = append(out, string(f.Name())+map[bool]string{false: "=false"}[v.Bool()])
-			}
+			out = append(out, string(f.Name())+map[bool]string{false: "=false"}[v.Bool()])
 		case slices.Contains([]protoreflect.Name{"plan", "paid_until", "step"}, f.Name()):
 			out = append(out, fmt.Sprintf("%s=%.40s", f.Name(), v.String()))
 		case f.Name() == "accept_risk" && f.IsList():

@@ -176,7 +176,7 @@ func TestCallsAreAudited(t *testing.T) {
 	call(t, c.ShowAccount, &adminpb.ShowAccountRequest{Address: anna})
 	call(t, c.SetPassword, &adminpb.SetPasswordRequest{Address: anna, Password: pw})
 	call(t, c.SetPassword, &adminpb.SetPasswordRequest{Address: string(pw), Password: pw})
-	call(t, c.SetQuota, &adminpb.SetQuotaRequest{Address: anna, QuotaBytes: 1 << 30})
+	call(t, c.SetQuota, &adminpb.SetQuotaRequest{Address: anna, QuotaBytes: new(uint64(1 << 30))})
 	call(t, c.SetMask, &adminpb.SetMaskRequest{Address: anna, Capabilities: []string{"MOVE"}})
 	call(t, c.SuspendAccount, &adminpb.SuspendAccountRequest{Address: anna})
 	call(t, c.ResumeAccount, &adminpb.ResumeAccountRequest{Address: anna})
@@ -199,7 +199,7 @@ func TestCallsAreAudited(t *testing.T) {
 	}
 	call(t, c.KeepAudit, &adminpb.KeepAuditRequest{Days: 100})
 	call(t, c.KeepAudit, &adminpb.KeepAuditRequest{Days: 1})
-	call(t, c.CloseAccount, &adminpb.CloseAccountRequest{Address: anna})
+	call(t, c.CloseAccount, &adminpb.CloseAccountRequest{Address: anna, Now: true})
 	want := []string{
 		"domain add example.org done",
 		"account add " + anna + " done",
@@ -216,7 +216,7 @@ func TestCallsAreAudited(t *testing.T) {
 		"account export " + anna + " begun",
 		"audit keep 100 done",
 		"audit keep 1 failed invalid_argument",
-		"account close " + anna + " done",
+		"account close " + anna + " done now",
 	}
 	if got := history(t, c, &adminpb.ListAuditRequest{}); !slices.Equal(got, want) {
 		t.Errorf("the log is\n%q, want\n%q", got, want)

@@ -142,6 +142,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, list := range s.c.Warnings {
 		out.Warnings = append(out.Warnings, list()...)
 	}
+	notes, warnings := s.c.Provision.SummarizeErasures()
+	out.Notes = notes
+	out.Warnings = append(out.Warnings, warnings...)
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil
 }

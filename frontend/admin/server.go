@@ -108,7 +108,7 @@ const maxRequest = 1 << 20
 // API returns the handler for the admin socket, with all endpoints.
 func (s *Server) API() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit})))
+	mux.Handle(adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(maxRequest), connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.refuseClosedAccounts())))
 	s.addMonitorRoutes(mux)
 	return mux
 }

@@ -30,6 +30,7 @@ func (s *Server) addStanding(out *adminpb.Account, a *lookup.Account) error {
 	}
 	out.Plan, out.Customer, out.PaidUntil = st.Plan, st.Customer, formatOptionalTime(st.PaidUntil, time.DateOnly)
 	out.Step, out.NextStep, out.NextStepAt, out.ClosedBy = st.Step, st.NextStep, formatOptionalTime(st.NextStepAt, time.RFC3339), st.ClosedBy
+	out.Obstacle = st.Obstacle
 	return err
 }
 

@@ -19,6 +19,7 @@ import (
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
 )
 
@@ -72,7 +73,7 @@ func denyCall(format string, a ...any) error {
 func (s *Server) Remote() http.Handler {
 	_, api := adminpbconnect.NewAdminHandler(s, connect.WithReadMaxBytes(64<<10),
 		connect.WithCodec(strictJSON("json")), connect.WithCodec(strictJSON("json; charset=utf-8")),
-		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests()))
+		connect.WithInterceptors(s.logCalls(), auditor{s.c.Audit}, s.limitRequests(), s.refuseClosedAccounts()))
 	var limiters tokenLimiters
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), remoteTime)
@@ -132,6 +133,8 @@ func (s *Server) admitCall(ctx context.Context, r *http.Request, limiters *token
 	switch {
 	case errors.Is(err, token.ErrUnknown):
 		return t, connect.NewError(connect.CodeUnauthenticated, err)
+	case errors.Is(err, mailstore.ErrLoginsClosed):
+		return t, connect.NewError(connect.CodeUnavailable, err)
 	case err != nil:
 		return t, apiError(err)
 	case need == "":

@@ -14,6 +14,7 @@ import (
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/provision/token"
 	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -179,5 +180,109 @@ func TestRepeatedCalls(t *testing.T) {
 		if scope != token.Read && !covered[procedure] {
 			t.Errorf("%s is not tried", procedure)
 		}
+	}
+}
+
+// A call that differs from the account in any field is no repetition (H26).
+func TestDifferentCallIsNoRepetition(t *testing.T) {
+	r := newRemote(t)
+	secret := r.addToken(0, token.Scopes...)
+	_, err := r.srv.c.Provision.SetPlan(t.Context(), "gold", func(*lookup.Plan) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	const password = `"password":"cGx1bS1rZXR0bGUtb3JiaXQtNDI="`
+	const add = `{"address":"anna@example.org","customer":"1","paid_until":"2100-01-31",` + password + `}`
+	r.want("ok", secret, "AddAccount", add)
+	before := fmt.Sprint(r.want("ok", secret, "ListAccounts", "{}"))
+	for _, change := range [][2]string{
+		{"2100", "2101"},
+		{`"paid_until":"2100-01-31",`, ""},
+		{"}", `,"plan":"gold"}`},
+		{"}", `,"quota_bytes":5}`},
+		{"}", `,"quota_bytes":0}`},
+		{"}", `,"quota_messages":5}`},
+		{password, `"invite":true`},
+	} {
+		r.want("already_exists", secret, "AddAccount", strings.Replace(add, change[0], change[1], 1))
+		r.want("ok", secret, "AddAccount", add)
+	}
+	// After one wrong password, the answers no longer show which is right.
+	r.want("already_exists", secret, "AddAccount", strings.Replace(add, "cGx1", "eGx1", 1))
+	r.want("already_exists", secret, "AddAccount", add)
+
+	const late = `{"address":"anna@example.org","only_later":true,"paid_until":"2099-01-31"`
+	r.want("ok", secret, "SetTerms", late+`,"customer":"1"}`)
+	r.want("already_exists", secret, "SetTerms", late+`,"plan":"gold"}`)
+	r.want("invalid_argument", secret, "SetTerms", `{"address":"anna@example.org","only_later":true,"plan":"gold"}`)
+	r.want("invalid_argument", secret, "SetQuota", `{"address":"anna@example.org"}`)
+	after := fmt.Sprint(r.want("ok", secret, "ListAccounts", "{}"))
+	if after != before {
+		t.Errorf("refused calls have changed the accounts:\n%s\n%s", before, after)
+	}
+
+	a := r.want("ok", secret, "SetTerms", `{"address":"anna@example.org","only_later":true,"paid_until":"2100-01-31","plan":"gold"}`)
+	if a["plan"] != "gold" {
+		t.Error("only_later has dropped the plan:", a)
+	}
+	a = r.want("ok", secret, "SetQuota", `{"address":"anna@example.org","quota_messages":5}`)
+	if a["quotaBytes"] != "77" {
+		t.Error("a limit that was not given has changed:", a)
+	}
+	const rename = `{"address":"anna@example.org","new_address":"berg@example.org"`
+	r.want("ok", secret, "RenameAccount", rename+"}")
+	r.want("already_exists", secret, "RenameAccount", rename+`,"remove_old":true}`)
+}
+
+// With undo_close = 0s, a token without the scope erase could once erase an account.
+func TestCloseWithoutUndoTimeKeeps(t *testing.T) {
+	r := newRemote(t)
+	r.srv.c.Provision.Policy = nil
+	secret := r.addToken(0, token.Read, token.Accounts)
+	r.AddAccount("anna@example.org", "secret")
+	const anna = `{"address":"anna@example.org"}`
+	r.want("ok", secret, "CloseAccount", anna)
+	for range 3 {
+		r.Advance(1000 * time.Hour)
+		_, err := r.srv.c.Provision.Sweep(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.want("ok", secret, "ReopenAccount", anna)
+}
+
+func TestClosedAccountRefusesChanges(t *testing.T) {
+	r := newRemote(t)
+	secret := r.addToken(0, token.Scopes...)
+	r.AddAccount("anna@example.org", "secret")
+	const anna = `{"address":"anna@example.org"`
+	r.want("ok", secret, "CloseAccount", anna+"}")
+	for method, body := range map[string]string{
+		"ResumeAccount": anna + "}",
+		"ResetAccount":  anna + "}",
+		"SetQuota":      anna + `,"quota_bytes":5}`,
+		"RenameAccount": anna + `,"new_address":"berg@example.org"}`,
+		"AddAddress":    `{"account":"anna@example.org","address":"a@example.org"}`,
+	} {
+		answer := r.want("failed_precondition", secret, method, body)
+		if !strings.Contains(fmt.Sprint(answer["message"]), "altmail account reopen") {
+			t.Errorf("%s: %v", method, answer)
+		}
+	}
+	r.want("ok", secret, "ResetAccount", anna+`,"stolen":true}`)
+	r.want("ok", secret, "SuspendAccount", anna+"}")
+}
+
+// A restore may have brought back a revoked token.
+func TestTokensWaitForOpenLogins(t *testing.T) {
+	r := newRemote(t)
+	secret := r.addToken(0, token.Read)
+	for reason, code := range map[string]string{"restore": "unavailable", "": "ok"} {
+		err := r.Commit.ChangeSetting(t.Context(), lookup.SettingLoginsClosed, func([]byte) ([]byte, error) { return []byte(reason), nil })
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.want(code, secret, "ListAccounts", "{}")
 	}
 }

@@ -131,6 +131,7 @@ var answers = []struct {
 func (s *clientSession) replyError(tag, name string, err error) error {
 	var syn *imapwire.SyntaxError
 	var ref *goimap.Error
+	var closed *mailstore.ClosedError
 	status, code, text := goimap.StatusResponseTypeNo, goimap.ResponseCodeServerBug, "Internal error"
 	switch {
 	case errors.As(err, &syn):
@@ -140,6 +141,9 @@ func (s *clientSession) replyError(tag, name string, err error) error {
 		}
 	case errors.As(err, &ref):
 		status, code, text = ref.Type, ref.Code, ref.Text
+	case errors.As(err, &closed):
+		// Clients must show an ALERT to their user (RFC 9051 section 7.1).
+		code, text = goimap.ResponseCodeAlert, closed.Error()
 	default:
 		known := false
 		for i := range answers {

@@ -64,6 +64,9 @@ func errorResponse(err error) *response {
 	if r, ok := errors.AsType[*response](err); ok {
 		return r
 	}
+	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {
+		return &response{"NO", "", closed.Error()}
+	}
 	if errors.Is(err, provision.ErrInvalidScript) {
 		return &response{"NO", "", err.Error()}
 	}

@@ -256,6 +256,9 @@ func (srv *Server) findRefusal(err error) refusal {
 	if r, ok := errors.AsType[refusal](err); ok {
 		return r
 	}
+	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {
+		return refusal{"[SYS/PERM] " + closed.Error(), plain}
+	}
 	r := refusal{"[SYS/TEMP] Internal error", plain}
 	for _, known := range refusals {
 		if errors.Is(err, known.err) {

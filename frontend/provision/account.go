@@ -121,21 +121,31 @@ type NewAccount struct {
 	Operator bool
 }
 
+var errTwoPasswords = newError(mailstore.ErrBadName, "give either a password or a hashed one")
+
+// The values of lookup.Terms.SignUp. Frozen.
+const (
+	signUpInvitation = "invitation"
+	signUpPassword   = "password"
+)
+
 func (n *NewAccount) checkPassword() error {
 	switch given := len(n.Password) > 0 || n.Verifier != ""; {
 	case given == n.Invite:
 		return newError(mailstore.ErrBadName, "a new account needs either a password or an invitation")
+	case len(n.Password) > 0 && n.Verifier != "":
+		return errTwoPasswords
 	case n.Verifier != "" && !n.Operator:
 		return newError(mailstore.ErrNotPermitted, "only the operator can give a hashed password")
-	case len(n.Password) > 0 && n.Verifier == "":
+	case len(n.Password) > 0:
 		return passwd.CheckStrength(n.Password, n.Address)
 	}
 	return nil
 }
 
 // AddAccount creates an account. A cluster's first account becomes the default postmaster. If
-// the account exists with this main address, password and customer reference, AddAccount changes
-// nothing and sets existed. For a token or an invitation, a customer reference is enough.
+// the account exists exactly as n describes it, AddAccount changes nothing and sets existed. Any
+// difference is mailstore.ErrExists (H26). A token must give a customer reference to repeat a call.
 func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, notes []string, err error) {
 	if notes, err = s.checkMainAddress(n.Address, n.Operator); err != nil {
 		return false, nil, err
@@ -156,6 +166,12 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	}
 	if n.QuotaBytes != nil {
 		a.QuotaBytes = *n.QuotaBytes
+	}
+	switch {
+	case n.Invite:
+		a.Terms.SignUp = signUpInvitation
+	case !n.Operator:
+		a.Terms.SignUp = signUpPassword
 	}
 	first := false
 	created, err := s.withDomain(ctx, a.Address, n.Operator, func() error {
@@ -192,36 +208,96 @@ func (s *Service) AddAccount(ctx context.Context, n NewAccount) (existed bool, n
 	return false, slices.Concat(created, notes, s.listDateNotes(a.Terms)), nil
 }
 
-// isSameAccount reports whether an earlier call has made the account, and completes that call.
+// isSameAccount reports whether an earlier call has made the account, and completes that call. If
+// the account is the same customer's but differs from add, it returns an error that says how.
 func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, operator bool) (bool, error) {
 	i, err := s.Lookup.AccountByAddress(add.Address)
-	if errors.Is(err, mailstore.ErrNoAddress) || err == nil && (i.Status >= lookup.Closing || !isMain(i, add.Address)) {
+	if errors.Is(err, mailstore.ErrNoAddress) {
 		return false, nil
-	} else if err != nil {
+	}
+	if err != nil || i.Status >= lookup.Closing || !isMain(i, add.Address) {
+		return false, err
+	}
+	err = audit.About(ctx, i.ID, add.Address)
+	if err != nil {
 		return false, err
 	}
 	a, err := s.Lookup.Open(ctx, i.ID)
 	if err != nil {
 		return false, err
 	}
-	login, loginErr := s.Lookup.Credentials(a)
-	terms, termsErr := a.ReadTerms()
-	if err := errors.Join(loginErr, termsErr, audit.About(ctx, i.ID, add.Address)); err != nil || terms.Customer != add.Terms.Customer {
+	terms, err := a.ReadTerms()
+	if err != nil {
 		return false, err
 	}
-	same := terms.Customer != ""
-	switch {
-	case !operator: // a token must not test passwords, or get another customer's invitation
-	case add.Invite:
-		same = same || login.Invited
-	default:
-		same = add.Verifier == "" && login.Check(add.Password) ||
-			slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier })
+	// A token must learn nothing about another customer, and must not get that one's invitation.
+	if terms.Customer != add.Terms.Customer || terms.Customer == "" && !operator {
+		return false, nil
 	}
-	if same && i.Status == lookup.Opening {
+	difference := findDifference(add, i, terms)
+	if difference != "" {
+		return false, newError(mailstore.ErrExists, "%s exists already with another %s, so nothing was changed; to change it, use altmail account set or quota (SetTerms or SetQuota)", add.Address, difference)
+	}
+	same, err := s.isSameCredential(ctx, a, terms, add, operator)
+	if err != nil {
+		return false, err
+	}
+	if !same && terms.Customer == "" {
+		return false, nil
+	}
+	if !same {
+		return false, newError(mailstore.ErrExists, "%s exists already, but not with this password or invitation, so nothing was changed; for a new password, use altmail account reset (ResetAccount)", add.Address)
+	}
+	if i.Status == lookup.Opening {
 		return true, s.Commit.UpdateMailGroup(ctx, i.ID)
 	}
-	return same, nil
+	return true, nil
+}
+
+// findDifference names a term or limit in which an account differs from add, or returns "".
+func findDifference(add commit.AddAccount, i lookup.AccountInfo, t lookup.Terms) string {
+	switch {
+	case !t.PaidUntil.Equal(add.Terms.PaidUntil):
+		return "paid-until date"
+	case t.Plan != add.Terms.Plan:
+		return "plan"
+	case i.QuotaBytes != add.QuotaBytes || i.QuotaMessages != add.QuotaMessages:
+		return "quota"
+	}
+	return ""
+}
+
+// isSameCredential reports whether an account has the password or the invitation of add.
+func (s *Service) isSameCredential(ctx context.Context, a *lookup.Account, t lookup.Terms, add commit.AddAccount, operator bool) (bool, error) {
+	login, err := s.Lookup.Credentials(a)
+	if err != nil {
+		return false, err
+	}
+	switch {
+	case add.Invite:
+		return login.Invited || t.SignUp == signUpInvitation && t.Customer != "", nil
+	case add.Verifier != "":
+		return slices.ContainsFunc(login.Checkers, func(c passwd.Checker) bool { return c.Encode() == add.Verifier }), nil
+	case operator:
+		return !login.Revoked && login.Check(add.Password), nil
+	}
+	// A token must not guess passwords. It may compare only one that a token gave, and never again
+	// after a mismatch. The right is taken before the comparison, so parallel calls gain nothing.
+	allowed := false
+	err = s.Commit.ChangeAccount(ctx, a.ID(), func(c *commit.AccountChange) error {
+		allowed = c.Terms.SignUp == signUpPassword
+		if allowed {
+			c.Terms.SignUp = ""
+		}
+		return nil
+	})
+	if err != nil || !allowed || login.Revoked || !login.Check(add.Password) {
+		return false, err
+	}
+	return true, s.Commit.ChangeAccount(ctx, a.ID(), func(c *commit.AccountChange) error {
+		c.Terms.SignUp = signUpPassword
+		return nil
+	})
 }
 
 // SetPassword replaces an account's password, with a verifier if one is given. A locked
@@ -229,6 +305,8 @@ func (s *Service) isSameAccount(ctx context.Context, add commit.AddAccount, oper
 func (s *Service) SetPassword(ctx context.Context, address string, former, password []byte, verifier string) error {
 	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, a mailstore.AccountID) error {
 		switch weak := passwd.CheckStrength(password, address); {
+		case verifier != "" && len(password)+len(former) > 0:
+			return errTwoPasswords
 		case verifier != "":
 			return s.Commit.SetVerifier(ctx, a, verifier)
 		case weak != nil:
@@ -240,9 +318,45 @@ func (s *Service) SetPassword(ctx context.Context, address string, former, passw
 	})
 }
 
-// SuspendAccount stops logins and changes, and ends connections; mail still arrives.
+// SuspendAccount stops logins and changes, and ends connections; mail still arrives. A suspended
+// account takes no step of non-payment, and is erased only if the operator closes it afterwards.
 func (s *Service) SuspendAccount(ctx context.Context, address string) error {
-	return s.changeAndDisconnect(ctx, address, s.Commit.SuspendAccount)
+	return s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		err := s.Commit.SuspendAccount(ctx, id)
+		if err != nil {
+			return err
+		}
+		return s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) { c.Terms.Closure.AfterSuspension = false })
+	})
+}
+
+// ResumeAccount ends a suspension. The account's step of non-payment is announced again, because
+// its user could not read the last mail.
+func (s *Service) ResumeAccount(ctx context.Context, address string) error {
+	return s.WithAccount(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		err := s.changeTermsIfReadable(ctx, id, func(c *commit.AccountChange) {
+			if c.Info.Suspended {
+				restartStep(&c.Terms)
+			}
+		})
+		if err != nil {
+			return err
+		}
+		return s.Commit.ResumeAccount(ctx, id)
+	})
+}
+
+// changeTermsIfReadable edits an account's terms, unless its records are damaged. Such an account
+// takes no automatic step.
+func (s *Service) changeTermsIfReadable(ctx context.Context, id mailstore.AccountID, edit func(*commit.AccountChange)) error {
+	err := s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		edit(c)
+		return nil
+	})
+	if errors.Is(err, mailstore.ErrDamaged) {
+		return nil
+	}
+	return err
 }
 
 // LockAccount locks an account's mail with its password, and returns the recovery code

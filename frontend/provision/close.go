@@ -20,46 +20,102 @@ const (
 	byNonPayment = "non-payment"
 )
 
-// recordClosure closes an account in its terms. A second close keeps the time of erasure, but a
-// payment no longer undoes it.
+// recordClosure closes an account in its terms. The sweep announces that. A second close keeps the
+// time of erasure, but a payment no longer undoes it.
 func (s *Service) recordClosure(t *lookup.Terms, by string) {
-	switch now, incarnation := s.readClock(); t.Closure.By {
+	switch t.Closure.By {
 	case "":
-		t.Closure = lookup.Closure{By: by, Erasure: now.Add(s.readPolicy().UndoClose), Incarnation: incarnation}
+		now, _ := s.readClock()
+		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
+		erasure := s.readPolicy().findErasure(*t, false, now)
+		t.Closure.Erasure, t.Closure.Promised = erasure, erasure
 	case byNonPayment:
 		t.Closure.By = by
 	}
 }
 
-// CloseAccount closes an account that has no queued mail, and returns when its erasure begins.
-// With erase, or without Policy.UndoClose, it has begun, and the time is zero.
-func (s *Service) CloseAccount(ctx context.Context, address string, erase bool) (erasure time.Time, notes []string, err error) {
-	policy := s.readPolicy()
-	err = s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		if err := s.refuseIfQueued(ctx, id, address); err != nil {
-			return err
-		}
-		if t, err := s.Lookup.Postmaster(); err == nil && t.Account == id {
-			notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
-		}
-		if erase || policy.UndoClose == 0 {
-			return s.Commit.EraseAccount(ctx, id, policy.Hold)
-		}
+// Closed is the result of closing or erasing an account.
+type Closed struct {
+	// Erased means that the erasure has begun. Otherwise Erasure is its earliest time, or zero if
+	// the settings keep the account.
+	Erased  bool
+	Erasure time.Time
+	Notes   []string
+}
+
+// CloseAccount closes an account that has no queued mail. The sweep announces and erases it.
+func (s *Service) CloseAccount(ctx context.Context, address string) (Closed, error) {
+	var out Closed
+	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+			now, err := s.readConditions()
+			if err != nil {
+				return err
+			}
 			s.recordClosure(&c.Terms, byOperator)
-			erasure = c.Terms.Closure.Erasure
+			c.Terms.Closure.AfterSuspension = c.Info.Suspended
+			out.Erasure = now.planErasure(c.Terms, c.Info.Suspended)
 			return nil
 		})
 	})
-	switch {
-	case errors.Is(err, commit.ErrUnsupported):
+	if errors.Is(err, commit.ErrUnsupported) {
 		err = newError(err, "a close can be undone only once every node is upgraded; to erase the account at once, add --now")
-	case errors.Is(err, mailstore.ErrNoAddress):
-		if former, ferr := s.findFormerOwner(address); ferr == nil && former.Status == lookup.Closed {
-			return time.Time{}, nil, audit.About(ctx, former.ID, address)
-		}
 	}
-	return erasure, notes, err
+	return out, err
+}
+
+// EraseAccount begins the erasure of an account that has no queued mail, even while erasure is paused.
+func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, error) {
+	out := Closed{Erased: true}
+	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
+		return s.Commit.EraseAccount(ctx, id, s.readPolicy().Hold)
+	})
+	return out, err
+}
+
+// endAccount runs end, which closes or erases an account, unless the account has queued mail. It
+// then ends the account's connections. While the address of an erased account is held, it succeeds
+// without a change.
+func (s *Service) endAccount(ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error) error {
+	err := s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
+		err := s.refuseIfQueued(ctx, id, address)
+		if err != nil {
+			return err
+		}
+		postmaster, err := s.Lookup.Postmaster()
+		if err == nil && postmaster.Account == id {
+			out.Notes = []string{"this account was the default postmaster; choose another with: altmail domain postmaster ADDRESS"}
+		}
+		return end(ctx, id)
+	})
+	if !errors.Is(err, mailstore.ErrNoAddress) || !s.isErased(address) {
+		return err
+	}
+	former, err := s.findFormerOwner(address)
+	if err != nil {
+		return err
+	}
+	out.Erased = true
+	return audit.About(ctx, former.ID, address)
+}
+
+// isErased reports whether an address is held for an account that is erased.
+func (s *Service) isErased(address string) bool {
+	former, err := s.findFormerOwner(address)
+	return err == nil && former.Status == lookup.Closed
+}
+
+// RefuseIfClosed returns mailstore.ErrNotPermitted if an address belongs to a closed account. A
+// change of such an account would look like a rescue, while its erasure goes on.
+func (s *Service) RefuseIfClosed(ctx context.Context, address string) error {
+	i, err := s.Resolve(ctx, address)
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return nil
+	}
+	if err != nil || i.Status != lookup.Reopenable {
+		return err
+	}
+	return newError(mailstore.ErrNotPermitted, "%[1]s is closed and waits for its erasure, so nothing was changed; first run: altmail account reopen %[1]s", address)
 }
 
 // findFormerOwner returns the account for which an address is held, or mailstore.ErrNoAccount.
@@ -72,7 +128,7 @@ func (s *Service) findFormerOwner(address string) (lookup.AccountInfo, error) {
 }
 
 // CloseOwnAccount closes an account for its user, also a read-only one, and returns when its
-// erasure begins. Only the operator can undo it. Queued mail is still sent.
+// erasure begins, or zero if Policy.UndoClose keeps it. Only the operator can undo it. Queued mail is still sent.
 func (s *Service) CloseOwnAccount(ctx context.Context, id mailstore.AccountID) (erasure time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -100,40 +156,18 @@ func (s *Service) ReopenAccount(ctx context.Context, address string) error {
 			if t.Closure.By == "" {
 				return nil
 			}
-			if t.Closure = (lookup.Closure{}); t.Unpaid.Step == lookup.StepClosed {
+			t.Closure = lookup.Closure{}
+			if t.Unpaid.Step == lookup.StepClosed {
 				t.Unpaid = lookup.Unpaid{}
-			} else if t.Unpaid.Step != lookup.StepNone {
-				t.Unpaid = lookup.Unpaid{Step: t.Unpaid.Step, Notice: rand.Text()}
 			}
+			restartStep(t)
 			return nil
 		})
 	})
-	if errors.Is(err, mailstore.ErrNoAddress) {
-		if former, ferr := s.findFormerOwner(address); ferr == nil && former.Status == lookup.Closed {
-			return newError(err, "the account that had %s is erased; only a backup has its mail", address)
-		}
+	if errors.Is(err, mailstore.ErrNoAddress) && s.isErased(address) {
+		return newError(err, "the account that had %s is erased; only a backup has its mail", address)
 	}
 	return err
-}
-
-// eraseClosed begins the erasure of a closed account if its time has come. It waits for the
-// account's queued mail (P10). After a restore or recovery, which may have lost a reopening, the
-// time to undo begins again.
-func (s *Service) eraseClosed(ctx context.Context, id mailstore.AccountID) error {
-	if err := s.refuseIfQueued(ctx, id, id.String()); err != nil {
-		return err
-	}
-	policy := s.readPolicy()
-	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
-		switch now, incarnation := s.readClock(); {
-		case c.Terms.Closure.By == "":
-		case c.Terms.Closure.Incarnation != incarnation:
-			c.Terms.Closure.Erasure, c.Terms.Closure.Incarnation = findLatest(c.Terms.Closure.Erasure, now.Add(policy.UndoClose)), incarnation
-		case !now.Before(c.Terms.Closure.Erasure):
-			c.Erase, c.Hold = true, policy.Hold
-		}
-		return nil
-	})
 }
 
 // refuseIfQueued returns an error if erasing an account would lose mail that it has sent.

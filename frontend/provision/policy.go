@@ -5,7 +5,7 @@ import (
 )
 
 // Policy holds the cluster's settings for accounts. The zero Policy has no steps of
-// non-payment, no time to undo a close, no holds, and no aliases for users without a plan.
+// non-payment, no automatic erasure, no holds, and no aliases for users without a plan.
 type Policy struct {
 	DefaultPlan  string // of new accounts
 	DefaultQuota uint64 // of new accounts without a plan, and of new plans
@@ -13,8 +13,9 @@ type Policy struct {
 	AliasDomains []string
 	Reserved     []string // local parts, beside the built-in ones
 	Hold         time.Duration
-	UndoClose    time.Duration
+	UndoClose    time.Duration // between the announcement of a close and the erasure; 0: never
 	Schedule     Schedule
+	Contact      string // the operator's address, or empty
 }
 
 // Schedule holds the times of the steps of non-payment, counted from the end of the last paid

@@ -59,6 +59,8 @@ type Service struct {
 
 	// Policy returns the current settings for accounts. If it is nil, they are zero.
 	Policy func() Policy
+	// SyncPolicy, if set, returns when Policy reflects all acknowledged changes of settings.
+	SyncPolicy func(context.Context) error
 	// Clock returns the cluster's time (H21), and its incarnation, which a restore or recovery
 	// changes. If it is nil, the wall clock is used.
 	Clock func() (now time.Time, incarnation string)
@@ -69,6 +71,7 @@ type Service struct {
 
 	changed  atomic.Bool // the directory, since the last sweep
 	archives archives
+	summary  erasureSummary
 }
 
 // reworded replaces the text of an error and keeps its kind.

@@ -48,8 +48,9 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	}
 	var old string
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
-		if old = ""; isMain(c.Info, r.New) {
-			return nil
+		old = ""
+		if isMain(c.Info, r.New) {
+			return checkRepeatedRename(c.Info, r)
 		}
 		old, c.Main = c.Info.Addresses[0], r.New
 		if r.RemoveOld {
@@ -82,6 +83,17 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 		return notes, nil
 	}
 	return append(notes, old+" stays as an alias, which also logs in; to end that: altmail address remove "+old), nil
+}
+
+// checkRepeatedRename returns an error if an account has its new main address already, but r asks
+// for more than the earlier call has done (H26).
+func checkRepeatedRename(i lookup.AccountInfo, r Rename) error {
+	_, _, err := findOwn(i, r.Old)
+	hasOld := err == nil
+	if hasOld && r.RemoveOld {
+		return newError(mailstore.ErrExists, "%s is the main address already, so nothing was removed; to remove an alias, use altmail address remove (RemoveAddress)", r.New)
+	}
+	return nil
 }
 
 // dropFormerRules ends the forwarding and senders of an address if the account no longer has it.

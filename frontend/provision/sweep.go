@@ -1,7 +1,6 @@
 package provision
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +9,6 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
-	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -42,7 +40,7 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 		}
 		now, _ := s.readClock()
 		policy := s.readPolicy()
-		if !s.changed.Swap(false) && now.Before(due) && policy.Schedule == last.Schedule {
+		if !s.changed.Swap(false) && now.Before(due) && policy.Schedule == last.Schedule && policy.UndoClose == last.UndoClose {
 			continue
 		}
 		began := time.Now()
@@ -54,90 +52,111 @@ func (s *Service) Run(ctx context.Context, leads func() bool) {
 	}
 }
 
-// Sweep does the work that is due for all accounts: changed plans, steps of non-payment and their mails,
-// erasures and interrupted broadcasts. It returns when to call it again. Any node may call it at
-// any time. It does nothing while logins are closed after a restore (H9).
+// Sweep does the work that is due for all accounts: changed plans, steps of non-payment, erasures,
+// the mails that announce both, and interrupted broadcasts. It returns when to call it again. Any
+// node may call it at any time. It does nothing while logins are closed after a restore (H9).
 func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
-	now, _ := s.readClock()
-	retry := now.Add(sweepRetry)
-	if err := s.checkMajority(ctx); err != nil {
+	began, _ := s.readClock()
+	retry := began.Add(sweepRetry)
+	err = s.checkMajority(ctx)
+	if err != nil {
 		return retry, err
 	}
-	if reason, err := s.Lookup.Setting(lookup.SettingLoginsClosed); err != nil || len(reason) > 0 {
+	loginsClosed, err := s.Lookup.Setting(lookup.SettingLoginsClosed)
+	if err != nil || len(loginsClosed) > 0 {
 		return retry, err
 	}
+	now, err := s.readConditions()
+	if err != nil {
+		return retry, err
+	}
+	// A damaged record must not stop the work that does not need it.
 	plans, plansErr := lookup.ReadRecord[lookup.Plans](s.Lookup, lookup.RecordPlans)
 	broadcasts, broadcastsErr := lookup.ReadRecord[[]broadcast](s.Lookup, recordBroadcasts)
-	all, err := s.Lookup.ListTerms()
-	err, due = errors.Join(plansErr, broadcastsErr, err), now.Add(sweepEvery)
-	recordResult := func(at time.Time, failure error) {
-		if failure != nil {
-			at, err = retry, cmp.Or(err, failure)
-		}
-		if !at.IsZero() && at.Before(due) {
-			due = at
-		}
-	}
+	all, termsErr := s.Lookup.ListTerms()
+	w := &sweep{Service: s, now: now, plans: plans, due: now.time.Add(sweepEvery)}
+	w.recordResult(time.Time{}, errors.Join(plansErr, broadcastsErr, termsErr))
 	for id, t := range all {
-		at, failure := s.sweepAccount(ctx, id, t, plans)
-		if errors.Is(failure, cluster.ErrUnavailable) || ctx.Err() != nil {
-			return retry, errors.Join(failure, ctx.Err())
-		} else if failure != nil {
-			failure = fmt.Errorf("account %v: %w", id, failure)
+		at, err := w.sweepAccount(ctx, id, t)
+		if isInterruption(ctx, err) {
+			return retry, errors.Join(err, ctx.Err())
 		}
-		recordResult(at, failure)
+		if err != nil {
+			err = fmt.Errorf("account %v: %w", id, err)
+		}
+		w.recordResult(at, err)
+	}
+	if len(w.unannounced) > 0 {
+		w.recordResult(now.time, s.announceClosures(ctx, now, w.unannounced))
 	}
 	for _, b := range broadcasts {
-		if at := b.Updated.Add(abandonedAfter); len(b.Batch) > 0 && now.Before(at) {
-			recordResult(at, nil)
-		} else if len(b.Batch) > 0 {
-			_, failure := s.finishBroadcast(ctx, b.ID)
-			recordResult(time.Time{}, failure)
+		if len(b.Batch) == 0 {
+			continue
 		}
+		abandoned := b.Updated.Add(abandonedAfter)
+		if now.time.Before(abandoned) {
+			w.recordResult(abandoned, nil)
+			continue
+		}
+		_, err := s.finishBroadcast(ctx, b.ID)
+		w.recordResult(time.Time{}, err)
 	}
-	return due, err
+	return w.due, w.err
+}
+
+// isInterruption reports whether the work for other accounts would fail too.
+func isInterruption(ctx context.Context, err error) bool {
+	return errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil
+}
+
+// sweep is one call of Sweep.
+type sweep struct {
+	*Service
+	now         conditions
+	plans       lookup.Plans
+	unannounced []closedAccount
+	due         time.Time // of the next sweep
+	err         error     // the first failure
+}
+
+// recordResult notes the outcome of one piece of work. at is when to look at it again, or zero.
+func (w *sweep) recordResult(at time.Time, err error) {
+	if err != nil {
+		at = w.now.time.Add(sweepRetry)
+	}
+	if w.err == nil {
+		w.err = err
+	}
+	if !at.IsZero() && at.Before(w.due) {
+		w.due = at
+	}
 }
 
 // sweepAccount does what the terms t show to be due, each after reading them again. It returns when
 // to look again, or zero.
-func (s *Service) sweepAccount(ctx context.Context, id mailstore.AccountID, t lookup.Terms, plans lookup.Plans) (due time.Time, err error) {
+func (w *sweep) sweepAccount(ctx context.Context, id mailstore.AccountID, t lookup.Terms) (due time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if p, ok := plans[t.Plan]; ok && t.Copied != listCopied(p) {
-		if err := s.applyPlan(ctx, id, t); err != nil {
-			return due, err
+	plan, ok := w.plans[t.Plan]
+	if ok && t.Copied != listCopied(plan) {
+		err := w.applyPlan(ctx, id, t)
+		if err != nil {
+			return time.Time{}, err
 		}
 	}
-	now, incarnation := s.readClock()
-	before := t.Unpaid
-	if due = s.advanceStep(id, &t); t.Unpaid != before {
-		stepCtx := ctx
-		if t.Unpaid.Step != before.Step {
-			stepCtx = s.beginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
-		}
-		if err := s.changeAccount(stepCtx, id, func(c *commit.AccountChange) error { s.advanceStep(id, &c.Terms); return nil }); err != nil {
-			return due, err
-		}
+	if t.Closure.By == "" {
+		return w.sweepUnpaid(ctx, w.now, id, t)
 	}
-	switch {
-	case t.Unpaid.Step != lookup.StepNone && t.Unpaid.Announced.IsZero():
-		// A mail that cannot be stored must not keep an account from being erased.
-		if err = s.announceStep(ctx, id); err == nil || t.Closure.By == "" || t.Closure.Incarnation == incarnation && now.Before(t.Closure.Erasure) {
-			return now, err
-		}
-	case t.Closure.By == "":
-		return due, nil
-	case t.Closure.Incarnation != incarnation:
-	case now.Before(t.Closure.Erasure):
-		return t.Closure.Erasure, nil
+	info, err := w.Lookup.AccountByID(id)
+	if err != nil || info.Status != lookup.Reopenable {
+		return time.Time{}, err
 	}
-	if t.Closure.Incarnation == incarnation {
-		ctx = s.beginAudit(ctx, id, "account erase", "closed by "+t.Closure.By)
+	closed := closedAccount{info: info, terms: t}
+	if w.now.needsAnnouncement(t, info.Suspended) {
+		w.unannounced = append(w.unannounced, closed)
+		return time.Time{}, nil
 	}
-	if err = s.eraseClosed(ctx, id); errors.Is(err, mailstore.ErrNotPermitted) { // its mail is still queued
-		return now.Add(time.Minute), nil
-	}
-	return now, err
+	return w.sweepClosed(ctx, w.now, closed)
 }
 
 // beginAudit returns a context whose first change of the directory gets a record in the audit log.

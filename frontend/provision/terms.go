@@ -24,15 +24,48 @@ type TermsChange struct {
 	Plan, Customer string
 	PaidUntil      string // the last paid day, as 2027-01-31
 	Step           string // a name of lookup.Step
-	// OnlyLater makes the change void if the account is paid until PaidUntil or later.
+	// OnlyLater keeps a paid-until date that is later than PaidUntil. The change is then a late copy
+	// of an earlier one, and fails if another field would alter the account.
 	OnlyLater bool
 }
 
-// editTerms applies a change to an account's terms and quota. The directory is up to date.
+// editTerms applies a change to an account's terms and quota, wholly or not at all (H26). The
+// directory is up to date.
 func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) error {
-	if day, err := time.Parse(time.DateOnly, ch.PaidUntil); ch.OnlyLater && err == nil && !day.After(t.PaidUntil) {
-		return nil
+	if !ch.OnlyLater {
+		return s.applyTermsChange(ch, t, quota)
 	}
+	day, err := parsePaidUntil(ch.PaidUntil)
+	if err != nil || day.IsZero() {
+		return newError(mailstore.ErrBadName, "only_later needs a date in paid_until, such as 2027-01-31")
+	}
+	if !day.Before(t.PaidUntil) {
+		return s.applyTermsChange(ch, t, quota)
+	}
+	ch.PaidUntil = ""
+	before := *t
+	err = s.applyTermsChange(ch, t, quota)
+	if err != nil || *t == before {
+		return err
+	}
+	return newError(mailstore.ErrExists, "the account is paid until %s, so this call is out of date, but it has another plan, customer or step; nothing was changed. To set those, leave out paid_until and only_later",
+		before.PaidUntil.Format(time.DateOnly))
+}
+
+// parsePaidUntil returns the day of a TermsChange, or zero for None.
+func parsePaidUntil(text string) (time.Time, error) {
+	if text == None {
+		return time.Time{}, nil
+	}
+	day, err := time.Parse(time.DateOnly, text)
+	if err != nil || day.Year() < 2000 || day.Year() > 2200 {
+		return time.Time{}, newError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", text, None)
+	}
+	return day, nil
+}
+
+// applyTermsChange is editTerms without OnlyLater.
+func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint64) error {
 	if ch.Plan == None {
 		t.Plan, t.Copied = "", lookup.Copied{}
 	} else if ch.Plan != "" && ch.Plan != t.Plan {
@@ -50,17 +83,11 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 		t.Customer = c
 	}
 	if ch.PaidUntil != "" {
-		var day time.Time
-		if ch.PaidUntil != None {
-			var err error
-			if day, err = time.Parse(time.DateOnly, ch.PaidUntil); err != nil || day.Year() < 2000 || day.Year() > 2200 {
-				return newError(mailstore.ErrBadName, "%.40q is not a date of these centuries, such as 2027-01-31, or %s", ch.PaidUntil, None)
-			}
+		day, err := parsePaidUntil(ch.PaidUntil)
+		if err != nil {
+			return err
 		}
-		if !day.Equal(t.PaidUntil) {
-			t.PaidUntil = day
-			s.enterStep(t, lookup.StepNone)
-		}
+		s.recordPayment(t, day)
 	}
 	if ch.Step == "" {
 		return nil
@@ -72,6 +99,20 @@ func (s *Service) editTerms(ch TermsChange, t *lookup.Terms, quota *uint64) erro
 		}
 	}
 	return newError(mailstore.ErrBadName, "%.40q is not one of %s, reminder, read-only, deferred, closed", ch.Step, None)
+}
+
+// recordPayment sets the last paid day. Another day ends all steps of non-payment. A close by the
+// operator or the user stays, but after a payment it is announced again, with the whole time to undo.
+func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
+	if day.Equal(t.PaidUntil) {
+		return
+	}
+	isPayment := day.After(t.PaidUntil)
+	t.PaidUntil = day
+	s.enterStep(t, lookup.StepNone)
+	if isPayment {
+		t.Closure.Announced = time.Time{}
+	}
 }
 
 // enterStep moves an account to a step of non-payment, which is yet to be announced. It leaves a
@@ -169,13 +210,12 @@ type Standing struct {
 	Plan, Customer string
 	PaidUntil      time.Time // the last paid day, at 00:00 UTC; zero if there is none
 	// Step is the step of non-payment: reminder, read-only, deferred, closed, or empty.
-	// NextStep is empty if none will follow, and "erasure" for a closed account.
-	Step, NextStep string
-	NextStepAt     time.Time
-	Aliases        int // how many the user may make
+	Step string
+	Outlook
+	Aliases int // how many the user may make
 	// Forwarding and Redirects are set if plan and step allow them.
 	Forwarding, Redirects, ReadOnly bool
-	UndoClose                       time.Duration // the time between a close and erasure
+	UndoClose                       time.Duration // the time between a close and erasure; 0: never
 	// ClosedBy is operator, user or non-payment while a close can be undone.
 	ClosedBy string
 }
@@ -198,11 +238,8 @@ func (s *Service) DescribeStanding(a *lookup.Account) (Standing, error) {
 		Aliases: s.findAliasLimit(allowed), Forwarding: allowed.Forwarding, Redirects: allowed.Redirects, ReadOnly: allowed.ReadOnly,
 		UndoClose: s.readPolicy().UndoClose,
 	}
-	now, _ := s.readClock()
-	if t.Closure.By != "" {
-		out.NextStep, out.NextStepAt = "erasure", t.Closure.Erasure
-	} else if next, at := s.findNextStep(a.ID(), t, now); next != lookup.StepNone {
-		out.NextStep, out.NextStepAt = next.String(), at
-	}
-	return out, errors.Join(termsErr, err)
+	now, conditionsErr := s.readConditions()
+	info, infoErr := s.Lookup.AccountByID(a.ID())
+	out.Outlook = s.findOutlook(now, info, t)
+	return out, errors.Join(termsErr, err, conditionsErr, infoErr)
 }

@@ -108,8 +108,11 @@ func (s *shop) expect(id mailstore.AccountID, step lookup.Step, messages uint32)
 
 func (s *shop) close(address string, erase bool) {
 	s.Helper()
-	_, _, err := s.CloseAccount(s.ctx, address, erase)
-	s.is(err, nil)
+	if erase {
+		s.is(dropValue(s.EraseAccount(s.ctx, address)), nil)
+		return
+	}
+	s.is(dropValue(s.CloseAccount(s.ctx, address)), nil)
 }
 
 // failOnce makes the nth proposal to the directory fail.
@@ -134,7 +137,7 @@ func TestStepsOfNonPayment(t *testing.T) {
 		s.pass(time.Hour)
 		s.expect(s.anna, lookup.Step(n+2), uint32(n+2))
 	}
-	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrNoAccount)
+	s.is(dropValue(s.Lookup.Login(s.ctx, anna)), mailstore.ErrSuspended)
 	s.pass(7*day - time.Hour)
 	s.expect(s.anna, lookup.StepClosed, 4)
 	s.pass(time.Hour)
@@ -142,7 +145,7 @@ func TestStepsOfNonPayment(t *testing.T) {
 		t.Errorf("status %v after the time to undo", got)
 	}
 	s.is(dropValue(s.AddAddress(s.ctx, bo, anna, true)), mailstore.ErrExists)
-	s.expect(s.root, lookup.StepReminder, 1)
+	s.expect(s.root, lookup.StepReminder, 2) // its own reminder, and the announcement of the erasure
 	s.expect(s.bo, lookup.StepNone, 0)
 }
 
@@ -210,6 +213,7 @@ func TestPaymentUndoesOnlyNonPayment(t *testing.T) {
 			if s.setTerms(anna, TermsChange{Step: "closed"}); c.after != nil {
 				c.after(s)
 			}
+			s.pass(0)
 			s.expect(s.anna, lookup.StepClosed, 1)
 			s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
 			if got := s.readInfo(s.anna).Status; got != c.want {
@@ -255,8 +259,9 @@ func TestErasureWaitsForQueuedMail(t *testing.T) {
 		Account: s.anna, Envelope: mailstore.Envelope{From: anna, To: []mailstore.Addressee{{Address: "x@far.example"}}},
 	}, nil)
 	s.is(errors.Join(err, dropValue(s.CloseOwnAccount(s.ctx, s.anna))), nil)
+	s.pass(0)
 	s.pass(8 * day)
-	s.expect(s.anna, lookup.StepClosed, 0)
+	s.expect(s.anna, lookup.StepClosed, 1)
 }
 
 func TestPlanReachesItsAccounts(t *testing.T) {
@@ -292,7 +297,11 @@ func TestBroadcastIsResumed(t *testing.T) {
 	for n := range broadcastBatch {
 		all = append(all, s.store.AddAccount(fmt.Sprintf("u%d@other.example", n), "secret"))
 	}
-	s.close(bo, false)
+	s.is(s.Commit.ChangeAccount(s.ctx, s.bo, func(c *commit.AccountChange) error {
+		c.Terms.Closure = lookup.Closure{By: byOperator, Announced: s.store.Now()} // so that nobody is mailed
+		return nil
+	}), nil)
+	s.policy.UndoClose = 0
 	b := Broadcast{Subject: "Nya priser\r\nBcc: x@y.example", Text: "Från och med i morgon.\n"}
 	s.failOnce(2) // the first batch is stored, but that is not recorded
 	_, _, err := s.SendBroadcast(s.ctx, b)
@@ -314,7 +323,7 @@ func TestBroadcastIsResumed(t *testing.T) {
 
 func TestBeforeTheUpgradeEnds(t *testing.T) {
 	s := newShopAt(t, 6)
-	_, _, closeErr := s.CloseAccount(s.ctx, anna, false)
+	_, closeErr := s.CloseAccount(s.ctx, anna)
 	_, _, broadcastErr := s.SendBroadcast(s.ctx, Broadcast{Subject: "a", Text: "b"})
 	for _, err := range []error{
 		closeErr, broadcastErr, s.ClaimAlias(s.ctx, s.anna, "a@example.org", ""),
@@ -333,15 +342,17 @@ func TestRecordFormats(t *testing.T) {
 	got, err := json.Marshal([]any{
 		lookup.Terms{
 			Plan: "p", Copied: lookup.Copied{Quota: 1, Undelete: 2}, Customer: "c", PaidUntil: at,
-			Unpaid:  lookup.Unpaid{Step: lookup.StepDeferred, Notice: "n", Announced: at, Next: lookup.StepClosed, NextAt: at, Incarnation: "i"},
-			Closure: lookup.Closure{By: byUser, Erasure: at, Incarnation: "i"},
+			Unpaid:  lookup.Unpaid{Step: lookup.StepDeferred, Notice: "n", Announced: at, Next: lookup.StepClosed, NextAt: at, Erasure: at, Incarnation: "i"},
+			Closure: lookup.Closure{By: byUser, Notice: "n", Announced: at, Erasure: at, Promised: at, Incarnation: "i", AfterSuspension: true},
+			SignUp:  signUpPassword,
 		},
 		lookup.Plan{Quota: 1, Aliases: 2, Recipients: 3, NewRecipients: 4, Undelete: 5, Forwarding: true, Redirects: true},
 		lookup.Alias{Note: "n", Off: true, Claimed: true},
 		broadcast{Broadcast{"s", "t", "p", "d"}, "id", at, at, []mailstore.AccountID{1}, 2},
 	})
 	want := strings.ReplaceAll(`[{"plan":"p","copied":{"quota":1,"undelete":2},"customer":"c","paid_until":@,`+
-		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"incarnation":"i"},"closure":{"by":"user","erasure":@,"incarnation":"i"}},`+
+		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"erasure":@,"incarnation":"i"},`+
+		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true},"sign_up":"password"},`+
 		`{"quota":1,"aliases":2,"recipients":3,"new_recipients":4,"undelete":5,"forwarding":true,"redirects":true},{"note":"n","off":true,"claimed":true},`+
 		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2}]`, "@", `"2027-01-31T00:00:00Z"`)
 	if err != nil || string(got) != want {

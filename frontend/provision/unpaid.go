@@ -68,6 +68,48 @@ func (s *Service) findNextStep(id mailstore.AccountID, t lookup.Terms, now time.
 	return next, at
 }
 
+// sweepUnpaid takes and announces an account's next step of non-payment, if that is due. A pause
+// of erasure stops that, and so does a suspension, whose user could not read the mail (H25). It
+// returns when to look again, or zero.
+func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.AccountID, t lookup.Terms) (due time.Time, err error) {
+	before := t.Unpaid
+	if before.Step != lookup.StepNone && before.Announced.IsZero() {
+		return now.time, s.announceStep(ctx, id)
+	}
+	due = s.advanceStep(id, &t)
+	if t.Unpaid == before || now.pause != "" {
+		return due, nil
+	}
+	info, err := s.Lookup.AccountByID(id)
+	if err != nil || info.Suspended {
+		return time.Time{}, err
+	}
+	stepCtx := ctx
+	if t.Unpaid.Step != before.Step {
+		stepCtx = s.beginAudit(ctx, id, "account set", "step "+t.Unpaid.Step.String())
+	}
+	err = s.changeAccount(stepCtx, id, func(c *commit.AccountChange) error {
+		now, err := s.confirmConditions(ctx, c)
+		if err != nil || now.pause != "" || c.Info.Suspended {
+			return err
+		}
+		s.advanceStep(id, &c.Terms)
+		return nil
+	})
+	if err != nil {
+		return time.Time{}, err
+	}
+	return now.time, s.announceStep(ctx, id)
+}
+
+// restartStep makes the sweep announce an account's step of non-payment again, if it has one. The
+// user then gets the whole interval before the next.
+func restartStep(t *lookup.Terms) {
+	if t.Unpaid.Step != lookup.StepNone {
+		t.Unpaid = lookup.Unpaid{Step: t.Unpaid.Step, Notice: rand.Text()}
+	}
+}
+
 // advanceStep makes the change that is due in the terms of an account, if there is one.
 // Otherwise it returns when the next is due, or zero.
 func (s *Service) advanceStep(id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
@@ -82,25 +124,32 @@ func (s *Service) advanceStep(id mailstore.AccountID, t *lookup.Terms) (due time
 	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), now)
 	switch {
 	case u.Step != lookup.StepNone && (u.Incarnation != incarnation || u.Next != next || fresh.Before(u.NextAt)):
-		t.Unpaid = lookup.Unpaid{Step: u.Step, Notice: rand.Text()}
+		restartStep(t)
 	case now.Before(at):
 		return at
 	default:
 		s.enterStep(t, next)
+		if next == lookup.StepClosed {
+			t.Closure.Promised = findLatest(t.Closure.Promised, u.Erasure)
+		}
 	}
 	return time.Time{}
 }
 
 // announceStep mails an account's step of non-payment to its user, unless that is done. The wait
-// for the next step begins only then.
+// for the next step begins only then. The sweep announces a close, to the operator too.
 func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) error {
 	return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
 		u := &c.Terms.Unpaid
-		if u.Step == lookup.StepNone || !u.Announced.IsZero() {
+		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
 		u.Announced, u.Incarnation = s.readClock()
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
+		undo := s.readPolicy().UndoClose
+		if u.Next == lookup.StepClosed && undo > 0 {
+			u.Erasure = u.NextAt.Add(undo)
+		}
 		subject, text := s.composeStep(c.Account.Address(), c.Terms)
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
 		return s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
@@ -135,7 +184,7 @@ func (s *Service) composeStep(address string, t lookup.Terms) (subject, text str
 	}
 	for step, at := t.Unpaid.Next, t.Unpaid.NextAt; step != lookup.StepNone; step, at = policy.Schedule.findNext(step, findPaidEnd(t), at) {
 		fmt.Fprintf(&b, "\n- From %s, %s.\n", formatTime(at), stepTexts[step].effect)
-		if step == lookup.StepClosed {
+		if step == lookup.StepClosed && policy.UndoClose > 0 {
 			erasure = at.Add(policy.UndoClose)
 		}
 	}

@@ -28,6 +28,7 @@ type reader interface {
 	// Quota catches up first if current is set.
 	Quota(ctx context.Context, a mailstore.AccountID, current bool) (lookup.Quota, error)
 	Setting(name string) ([]byte, error)
+	ReadErasurePause() (string, error)
 	Fallback(local, domain string) (lookup.Target, error)
 	Postmaster() (lookup.Target, error)
 }
@@ -144,7 +145,11 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		if len(loginsClosed) > 0 {
 			return Recipient{}, mailstore.ErrLoginsClosed
 		}
+		wasClosed := errors.Is(err, lookup.ErrClosed)
 		t, err = d.store.Fallback(local, domain)
+		if errors.Is(err, lookup.ErrClosed) || wasClosed && errors.Is(err, mailstore.ErrNoAddress) {
+			return Recipient{}, d.refuseClosed()
+		}
 	}
 	if errors.Is(err, mailstore.ErrNoAddress) && d.served != nil {
 		if ok, serr := d.served(ctx, domain); serr == nil && !ok {
@@ -167,6 +172,19 @@ func (d *storeDirectory) Route(ctx context.Context, local, domain string, size i
 		return Recipient{}, err
 	}
 	return Recipient{Account: t.Account, Group: t.Group, Address: t.Address}, nil
+}
+
+// refuseClosed returns the error for mail to a closed account. While erasure is paused, the close
+// may be a mistake, so the sender is asked to keep the mail (H25).
+func (d *storeDirectory) refuseClosed() error {
+	pause, err := d.store.ReadErasurePause()
+	if err != nil {
+		return err
+	}
+	if pause != "" {
+		return errDeferred
+	}
+	return lookup.ErrClosed
 }
 
 // checkQuota checks the quota. No later step refuses a delivery for quota (H14).

@@ -49,6 +49,8 @@ func (fakeReader) Fallback(_, _ string) (t lookup.Target, err error) {
 
 func (fakeReader) Postmaster() (t lookup.Target, err error) { return t, mailstore.ErrNoAddress }
 
+func (fakeReader) ReadErasurePause() (string, error) { return "", nil }
+
 func (fakeReader) Setting(string) ([]byte, error) { return nil, nil }
 
 func (fakeReader) Quota(_ context.Context, a mailstore.AccountID, _ bool) (lookup.Quota, error) {

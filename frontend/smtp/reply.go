@@ -11,6 +11,7 @@ import (
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/sieve/delivery"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 func newReply(code, class, subject, detail int, text string) *gosmtp.SMTPError {
@@ -35,6 +36,7 @@ var (
 	errNeedUTF8  = newReply(553, 5, 6, 7, "address needs SMTPUTF8")
 	errNotOwn    = newReply(550, 5, 7, 1, "sender address is not one of yours")
 	errUnknown   = newReply(550, 5, 1, 1, "no such address here")
+	errClosed    = newReply(550, 5, 2, 1, "this mailbox is closed")
 	errRelay     = newReply(550, 5, 7, 1, "relaying denied")
 	errNoRelay   = newReply(550, 5, 7, 1, "this server cannot send mail to other providers")
 	errFull      = newReply(452, 4, 2, 2, "mailbox is full")
@@ -76,6 +78,8 @@ func routeReply(role Role, err error) *gosmtp.SMTPError {
 			return errNoRelay
 		}
 		return errRelay
+	case errors.Is(err, lookup.ErrClosed):
+		return errClosed
 	case errors.Is(err, mailstore.ErrNoAddress), errors.Is(err, mailstore.ErrNoAccount):
 		return errUnknown
 	case errors.Is(err, mailstore.ErrOverQuota):
@@ -114,6 +118,9 @@ func deliverReply(err error) *gosmtp.SMTPError {
 
 // authReply is the answer to a failed AUTH (RFC 4954 section 6).
 func authReply(err error) *gosmtp.SMTPError {
+	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {
+		return newReply(525, 5, 7, 13, closed.Error())
+	}
 	switch {
 	case errors.Is(err, sasl.ErrCredentials):
 		return errBadAuth

@@ -321,7 +321,7 @@ func (s *session) Rcpt(to string, opts *gosmtp.RcptOptions) error {
 	s.logRefused("", tx.from, to, err)
 	s.traceRefusal(tx, "", to, err)
 	switch err {
-	case errUnknown, errRelay:
+	case errUnknown, errClosed, errRelay:
 		s.srv.config().limiter.countUnknown(s.link.origin, time.Now())
 	case errNoRelay:
 		return newReply(550, 5, 7, 1, errNoRelay.Message+": nothing was sent to "+to)

@@ -32,6 +32,24 @@ type AccountChange struct {
 	Erase bool
 	// Hold is how long Remove, or with Erase every address, is kept from other accounts.
 	Hold time.Duration
+
+	writer   *Writer
+	settings []*commandpb.ChangeAccount_Setting
+}
+
+// DependOn makes the change take effect only if the named settings of the cluster stay as they
+// are now. Otherwise ChangeAccount edits the account again. Call it before reading them.
+func (c *AccountChange) DependOn(names ...string) (err error) {
+	r := c.writer.cfg.Directory.Read()
+	defer func() { err = errors.Join(err, r.Close()) }()
+	for _, name := range names {
+		row, _, err := r.Setting(name)
+		if err != nil {
+			return err
+		}
+		c.settings = append(c.settings, &commandpb.ChangeAccount_Setting{Name: name, Version: row.Version})
+	}
+	return nil
 }
 
 // ChangeAccount applies edit to an account, and again after a conflict, and commits the result
@@ -90,13 +108,14 @@ func (w *Writer) buildAccountChange(ctx context.Context, id mailstore.AccountID,
 	} else if len(info.Addresses) == 0 {
 		return nil, false, mailstore.ErrNoAccount
 	}
-	ch := &AccountChange{Account: a, Info: info, Terms: terms, Aliases: lookup.Aliases{}, QuotaBytes: row.QuotaBytes}
+	ch := &AccountChange{Account: a, Info: info, Terms: terms, Aliases: lookup.Aliases{}, QuotaBytes: row.QuotaBytes, writer: w}
 	maps.Copy(ch.Aliases, aliases)
 	if err := edit(ch); err != nil {
 		return nil, false, err
 	}
 	c = &commandpb.ChangeAccount{
 		Id: uint64(id), Version: &row.Version, Step: new(uint32(ch.Terms.FindStep())), QuotaBytes: &ch.QuotaBytes, Erase: ch.Erase, Hold: millis(ch.Hold),
+		Settings: ch.settings,
 	}
 	if err := w.sealAddresses(ctx, ch, c); err != nil {
 		return nil, false, err

@@ -186,6 +186,15 @@ func (w *Writer) SetACL(ctx context.Context, a *lookup.Account, box mailstore.Ma
 		Account: uint64(a.ID()), Mailbox: uint32(box), Hash: s.Hash[:], Sealed: s.Sealed, Mode: pbMode, Rights: uint32(rights),
 	}}}
 	admin := need{box, mailstore.RightAdminister}
+	if mode == Set && rights == 0 && a.User() == a.ID() {
+		// The owner and the operator can end a share whatever restricts the account.
+		_, err := w.propose(ctx, a.Group(), NewOp(), c, nil)
+		if err != nil {
+			return err
+		}
+		w.settleShares(ctx, a, who)
+		return nil
+	}
 	if mode == Remove || rights == 0 {
 		if _, err := w.proposeAsUser(ctx, a, c, admin); err != nil {
 			return err

@@ -28,6 +28,9 @@ type Alias struct {
 // another address instead.
 var ErrSwitchedOff = fmt.Errorf("%w", mailstore.ErrNoAddress)
 
+// ErrClosed is the mailstore.ErrNoAddress of an account that is closed and not erased yet.
+var ErrClosed = fmt.Errorf("%w", mailstore.ErrNoAddress)
+
 // FindGrantee returns the account that another user names by an address, as Route does. An alias
 // that its user made is mailstore.ErrNoAddress, because it is meant to hide its owner.
 func (r *Reader) FindGrantee(ctx context.Context, local, domain string) (mailstore.AccountID, error) {

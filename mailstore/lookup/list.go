@@ -15,6 +15,7 @@ type AccountInfo struct {
 	Group                     cluster.GroupID
 	Status                    Status
 	Step                      Step
+	Suspended                 bool // also if Status is Reopenable
 	Created                   time.Time
 	Addresses                 []string // the main one first; none when closed
 	QuotaBytes, QuotaMessages uint64   // 0: none
@@ -98,7 +99,7 @@ func (r *Reader) Accounts(after mailstore.AccountID, limit int) ([]AccountInfo, 
 func (r *Reader) accountInfo(snap *directory.Reader, row *directory.AccountRow) (AccountInfo, error) {
 	i := AccountInfo{
 		ID: row.ID, Group: row.Group, Status: findStatus(row), Step: Step(row.Step), Created: time.UnixMilli(int64(row.Created)),
-		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages,
+		QuotaBytes: row.QuotaBytes, QuotaMessages: row.QuotaMessages, Suspended: Status(row.Status) == Suspended,
 	}
 	if len(row.WrappedKeys) == 0 {
 		return i, nil // shredded

@@ -45,8 +45,9 @@ const SettingLoginsClosed = "logins/held"
 
 // Login returns the login data of the account with this address. The node catches up
 // first (H8). Errors are mailstore.ErrNoAccount, mailstore.ErrLoginsClosed and
-// cluster.ErrUnavailable. With mailstore.ErrSuspended it also returns the Login, so
-// that the caller can reject a wrong password without revealing the suspension.
+// cluster.ErrUnavailable. With mailstore.ErrSuspended, which a *mailstore.ClosedError matches too,
+// it also returns the Login, so that the caller can reject a wrong password without revealing
+// the account's state.
 func (r *Reader) Login(ctx context.Context, user string) (*Login, error) {
 	return r.LoginAt(ctx, user, r.Now())
 }
@@ -173,7 +174,7 @@ func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, er
 	if err != nil {
 		return nil, err
 	}
-	if !ok || findStatus(&row) >= Closing {
+	if !ok || Status(row.Status) >= Closing {
 		return nil, mailstore.ErrNoAccount
 	}
 	if Status(row.Status) == Opening {
@@ -184,10 +185,25 @@ func (r *Reader) readLogin(snap *directory.Reader, h mailstore.Hash) (*Login, er
 		return nil, err
 	}
 	l, err := a.readLogin(snap, row.Version)
-	if err == nil && Status(row.Status) == Suspended {
-		err = mailstore.ErrSuspended
+	if err != nil {
+		return nil, err
 	}
-	return l, err
+	switch findStatus(&row) {
+	case Reopenable:
+		return l, a.explainClosure()
+	case Suspended:
+		return l, mailstore.ErrSuspended
+	}
+	return l, nil
+}
+
+// explainClosure returns the error for a login to a closed account.
+func (a *Account) explainClosure() error {
+	t, err := a.ReadTerms()
+	if err != nil {
+		return err
+	}
+	return &mailstore.ClosedError{Erasure: t.Closure.Erasure}
 }
 
 // Credentials returns an account's login data from this node's state, even if logins

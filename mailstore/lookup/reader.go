@@ -220,7 +220,7 @@ func (r *Reader) isFresh(id cluster.GroupID) bool {
 // Route finds the account that an address belongs to. A match may be Config.MaxAge old, so
 // an address removed a moment ago may still receive mail (H14). mailstore.ErrNoAddress is
 // returned only after this node has caught up (H8). If it cannot, the error is
-// cluster.ErrUnavailable. With ErrSwitchedOff it also returns the Target.
+// cluster.ErrUnavailable. With ErrSwitchedOff and ErrClosed it also returns the Target.
 func (r *Reader) Route(ctx context.Context, local, domain string) (Target, error) {
 	_, key, err := CleanAddress(local, domain)
 	if err != nil {
@@ -292,7 +292,7 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 	if err != nil {
 		return Target{}, err
 	}
-	if !ok || findStatus(&row) >= Closing {
+	if !ok || Status(row.Status) >= Closing {
 		return Target{}, mailstore.ErrNoAddress
 	}
 	if Status(row.Status) == Opening {
@@ -314,6 +314,9 @@ func (r *Reader) resolveRoute(key string) (Target, error) {
 		case aliases[key].Off:
 			return t, ErrSwitchedOff
 		}
+	}
+	if t.Step == StepClosed {
+		return t, ErrClosed
 	}
 	r.routes.put(h, at, t)
 	return t, nil

@@ -13,9 +13,26 @@ import (
 
 // The names of records. Frozen.
 const (
-	RecordTerms = "terms" // of an account: Terms
-	RecordPlans = "plans" // of the cluster: Plans
+	RecordTerms    = "terms"    // of an account: Terms
+	RecordPlans    = "plans"    // of the cluster: Plans
+	RecordSettings = "settings" // of the cluster: the values of altmail config set
 )
+
+// SettingErasurePaused names the setting that, while not empty, stops all automatic steps of
+// non-payment and all automatic erasure (H25). Its value is one of the reasons below. Frozen.
+const SettingErasurePaused = "erasure/paused"
+
+// The reasons for a pause of erasure. Frozen.
+const (
+	PausedByOperator = "operator"
+	PausedByRestore  = "restore" // or by a recovery
+)
+
+// ReadErasurePause returns why erasure is paused as this node knows it, or "" if it is not.
+func (r *Reader) ReadErasurePause() (string, error) {
+	reason, err := r.Setting(SettingErasurePaused)
+	return string(reason), err
+}
 
 // Step is how far an account is restricted. Each step includes the earlier ones. The values
 // are stored.
@@ -68,6 +85,9 @@ type Terms struct {
 	PaidUntil time.Time `json:"paid_until,omitzero"`
 	Unpaid    Unpaid    `json:"unpaid,omitzero"`
 	Closure   Closure   `json:"closure,omitzero"`
+	// SignUp helps to recognize a repetition of the call that added the account. It is
+	// "invitation", or "password" while a token may compare the password that it gave.
+	SignUp string `json:"sign_up,omitempty"`
 }
 
 // Copied holds the values of a plan that were last copied to an account.
@@ -85,16 +105,28 @@ type Unpaid struct {
 	// Next and NextAt are the following step and its time, as the mail gave them.
 	Next   Step      `json:"next,omitempty"`
 	NextAt time.Time `json:"next_at,omitzero"`
+	// Erasure is the time that the mail gave for the erasure, if Next is StepClosed.
+	Erasure time.Time `json:"erasure,omitzero"`
 	// Incarnation is that of the cluster at Announced.
 	Incarnation string `json:"incarnation,omitempty"`
 }
 
 // Closure describes a close that can still be undone.
 type Closure struct {
-	By      string    `json:"by,omitempty"` // operator, user or non-payment
-	Erasure time.Time `json:"erasure,omitzero"`
-	// Incarnation is that of the cluster when Erasure was set.
+	By string `json:"by,omitempty"` // operator, user or non-payment
+	// Notice identifies the next mail that announces the erasure. Announced is when the user and
+	// the operator got the last one, or zero if they need one.
+	Notice    string    `json:"notice,omitempty"`
+	Announced time.Time `json:"announced,omitzero"`
+	// Erasure is the time that they were given last, or zero if the account is kept. Promised is
+	// the first such time. No change of settings makes the erasure earlier than that.
+	Erasure  time.Time `json:"erasure,omitzero"`
+	Promised time.Time `json:"promised,omitzero"`
+	// Incarnation is that of the cluster at Announced.
 	Incarnation string `json:"incarnation,omitempty"`
+	// AfterSuspension means that the operator closed the account while it was suspended. Any other
+	// suspension keeps the account from being erased.
+	AfterSuspension bool `json:"after_suspension,omitempty"`
 }
 
 // FindStep returns the step that the terms put an account in.

@@ -141,7 +141,7 @@ func (r *Reader) FindRecipient(address string) (Target, error) {
 	local, domain, _ := SplitAddress(address)
 	for _, name := range []string{local, CutSubaddress(local)} {
 		if _, key, err := CleanAddress(name, domain); err == nil {
-			if t, err := r.resolveRoute(key); errors.Is(err, ErrSwitchedOff) {
+			if t, err := r.resolveRoute(key); errors.Is(err, ErrSwitchedOff) || errors.Is(err, ErrClosed) {
 				return t, nil
 			} else if !errors.Is(err, mailstore.ErrNoAddress) {
 				return t, err

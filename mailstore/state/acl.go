@@ -101,9 +101,17 @@ func (m *Mail) setACL(t *machine.Tx, c *pb.SetACL) (*pb.Result, error) {
 	if c.Mailbox == 0 {
 		return m.revokeRights(t, c)
 	}
-	a, b, cd, err := m.openBox(t, c.Account, c.Mailbox)
+	openAccount := m.activeAccount
+	if c.Mode == pb.SetACL_SET && c.Rights == 0 { // a share of a suspended account can be ended
+		openAccount = m.unclosedAccount
+	}
+	a, cd, err := openAccount(t, c.Account)
 	if err != nil || cd != pb.Code_OK {
 		return machine.Code(cd), err
+	}
+	b, err := m.mailboxRow(t, a.ID, mailstore.MailboxID(c.Mailbox))
+	if err != nil || b == nil {
+		return machine.Code(pb.Code_NO_MAILBOX), err
 	}
 	key := aclKey(&m.Keys, nil, a.ID, b.ID, c.Hash)
 	row := ACLRow{Sealed: c.Sealed}

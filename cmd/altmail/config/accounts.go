@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// Accounts holds the rules for aliases, non-payment and closing.
+// Accounts holds the rules for aliases, non-payment and closing. A time of 0s always means
+// "never", and in no setting "at once" (H26).
 type Accounts struct {
 	DefaultPlan  string   `toml:"default_plan" comment:"Plan of accounts that are added without --plan. Empty: none."`
 	Aliases      int      `toml:"aliases" comment:"Aliases that a user without a plan may make."`
 	AliasDomains []string `toml:"alias_domains,omitempty" comment:"Domains in which all users may make aliases, beside that of their main address."`
 	Reserved     []string `toml:"reserved,omitempty" comment:"Further names, without a domain, that only the operator can give out."`
-	Hold         Duration `toml:"hold" comment:"How long the addresses of an erased account, and removed aliases, are kept from other accounts."`
-	UndoClose    Duration `toml:"undo_close" comment:"Time between the close of an account and its erasure."`
+	Hold         Duration `toml:"hold" comment:"How long the addresses of an erased account, and removed aliases, are kept from other accounts. At least 1s."`
+	UndoClose    Duration `toml:"undo_close" comment:"A closed account is erased this long after its user and the operator were mailed about that. 0s: never."`
 
-	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: when it ends, or never if all later steps are off."`
+	RemindBefore  Duration `toml:"remind_before" comment:"The user is reminded this long before the paid time ends. 0s: never before; if a later step is on, the reminder comes when the time ends."`
 	ReadOnlyAfter Duration `toml:"read_only_after" comment:"An account becomes read-only this long after the paid time ends. 0s: never."`
 	DeferAfter    Duration `toml:"defer_after" comment:"Its incoming mail is also deferred after this long. 0s: never."`
 	CloseAfter    Duration `toml:"close_after" comment:"It is closed after this long. 0s: never."`
@@ -33,6 +34,9 @@ func (a Accounts) check() error {
 	}
 	if time.Duration(max(a.Hold, a.UndoClose, a.RemindBefore, a.ReadOnlyAfter, a.DeferAfter, a.CloseAfter)) > 36500*24*time.Hour {
 		return errors.New("accounts: no time may exceed 36500d")
+	}
+	if a.Hold <= 0 {
+		return errors.New("accounts.hold: must be above 0s; use 1s to free addresses at once, or 36500d to keep them")
 	}
 	for _, domain := range a.AliasDomains {
 		if !IsDNSName(domain) {

@@ -365,7 +365,7 @@ func (d *Cluster) setUpAccount() error {
 		_, err := a.SetPassword(ctx, connect.NewRequest(&adminpb.SetPasswordRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)}))
 		return err
 	}
-	_, err = a.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password), QuotaBytes: uint64(config.Default().Limits.DefaultQuota)}))
+	_, err = a.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: d.Info.Account.Address, Password: []byte(d.Info.Account.Password)}))
 	return err
 }
 

@@ -16,12 +16,13 @@ import (
 func (n *Node) connectAccountRules() {
 	s := n.provision
 	s.Relay = n.relayNotice
+	s.SyncPolicy = n.settings.Sync
 	s.Policy = func() provision.Policy {
 		c := n.currentConfig()
 		a := c.Accounts
 		return provision.Policy{
 			DefaultPlan: a.DefaultPlan, DefaultQuota: uint64(c.Limits.DefaultQuota), Aliases: a.Aliases, AliasDomains: a.AliasDomains,
-			Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose),
+			Reserved: a.Reserved, Hold: time.Duration(a.Hold), UndoClose: time.Duration(a.UndoClose), Contact: c.Provider.Contact,
 			Schedule: provision.Schedule{
 				RemindBefore: time.Duration(a.RemindBefore), ReadOnlyAfter: time.Duration(a.ReadOnlyAfter),
 				DeferAfter: time.Duration(a.DeferAfter), CloseAfter: time.Duration(a.CloseAfter),

@@ -299,7 +299,7 @@ func (s *Setup) createPostmaster(ctx context.Context, cfg *config.Config) error 
 		made = strings.ToLower(rand.Text()[:20])
 		password = []byte(made)
 	}
-	_, err := s.admin.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: address, Password: password, QuotaBytes: uint64(cfg.Limits.DefaultQuota)}))
+	_, err := s.admin.AddAccount(ctx, connect.NewRequest(&adminpb.AddAccountRequest{Address: address, Password: password}))
 	if err == nil {
 		s.result.Postmaster, s.result.Password = address, made
 	}

@@ -98,9 +98,11 @@ func (s *Service) ResumeSession(ctx context.Context, cookie string) (*User, erro
 	if i < 0 {
 		return nil, ErrNoSession
 	}
-	if err := s.checkStatus(ctx, u); errors.Is(err, mailstore.ErrNoAccount) {
+	err = s.checkStatus(ctx, u)
+	if _, closed := errors.AsType[*mailstore.ClosedError](err); closed || errors.Is(err, mailstore.ErrNoAccount) {
 		return nil, ErrNoSession
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	if lock := u.record.Sessions[i].Lock; lock != nil {

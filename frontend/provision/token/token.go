@@ -105,7 +105,8 @@ func (t Table) List(ctx context.Context) ([]Token, error) {
 	return lookup.ReadRecord[[]Token](t.Lookup, recordName)
 }
 
-// Find returns the token of a secret, or ErrUnknown.
+// Find returns the token of a secret, or ErrUnknown. While logins are closed it returns
+// mailstore.ErrLoginsClosed, because the restore may have brought back a revoked token (H27).
 func (t Table) Find(ctx context.Context, secret string) (Token, error) {
 	if !strings.HasPrefix(secret, prefix) {
 		return Token{}, ErrUnknown
@@ -113,6 +114,13 @@ func (t Table) Find(ctx context.Context, secret string) (Token, error) {
 	all, err := t.List(ctx)
 	if err != nil {
 		return Token{}, err
+	}
+	loginsClosed, err := t.Lookup.Setting(lookup.SettingLoginsClosed)
+	if err != nil {
+		return Token{}, err
+	}
+	if len(loginsClosed) > 0 {
+		return Token{}, mailstore.ErrLoginsClosed
 	}
 	hash := sha256.Sum256([]byte(secret))
 	for _, token := range all {

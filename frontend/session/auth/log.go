@@ -46,6 +46,9 @@ func nameResult(err error) string {
 	if err == nil {
 		return "ok"
 	}
+	if _, closed := errors.AsType[*mailstore.ClosedError](err); closed {
+		return "closed"
+	}
 	for _, r := range reasons {
 		if errors.Is(err, r.err) {
 			return r.name

@@ -195,6 +195,9 @@ var failures = []struct {
 
 // explainError returns a status and a sentence. An unexpected error goes only to the log.
 func (q *request) explainError(err error) (int, string) {
+	if closed, ok := errors.AsType[*mailstore.ClosedError](err); ok {
+		return http.StatusForbidden, closed.Error() + "."
+	}
 	for _, f := range failures {
 		for _, kind := range f.kinds {
 			if errors.Is(err, kind) {

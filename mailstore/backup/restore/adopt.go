@@ -100,6 +100,7 @@ func AdoptDirectory(d *directory.Machine, f Founding, closed map[mailstore.Accou
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingCA, Value: f.SealedCA}}},
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: members.SettingSuccession, Value: f.Succession}}},
 		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingLoginsClosed, Value: []byte(f.LoginsClosed)}}},
+		&pb.Command{Op: &pb.Command_PutSetting{PutSetting: &pb.PutSetting{Name: lookup.SettingErasurePaused, Value: []byte(lookup.PausedByRestore)}}},
 		&pb.Command{Op: &pb.Command_PutNode{PutNode: &pb.PutNode{
 			Id: n.ID[:], Name: n.Name, Address: n.Address, PublicKey: n.PublicKey, Level: n.Level, ExpectNew: true,
 		}}},

@@ -224,6 +224,11 @@ func readMessage(ctx context.Context, a *lookup.Account, v *lookup.View, id mail
 	return out.Bytes(), err
 }
 
+// NewLookup returns the read API for the states of a stopped node. It reads no bodies.
+func NewLookup(ring *keyring.Ring, d *directory.Machine, mail func(cluster.GroupID) (*state.Mail, bool)) *lookup.Reader {
+	return lookup.New(lookup.Config{Groups: still{}, Ring: ring, Directory: d, Mail: mail})
+}
+
 // still is a group that never changes.
 type still struct{}
 

@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -35,6 +36,7 @@ type Recovery struct {
 	// although there is none, because this node's groups are from different times.
 	NeedsClaim bool
 	Stranded   uint64
+	Rights     Rights
 }
 
 // Steps of a plan that are done. The numbers are on the disk.
@@ -109,6 +111,7 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	if r.NeedsClaim = bucket.IsAttached(); !r.NeedsClaim {
 		r.Stranded = bucket.Offloaded.Bodies
 	}
+	r.Rights = listRights(context.Background(), r.Ring, o.states)
 	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {
 		return sum, err
 	}

@@ -16,6 +16,7 @@ import (
 	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/cmd/altmail/server/states"
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 	"altmail.se/altmail/mailstore/body"
@@ -44,6 +45,7 @@ type Restored struct {
 	// FormerAddress and FormerPrefix name the snapshot's bucket and its folder, if it had one.
 	FormerAddress, FormerPrefix string
 	InBucket                    offload.Amount
+	Rights                      Rights
 }
 
 // Restore fills a data directory from a backup, for the first node of the
@@ -133,7 +135,29 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	if sum.InBucket = now.Offloaded; err != nil {
 		return sum, err
 	}
+	sum.Rights = listRights(ctx, ring, o.states)
 	return sum, o.bootstrapGroups(cfg, ring, next)
+}
+
+// Rights lists the tokens, app passwords and shares of a restored or recovered cluster. Err says
+// why the list is incomplete; that does not fail the restore.
+type Rights struct {
+	List []access.Right
+	Err  error
+}
+
+func listRights(ctx context.Context, ring *keyring.Ring, s *states.Set) Rights {
+	reader := restore.NewLookup(ring, s.Directory(), s.Mail)
+	var out Rights
+	var after mailstore.AccountID
+	for {
+		var page []access.Right
+		page, after, out.Err = access.ListRights(ctx, reader, after)
+		out.List = append(out.List, page...)
+		if out.Err != nil || after == 0 {
+			return out
+		}
+	}
 }
 
 // checkRoom returns an error unless the disk can take the bodies. needed includes the offloaded

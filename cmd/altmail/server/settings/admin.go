@@ -38,22 +38,29 @@ func Describe(cfg *config.Config) *adminpb.ListSettingsResponse {
 // that were acknowledged, which needs a majority.
 func (m *Manager) List(ctx context.Context, current bool) (*adminpb.ListSettingsResponse, error) {
 	if current {
-		ctx, cancel := context.WithTimeout(ctx, 2*applyWait)
-		defer cancel()
-		if err := m.Lookup.SyncDirectory(ctx); err != nil {
+		err := m.Sync(ctx)
+		if err != nil {
 			return nil, err
-		}
-		done := make(chan error, 1)
-		select {
-		case m.syncs <- done:
-			if err := <-done; err != nil {
-				return nil, err
-			}
-		case <-ctx.Done():
-			return nil, ctx.Err()
 		}
 	}
 	return Describe(m.applied.Load().merged), nil
+}
+
+// Sync applies all changes of settings that were acknowledged. It needs a majority, and Run.
+func (m *Manager) Sync(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*applyWait)
+	defer cancel()
+	err := m.Lookup.SyncDirectory(ctx)
+	if err != nil {
+		return err
+	}
+	done := make(chan error, 1)
+	select {
+	case m.syncs <- done:
+		return <-done
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func invalidArgument(err error) error { return connect.NewError(connect.CodeInvalidArgument, err) }

@@ -21,8 +21,7 @@ import (
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// recordName is the name of the record. Frozen.
-const recordName = "settings"
+const recordName = lookup.RecordSettings
 
 // record holds the settings that the operator has set.
 type record struct {

@@ -58,6 +58,8 @@ const (
 	AdminCompareReplicasProcedure = "/altmail.admin.v1.Admin/CompareReplicas"
 	// AdminOpenLoginsProcedure is the fully-qualified name of the Admin's OpenLogins RPC.
 	AdminOpenLoginsProcedure = "/altmail.admin.v1.Admin/OpenLogins"
+	// AdminListAccessProcedure is the fully-qualified name of the Admin's ListAccess RPC.
+	AdminListAccessProcedure = "/altmail.admin.v1.Admin/ListAccess"
 	// AdminAddAccountProcedure is the fully-qualified name of the Admin's AddAccount RPC.
 	AdminAddAccountProcedure = "/altmail.admin.v1.Admin/AddAccount"
 	// AdminListAccountsProcedure is the fully-qualified name of the Admin's ListAccounts RPC.
@@ -96,6 +98,12 @@ const (
 	AdminRenameAccountProcedure = "/altmail.admin.v1.Admin/RenameAccount"
 	// AdminBroadcastProcedure is the fully-qualified name of the Admin's Broadcast RPC.
 	AdminBroadcastProcedure = "/altmail.admin.v1.Admin/Broadcast"
+	// AdminListErasuresProcedure is the fully-qualified name of the Admin's ListErasures RPC.
+	AdminListErasuresProcedure = "/altmail.admin.v1.Admin/ListErasures"
+	// AdminPauseErasureProcedure is the fully-qualified name of the Admin's PauseErasure RPC.
+	AdminPauseErasureProcedure = "/altmail.admin.v1.Admin/PauseErasure"
+	// AdminResumeErasureProcedure is the fully-qualified name of the Admin's ResumeErasure RPC.
+	AdminResumeErasureProcedure = "/altmail.admin.v1.Admin/ResumeErasure"
 	// AdminSetPlanProcedure is the fully-qualified name of the Admin's SetPlan RPC.
 	AdminSetPlanProcedure = "/altmail.admin.v1.Admin/SetPlan"
 	// AdminListPlansProcedure is the fully-qualified name of the Admin's ListPlans RPC.
@@ -287,6 +295,8 @@ type AdminClient interface {
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
 	// OpenLogins lets users in again after a restore or a recover.
 	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
+	// ListAccess lists the tokens, app passwords, shares, forwards and senders, a page at a time.
+	ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error)
 	// Accounts.
 	AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error)
 	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
@@ -308,6 +318,11 @@ type AdminClient interface {
 	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
 	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
 	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	// ListErasures returns the accounts that are closed or unpaid. PauseErasure stops all their
+	// automatic steps, and ResumeErasure lets them go on. Both return the list too.
+	ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
+	PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
+	ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
 	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
 	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
 	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
@@ -471,6 +486,12 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			connect.WithSchema(adminMethods.ByName("OpenLogins")),
 			connect.WithClientOptions(opts...),
 		),
+		listAccess: newClient[adminpb.ListAccessRequest, adminpb.ListAccessResponse](
+			httpClient,
+			baseURL+AdminListAccessProcedure,
+			connect.WithSchema(adminMethods.ByName("ListAccess")),
+			connect.WithClientOptions(opts...),
+		),
 		addAccount: newClient[adminpb.AddAccountRequest, adminpb.Account](
 			httpClient,
 			baseURL+AdminAddAccountProcedure,
@@ -583,6 +604,24 @@ func NewAdminClient(httpClient connect.HTTPClient, baseURL string, opts ...conne
 			httpClient,
 			baseURL+AdminBroadcastProcedure,
 			connect.WithSchema(adminMethods.ByName("Broadcast")),
+			connect.WithClientOptions(opts...),
+		),
+		listErasures: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+			httpClient,
+			baseURL+AdminListErasuresProcedure,
+			connect.WithSchema(adminMethods.ByName("ListErasures")),
+			connect.WithClientOptions(opts...),
+		),
+		pauseErasure: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+			httpClient,
+			baseURL+AdminPauseErasureProcedure,
+			connect.WithSchema(adminMethods.ByName("PauseErasure")),
+			connect.WithClientOptions(opts...),
+		),
+		resumeErasure: newClient[adminpb.ErasuresRequest, adminpb.Erasures](
+			httpClient,
+			baseURL+AdminResumeErasureProcedure,
+			connect.WithSchema(adminMethods.ByName("ResumeErasure")),
 			connect.WithClientOptions(opts...),
 		),
 		setPlan: newClient[adminpb.SetPlanRequest, adminpb.Plan](
@@ -1103,6 +1142,7 @@ type adminClient struct {
 	confirmTime         *client[adminpb.ConfirmTimeRequest, adminpb.ConfirmTimeResponse]
 	compareReplicas     *client[adminpb.CompareReplicasRequest, adminpb.CompareReplicasResponse]
 	openLogins          *client[adminpb.OpenLoginsRequest, adminpb.OpenLoginsResponse]
+	listAccess          *client[adminpb.ListAccessRequest, adminpb.ListAccessResponse]
 	addAccount          *client[adminpb.AddAccountRequest, adminpb.Account]
 	listAccounts        *client[adminpb.ListAccountsRequest, adminpb.ListAccountsResponse]
 	showAccount         *client[adminpb.ShowAccountRequest, adminpb.Account]
@@ -1122,6 +1162,9 @@ type adminClient struct {
 	setTerms            *client[adminpb.SetTermsRequest, adminpb.Account]
 	renameAccount       *client[adminpb.RenameAccountRequest, adminpb.Account]
 	broadcast           *client[adminpb.BroadcastRequest, adminpb.BroadcastResponse]
+	listErasures        *client[adminpb.ErasuresRequest, adminpb.Erasures]
+	pauseErasure        *client[adminpb.ErasuresRequest, adminpb.Erasures]
+	resumeErasure       *client[adminpb.ErasuresRequest, adminpb.Erasures]
 	setPlan             *client[adminpb.SetPlanRequest, adminpb.Plan]
 	listPlans           *client[adminpb.ListPlansRequest, adminpb.ListPlansResponse]
 	removePlan          *client[adminpb.RemovePlanRequest, adminpb.RemovePlanResponse]
@@ -1253,6 +1296,11 @@ func (c *adminClient) OpenLogins(ctx context.Context, req *connect.Request[admin
 	return c.openLogins.CallUnary(ctx, req)
 }
 
+// ListAccess calls altmail.admin.v1.Admin.ListAccess.
+func (c *adminClient) ListAccess(ctx context.Context, req *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error) {
+	return c.listAccess.CallUnary(ctx, req)
+}
+
 // AddAccount calls altmail.admin.v1.Admin.AddAccount.
 func (c *adminClient) AddAccount(ctx context.Context, req *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	return c.addAccount.CallUnary(ctx, req)
@@ -1346,6 +1394,21 @@ func (c *adminClient) RenameAccount(ctx context.Context, req *connect.Request[ad
 // Broadcast calls altmail.admin.v1.Admin.Broadcast.
 func (c *adminClient) Broadcast(ctx context.Context, req *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
 	return c.broadcast.CallUnary(ctx, req)
+}
+
+// ListErasures calls altmail.admin.v1.Admin.ListErasures.
+func (c *adminClient) ListErasures(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return c.listErasures.CallUnary(ctx, req)
+}
+
+// PauseErasure calls altmail.admin.v1.Admin.PauseErasure.
+func (c *adminClient) PauseErasure(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return c.pauseErasure.CallUnary(ctx, req)
+}
+
+// ResumeErasure calls altmail.admin.v1.Admin.ResumeErasure.
+func (c *adminClient) ResumeErasure(ctx context.Context, req *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return c.resumeErasure.CallUnary(ctx, req)
 }
 
 // SetPlan calls altmail.admin.v1.Admin.SetPlan.
@@ -1784,6 +1847,8 @@ type AdminHandler interface {
 	CompareReplicas(context.Context, *connect.Request[adminpb.CompareReplicasRequest]) (*connect.Response[adminpb.CompareReplicasResponse], error)
 	// OpenLogins lets users in again after a restore or a recover.
 	OpenLogins(context.Context, *connect.Request[adminpb.OpenLoginsRequest]) (*connect.Response[adminpb.OpenLoginsResponse], error)
+	// ListAccess lists the tokens, app passwords, shares, forwards and senders, a page at a time.
+	ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error)
 	// Accounts.
 	AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error)
 	ListAccounts(context.Context, *connect.Request[adminpb.ListAccountsRequest]) (*connect.Response[adminpb.ListAccountsResponse], error)
@@ -1805,6 +1870,11 @@ type AdminHandler interface {
 	SetTerms(context.Context, *connect.Request[adminpb.SetTermsRequest]) (*connect.Response[adminpb.Account], error)
 	RenameAccount(context.Context, *connect.Request[adminpb.RenameAccountRequest]) (*connect.Response[adminpb.Account], error)
 	Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error)
+	// ListErasures returns the accounts that are closed or unpaid. PauseErasure stops all their
+	// automatic steps, and ResumeErasure lets them go on. Both return the list too.
+	ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
+	PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
+	ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error)
 	SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error)
 	ListPlans(context.Context, *connect.Request[adminpb.ListPlansRequest]) (*connect.Response[adminpb.ListPlansResponse], error)
 	RemovePlan(context.Context, *connect.Request[adminpb.RemovePlanRequest]) (*connect.Response[adminpb.RemovePlanResponse], error)
@@ -1964,6 +2034,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		connect.WithSchema(adminMethods.ByName("OpenLogins")),
 		connect.WithHandlerOptions(opts...),
 	)
+	adminListAccessHandler := newUnaryHandler(
+		AdminListAccessProcedure,
+		svc.ListAccess,
+		connect.WithSchema(adminMethods.ByName("ListAccess")),
+		connect.WithHandlerOptions(opts...),
+	)
 	adminAddAccountHandler := newUnaryHandler(
 		AdminAddAccountProcedure,
 		svc.AddAccount,
@@ -2076,6 +2152,24 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 		AdminBroadcastProcedure,
 		svc.Broadcast,
 		connect.WithSchema(adminMethods.ByName("Broadcast")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminListErasuresHandler := newUnaryHandler(
+		AdminListErasuresProcedure,
+		svc.ListErasures,
+		connect.WithSchema(adminMethods.ByName("ListErasures")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminPauseErasureHandler := newUnaryHandler(
+		AdminPauseErasureProcedure,
+		svc.PauseErasure,
+		connect.WithSchema(adminMethods.ByName("PauseErasure")),
+		connect.WithHandlerOptions(opts...),
+	)
+	adminResumeErasureHandler := newUnaryHandler(
+		AdminResumeErasureProcedure,
+		svc.ResumeErasure,
+		connect.WithSchema(adminMethods.ByName("ResumeErasure")),
 		connect.WithHandlerOptions(opts...),
 	)
 	adminSetPlanHandler := newUnaryHandler(
@@ -2602,6 +2696,8 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminCompareReplicasHandler.ServeHTTP(w, r)
 		case AdminOpenLoginsProcedure:
 			adminOpenLoginsHandler.ServeHTTP(w, r)
+		case AdminListAccessProcedure:
+			adminListAccessHandler.ServeHTTP(w, r)
 		case AdminAddAccountProcedure:
 			adminAddAccountHandler.ServeHTTP(w, r)
 		case AdminListAccountsProcedure:
@@ -2640,6 +2736,12 @@ func NewAdminHandler(svc AdminHandler, opts ...connect.HandlerOption) (string, h
 			adminRenameAccountHandler.ServeHTTP(w, r)
 		case AdminBroadcastProcedure:
 			adminBroadcastHandler.ServeHTTP(w, r)
+		case AdminListErasuresProcedure:
+			adminListErasuresHandler.ServeHTTP(w, r)
+		case AdminPauseErasureProcedure:
+			adminPauseErasureHandler.ServeHTTP(w, r)
+		case AdminResumeErasureProcedure:
+			adminResumeErasureHandler.ServeHTTP(w, r)
 		case AdminSetPlanProcedure:
 			adminSetPlanHandler.ServeHTTP(w, r)
 		case AdminListPlansProcedure:
@@ -2853,6 +2955,10 @@ func (UnimplementedAdminHandler) OpenLogins(context.Context, *connect.Request[ad
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.OpenLogins is not implemented"))
 }
 
+func (UnimplementedAdminHandler) ListAccess(context.Context, *connect.Request[adminpb.ListAccessRequest]) (*connect.Response[adminpb.ListAccessResponse], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListAccess is not implemented"))
+}
+
 func (UnimplementedAdminHandler) AddAccount(context.Context, *connect.Request[adminpb.AddAccountRequest]) (*connect.Response[adminpb.Account], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.AddAccount is not implemented"))
 }
@@ -2927,6 +3033,18 @@ func (UnimplementedAdminHandler) RenameAccount(context.Context, *connect.Request
 
 func (UnimplementedAdminHandler) Broadcast(context.Context, *connect.Request[adminpb.BroadcastRequest]) (*connect.Response[adminpb.BroadcastResponse], error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.Broadcast is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ListErasures(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ListErasures is not implemented"))
+}
+
+func (UnimplementedAdminHandler) PauseErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.PauseErasure is not implemented"))
+}
+
+func (UnimplementedAdminHandler) ResumeErasure(context.Context, *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("altmail.admin.v1.Admin.ResumeErasure is not implemented"))
 }
 
 func (UnimplementedAdminHandler) SetPlan(context.Context, *connect.Request[adminpb.SetPlanRequest]) (*connect.Response[adminpb.Plan], error) {

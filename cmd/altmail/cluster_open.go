@@ -1,0 +1,124 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"altmail.se/altmail/cmd/altmail/server/offline"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/provision/access"
+)
+
+type clusterOpenCmd struct {
+	configFlag
+	jsonFlag
+	List       bool `help:"Only list the accounts that may lack mail, so that you can notify their users." xor:"list"`
+	ListAccess bool `help:"Only list the tokens, app passwords, shares and forwards, each with the command that ends it." xor:"list"`
+}
+
+func (c *clusterOpenCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	if c.List {
+		return c.printAccounts(e, a)
+	}
+	if c.ListAccess {
+		rights := fetchRights(e.ctx, a)
+		printRights(c.textOutput(e), rights.List)
+		return c.printResult(e, object{"access": rights.List}, rights.Err)
+	}
+	r, err := callAdmin(e.ctx, a.OpenLogins, &adminpb.OpenLoginsRequest{})
+	if err != nil {
+		return err
+	}
+	if r.Held == "" {
+		fmt.Fprintln(c.textOutput(e), "logins were open")
+		return c.printResult(e, r, nil)
+	}
+	fmt.Fprintf(c.textOutput(e), "logins are open, after a %s\n", r.Held)
+	reportRights(e, fetchRights(e.ctx, a))
+	erasures, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	if err != nil || erasures.Paused != "" {
+		fmt.Fprint(e.stderr, erasurePaused)
+	}
+	return c.printResult(e, r, nil)
+}
+
+func (c *clusterOpenCmd) printAccounts(e *env, a adminpbconnect.AdminClient) error {
+	r, err := listAccounts(e.ctx, a)
+	if err != nil {
+		return err
+	}
+	accounts := []object{}
+	for _, x := range r.Accounts {
+		if len(x.Addresses) > 0 { // an erased account has none
+			fmt.Fprintln(c.textOutput(e), strings.Join(x.Addresses, " "))
+			accounts = append(accounts, object{"addresses": x.Addresses})
+		}
+	}
+	return c.printResult(e, object{"accounts": accounts}, nil)
+}
+
+// fetchRights returns all rights of a running cluster.
+func fetchRights(ctx context.Context, a adminpbconnect.AdminClient) offline.Rights {
+	out := offline.Rights{List: []access.Right{}}
+	var after uint64
+	for {
+		page, err := callAdmin(ctx, a.ListAccess, &adminpb.ListAccessRequest{After: after})
+		if err != nil {
+			out.Err = err
+			return out
+		}
+		for _, r := range page.Rights {
+			out.List = append(out.List, access.Right{Description: r.Description, Command: r.Command})
+		}
+		if page.Next == 0 {
+			return out
+		}
+		after = page.Next
+	}
+}
+
+func printRights(w io.Writer, rights []access.Right) {
+	for _, r := range rights {
+		fmt.Fprintf(w, "  %s\n      %s\n", r.Description, r.Command)
+	}
+}
+
+// maxRightsShown bounds the list that a restore prints by itself.
+const maxRightsShown = 20
+
+// reportRights warns that a restore or recovery may have undone revocations (H27).
+func reportRights(e *env, rights offline.Rights) {
+	fmt.Fprintln(e.stderr, "Passwords, tokens and shares that were changed or revoked in the lost time are valid again. End those once more:")
+	printRights(e.stderr, []access.Right{{Description: "the password, web logins, links and Sieve redirects of any account", Command: "altmail account reset --stolen ADDRESS"}})
+	shown := min(len(rights.List), maxRightsShown)
+	printRights(e.stderr, rights.List[:shown])
+	if shown < len(rights.List) {
+		fmt.Fprintf(e.stderr, "  and %d more; to list all: altmail cluster open --list-access\n", len(rights.List)-shown)
+	}
+	if rights.Err != nil {
+		fmt.Fprintf(e.stderr, "! this list is incomplete (%s); try: altmail cluster open --list-access\n", formatError(rights.Err))
+	}
+	fmt.Fprintln(e.stderr, "Also repeat each suspension, close and erasure of that time. If a node was stolen then, run altmail key rotate.")
+}
+
+const erasurePaused = "Erasure is paused, because payments and reopenings of the lost time are missing. Record those, then run\n" +
+	"altmail erasure resume. It shows which accounts will be restricted, closed or erased, and asks you to agree.\n"
+
+// reportNextSteps prints what the operator must decide after a restore or recovery.
+func reportNextSteps(e *env, open bool, rights offline.Rights) {
+	fmt.Fprintln(e.stderr, "Queued mail to the outside is held, because it may have been delivered already. Review it with altmail queue list,\n"+
+		"then run altmail queue release --reason restored. New mail is sent as usual.")
+	reportRights(e, rights)
+	fmt.Fprint(e.stderr, erasurePaused)
+	if !open {
+		fmt.Fprintln(e.stderr, "Logins and API tokens are closed, because mail clients delete their copies of mail that the server has lost. Notify the\n"+
+			"users, then run altmail cluster open. Incoming mail is accepted meanwhile.")
+	}
+}

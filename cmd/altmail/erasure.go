@@ -1,0 +1,113 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/provision"
+)
+
+// erasureCmd groups the commands for the automatic steps that end in an account's erasure.
+type erasureCmd struct {
+	List   erasureListCmd   `cmd:"" help:"List the accounts that are closed or unpaid, with their next step."`
+	Pause  erasurePauseCmd  `cmd:"" help:"Stop all automatic steps of non-payment, and all automatic erasure."`
+	Resume erasureResumeCmd `cmd:"" help:"Review the pending steps, and let them go on after a pause, a restore or a recovery."`
+}
+
+type erasureListCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *erasureListCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	if err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	if r.Paused != "" {
+		fmt.Fprintf(e.stderr, "%s; to end that: altmail erasure resume\n", provision.DescribePause(r.Paused))
+	}
+	return printErasures(e.stdout, r)
+}
+
+type erasurePauseCmd struct {
+	configFlag
+	jsonFlag
+}
+
+func (c *erasurePauseCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.PauseErasure, &adminpb.ErasuresRequest{})
+	if err != nil || c.JSON {
+		return c.printResult(e, r, err)
+	}
+	fmt.Fprintln(e.stdout, "erasure is paused: no account is restricted, closed or erased by itself, and mail for closed accounts is deferred")
+	fmt.Fprintf(e.stderr, "Closed or unpaid accounts: %d; see altmail erasure list. They keep their restrictions until you record a payment\n"+
+		"or reopen them. Then run: altmail erasure resume\n", len(r.Accounts))
+	return nil
+}
+
+type erasureResumeCmd struct {
+	configFlag
+	jsonFlag
+	Yes bool `help:"Do not ask for confirmation."`
+}
+
+func (c *erasureResumeCmd) Run(e *env) error {
+	a, err := c.dial()
+	if err != nil {
+		return err
+	}
+	r, err := callAdmin(e.ctx, a.ListErasures, &adminpb.ErasuresRequest{})
+	if err != nil {
+		return err
+	}
+	if r.Paused == "" {
+		fmt.Fprintln(c.textOutput(e), "erasure was not paused")
+		return c.printResult(e, r, nil)
+	}
+	err = printErasures(c.adviceOutput(e), r)
+	if err != nil {
+		return err
+	}
+	if !c.Yes && len(r.Accounts) > 0 {
+		fmt.Fprint(e.stderr, "These steps go on. One whose time has passed is taken at once, and an erasure cannot be undone.\nType resume to confirm: ")
+		var typed string
+		_, err := fmt.Fscanln(e.stdin, &typed)
+		if err != nil || typed != "resume" {
+			return exit.Errorf(exit.NotAllowed, "not confirmed, erasure stays paused")
+		}
+	}
+	r, err = callAdmin(e.ctx, a.ResumeErasure, &adminpb.ErasuresRequest{})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(c.textOutput(e), "erasure goes on")
+	return c.printResult(e, r, nil)
+}
+
+func printErasures(w io.Writer, r *adminpb.Erasures) error {
+	if len(r.Accounts) == 0 {
+		_, err := fmt.Fprintln(w, "no account is closed or unpaid")
+		return err
+	}
+	var rows [][]string
+	for _, a := range r.Accounts {
+		state := cmp.Or(a.Step, "open")
+		if a.ClosedBy != "" {
+			state = "closed by " + a.ClosedBy
+		}
+		rows = append(rows, []string{a.Address, cmp.Or(a.PaidUntil, "-"), state, cmp.Or(a.NextStep, "-"), cmp.Or(a.NextStepAt, "-"), cmp.Or(a.Obstacle, "-")})
+	}
+	return printTable(w, []string{"ADDRESS", "PAID-UNTIL", "STATE", "NEXT", "AT", "WAITS BECAUSE"}, rows)
+}

@@ -1,0 +1,75 @@
+package main
+
+import (
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// TestRestoreAsksForReview checks that a restore names each right that it may have brought back,
+// with a command that ends it (H27), and that it pauses erasure (H25).
+func TestRestoreAsksForReview(t *testing.T) {
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(1))
+	owner, config := d.Info.Account.Address, d.Info.Nodes[0].Config
+	const bo = "bo@altmail.example"
+	for _, args := range [][]string{
+		{"account", "add", bo, "--invite"},
+		{"token", "add", "billing", "--scope", "read"},
+		{"account", "app-password", "add", owner, "Anna's $(phone)"},
+		{"account", "share", owner, "Archive", bo},
+		{"address", "forward", owner, "thief@far.example"},
+		{"address", "senders", owner, bo},
+		{"account", "set", bo, "--step", "closed"},
+	} {
+		o.ok(append(args, "--config", config)...)
+	}
+	o.pull(o.grant(d, "outside"))
+	o.destroy(d)
+
+	d = o.demo("b")
+	n, err := d.Configure("new")
+	o.must(err)
+	d.Info.Nodes = append(d.Info.Nodes, n)
+	restored, code := o.typed("", "backup", "restore", "--config", n.Config, "--repo", o.repo, "--identity", o.id)
+	if code != exit.Done {
+		t.Fatalf("restore: exit code %d: %s", code, restored)
+	}
+	o.must(d.AddNode(0, n))
+	o.must(d.WaitHealthy(1, patience))
+	opened, _ := o.typed("", "cluster", "open", "--config", n.Config)
+	for _, said := range []string{restored, opened} {
+		for _, want := range []string{
+			"account reset --stolen", "token revoke billing", "app-password remove", "account share --rights none",
+			"address forward --off", "address senders --off", "altmail erasure resume",
+		} {
+			if !strings.Contains(said, want) {
+				t.Errorf("no %q in:\n%s", want, said)
+			}
+		}
+	}
+	listed := o.ok("erasure", "list", "--json", "--config", n.Config)
+	if !strings.Contains(listed, `"paused": "restore"`) || !strings.Contains(listed, bo) {
+		t.Errorf("erasure list:\n%s", listed)
+	}
+
+	rights := o.ok("cluster", "open", "--list-access", "--config", n.Config)
+	for _, m := range regexp.MustCompile(`(?m)^ +altmail (.*)`).FindAllStringSubmatch(rights, -1) {
+		exe, err := filepath.Abs(o.exe)
+		o.must(err)
+		out, err := exec.Command("sh", "-c", `"$0" `+m[1]+` --config "$1"`, exe, n.Config).CombinedOutput()
+		if err != nil {
+			t.Errorf("%s: %v: %s", m[1], err, out)
+		}
+	}
+	rights = o.ok("cluster", "open", "--list-access", "--config", n.Config)
+	if rights != "" {
+		t.Errorf("the commands have left:\n%s", rights)
+	}
+}

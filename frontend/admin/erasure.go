@@ -1,0 +1,89 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"connectrpc.com/connect"
+	"google.golang.org/protobuf/proto"
+
+	"altmail.se/altmail/frontend/admin/adminpb"
+	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+)
+
+// ListErasures returns the accounts that are closed or unpaid.
+func (s *Server) ListErasures(ctx context.Context, _ *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	pending, pause, err := s.c.Provision.ListPending(ctx)
+	out := &adminpb.Erasures{Paused: pause}
+	for _, p := range pending {
+		out.Accounts = append(out.Accounts, &adminpb.Erasures_Pending{
+			Address: p.Address, PaidUntil: formatOptionalTime(p.PaidUntil, time.DateOnly), Step: p.Step, ClosedBy: p.ClosedBy,
+			NextStep: p.NextStep, NextStepAt: formatMoment(p.NextStepAt), Obstacle: p.Obstacle,
+		})
+	}
+	return reply(out, err)
+}
+
+// PauseErasure stops all automatic steps of non-payment and all automatic erasure.
+func (s *Server) PauseErasure(ctx context.Context, r *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	err := s.c.Provision.PauseErasure(ctx)
+	if err != nil {
+		return nil, apiError(err)
+	}
+	return s.ListErasures(ctx, r)
+}
+
+// ResumeErasure ends a pause of erasure.
+func (s *Server) ResumeErasure(ctx context.Context, r *connect.Request[adminpb.ErasuresRequest]) (*connect.Response[adminpb.Erasures], error) {
+	err := s.c.Provision.ResumeErasure(ctx)
+	if err != nil {
+		return nil, apiError(err)
+	}
+	return s.ListErasures(ctx, r)
+}
+
+// allowedWhenClosed has the audited calls that work on a closed account: those that decide its
+// fate, read it, or take access away. A call that is not listed here is refused.
+var allowedWhenClosed = map[string]bool{
+	adminpbconnect.AdminAddAccountProcedure:     true, // it explains that the address is taken
+	adminpbconnect.AdminReleaseHoldProcedure:    true, // likewise
+	adminpbconnect.AdminCloseAccountProcedure:   true,
+	adminpbconnect.AdminReopenAccountProcedure:  true,
+	adminpbconnect.AdminSetTermsProcedure:       true,
+	adminpbconnect.AdminSuspendAccountProcedure: true,
+
+	adminpbconnect.AdminListDeletedProcedure:   true,
+	adminpbconnect.AdminListSharesProcedure:    true,
+	adminpbconnect.AdminListScriptsProcedure:   true,
+	adminpbconnect.AdminGetScriptProcedure:     true,
+	adminpbconnect.AdminUnlockAccountProcedure: true, // an export needs it
+
+	adminpbconnect.AdminKickSessionsProcedure:      true,
+	adminpbconnect.AdminPurgeDeletedProcedure:      true,
+	adminpbconnect.AdminRemoveAddressProcedure:     true,
+	adminpbconnect.AdminRemoveAppPasswordProcedure: true,
+	adminpbconnect.AdminSetForwardProcedure:        true, // it refuses new targets
+	adminpbconnect.AdminShareMailboxProcedure:      true, // the write API refuses new rights
+	adminpbconnect.AdminSetSendingProcedure:        true, // its queued mail is still sent
+}
+
+// refuseClosedAccounts refuses changes of a closed account, which would succeed while its erasure
+// goes on (H26). Streams that store mail need no check here, because the write API refuses them.
+func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
+	return func(next connect.UnaryFunc) connect.UnaryFunc {
+		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
+			procedure := req.Spec().Procedure
+			msg := req.Any().(proto.Message).ProtoReflect().Interface()
+			reset, _ := msg.(*adminpb.ResetAccountRequest)
+			if rules[procedure].verb == "" || allowedWhenClosed[procedure] || reset.GetStolen() {
+				return next(ctx, req)
+			}
+			err := s.c.Provision.RefuseIfClosed(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address")))
+			if err != nil {
+				return nil, apiError(err)
+			}
+			return next(ctx, req)
+		}
+	}
+}

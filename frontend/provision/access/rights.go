@@ -1,0 +1,148 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"altmail.se/altmail/frontend/provision/token"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// rightsPage is the number of accounts that one call of ListRights reads.
+const rightsPage = 1000
+
+// Right is a way into an account or to its mail, other than its password. A restore brings back
+// those of its backup, also if they were ended later (H27).
+type Right struct {
+	Description string `json:"description"`
+	// Command ends the right. It is quoted for a POSIX shell.
+	Command string `json:"command"`
+}
+
+// ListRights returns the app passwords, shares, forwards and further senders of a page of the
+// accounts after a given one. The first page, after 0, begins with the API tokens. next is the
+// value for the following page, or 0. An account that cannot be read gets a line that says so.
+func ListRights(ctx context.Context, r *lookup.Reader, after mailstore.AccountID) (rights []Right, next mailstore.AccountID, err error) {
+	if after == 0 {
+		tokens, err := token.Table{Lookup: r}.List(ctx)
+		if err != nil {
+			return nil, 0, fmt.Errorf("list the tokens: %w", err)
+		}
+		for _, t := range tokens {
+			rights = append(rights, Right{"the API token " + t.Name, formatCommand("token revoke", t.Name)})
+		}
+	}
+	accounts, err := r.Accounts(after, rightsPage)
+	if err != nil {
+		return nil, 0, fmt.Errorf("list the accounts: %w", err)
+	}
+	for _, i := range accounts {
+		if len(i.Addresses) == 0 { // it is erased
+			continue
+		}
+		own, err := listAccountRights(ctx, r, i)
+		if ctx.Err() != nil {
+			return nil, 0, ctx.Err()
+		}
+		if err != nil {
+			own = []Right{{fmt.Sprintf("the rights in %s cannot be read (%v)", i.Addresses[0], err), formatCommand("account reset --stolen", i.Addresses[0])}}
+		}
+		rights = append(rights, own...)
+	}
+	if len(accounts) == rightsPage {
+		next = accounts[rightsPage-1].ID
+	}
+	return rights, next, nil
+}
+
+func listAccountRights(ctx context.Context, r *lookup.Reader, i lookup.AccountInfo) ([]Right, error) {
+	a, err := r.Open(ctx, i.ID)
+	if err != nil {
+		return nil, err
+	}
+	login, err := r.Credentials(a)
+	if err != nil {
+		return nil, err
+	}
+	rights, err := listShareRights(ctx, r, a)
+	if err != nil {
+		return nil, err
+	}
+	for _, app := range login.Apps {
+		rights = append(rights, Right{fmt.Sprintf("the app password %q of %s", app.Name, a.Address()), formatCommand("account app-password remove", a.Address(), app.Name)})
+	}
+	for _, address := range i.Addresses {
+		targets, err := a.Forwards(address)
+		if err != nil {
+			return nil, err
+		}
+		if len(targets) > 0 {
+			rights = append(rights, Right{fmt.Sprintf("the forwarding of %s to %q", address, strings.Join(targets, ", ")), formatCommand("address forward --off", address)})
+		}
+		senders, err := a.Senders(address)
+		if err != nil {
+			return nil, err
+		}
+		if len(senders) > 0 {
+			rights = append(rights, Right{"the right of other accounts to send as " + address, formatCommand("address senders --off", address)})
+		}
+	}
+	return rights, nil
+}
+
+// listShareRights reads the access lists, because the shares of a closed account return with it.
+func listShareRights(ctx context.Context, r *lookup.Reader, owner *lookup.Account) ([]Right, error) {
+	users, err := r.SharesOf(owner.ID())
+	if err != nil || len(users) == 0 {
+		return nil, err
+	}
+	boxes, _, err := owner.Mailboxes()
+	if err != nil {
+		return nil, err
+	}
+	var rights []Right
+	for _, box := range boxes {
+		entries, err := owner.ACL(box.ID)
+		if err != nil {
+			return nil, err
+		}
+		for _, entry := range entries {
+			user, err := r.Open(ctx, entry.Account)
+			if errors.Is(err, mailstore.ErrNoAccount) {
+				continue
+			}
+			if err != nil {
+				return nil, err
+			}
+			rights = append(rights, Right{
+				fmt.Sprintf("the share of %q of %s with %s", box.Name, owner.Address(), user.Address()),
+				formatCommand("account share --rights none", owner.Address(), box.Name, user.Address()),
+			})
+		}
+	}
+	return rights, nil
+}
+
+// plainWord matches an argument that a shell leaves as it is.
+var plainWord = regexp.MustCompile(`^[\w@./+-]+$`)
+
+// formatCommand returns a command line. Users choose the arguments and the operator pastes the
+// line into a root shell, so no argument may act as shell syntax or as a flag.
+func formatCommand(verb string, args ...string) string {
+	words := []string{"altmail", verb}
+	if slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "-") }) {
+		words = append(words, "--")
+	}
+	for _, arg := range args {
+		if !plainWord.MatchString(arg) {
+			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
+		}
+		words = append(words, arg)
+	}
+	return strings.Join(words, " ")
+}

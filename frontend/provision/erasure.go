@@ -1,0 +1,256 @@
+package provision
+
+// This file holds the automatic erasure of closed accounts, and the pause that stops it (H25).
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// maxReported bounds the accounts in one mail to the operator.
+const maxReported = 1000
+
+// conditions holds what an automatic step depends on, beside its account.
+type conditions struct {
+	policy      Policy
+	time        time.Time
+	incarnation string
+	pause       string // see lookup.Reader.ReadErasurePause
+}
+
+// readConditions returns the conditions as this node knows them.
+func (s *Service) readConditions() (conditions, error) {
+	pause, err := s.Lookup.ReadErasurePause()
+	now, incarnation := s.readClock()
+	return conditions{policy: s.readPolicy(), time: now, incarnation: incarnation, pause: pause}, err
+}
+
+// confirmConditions returns the current conditions for a change of an account. The change takes
+// effect only if the pause and the settings are still the same then. So no step acts on former
+// conditions once PauseErasure or a change of settings has returned.
+func (s *Service) confirmConditions(ctx context.Context, c *commit.AccountChange) (conditions, error) {
+	err := c.DependOn(lookup.SettingErasurePaused, lookup.SettingsRecord+lookup.RecordSettings)
+	if err != nil {
+		return conditions{}, err
+	}
+	if s.SyncPolicy != nil {
+		err := s.SyncPolicy(ctx)
+		if err != nil {
+			return conditions{}, err
+		}
+	}
+	return s.readConditions()
+}
+
+// PauseErasure stops all automatic steps of non-payment and all automatic erasure, until
+// ResumeErasure. Steps that the operator takes by hand still work.
+func (s *Service) PauseErasure(ctx context.Context) error {
+	return s.setPause(ctx, lookup.PausedByOperator)
+}
+
+// ResumeErasure ends a pause, also that of a restore or recovery.
+func (s *Service) ResumeErasure(ctx context.Context) error {
+	return s.setPause(ctx, "")
+}
+
+func (s *Service) setPause(ctx context.Context, reason string) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.Commit.ChangeSetting(ctx, lookup.SettingErasurePaused, func([]byte) ([]byte, error) {
+		return []byte(reason), nil
+	})
+}
+
+// explainKeeping returns why a closed account is not erased automatically, or "" if it is.
+func (p Policy) explainKeeping(t lookup.Terms, suspended bool) string {
+	switch {
+	case suspended && !t.Closure.AfterSuspension:
+		return "the account is suspended"
+	case p.UndoClose == 0:
+		return "accounts.undo_close is 0s"
+	case t.Closure.By == byNonPayment && p.Schedule.CloseAfter == 0:
+		return "accounts.close_after is 0s"
+	}
+	return ""
+}
+
+// findErasure returns the time of a closed account's erasure if that is announced at a given time,
+// or zero if the account is kept. Non-payment erases no account before its schedule allows that,
+// even one that was closed by hand.
+func (p Policy) findErasure(t lookup.Terms, suspended bool, announced time.Time) time.Time {
+	if p.explainKeeping(t, suspended) != "" {
+		return time.Time{}
+	}
+	begin := announced
+	if t.Closure.By == byNonPayment && !t.PaidUntil.IsZero() {
+		begin = findLatest(begin, findPaidEnd(t).Add(p.Schedule.CloseAfter))
+	}
+	return findLatest(begin.Add(p.UndoClose), t.Closure.Promised)
+}
+
+// isAnnounced reports whether the last announcement of a closed account's erasure still holds. A
+// restore or recovery voids it, because it may have lost a payment or a reopening. So does any
+// change of the settings or of the account that gives another time.
+func (now conditions) isAnnounced(t lookup.Terms, suspended bool) bool {
+	c := t.Closure
+	if c.Announced.IsZero() || c.Incarnation != now.incarnation {
+		return false
+	}
+	return now.policy.findErasure(t, suspended, c.Announced).Equal(c.Erasure)
+}
+
+// needsAnnouncement reports whether a closed account's erasure is to be announced now. During a
+// pause that is done only for a new close.
+func (now conditions) needsAnnouncement(t lookup.Terms, suspended bool) bool {
+	if now.pause != "" {
+		return t.Closure.Announced.IsZero()
+	}
+	return !now.isAnnounced(t, suspended)
+}
+
+// planErasure returns the earliest time of a closed account's erasure, or zero if it is kept.
+func (now conditions) planErasure(t lookup.Terms, suspended bool) time.Time {
+	if now.isAnnounced(t, suspended) {
+		return t.Closure.Erasure
+	}
+	return now.policy.findErasure(t, suspended, now.time)
+}
+
+// mayErase reports whether an account is to be erased now.
+func (now conditions) mayErase(t lookup.Terms, suspended bool) bool {
+	if now.pause != "" || t.Closure.By == "" || !now.isAnnounced(t, suspended) {
+		return false
+	}
+	return !t.Closure.Erasure.IsZero() && !now.time.Before(t.Closure.Erasure)
+}
+
+// closedAccount is a closed account as the sweep found it.
+type closedAccount struct {
+	info  lookup.AccountInfo
+	terms lookup.Terms
+}
+
+// sweepClosed erases a closed account if its time has come and it has no queued mail (P10). It
+// returns when to look again, or zero.
+func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccount) (due time.Time, err error) {
+	if !now.mayErase(a.terms, a.info.Suspended) {
+		if a.terms.Closure.Erasure.After(now.time) {
+			return a.terms.Closure.Erasure, nil
+		}
+		return time.Time{}, nil
+	}
+	id := a.info.ID
+	err = s.refuseIfQueued(ctx, id, id.String())
+	if errors.Is(err, mailstore.ErrNotPermitted) {
+		return now.time.Add(time.Minute), nil
+	}
+	if err != nil {
+		return time.Time{}, err
+	}
+	ctx = s.beginAudit(ctx, id, "account erase", "closed by "+a.terms.Closure.By)
+	return time.Time{}, s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
+		now, err := s.confirmConditions(ctx, c)
+		if err != nil {
+			return err
+		}
+		c.Erase, c.Hold = now.mayErase(c.Terms, c.Info.Suspended), now.policy.Hold
+		return nil
+	})
+}
+
+// announceClosures mails the times of erasure to the operator, and then to each user. An account's
+// time to undo begins only when both mails are stored.
+func (s *Service) announceClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+	slices.SortFunc(closed, func(a, b closedAccount) int { return strings.Compare(a.info.Addresses[0], b.info.Addresses[0]) })
+	var failures []error
+	for batch := range slices.Chunk(closed, maxReported) {
+		err := s.reportClosures(ctx, now, batch)
+		if err != nil {
+			return fmt.Errorf("announce erasures to the operator: %w", err)
+		}
+		for _, a := range batch {
+			err := s.announceClosure(ctx, now.policy, a)
+			if isInterruption(ctx, err) {
+				return errors.Join(err, ctx.Err())
+			}
+			if err != nil {
+				failures = append(failures, fmt.Errorf("account %v: %w", a.info.ID, err))
+			}
+		}
+	}
+	return errors.Join(failures...)
+}
+
+// reportClosures sends the operator one mail about closed accounts.
+func (s *Service) reportClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+	var text, id strings.Builder
+	text.WriteString("These accounts are closed. Erasure destroys all their mail, and cannot be undone.\n\n")
+	for _, a := range closed {
+		t := a.terms
+		fmt.Fprintf(&text, "%s, closed by %s", a.info.Addresses[0], t.Closure.By)
+		if !t.PaidUntil.IsZero() {
+			fmt.Fprintf(&text, ", paid until %s", t.PaidUntil.Format(time.DateOnly))
+		}
+		reason := now.policy.explainKeeping(t, a.info.Suspended)
+		if reason == "" {
+			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(now.policy.findErasure(t, a.info.Suspended, now.time)))
+		} else {
+			fmt.Fprintf(&text, ": kept, because %s\n", reason)
+		}
+		id.WriteString(t.Closure.Notice)
+	}
+	text.WriteString("\nTo stop all erasures: altmail erasure pause\nTo keep one account: altmail account reopen ADDRESS\nTo see all that is pending: altmail erasure list\n")
+	subject := fmt.Sprintf("Closed accounts wait for their erasure (accounts: %d)", len(closed))
+	return s.notifyOperator(ctx, "operator "+id.String(), subject, text.String())
+}
+
+// announceClosure mails the time of erasure to the user, under the policy that the operator's mail
+// was made with.
+func (s *Service) announceClosure(ctx context.Context, policy Policy, reported closedAccount) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	return s.Commit.ChangeAccount(ctx, reported.info.ID, func(c *commit.AccountChange) error {
+		closure := &c.Terms.Closure
+		notice := closure.Notice
+		if closure.By == "" || notice != reported.terms.Closure.Notice {
+			return nil // the operator's mail was not about this close
+		}
+		closure.Notice = rand.Text()
+		closure.Announced, closure.Incarnation = s.readClock()
+		closure.Erasure = policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
+		if closure.Promised.IsZero() {
+			closure.Promised = closure.Erasure
+		}
+		subject, text := s.composeClosure(c.Account.Address(), c.Terms)
+		return s.deliverNotice(ctx, deriveOp(c.Info.ID.String()+notice), c.Account, subject, text, true)
+	})
+}
+
+// composeClosure returns the user's mail for terms whose close is being announced.
+func (s *Service) composeClosure(address string, t lookup.Terms) (subject, text string) {
+	var b strings.Builder
+	switch t.Closure.By {
+	case byNonPayment:
+		return s.composeStep(address, t)
+	case byUser:
+		fmt.Fprintf(&b, "Your account %s was closed on its web page.\n", address)
+	default:
+		fmt.Fprintf(&b, "Your provider has closed your account %s.\n", address)
+	}
+	closed := stepTexts[lookup.StepClosed]
+	fmt.Fprintf(&b, "\nFrom now on, %s.\n", closed.effect)
+	if !t.Closure.Erasure.IsZero() {
+		fmt.Fprintf(&b, "\nOn %s, your account and all its mail are erased for good.\n", formatTime(t.Closure.Erasure))
+	}
+	b.WriteString("\nIf this is a mistake, please contact your provider, who can reopen the account until it is erased.\n")
+	return closed.subject, b.String()
+}

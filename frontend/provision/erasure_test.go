@@ -1,0 +1,263 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// closeUnpaid closes Anna's account for non-payment, and lets the sweep announce that.
+func (s *shop) closeUnpaid() {
+	s.Helper()
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "closed"})
+	s.pass(0)
+}
+
+func (s *shop) expectErased(want bool) {
+	s.Helper()
+	erased := s.readInfo(s.anna).Status == lookup.Closed
+	if erased != want {
+		s.Fatalf("the account is erased: %v, want %v", erased, want)
+	}
+}
+
+// expectSummary checks that cluster status has a note and a warning with the given texts, or no
+// such line for "".
+func (s *shop) expectSummary(note, warning string) {
+	s.Helper()
+	notes, warnings := s.describeErasures()
+	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
+		got := strings.Join(lines, "\n")
+		if !strings.Contains(got, *want) || (got == "") != (*want == "") {
+			s.Errorf("the status has %q, want %q", got, *want)
+		}
+	}
+}
+
+func TestErasureObeysLaterDecisions(t *testing.T) {
+	for name, c := range map[string]struct {
+		decide, revert func(*shop)
+		obstacle       string
+	}{
+		"pause": {
+			func(s *shop) { s.is(s.PauseErasure(s.ctx), nil) },
+			func(s *shop) { s.is(s.ResumeErasure(s.ctx), nil) }, "erasure is paused",
+		},
+		"closing is off": {
+			func(s *shop) { s.policy.Schedule.CloseAfter = 0 },
+			func(s *shop) { s.policy.Schedule.CloseAfter = 60 * day }, "accounts.close_after is 0s",
+		},
+		"closing is later": {
+			func(s *shop) { s.policy.Schedule.CloseAfter = 365 * day },
+			func(s *shop) { s.policy.Schedule.CloseAfter = 60 * day }, "",
+		},
+		"erasure is off": {
+			func(s *shop) { s.policy.UndoClose = 0 },
+			func(s *shop) { s.policy.UndoClose = 7 * day }, "accounts.undo_close is 0s",
+		},
+		"erasure is later": {
+			func(s *shop) { s.policy.UndoClose = 365 * day },
+			func(s *shop) { s.policy.UndoClose = 7 * day }, "",
+		},
+		"suspension": {
+			func(s *shop) { s.is(s.SuspendAccount(s.ctx, anna), nil) },
+			func(s *shop) { s.close(anna, false) }, "the account is suspended",
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			s.closeUnpaid()
+			s.pass(7*day - time.Minute)
+			c.decide(s)
+			s.pass(time.Hour)
+			s.pass(100 * day)
+			s.expectErased(false)
+			pending, _, err := s.ListPending(s.ctx)
+			if err != nil || len(pending) != 1 || pending[0].Obstacle != c.obstacle {
+				t.Errorf("pending %+v, %v", pending, err)
+			}
+			c.revert(s)
+			s.pass(0)
+			if name != "pause" { // otherwise the operator has just seen the list
+				s.pass(7*day - time.Minute)
+				s.expectErased(false)
+				s.pass(time.Hour)
+			}
+			s.expectErased(true)
+		})
+	}
+}
+
+// A decision that is committed while the sweep's own command is on its way wins.
+func TestDecisionOvertakesErasure(t *testing.T) {
+	for name, decide := range map[string]func(*shop) error{
+		"pause": func(s *shop) error { return s.PauseErasure(s.ctx) },
+		"setting": func(s *shop) error {
+			s.policy.UndoClose = 0
+			return commit.ChangeRecord(s.ctx, s.Commit, lookup.RecordSettings, func(version *int) error { *version++; return nil })
+		},
+		"suspension": func(s *shop) error { return s.SuspendAccount(s.ctx, anna) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			s.closeUnpaid()
+			decided := false
+			s.store.Advance(8 * day)
+			s.store.Solo(cluster.Directory).Before(func(cluster.Proposal) error {
+				if decided {
+					return nil
+				}
+				decided = true
+				return decide(s)
+			})
+			s.is(dropValue(s.Sweep(s.ctx)), nil)
+			if !decided {
+				t.Fatal("the sweep proposed nothing")
+			}
+			s.expectErased(false)
+		})
+	}
+}
+
+func TestErasureIsNeverEarlierThanAnnounced(t *testing.T) {
+	s := newShop(t)
+	s.policy.UndoClose = 30 * day
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.policy.UndoClose = day // the user cannot read a mail that comes after the close
+	s.pass(30 * day)
+	s.expect(s.anna, lookup.StepClosed, 2)
+	s.pass(30*day - time.Hour)
+	s.expectErased(false)
+	s.pass(time.Hour)
+	s.expectErased(true)
+}
+
+func TestPaidTimeIsNotErased(t *testing.T) {
+	s := newShop(t)
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(100 * day), Step: "closed"})
+	s.pass(0)
+	s.pass(100 * day)
+	s.expectErased(false)
+}
+
+func TestEveryCloseIsAnnounced(t *testing.T) {
+	for name, end := range map[string]func(*shop){
+		"non-payment": func(s *shop) { s.setTerms(anna, TermsChange{Step: "closed"}) },
+		"operator":    func(s *shop) { s.close(anna, false) },
+		"user":        func(s *shop) { s.is(dropValue(s.CloseOwnAccount(s.ctx, s.anna)), nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			s.policy.Contact = "admin@far.example"
+			var relayed string
+			refusal := errors.New("the queue is full")
+			s.Relay = func(_ context.Context, _ cluster.OpID, raw []byte, to []string) error {
+				relayed = to[0] + " " + string(raw)
+				return refusal
+			}
+			end(s)
+			for range 2 {
+				s.store.Advance(8 * day)
+				s.is(dropValue(s.Sweep(s.ctx)), refusal)
+			}
+			s.expectErased(false)
+			s.expectSummary("wait for their erasure: 1", "is overdue")
+
+			refusal = nil
+			s.pass(0)
+			s.expect(s.anna, lookup.StepClosed, 1)
+			s.expect(s.root, lookup.StepNone, 1)
+			for _, want := range []string{"admin@far.example ", anna + ", closed by " + name, "altmail erasure pause"} {
+				if !strings.Contains(relayed, want) {
+					t.Errorf("no %q in:\n%s", want, relayed)
+				}
+			}
+			s.expectSummary("wait for their erasure: 1", "")
+			_, err := s.Lookup.Login(s.ctx, anna)
+			closed, ok := errors.AsType[*mailstore.ClosedError](err)
+			if !ok || closed.Erasure.Sub(s.store.Now()).Round(time.Hour) != 7*day {
+				t.Errorf("a login gets %v", err)
+			}
+			s.pass(7*day - time.Hour)
+			s.expectErased(false)
+			s.pass(time.Hour)
+			s.expectErased(true)
+			s.expectSummary("", "")
+		})
+	}
+}
+
+func TestPaymentForClosedAccountIsAnnounced(t *testing.T) {
+	s := newShop(t)
+	s.close(anna, false)
+	s.pass(0)
+	s.pass(7*day - time.Hour)
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
+	s.pass(day)
+	s.expectErased(false)
+	s.expect(s.root, lookup.StepNone, 2)
+}
+
+func TestPauseStopsStepsOfNonPayment(t *testing.T) {
+	s := newShop(t)
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.is(s.PauseErasure(s.ctx), nil)
+	s.expectSummary("paused by the operator", "")
+	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(0)})
+	s.pass(100 * day)
+	s.expect(s.anna, lookup.StepDeferred, 1)
+	s.expect(s.bo, lookup.StepNone, 0)
+	s.expectSummary("need a payment: 2", "steps that are due (accounts: 2)")
+	s.is(s.ResumeErasure(s.ctx), nil)
+	s.pass(0)
+	s.expect(s.anna, lookup.StepClosed, 2)
+	s.expect(s.bo, lookup.StepReminder, 1)
+}
+
+// A suspended user cannot read the mails of non-payment.
+func TestSuspensionStopsStepsOfNonPayment(t *testing.T) {
+	s := newShop(t)
+	s.is(s.SuspendAccount(s.ctx, anna), nil)
+	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.pass(100 * day)
+	s.expect(s.anna, lookup.StepDeferred, 1)
+	s.is(s.ResumeAccount(s.ctx, anna), nil)
+	s.pass(0)
+	s.pass(30*day - time.Hour)
+	s.expect(s.anna, lookup.StepDeferred, 2)
+	s.pass(time.Hour)
+	s.expect(s.anna, lookup.StepClosed, 3)
+}
+
+func TestRestoreAnnouncesErasureAgain(t *testing.T) {
+	s := newShop(t)
+	s.closeUnpaid()
+	s.incarnation = "restored"
+	s.is(s.setPause(s.ctx, lookup.PausedByRestore), nil)
+	s.pass(100 * day)
+	s.expect(s.anna, lookup.StepClosed, 1)
+	s.expectSummary("wait for their erasure: 1", "paused since a restore")
+	s.is(s.ResumeErasure(s.ctx), nil)
+	s.pass(0)
+	s.pass(7*day - time.Hour)
+	s.expect(s.anna, lookup.StepClosed, 2)
+	s.pass(time.Hour)
+	s.expectErased(true)
+}
+
+func TestErasureNeedsPostmaster(t *testing.T) {
+	s := newShop(t)
+	s.close("postmaster@example.org", true)
+	s.close(anna, false)
+	s.store.Advance(8 * day)
+	s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrNoAddress)
+	s.expectErased(false)
+	s.expectSummary("wait for their erasure: 1", "altmail domain postmaster")
+}

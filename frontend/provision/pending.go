@@ -1,0 +1,196 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// stuckAfter is how late a step may be, outside a pause, before cluster status warns.
+	stuckAfter = time.Hour
+	// summaryShare is the ratio of the time for which a summary is reused to the time that it took.
+	summaryShare = 100
+)
+
+// Outlook is the next automatic step of an account.
+type Outlook struct {
+	// NextStep is a step of non-payment, "erasure", or empty if none is planned. NextStepAt is its
+	// earliest time.
+	NextStep   string
+	NextStepAt time.Time
+	// Obstacle says what keeps the account from that step, or a closed one from being erased.
+	Obstacle string
+
+	late time.Duration // how long ago the step was due, if the cluster still means to take it
+}
+
+// Pending is an account that is closed, or that non-payment is going to close.
+type Pending struct {
+	Address   string
+	PaidUntil time.Time
+	Step      string // of non-payment, or empty
+	ClosedBy  string // operator, user, non-payment, or empty
+	Outlook
+}
+
+// findOutlook returns the next automatic step of an account, from this node's state.
+func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Terms) Outlook {
+	var out Outlook
+	due := t.Closure.Erasure
+	if t.Closure.By != "" {
+		out.Obstacle = now.policy.explainKeeping(t, i.Suspended)
+		if out.Obstacle != "" {
+			return out
+		}
+		out.NextStep, out.NextStepAt = "erasure", now.planErasure(t, i.Suspended)
+	} else {
+		next, at := s.findNextStep(i.ID, t, now.time)
+		if next == lookup.StepNone {
+			return out
+		}
+		out.NextStep, out.NextStepAt, due = next.String(), at, at
+		if i.Suspended {
+			out.Obstacle = "the account is suspended"
+			return out
+		}
+	}
+	if !due.IsZero() {
+		out.late = max(now.time.Sub(due), 0)
+	}
+	switch {
+	case now.pause != "":
+		out.Obstacle = "erasure is paused"
+	case t.Closure.By != "" && !now.isAnnounced(t, i.Suspended):
+		out.Obstacle = "it is not announced yet"
+	case t.Closure.By != "" && out.late > stuckAfter:
+		out.Obstacle = "the account may have queued mail"
+	}
+	return out
+}
+
+// ListPending returns the accounts that are closed or unpaid, by address, and why erasure is paused
+// (see lookup.Reader.ReadErasurePause). Accounts whose terms are damaged take no automatic step,
+// and are left out.
+func (s *Service) ListPending(ctx context.Context) (pending []Pending, pause string, err error) {
+	err = s.checkMajority(ctx)
+	if err != nil {
+		return nil, "", err
+	}
+	return s.readPending()
+}
+
+// readPending is ListPending from this node's state.
+func (s *Service) readPending() (pending []Pending, pause string, err error) {
+	now, err := s.readConditions()
+	if err != nil {
+		return nil, "", err
+	}
+	all, err := s.Lookup.ListTerms()
+	if err != nil && !errors.Is(err, mailstore.ErrDamaged) {
+		return nil, "", err
+	}
+	for id, t := range all {
+		if t.FindStep() == lookup.StepNone {
+			next, at := s.findNextStep(id, t, now.time)
+			if next == lookup.StepNone || now.time.Before(at) {
+				continue
+			}
+		}
+		i, err := s.Lookup.AccountByID(id)
+		if err != nil {
+			return nil, "", err
+		}
+		if len(i.Addresses) == 0 { // it was erased meanwhile
+			continue
+		}
+		pending = append(pending, Pending{
+			Address: i.Addresses[0], PaidUntil: t.PaidUntil, Step: t.Unpaid.Step.String(), ClosedBy: t.Closure.By, Outlook: s.findOutlook(now, i, t),
+		})
+	}
+	slices.SortFunc(pending, func(a, b Pending) int { return strings.Compare(a.Address, b.Address) })
+	return pending, now.pause, nil
+}
+
+// erasureSummary caches the lines of cluster status, because making them reads all accounts.
+type erasureSummary struct {
+	mu              sync.Mutex
+	expires         time.Time
+	notes, warnings []string
+}
+
+// SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
+// state. Notes describe the usual course, and warnings need the operator.
+func (s *Service) SummarizeErasures() (notes, warnings []string) {
+	c := &s.summary
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	began := time.Now()
+	if began.After(c.expires) {
+		c.notes, c.warnings = s.describeErasures()
+		c.expires = time.Now().Add(min(summaryShare*time.Since(began), time.Minute))
+	}
+	return c.notes, c.warnings
+}
+
+func (s *Service) describeErasures() (notes, warnings []string) {
+	pending, pause, err := s.readPending()
+	if err != nil {
+		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
+	}
+	var erasures []time.Time
+	var kept, unpaid, due, stuck int
+	for _, p := range pending {
+		switch {
+		case p.NextStep == "erasure":
+			erasures = append(erasures, p.NextStepAt)
+		case p.ClosedBy != "":
+			kept++
+		default:
+			unpaid++
+		}
+		if p.late > 0 {
+			due++
+		}
+		if p.late > stuckAfter && p.ClosedBy != "" {
+			stuck++
+		}
+	}
+	if len(erasures) > 0 {
+		notes = append(notes, fmt.Sprintf("closed accounts that wait for their erasure: %d, the first at %s; see altmail erasure list. To stop that: altmail erasure pause",
+			len(erasures), formatTime(slices.MinFunc(erasures, time.Time.Compare))))
+	}
+	if kept > 0 {
+		notes = append(notes, fmt.Sprintf("closed accounts that are kept: %d; altmail erasure list says why", kept))
+	}
+	if unpaid > 0 {
+		notes = append(notes, fmt.Sprintf("accounts that need a payment: %d; see altmail erasure list", unpaid))
+	}
+	_, err = s.Lookup.Postmaster()
+	switch {
+	case pause != "" && due > 0:
+		warnings = append(warnings, fmt.Sprintf("%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume", DescribePause(pause), due))
+	case pause != "":
+		notes = append(notes, DescribePause(pause)+"; to end that: altmail erasure resume")
+	case len(erasures) > 0 && errors.Is(err, mailstore.ErrNoAddress):
+		warnings = append(warnings, "no erasure can be announced without a default postmaster; choose one: altmail domain postmaster ADDRESS")
+	case stuck > 0:
+		warnings = append(warnings, fmt.Sprintf("the erasure of closed accounts is overdue (accounts: %d); see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
+	}
+	return notes, warnings
+}
+
+// DescribePause returns a sentence without a full stop for the reason of a pause of erasure.
+func DescribePause(reason string) string {
+	if reason == lookup.PausedByRestore {
+		return "erasure is paused since a restore or recovery"
+	}
+	return "erasure is paused by the operator"
+}
