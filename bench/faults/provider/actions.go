@@ -1,0 +1,75 @@
+package provider
+
+// action is something that a user, the billing system or the operator does.
+type action struct {
+	name string
+	// weight is how often the action is chosen, in relation to the others.
+	weight int
+	// play performs the action, checks the answers and updates the model.
+	play func(r *run, a *account) error
+	// suits, if set, selects the accounts that the action prefers. It also meets the others.
+	suits func(a *account) bool
+	kind  kind
+}
+
+// kind holds the properties of an action.
+type kind int
+
+const (
+	// global means that the action concerns all accounts.
+	global kind = 1 << iota
+	// whole means that all nodes and the store are started first.
+	whole
+	// destructive means that the operator may wish to restore the moment before the action.
+	destructive
+)
+
+// actions lists all that a run does. A new feature needs a row and a function.
+var actions = []action{
+	{"deliver", 22, (*run).deliverMail, (*account).isOpen, 0},
+	{"submit", 4, (*run).submitMail, (*account).canChange, 0},
+	{"append", 8, (*run).appendMail, (*account).canChange, 0},
+	{"copy", 4, (*run).copyMail, (*account).hasMail, 0},
+	{"move", 4, (*run).moveMail, (*account).hasMail, 0},
+	{"expunge", 7, (*run).expungeMail, (*account).hasMail, destructive},
+	{"delete folder", 3, (*run).deleteFolder, (*account).hasMail, destructive},
+	{"read", 6, (*run).readMail, (*account).hasMail, 0},
+	{"pop3", 5, (*run).fetchByPOP3, (*account).hasMail, destructive},
+	{"sieve", 3, (*run).putScript, (*account).canChange, 0},
+	{"share", 3, (*run).changeShare, (*account).canChange, 0},
+	{"use share", 3, (*run).useShare, (*account).isSharing, 0},
+	{"lock", 1, (*run).toggleLock, (*account).canLogIn, 0},
+
+	{"undelete time", 3, (*run).setUndeleteTime, (*account).isOpen, destructive},
+	{"undelete", 4, (*run).undeleteMail, (*account).hasHidden, 0},
+	{"purge", 4, (*run).purgeMail, (*account).hasHidden, destructive},
+	{"quota", 2, (*run).setQuota, (*account).isOpen, 0},
+	{"rename", 2, (*run).renameAccount, (*account).isOpen, 0},
+	{"password", 2, (*run).resetPassword, (*account).isOpen, 0},
+	{"suspend", 2, (*run).suspendAccount, (*account).isClosed, 0},
+	{"resume", 3, (*run).resumeAccount, (*account).isSuspended, 0},
+	{"close", 2, (*run).closeAccount, nil, 0},
+	{"reopen", 2, (*run).reopenAccount, (*account).isClosed, 0},
+	{"erase", 2, (*run).eraseAccount, (*account).hasMail, destructive},
+
+	{"pay", 3, (*run).recordPayment, (*account).isUnpaid, 0},
+	{"stop paying", 2, (*run).stopPaying, nil, 0},
+	{"sign up again", 2, (*run).repeatSignUp, (*account).isUnpaid, 0},
+	{"step", 3, (*run).setStep, nil, 0},
+	{"token", 1, (*run).replaceToken, nil, global},
+	{"setting", 4, (*run).changeSetting, nil, global},
+	{"pause erasure", 1, (*run).pauseErasure, nil, global},
+	{"resume erasure", 5, (*run).resumeErasure, nil, global},
+	{"time", 12, (*run).passSomeTime, nil, global | destructive},
+
+	{"offload", 1, (*run).awaitOffloading, nil, global | whole},
+	{"detach", 1, (*run).toggleBucket, nil, global | whole},
+	{"store outage", 1, (*run).killStore, nil, global},
+	{"rotate key", 1, (*run).rotateKey, nil, global | whole},
+	{"add group", 1, (*run).addGroup, nil, global | whole},
+	{"kill", 2, (*run).killNode, nil, global | whole},
+	{"kill all", 1, (*run).killAllNodes, nil, global},
+	{"replace node", 1, (*run).replaceNode, nil, global | whole},
+	{"backup", 5, (*run).pullBackup, nil, global},
+	{"restore", 4, (*run).restoreCluster, nil, global | whole},
+}

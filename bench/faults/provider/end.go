@@ -1,0 +1,196 @@
+package provider
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// verifyEnd ends all faults, lets every unpaid or closed account run out, and checks what remains.
+func (r *run) verifyEnd() error {
+	steps := []func() error{
+		r.startAll, r.observeAccounts, r.verifyAllMail, r.keepOneCustomer, r.awaitErasures, r.verifySurvivors,
+		r.awaitHealthy, r.verifyBucket, r.verifyDisks,
+	}
+	for _, step := range steps {
+		err := step()
+		if err != nil {
+			return err
+		}
+	}
+	if r.unknowns > 5+r.operations/4 {
+		return fmt.Errorf("%d of %d operations had an unknown outcome", r.unknowns, r.operations)
+	}
+	return r.pullBackup(nil)
+}
+
+func (r *run) verifyAllMail() error {
+	for _, a := range r.listLiving() {
+		err := r.readMail(a)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// keepOneCustomer lets the oldest customer pay for good, and get all hidden mail back.
+func (r *run) keepOneCustomer() error {
+	living := r.listLiving()
+	if len(living) == 0 {
+		return nil
+	}
+	err := r.reviveAccount(living[0])
+	if err != nil {
+		return err
+	}
+	return blameAccount(living[0], r.undeleteMail(living[0]))
+}
+
+// reviveAccount ends all that keeps a user out.
+func (r *run) reviveAccount(a *account) error {
+	err := r.setPaidUntil(a, r.pickDate(5000))
+	if err != nil {
+		return blameAccount(a, err)
+	}
+	err = r.reopenAccount(a)
+	if err != nil {
+		return blameAccount(a, err)
+	}
+	return blameAccount(a, r.resumeAccount(a))
+}
+
+// awaitErasures passes time under the default settings, until only the customers remain who have
+// paid or are suspended.
+func (r *run) awaitErasures() error {
+	for _, key := range []string{"close_after", "undo_close"} {
+		err := r.setSetting(key, defaultSettings[key])
+		if err != nil {
+			return err
+		}
+		err = r.observeAccounts()
+		if err != nil {
+			return err
+		}
+	}
+	err := r.resumeErasure(nil)
+	if err != nil {
+		return err
+	}
+	err = r.observeAccounts()
+	if err != nil {
+		return err
+	}
+	// The first leap ends every paid time. Each further one is longer than any interval.
+	for _, days := range []int{400, 50, 50, 50, 50, 50, 50} {
+		err = r.passDays(days)
+		if err != nil {
+			return err
+		}
+		err = r.observeAccounts()
+		if err != nil || r.findDoomed() == nil {
+			return err
+		}
+	}
+	return blameAccount(r.findDoomed(), errors.New("the account is unpaid or closed, but is never erased"))
+}
+
+// findDoomed returns an account that is yet to be erased, or nil.
+func (r *run) findDoomed() *account {
+	for _, a := range r.listLiving() {
+		if (a.isClosed() || a.paidUntil.Before(r.readClock())) && (!a.suspended || a.closedSuspended) {
+			return a
+		}
+	}
+	return nil
+}
+
+// verifySurvivors checks that erased accounts and expired mail are gone, and that all else is there.
+func (r *run) verifySurvivors() error {
+	for _, a := range r.accounts {
+		if a.erased {
+			err := r.verifyErased(a)
+			if err != nil {
+				return err
+			}
+			continue
+		}
+		err := r.reviveAccount(a)
+		if err != nil {
+			return err
+		}
+		err = r.undeleteMail(a)
+		if err != nil {
+			return blameAccount(a, err)
+		}
+	}
+	return nil
+}
+
+// countBodies returns how many bodies the accounts need at most. Copies of a message share one.
+func (r *run) countBodies() (int, error) {
+	postmaster, err := r.showAccount(&account{address: r.cluster.Account.Address})
+	if err != nil {
+		return 0, err
+	}
+	notices := postmaster.UsedMessages
+	var names []string
+	for _, a := range r.listLiving() {
+		subjects, err := r.listSubjects(a)
+		if err != nil {
+			return 0, err
+		}
+		for _, subject := range subjects {
+			if isNotice(subject) {
+				notices++
+			} else if !slices.Contains(names, subject) {
+				names = append(names, subject)
+			}
+		}
+	}
+	return notices + len(names), nil
+}
+
+// verifyBucket waits until the cluster and its folder in the bucket hold no body of deleted mail.
+func (r *run) verifyBucket() error {
+	err := r.awaitOffloading(nil)
+	if err != nil {
+		return err
+	}
+	needed, err := r.countBodies()
+	if err != nil {
+		return err
+	}
+	return r.await("deleted mail to leave the bucket", func() error {
+		status, err := r.cluster.ReadBucketStatus(r.ctx, r.node)
+		if err != nil {
+			return err
+		}
+		objects, err := r.store.ListBodies(r.ctx, status.Prefix)
+		if err != nil {
+			return err
+		}
+		if len(objects) == status.Offloaded && len(status.Missing) == 0 && status.Offloaded+status.Local <= needed {
+			return nil
+		}
+		return fmt.Errorf("the accounts need %d bodies, the bucket has %d, and the status is %+v", needed, len(objects), status)
+	})
+}
+
+// verifyDisks checks that each node is consistent, equals the others, and has erased deleted data.
+func (r *run) verifyDisks() error {
+	for _, r.node = range r.cluster.Nodes {
+		_, err := r.pipeCommand("", "check", "--bodies")
+		if err != nil {
+			return err
+		}
+		err = r.await("check --erased at "+r.node.Name, func() error {
+			_, err := r.pipeCommand("", "check", "--erased")
+			return err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return r.cluster.Compare(r.ctx, r.node)
+}

@@ -1,0 +1,203 @@
+package provider
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"filippo.io/age"
+
+	"altmail.se/altmail/bench/lab"
+)
+
+// backups is what the backup host has, with the model of each time that it can restore.
+type backups struct {
+	identity   string // a path, as is credential
+	recipient  string
+	credential string
+
+	snapshots []restorePoint
+	moments   []restorePoint // between two snapshots
+	pending   []restorePoint // moments after the last snapshot
+}
+
+// restorePoint is a time that can be restored.
+type restorePoint struct {
+	flags    []string // of backup restore
+	model    *model
+	attached bool
+}
+
+func (r *run) findRepository() string {
+	return filepath.Join(r.Dir, "repository")
+}
+
+func (r *run) createIdentity() error {
+	identity, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	r.backups.recipient = identity.Recipient().String()
+	r.backups.identity, err = r.writeFile("identity", identity.String())
+	return err
+}
+
+func (r *run) grantBackup() error {
+	name := r.makeName("grant")
+	r.backups.credential = filepath.Join(r.Dir, name+".json")
+	_, err := r.pipeCommand("", "backup", "grant", name, "--recipient", r.backups.recipient, "--out", r.backups.credential)
+	return err
+}
+
+// saveMoment records the present as a time to restore, once the next pull has its logs.
+func (r *run) saveMoment() {
+	// Entries have times in milliseconds. None of the next step may have that of the moment.
+	at := r.readClock().Truncate(time.Millisecond)
+	<-time.After(2 * time.Millisecond)
+	flags := []string{"--at", at.Format(time.RFC3339Nano)}
+	r.backups.pending = append(r.backups.pending, restorePoint{flags, r.clone(), r.attached})
+}
+
+// pullBackup pulls a snapshot with the logs since the last one, if the nodes still have them.
+func (r *run) pullBackup(*account) error {
+	err := r.startStore()
+	if err != nil {
+		return err
+	}
+	var pulled struct {
+		Snapshot  string `json:"snapshot"`
+		LogsSince string `json:"logs_since"`
+	}
+	b := &r.backups
+	err = r.await("a backup", func() error {
+		result, err := r.cluster.Run(r.ctx, "", "backup", "pull", "--credential", b.credential, "--repo", r.findRepository(), "--logs", "--json")
+		if err != nil {
+			return finalError{err}
+		}
+		if result.Code == exitPartly {
+			b.pending = nil // the snapshot after them lacks offloaded bodies
+		}
+		err = expectCode(result, 0)
+		if err != nil {
+			return err
+		}
+		return json.Unmarshal([]byte(result.Stdout), &pulled)
+	})
+	if err != nil {
+		return err
+	}
+	r.noteStep("snapshot %.8s, logs since %q", pulled.Snapshot, pulled.LogsSince)
+	if pulled.LogsSince != "" {
+		for _, moment := range b.pending {
+			moment.model.doubtUncopied(b.snapshots[len(b.snapshots)-1].model, r.model)
+			b.moments = append(b.moments, moment)
+		}
+	}
+	b.pending = nil
+	b.snapshots = append(b.snapshots, restorePoint{[]string{"--snapshot", pulled.Snapshot}, r.clone(), r.attached})
+	return nil
+}
+
+// doubtUncopied records that mail that both arrived and was deleted between two snapshots is in no backup.
+func (m *model) doubtUncopied(before, after *model) {
+	for _, a := range m.accounts {
+		for i, message := range a.mail {
+			if !before.holdsBody(message.name) && !after.holdsBody(message.name) {
+				a.mail[i].unsure = true
+			}
+		}
+	}
+}
+
+// pickRestorePoint returns one of the last snapshots, or a moment. It prefers the moments before a
+// loss of mail, as an operator does.
+func (r *run) pickRestorePoint() restorePoint {
+	b := &r.backups
+	if len(b.moments) == 0 || r.rng.IntN(4) == 0 {
+		return pickOne(r, b.snapshots[max(len(b.snapshots)-3, 0):])
+	}
+	beforeLoss := slices.DeleteFunc(slices.Clone(b.moments), func(p restorePoint) bool { return !p.model.hasUnsureMail() })
+	if len(beforeLoss) > 0 && r.rng.IntN(4) > 0 {
+		return pickOne(r, beforeLoss)
+	}
+	return pickOne(r, b.moments)
+}
+
+func (m *model) hasUnsureMail() bool {
+	return slices.ContainsFunc(m.listLiving(), func(a *account) bool {
+		return a.countMail(func(m message) bool { return m.unsure }) > 0
+	})
+}
+
+// restoreCluster loses all nodes, and builds a new cluster from the backup.
+func (r *run) restoreCluster(*account) error {
+	err := r.pullBackup(nil)
+	if err != nil {
+		return err
+	}
+	point := r.pickRestorePoint()
+	revived := listRevived(point.model, r.model)
+	output, err := r.restoreFirstNode(point)
+	if err != nil {
+		return err
+	}
+	r.model = point.model.clone()
+	r.paused = true
+	r.restored = true
+	err = r.joinNodes()
+	if err != nil {
+		return err
+	}
+	opened, err := r.tryCommand("", "cluster", "open")
+	if err != nil {
+		return err
+	}
+	err = errors.Join(expectCode(opened, 0), verifyWarnings(output+opened.Stdout+opened.Stderr, revived))
+	if err != nil {
+		return err
+	}
+	err = r.observeAccounts()
+	if err != nil {
+		return err
+	}
+	err = r.verifyAllMail()
+	if err != nil {
+		return err
+	}
+	return r.pullBackup(nil)
+}
+
+// restoreFirstNode replaces the nodes with a restored one, and returns what the command printed.
+func (r *run) restoreFirstNode(point restorePoint) (string, error) {
+	err := r.killRunning()
+	if err != nil {
+		return "", err
+	}
+	r.node, err = r.cluster.Make(r.ctx, r.makeName("n"), nil)
+	if err != nil {
+		return "", err
+	}
+	r.cluster.Nodes = []*lab.Node{r.node}
+	args := append([]string{"backup", "restore", "--repo", r.findRepository(), "--identity", r.backups.identity}, point.flags...)
+	r.attached = point.attached && r.rng.IntN(2) == 0
+	if r.attached {
+		args = append(args, "--bucket", r.store.Address(""), "--bucket-keys", r.store.KeyFile)
+	}
+	r.noteStep("%s on %s, with a bucket: %t", point.flags, r.node.Name, r.attached)
+	result, err := r.tryCommand("", args...)
+	if err != nil {
+		return "", err
+	}
+	err = expectCode(result, 0)
+	if err != nil {
+		return "", err
+	}
+	err = r.cluster.StartNode(r.ctx, r.node)
+	if err != nil {
+		return "", fmt.Errorf("start of the restored node: %w", err)
+	}
+	return result.Stdout + result.Stderr, r.setClocks()
+}
