@@ -167,7 +167,7 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 	}
 	err = s.changeOwn(ctx, id, func(c *commit.AccountChange) error {
 		if _, _, err := findOwn(c.Info, key); err == nil {
-			return nil
+			return checkRepeatedClaim(c.Aliases[key], note)
 		}
 		if err := s.checkClaim(c, key); err != nil {
 			return err
@@ -179,6 +179,18 @@ func (s *Service) ClaimAlias(ctx context.Context, id mailstore.AccountID, addres
 		return errUnavailable
 	}
 	return err
+}
+
+// checkRepeatedClaim returns an error if the account's alias differs from the one that a claim
+// would make (H26).
+func checkRepeatedClaim(a lookup.Alias, note string) error {
+	if a.Off {
+		return newError(mailstore.ErrNotPermitted, "you have this address already, but it is switched off; switch it on in the list")
+	}
+	if a.Note != note {
+		return newError(mailstore.ErrNotPermitted, "you have this address already, with another note; change the note in the list")
+	}
+	return nil
 }
 
 // checkClaim applies the rules for a user's new alias. Apply decides whether it is free.

@@ -88,6 +88,18 @@ func TestClaimRaces(t *testing.T) {
 	expectOne(s.race(claim(s.root, "one"), claim(s.root, "two")), mailstore.ErrLimit)
 }
 
+// TestDifferentCallIsNoRepetition checks H26 for claims and renames.
+func TestDifferentCallIsNoRepetition(t *testing.T) {
+	s := newShop(t)
+	const shop = "shop@example.org"
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), nil)
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "hats"), mailstore.ErrNotPermitted)
+	s.is(s.ChangeAlias(s.ctx, s.anna, shop, "shoes", true), nil)
+	s.is(s.ClaimAlias(s.ctx, s.anna, shop, "shoes"), mailstore.ErrNotPermitted)
+	s.is(dropValue(s.RenameAccount(s.ctx, Rename{Old: anna, New: "Anna@example.org"})), mailstore.ErrBadName)
+}
+
 func TestHolds(t *testing.T) {
 	s := newShop(t)
 	const shop = "shop@example.org"

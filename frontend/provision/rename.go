@@ -46,6 +46,9 @@ func (s *Service) RenameAccount(ctx context.Context, r Rename) (notes []string, 
 	if err != nil {
 		return nil, err
 	}
+	if changesOnlyCase(i, r) {
+		return nil, newError(mailstore.ErrBadName, "%s is the main address already; a rename cannot change only its case", i.Addresses[0])
+	}
 	var old string
 	err = s.changeAccount(ctx, i.ID, func(c *commit.AccountChange) error {
 		old = ""
@@ -155,4 +158,14 @@ func (s *Service) checkMainAddress(address string, operator bool) (notes []strin
 		return nil, invalidName(address, errors.New("a catch-all cannot be a main address; use altmail address add"))
 	}
 	return s.checkAddress(address, operator)
+}
+
+// changesOnlyCase reports whether r asks for another spelling of the main address.
+func changesOnlyCase(i lookup.AccountInfo, r Rename) bool {
+	if !isMain(i, r.Old) || !isMain(i, r.New) {
+		return false
+	}
+	has, _, _ := lookup.SplitAddress(i.Addresses[0])
+	wanted, _, _ := lookup.SplitAddress(r.New)
+	return has != wanted
 }
