@@ -172,6 +172,9 @@ func (s *Server) changeQueue(ctx context.Context, r *queueRequest, change queueC
 	if text == "" && !r.Msg.All {
 		return nil, invalidError("select entries by an id or a filter, or ask for all")
 	}
+	if text != "" && r.Msg.All {
+		return nil, invalidError("ask either for all entries, or for those of an id or a filter")
+	}
 	if err := audit.About(ctx, f.Account, text); err != nil {
 		return nil, apiError(err)
 	}

@@ -73,6 +73,19 @@ func TestQueueFilters(t *testing.T) {
 	}
 }
 
+// TestContradictingFieldsAreRefused checks H26 for requests in which one field would void another.
+func TestContradictingFieldsAreRefused(t *testing.T) {
+	c := socket(t, storetest.New(t))
+	_, code := call(t, c.DeleteQueue, &adminpb.ChangeQueueRequest{All: true, Filter: &adminpb.QueueFilter{Domain: "a.example"}})
+	if code != connect.CodeInvalidArgument {
+		t.Errorf("all with a filter: %v", code)
+	}
+	_, code = call(t, c.Check, &adminpb.CheckRequest{Erased: true, Repair: true})
+	if code != connect.CodeInvalidArgument {
+		t.Errorf("erased with repair: %v", code)
+	}
+}
+
 func TestQueueListingIsBounded(t *testing.T) {
 	s := storetest.New(t)
 	a := s.AddAccount("anna@example.org", "secret")

@@ -277,6 +277,9 @@ func (s *Server) Stats(ctx context.Context, _ *connect.Request[adminpb.StatsRequ
 
 // Check answers with what the consistency check found.
 func (s *Server) Check(ctx context.Context, r *connect.Request[adminpb.CheckRequest]) (*connect.Response[adminpb.CheckResponse], error) {
+	if r.Msg.Erased && (r.Msg.Bodies || r.Msg.Repair) {
+		return nil, invalidError("erased cannot be combined with bodies or repair")
+	}
 	resp, err := s.c.Check(ctx, r.Msg)
 	return reply(resp, err)
 }
