@@ -43,7 +43,7 @@ type Options struct {
 	MailHost      string   `help:"The name that all nodes share, for clients and MX records. Default: mail. and the domain." placeholder:"NAME" xor:"mail-host"`
 	ACMEDirectory *string  `name:"acme-directory" help:"The certificate authority, whose terms you accept; none turns automatic certificates off. Default: Let's Encrypt." placeholder:"URL" xor:"acme"`
 	DataDir       string   `help:"Directory for the node's data. Default: /var/lib/altmail." type:"path" placeholder:"DIR"`
-	FileOnly      bool     `help:"Only write the node's file, to edit it first or to restore a backup." xor:"file-only"`
+	FileOnly      bool     `help:"Only write the node's file, to edit it first or to restore a backup." xor:"file-only" excludes:"contact,mail-host,acme-directory"`
 }
 
 // ErrMember is returned by Setup.Enroll for a node that belongs to a cluster.
@@ -260,10 +260,28 @@ func (s *Setup) createProvider(ctx context.Context, current *config.Config) (*co
 		}
 	}
 	accounts, err := s.admin.ListAccounts(ctx, connect.NewRequest(&adminpb.ListAccountsRequest{Limit: 1}))
-	if err == nil && len(accounts.Msg.Accounts) == 0 { // otherwise the first account is the postmaster
-		err = s.createPostmaster(ctx, current)
+	if err != nil {
+		return nil, err
 	}
-	return current, err
+	if len(accounts.Msg.Accounts) == 0 {
+		return current, s.createPostmaster(ctx, current)
+	}
+	return current, s.checkPassword(ctx, current) // the first account is the postmaster
+}
+
+// checkPassword returns an error if a password was given, but an earlier run has created the
+// postmaster with another one (H26).
+func (s *Setup) checkPassword(ctx context.Context, cfg *config.Config) error {
+	if s.Password == nil {
+		return nil
+	}
+	// The node accepts a repeated request only if it has the same password.
+	err := s.createPostmaster(ctx, cfg)
+	s.result.Postmaster = ""
+	if connect.CodeOf(err) == connect.CodeAlreadyExists {
+		return exit.Errorf(exit.Usage, "the postmaster exists already; omit --password-file, and to change the password, run: altmail account passwd postmaster@%s", cfg.Provider.Domain)
+	}
+	return err
 }
 
 // setProvider sets the provider's settings, and returns the configuration in effect. In a cluster
