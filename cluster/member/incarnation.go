@@ -23,6 +23,8 @@ type Refounded struct {
 	SealedCA []byte `json:"sealed_ca"` // for the directory
 	// Step records the caller's progress; see SavePlan.
 	Step int `json:"step"`
+	// OpensLogins records the caller's choice, which a resumed run must repeat.
+	OpensLogins bool `json:"opens_logins,omitempty"`
 
 	ID   Identity `json:"id"`
 	Key  []byte   `json:"key"`

@@ -12,6 +12,7 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"altmail.se/altmail/cmd/altmail/config"
+	"altmail.se/altmail/cmd/altmail/exit"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/mailstore/lookup"
@@ -183,6 +184,8 @@ func (c *accountPasswdCmd) Run(e *env) error {
 			if former, err = readSecret(e, c.FormerFile, "Former password or recovery code: "); err != nil || len(former) == 0 {
 				return lockedOut(c.Address)
 			}
+		} else if c.FormerFile != "" {
+			return exit.Errorf(exit.Usage, "the mail of %s is not locked, so the former password would not be checked; omit --former-file", c.Address)
 		}
 		// A node that is too old for this call has no app passwords.
 		apps, err = callAdmin(e.ctx, a.ListAppPasswords, &adminpb.ShowAccountRequest{Address: c.Address})

@@ -57,11 +57,17 @@ func (c *appPasswordAddCmd) Run(e *env) error {
 		return err
 	}
 	q := &adminpb.AppPasswordRequest{Address: c.Address, Name: c.Name, Scopes: c.Scope}
-	// The next call reports any problem with the address.
-	if shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address}); err == nil && shown.Locked {
-		if q.Secret, err = readSecret(e, c.PasswordFile, "Password or recovery code: "); err != nil {
+	shown, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: c.Address})
+	if err != nil {
+		return err
+	}
+	if shown.Locked {
+		q.Secret, err = readSecret(e, c.PasswordFile, "Password or recovery code: ")
+		if err != nil {
 			return exit.Errorf(exit.NotAllowed, "the mail of %s is locked, so the user must add the app password on the account's page, or give the password or recovery code (%v)", c.Address, err)
 		}
+	} else if c.PasswordFile != "" {
+		return exit.Errorf(exit.Usage, "--password-file is only for a locked account; an app password cannot be chosen")
 	}
 	r, err := callAdmin(e.ctx, a.AddAppPassword, q)
 	if err != nil {

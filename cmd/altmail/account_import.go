@@ -39,25 +39,28 @@ type accountImportCmd struct {
 	MH           string   `name:"mh" help:"Import MH folders." placeholder:"DIR" type:"path" xor:"source"`
 	Cyrus        string   `help:"Import one user's directory of a Cyrus spool." placeholder:"DIR" type:"path" xor:"source"`
 	IMAP         string   `name:"imap" help:"Import from another IMAP server." placeholder:"HOST:PORT" xor:"source"`
-	POP3         string   `name:"pop3" help:"Take the UIDLs, by which POP3 clients know their mail, from the old server; --check compares them." placeholder:"HOST:PORT" xor:"oauth2"`
-	Abandon      bool     `help:"Give up an unfinished import, so that POP3 logins work again. The messages of that run get new UIDLs." xor:"source,check"`
+	POP3         string   `name:"pop3" help:"Take the UIDLs, by which POP3 clients know their mail, from the old server; --check compares them." placeholder:"HOST:PORT" xor:"oauth2" needs:"imap,maildir,mbox,mh,cyrus"`
+	Abandon      bool     `help:"Give up an unfinished import, so that POP3 logins work again. The messages of that run get new UIDLs." xor:"source,check" excludes:"sieve,follow,manifest"`
 	Sieve        string   `help:"Import Sieve scripts from the directory that holds sieve/ and .dovecot.sieve. Default: the Maildir, or the directory above Maildir or mbox." placeholder:"DIR" type:"path"`
-	Follow       bool     `help:"Also copy flag changes and removals since earlier runs. This overwrites flags changed here, but never removes mail that arrived here."`
+	Follow       bool     `help:"Also copy flag changes and removals since earlier runs. This overwrites flags changed here, but never removes mail that arrived here." excludes:"check"`
 	Check        bool     `help:"Change nothing. Compare every message of the source with the account and print a report." xor:"check"`
-	Include      []string `help:"Import only matching mailboxes and their subfolders; * and ? are wildcards. Can be repeated." placeholder:"PATTERN" sep:"none"`
-	Exclude      []string `help:"Leave out matching mailboxes and their subfolders. Can be repeated." placeholder:"PATTERN" sep:"none"`
+	Include      []string `help:"Import only matching mailboxes and their subfolders; * and ? are wildcards. Can be repeated." placeholder:"PATTERN" sep:"none" needs:"imap,maildir,mbox,mh,cyrus"`
+	Exclude      []string `help:"Leave out matching mailboxes and their subfolders. Can be repeated." placeholder:"PATTERN" sep:"none" needs:"imap,maildir,mbox,mh,cyrus"`
 	Manifest     string   `help:"Write what was left out, and why, to this file as JSON lines. The file is replaced." placeholder:"FILE" type:"path"`
 	JSON         bool     `name:"json" help:"Print the report as JSON."`
-	Mailbox      string   `help:"Mailbox for a single mbox file. Default: the name of the file."`
-	User         string   `help:"Login name at the old server. Default: the address."`
-	PasswordFile string   `help:"File whose first line is the password there, readable only by its owner; - is standard input. Default: ask." placeholder:"FILE"`
-	OAuth2       bool     `name:"oauth2" help:"The password is an OAuth 2 access token (Outlook.com, Microsoft 365, Gmail)." xor:"oauth2"`
-	TLS          string   `name:"tls" help:"Encryption of IMAP and POP3: implicit, starttls, none." enum:"implicit,starttls,none" default:"implicit"`
-	CAFile       string   `name:"ca-file" help:"Trust this certificate authority for the old server." placeholder:"FILE" type:"path"`
-	AcceptRisk   []string `help:"Accept a named risk: mix-mail, cleartext, mass-removal, incomplete-source, wrong-size." placeholder:"RISK"`
+	Mailbox      string   `help:"Mailbox for a single mbox file. Default: the name of the file." needs:"mbox"`
+	User         string   `help:"Login name at the old server. Default: the address." needs:"imap,pop3"`
+	PasswordFile string   `help:"File whose first line is the password there, readable only by its owner; - is standard input. Default: ask." placeholder:"FILE" needs:"imap,pop3"`
+	OAuth2       bool     `name:"oauth2" help:"The password is an OAuth 2 access token (Outlook.com, Microsoft 365, Gmail)." xor:"oauth2" needs:"imap"`
+	TLS          string   `name:"tls" help:"Encryption of IMAP and POP3: implicit, starttls, none." enum:"implicit,starttls,none" default:"implicit" needs:"imap,pop3"`
+	CAFile       string   `name:"ca-file" help:"Trust this certificate authority for the old server." placeholder:"FILE" type:"path" needs:"imap,pop3"`
+	AcceptRisk   []string `help:"Accept a named risk: mix-mail, cleartext, mass-removal, incomplete-source, wrong-size." placeholder:"RISK" enum:"mix-mail,cleartext,mass-removal,incomplete-source,wrong-size"`
 }
 
 func (c *accountImportCmd) Run(e *env) error {
+	if c.CAFile != "" && c.TLS == string(remote.None) {
+		return exit.Errorf(exit.Usage, "--ca-file cannot be used with --tls none")
+	}
 	a, err := c.dial()
 	if err != nil {
 		return err

@@ -31,7 +31,7 @@ type accountImportPasswdCmd struct {
 	Domain     string       `help:"Domain for user names without one." placeholder:"DOMAIN"`
 	Scheme     string       `help:"Scheme for hashes without a {SCHEME} prefix." default:"CRYPT"`
 	Quota      *config.Size `help:"Bytes each new account may hold; 0 is no limit. Default: limits.default_quota."`
-	AcceptRisk []string     `help:"Accept a risk: plain-passwords (hash and import cleartext passwords), replace-passwords (overwrite those of existing accounts)." placeholder:"RISK"`
+	AcceptRisk []string     `help:"Accept a risk: plain-passwords (hash and import cleartext passwords), replace-passwords (overwrite those of existing accounts)." placeholder:"RISK" enum:"plain-passwords,replace-passwords"`
 }
 
 // passwdLine is a user of a passwd-file.

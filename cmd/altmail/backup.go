@@ -184,6 +184,9 @@ func (f repoFlag) openStorage(context.Context) (repo.Storage, error) {
 		}
 		return st, nil
 	}
+	if f.S3Keys != "" {
+		return nil, exit.Errorf(exit.Usage, "--s3-keys is for a bucket, but %s names a directory; write s3://HOST/BUCKET/FOLDER", f.Repo)
+	}
 	path, err := filepath.Abs(f.Repo)
 	if err != nil {
 		return nil, exit.With(exit.Usage, err)
@@ -449,6 +452,9 @@ func (d *duration) UnmarshalText(b []byte) error {
 }
 
 func (c *backupPruneCmd) Run(e *env) (err error) {
+	if c.KeepDaily < 0 || c.KeepWeekly < 0 { // other backup programs read -1 as "all"
+		return exit.Errorf(exit.Usage, "--keep-daily and --keep-weekly must not be negative")
+	}
 	if c.KeepDaily <= 0 && c.KeepWeekly <= 0 && c.KeepWithin <= 0 {
 		return exit.Errorf(exit.Usage, "give at least one of --keep-daily, --keep-weekly and --keep-within")
 	}

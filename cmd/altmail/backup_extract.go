@@ -20,7 +20,7 @@ type restoreTarget struct {
 	To         string   `help:"Restore into this account instead of the original one." placeholder:"ADDRESS"`
 	Into       string   `help:"Parent folder of the restored mailboxes. Default: Restored/TIME." placeholder:"FOLDER"`
 	Back       bool     `help:"Recreate a deleted mailbox with its name and UIDs, so that clients keep their caches."`
-	AcceptRisk []string `help:"Continue despite a risk: lose-messages (the repository is damaged), duplicate-messages (the folder has messages)." placeholder:"RISK"`
+	AcceptRisk []string `help:"Continue despite a risk: lose-messages (the repository is damaged), duplicate-messages (the folder has messages)." placeholder:"RISK" enum:"lose-messages,duplicate-messages"`
 	Quiet      bool     `help:"Print only the result." short:"q"`
 }
 

@@ -32,10 +32,10 @@ type backupRestoreCmd struct {
 	CA           string `help:"Refuse a snapshot that is not signed by this CA. Use the fingerprint printed by backup grant." placeholder:"HEX"`
 	Account      string `help:"Restore only the mail of the account that had this address." placeholder:"ADDRESS"`
 	Mailbox      string `help:"Restore only this mailbox." placeholder:"NAME"`
-	UID          uint32 `help:"Restore only the message with this UID." placeholder:"UID"`
+	UID          uint32 `help:"Restore only the message with this UID." placeholder:"UID" positive:""`
 	Out          string `help:"With --account: write the mail to this new file, sealed with a one-time key, for altmail backup load. This keeps the identity off the nodes." placeholder:"FILE" type:"path"`
-	PasswordFile string `help:"For a locked account: file whose first line is the password (or recovery code) valid when the backup was made." placeholder:"FILE"`
-	Open         bool   `help:"Let users log in to the restored cluster at once, without altmail cluster open."`
+	PasswordFile string `help:"For a locked account: file whose first line is the password (or recovery code) valid when the backup was made." placeholder:"FILE" needs:"account"`
+	Open         bool   `help:"Let users log in to the restored cluster at once, without altmail cluster open." excludes:"account"`
 	Bucket       string `help:"Put the offloaded bodies into a new folder of this bucket, instead of on the node: s3://HOST/BUCKET." placeholder:"URL"`
 	BucketKeys   string `help:"File with the keys of that bucket: JSON with access_key and secret_key." placeholder:"FILE" type:"path"`
 }

@@ -191,7 +191,7 @@ func (c *bucketAttachCmd) Run(e *env) error {
 type bucketSetCmd struct {
 	Address string `help:"New address of the same objects, or of a copy of them." placeholder:"URL"`
 	bucketFlags
-	AcceptRisk []string `help:"missing-objects: take the new address although objects are missing there." placeholder:"RISK"`
+	AcceptRisk []string `help:"missing-objects: take the new address although objects are missing there." placeholder:"RISK" enum:"missing-objects" needs:"address"`
 }
 
 func (c *bucketSetCmd) Run(e *env) error {

@@ -24,7 +24,7 @@ type bucketRepairCmd struct {
 	configFlag
 	jsonFlag
 	repoFlag
-	AcceptRisk []string `help:"lose-messages: declare the bodies lost that the backup lacks too." placeholder:"RISK"`
+	AcceptRisk []string `help:"lose-messages: declare the bodies lost that the backup lacks too." placeholder:"RISK" enum:"lose-messages"`
 	Quiet      bool     `help:"Print only the result." short:"q"`
 }
 
@@ -44,9 +44,6 @@ type bucketRepair struct {
 }
 
 func (c *bucketRepairCmd) Run(e *env) (err error) {
-	if i := slices.IndexFunc(c.AcceptRisk, func(risk string) bool { return risk != "lose-messages" }); i >= 0 {
-		return exit.Errorf(exit.Usage, "unknown risk %q; the only one is lose-messages", c.AcceptRisk[i])
-	}
 	r := &bucketRepair{bucketRepairCmd: c, e: e, progress: newBar(e.stderr, c.Quiet)}
 	if r.admin, err = c.dial(); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 type checkCmd struct {
 	configFlag
 	jsonFlag
-	Bodies bool `help:"Also read every body and compare its hash."`
+	Bodies bool `help:"Also read every body and compare its hash." excludes:"erased"`
 	Erased bool `help:"Show how long deleted mail may have been on this node's disk and in the bucket. Fails if that exceeds erase_within." xor:"what"`
 	Repair bool `help:"Verify all data now, and repair damage from other nodes." xor:"what"`
 }

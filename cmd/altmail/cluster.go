@@ -355,7 +355,7 @@ func printStatus(e *env, r *adminpb.ClusterStatusResponse) error {
 type clusterLeaveCmd struct {
 	configFlag
 	jsonFlag
-	AcceptRisk []string `help:"Leave in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK"`
+	AcceptRisk []string `help:"Leave in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
 }
 
 func (c *clusterLeaveCmd) Run(e *env) error {
@@ -384,8 +384,8 @@ type clusterEvictCmd struct {
 	jsonFlag
 	Node       string        `arg:"" help:"Name or id of the node."`
 	Stolen     bool          `help:"The node may be stolen: replace the keys it knew, and print what a thief can still read."`
-	Wait       time.Duration `help:"With --stolen: how long to wait for the new keys." default:"5m"`
-	AcceptRisk []string      `help:"Evict in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK"`
+	Wait       time.Duration `help:"With --stolen: how long to wait for the new keys." default:"5m" needs:"stolen"`
+	AcceptRisk []string      `help:"Evict in spite of a named risk: one-copy (a single node remains), lose-quorum (mail stops), lose-copies (mail may be lost)." placeholder:"RISK" enum:"one-copy,lose-quorum,lose-copies"`
 }
 
 func (c *clusterEvictCmd) Run(e *env) error {

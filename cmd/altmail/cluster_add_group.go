@@ -16,8 +16,8 @@ import (
 type clusterAddGroupCmd struct {
 	configFlag
 	jsonFlag
-	Group uint32        `arg:"" optional:"" help:"Number of the group; if it exists, nothing is added. Default: the unfinished one, or else the next."`
-	Wait  time.Duration `help:"How long to wait for all nodes." default:"5m"`
+	Group uint32        `arg:"" optional:"" help:"Number of the group; if it exists, nothing is added. Default: the unfinished one, or else the next." positive:""`
+	Wait  time.Duration `help:"How long to wait for all nodes." default:"5m" positive:""`
 }
 
 func (c *clusterAddGroupCmd) Run(e *env) error {

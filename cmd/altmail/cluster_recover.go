@@ -26,10 +26,10 @@ import (
 type clusterRecoverCmd struct {
 	configFlag
 	jsonFlag
-	Look       bool     `help:"Only show what this node holds. Save the --json output for --compare on another survivor."`
+	Look       bool     `help:"Only show what this node holds. Save the --json output for --compare on another survivor." excludes:"open,accept-risk"`
 	Compare    []string `help:"Files with the output of --look --json from the other survivors." placeholder:"FILE" type:"path"`
 	Open       bool     `help:"Let users log in at once, without altmail cluster open."`
-	AcceptRisk []string `help:"Accept a risk without being asked: lose-mail (changes that never reached this node), older-copy (another survivor holds more)." placeholder:"RISK"`
+	AcceptRisk []string `help:"Accept a risk without being asked: lose-mail (changes that never reached this node), older-copy (another survivor holds more)." placeholder:"RISK" enum:"lose-mail,older-copy"`
 }
 
 // Help is shown below the flags.
@@ -58,6 +58,9 @@ const (
 )
 
 func (c *clusterRecoverCmd) Run(e *env) error {
+	if c.Look && c.JSON && len(c.Compare) > 0 {
+		return exit.Errorf(exit.Usage, "--look --json describes only this node; omit --compare or --json")
+	}
 	cfg, err := loadConfig(c.Config)
 	if err != nil {
 		return err
@@ -76,8 +79,8 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 		return err
 	}
 	if r.Plan != nil {
-		if c.Look {
-			return exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run the same command without --look to finish it")
+		if err := c.checkResumption(r.Plan); err != nil {
+			return err
 		}
 		fmt.Fprintf(e.stderr, "continuing the unfinished recover\n")
 		return c.carryOut(e, r)
@@ -113,10 +116,25 @@ func (c *clusterRecoverCmd) Run(e *env) error {
 	if r.Plan, err = member.Refound(ring, former, cfg.Name, cfg.Cluster.AdvertiseAddr(), r.Was.Groups, server.FeatureLevel); err != nil {
 		return err
 	}
+	r.Plan.OpensLogins = c.Open
 	if err := r.Plan.SavePlan(ring); err != nil {
 		return err
 	}
 	return c.carryOut(e, r)
+}
+
+// checkResumption returns an error unless the flags fit the unfinished plan. The interrupted run
+// may have opened or closed the logins already, and a resumed one does not repeat that step (H26).
+func (c *clusterRecoverCmd) checkResumption(plan *member.Refounded) error {
+	switch {
+	case c.Look:
+		return exit.Errorf(exit.NotAllowed, "a recover is unfinished here: run the same command without --look to finish it")
+	case plan.OpensLogins && !c.Open:
+		return exit.Errorf(exit.NotAllowed, "the unfinished recover was begun with --open; add --open to finish it")
+	case !plan.OpensLogins && c.Open:
+		return exit.Errorf(exit.NotAllowed, "the unfinished recover was begun without --open; finish it without, and then run altmail cluster open")
+	}
+	return nil
 }
 
 // readSurvivors reads the reports of the other survivors. This node's comes first in the

@@ -23,7 +23,7 @@ type clusterSkipCmd struct {
 	Entry      string   `arg:"" help:"The entry, as the log of a stopped node names it."`
 	Check      bool     `help:"Only try the entry, and print this node's confirmation if it cannot be applied here." xor:"step" required:""`
 	Confirmed  []string `help:"Skip the entry. Takes the confirmations that --check has printed on all nodes." xor:"step" required:"" placeholder:"CONFIRMATION"`
-	AcceptRisk []string `help:"Accept a risk: absent-node (a node that gave no confirmation may have applied the entry)." placeholder:"RISK"`
+	AcceptRisk []string `help:"Accept a risk: absent-node (a node that gave no confirmation may have applied the entry)." placeholder:"RISK" enum:"absent-node" needs:"confirmed"`
 }
 
 // Help is shown below the flags.

@@ -15,7 +15,7 @@ import (
 type demoCmd struct {
 	Nodes int    `help:"Number of nodes." default:"3"`
 	Dir   string `help:"Directory for the nodes' data. Default: a temporary one, removed at the end." type:"path"`
-	JSON  bool   `help:"Print one JSON object once all nodes serve."`
+	JSON  bool   `help:"Print one JSON object once all nodes serve." excludes:"check"`
 	Check bool   `help:"Run a self-test and exit: deliver a message, kill the leader, read the message, compare all copies."`
 
 	Smarthost string `help:"Send mail for the outside to this server, in plain SMTP. Without it, such mail stays in the queue." placeholder:"HOST:PORT"`

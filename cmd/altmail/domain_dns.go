@@ -18,7 +18,7 @@ type domainDNSCmd struct {
 	jsonFlag
 	Domain string `arg:"" optional:"" help:"The domain. Without one, --check checks all."`
 	Check  bool   `help:"Compare the records with the authoritative servers, and print the lines to change. Exits 3 if there are any."`
-	NoSOA  bool   `name:"no-soa" help:"Omit SOA and NS, for an include in an existing zone or for a DNS hoster."`
+	NoSOA  bool   `name:"no-soa" help:"Omit SOA and NS, for an include in an existing zone or for a DNS hoster." excludes:"check"`
 }
 
 func (c *domainDNSCmd) Run(e *env) error {

@@ -40,6 +40,8 @@ func (c *keySourceCmd) Run(e *env) error {
 		if to, err = ageRecipients(c.Recipient, c.RecipientsFile); err != nil {
 			return err
 		}
+	} else if len(c.Recipient) > 0 || c.RecipientsFile != "" {
+		return exit.Errorf(exit.Usage, "recipients are only for peers; the key in a file is not sealed to them")
 	}
 	a, err := c.dial()
 	if err != nil {

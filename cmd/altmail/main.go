@@ -134,6 +134,9 @@ func parseArgs(p *kong.Kong, args []string) (verb, error) {
 	if err := ctx.Validate(); err != nil {
 		return nil, err
 	}
+	if err := checkFlags(ctx); err != nil {
+		return nil, err
+	}
 	v, ok := ctx.Selected().Target.Addr().Interface().(verb)
 	if !ok {
 		return nil, fmt.Errorf("%q is not a complete command", ctx.Command())

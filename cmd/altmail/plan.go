@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"math"
+	"strconv"
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/config"
@@ -22,11 +23,28 @@ type planSetCmd struct {
 	Name          string       `arg:"" help:"The plan's name."`
 	Quota         *config.Size `help:"Storage limit, such as 500MB or 2GiB; 0 is no limit." placeholder:"SIZE"`
 	Aliases       *uint32      `help:"Aliases that a user may make." placeholder:"N"`
-	Recipients    *uint32      `help:"Outside recipients per day; 0 is outbound.recipients_per_day." placeholder:"N"`
-	NewRecipients *uint32      `help:"New outside recipients per day; 0 is outbound.new_recipients_per_day." placeholder:"N"`
+	Recipients    *dailyLimit  `help:"Outside recipients per day; the word default is outbound.recipients_per_day." placeholder:"N"`
+	NewRecipients *dailyLimit  `help:"New outside recipients per day; the word default is outbound.new_recipients_per_day." placeholder:"N"`
 	Undelete      *duration    `help:"How long deleted mail stays recoverable, such as 7d; 0 is off." placeholder:"TIME"`
 	Forwarding    *bool        `help:"Allow or stop forwarding to other providers." negatable:""`
 	Redirects     *bool        `help:"Allow or stop redirect and notify in Sieve scripts." negatable:""`
+}
+
+// dailyLimit is a plan's number of recipients per day. Zero stands for the cluster's setting.
+type dailyLimit uint32
+
+// UnmarshalText refuses "0", which means "no limit" for --quota and "none" for --aliases (H26).
+func (l *dailyLimit) UnmarshalText(b []byte) error {
+	if string(b) == "default" {
+		*l = 0
+		return nil
+	}
+	n, err := strconv.ParseUint(string(b), 10, 32)
+	if err != nil || n == 0 {
+		return fmt.Errorf("%q is not a number above 0, or the word default", b)
+	}
+	*l = dailyLimit(n)
+	return nil
 }
 
 func (c *planSetCmd) Run(e *env) error {
@@ -34,7 +52,9 @@ func (c *planSetCmd) Run(e *env) error {
 	if err != nil {
 		return err
 	}
-	set := &adminpb.SetPlanRequest{Name: c.Name, Aliases: c.Aliases, Recipients: c.Recipients, NewRecipients: c.NewRecipients, Forwarding: c.Forwarding, Redirects: c.Redirects}
+	set := &adminpb.SetPlanRequest{Name: c.Name, Aliases: c.Aliases, Forwarding: c.Forwarding, Redirects: c.Redirects}
+	set.Recipients = (*uint32)(c.Recipients)
+	set.NewRecipients = (*uint32)(c.NewRecipients)
 	if c.Quota != nil {
 		set.QuotaBytes = new(uint64(*c.Quota))
 	}

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -47,9 +48,22 @@ func (c *queueFlags) filter() *adminpb.QueueFilter {
 	}
 }
 
+// hasFilter reports whether an argument or a flag selects a part of the queue.
+func (c *queueFlags) hasFilter() bool {
+	return c.ID+c.Account+c.Domain+c.Reason != "" || c.OlderThan != 0
+}
+
+// Validate is called by the parser.
+func (c *queueFlags) Validate() error {
+	if c.All && c.hasFilter() {
+		return errors.New("--all selects the whole queue, so it cannot be used with an id or a filter")
+	}
+	return nil
+}
+
 // needSelection keeps a forgotten argument from selecting the whole queue.
 func (c *queueFlags) needSelection() error {
-	if c.ID+c.Account+c.Domain+c.Reason == "" && c.OlderThan == 0 && !c.All {
+	if !c.hasFilter() && !c.All {
 		return exit.Errorf(exit.Usage, "give a queue id, --account, --domain, --older-than, --reason or --all")
 	}
 	return nil

@@ -94,7 +94,7 @@ type routeSetCmd struct {
 	PasswordFile string   `help:"File with the password at the relay; - is standard input. Default: ask." placeholder:"FILE"`
 	Rate         rate     `help:"All nodes together send at most this many messages, such as 30/m or 100/h." placeholder:"N/UNIT"`
 	TLSOptional  bool     `name:"tls-optional" help:"Ignore the destination's DANE and MTA-STS policies, and use TLS without verification."`
-	For          duration `help:"End the route after this time, such as 2d. Default: never, but 7d with --tls-optional." placeholder:"TIME"`
+	For          duration `help:"End the route after this time, such as 2d. Default: never, but 7d with --tls-optional." placeholder:"TIME" positive:""`
 }
 
 func (c *routeSetCmd) Run(e *env) error {

@@ -21,7 +21,7 @@ import (
 type setupCmd struct {
 	setup.Options
 	TokenFile    string `help:"With --join: file with the token. Default: standard input." placeholder:"FILE"`
-	PasswordFile string `help:"File with the postmaster's password on its first line. Default: a new one is printed." placeholder:"FILE"`
+	PasswordFile string `help:"File with the postmaster's password on its first line. Default: a new one is printed." placeholder:"FILE" excludes:"join,file-only"`
 	configFlag
 	jsonFlag
 }

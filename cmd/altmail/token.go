@@ -23,7 +23,7 @@ type tokenAddCmd struct {
 	jsonFlag
 	Name  string          `arg:"" help:"Name of the token in the audit log."`
 	Scope []string        `required:"" help:"What it allows: read, accounts (add, change, close), reset (password links), erase (close --now)." placeholder:"SCOPE"`
-	TTL   config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME"`
+	TTL   config.Duration `help:"How long it is valid, such as 365d. Default: until it is revoked." placeholder:"TIME" positive:""`
 }
 
 func (c *tokenAddCmd) Run(e *env) error {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -213,7 +214,10 @@ func (m *move) deliverToAltmail() faults.Seen {
 
 func (m *move) importMail(want int, flags ...string) {
 	m.Helper()
-	args := append([]string{"account", "import", m.account.Address, "--password-file", m.file("password", m.account.Password), "--ca-file", m.h.ca}, flags...)
+	args := append([]string{"account", "import", m.account.Address}, flags...)
+	if slices.Contains(flags, "--imap") || slices.Contains(flags, "--pop3") {
+		args = append(args, "--password-file", m.file("password", m.account.Password), "--ca-file", m.h.ca)
+	}
 	if out, code, err := m.h.CLI(m.ctx, m.h.Nodes[0], args...); code != want {
 		m.Fatalf("import %v: exit code %d, not %d: %v\n%s", flags, code, want, err, out)
 	}

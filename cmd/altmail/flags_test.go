@@ -1,0 +1,93 @@
+package main
+
+import (
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/alecthomas/kong"
+
+	"altmail.se/altmail/cluster/member"
+	"altmail.se/altmail/cmd/altmail/exit"
+)
+
+// TestIgnoredFlagsAreRefused checks H26 for command lines of which a part would have no effect.
+func TestIgnoredFlagsAreRefused(t *testing.T) {
+	const restore = "backup restore --repo none --identity none "
+	const load = "account import a@example.org "
+	for _, c := range []struct{ args, want string }{
+		{"check --erased --bodies", "--bodies cannot be used with --erased"},
+		{restore + "--account a@example.org --open", "--open cannot be used with --account"},
+		{restore + "--password-file none", "--password-file needs --account"},
+		{restore + "--account a@example.org --mailbox INBOX --uid 0", "--uid must be above 0"},
+		{restore + "--account=", "--account must not be empty"},
+		{restore + "--ca=", "--ca must not be empty"},
+		{restore + "--accept-risk lose-mail", "must be one of"},
+		{"backup list --repo host/bucket --s3-keys none", "--s3-keys is for a bucket"},
+		{"backup prune --repo none --keep-daily=-1 --keep-weekly 1", "must not be negative"},
+		{"bucket set --after 1d --accept-risk missing-objects", "--accept-risk needs --address"},
+		{"queue delete --all --domain example.org", "--all selects the whole queue"},
+		{"queue list --all 5f3c9a01b2c4", "--all selects the whole queue"},
+		{"queue delete --account= --domain example.org", "--account must not be empty"},
+		{"account broadcast --subject News --plan=", "--plan must not be empty"},
+		{load + "--maildir none --mailbox Old", "--mailbox needs --mbox"},
+		{load + "--maildir none --user b", "--user needs --imap or --pop3"},
+		{load + "--maildir none --password-file none", "--password-file needs --imap or --pop3"},
+		{load + "--maildir none --oauth2", "--oauth2 needs --imap"},
+		{load + "--maildir none --check --follow", "--follow cannot be used with --check"},
+		{load + "--maildir none --accept-risk mix", "must be one of"},
+		{load + "--imap localhost:143 --tls none --ca-file none", "--ca-file cannot be used with --tls none"},
+		{load + "--sieve none --include Sent", "--include needs"},
+		{load + "--sieve none --pop3 localhost:995", "--pop3 needs"},
+		{load + "--abandon --sieve none", "--abandon cannot be used with --sieve"},
+		{"cluster evict n2 --wait 1m", "--wait needs --stolen"},
+		{"cluster add-group 0", "must be above 0"},
+		{"cluster add-group --wait 0", "--wait must be above 0"},
+		{"cluster recover --look --open", "--look cannot be used with --open"},
+		{"cluster recover --look --json --compare none", "omit --compare or --json"},
+		{"cluster skip x --check --accept-risk absent-node", "--accept-risk needs --confirmed"},
+		{"key source file --recipients-file none", "recipients are only for peers"},
+		{"token add billing --scope read --ttl 0s", "--ttl must be above 0"},
+		{"route set example.org --tls-optional --for 0s", "--for must be above 0"},
+		{"plan set basic --recipients 0", "or the word default"},
+		{"setup --join --password-file none", "--password-file cannot be used with --join"},
+		{"setup --file-only --contact a@example.org", "--file-only cannot be used with --contact"},
+		{"domain dns --check --no-soa", "--no-soa cannot be used with --check"},
+		{"demo --check --json", "--json cannot be used with --check"},
+	} {
+		var said strings.Builder
+		code := run(t.Context(), strings.Fields(c.args), strings.NewReader(""), io.Discard, &said)
+		if code != exit.Usage || !strings.Contains(said.String(), c.want) {
+			t.Errorf("%s: exit code %d, %s", c.args, code, &said)
+		}
+	}
+}
+
+// TestFlagTags checks that tags name flags of the same command, and that each --accept-risk
+// lists its words.
+func TestFlagTags(t *testing.T) {
+	for _, verb := range kong.Must(&cli{}).Model.Leaves(true) {
+		for _, f := range verb.Flags {
+			if f.Name == "accept-risk" && f.Enum == "" {
+				t.Errorf("%s: --accept-risk has no enum tag", verb.Path())
+			}
+			for _, name := range slices.Concat(listNamedFlags(f, "needs"), listNamedFlags(f, "excludes")) {
+				if !slices.ContainsFunc(verb.Flags, func(other *kong.Flag) bool { return other.Name == name }) {
+					t.Errorf("%s: --%s refers to the unknown flag --%s", verb.Path(), f.Name, name)
+				}
+			}
+		}
+	}
+}
+
+func TestResumedRecoverNeedsSameFlags(t *testing.T) {
+	for _, first := range []bool{false, true} {
+		for _, second := range []bool{false, true} {
+			err := (&clusterRecoverCmd{Open: second}).checkResumption(&member.Refounded{OpensLogins: first})
+			if (err == nil) != (first == second) {
+				t.Errorf("--open=%v, then --open=%v: %v", first, second, err)
+			}
+		}
+	}
+}
