@@ -26,6 +26,10 @@ func TestRestoreAsksForReview(t *testing.T) {
 		{"account", "share", owner, "Archive", bo},
 		{"address", "forward", owner, "thief@far.example"},
 		{"address", "senders", owner, bo},
+		{"account", "app-password", "add", bo, "laptop"},
+		{"account", "share", bo, "INBOX", owner},
+		{"address", "forward", bo, "thief@far.example"},
+		{"address", "senders", bo, owner},
 		{"account", "set", bo, "--step", "closed"},
 	} {
 		o.ok(append(args, "--config", config)...)

@@ -144,6 +144,9 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	}
 	notes, warnings := s.c.Provision.SummarizeErasures()
 	out.Notes = notes
+	if s.c.Notes != nil {
+		out.Notes = slices.Concat(notes, s.c.Notes(ctx))
+	}
 	out.Warnings = append(out.Warnings, warnings...)
 	out.Healthy = len(out.Problems) == 0
 	return connect.NewResponse(out), nil

@@ -68,6 +68,17 @@ var allowedWhenClosed = map[string]bool{
 	adminpbconnect.AdminSetSendingProcedure:        true, // its queued mail is still sent
 }
 
+// isRevocation reports whether a request only takes access away, in a call that can also give it.
+func isRevocation(msg proto.Message) bool {
+	switch r := msg.(type) {
+	case *adminpb.ResetAccountRequest:
+		return r.Stolen
+	case *adminpb.Senders:
+		return len(r.Accounts) == 0
+	}
+	return false
+}
+
 // refuseClosedAccounts refuses changes of a closed account, which would succeed while its erasure
 // goes on (H26). Streams that store mail need no check here, because the write API refuses them.
 func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
@@ -75,8 +86,7 @@ func (s *Server) refuseClosedAccounts() connect.UnaryInterceptorFunc {
 		return func(ctx context.Context, req connect.AnyRequest) (connect.AnyResponse, error) {
 			procedure := req.Spec().Procedure
 			msg := req.Any().(proto.Message).ProtoReflect().Interface()
-			reset, _ := msg.(*adminpb.ResetAccountRequest)
-			if rules[procedure].verb == "" || allowedWhenClosed[procedure] || reset.GetStolen() {
+			if rules[procedure].verb == "" || allowedWhenClosed[procedure] || isRevocation(msg) {
 				return next(ctx, req)
 			}
 			err := s.c.Provision.RefuseIfClosed(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address")))

@@ -75,6 +75,8 @@ type Config struct {
 	// Warnings return the warnings about the whole cluster. They must not wait for the
 	// network, and give the same lines on every node.
 	Warnings []func() []string
+	// Notes, if set, returns further notes for cluster status.
+	Notes func(context.Context) []string
 	// Bounce fails the pending recipients of a queue entry and notifies its sender.
 	Bounce func(ctx context.Context, e *lookup.Entry) error
 	// MinNodes returns the number of nodes below which the status warns.

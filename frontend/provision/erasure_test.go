@@ -158,8 +158,8 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 			s.policy.Contact = "admin@far.example"
 			var relayed string
 			refusal := errors.New("the queue is full")
-			s.Relay = func(_ context.Context, _ cluster.OpID, raw []byte, to []string) error {
-				relayed = to[0] + " " + string(raw)
+			s.Alert = func(_ context.Context, _ cluster.OpID, contact, _, text string) error {
+				relayed = contact + " " + text
 				return refusal
 			}
 			end(s)
@@ -173,7 +173,6 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 			refusal = nil
 			s.pass(0)
 			s.expect(s.anna, lookup.StepClosed, 1)
-			s.expect(s.root, lookup.StepNone, 1)
 			for _, want := range []string{"admin@far.example ", anna + ", closed by " + name, "altmail erasure pause"} {
 				if !strings.Contains(relayed, want) {
 					t.Errorf("no %q in:\n%s", want, relayed)

@@ -43,10 +43,16 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 	return s.deliverNotice(ctx, commit.NewOp(), a, subject, text, false)
 }
 
-// notifyOperator mails a notice to the default postmaster and to Policy.Contact, once for each id.
+// notifyOperator mails a notice to Policy.Contact, or without one to the default postmaster, once
+// for each id.
 func (s *Service) notifyOperator(ctx context.Context, id, subject, text string) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
+	op := deriveOp(id)
+	contact := s.readPolicy().Contact
+	if contact != "" {
+		return s.Alert(ctx, op, contact, subject, text)
+	}
 	postmaster, err := s.Lookup.Postmaster()
 	if err != nil {
 		return fmt.Errorf("find the default postmaster: %w", err)
@@ -55,21 +61,7 @@ func (s *Service) notifyOperator(ctx context.Context, id, subject, text string) 
 	if err != nil {
 		return err
 	}
-	contact := s.readPolicy().Contact
-	if contact != "" && s.Relay != nil {
-		owner, err := s.Lookup.FindRecipient(contact)
-		if err != nil || owner.Account != postmaster.Account {
-			m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+contact+">", subject, text)
-			if err != nil {
-				return err
-			}
-			err = s.Relay(ctx, deriveOp("contact "+id), m.Raw, []string{contact})
-			if err != nil {
-				return fmt.Errorf("queue the mail to provider.contact: %w", err)
-			}
-		}
-	}
-	return s.deliverNotice(ctx, deriveOp(id), a, subject, text, true)
+	return s.deliverNotice(ctx, op, a, subject, text, true)
 }
 
 // deliverNotice stores a notice, once for each op. With forward, the targets of the main address

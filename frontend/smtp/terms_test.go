@@ -82,3 +82,18 @@ func TestPlanAndStepLimitSending(t *testing.T) {
 	c.talk("C: MAIL FROM:<>\nS: 550 5.7.13")
 	p.inbox(p.bo, 0)
 }
+
+// Mail for a closed account is refused with that reason, and deferred while erasure is paused (H25).
+func TestClosedAccount(t *testing.T) {
+	p := newProvider(t)
+	p.must(p.s.Commit.AddAddress(t.Context(), p.bo.ID(), "*@here.example"))
+	p.setTerms(p.bo, lookup.StepClosed, lookup.Plan{})
+	for pause, reply := range map[string]string{"": "550 5.2.1 this mailbox is closed", lookup.PausedByOperator: "450 4.2.1"} {
+		p.must(p.s.Commit.ChangeSetting(t.Context(), lookup.SettingErasurePaused, func([]byte) ([]byte, error) { return []byte(pause), nil }))
+		c := p.connect(MX)
+		c.talk("C: MAIL FROM:<a@x.example>\nS: 250")
+		for _, local := range []string{"bo", "bo+tag", "caught"} {
+			c.talk("C: RCPT TO:<" + local + "@here.example>\nS: " + reply)
+		}
+	}
+}

@@ -452,7 +452,7 @@ func (w *Writer) SetSenders(ctx context.Context, address string, senders []mails
 func (w *Writer) changeRules(ctx context.Context, id mailstore.AccountID, address string, change func(*rowseal.AddressRules)) (mailstore.AccountID, error) {
 	local, domain, _ := lookup.SplitAddress(address)
 	t, err := w.cfg.Lookup.Route(ctx, local, domain)
-	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) {
+	if err != nil && !errors.Is(err, lookup.ErrSwitchedOff) && !errors.Is(err, lookup.ErrClosed) {
 		return 0, err
 	} else if id != 0 && id != t.Account {
 		return 0, mailstore.ErrNoAddress

@@ -2,10 +2,12 @@ package server
 
 import (
 	"context"
+	"encoding/hex"
 	"slices"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/frontend/admin/alert"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
@@ -16,6 +18,9 @@ import (
 func (n *Node) connectAccountRules() {
 	s := n.provision
 	s.Relay = n.relayNotice
+	s.Alert = func(ctx context.Context, op cluster.OpID, contact, subject, text string) error {
+		return n.queueAlert(ctx, contact, &alert.Mail{ID: hex.EncodeToString(op[:]), Date: n.clock.now().Unix(), Subject: subject, Body: text})
+	}
 	s.SyncPolicy = n.settings.Sync
 	s.Policy = func() provision.Policy {
 		c := n.currentConfig()

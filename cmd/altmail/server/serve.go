@@ -239,6 +239,7 @@ func (n *Node) Start() error {
 		Certificates: n.acme, CertificateFile: n.findCertificateFile, Access: n.access,
 		Tokens: token.Table{Lookup: n.lookup, Commit: n.commit, Now: n.clusterTime}, Sieve: n.sender.sieve, Bounce: n.bounce, Routes: n.sender.routes,
 		Provision: n.provision, Offload: n.offload, Warnings: n.clusterWarnings,
+		Notes: func(ctx context.Context) []string { return n.listContactNotes(ctx, n.currentConfig().Provider.Contact) },
 	})
 	n.web.HandleSecure(admin.RemotePath, api.Remote())
 	if err := n.serveListeners(); err != nil {
