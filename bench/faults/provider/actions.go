@@ -50,7 +50,7 @@ var actions = []action{
 	{"resume", 3, (*run).resumeAccount, (*account).isSuspended, 0},
 	{"close", 2, (*run).closeAccount, nil, 0},
 	{"reopen", 2, (*run).reopenAccount, (*account).isClosed, 0},
-	{"erase", 2, (*run).eraseAccount, (*account).hasMail, destructive},
+	{"erase", 3, (*run).eraseAccount, (*account).hasMail, destructive},
 
 	{"pay", 3, (*run).recordPayment, (*account).isUnpaid, 0},
 	{"stop paying", 2, (*run).stopPaying, nil, 0},
@@ -59,7 +59,7 @@ var actions = []action{
 	{"token", 1, (*run).replaceToken, nil, global},
 	{"setting", 4, (*run).changeSetting, nil, global},
 	{"pause erasure", 1, (*run).pauseErasure, nil, global},
-	{"resume erasure", 5, (*run).resumeErasure, nil, global},
+	{"resume erasure", 7, (*run).resumeErasure, nil, global},
 	{"time", 12, (*run).passSomeTime, nil, global | destructive},
 
 	{"offload", 1, (*run).awaitOffloading, nil, global | whole},
@@ -70,6 +70,6 @@ var actions = []action{
 	{"kill", 2, (*run).killNode, nil, global | whole},
 	{"kill all", 1, (*run).killAllNodes, nil, global},
 	{"replace node", 1, (*run).replaceNode, nil, global | whole},
-	{"backup", 5, (*run).pullBackup, nil, global},
-	{"restore", 4, (*run).restoreCluster, nil, global | whole},
+	{"backup", 2, (*run).pullBackup, nil, global},
+	{"restore", 5, (*run).restoreCluster, nil, global | whole},
 }

@@ -19,9 +19,10 @@ type backups struct {
 	recipient  string
 	credential string
 
-	snapshots []restorePoint
-	moments   []restorePoint // between two snapshots
-	pending   []restorePoint // moments after the last snapshot
+	snapshots  []restorePoint
+	moments    []restorePoint // between two snapshots
+	incomplete []restorePoint // moments with mail that no snapshot has
+	pending    []restorePoint // moments after the last snapshot
 }
 
 // restorePoint is a time that can be restored.
@@ -92,8 +93,12 @@ func (r *run) pullBackup(*account) error {
 	r.noteStep("snapshot %.8s, logs since %q", pulled.Snapshot, pulled.LogsSince)
 	if pulled.LogsSince != "" {
 		for _, moment := range b.pending {
-			moment.model.doubtUncopied(b.snapshots[len(b.snapshots)-1].model, r.model)
-			b.moments = append(b.moments, moment)
+			isIncomplete := moment.model.doubtUncopied(b.snapshots[len(b.snapshots)-1].model, r.model)
+			if isIncomplete {
+				b.incomplete = append(b.incomplete, moment)
+			} else {
+				b.moments = append(b.moments, moment)
+			}
 		}
 	}
 	b.pending = nil
@@ -101,35 +106,36 @@ func (r *run) pullBackup(*account) error {
 	return nil
 }
 
-// doubtUncopied records that mail that both arrived and was deleted between two snapshots is in no backup.
-func (m *model) doubtUncopied(before, after *model) {
-	for _, a := range m.accounts {
+// doubtUncopied records that mail that both arrived and was deleted between two snapshots is in no
+// backup. It reports whether there is such mail.
+func (m *model) doubtUncopied(before, after *model) bool {
+	found := false
+	for _, a := range m.listLiving() {
 		for i, message := range a.mail {
-			if !before.holdsBody(message.name) && !after.holdsBody(message.name) {
+			if !message.unsure && !before.holdsBody(message.name) && !after.holdsBody(message.name) {
 				a.mail[i].unsure = true
+				found = true
 			}
 		}
 	}
+	return found
 }
 
-// pickRestorePoint returns one of the last snapshots, or a moment. It prefers the moments before a
-// loss of mail, as an operator does.
+// pickRestorePoint returns one of the last snapshots, or a moment. An incomplete moment is the
+// hardest to restore, so each is preferred until it has been tried.
 func (r *run) pickRestorePoint() restorePoint {
 	b := &r.backups
-	if len(b.moments) == 0 || r.rng.IntN(4) == 0 {
+	if len(b.incomplete) > 0 && r.rng.IntN(5) > 0 {
+		i := r.rng.IntN(len(b.incomplete))
+		point := b.incomplete[i]
+		b.incomplete = slices.Delete(b.incomplete, i, i+1)
+		r.noteStep("some mail is in no snapshot")
+		return point
+	}
+	if len(b.moments) == 0 || r.rng.IntN(2) == 0 {
 		return pickOne(r, b.snapshots[max(len(b.snapshots)-3, 0):])
 	}
-	beforeLoss := slices.DeleteFunc(slices.Clone(b.moments), func(p restorePoint) bool { return !p.model.hasUnsureMail() })
-	if len(beforeLoss) > 0 && r.rng.IntN(4) > 0 {
-		return pickOne(r, beforeLoss)
-	}
 	return pickOne(r, b.moments)
-}
-
-func (m *model) hasUnsureMail() bool {
-	return slices.ContainsFunc(m.listLiving(), func(a *account) bool {
-		return a.countMail(func(m message) bool { return m.unsure }) > 0
-	})
 }
 
 // restoreCluster loses all nodes, and builds a new cluster from the backup.

@@ -18,6 +18,9 @@ import (
 const (
 	// customers is the number of accounts. A new customer replaces an erased one.
 	customers = 3
+	// pullEvery is the number of steps between two regular backups. The nodes keep their logs for
+	// only 22 seconds, and without those no moment between two snapshots can be restored.
+	pullEvery = 15
 	// patience is the deadline of each wait and each client.
 	patience = 90 * time.Second
 )
@@ -113,6 +116,14 @@ func (r *run) playSteps() error {
 		chosen := choices[rand.New(rand.NewPCG(uint64(i), r.Seed)).IntN(len(choices))]
 		r.beginStep(i, chosen.name)
 		err := r.playAction(chosen)
+		if err != nil {
+			return err
+		}
+		if i%pullEvery != 0 || r.storeDown {
+			continue
+		}
+		r.beginStep(i, "the backup's timer")
+		err = r.pullBackup(nil)
 		if err != nil {
 			return err
 		}
