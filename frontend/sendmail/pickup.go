@@ -193,10 +193,11 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 		m.text = slices.Concat([]byte("Date: "+f.ModTime().Format(time.RFC1123Z)+"\r\n"), m.text)
 	}
 	cfg := p.Server.Settings()
-	err = p.Server.submitMessage(ctx, cfg, name, m)
+	limit := p.Server.findShare(name).kept
+	err = p.Server.submitMessage(ctx, cfg, name, limit, m)
 	refusal, ok := errors.AsType[*Error](err)
 	if ok && slices.Contains([]int{exUsage, exData, exNoUser}, refusal.Code) {
-		err = p.Server.submitMessage(ctx, cfg, name, describeRefusal(m, refusal))
+		err = p.Server.submitMessage(ctx, cfg, name, limit, describeRefusal(m, refusal))
 	}
 	if err != nil {
 		return err

@@ -68,11 +68,12 @@ type Server struct {
 	users sync.Map // of *share, by name
 }
 
-// share bounds one user: one message in memory, and a rate of recipients.
+// share bounds one user: one message in memory, and a rate of recipients. The spool has a rate of
+// its own, so that the backlog of an outage does not get new mail refused.
 type share struct {
 	waiting    atomic.Int32
 	turn       chan struct{}
-	recipients *rate.Limiter
+	live, kept *rate.Limiter
 }
 
 var userName = regexp.MustCompile(`^\w[\w-]*(\.[\w-]+)*$`)
@@ -87,7 +88,11 @@ func cleanUser(name string) string {
 }
 
 func (s *Server) findShare(user string) *share {
-	v, _ := s.users.LoadOrStore(user, &share{turn: make(chan struct{}, 1), recipients: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients)})
+	v, _ := s.users.LoadOrStore(user, &share{
+		turn: make(chan struct{}, 1),
+		live: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients),
+		kept: rate.NewLimiter(rate.Every(recipientEvery), maxRecipients),
+	})
 	return v.(*share)
 }
 
@@ -138,11 +143,11 @@ func (s *Server) acceptMessage(conn *http.ResponseController, r *http.Request, u
 	}
 	q := r.URL.Query()
 	o := &Options{To: q["to"], From: q.Get("from"), Name: q.Get("name"), HeaderRecipients: q.Has("t")}
-	return s.submitMessage(r.Context(), cfg, user, &submission{ID: q.Get("id"), Options: o, text: text})
+	return s.submitMessage(r.Context(), cfg, user, own.live, &submission{ID: q.Get("id"), Options: o, text: text})
 }
 
-// submitMessage checks a user's message and queues it.
-func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, m *submission) error {
+// submitMessage checks a user's message, charges its recipients to limit, and queues it.
+func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, limit *rate.Limiter, m *submission) error {
 	ctx, cancel := context.WithTimeout(ctx, commitTime)
 	defer cancel()
 	o := m.Options
@@ -155,7 +160,7 @@ func (s *Server) submitMessage(ctx context.Context, cfg Settings, user string, m
 	if err != nil {
 		return err
 	}
-	if !s.findShare(user).recipients.AllowN(time.Now(), len(to)) {
+	if !limit.AllowN(time.Now(), len(to)) {
 		return refuse(exUnavailable, "the user %s has reached the limit of %d recipients and one more per minute; nothing was sent. For more, submit with an account on port 465", user, maxRecipients)
 	}
 	if !slices.ContainsFunc(to, func(a mailstore.Addressee) bool { return !s.isUnknown(ctx, a.Address) }) {
