@@ -296,7 +296,7 @@ func (r *Repo) At(ctx context.Context, t time.Time) (s, next *Snapshot, err erro
 	case s == all[len(all)-1]:
 		return nil, nil, fmt.Errorf("%w: the newest snapshot is from %s", ErrMissing, s.Time().Format(time.RFC3339))
 	}
-	return nil, nil, fmt.Errorf("%w: the time after %s was not pulled with --logs; use --snapshot instead", ErrMissing, s.Time().Format(time.RFC3339))
+	return nil, nil, fmt.Errorf("%w: the time after %s has no logs, because it was pulled without --logs or too late, or a group was added; use --snapshot instead", ErrMissing, s.Time().Format(time.RFC3339))
 }
 
 // ParseTime reads a time as operators write it, in the zone of this machine where none
