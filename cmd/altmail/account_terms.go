@@ -122,8 +122,8 @@ func (c *accountCloseCmd) Run(e *env) error {
 	switch {
 	case err != nil || c.JSON:
 		return c.printResult(e, r, err)
-	case !r.Erased && r.Erasure == "":
-		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed, and kept because accounts.undo_close is 0s. To erase it: altmail account close --now %[1]s\n", c.Address)
+	case r.Obstacle != "":
+		_, err = fmt.Fprintf(e.stdout, "%[1]s is closed, and kept because %[2]s. To erase it: altmail account close --now %[1]s\n", c.Address, r.Obstacle)
 	case r.Erased:
 		_, err = fmt.Fprintf(e.stdout, "%s is erased; its data leaves the disks within store.erase_within, and backups when they are pruned\n", c.Address)
 	default:

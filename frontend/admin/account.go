@@ -204,12 +204,14 @@ func (s *Server) ResumeAccount(ctx context.Context, r *connect.Request[adminpb.R
 
 // CloseAccount closes or erases an account, unless it has queued mail.
 func (s *Server) CloseAccount(ctx context.Context, r *connect.Request[adminpb.CloseAccountRequest]) (*connect.Response[adminpb.CloseAccountResponse], error) {
-	end := s.c.Provision.CloseAccount
 	if r.Msg.Now {
-		end = s.c.Provision.EraseAccount
+		return describeClosed(s.c.Provision.EraseAccount(ctx, r.Msg.Address))
 	}
-	closed, err := end(ctx, r.Msg.Address)
-	return reply(&adminpb.CloseAccountResponse{Notes: closed.Notes, Erased: closed.Erased, Erasure: formatMoment(closed.Erasure)}, err)
+	return describeClosed(s.c.Provision.CloseAccount(ctx, r.Msg.Address, isOperator(ctx)))
+}
+
+func describeClosed(c provision.Closed, err error) (*connect.Response[adminpb.CloseAccountResponse], error) {
+	return reply(&adminpb.CloseAccountResponse{Notes: c.Notes, Erased: c.Erased, Erasure: formatMoment(c.Erasure), Obstacle: c.Obstacle}, err)
 }
 
 // LockAccount locks an account's mail with its password.

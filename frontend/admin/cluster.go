@@ -142,7 +142,7 @@ func (s *Server) ClusterStatus(ctx context.Context, _ *connect.Request[adminpb.C
 	for _, list := range s.c.Warnings {
 		out.Warnings = append(out.Warnings, list()...)
 	}
-	notes, warnings := s.c.Provision.SummarizeErasures()
+	notes, warnings := s.c.Provision.SummarizeErasures(ctx)
 	out.Notes = notes
 	if s.c.Notes != nil {
 		out.Notes = slices.Concat(notes, s.c.Notes(ctx))

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"time"
 
 	"connectrpc.com/connect"
@@ -10,6 +11,7 @@ import (
 
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
+	"altmail.se/altmail/frontend/provision"
 )
 
 // ListErasures returns the accounts that are closed or unpaid.
@@ -41,6 +43,27 @@ func (s *Server) ResumeErasure(ctx context.Context, r *connect.Request[adminpb.E
 		return nil, apiError(err)
 	}
 	return s.ListErasures(ctx, r)
+}
+
+// refuseDuringPause refuses a token's request to restrict, close or erase an account while erasure
+// is paused, because the operator may have paused it to stop that billing system (H25). The error is
+// temporary.
+func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error {
+	_, closes := msg.(*adminpb.CloseAccountRequest)
+	terms, _ := msg.(*adminpb.SetTermsRequest)
+	setsStep := terms.GetStep() != "" && terms.GetStep() != provision.None
+	if !closes && !setsStep {
+		return nil
+	}
+	err := s.c.Lookup.SyncDirectory(ctx)
+	if err != nil {
+		return apiError(err)
+	}
+	pause, err := s.c.Lookup.ReadErasurePause()
+	if err != nil || pause == "" {
+		return apiError(err)
+	}
+	return connect.NewError(connect.CodeUnavailable, fmt.Errorf("%s, so no token can restrict, close or erase an account; repeat the call later", provision.DescribePause(pause)))
 }
 
 // allowedWhenClosed has the audited calls that work on a closed account: those that decide its

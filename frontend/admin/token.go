@@ -156,6 +156,10 @@ func (s *Server) limitRequests() connect.UnaryInterceptorFunc {
 			if r, ok := msg.(*adminpb.CloseAccountRequest); ok && r.Now && !slices.Contains(t.Scopes, token.Erase) {
 				return nil, denyCall("erasing at once needs a token with the scope %s", token.Erase)
 			}
+			err := s.refuseDuringPause(ctx, msg)
+			if err != nil {
+				return nil, err
+			}
 			if scopes[req.Spec().Procedure] != token.Read {
 				if err := s.c.Provision.CheckCustomer(ctx, cmp.Or(requestField(msg, "account"), requestField(msg, "address"))); err != nil {
 					return nil, apiError(err)

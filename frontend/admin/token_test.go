@@ -286,3 +286,18 @@ func TestTokensWaitForOpenLogins(t *testing.T) {
 		r.want(code, secret, "ListAccounts", "{}")
 	}
 }
+
+func TestPauseStopsTokens(t *testing.T) {
+	r := newRemote(t)
+	secret := r.addToken(0, token.Scopes...)
+	r.AddAccount("anna@example.org", "secret")
+	err := r.srv.c.Provision.PauseErasure(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const anna = `{"address":"anna@example.org"`
+	r.want("unavailable", secret, "CloseAccount", anna+`,"now":true}`)
+	r.want("unavailable", secret, "CloseAccount", anna+"}")
+	r.want("unavailable", secret, "SetTerms", anna+`,"step":"closed"}`)
+	r.want("ok", secret, "SetTerms", anna+`,"paid_until":"2100-01-31"}`)
+}

@@ -37,14 +37,17 @@ func (s *Service) recordClosure(t *lookup.Terms, by string) {
 // Closed is the result of closing or erasing an account.
 type Closed struct {
 	// Erased means that the erasure has begun. Otherwise Erasure is its earliest time, or zero if
-	// the settings keep the account.
-	Erased  bool
-	Erasure time.Time
-	Notes   []string
+	// Obstacle keeps the account.
+	Erased   bool
+	Erasure  time.Time
+	Obstacle string
+	Notes    []string
 }
 
-// CloseAccount closes an account that has no queued mail. The sweep announces and erases it.
-func (s *Service) CloseAccount(ctx context.Context, address string) (Closed, error) {
+// CloseAccount closes an account that has no queued mail. The sweep announces and erases it. Only
+// the operator's close overrides a suspension or a payment that keeps the account; a billing system
+// may just be repeating an old call.
+func (s *Service) CloseAccount(ctx context.Context, address string, operator bool) (Closed, error) {
 	var out Closed
 	err := s.endAccount(ctx, address, &out, func(ctx context.Context, id mailstore.AccountID) error {
 		return s.Commit.ChangeAccount(ctx, id, func(c *commit.AccountChange) error {
@@ -53,7 +56,10 @@ func (s *Service) CloseAccount(ctx context.Context, address string) (Closed, err
 				return err
 			}
 			s.recordClosure(&c.Terms, byOperator)
-			c.Terms.Closure.AfterSuspension = c.Info.Suspended
+			if operator {
+				c.Terms.Closure.AfterSuspension, c.Terms.Closure.PaidSince = c.Info.Suspended, false
+			}
+			out.Obstacle = now.policy.explainKeeping(c.Terms, c.Info.Suspended)
 			out.Erasure = now.planErasure(c.Terms, c.Info.Suspended)
 			return nil
 		})

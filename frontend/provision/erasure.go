@@ -75,6 +75,8 @@ func (p Policy) explainKeeping(t lookup.Terms, suspended bool) string {
 	switch {
 	case suspended && !t.Closure.AfterSuspension:
 		return "the account is suspended"
+	case t.Closure.PaidSince:
+		return "it was paid for after the close"
 	case p.UndoClose == 0:
 		return "accounts.undo_close is 0s"
 	case t.Closure.By == byNonPayment && p.Schedule.CloseAfter == 0:
@@ -170,6 +172,10 @@ func (s *Service) sweepClosed(ctx context.Context, now conditions, a closedAccou
 // announceClosures mails the times of erasure to the operator, and then to each user. An account's
 // time to undo begins only when both mails are stored.
 func (s *Service) announceClosures(ctx context.Context, now conditions, closed []closedAccount) error {
+	err := s.checkPostmaster(ctx)
+	if err != nil {
+		return err
+	}
 	slices.SortFunc(closed, func(a, b closedAccount) int { return strings.Compare(a.info.Addresses[0], b.info.Addresses[0]) })
 	var failures []error
 	for batch := range slices.Chunk(closed, maxReported) {
@@ -209,7 +215,7 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		id.WriteString(t.Closure.Notice)
 	}
 	text.WriteString("\nTo stop all erasures: altmail erasure pause\nTo keep one account: altmail account reopen ADDRESS\nTo see all that is pending: altmail erasure list\n")
-	subject := fmt.Sprintf("Closed accounts wait for their erasure (accounts: %d)", len(closed))
+	subject := fmt.Sprintf("Closed accounts and their erasure (accounts: %d)", len(closed))
 	return s.notifyOperator(ctx, "operator "+id.String(), subject, text.String())
 }
 

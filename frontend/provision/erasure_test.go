@@ -32,7 +32,7 @@ func (s *shop) expectErased(want bool) {
 // such line for "".
 func (s *shop) expectSummary(note, warning string) {
 	s.Helper()
-	notes, warnings := s.describeErasures()
+	notes, warnings := s.describeErasures(s.ctx)
 	for want, lines := range map[*string][]string{&note: notes, &warning: warnings} {
 		got := strings.Join(lines, "\n")
 		if !strings.Contains(got, *want) || (got == "") != (*want == "") {
@@ -67,8 +67,19 @@ func TestErasureObeysLaterDecisions(t *testing.T) {
 			func(s *shop) { s.policy.UndoClose = 7 * day }, "",
 		},
 		"suspension": {
-			func(s *shop) { s.is(s.SuspendAccount(s.ctx, anna), nil) },
+			func(s *shop) {
+				s.is(s.SuspendAccount(s.ctx, anna), nil)
+				s.is(dropValue(s.CloseAccount(s.ctx, anna, false)), nil) // a billing system's call
+			},
 			func(s *shop) { s.close(anna, false) }, "the account is suspended",
+		},
+		"payment after the operator's close": {
+			func(s *shop) {
+				s.close(anna, false)
+				s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
+				s.is(dropValue(s.CloseAccount(s.ctx, anna, false)), nil)
+			},
+			func(s *shop) { s.close(anna, false) }, "it was paid for after the close",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -193,17 +204,6 @@ func TestEveryCloseIsAnnounced(t *testing.T) {
 	}
 }
 
-func TestPaymentForClosedAccountIsAnnounced(t *testing.T) {
-	s := newShop(t)
-	s.close(anna, false)
-	s.pass(0)
-	s.pass(7*day - time.Hour)
-	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(365 * day)})
-	s.pass(day)
-	s.expectErased(false)
-	s.expect(s.root, lookup.StepNone, 2)
-}
-
 func TestPauseStopsStepsOfNonPayment(t *testing.T) {
 	s := newShop(t)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
@@ -251,12 +251,28 @@ func TestRestoreAnnouncesErasureAgain(t *testing.T) {
 	s.expectErased(true)
 }
 
+// Notices to the operator and to forwarding targets go through the default postmaster's account.
 func TestErasureNeedsPostmaster(t *testing.T) {
-	s := newShop(t)
-	s.close("postmaster@example.org", true)
-	s.close(anna, false)
-	s.store.Advance(8 * day)
-	s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrNoAddress)
-	s.expectErased(false)
-	s.expectSummary("wait for their erasure: 1", "altmail domain postmaster")
+	for advice, restrict := range map[string]func(*shop){
+		"altmail domain postmaster": func(s *shop) { s.close("postmaster@example.org", true) },
+		"altmail account resume":    func(s *shop) { s.is(s.SuspendAccount(s.ctx, "postmaster@example.org"), nil) },
+		"altmail account sending": func(s *shop) {
+			s.is(s.Commit.SetSending(s.ctx, s.root, nil, new(true)), nil)
+		},
+	} {
+		t.Run(advice, func(t *testing.T) {
+			s := newShop(t)
+			restrict(s)
+			s.close(anna, false)
+			for range 2 {
+				s.store.Advance(8 * day)
+				_, err := s.Sweep(s.ctx)
+				if err == nil {
+					t.Error("the sweep reports no failure")
+				}
+			}
+			s.expectErased(false)
+			s.expectSummary("wait for their erasure: 1", advice)
+		})
+	}
 }

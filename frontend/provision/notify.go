@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/frontend/message/ingest"
@@ -41,6 +42,34 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 		return err
 	}
 	return s.deliverNotice(ctx, commit.NewOp(), a, subject, text, false)
+}
+
+// checkPostmaster returns an error unless the default postmaster can read and send mail, as this
+// node knows it. Notices to the operator and to forwarding targets go through that account, and one
+// that is held there announces nothing (H28).
+func (s *Service) checkPostmaster(ctx context.Context) error {
+	postmaster, err := s.Lookup.Postmaster()
+	if errors.Is(err, mailstore.ErrNoAddress) {
+		return newError(err, "there is no default postmaster; choose one: altmail domain postmaster ADDRESS")
+	}
+	if err != nil {
+		return err
+	}
+	if postmaster.Status == lookup.Suspended {
+		return newError(mailstore.ErrNotPermitted, "the default postmaster is suspended; run: altmail account resume %s", postmaster.Address)
+	}
+	a, err := s.Lookup.Open(ctx, postmaster.Account)
+	if err != nil {
+		return err
+	}
+	sending, err := a.Sending(time.Now())
+	if err != nil {
+		return err
+	}
+	if sending.Frozen != mailstore.NotHeld {
+		return newError(mailstore.ErrNotPermitted, "the default postmaster cannot send; run: altmail account sending %s --resume", postmaster.Address)
+	}
+	return nil
 }
 
 // notifyOperator mails a notice to Policy.Contact, or without one to the default postmaster, once

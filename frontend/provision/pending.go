@@ -128,19 +128,19 @@ type erasureSummary struct {
 
 // SummarizeErasures returns the lines of cluster status about pending erasures, from this node's
 // state. Notes describe the usual course, and warnings need the operator.
-func (s *Service) SummarizeErasures() (notes, warnings []string) {
+func (s *Service) SummarizeErasures(ctx context.Context) (notes, warnings []string) {
 	c := &s.summary
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began := time.Now()
 	if began.After(c.expires) {
-		c.notes, c.warnings = s.describeErasures()
+		c.notes, c.warnings = s.describeErasures(ctx)
 		c.expires = time.Now().Add(min(summaryShare*time.Since(began), time.Minute))
 	}
 	return c.notes, c.warnings
 }
 
-func (s *Service) describeErasures() (notes, warnings []string) {
+func (s *Service) describeErasures(ctx context.Context) (notes, warnings []string) {
 	pending, pause, err := s.readPending()
 	if err != nil {
 		return nil, []string{fmt.Sprintf("could not list the pending erasures: %v; try: altmail erasure list", err)}
@@ -173,14 +173,19 @@ func (s *Service) describeErasures() (notes, warnings []string) {
 	if unpaid > 0 {
 		notes = append(notes, fmt.Sprintf("accounts that need a payment: %d; see altmail erasure list", unpaid))
 	}
-	_, err = s.Lookup.Postmaster()
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // the status must not wait for a majority
+	defer cancel()
+	if len(pending) > 0 {
+		err = s.checkPostmaster(ctx)
+	}
+	cannotNotify := errors.Is(err, mailstore.ErrNoAddress) || errors.Is(err, mailstore.ErrNotPermitted)
 	switch {
 	case pause != "" && due > 0:
 		warnings = append(warnings, fmt.Sprintf("%s, and holds back steps that are due (accounts: %d); review them and go on with: altmail erasure resume", DescribePause(pause), due))
 	case pause != "":
 		notes = append(notes, DescribePause(pause)+"; to end that: altmail erasure resume")
-	case len(erasures) > 0 && errors.Is(err, mailstore.ErrNoAddress):
-		warnings = append(warnings, "no erasure can be announced without a default postmaster; choose one: altmail domain postmaster ADDRESS")
+	case cannotNotify:
+		warnings = append(warnings, "erasures and steps of non-payment cannot be announced, because "+err.Error())
 	case stuck > 0:
 		warnings = append(warnings, fmt.Sprintf("the erasure of closed accounts is overdue (accounts: %d); see altmail erasure list, altmail queue list and journalctl -u altmail", stuck))
 	}

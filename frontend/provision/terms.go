@@ -102,16 +102,17 @@ func (s *Service) applyTermsChange(ch TermsChange, t *lookup.Terms, quota *uint6
 }
 
 // recordPayment sets the last paid day. Another day ends all steps of non-payment. A close by the
-// operator or the user stays, but after a payment it is announced again, with the whole time to undo.
+// operator or the user stays, but an account that is paid for afterwards is not erased.
 func (s *Service) recordPayment(t *lookup.Terms, day time.Time) {
 	if day.Equal(t.PaidUntil) {
 		return
 	}
-	isPayment := day.After(t.PaidUntil)
+	isLater := day.After(t.PaidUntil)
 	t.PaidUntil = day
 	s.enterStep(t, lookup.StepNone)
-	if isPayment {
-		t.Closure.Announced = time.Time{}
+	now, _ := s.readClock()
+	if t.Closure.By != "" && isLater && findPaidEnd(*t).After(now) {
+		t.Closure.PaidSince = true
 	}
 }
 
@@ -149,7 +150,7 @@ func (s *Service) SetTerms(ctx context.Context, address string, ch TermsChange) 
 			notes = s.listDateNotes(t)
 		}
 		if by := t.Closure.By; by != "" && by != byNonPayment {
-			notes = append(notes, "! the account was closed by the "+by+" and stays so; to undo that: altmail account reopen "+address)
+			notes = append(notes, "! the account was closed by the "+by+" and stays so; to undo that: altmail account reopen "+address+" (ReopenAccount)")
 		}
 		if t.Plan != "" && ch.Plan != "" { // it may have been removed or changed meanwhile
 			if err := s.applyPlan(ctx, id, t); err != nil {

@@ -112,7 +112,7 @@ func (s *shop) close(address string, erase bool) {
 		s.is(dropValue(s.EraseAccount(s.ctx, address)), nil)
 		return
 	}
-	s.is(dropValue(s.CloseAccount(s.ctx, address)), nil)
+	s.is(dropValue(s.CloseAccount(s.ctx, address, true)), nil)
 }
 
 // failOnce makes the nth proposal to the directory fail.
@@ -323,7 +323,7 @@ func TestBroadcastIsResumed(t *testing.T) {
 
 func TestBeforeTheUpgradeEnds(t *testing.T) {
 	s := newShopAt(t, 6)
-	_, closeErr := s.CloseAccount(s.ctx, anna)
+	_, closeErr := s.CloseAccount(s.ctx, anna, true)
 	_, _, broadcastErr := s.SendBroadcast(s.ctx, Broadcast{Subject: "a", Text: "b"})
 	for _, err := range []error{
 		closeErr, broadcastErr, s.ClaimAlias(s.ctx, s.anna, "a@example.org", ""),
@@ -343,7 +343,7 @@ func TestRecordFormats(t *testing.T) {
 		lookup.Terms{
 			Plan: "p", Copied: lookup.Copied{Quota: 1, Undelete: 2}, Customer: "c", PaidUntil: at,
 			Unpaid:  lookup.Unpaid{Step: lookup.StepDeferred, Notice: "n", Announced: at, Next: lookup.StepClosed, NextAt: at, Erasure: at, Incarnation: "i"},
-			Closure: lookup.Closure{By: byUser, Notice: "n", Announced: at, Erasure: at, Promised: at, Incarnation: "i", AfterSuspension: true},
+			Closure: lookup.Closure{By: byUser, Notice: "n", Announced: at, Erasure: at, Promised: at, Incarnation: "i", AfterSuspension: true, PaidSince: true},
 			SignUp:  signUpPassword,
 		},
 		lookup.Plan{Quota: 1, Aliases: 2, Recipients: 3, NewRecipients: 4, Undelete: 5, Forwarding: true, Redirects: true},
@@ -352,7 +352,7 @@ func TestRecordFormats(t *testing.T) {
 	})
 	want := strings.ReplaceAll(`[{"plan":"p","copied":{"quota":1,"undelete":2},"customer":"c","paid_until":@,`+
 		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"erasure":@,"incarnation":"i"},`+
-		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true},"sign_up":"password"},`+
+		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true,"paid_since":true},"sign_up":"password"},`+
 		`{"quota":1,"aliases":2,"recipients":3,"new_recipients":4,"undelete":5,"forwarding":true,"redirects":true},{"note":"n","off":true,"claimed":true},`+
 		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2}]`, "@", `"2027-01-31T00:00:00Z"`)
 	if err != nil || string(got) != want {

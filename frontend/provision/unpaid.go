@@ -144,6 +144,16 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
+		targets, err := c.Account.Forwards(c.Account.Address())
+		if err != nil {
+			return err
+		}
+		if len(targets) > 0 { // the user may read only those copies
+			err := s.checkPostmaster(ctx)
+			if err != nil {
+				return fmt.Errorf("the step is taken, but not announced yet: %w", err)
+			}
+		}
 		u.Announced, u.Incarnation = s.readClock()
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
 		undo := s.readPolicy().UndoClose

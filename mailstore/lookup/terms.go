@@ -127,6 +127,8 @@ type Closure struct {
 	// AfterSuspension means that the operator closed the account while it was suspended. Any other
 	// suspension keeps the account from being erased.
 	AfterSuspension bool `json:"after_suspension,omitempty"`
+	// PaidSince means that a payment was recorded after the close. That keeps the account too.
+	PaidSince bool `json:"paid_since,omitempty"`
 }
 
 // FindStep returns the step that the terms put an account in.

@@ -4894,9 +4894,10 @@ func (x *CloseAccountRequest) GetNow() bool {
 
 type CloseAccountResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Notes         []string               `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`   // what else the call changed
-	Erasure       string                 `protobuf:"bytes,1,opt,name=erasure,proto3" json:"erasure,omitempty"` // its earliest time (RFC 3339); empty if it has begun, or the account is kept
-	Erased        bool                   `protobuf:"varint,2,opt,name=erased,proto3" json:"erased,omitempty"`  // the erasure has begun
+	Notes         []string               `protobuf:"bytes,140,rep,name=notes,proto3" json:"notes,omitempty"`     // what else the call changed
+	Erasure       string                 `protobuf:"bytes,1,opt,name=erasure,proto3" json:"erasure,omitempty"`   // its earliest time (RFC 3339); empty if it has begun, or the account is kept
+	Erased        bool                   `protobuf:"varint,2,opt,name=erased,proto3" json:"erased,omitempty"`    // the erasure has begun
+	Obstacle      string                 `protobuf:"bytes,3,opt,name=obstacle,proto3" json:"obstacle,omitempty"` // why the account is kept
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4950,6 +4951,13 @@ func (x *CloseAccountResponse) GetErased() bool {
 		return x.Erased
 	}
 	return false
+}
+
+func (x *CloseAccountResponse) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
 }
 
 type ErasuresRequest struct {
@@ -14115,11 +14123,12 @@ const file_admin_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\"A\n" +
 	"\x13CloseAccountRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x10\n" +
-	"\x03now\x18\x02 \x01(\bR\x03now\"_\n" +
+	"\x03now\x18\x02 \x01(\bR\x03now\"{\n" +
 	"\x14CloseAccountResponse\x12\x15\n" +
 	"\x05notes\x18\x8c\x01 \x03(\tR\x05notes\x12\x18\n" +
 	"\aerasure\x18\x01 \x01(\tR\aerasure\x12\x16\n" +
-	"\x06erased\x18\x02 \x01(\bR\x06erased\"\x11\n" +
+	"\x06erased\x18\x02 \x01(\bR\x06erased\x12\x1a\n" +
+	"\bobstacle\x18\x03 \x01(\tR\bobstacle\"\x11\n" +
 	"\x0fErasuresRequest\"\xb3\x02\n" +
 	"\bErasures\x12\x16\n" +
 	"\x06paused\x18\x01 \x01(\tR\x06paused\x12>\n" +
