@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
 )
@@ -34,6 +35,14 @@ func TestRestoreAsksForReview(t *testing.T) {
 	} {
 		o.ok(append(args, "--config", config)...)
 	}
+	// The forwarded notices of the close would be held after the restore.
+	deadline := time.Now().Add(patience)
+	for strings.Contains(o.ok("erasure", "list", "--config", config), "not announced") {
+		if time.Now().After(deadline) || !pause(t.Context(), 100*time.Millisecond) {
+			t.Fatal("the close is not announced")
+		}
+	}
+	o.ok("queue", "delete", "--all", "--config", config)
 	o.pull(o.grant(d, "outside"))
 	o.destroy(d)
 

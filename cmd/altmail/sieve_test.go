@@ -22,7 +22,12 @@ func (o *outside) putScript(d *demo.Cluster, name, text string) {
 // hasScript checks the text of a script, or of the active one if name is empty.
 func (o *outside) hasScript(d *demo.Cluster, name, want string) {
 	o.t.Helper()
-	if got := o.ok("sieve", "get", d.Info.Account.Address, name, "--config", d.Info.Nodes[0].Config); got != want {
+	args := []string{"sieve", "get", d.Info.Account.Address, "--config", d.Info.Nodes[0].Config}
+	if name != "" {
+		args = append(args, name)
+	}
+	got := o.ok(args...)
+	if got != want {
 		o.t.Errorf("script %q is %q, want %q", name, got, want)
 	}
 }
