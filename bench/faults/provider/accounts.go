@@ -161,6 +161,7 @@ func (r *run) resumeAccount(a *account) error {
 func (r *run) closeAccount(a *account) error {
 	r.model.closeAccount(a, byOperator, r.readClock())
 	a.closedSuspended = a.suspended
+	a.paidSince = false
 	return r.runCommand("account", "close", a.address, "--yes")
 }
 

@@ -59,6 +59,7 @@ type account struct {
 	closedAt        time.Time
 	announced       time.Time // no erasure may come earlier
 	closedSuspended bool      // the operator closed it after the suspension
+	paidSince       bool      // a payment came after the operator's last close
 }
 
 // message is one copy of a message in one folder.
@@ -243,12 +244,19 @@ func (m *model) closeAccount(a *account, by string, now time.Time) {
 func (a *account) reopen() {
 	a.closedBy = ""
 	a.closedSuspended = false
+	a.paidSince = false
 }
 
-// recordPayment records a last paid day. A new one ends all steps of non-payment.
+// recordPayment records a last paid day. A new one ends all steps of non-payment, and a payment keeps
+// an account that the operator has closed.
 func (m *model) recordPayment(a *account, paidUntil, now time.Time) {
-	if !paidUntil.Equal(a.paidUntil) {
-		a.paidUntil = paidUntil
-		m.enterStep(a, stepNone, now)
+	if paidUntil.Equal(a.paidUntil) {
+		return
+	}
+	isPayment := paidUntil.After(a.paidUntil) && paidUntil.Add(day).After(now)
+	a.paidUntil = paidUntil
+	m.enterStep(a, stepNone, now)
+	if isPayment && a.isClosed() {
+		a.paidSince = true
 	}
 }

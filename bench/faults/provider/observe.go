@@ -162,6 +162,8 @@ func (r *run) checkErasure(a *account) error {
 		return errors.New("erasure is paused")
 	case a.suspended && !a.closedSuspended:
 		return errors.New("it is suspended")
+	case a.paidSince:
+		return errors.New("it was paid for after the close")
 	case now.Before(a.announced):
 		return fmt.Errorf("the erasure was announced for %s", a.announced)
 	case undoClose == 0 || now.Before(a.closedAt.Add(undoClose)):
