@@ -175,16 +175,8 @@ func (r *run) pauseErasure(*account) error {
 	return r.runCommand("erasure", "pause")
 }
 
-// resumeErasure ends a pause. After a restore, each step and each close gets its whole time again.
 func (r *run) resumeErasure(*account) error {
-	if r.restored {
-		for _, a := range r.listLiving() {
-			a.stepSince = r.readClock()
-			a.closedAt = r.readClock()
-		}
-	}
 	r.paused = false
-	r.restored = false
 	return r.runCommand("erasure", "resume", "--yes")
 }
 

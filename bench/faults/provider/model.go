@@ -14,7 +14,6 @@ type model struct {
 	settings map[string]time.Duration // of the table accounts, by key
 	token    string                   // the billing system's secret
 	paused   bool                     // no automatic step is taken
-	restored bool                     // the pause is that of a restore
 }
 
 // unpaidStep is a step of non-payment.

@@ -152,7 +152,11 @@ func (r *run) restoreCluster(*account) error {
 	}
 	r.model = point.model.clone()
 	r.paused = true
-	r.restored = true
+	// Each step and each close is announced again, and gets its whole time from then.
+	for _, a := range r.listLiving() {
+		a.stepSince = r.readClock()
+		a.closedAt = r.readClock()
+	}
 	err = r.joinNodes()
 	if err != nil {
 		return err
