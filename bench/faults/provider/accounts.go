@@ -170,7 +170,7 @@ func (r *run) reopenAccount(a *account) error {
 	if a.step == stepClosed {
 		a.step = stepNone
 	}
-	a.reopen()
+	a.clearClosure()
 	err := r.runCommand("account", "reopen", a.address)
 	if err != nil {
 		return err

@@ -30,7 +30,7 @@ func (r *run) callAPI(call string, f fields) (status int, answer []byte, err err
 	if err != nil {
 		return 0, nil, err
 	}
-	err = r.await(call, func() error {
+	err = r.awaitSuccess(call, func() error {
 		url := "https://" + r.node.Web + "/altmail.admin.v1.Admin/" + call
 		request, err := http.NewRequestWithContext(r.ctx, http.MethodPost, url, bytes.NewReader(body))
 		if err != nil {

@@ -162,7 +162,7 @@ func (r *run) verifyBucket() error {
 	if err != nil {
 		return err
 	}
-	return r.await("deleted mail to leave the bucket", func() error {
+	return r.awaitSuccess("deleted mail to leave the bucket", func() error {
 		status, err := r.cluster.ReadBucketStatus(r.ctx, r.node)
 		if err != nil {
 			return err
@@ -185,7 +185,7 @@ func (r *run) verifyDisks() error {
 		if err != nil {
 			return err
 		}
-		err = r.await("check --erased at "+r.node.Name, func() error {
+		err = r.awaitSuccess("check --erased at "+r.node.Name, func() error {
 			_, err := r.pipeCommand("", "check", "--erased")
 			return err
 		})

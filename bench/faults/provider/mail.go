@@ -173,7 +173,7 @@ func (r *run) sendAsUser(from, to *account, raw []byte) error {
 
 // retryTemporary repeats an operation that changes nothing until its answer is not a temporary error.
 func (r *run) retryTemporary(what string, try func() error) error {
-	return r.await(what, func() error {
+	return r.awaitSuccess(what, func() error {
 		err := try()
 		if err == nil || isTemporary(err) {
 			return err

@@ -77,7 +77,7 @@ func (m message) isIn(folder string) bool {
 	return !m.isHidden() && m.folder == folder
 }
 
-func (m *model) clone() *model {
+func (m *model) copyModel() *model {
 	c := *m
 	c.settings = maps.Clone(m.settings)
 	c.accounts = nil
@@ -221,7 +221,7 @@ func (m *model) enterStep(a *account, step unpaidStep, now time.Time) {
 	if step == stepClosed {
 		m.closeAccount(a, byNonPayment, now)
 	} else if a.closedBy == byNonPayment {
-		a.reopen()
+		a.clearClosure()
 	}
 }
 
@@ -240,7 +240,7 @@ func (m *model) closeAccount(a *account, by string, now time.Time) {
 	}
 }
 
-func (a *account) reopen() {
+func (a *account) clearClosure() {
 	a.closedBy = ""
 	a.closedSuspended = false
 	a.paidSince = false

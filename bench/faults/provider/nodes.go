@@ -93,13 +93,13 @@ func (r *run) killRunning() error {
 // setClocks gives all running nodes the run's time, and lets the cluster's time skip to it (H21).
 func (r *run) setClocks() error {
 	for _, n := range r.listRunning() {
-		err := r.await("the clock of "+n.Name, func() error { return n.SetClock(r.offset, 0) })
+		err := r.awaitSuccess("the clock of "+n.Name, func() error { return n.SetClock(r.offset, 0) })
 		if err != nil {
 			return err
 		}
 	}
 	// The command is refused until the leaders have heard of the other clocks.
-	return r.await("the cluster to confirm the time", func() error {
+	return r.awaitSuccess("the cluster to confirm the time", func() error {
 		_, _, err := r.cluster.CLI(r.ctx, r.node, "cluster", "confirm-time")
 		return err
 	})
@@ -130,7 +130,7 @@ func (r *run) awaitHealthy() error {
 	if err != nil {
 		return err
 	}
-	return r.await("a healthy cluster", func() error {
+	return r.awaitSuccess("a healthy cluster", func() error {
 		status, err := r.cluster.Status(r.ctx, r.node)
 		if err != nil {
 			return err
@@ -208,7 +208,7 @@ func (r *run) joinNodes() error {
 			return err
 		}
 		r.cluster.Nodes = append(r.cluster.Nodes, n)
-		err = r.await(n.Name+" to join", func() error {
+		err = r.awaitSuccess(n.Name+" to join", func() error {
 			_, err := r.cluster.Pipe(r.ctx, n, token, "cluster", "join", "--token-file", "-")
 			return err
 		})
@@ -269,7 +269,7 @@ func (r *run) awaitOffloading(*account) error {
 			return err
 		}
 	}
-	return r.await("all bodies to leave the nodes", func() error {
+	return r.awaitSuccess("all bodies to leave the nodes", func() error {
 		status, err := r.cluster.ReadBucketStatus(r.ctx, r.node)
 		if err == nil && status.Local > 0 {
 			return fmt.Errorf("the status is %+v", status)

@@ -52,7 +52,7 @@ func (r *run) showAccount(a *account) (shownAccount, error) {
 func (r *run) observeAccounts() error {
 	for _, a := range r.listLiving() {
 		a.dropHidden(r.readClock().Add(-a.keep))
-		err := r.await("the account to settle", func() error { return r.observeAccount(a) })
+		err := r.awaitSuccess("the account to settle", func() error { return r.observeAccount(a) })
 		if err != nil {
 			return blameAccount(a, err)
 		}
@@ -179,7 +179,7 @@ func (r *run) awaitNotice(a *account) error {
 	if !a.canLogIn() {
 		return nil
 	}
-	return r.await("the notice of the step "+stepNames[a.step], func() error {
+	return r.awaitSuccess("the notice of the step "+stepNames[a.step], func() error {
 		return r.useIMAP(a, func(c *client.IMAP) error {
 			all, err := r.fetchFolder(c, inbox, headerSection)
 			if err != nil {

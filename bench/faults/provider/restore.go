@@ -59,7 +59,7 @@ func (r *run) saveMoment() {
 	at := r.readClock().Truncate(time.Millisecond)
 	<-time.After(2 * time.Millisecond)
 	flags := []string{"--at", at.Format(time.RFC3339Nano)}
-	r.backups.pending = append(r.backups.pending, restorePoint{flags, r.clone(), r.attached})
+	r.backups.pending = append(r.backups.pending, restorePoint{flags, r.copyModel(), r.attached})
 }
 
 // pullBackup pulls a snapshot with the logs since the last one, if the nodes still have them.
@@ -73,7 +73,7 @@ func (r *run) pullBackup(*account) error {
 		LogsSince string `json:"logs_since"`
 	}
 	b := &r.backups
-	err = r.await("a backup", func() error {
+	err = r.awaitSuccess("a backup", func() error {
 		result, err := r.cluster.Run(r.ctx, "", "backup", "pull", "--credential", b.credential, "--repo", r.findRepository(), "--logs", "--json")
 		if err != nil {
 			return finalError{err}
@@ -102,7 +102,7 @@ func (r *run) pullBackup(*account) error {
 		}
 	}
 	b.pending = nil
-	b.snapshots = append(b.snapshots, restorePoint{[]string{"--snapshot", pulled.Snapshot}, r.clone(), r.attached})
+	b.snapshots = append(b.snapshots, restorePoint{[]string{"--snapshot", pulled.Snapshot}, r.copyModel(), r.attached})
 	return nil
 }
 
@@ -150,7 +150,7 @@ func (r *run) restoreCluster(*account) error {
 	if err != nil {
 		return err
 	}
-	r.model = point.model.clone()
+	r.model = point.model.copyModel()
 	r.paused = true
 	// Each step and each close is announced again, and gets its whole time from then.
 	for _, a := range r.listLiving() {

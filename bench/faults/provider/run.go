@@ -251,12 +251,12 @@ func (r *run) describeFailure(err error) *Failure {
 	return f
 }
 
-// finalError ends await at once.
+// finalError ends awaitSuccess at once.
 type finalError struct{ error }
 
-// await calls try until it succeeds or returns a finalError. The pauses grow, so that a long wait
+// awaitSuccess calls try until it succeeds or returns a finalError. The pauses grow, so that a long wait
 // leaves the CPU to the nodes.
-func (r *run) await(what string, try func() error) error {
+func (r *run) awaitSuccess(what string, try func() error) error {
 	ctx, cancel := context.WithTimeout(r.ctx, patience)
 	defer cancel()
 	for pause := 30 * time.Millisecond; ; pause = min(pause*3/2, 2*time.Second) {
@@ -289,7 +289,7 @@ const (
 // code. It repeats the command while the cluster is unavailable.
 func (r *run) tryCommand(stdin string, args ...string) (lab.Result, error) {
 	var result lab.Result
-	err := r.await("altmail "+strings.Join(args, " "), func() error {
+	err := r.awaitSuccess("altmail "+strings.Join(args, " "), func() error {
 		var err error
 		result, err = r.cluster.Run(r.ctx, stdin, append(args, "--config", r.node.Config)...)
 		if err != nil {
