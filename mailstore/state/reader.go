@@ -389,6 +389,22 @@ func (r *Reader) Handoffs(fn func(*HandoffRow) error) error {
 	})
 }
 
+// ListHandoffsIn returns the ids of the open handoffs of a viewed group.
+func ListHandoffsIn(v machine.RowView) ([][16]byte, error) {
+	var ids [][16]byte
+	err := v.Rows([]byte{tabHandoff}, func(key, _ []byte) (bool, error) {
+		if key[0] != tabHandoff {
+			return false, nil
+		}
+		if len(key) != 1+16 {
+			return false, machine.Corrupt("handoff")
+		}
+		ids = append(ids, [16]byte(key[1:]))
+		return true, nil
+	})
+	return ids, err
+}
+
 // Handoff returns one open handoff.
 func (r *Reader) Handoff(id [16]byte) (HandoffRow, bool, error) {
 	h := HandoffRow{ID: id}

@@ -34,8 +34,6 @@ func (s *session) fetchBodies(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// A message may be in several groups and expunged in only some, so ask each group
-		// for the bodies that are still missing.
 		missing := slices.DeleteFunc(list, func(b repo.Body) bool { return p.w.Has(repo.KindBody, b.ID) })
 		for _, b := range missing {
 			pr.All += int64(b.Size)

@@ -64,7 +64,7 @@ func TestGoneInOneGroup(t *testing.T) {
 	st := repo.NewDir(vfs.NewMem(), "r")
 	res, err := k.pullMeanwhile(st, func() { k.expunge(anna, mailstore.Range{First: 1, Last: 1}) })
 	k.must(err)
-	if res.Gone != 1 || res.Bodies != 1 {
+	if res.Gone != 0 || res.Bodies != 1 {
 		t.Fatalf("%+v", res)
 	}
 	k.check(st)

@@ -51,6 +51,8 @@ type kit struct {
 	behind atomic.Bool
 	// pin, if there is one, is called once, while a snapshot begins.
 	pin func()
+	// beforeView, if there is one, is called each time before a group is pinned.
+	beforeView func()
 	// audit, if there is one, is called for each call of a puller.
 	audit func()
 	// of is the time that is restored; zero: now.
@@ -98,6 +100,9 @@ func newKit(t testing.TB) *kit {
 			return late{x, k}, ok
 		},
 		Machine: func(g cluster.GroupID) (source.Machine, bool) {
+			if k.beforeView != nil {
+				k.beforeView()
+			}
 			if g == cluster.Directory {
 				return k.Directory(), true
 			}

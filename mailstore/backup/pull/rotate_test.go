@@ -53,6 +53,8 @@ func (k *kit) readable(src *restore.Source) (n int) {
 	k.must(err)
 	a, err := r.Account(context.Background(), "anna@example.se")
 	k.must(err)
+	a, err = r.Unlock(a, []byte("password one"))
+	k.must(err)
 	err = r.Messages(context.Background(), a, "", mailstore.Range{First: 1, Last: 1<<32 - 1}, func(*restore.Message) error { n++; return nil },
 		func(uid mailstore.UID) { k.t.Errorf("message %d is lost", uid) })
 	k.must(errors.Join(err, r.Close()))

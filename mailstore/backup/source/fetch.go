@@ -1,6 +1,7 @@
 package source
 
 import (
+	"context"
 	"crypto/sha256"
 	"errors"
 	"io"
@@ -24,7 +25,8 @@ const (
 // wantedBody is a body that a puller asks for.
 type wantedBody struct {
 	state.Body
-	live bool
+	live  bool
+	group cluster.GroupID // refers to the body if it is live
 	// data and err are the result of downloading it, if it is offloaded.
 	data []byte
 	err  error
@@ -41,27 +43,21 @@ func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Gra
 	if err != nil || len(want)%32 != 0 {
 		return badRequest{"body ids"}
 	}
-	group, current := cluster.GroupID(n), false
+	group := cluster.GroupID(n)
+	synced := map[cluster.GroupID]bool{}
 	var batch []*wantedBody
 	downloads, bytes := 0, 0
 	for ; len(want) > 0; want = want[32:] {
-		id, b := cluster.BodyID(want[:32]), &wantedBody{}
-		b.Body, b.live, err = s.c.FindBody(group, id)
-		if err == nil && !b.live && !current {
-			// The snapshot may come from another node that is ahead of this one.
-			if err = s.syncGroup(r.Context(), group); err == nil {
-				current = true
-				b.Body, b.live, err = s.c.FindBody(group, id)
-			}
-		}
+		b, err := s.findBody(r.Context(), group, cluster.BodyID(want[:32]), synced)
 		if err != nil {
 			return endStream(w, err)
 		}
-		if b.ID, batch = id, append(batch, b); b.Suffix != 0 {
+		batch = append(batch, b)
+		if b.Suffix != 0 {
 			downloads, bytes = downloads+1, bytes+int(b.Size)
 		}
 		if downloads == 0 || downloads == batchDownloads || bytes >= batchBytes || len(want) == 32 {
-			if err := s.sendBatch(w, r, g, group, batch); err != nil {
+			if err := s.sendBatch(w, r, g, batch); err != nil {
 				return endStream(w, err)
 			}
 			batch, downloads, bytes = nil, 0, 0
@@ -70,11 +66,46 @@ func (s *Server) serveFetch(w http.ResponseWriter, r *http.Request, g *grant.Gra
 	return endStream(w, nil)
 }
 
-func (s *Server) sendBatch(w http.ResponseWriter, r *http.Request, g *grant.Grant, group cluster.GroupID, batch []*wantedBody) error {
+// findBody looks for a body in the group that listed it, and then in the others, because a handoff
+// may have carried it there since. synced holds the groups that had a read index in this request.
+func (s *Server) findBody(ctx context.Context, listedBy cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool) (*wantedBody, error) {
+	b, err := s.findBodyIn(ctx, listedBy, id, synced)
+	if err != nil || b.live {
+		return b, err
+	}
+	for _, group := range s.c.Groups() {
+		other, err := s.findBodyIn(ctx, group, id, synced)
+		if err != nil || other.live {
+			return other, err
+		}
+	}
+	return b, nil
+}
+
+// findBodyIn looks for a body in one group. A negative answer needs a read index, because the
+// snapshot may come from a node that is ahead of this one.
+func (s *Server) findBodyIn(ctx context.Context, group cluster.GroupID, id cluster.BodyID, synced map[cluster.GroupID]bool) (*wantedBody, error) {
+	b, live, err := s.c.FindBody(group, id)
+	if err != nil {
+		return nil, err
+	}
+	if live || synced[group] {
+		b.ID = id
+		return &wantedBody{Body: b, live: live, group: group}, nil
+	}
+	err = s.syncGroup(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	synced[group] = true
+	return s.findBodyIn(ctx, group, id, synced)
+}
+
+func (s *Server) sendBatch(w http.ResponseWriter, r *http.Request, g *grant.Grant, batch []*wantedBody) error {
 	var wg sync.WaitGroup
 	for _, b := range batch {
 		if b.Suffix != 0 {
-			wg.Go(func() { b.data, b.err = s.c.Bodies.Download(r.Context(), group, b.ID) })
+			wg.Go(func() { b.data, b.err = s.c.Bodies.Download(r.Context(), b.group, b.ID) })
 		}
 	}
 	wg.Wait()
@@ -83,15 +114,16 @@ func (s *Server) sendBatch(w http.ResponseWriter, r *http.Request, g *grant.Gran
 		if _, err := s.Grant(g.Key); err != nil {
 			return err
 		}
-		if err := s.sendBody(w, r, group, b); err != nil {
+		if err := s.sendBody(w, r, b); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *Server) sendBody(w http.ResponseWriter, r *http.Request, group cluster.GroupID, wanted *wantedBody) error {
-	id, b, err := wanted.ID, wanted.data, wanted.err
+func (s *Server) sendBody(w http.ResponseWriter, r *http.Request, wanted *wantedBody) error {
+	group, id := wanted.group, wanted.ID
+	b, err := wanted.data, wanted.err
 	if !wanted.live || errors.Is(err, cluster.ErrGone) {
 		s.updateStats(func(t *Stats) { t.Gone++ })
 		return wire.Write(w, wire.KindGone, id[:])

@@ -12,9 +12,7 @@ import (
 	"fmt"
 	"hash"
 	"io"
-	"maps"
 	"net/http"
-	"slices"
 	"sync"
 	"time"
 
@@ -79,10 +77,7 @@ type chunk struct {
 	id   [32]byte
 }
 
-// openSession begins a session and ends any abandoned one of the same grant. It takes views
-// after a read index, so the snapshot holds every change acknowledged before the call.
-// The directory's view comes first, so a mail group may include the opening or closing
-// of an account that the directory lacks. A restore resolves that.
+// openSession begins a session and ends any abandoned one of the same grant.
 func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Grant) (err error) {
 	to, err := grant.Recipients(g.Recipients)
 	if err != nil {
@@ -92,7 +87,7 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 	if !ok {
 		return errors.New("the keyring has no index key")
 	}
-	x := &session{grant: *g, begun: s.c.Now(), now: s.c.Now, roots: s.c.Ring.Roots()}
+	x := &session{grant: *g, begun: s.c.Now(), now: s.c.Now}
 	if x.sealer, err = wire.NewSealer(index, g.Recipients, to); err != nil {
 		return err
 	}
@@ -104,33 +99,18 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 			err = errors.Join(err, x.close())
 		}
 	}()
+	err = s.pinMailGroups(r.Context(), x)
+	if err != nil {
+		return err
+	}
+	err = s.pinDirectory(r.Context(), x)
+	if err != nil {
+		return err
+	}
 	out := wire.Opened{Session: x.id}
-	if err := s.syncGroup(r.Context(), cluster.Directory); err != nil {
-		return err
-	}
-	groups := append([]cluster.GroupID{cluster.Directory}, s.c.Groups()...)
-	for _, id := range groups[1:] {
-		if err := s.syncGroup(r.Context(), id); err != nil {
-			return err
-		}
-	}
-	// All at once: a message that moves to an account of another group meanwhile could
-	// be in neither.
-	for _, id := range groups {
-		p, err := s.pinGroup(id)
-		if err != nil {
-			return err
-		}
-		x.groups = append(x.groups, p)
-		if id == cluster.Directory { // a key may have come, or gone, while it was pinned
-			x.current = s.c.Ring.CurrentRoot()
-			maps.Copy(x.roots, s.c.Ring.Roots())
-		}
+	for _, p := range x.groups {
 		at, _ := p.view.Index()
-		out.Groups = append(out.Groups, wire.Group{Group: uint32(id), Index: at})
-	}
-	if err := s.checkAllPinned(groups); err != nil {
-		return err
+		out.Groups = append(out.Groups, wire.Group{Group: uint32(p.id), Index: at})
 	}
 	// Use the end time, or the snapshot would hold changes later than its time.
 	x.pinned, x.advanced = s.c.Now(), x.begun
@@ -159,53 +139,6 @@ func (s *Server) openSession(w http.ResponseWriter, r *http.Request, g *grant.Gr
 		}
 	}
 	return writeJSON(w, out)
-}
-
-// checkAllPinned fails if the directory lists another group that may have accounts. That group
-// was added a moment ago, or has not started here; the puller tries again.
-func (s *Server) checkAllPinned(pinned []cluster.GroupID) error {
-	r := s.c.Directory.Read()
-	ready, err := r.Groups()
-	if err := errors.Join(err, r.Close()); err != nil {
-		return err
-	}
-	for _, id := range ready {
-		if !slices.Contains(pinned, id) {
-			return notHere(id)
-		}
-	}
-	return nil
-}
-
-func (s *Server) pinGroup(id cluster.GroupID) (*pinned, error) {
-	m, ok := s.c.Machine(id)
-	if !ok {
-		return nil, notHere(id)
-	}
-	v, err := m.View()
-	if err != nil {
-		return nil, err
-	}
-	rv, ok := v.(machine.RowView)
-	if !ok {
-		return nil, errors.Join(fmt.Errorf("a view of type %T", v), v.Close())
-	}
-	return &pinned{id: id, view: rv, level: m.Level(), sum: sha256.New()}, nil
-}
-
-// syncGroup waits until this node has applied all of a group's acknowledged changes.
-func (s *Server) syncGroup(ctx context.Context, id cluster.GroupID) error {
-	g, ok := s.c.Group(id)
-	if !ok {
-		return notHere(id)
-	}
-	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
-	defer cancel()
-	return g.ReadIndex(ctx)
-}
-
-func notHere(id cluster.GroupID) error {
-	return fmt.Errorf("%w: group %s is not on this node", cluster.ErrUnavailable, id)
 }
 
 // expireSession ends a session that nobody uses.
