@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"altmail.se/altmail/bench/lab"
 	"altmail.se/altmail/bench/lab/client"
 )
 
@@ -121,8 +122,12 @@ func (r *run) composeMail(from string) (string, []byte) {
 }
 
 func (r *run) deliverMail(a *account) error {
+	return r.deliverThrough(r.node, a)
+}
+
+func (r *run) deliverThrough(n *lab.Node, a *account) error {
 	name, raw := r.composeMail(stranger)
-	answer := client.Deliver(r.node.SMTP, false, stranger, []string{a.address}, raw, patience)[0]
+	answer := client.Deliver(n.SMTP, false, stranger, []string{a.address}, raw, patience)[0]
 	return r.recordDelivery(a, name, answer.Err, r.findDeliveryRefusal(a))
 }
 

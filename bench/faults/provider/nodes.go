@@ -160,11 +160,12 @@ func (r *run) killStore(*account) error {
 func (r *run) killNode(a *account) error {
 	victim := pickOne(r, r.cluster.Nodes)
 	r.noteStep("%s, with mail for %s at %s", victim.Name, a.customer, r.node.Name)
+	// The run asks a survivor about the answers, even if the mail goes to the victim.
+	receiver := r.node
+	r.node = pickOne(r, slices.DeleteFunc(r.listRunning(), func(n *lab.Node) bool { return n == victim }))
 	killed := make(chan error, 1)
 	time.AfterFunc(time.Duration(r.rng.IntN(10_000))*time.Microsecond, func() { killed <- victim.Kill() })
-	err := errors.Join(r.deliverMail(a), r.deliverMail(a), <-killed)
-	r.node = pickOne(r, r.listRunning())
-	return err
+	return errors.Join(r.deliverThrough(receiver, a), r.deliverThrough(receiver, a), <-killed)
 }
 
 func (r *run) killAllNodes(*account) error {
