@@ -264,4 +264,16 @@ func TestSkipPoisonedEntry(t *testing.T) {
 	_, err = p.deliverTo(first, poisonSize)
 	p.must(err)
 	p.verifyAll()
+	p.awaitOutput(first, `"paused": "skip"`, "erasure", "list", "--json")
+	p.runOK(first, append(strings.Fields(p.findInRunbook("erasure resume")), "--yes")...)
+
+	t.Log("a node joins after the skips")
+	joiner, err := c.Make(ctx, "joiner", nil)
+	p.must(err)
+	_, err = c.Pipe(ctx, joiner, p.runOK(first, "cluster", "token"), "cluster", "join", "--token-file", "-")
+	p.must(err)
+	c.Nodes = append(c.Nodes, joiner)
+	p.must(c.StartNode(ctx, joiner))
+	p.must(c.WaitHealthy(ctx, first, len(c.Nodes)))
+	p.verifyAll()
 }

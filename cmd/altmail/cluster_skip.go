@@ -130,5 +130,6 @@ func (c *clusterSkipCmd) skipEntry(e *env, s *offline.Skip) error {
 		fmt.Fprintf(c.textOutput(e), "%s does not hold entry %s, and will receive it as skipped\n", s.Identity.Name, s.Entry)
 	}
 	fmt.Fprintf(e.stderr, "When you have run this command on every node, start them: %s\n", c.startCommand())
+	fmt.Fprintln(e.stderr, "Erasure is then paused, because payments may have been refused. Once they are recorded: altmail erasure resume")
 	return c.printResult(e, object{"entry": c.Entry, "skipped": found.Skipped}, nil)
 }

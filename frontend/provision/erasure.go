@@ -57,7 +57,13 @@ func (s *Service) PauseErasure(ctx context.Context) error {
 	return s.setPause(ctx, lookup.PausedByOperator)
 }
 
-// ResumeErasure ends a pause, also that of a restore or recovery.
+// PauseAfterSkip is PauseErasure after a log entry was skipped (R26). That entry, or a command that
+// is deferred since, may be a payment or a reopening.
+func (s *Service) PauseAfterSkip(ctx context.Context) error {
+	return s.setPause(ctx, lookup.PausedBySkip)
+}
+
+// ResumeErasure ends a pause, whatever its reason.
 func (s *Service) ResumeErasure(ctx context.Context) error {
 	return s.setPause(ctx, "")
 }

@@ -276,3 +276,13 @@ func TestErasureNeedsPostmaster(t *testing.T) {
 		})
 	}
 }
+
+// An account whose mail is deferred since a skipped entry holds up no other account (R26).
+func TestSweepPassesDeferredAccount(t *testing.T) {
+	s := newShop(t)
+	s.setTerms(bo, TermsChange{PaidUntil: "2001-01-01"})
+	s.close(anna, false)
+	s.store.Solo(s.store.Open(s.bo).Group()).Before(func(cluster.Proposal) error { return commit.ErrDeferred })
+	s.is(dropValue(s.Sweep(s.ctx)), commit.ErrDeferred)
+	s.expect(s.anna, lookup.StepClosed, 1)
+}

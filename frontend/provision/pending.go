@@ -194,8 +194,11 @@ func (s *Service) describeErasures(ctx context.Context) (notes, warnings []strin
 
 // DescribePause returns a sentence without a full stop for the reason of a pause of erasure.
 func DescribePause(reason string) string {
-	if reason == lookup.PausedByRestore {
+	switch reason {
+	case lookup.PausedByRestore:
 		return "erasure is paused since a restore or recovery"
+	case lookup.PausedBySkip:
+		return "erasure is paused since a log entry was skipped"
 	}
 	return "erasure is paused by the operator"
 }

@@ -9,6 +9,7 @@ import (
 	"altmail.se/altmail/cluster"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
+	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
@@ -106,7 +107,10 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 
 // isInterruption reports whether the work for other accounts would fail too.
 func isInterruption(ctx context.Context, err error) bool {
-	return errors.Is(err, cluster.ErrUnavailable) || ctx.Err() != nil
+	if ctx.Err() != nil {
+		return true
+	}
+	return errors.Is(err, cluster.ErrUnavailable) && !errors.Is(err, commit.ErrDeferred)
 }
 
 // sweep is one call of Sweep.

@@ -1,6 +1,7 @@
 package commit
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -24,8 +25,14 @@ func (deferredError) Error() string {
 
 func (deferredError) Unwrap() error { return cluster.ErrUnavailable }
 
+// isDeferred reports whether the groups would refuse an encoded command with ErrDeferred.
+func (w *Writer) isDeferred(encoded []byte) bool {
+	return w.cfg.Admit != nil && errors.Is(w.cfg.Admit(encoded), ErrDeferred)
+}
+
 // ListKinds describes an encoded command by what a retry has in common with it: the operation
-// and each account that it names, as in "deliver:a3828f7242c3e71d", or the operation alone, as in "purge".
+// and each account that it names, as in "deliver:a3828f7242c3e71d", or the setting that it changes,
+// or the operation alone, as in "purge". Batches and audit records count as the commands in them.
 func ListKinds(encoded []byte) ([]string, error) {
 	c, err := command.Decode(encoded)
 	if err != nil {
@@ -43,6 +50,13 @@ func appendKinds(kinds []string, c *commandpb.Command) []string {
 		}
 		return kinds
 	}
+	audited := c.GetAudit().GetCommand()
+	if audited != nil {
+		return appendKinds(kinds, audited)
+	}
+	if c.GetPutSetting() != nil {
+		return append(kinds, "put_setting:"+c.GetPutSetting().Name)
+	}
 	message := c.ProtoReflect()
 	op := message.WhichOneof(message.Descriptor().Oneofs().ByName("op"))
 	if op == nil {
@@ -58,13 +72,14 @@ func appendKinds(kinds []string, c *commandpb.Command) []string {
 	return kinds
 }
 
-// appendAccounts appends the values of all fields named "account", at any depth.
+// appendAccounts appends the values of all numeric fields that name an account, at any depth. Some
+// commands of the directory call that field "id".
 func appendAccounts(accounts []uint64, m protoreflect.Message) []uint64 {
 	for field, value := range m.Range {
 		switch {
 		case field.Message() == nil:
 			account, isNumber := value.Interface().(uint64)
-			if isNumber && field.Name() == "account" {
+			if isNumber && (field.Name() == "account" || field.Name() == "id") {
 				accounts = append(accounts, account)
 			}
 		case field.IsList():

@@ -92,6 +92,11 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 	if err != nil {
 		return q, err
 	}
+	// A deferral may last for days. In a handoff, the message would wait that long for all recipients
+	// of the part, and neither they nor the sender would know.
+	if slices.ContainsFunc(parts, func(p *part) bool { return w.isDeferred(p.command) }) {
+		return q, ErrDeferred
+	}
 	var stored []cluster.GroupID
 	if first != nil {
 		// Apply may refuse it, and the refusal must then cover all recipients.

@@ -163,7 +163,7 @@ func (r *Driver) retryHandoffs(ctx context.Context, id cluster.GroupID) (more bo
 	silent := map[cluster.GroupID]error{}
 	for again := true; again; {
 		before := len(silent)
-		rows, err := openHandoffs(m, silent)
+		rows, err := r.listOpenHandoffs(m, silent)
 		if err != nil {
 			return false, err
 		}
@@ -218,14 +218,15 @@ func isUnreachable(h *state.HandoffRow, silent map[cluster.GroupID]error) bool {
 	return slices.ContainsFunc(h.Items, func(it state.HandoffItem) bool { return silent[it.Group] != nil })
 }
 
-// openHandoffs reads the first handoffs that are not for silent groups, so that no
-// snapshot is held while they are worked on.
-func openHandoffs(m *state.Mail, silent map[cluster.GroupID]error) (rows []state.HandoffRow, err error) {
+// listOpenHandoffs reads the first handoffs that are neither for silent groups nor deferred, so that
+// no snapshot is held while they are worked on.
+func (r *Driver) listOpenHandoffs(m *state.Mail, silent map[cluster.GroupID]error) (rows []state.HandoffRow, err error) {
 	rd := m.Read()
 	defer func() { err = errors.Join(err, rd.Close()) }()
 	enough := errors.New("enough")
 	err = rd.Handoffs(func(h *state.HandoffRow) error {
-		if isUnreachable(h, silent) {
+		isDeferred := slices.ContainsFunc(h.Items, func(it state.HandoffItem) bool { return r.writer.isDeferred(it.Command) })
+		if isDeferred || isUnreachable(h, silent) {
 			return nil
 		}
 		if rows = append(rows, *h); len(rows) == maxHandoffs {

@@ -63,6 +63,8 @@ type Config struct {
 	// AccountLimit returns the size above which accounts of a group get no new mail
 	// because disk space is low, or 0 (body.Store.AccountLimit). It may be nil.
 	AccountLimit func(cluster.GroupID) uint64
+	// Admit returns ErrDeferred for an encoded command that the groups refuse (R26). It may be nil.
+	Admit func(command []byte) error
 	// TraceFor returns how long the trace keeps events; 0 or nil: it is off. NodeName is the
 	// name of this node in them.
 	TraceFor func() time.Duration

@@ -26,6 +26,7 @@ const SettingErasurePaused = "erasure/paused"
 const (
 	PausedByOperator = "operator"
 	PausedByRestore  = "restore" // or by a recovery
+	PausedBySkip     = "skip"    // of a log entry (R26)
 )
 
 // ReadErasurePause returns why erasure is paused as this node knows it, or "" if it is not.

@@ -16,6 +16,8 @@ type Group struct {
 	m    cluster.Machine
 	gate cluster.Gate // nil for the directory
 	now  func() time.Time
+	// admit, if set, is Options.Admit.
+	admit func(command []byte) error
 
 	applyMu sync.Mutex // one entry at a time
 	index   uint64
@@ -131,6 +133,12 @@ func (g *Group) waitMajority(ctx context.Context) error {
 // Propose implements cluster.Group.
 func (g *Group) Propose(ctx context.Context, p cluster.Proposal) (cluster.Outcome, error) {
 	var none cluster.Outcome
+	if g.admit != nil {
+		err := g.admit(p.Command)
+		if err != nil {
+			return none, err
+		}
+	}
 	g.mu.Lock()
 	g.proposals++
 	before, after := g.hook, g.after

@@ -70,6 +70,8 @@ type Options struct {
 	HandoffTimeout time.Duration
 	// AccountLimit is commit.Config's.
 	AccountLimit func(cluster.GroupID) uint64
+	// Admit is commit.Config's. The groups refuse the same commands.
+	Admit func(command []byte) error
 	// TraceFor is commit.Config's.
 	TraceFor func() time.Duration
 	// Bodies wraps the body store used for reads.
@@ -131,8 +133,11 @@ func NewWith(t testing.TB, opts Options) *Stack {
 	s.Commit = commit.New(commit.Config{
 		Groups: s, Bodies: s.Offload, Lookup: s.Lookup, Ring: s.Ring, Directory: s.dir, Mail: s.MailState,
 		Timeout: opts.Timeout, HandoffTimeout: opts.HandoffTimeout, Now: s.Now, AccountLimit: opts.AccountLimit,
-		TraceFor: opts.TraceFor, NodeName: "node",
+		TraceFor: opts.TraceFor, NodeName: "node", Admit: opts.Admit,
 	})
+	for _, g := range s.groups {
+		g.admit = opts.Admit
+	}
 	s.Offload.Connect(s.Lookup, s.Commit)
 	t.Cleanup(s.close)
 	s.RaiseLevel(cmp.Or(opts.Level, command.Level))

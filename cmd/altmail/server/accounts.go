@@ -42,6 +42,12 @@ func (n *Node) connectAccountRules() {
 	n.onDirectory = append(n.onDirectory, s.NoteChange)
 }
 
+// maySweepAccounts reports whether this node takes the automatic steps of accounts. After a skipped
+// log entry, no step may overtake the pause of erasure (H25).
+func (n *Node) maySweepAccounts() bool {
+	return n.leadsDirectory() && !n.brake.HasNotes()
+}
+
 // relayNotice queues a notice to a user as mail of the default postmaster, outside the sending limits.
 func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, raw []byte, to []string) error {
 	from, err := n.reportFrom()

@@ -220,7 +220,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		Groups: n.node, Members: n.otherMembers, Bodies: n.offload, Lookup: n.lookup, Ring: ring,
 		Directory: dir, Mail: n.states.Mail, Logger: log, Now: n.clock.now,
 		SealedMemory: int64(cfg.Limits.MemoryInFlight), AccountLimit: n.bodies.AccountLimit,
-		TraceFor: n.traceFor, NodeName: cfg.Name,
+		TraceFor: n.traceFor, NodeName: cfg.Name, Admit: n.brake.AdmitCommand,
 	})
 	n.offload.Connect(n.lookup, n.commit)
 	n.trace = n.newRecorder()

@@ -220,7 +220,7 @@ func (n *Node) Start() error {
 	n.bg.Go(func() { n.upkeep.Load().Run(n.ctx) })
 	n.startJunk()
 	n.followSettings()
-	n.bg.Go(func() { n.brake.Publish(n.ctx, n.audit, n.log) })
+	n.bg.Go(func() { n.brake.Publish(n.ctx, n.provision.PauseAfterSkip, n.audit, n.log) })
 
 	<-greeted
 	if n.local.Identity().Removed {
@@ -247,7 +247,7 @@ func (n *Node) Start() error {
 	}
 	n.startSender()
 	n.bg.Go(func() { n.dnsCheck.Run(n.ctx) })
-	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.leadsDirectory) })
+	n.sender.running.Go(func() { n.provision.Run(n.sender.ctx, n.maySweepAccounts) })
 	if founding {
 		n.awaitNewCluster()
 	}

@@ -4998,7 +4998,7 @@ func (*ErasuresRequest) Descriptor() ([]byte, []int) {
 
 type Erasures struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Paused        string                 `protobuf:"bytes,1,opt,name=paused,proto3" json:"paused,omitempty"` // operator, or restore after a restore or recovery; empty if there is no pause
+	Paused        string                 `protobuf:"bytes,1,opt,name=paused,proto3" json:"paused,omitempty"` // operator, skip, or restore after a restore or recovery; empty if there is no pause
 	Accounts      []*Erasures_Pending    `protobuf:"bytes,2,rep,name=accounts,proto3" json:"accounts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

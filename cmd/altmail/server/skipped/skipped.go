@@ -1,8 +1,8 @@
 // Package skipped keeps a retry of a skipped log entry from stopping the cluster again (R26).
 //
 // altmail cluster skip notes the entry's kinds of command in a file of the stopped node. From its
-// start, that node defers such commands. As soon as the cluster works, the node records the skip in
-// the audit log, adds the kinds to the cluster's setting, and removes the file.
+// start, that node defers such commands. As soon as the cluster works, the node pauses erasure, records
+// the skip in the audit log, adds the kinds to the cluster's setting, and removes the file.
 package skipped
 
 import (
@@ -102,13 +102,19 @@ func (b *Brake) AdmitCommand(command []byte) error {
 	return nil
 }
 
-// Publish moves the notes into the audit log and the setting. It returns when that is done or ctx
-// ends. If these very commands are deferred, the notes stay until the operator removes them.
-func (b *Brake) Publish(ctx context.Context, records *audit.Log, log *slog.Logger) {
+// HasNotes reports whether this node knows of a skip that the cluster may not know of.
+func (b *Brake) HasNotes() bool {
+	return len(b.notes) > 0 && !b.published.Load()
+}
+
+// Publish pauses erasure, and moves the notes into the audit log and the setting. It returns when
+// that is done or ctx ends. If these very commands are deferred, the notes stay until the operator
+// removes them.
+func (b *Brake) Publish(ctx context.Context, pauseErasure func(context.Context) error, records *audit.Log, log *slog.Logger) {
 	if len(b.notes) == 0 {
 		return
 	}
-	var steps []func(context.Context) error
+	steps := []func(context.Context) error{pauseErasure}
 	for entry, kinds := range b.notes {
 		log.Warn("the operator has skipped a log entry; commands of its kind are deferred", "entry", entry, "kinds", kinds)
 		event := audit.Event{Verb: "cluster skip", Object: "entry " + entry, Detail: strings.Join(kinds, " "), Outcome: audit.Done}
@@ -159,7 +165,7 @@ func (b *Brake) removeNotes(context.Context) error {
 
 // ListNodeWarnings returns a line for cluster status while this node has notes.
 func (b *Brake) ListNodeWarnings() []string {
-	if len(b.notes) == 0 || b.published.Load() {
+	if !b.HasNotes() {
 		return nil
 	}
 	return []string{fmt.Sprintf("it defers commands like a skipped log entry (%s) and could not record that in the cluster; "+
