@@ -50,9 +50,10 @@ func (s *Server) ResumeErasure(ctx context.Context, r *connect.Request[adminpb.E
 // temporary.
 func (s *Server) refuseDuringPause(ctx context.Context, msg proto.Message) error {
 	_, closes := msg.(*adminpb.CloseAccountRequest)
+	_, suspends := msg.(*adminpb.SuspendAccountRequest)
 	terms, _ := msg.(*adminpb.SetTermsRequest)
 	setsStep := terms.GetStep() != "" && terms.GetStep() != provision.None
-	if !closes && !setsStep {
+	if !closes && !suspends && !setsStep {
 		return nil
 	}
 	err := s.c.Lookup.SyncDirectory(ctx)

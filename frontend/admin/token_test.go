@@ -298,6 +298,7 @@ func TestPauseStopsTokens(t *testing.T) {
 	const anna = `{"address":"anna@example.org"`
 	r.want("unavailable", secret, "CloseAccount", anna+`,"now":true}`)
 	r.want("unavailable", secret, "CloseAccount", anna+"}")
+	r.want("unavailable", secret, "SuspendAccount", anna+"}")
 	r.want("unavailable", secret, "SetTerms", anna+`,"step":"closed"}`)
 	r.want("ok", secret, "SetTerms", anna+`,"paid_until":"2100-01-31"}`)
 }
