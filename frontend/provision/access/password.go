@@ -81,7 +81,7 @@ func (s *Service) issueLink(ctx context.Context, u *User, valid time.Duration) (
 		return nil
 	})
 	if s.checkStatus(ctx, u) != nil {
-		link.Notes = append(link.Notes, "! the link works only once the account can log in; see altmail account show, resume and reopen")
+		link.Notes = append(link.Notes, "! the link works only once the account can log in; see altmail account show and altmail cluster status")
 	}
 	if u.Login.Lock != nil {
 		link.Notes = append(link.Notes, "! the mail is locked, so the user also needs the recovery code or the former password")
@@ -339,27 +339,22 @@ func (s *Service) stopScript(ctx context.Context, a *lookup.Account) (notes []st
 }
 
 func (s *Service) stopShares(ctx context.Context, a *lookup.Account) (notes []string, err error) {
+	shares, err := listShareRights(ctx, s.Lookup, a)
+	if err != nil {
+		return nil, err
+	}
 	users, err := s.Lookup.SharesOf(a.ID())
 	if err != nil {
 		return nil, err
 	}
 	for _, id := range users {
-		user, err := s.Lookup.Open(ctx, id)
-		if errors.Is(err, mailstore.ErrNoAccount) {
-			continue
-		} else if err != nil {
-			return notes, err
-		}
-		boxes, err := a.As(id).Granted()
+		err := s.Commit.EndSharing(ctx, a, id)
 		if err != nil {
-			return notes, err
+			return nil, err
 		}
-		if err := s.Commit.EndSharing(ctx, a, id); err != nil {
-			return notes, err
-		}
-		for _, box := range boxes {
-			notes = append(notes, fmt.Sprintf("%q is no longer shared with %s", box.Name, user.Address()))
-		}
+	}
+	for _, share := range shares {
+		notes = append(notes, share.Description+" has ended")
 	}
 	return notes, nil
 }

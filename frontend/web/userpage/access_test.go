@@ -287,6 +287,18 @@ func TestStolenAccount(t *testing.T) {
 	s.wantClient("imap", newPassword, true)
 }
 
+// The shares of a closed account would return with it, so the operator is told that they have ended.
+func TestStolenClosedAccount(t *testing.T) {
+	s := newSite(t)
+	a := s.open(anna)
+	s.check(s.Commit.SetACL(t.Context(), a, must(a.Mailbox(lookup.Inbox)).ID, s.open(bo).ID(), commit.Set, 3))
+	must(s.rules.CloseAccount(t.Context(), anna, true))
+	_, notes, err := s.rules.ReclaimAccount(t.Context(), anna)
+	if err != nil || !strings.Contains(strings.Join(notes, "\n"), bo) {
+		t.Errorf("notes %q, error %v", notes, err)
+	}
+}
+
 func TestHistory(t *testing.T) {
 	s := newSite(t)
 	b := s.logIn(anna)
