@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -93,20 +94,48 @@ func (s *Service) notifyOperator(ctx context.Context, id, subject, text string) 
 	return s.deliverNotice(ctx, op, a, subject, text, true)
 }
 
-// deliverNotice stores a notice, once for each op. With forward, the targets of the main address
-// get it too, because their user may never look into the INBOX.
+// listNoticeTargets returns the addresses to which an account passes on a mail for its main address,
+// by forwarding or by Sieve. It fails if a notice cannot be sent to them. The targets of aliases are
+// left out, because they may be other people, who must not learn the alias's owner.
+func (s *Service) listNoticeTargets(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
+	forwards, err := a.Forwards(a.Address())
+	if err != nil {
+		return nil, err
+	}
+	var redirects []string
+	if s.ListRedirects != nil {
+		redirects, err = s.ListRedirects(ctx, a, notice)
+		if err != nil {
+			return nil, fmt.Errorf("run the Sieve script: %w", err)
+		}
+	}
+	targets := slices.Concat(forwards, redirects)
+	if len(targets) == 0 {
+		return nil, nil
+	}
+	slices.Sort(targets)
+	return slices.Compact(targets), s.checkPostmaster(ctx)
+}
+
+// deliverNotice stores a notice, once for each op. With forward, it also goes where the account
+// passes on its mail, because the user may never look into the INBOX.
 func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, subject, text string, forward bool) error {
 	m, err := s.composeNotice(lookup.RecipientDomain(a.Address()), "<"+a.Address()+">", subject, text)
 	if err != nil {
 		return err
 	}
-	if err := s.Commit.Deliver(ctx, op, &m, []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}})[0]; err != nil || !forward || s.Relay == nil {
+	var targets []string
+	if forward {
+		targets, err = s.listNoticeTargets(ctx, a, &m)
+		if err != nil {
+			return err
+		}
+	}
+	err = s.Commit.Deliver(ctx, op, &m, []commit.Recipient{{Account: a.ID(), Prefix: []byte(noticePrefix)}})[0]
+	if err != nil || len(targets) == 0 || s.Relay == nil {
 		return err
 	}
-	targets, err := a.Forwards(a.Address())
-	if err == nil && len(targets) > 0 {
-		err = s.Relay(ctx, op, m.Raw, targets)
-	}
+	err = s.Relay(ctx, op, m.Raw, targets)
 	if err != nil && !errors.Is(err, cluster.ErrUnavailable) { // a repetition would fail too
 		s.Log.Warn("could not forward a notice; the account has it", "account", a.ID(), "err", err)
 		return nil

@@ -66,6 +66,8 @@ type Service struct {
 	Clock func() (now time.Time, incarnation string)
 	// Relay, if set, signs a notice and queues it for outside addresses, once for each op.
 	Relay func(ctx context.Context, op cluster.OpID, raw []byte, to []string) error
+	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
+	ListRedirects func(context.Context, *lookup.Account, *commit.Message) ([]string, error)
 	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.
 	Alert func(ctx context.Context, op cluster.OpID, contact, subject, text string) error
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.

@@ -144,16 +144,6 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
-		targets, err := c.Account.Forwards(c.Account.Address())
-		if err != nil {
-			return err
-		}
-		if len(targets) > 0 { // the user may read only those copies
-			err := s.checkPostmaster(ctx)
-			if err != nil {
-				return fmt.Errorf("the step is taken, but not announced yet: %w", err)
-			}
-		}
 		u.Announced, u.Incarnation = s.readClock()
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
 		undo := s.readPolicy().UndoClose
@@ -162,7 +152,11 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		}
 		subject, text := s.composeStep(c.Account.Address(), c.Terms)
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
-		return s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+		err := s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+		if err != nil {
+			return fmt.Errorf("the step is taken, but not announced yet: %w", err)
+		}
+		return nil
 	})
 }
 

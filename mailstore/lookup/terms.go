@@ -245,6 +245,8 @@ func (a *Account) CheckDeletable() error {
 type Allowance struct {
 	Plan
 	HasPlan, ReadOnly bool
+	// PlanRedirects is what Redirects would be if the account were not read-only.
+	PlanRedirects bool
 }
 
 // ReadAllowance returns the account's allowance as this node knows it.
@@ -264,6 +266,7 @@ func (a *Account) ReadAllowance() (Allowance, error) {
 			out.Plan = Plan{Quota: t.Copied.Quota, Undelete: t.Copied.Undelete, Forwarding: t.Plan == "", Redirects: t.Plan == ""}
 		}
 		out.HasPlan = t.Plan != ""
+		out.PlanRedirects = out.Redirects
 		if t.Undelete != nil {
 			out.Undelete = *t.Undelete
 		}

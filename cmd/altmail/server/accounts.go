@@ -12,12 +12,17 @@ import (
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 // connectAccountRules gives the rules for accounts their settings and clock.
 func (n *Node) connectAccountRules() {
 	s := n.provision
 	s.Relay = n.relayNotice
+	s.ListRedirects = func(ctx context.Context, a *lookup.Account, notice *commit.Message) ([]string, error) {
+		return n.sender.sieve.ListNoticeRedirects(ctx, a, notice, n.clock.now())
+	}
 	s.Alert = func(ctx context.Context, op cluster.OpID, contact, subject, text string) error {
 		return n.queueAlert(ctx, contact, &alert.Mail{ID: hex.EncodeToString(op[:]), Date: n.clock.now().Unix(), Subject: subject, Body: text})
 	}

@@ -102,6 +102,8 @@ type Filter struct {
 	MayReject bool
 	// Prepaid is the result of fairshare.Scheduler.AdmitDelivery.
 	Prepaid time.Duration
+
+	isNotice bool // see ListNoticeRedirects
 }
 
 // Rejection is the error for a message that a script has rejected.
@@ -170,6 +172,9 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	if err != nil {
 		return err
 	}
+	if f.isNotice {
+		allowed.Redirects = allowed.PlanRedirects
+	}
 	mark := a.LoopMark()
 	in := &sieve.Input{
 		Host: d.host, Raw: m.Raw, Prefix: f.Prefix, From: m.From, To: f.To, Now: m.Now, Junk: f.Junk, NoReply: m.Forged,
@@ -214,14 +219,27 @@ func (f *Filter) executeScript(d *decision, src []byte, budget int) error {
 	return err
 }
 
-// Try runs the account's active script and changes nothing. It returns nil if no script is
-// active, and a *sieve.Error if the script fails.
-func (f *Filter) Try(ctx context.Context, a *lookup.Account) (*sieve.Outcome, error) {
-	d, err := f.runActiveScript(ctx, a, false, false)
-	if d.fault != nil {
-		return nil, d.fault
+// ListNoticeRedirects returns the addresses to which an account's active script would redirect a
+// notice of the provider. It changes nothing. Neither non-payment nor the account's share of the
+// node keeps the script from redirecting (H28). A script that fails redirects nowhere.
+func (r *Runner) ListNoticeRedirects(ctx context.Context, a *lookup.Account, notice *commit.Message, now time.Time) ([]string, error) {
+	_, src, _, err := a.ActiveScript()
+	if err != nil || src == nil {
+		return nil, err
 	}
-	return d.out, err
+	f := &Filter{Runner: r, Message: &Message{Message: notice, Now: now}, To: a.Address(), Address: a.Address(), isNotice: true}
+	d := decision{host: &host{ctx: ctx, runner: r, account: a, now: now}}
+	err = f.executeScript(&d, src, sieve.CheapCost)
+	if err != nil {
+		return nil, err
+	}
+	var targets []string
+	for _, redirect := range d.out.Redirects {
+		for _, valid := range buildEnvelope("", sign.Facts{}, redirect.To).To {
+			targets = append(targets, valid.Address)
+		}
+	}
+	return targets, nil
 }
 
 // Rejects returns the rejection of the account's script, or nil. It changes nothing. If the
