@@ -32,8 +32,6 @@ const (
 	maxFile = maxInput + 4<<20
 	// maxQuoted bounds the text of a refused message that the operator gets, in bytes.
 	maxQuoted = 16 << 10
-	// keysName names the spoolKeys in the keyring.
-	keysName = "sendmail-spool"
 )
 
 // errInvalid marks a file that will never be a message.
@@ -47,14 +45,8 @@ type Pickup struct {
 	EraseWithin func() time.Duration
 	Log         *slog.Logger
 
-	keys spoolKeys
-}
-
-// spoolKeys are the private keys of the spool. The JSON names are frozen.
-type spoolKeys struct {
-	// Keys has the published key and then the one before it, which a sender may just have read.
-	Keys []string  `json:"keys"`
-	Made time.Time `json:"made"`
+	keys        spoolKeys
+	copiedUnder keyring.Epoch // the root key that seals keysCopyFile
 }
 
 // Open creates the spool and publishes its key.
@@ -72,60 +64,7 @@ func (p *Pickup) Open() error {
 			return err
 		}
 	}
-	stored, ok := p.Ring.Get(keysName)
-	if !ok {
-		return p.replaceKey()
-	}
-	err := json.Unmarshal(stored, &p.keys)
-	if err != nil {
-		return err
-	}
-	return p.publishKey()
-}
-
-// replaceKey makes a new key, and forgets the oldest. That erases what the blocks of removed files
-// still hold (P6).
-func (p *Pickup) replaceKey() error {
-	key, err := age.GenerateX25519Identity()
-	if err != nil {
-		return err
-	}
-	keys := spoolKeys{Keys: []string{key.String()}, Made: time.Now()}
-	if len(p.keys.Keys) > 0 {
-		// If the last attempt failed to publish its key, senders still use the one that would be forgotten.
-		err = p.publishKey()
-		if err != nil {
-			return err
-		}
-		keys.Keys = append(keys.Keys, p.keys.Keys[0])
-	}
-	stored, err := json.Marshal(keys)
-	if err != nil {
-		return err
-	}
-	err = p.Ring.Put(keysName, stored)
-	if err != nil {
-		return err
-	}
-	p.keys = keys
-	return p.publishKey()
-}
-
-func (p *Pickup) publishKey() error {
-	key, err := age.ParseX25519Identity(p.keys.Keys[0])
-	if err != nil {
-		return err
-	}
-	path := filepath.Join(p.Spool, keyFile)
-	f, err := os.Create(path + ".new")
-	if err != nil {
-		return err
-	}
-	err = errors.Join(fillFile(f, []byte(key.Recipient().String()+"\n"), 0o644), f.Close())
-	if err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), path)
+	return p.loadKeys()
 }
 
 // Run empties the spool until ctx ends. Open must have succeeded.
@@ -154,6 +93,9 @@ func (p *Pickup) emptySpool(ctx context.Context) error {
 		return err
 	}
 	var failure error
+	if p.copiedUnder != p.Ring.CurrentRoot() {
+		failure = p.copyKeys()
+	}
 	waiting := map[uint32]bool{}
 	for _, f := range files {
 		if waiting[f.owner] || ctx.Err() != nil {
@@ -177,6 +119,9 @@ func (p *Pickup) pickUpFile(ctx context.Context, f keptFile) error {
 		return nil // it may still be written
 	}
 	m, err := p.readFile(f)
+	if errors.As(err, new(*age.NoIdentityMatchError)) {
+		m, err = describeLoss(f), nil
+	}
 	if errors.Is(err, errInvalid) {
 		p.Log.Warn("removing a file from the spool of local mail", "uid", f.owner, "err", err)
 		return os.Remove(f.path)
@@ -223,6 +168,15 @@ func describeRefusal(m *submission, refusal *Error) *submission {
 		"A message waited while this node was down, and was then refused:\n\n%.500s\n\nIt begins:\n\n%s",
 		refusal.Text, m.text[:min(len(m.text), maxQuoted)])
 	return &submission{ID: m.ID, Options: &Options{To: []string{"root"}}, text: text}
+}
+
+// describeLoss returns a mail to the operator in place of a message whose key is lost.
+func describeLoss(f keptFile) *submission {
+	text := "Subject: Local mail was lost\n\n" +
+		"A message with the sender and date of this one waited while this node was down.\n" +
+		"It can no longer be decrypted, because the node's data directory was replaced,\n" +
+		"and the cluster does not have the root key of that time.\n"
+	return &submission{ID: f.Name(), Options: &Options{To: []string{"root"}}, text: []byte(text)}
 }
 
 // readFile returns the message of a file. Its owner may have replaced the file since the listing.

@@ -92,6 +92,25 @@ func TestSpoolKeyIsForgotten(t *testing.T) {
 	}
 }
 
+// A node that is wiped and joins again has the cluster's root key, and nothing else of its keyring.
+func TestSpoolSurvivesRejoin(t *testing.T) {
+	socket, p, _ := openSpool(t)
+	p.EraseWithin = func() time.Duration { return time.Hour }
+	former := p.Ring.CurrentRoot()
+	next, err := p.Ring.NewRoot()
+	check(t, err)
+	check(t, p.Ring.UseRoot(next))
+	check(t, p.Ring.DropRoot(former))
+	check(t, p.emptySpool(t.Context()))
+	f := keepOne(t, socket)
+
+	check(t, p.Ring.Put(keysName, nil))
+	rejoined := &Pickup{Server: p.Server, Spool: p.Spool, Ring: p.Ring, EraseWithin: p.EraseWithin, Log: p.Log}
+	check(t, rejoined.Open())
+	_, err = rejoined.readFile(f)
+	check(t, err)
+}
+
 func TestForgedFilesAreNotSent(t *testing.T) {
 	for name, forge := range map[string]func(t *testing.T, p *Pickup, path string){
 		"a copy of another user's message": func(t *testing.T, p *Pickup, path string) {
