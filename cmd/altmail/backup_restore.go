@@ -246,10 +246,14 @@ func (c *backupRestoreCmd) restoreCluster(e *env, src *restore.Source) (err erro
 	if done.Lost > 0 {
 		err = exit.Errorf(exit.Partly, "%d bodies are lost: the repository is damaged", done.Lost)
 	}
+	if len(done.Unreadable) > 0 {
+		err = errors.Join(err, exit.Errorf(exit.Partly, "%s; take that mail from another snapshot with altmail backup restore --account", done.Unreadable.Describe()))
+	}
 	return c.printResult(e, object{
 		"cluster": next.Cluster, "as_of": src.Time().Format(time.RFC3339), "accounts": done.Accounts, "messages": done.Messages - done.Expunged,
 		"expunged_meanwhile": done.Expunged, "closed_accounts": done.Closed, "lost": done.Lost, "logins_open": c.Open,
 		"offloaded_bodies": done.InBucket.Bodies, "prefix": plan.Prefix, "former_prefix": done.FormerPrefix, "access": done.Rights.List,
+		"unreadable_accounts": done.Unreadable,
 	}, err)
 }
 

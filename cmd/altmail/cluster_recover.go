@@ -355,8 +355,11 @@ func (c *clusterRecoverCmd) carryOut(e *env, r *offline.Recovery) error {
 	if sum.Lost > 0 {
 		err = errors.Join(err, exit.Errorf(exit.Partly, "%d bodies are lost; their messages are shown without content", sum.Lost))
 	}
+	if len(r.Unreadable) > 0 {
+		err = errors.Join(err, exit.Errorf(exit.Partly, "%s; before you start this node, consider a survivor that holds more of group 0, or a backup", r.Unreadable.Describe()))
+	}
 	return c.printResult(e, object{
 		"cluster": r.Plan.Cluster, "name": r.Plan.Self.Name, "accounts": sum.Accounts, "messages": sum.Messages, "lost": sum.Lost, "logins_open": c.Open,
-		"needs_claim": r.NeedsClaim, "access": r.Rights.List,
+		"needs_claim": r.NeedsClaim, "access": r.Rights.List, "unreadable_accounts": r.Unreadable,
 	}, err)
 }

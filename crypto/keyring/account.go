@@ -104,6 +104,12 @@ func (a *Account) ID() uint64 { return a.id }
 // Epoch returns the epoch that new values are sealed under.
 func (a *Account) Epoch() Epoch { return a.keys[len(a.keys)-1].epoch }
 
+// Predates reports whether a value is sealed under a later key than the account's newest.
+func (a *Account) Predates(sealed []byte) bool {
+	e, err := boxEpoch(sealed)
+	return err == nil && e > a.Epoch()
+}
+
 // Epochs returns the epochs held, ascending.
 func (a *Account) Epochs() []Epoch {
 	out := make([]Epoch, len(a.keys))

@@ -5,6 +5,7 @@ import (
 	"encoding/base64"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"altmail.se/altmail/crypto/keyring"
@@ -128,4 +129,50 @@ func (v *View) Stale(after mailstore.ContentID, limit, size int) (out []SealedCo
 		err = nil
 	}
 	return out, err
+}
+
+// LacksKeys reports whether a message, or a name that is needed to list messages, is sealed under a
+// key that the account got after it was opened. It reads all of the account's content rows.
+func (v *View) LacksKeys() (bool, error) {
+	keys := v.a.keys
+	names, err := v.listSealedNames()
+	if err != nil {
+		return false, err
+	}
+	if slices.ContainsFunc(names, func(name state.NameRow) bool { return keys.Predates(name.Sealed) }) {
+		return true, nil
+	}
+	err = v.r.ContentsAfter(v.a.id, mailstore.ContentID{}, func(row *state.ContentRow) error {
+		if keys.Predates(row.WrappedKey) || keys.Predates(row.Summary) {
+			return errEnough
+		}
+		return nil
+	})
+	if errors.Is(err, errEnough) {
+		return true, nil
+	}
+	return false, err
+}
+
+// listSealedNames returns the names of the account's subscriptions, mailboxes and keywords.
+func (v *View) listSealedNames() ([]state.NameRow, error) {
+	names, err := v.r.Subscriptions(v.a.id)
+	if err != nil {
+		return nil, err
+	}
+	boxes, err := v.r.Mailboxes(v.a.id)
+	if err != nil {
+		return nil, err
+	}
+	for _, box := range boxes {
+		names = append(names, box.NameRow)
+	}
+	keywords, err := v.r.Keywords(v.a.id)
+	if err != nil {
+		return nil, err
+	}
+	for _, keyword := range keywords {
+		names = append(names, keyword.NameRow)
+	}
+	return names, nil
 }

@@ -37,6 +37,7 @@ type Recovery struct {
 	NeedsClaim bool
 	Stranded   uint64
 	Rights     Rights
+	Unreadable Unreadable
 }
 
 // Steps of a plan that are done. The numbers are on the disk.
@@ -110,6 +111,10 @@ func (r *Recovery) Run() (sum restore.Adopted, err error) {
 	}
 	if r.NeedsClaim = bucket.IsAttached(); !r.NeedsClaim {
 		r.Stranded = bucket.Offloaded.Bodies
+	}
+	r.Unreadable, err = listUnreadable(context.Background(), r.Ring, o.states)
+	if err != nil {
+		return sum, err
 	}
 	r.Rights = listRights(context.Background(), r.Ring, o.states)
 	if err := os.RemoveAll(r.Config.GroupsDir()); err != nil {

@@ -28,7 +28,7 @@ import (
 // RestoreOptions controls Restore.
 type RestoreOptions struct {
 	LoginsClosed string // why logins are closed afterwards; empty leaves them open
-	LoseMessages bool   // continue although the repository has lost bodies
+	LoseMessages bool   // continue although the repository has lost bodies, or accounts are unreadable
 	// Bucket is the new folder for offloaded bodies; nil brings them to the node. IsResumed means
 	// that an earlier run may have stored some there.
 	Bucket    *offload.Settings
@@ -46,6 +46,7 @@ type Restored struct {
 	FormerAddress, FormerPrefix string
 	InBucket                    offload.Amount
 	Rights                      Rights
+	Unreadable                  Unreadable
 }
 
 // Restore fills a data directory from a backup, for the first node of the
@@ -78,6 +79,14 @@ func Restore(ctx context.Context, cfg *config.Config, ring *keyring.Ring, src *r
 	}
 	if err := o.journal.Settle(); err != nil {
 		return sum, err
+	}
+	sum.Unreadable, err = listUnreadable(ctx, ring, o.states)
+	if err != nil {
+		return sum, err
+	}
+	if len(sum.Unreadable) > 0 && !opt.LoseMessages {
+		return sum, exit.Errorf(exit.NotAllowed, "%s; empty %s and choose another time or snapshot, or restore the rest with --accept-risk=lose-messages",
+			sum.Unreadable.Describe(), cfg.DataDir)
 	}
 	former, err := restore.ReadBucket(ring, o.states.Directory(), o.listMail())
 	if err != nil {
