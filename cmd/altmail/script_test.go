@@ -31,6 +31,7 @@ func TestMain(m *testing.M) {
 //
 //	exits CODE args...     runs altmail and expects that exit code; with --json, see checkJSON
 //	await CODE args...     repeats altmail until it exits with that code
+//	awaitfile FILE         waits until the file exists and is not empty
 //	nodeconfig NAME [SOURCE]  writes NAME.toml for a node on free loopback
 //	                       ports, with its data in NAME and its key in NAME.key;
 //	                       the key comes from SOURCE: file, credential, passphrase
@@ -57,7 +58,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"configure": cmdConfigure, "certificate": cmdCertificate, "reload": cmdReload, "monitor": cmdMonitor,
 			"announces": cmdAnnounces, "smarthost": cmdSmarthost, "submit": cmdSubmit, "receive": cmdReceive, "prints": cmdPrints,
-			"exits": cmdExits, "await": cmdAwait, "nodeconfig": cmdNodeConfig,
+			"exits": cmdExits, "await": cmdAwait, "awaitfile": cmdAwaitFile, "nodeconfig": cmdNodeConfig,
 			"zone": cmdZone, "term": cmdTerm, "crash": cmdCrash, "greets": cmdGreets, "guess": cmdGuess, "drain": cmdDrain,
 			"mailtree": cmdMailTree, "keysource": cmdKeySource, "moves": cmdMoves, "shake": cmdShake, "dovecot": cmdDovecot, "holds": cmdHolds,
 		},
@@ -119,6 +120,16 @@ func cmdAwait(ts *testscript.TestScript, neg bool, args []string) {
 		return got == want
 	}, func() { ts.Fatalf("exit code %d after %s, want %d", got, patience, want) })
 	checkJSON(ts, want, args[1:])
+}
+
+func cmdAwaitFile(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) != 1 {
+		ts.Fatalf("usage: awaitfile FILE")
+	}
+	poll(ts, func() bool {
+		info, err := os.Stat(ts.MkAbs(args[0]))
+		return err == nil && info.Size() > 0
+	}, func() { ts.Fatalf("%s is missing or empty after %s", args[0], patience) })
 }
 
 // poll asks until the answer is yes or patience ends.

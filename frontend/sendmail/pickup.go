@@ -45,11 +45,11 @@ type Pickup struct {
 	EraseWithin func() time.Duration
 	Log         *slog.Logger
 
-	keys        spoolKeys
-	copiedUnder keyring.Epoch // the root key that seals keysCopyFile
+	keys         spoolKeys
+	securedUnder keyring.Epoch // the root key's epoch when keys was copied and published; 0: not yet
 }
 
-// Open creates the spool and publishes its key.
+// Open creates the spool with its first key. It needs no majority.
 func (p *Pickup) Open() error {
 	for _, dir := range []struct {
 		path string
@@ -88,13 +88,16 @@ func (p *Pickup) Run(ctx context.Context) {
 
 // emptySpool queues the messages of the spool. A user whose message must wait holds up no other.
 func (p *Pickup) emptySpool(ctx context.Context) error {
+	if len(p.keys.Keys) == 0 {
+		err := p.adoptCopy(ctx)
+		if err != nil {
+			return fmt.Errorf("read the copy of the spool's keys: %w", err)
+		}
+	}
+	failure := p.secureKeys(ctx)
 	files, err := listKept(p.Spool)
 	if err != nil {
 		return err
-	}
-	var failure error
-	if p.copiedUnder != p.Ring.CurrentRoot() {
-		failure = p.copyKeys()
 	}
 	waiting := map[uint32]bool{}
 	for _, f := range files {
@@ -107,10 +110,17 @@ func (p *Pickup) emptySpool(ctx context.Context) error {
 			failure = err
 		}
 	}
-	if len(files) == 0 && time.Since(p.keys.Made).Abs() >= p.EraseWithin()/3 {
-		return p.replaceKey()
+	if failure != nil {
+		return failure
 	}
-	return failure
+	if len(files) > 0 || time.Since(p.keys.Made).Abs() < p.EraseWithin()/3 {
+		return nil
+	}
+	err = p.makeKey()
+	if err != nil {
+		return err
+	}
+	return p.secureKeys(ctx)
 }
 
 // pickUpFile queues the message of a file and removes the file.
@@ -175,7 +185,7 @@ func describeLoss(f keptFile) *submission {
 	text := "Subject: Local mail was lost\n\n" +
 		"A message with the sender and date of this one waited while this node was down.\n" +
 		"It can no longer be decrypted, because the node's data directory was replaced,\n" +
-		"and the cluster does not have the root key of that time.\n"
+		"and the cluster is another one, or was restored from a backup that lacks the key.\n"
 	return &submission{ID: f.Name(), Options: &Options{To: []string{"root"}}, text: []byte(text)}
 }
 
@@ -211,19 +221,7 @@ func (p *Pickup) readFile(listed keptFile) (*submission, error) {
 }
 
 func (p *Pickup) openMessage(sealed []byte) (*keptHeader, error) {
-	var keys []age.Identity
-	for _, text := range p.keys.Keys {
-		key, err := age.ParseX25519Identity(text)
-		if err != nil {
-			return nil, err
-		}
-		keys = append(keys, key)
-	}
-	r, err := age.Decrypt(bytes.NewReader(sealed), keys...)
-	if err != nil {
-		return nil, err
-	}
-	plain, err := io.ReadAll(r)
+	plain, err := decryptWithKeys(p.keys.Keys, sealed)
 	if err != nil {
 		return nil, err
 	}

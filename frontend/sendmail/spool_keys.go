@@ -1,25 +1,36 @@
 package sendmail
 
 import (
+	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"filippo.io/age"
 
 	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
 )
 
 const (
 	// keysName names the spoolKeys in the keyring.
 	keysName = "sendmail-spool"
-	// keysCopyFile is their copy in the spool, sealed under the cluster's root key. It opens the kept
-	// mail after the data directory was wiped and the node has joined again.
+	// keysCopyFile is their copy in the spool, encrypted to one of the cluster's wrappingKeys. It
+	// opens the kept mail after the data directory was wiped and the node has joined again.
 	keysCopyFile = "private-keys"
+	// wrappingRecord names the cluster's record that holds the wrappingKeys.
+	wrappingRecord = "sendmail/wrapping-keys"
+	// maxWrappingKeys is the number of root keys for which that record has a key.
+	maxWrappingKeys = 100
 )
 
 // spoolKeys are the private keys of the spool. The JSON names are frozen.
@@ -29,83 +40,98 @@ type spoolKeys struct {
 	Made time.Time `json:"made"`
 }
 
-// loadKeys takes the keys from the keyring or else from their copy, or makes the first one.
-func (p *Pickup) loadKeys() (err error) {
+// wrappingKeys are age identities, one for each epoch of the root key. A former member therefore
+// cannot open a copy that was made after the next rotation. Unlike root keys, former wrapping keys
+// are kept, because a host that was away during a rotation still has its copy under one of them.
+type wrappingKeys map[keyring.Epoch]string
+
+// addKey makes the key of an epoch unless it exists, and drops the oldest beyond maxWrappingKeys.
+func (w *wrappingKeys) addKey(root keyring.Epoch) error {
+	if (*w)[root] != "" {
+		return nil
+	}
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		return err
+	}
+	if *w == nil {
+		*w = wrappingKeys{}
+	}
+	if len(*w) >= maxWrappingKeys {
+		epochs := slices.Sorted(maps.Keys(*w))
+		delete(*w, epochs[0])
+	}
+	(*w)[root] = key.String()
+	return nil
+}
+
+// loadKeys takes the keys from the keyring. A new spool gets a key at once, so that it takes mail
+// without a majority. All else needs the cluster, and is left to secureKeys.
+func (p *Pickup) loadKeys() error {
 	stored, ok := p.Ring.Get(keysName)
-	if !ok {
-		stored, err = p.adoptCopy()
+	if ok {
+		err := json.Unmarshal(stored, &p.keys)
 		if err != nil {
 			return err
 		}
 	}
-	if stored == nil {
-		return p.replaceKey()
-	}
-	err = json.Unmarshal(stored, &p.keys)
-	if err != nil {
+	_, err := os.Stat(filepath.Join(p.Spool, keysCopyFile))
+	if !errors.Is(err, fs.ErrNotExist) {
 		return err
+	}
+	if !ok {
+		err = p.makeKey()
+		if err != nil {
+			return err
+		}
 	}
 	return p.publishKey()
 }
 
-// adoptCopy puts the copy of the keys into the keyring and returns it. It returns nil if the spool
-// has no copy that this cluster can open.
-func (p *Pickup) adoptCopy() ([]byte, error) {
+// adoptCopy gives a node with a new keyring the keys from the spool's copy. It makes a new key if
+// this cluster cannot open the copy.
+func (p *Pickup) adoptCopy(ctx context.Context) error {
 	sealed, err := os.ReadFile(filepath.Join(p.Spool, keysCopyFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	stored, err := p.Ring.OpenRoot(keyring.KindRecord, []byte(keysName), sealed)
+	// A node that has just joined may not have the record yet (H8).
+	err = p.Server.Lookup.SyncDirectory(ctx)
+	if err != nil {
+		return err
+	}
+	wrapping, err := lookup.ReadRecord[wrappingKeys](p.Server.Lookup, wrappingRecord)
+	if err != nil {
+		return err
+	}
+	stored, err := decryptWithKeys(slices.Collect(maps.Values(wrapping)), sealed)
 	if err != nil {
 		p.Log.Warn("could not open the former keys of the spool of local mail", "spool", p.Spool, "err", err)
-		return nil, nil
+		return p.makeKey()
 	}
-	return stored, p.Ring.Put(keysName, stored)
+	var keys spoolKeys
+	err = json.Unmarshal(stored, &keys)
+	if err != nil {
+		return err
+	}
+	return p.storeKeys(keys)
 }
 
-// copyKeys seals the keys under the current root key. It overwrites the former copy in place, so
-// that no free block keeps a forgotten key (P6).
-func (p *Pickup) copyKeys() error {
-	root := p.Ring.CurrentRoot()
-	stored, err := json.Marshal(p.keys)
-	if err != nil {
-		return err
-	}
-	sealed, err := p.Ring.SealRoot(keyring.KindRecord, []byte(keysName), stored)
-	if err != nil {
-		return err
-	}
-	f, err := os.OpenFile(filepath.Join(p.Spool, keysCopyFile), os.O_WRONLY|os.O_CREATE, 0o600)
-	if err != nil {
-		return err
-	}
-	err = errors.Join(f.Truncate(int64(len(sealed))), fillFile(f, sealed, 0o600), f.Close())
-	if err != nil {
-		return err
-	}
-	p.copiedUnder = root
-	return nil
-}
-
-// replaceKey makes a new key, and forgets the oldest. That erases what the blocks of removed files
-// still hold (P6).
-func (p *Pickup) replaceKey() error {
+// makeKey makes a new key, and forgets the oldest. That erases what the blocks of removed files
+// still hold (P6). The newest key must have been published, or senders still use the oldest.
+func (p *Pickup) makeKey() error {
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		return err
 	}
 	keys := spoolKeys{Keys: []string{key.String()}, Made: time.Now()}
 	if len(p.keys.Keys) > 0 {
-		// If the last attempt failed to publish its key, senders still use the one that would be forgotten.
-		err = p.publishKey()
-		if err != nil {
-			return err
-		}
 		keys.Keys = append(keys.Keys, p.keys.Keys[0])
 	}
+	return p.storeKeys(keys)
+}
+
+func (p *Pickup) storeKeys(keys spoolKeys) error {
 	stored, err := json.Marshal(keys)
 	if err != nil {
 		return err
@@ -115,15 +141,78 @@ func (p *Pickup) replaceKey() error {
 		return err
 	}
 	p.keys = keys
-	return p.publishKey()
+	p.securedUnder = 0
+	return nil
 }
 
-// publishKey offers the newest key to senders, once the spool has its copy.
-func (p *Pickup) publishKey() error {
-	err := p.copyKeys()
+// secureKeys copies the keys to the spool and then publishes the newest. It does nothing if
+// neither they nor the root key have changed since it last succeeded.
+func (p *Pickup) secureKeys(ctx context.Context) error {
+	root := p.Ring.CurrentRoot()
+	if p.securedUnder == root {
+		return nil
+	}
+	wrappingKey, err := p.findWrappingKey(ctx, root)
+	if err != nil {
+		return fmt.Errorf("get the cluster's key for spools: %w", err)
+	}
+	err = p.copyKeys(wrappingKey)
 	if err != nil {
 		return fmt.Errorf("copy the keys to the spool: %w", err)
 	}
+	err = p.publishKey()
+	if err != nil {
+		return err
+	}
+	p.securedUnder = root
+	return nil
+}
+
+// findWrappingKey returns the wrapping key of an epoch. Only the first node to ask needs a majority.
+func (p *Pickup) findWrappingKey(ctx context.Context, root keyring.Epoch) (*age.X25519Identity, error) {
+	known, err := lookup.ReadRecord[wrappingKeys](p.Server.Lookup, wrappingRecord)
+	if err != nil {
+		return nil, err
+	}
+	key := known[root]
+	if key != "" {
+		return age.ParseX25519Identity(key)
+	}
+	err = commit.ChangeRecord(ctx, p.Server.Commit, wrappingRecord, func(w *wrappingKeys) error {
+		err := w.addKey(root)
+		key = (*w)[root]
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return age.ParseX25519Identity(key)
+}
+
+// copyKeys overwrites the former copy in place, so that no free block keeps a forgotten key (P6).
+func (p *Pickup) copyKeys(wrappingKey *age.X25519Identity) error {
+	var sealed bytes.Buffer
+	w, err := age.Encrypt(&sealed, wrappingKey.Recipient())
+	if err != nil {
+		return err
+	}
+	err = json.NewEncoder(w).Encode(p.keys)
+	if err != nil {
+		return err
+	}
+	err = w.Close()
+	if err != nil {
+		return err
+	}
+	f, err := os.OpenFile(filepath.Join(p.Spool, keysCopyFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Truncate(int64(sealed.Len())), fillFile(f, sealed.Bytes(), 0o600), f.Close())
+}
+
+// publishKey offers the newest key to senders.
+func (p *Pickup) publishKey() error {
 	key, err := age.ParseX25519Identity(p.keys.Keys[0])
 	if err != nil {
 		return err
@@ -138,4 +227,21 @@ func (p *Pickup) publishKey() error {
 		return err
 	}
 	return os.Rename(f.Name(), path)
+}
+
+// decryptWithKeys decrypts a file that is encrypted to one of the given age identities.
+func decryptWithKeys(keys []string, sealed []byte) ([]byte, error) {
+	var identities []age.Identity
+	for _, text := range keys {
+		identity, err := age.ParseX25519Identity(text)
+		if err != nil {
+			return nil, err
+		}
+		identities = append(identities, identity)
+	}
+	r, err := age.Decrypt(bytes.NewReader(sealed), identities...)
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r)
 }

@@ -2,16 +2,22 @@ package sendmail
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/crypto/keyring"
+	"altmail.se/altmail/mailstore/lookup"
 	"altmail.se/altmail/mailstore/storetest"
 )
 
@@ -29,6 +35,7 @@ func openSpool(t *testing.T) (string, *Pickup, *storetest.Stack) {
 	p := &Pickup{
 		Server: &Server{
 			Lookup:   stack.Lookup,
+			Commit:   stack.Commit,
 			User:     func(context.Context) string { return "www" },
 			Settings: func() Settings { return Settings{MaxMessage: 100} },
 		},
@@ -92,23 +99,76 @@ func TestSpoolKeyIsForgotten(t *testing.T) {
 	}
 }
 
-// A node that is wiped and joins again has the cluster's root key, and nothing else of its keyring.
-func TestSpoolSurvivesRejoin(t *testing.T) {
-	socket, p, _ := openSpool(t)
-	p.EraseWithin = func() time.Duration { return time.Hour }
-	former := p.Ring.CurrentRoot()
-	next, err := p.Ring.NewRoot()
+// useNewRoot makes a new root key current, and returns its epoch.
+func useNewRoot(t *testing.T, ring *keyring.Ring) keyring.Epoch {
+	t.Helper()
+	root, err := ring.NewRoot()
 	check(t, err)
-	check(t, p.Ring.UseRoot(next))
-	check(t, p.Ring.DropRoot(former))
+	check(t, ring.UseRoot(root))
+	return root
+}
+
+// A node that is wiped and joins again has the cluster's records, and none of the spool's keys. It
+// must not give the mail up while it cannot read those records.
+func TestSpoolSurvivesRejoin(t *testing.T) {
+	socket, p, stack := openSpool(t)
 	check(t, p.emptySpool(t.Context()))
 	f := keepOne(t, socket)
+	useNewRoot(t, p.Ring)
 
 	check(t, p.Ring.Put(keysName, nil))
 	rejoined := &Pickup{Server: p.Server, Spool: p.Spool, Ring: p.Ring, EraseWithin: p.EraseWithin, Log: p.Log}
+	stack.Unavailable(true)
 	check(t, rejoined.Open())
+	err := rejoined.emptySpool(t.Context())
+	if !errors.Is(err, cluster.ErrUnavailable) {
+		t.Errorf("without a majority, the pickup reports %v", err)
+	}
+	stack.Unavailable(false)
+	check(t, rejoined.adoptCopy(t.Context()))
 	_, err = rejoined.readFile(f)
 	check(t, err)
+}
+
+// The thief of a node knows the wrapping keys from before the next rotation (P5).
+func TestCopyFollowsRootKey(t *testing.T) {
+	_, p, stack := openSpool(t)
+	check(t, p.secureKeys(t.Context()))
+	stolen, err := lookup.ReadRecord[wrappingKeys](stack.Lookup, wrappingRecord)
+	check(t, err)
+	for _, opens := range []bool{true, false} {
+		sealed, err := os.ReadFile(filepath.Join(p.Spool, keysCopyFile))
+		check(t, err)
+		_, err = decryptWithKeys(slices.Collect(maps.Values(stolen)), sealed)
+		if (err == nil) != opens {
+			t.Errorf("opening the copy with the stolen keys gives %v; it should open: %t", err, opens)
+		}
+		useNewRoot(t, p.Ring)
+		check(t, p.secureKeys(t.Context()))
+	}
+}
+
+func TestWrappingKeysAreBounded(t *testing.T) {
+	var keys wrappingKeys
+	for root := range keyring.Epoch(maxWrappingKeys + 1) {
+		check(t, keys.addKey(root+1))
+	}
+	if len(keys) != maxWrappingKeys || keys[1] != "" {
+		t.Errorf("the record has the epochs %v", slices.Sorted(maps.Keys(keys)))
+	}
+}
+
+func TestKeyRecordBytes(t *testing.T) {
+	for want, record := range map[string]any{
+		`{"1":"a","2":"b"}`: wrappingKeys{1: "a", 2: "b"},
+		`{"keys":["b","a"],"made":"1970-01-01T00:00:00Z"}`: spoolKeys{Keys: []string{"b", "a"}, Made: time.Unix(0, 0).UTC()},
+	} {
+		got, err := json.Marshal(record)
+		check(t, err)
+		if string(got) != want {
+			t.Errorf("the record is %s, want %s", got, want)
+		}
+	}
 }
 
 func TestForgedFilesAreNotSent(t *testing.T) {
