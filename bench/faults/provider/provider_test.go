@@ -70,7 +70,8 @@ func TestSabotage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a bug may take several seeds")
 	}
-	const mostSeeds = 20
+	// About one seed in eight finds the rarest bug, so that 60 seeds miss it once in 3,000 runs.
+	const mostSeeds = 60
 	for bug, symptom := range map[string]string{
 		"hide_gone_body":  "waited in vain for a healthy cluster",
 		"no_brake":        "the account was erased, but",
