@@ -25,9 +25,8 @@ const (
 func (s *Service) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
 	case "":
-		now, _ := s.readClock()
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
-		erasure := s.readPolicy().findErasure(*t, false, now)
+		erasure := s.readPolicy().findErasure(*t, false, s.findWaitStart())
 		t.Closure.Erasure, t.Closure.Promised = erasure, erasure
 	case byNonPayment:
 		t.Closure.By = by

@@ -19,10 +19,15 @@ import (
 // maxReported bounds the accounts in one mail to the operator.
 const maxReported = 1000
 
+// maxClockError is how far an announcement may be dated ahead before its dates count as wrong.
+const maxClockError = 24 * time.Hour
+
 // conditions holds what an automatic step depends on, beside its account.
 type conditions struct {
-	policy      Policy
-	time        time.Time
+	policy    Policy
+	time      time.Time // by which waits end
+	waitStart time.Time // see findWaitStart
+	// incarnation changes with each restore, recovery and outage, which void all announcements.
 	incarnation string
 	pause       string // see lookup.Reader.ReadErasurePause
 }
@@ -30,8 +35,18 @@ type conditions struct {
 // readConditions returns the conditions as this node knows them.
 func (s *Service) readConditions() (conditions, error) {
 	pause, err := s.Lookup.ReadErasurePause()
+	if err != nil {
+		return conditions{}, err
+	}
+	beat, err := lookup.ReadRecord[heartbeat](s.Lookup, recordHeartbeat)
+	if err != nil {
+		return conditions{}, err
+	}
 	now, incarnation := s.readClock()
-	return conditions{policy: s.readPolicy(), time: now, incarnation: incarnation, pause: pause}, err
+	if beat.Outages > 0 {
+		incarnation = fmt.Sprintf("%s+%d", incarnation, beat.Outages)
+	}
+	return conditions{policy: s.readPolicy(), time: now, waitStart: s.findWaitStart(), incarnation: incarnation, pause: pause}, nil
 }
 
 // confirmConditions returns the current conditions for a change of an account. The change takes
@@ -102,15 +117,23 @@ func (p Policy) findErasure(t lookup.Terms, suspended bool, announced time.Time)
 	if t.Closure.By == byNonPayment && !t.PaidUntil.IsZero() {
 		begin = findLatest(begin, findPaidEnd(t).Add(p.Schedule.CloseAfter))
 	}
+	if isPostdated(t.Closure, announced) {
+		return begin.Add(p.UndoClose)
+	}
 	return findLatest(begin.Add(p.UndoClose), t.Closure.Promised)
 }
 
+// isPostdated reports whether a close was announced by a clock that has been set back since.
+func isPostdated(c lookup.Closure, now time.Time) bool {
+	return c.Announced.Sub(now) > maxClockError
+}
+
 // isAnnounced reports whether the last announcement of a closed account's erasure still holds. A
-// restore or recovery voids it, because it may have lost a payment or a reopening. So does any
-// change of the settings or of the account that gives another time.
+// restore, recovery or outage voids it, because it may have lost a payment or a reopening. So does
+// any change of the clock, the settings or the account that gives another time.
 func (now conditions) isAnnounced(t lookup.Terms, suspended bool) bool {
 	c := t.Closure
-	if c.Announced.IsZero() || c.Incarnation != now.incarnation {
+	if c.Announced.IsZero() || c.Incarnation != now.incarnation || isPostdated(c, now.waitStart) {
 		return false
 	}
 	return now.policy.findErasure(t, suspended, c.Announced).Equal(c.Erasure)
@@ -130,7 +153,7 @@ func (now conditions) planErasure(t lookup.Terms, suspended bool) time.Time {
 	if now.isAnnounced(t, suspended) {
 		return t.Closure.Erasure
 	}
-	return now.policy.findErasure(t, suspended, now.time)
+	return now.policy.findErasure(t, suspended, now.waitStart)
 }
 
 // mayErase reports whether an account is to be erased now.
@@ -190,7 +213,7 @@ func (s *Service) announceClosures(ctx context.Context, now conditions, closed [
 			return fmt.Errorf("announce erasures to the operator: %w", err)
 		}
 		for _, a := range batch {
-			err := s.announceClosure(ctx, now.policy, a)
+			err := s.announceClosure(ctx, now, a)
 			if isInterruption(ctx, err) {
 				return errors.Join(err, ctx.Err())
 			}
@@ -214,7 +237,7 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		}
 		reason := now.policy.explainKeeping(t, a.info.Suspended)
 		if reason == "" {
-			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(now.policy.findErasure(t, a.info.Suspended, now.time)))
+			fmt.Fprintf(&text, ": erasure at %s\n", formatTime(now.policy.findErasure(t, a.info.Suspended, now.waitStart)))
 		} else {
 			fmt.Fprintf(&text, ": kept, because %s\n", reason)
 		}
@@ -225,9 +248,9 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 	return s.notifyOperator(ctx, "operator "+id.String(), subject, text.String())
 }
 
-// announceClosure mails the time of erasure to the user, under the policy that the operator's mail
-// was made with.
-func (s *Service) announceClosure(ctx context.Context, policy Policy, reported closedAccount) error {
+// announceClosure mails the time of erasure to the user, under the conditions that the operator's
+// mail was made with.
+func (s *Service) announceClosure(ctx context.Context, now conditions, reported closedAccount) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return s.Commit.ChangeAccount(ctx, reported.info.ID, func(c *commit.AccountChange) error {
@@ -237,8 +260,12 @@ func (s *Service) announceClosure(ctx context.Context, policy Policy, reported c
 			return nil // the operator's mail was not about this close
 		}
 		closure.Notice = rand.Text()
-		closure.Announced, closure.Incarnation = s.readClock()
-		closure.Erasure = policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
+		start := s.findWaitStart()
+		if isPostdated(*closure, start) {
+			closure.Promised = time.Time{}
+		}
+		closure.Announced, closure.Incarnation = start, now.incarnation
+		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
 		if closure.Promised.IsZero() {
 			closure.Promised = closure.Erasure
 		}

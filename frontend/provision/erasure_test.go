@@ -286,3 +286,19 @@ func TestSweepPassesDeferredAccount(t *testing.T) {
 	s.is(dropValue(s.Sweep(s.ctx)), commit.ErrDeferred)
 	s.expect(s.anna, lookup.StepClosed, 1)
 }
+
+// A user who forwards all mail sees only the forwarded notice.
+func TestErasureWaitsForForwardedNotice(t *testing.T) {
+	s := newShop(t)
+	s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
+	refusal := mailstore.ErrOverQuota
+	s.Relay = func(context.Context, cluster.OpID, []byte, []string) error { return refusal }
+	s.close(anna, false)
+	for range 2 {
+		s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
+		s.store.Advance(8 * day)
+	}
+	refusal = nil
+	s.pass(0)
+	s.expectErasureAfter(7 * day)
+}

@@ -136,9 +136,12 @@ func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.
 		return err
 	}
 	err = s.Relay(ctx, op, m.Raw, targets)
-	if err != nil && !errors.Is(err, cluster.ErrUnavailable) { // a repetition would fail too
+	if errors.Is(err, mailstore.ErrBadName) { // no mail reaches such a target
 		s.Log.Warn("could not forward a notice; the account has it", "account", a.ID(), "err", err)
 		return nil
 	}
-	return err
+	if err != nil {
+		return fmt.Errorf("forward the notice as the postmaster's mail: %w", err)
+	}
+	return nil
 }

@@ -52,7 +52,7 @@ func (s *Service) findOutlook(now conditions, i lookup.AccountInfo, t lookup.Ter
 		}
 		out.NextStep, out.NextStepAt = "erasure", now.planErasure(t, i.Suspended)
 	} else {
-		next, at := s.findNextStep(i.ID, t, now.time)
+		next, at := s.findNextStep(i.ID, t, now.waitStart)
 		if next == lookup.StepNone {
 			return out
 		}

@@ -39,4 +39,14 @@ func (s *Service) readClock() (now time.Time, incarnation string) {
 	return now.UTC().Truncate(time.Second), incarnation
 }
 
+// findWaitStart returns the time from which a wait that begins now is counted. That is the later of
+// the cluster's time and the wall clock, so that the wait stays whole when the former catches up.
+func (s *Service) findWaitStart() time.Time {
+	now, _ := s.readClock()
+	if s.WallClock == nil {
+		return now
+	}
+	return findLatest(now, s.WallClock().UTC().Truncate(time.Second))
+}
+
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 UTC") }

@@ -64,6 +64,8 @@ type Service struct {
 	// Clock returns the cluster's time (H21), and its incarnation, which a restore or recovery
 	// changes. If it is nil, the wall clock is used.
 	Clock func() (now time.Time, incarnation string)
+	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
+	WallClock func() time.Time
 	// Relay, if set, signs a notice and queues it for outside addresses, once for each op.
 	Relay func(ctx context.Context, op cluster.OpID, raw []byte, to []string) error
 	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
@@ -73,9 +75,10 @@ type Service struct {
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
 	ExportAccess func(*lookup.Account) (any, error)
 
-	changed  atomic.Bool // the directory, since the last sweep
-	archives archives
-	summary  erasureSummary
+	changed   atomic.Bool // the directory, since the last sweep
+	heartbeat atomic.Pointer[ownHeartbeat]
+	archives  archives
+	summary   erasureSummary
 }
 
 // reworded replaces the text of an error and keeps its kind.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"altmail.se/altmail/cluster"
@@ -27,6 +28,9 @@ func (s *Service) NoteChange() { s.changed.Store(true) }
 // Run calls Sweep, while this node leads the directory, after each change and whenever something
 // is due. It returns when ctx ends.
 func (s *Service) Run(ctx context.Context, leads func() bool) {
+	var beating sync.WaitGroup
+	defer beating.Wait()
+	beating.Go(func() { s.keepHeartbeat(ctx, leads) })
 	var due time.Time
 	var last Policy
 	for pause := sweepTick; ; {
@@ -62,6 +66,10 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 	err = s.checkMajority(ctx)
 	if err != nil {
 		return retry, err
+	}
+	err = s.renewHeartbeat(ctx)
+	if err != nil {
+		return retry, fmt.Errorf("renew the heartbeat: %w", err)
 	}
 	loginsClosed, err := s.Lookup.Setting(lookup.SettingLoginsClosed)
 	if err != nil || len(loginsClosed) > 0 {

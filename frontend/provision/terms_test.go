@@ -180,6 +180,7 @@ func TestNoticeIsStoredOnceDespiteQuota(t *testing.T) {
 	s := newShop(t)
 	s.is(s.Commit.SetQuota(s.ctx, s.anna, 1, 0), nil)
 	s.setTerms(anna, TermsChange{PaidUntil: s.formatDate(0)})
+	s.is(s.renewHeartbeat(s.ctx), nil)
 	s.failOnce(2) // the step is committed and the mail stored, but that is not recorded
 	s.is(dropValue(s.Sweep(s.ctx)), cluster.ErrUnavailable)
 	s.expect(s.anna, lookup.StepReminder, 1)
@@ -349,12 +350,13 @@ func TestRecordFormats(t *testing.T) {
 		lookup.Plan{Quota: 1, Aliases: 2, Recipients: 3, NewRecipients: 4, Undelete: 5, Forwarding: true, Redirects: true},
 		lookup.Alias{Note: "n", Off: true, Claimed: true},
 		broadcast{Broadcast{"s", "t", "p", "d"}, "id", at, at, []mailstore.AccountID{1}, 2},
+		heartbeat{At: at, Outages: 1},
 	})
 	want := strings.ReplaceAll(`[{"plan":"p","copied":{"quota":1,"undelete":2},"customer":"c","paid_until":@,`+
 		`"unpaid":{"step":3,"notice":"n","announced":@,"next":4,"next_at":@,"erasure":@,"incarnation":"i"},`+
 		`"closure":{"by":"user","notice":"n","announced":@,"erasure":@,"promised":@,"incarnation":"i","after_suspension":true,"paid_since":true},"sign_up":"password"},`+
 		`{"quota":1,"aliases":2,"recipients":3,"new_recipients":4,"undelete":5,"forwarding":true,"redirects":true},{"note":"n","off":true,"claimed":true},`+
-		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2}]`, "@", `"2027-01-31T00:00:00Z"`)
+		`{"subject":"s","text":"t","plan":"p","domain":"d","id":"id","began":@,"updated":@,"batch":[1],"count":2},{"at":@,"outages":1}]`, "@", `"2027-01-31T00:00:00Z"`)
 	if err != nil || string(got) != want {
 		t.Errorf("got %s, %v", got, err)
 	}

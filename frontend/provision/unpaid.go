@@ -76,7 +76,7 @@ func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.
 	if before.Step != lookup.StepNone && before.Announced.IsZero() {
 		return now.time, s.announceStep(ctx, id)
 	}
-	due = s.advanceStep(id, &t)
+	due = s.advanceStep(now, id, &t)
 	if t.Unpaid == before || now.pause != "" {
 		return due, nil
 	}
@@ -93,7 +93,7 @@ func (s *Service) sweepUnpaid(ctx context.Context, now conditions, id mailstore.
 		if err != nil || now.pause != "" || c.Info.Suspended {
 			return err
 		}
-		s.advanceStep(id, &c.Terms)
+		s.advanceStep(now, id, &c.Terms)
 		return nil
 	})
 	if err != nil {
@@ -112,20 +112,19 @@ func restartStep(t *lookup.Terms) {
 
 // advanceStep makes the change that is due in the terms of an account, if there is one.
 // Otherwise it returns when the next is due, or zero.
-func (s *Service) advanceStep(id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
-	now, incarnation := s.readClock()
+func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.Terms) (due time.Time) {
 	u := t.Unpaid
-	next, at := s.findNextStep(id, *t, now)
+	next, at := s.findNextStep(id, *t, now.waitStart)
 	if t.Closure.By != "" || next == lookup.StepNone || u.Step != lookup.StepNone && u.Announced.IsZero() {
 		return time.Time{}
 	}
-	// A new mail is needed if the last one no longer holds: a restore may have lost a payment,
-	// or the settings now have another step or an earlier time.
-	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), now)
+	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
+	// payment, or the settings or the clock now give another step or an earlier time.
+	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), s.findWaitStart())
 	switch {
-	case u.Step != lookup.StepNone && (u.Incarnation != incarnation || u.Next != next || fresh.Before(u.NextAt)):
+	case u.Step != lookup.StepNone && (u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)):
 		restartStep(t)
-	case now.Before(at):
+	case now.time.Before(at):
 		return at
 	default:
 		s.enterStep(t, next)
@@ -144,7 +143,11 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		if u.Step == lookup.StepNone || !u.Announced.IsZero() || c.Terms.Closure.By != "" {
 			return nil
 		}
-		u.Announced, u.Incarnation = s.readClock()
+		now, err := s.readConditions()
+		if err != nil {
+			return err
+		}
+		u.Announced, u.Incarnation = now.waitStart, now.incarnation
 		u.Next, u.NextAt = s.findNextStep(id, c.Terms, u.Announced)
 		undo := s.readPolicy().UndoClose
 		if u.Next == lookup.StepClosed && undo > 0 {
@@ -152,7 +155,7 @@ func (s *Service) announceStep(ctx context.Context, id mailstore.AccountID) erro
 		}
 		subject, text := s.composeStep(c.Account.Address(), c.Terms)
 		// The operation id is in the terms, so a repetition by any node stores no second mail.
-		err := s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
+		err = s.deliverNotice(ctx, deriveOp(u.Notice), c.Account, subject, text, true)
 		if err != nil {
 			return fmt.Errorf("the step is taken, but not announced yet: %w", err)
 		}

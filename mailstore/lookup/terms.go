@@ -108,7 +108,7 @@ type Unpaid struct {
 	NextAt time.Time `json:"next_at,omitzero"`
 	// Erasure is the time that the mail gave for the erasure, if Next is StepClosed.
 	Erasure time.Time `json:"erasure,omitzero"`
-	// Incarnation is that of the cluster at Announced.
+	// Incarnation is that of the cluster at Announced, with "+N" after its Nth outage.
 	Incarnation string `json:"incarnation,omitempty"`
 }
 
@@ -123,7 +123,7 @@ type Closure struct {
 	// the first such time. No change of settings makes the erasure earlier than that.
 	Erasure  time.Time `json:"erasure,omitzero"`
 	Promised time.Time `json:"promised,omitzero"`
-	// Incarnation is that of the cluster at Announced.
+	// Incarnation is that of the cluster at Announced, with "+N" after its Nth outage.
 	Incarnation string `json:"incarnation,omitempty"`
 	// AfterSuspension means that the operator closed the account while it was suspended. Any other
 	// suspension keeps the account from being erased.

@@ -44,6 +44,7 @@ func (n *Node) connectAccountRules() {
 		now := max(n.clusterTime().UnixMilli(), int64(n.lookup.Time(cluster.Directory)))
 		return time.UnixMilli(now), n.local.Identity().Cluster
 	}
+	s.WallClock = n.clock.now
 	n.onDirectory = append(n.onDirectory, s.NoteChange)
 }
 

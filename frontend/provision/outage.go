@@ -1,0 +1,93 @@
+package provision
+
+// This file notices outages of the whole cluster. Nobody can record a payment or undo a close
+// during one, so every announced wait begins again afterwards (H25).
+
+import (
+	"context"
+	"time"
+
+	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+const (
+	// recordHeartbeat names the cluster's record that holds the heartbeat.
+	recordHeartbeat = "sweep/heartbeat"
+	// heartbeatEvery is the age at which the heartbeat is renewed.
+	heartbeatEvery = 10 * time.Minute
+	// outageAfter is the age of the heartbeat that counts as an outage.
+	outageAfter = time.Hour
+)
+
+// heartbeat shows when the cluster last worked. The JSON names are frozen.
+type heartbeat struct {
+	At      time.Time `json:"at"`
+	Outages int       `json:"outages,omitempty"`
+}
+
+// ownHeartbeat is the heartbeat that this process wrote last.
+type ownHeartbeat struct {
+	at      time.Time // as in the record
+	written time.Time // with a monotonic reading
+}
+
+// measureHeartbeatAge returns how long ago a heartbeat was written. It uses the monotonic clock if
+// it can, so that a jump of the wall clock is not taken for an outage (H21).
+func (s *Service) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration {
+	own := s.heartbeat.Load()
+	if own != nil && own.at.Equal(h.At) {
+		return time.Since(own.written)
+	}
+	return now.Sub(h.At)
+}
+
+// keepHeartbeat renews the heartbeat while this node leads, until ctx ends. It runs beside the
+// sweeps, because one of those may take longer than outageAfter.
+func (s *Service) keepHeartbeat(ctx context.Context, leads func() bool) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-cluster.Tick(time.Minute):
+		}
+		if !leads() {
+			continue
+		}
+		err := s.renewHeartbeat(ctx)
+		if err != nil && ctx.Err() == nil {
+			s.Log.Warn("could not record that the cluster is in service; will try again", "err", err)
+		}
+	}
+}
+
+// renewHeartbeat records that the cluster works, and counts an outage if the last such record is
+// too old.
+func (s *Service) renewHeartbeat(ctx context.Context) error {
+	now := s.findWaitStart()
+	last, err := lookup.ReadRecord[heartbeat](s.Lookup, recordHeartbeat)
+	if err != nil {
+		return err
+	}
+	if now.Sub(last.At).Abs() < heartbeatEvery {
+		return nil
+	}
+	wasOutage := false
+	err = commit.ChangeRecord(ctx, s.Commit, recordHeartbeat, func(h *heartbeat) error {
+		wasOutage = !h.At.IsZero() && s.measureHeartbeatAge(*h, now) > outageAfter
+		if wasOutage {
+			h.Outages++
+		}
+		h.At = now
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	s.heartbeat.Store(&ownHeartbeat{at: now, written: time.Now()})
+	if wasOutage {
+		s.Log.Warn("the cluster was out of service; each pending step and erasure is announced again", "since", last.At)
+	}
+	return nil
+}

@@ -1,0 +1,110 @@
+package provision
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+// restartAfter lets time pass while no node runs, and sweeps in a new process.
+func (s *shop) restartAfter(outage time.Duration) {
+	s.Helper()
+	old := s.Service
+	s.Service = &Service{
+		Lookup: old.Lookup, Commit: old.Commit, Log: old.Log, Policy: old.Policy,
+		Clock: old.Clock, WallClock: old.WallClock, Clients: old.Clients,
+	}
+	s.pass(outage)
+}
+
+// expectErasureAfter checks that Anna's account is erased after the given time, and no earlier.
+func (s *shop) expectErasureAfter(wait time.Duration) {
+	s.Helper()
+	s.pass(wait - time.Minute)
+	s.expectErased(false)
+	s.pass(2 * time.Minute)
+	s.expectErased(true)
+}
+
+// No payment can be recorded while the cluster is down, so that time uses up no wait.
+func TestOutageRestartsWaits(t *testing.T) {
+	s := newShop(t)
+	s.closeUnpaid()
+	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.restartAfter(40 * day)
+	s.expect(s.anna, lookup.StepClosed, 2)
+	s.expect(s.bo, lookup.StepDeferred, 2)
+	s.expectErasureAfter(7 * day)
+}
+
+func TestShortOutageRestartsNoWait(t *testing.T) {
+	s := newShop(t)
+	s.closeUnpaid()
+	s.restartAfter(30 * time.Minute)
+	s.expect(s.anna, lookup.StepClosed, 1)
+	s.expectErasureAfter(7*day - 30*time.Minute)
+}
+
+// The node that sweeps may outlast a loss of the majority.
+func TestOutageWithoutRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
+		s.close(anna, false)
+		s.pass(0)
+		s.pass(7*day - time.Hour)
+		<-time.After(2 * time.Hour)
+		s.pass(2 * time.Hour)
+		s.expectErasureAfter(7 * day)
+	})
+}
+
+func TestIdleClusterHasNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newShop(t)
+		s.WallClock = time.Now
+		s.close(anna, false)
+		s.pass(0)
+		ctx, stop := context.WithTimeout(s.ctx, 3*outageAfter)
+		defer stop()
+		s.keepHeartbeat(ctx, func() bool { return true })
+		s.pass(0)
+		s.expect(s.anna, lookup.StepClosed, 1)
+	})
+}
+
+// After all nodes were off for days, the cluster's time is behind the clocks until it is confirmed.
+func TestWaitBeginsByWallClock(t *testing.T) {
+	s := newShop(t)
+	lag := 40 * day
+	s.WallClock = func() time.Time { return s.store.Now().Add(lag) }
+	closed, err := s.CloseAccount(s.ctx, anna, true)
+	s.is(err, nil)
+	if closed.Erasure.Before(s.WallClock().Add(6 * day)) {
+		t.Errorf("at %v, the erasure is planned for %v", s.WallClock(), closed.Erasure)
+	}
+	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.pass(0)
+
+	s.store.Advance(lag)
+	lag = 0
+	s.expectErasureAfter(7 * day)
+	s.expect(s.bo, lookup.StepDeferred, 1)
+}
+
+// A date that a wrong clock has given keeps no account for good.
+func TestCorrectedClockRestartsWaits(t *testing.T) {
+	s := newShop(t)
+	s.WallClock = func() time.Time { return s.store.Now().AddDate(50, 0, 0) }
+	s.closeUnpaid()
+	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	s.pass(0)
+
+	s.WallClock = nil
+	s.pass(0)
+	s.expectErasureAfter(7 * day)
+	s.pass(23 * day)
+	s.expect(s.bo, lookup.StepClosed, 3)
+}
