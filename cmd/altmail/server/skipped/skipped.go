@@ -109,7 +109,7 @@ func (b *Brake) HasNotes() bool {
 
 // Publish pauses erasure, and moves the notes into the audit log and the setting. It returns when
 // that is done or ctx ends. If these very commands are deferred, the notes stay until the operator
-// removes them.
+// empties them. An empty note defers nothing, but still pauses erasure.
 func (b *Brake) Publish(ctx context.Context, pauseErasure func(context.Context) error, records *audit.Log, log *slog.Logger) {
 	if len(b.notes) == 0 {
 		return
@@ -145,7 +145,11 @@ func (b *Brake) extendSetting(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = b.settings.Change(ctx, map[string]string{Setting: strings.Join(b.listDeferred(), ",")}, nil)
+	kinds := b.listDeferred()
+	if len(kinds) == 0 {
+		return nil
+	}
+	_, err = b.settings.Change(ctx, map[string]string{Setting: strings.Join(kinds, ",")}, nil)
 	if err != nil {
 		return err
 	}
@@ -169,7 +173,7 @@ func (b *Brake) ListNodeWarnings() []string {
 		return nil
 	}
 	return []string{fmt.Sprintf("it defers commands like a skipped log entry (%s) and could not record that in the cluster; "+
-		"when all nodes run a corrected version, remove %s and run systemctl restart altmail", strings.Join(b.listDeferred(), ", "), b.dir)}
+		"when all nodes run a corrected version, run truncate -s 0 %s/* and systemctl restart altmail", strings.Join(b.listDeferred(), ", "), b.dir)}
 }
 
 // ListWarnings returns a line for cluster status while the setting defers commands.
