@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cmd/altmail/exit"
+	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/backup/restore"
 )
@@ -26,17 +27,42 @@ type restoreTarget struct {
 
 // storeMail puts mail from a backup into the running cluster.
 func (c *restoreTarget) storeMail(e *env, x *restore.Extract) error {
-	if !c.Back {
-		result, err := c.restoreMessages(e, x)
-		if err != nil && exit.Code(err) != exit.Partly {
-			return err
-		}
-		return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x)))
+	if c.Back && (x.Mailbox == nil || c.Into != "") {
+		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --into")
 	}
-	if x.Mailbox == nil || c.To != "" || c.Into != "" {
-		return exit.Errorf(exit.Usage, "--back needs a file written with --mailbox and without --uid, and cannot be used with --to or --into")
+	address, err := c.chooseAccount(e, x)
+	if err != nil {
+		return err
 	}
-	return c.restoreDeletedMailbox(e, x)
+	if c.Back {
+		return c.restoreDeletedMailbox(e, x, address)
+	}
+	result, err := c.restoreMessages(e, x, address)
+	if err != nil && exit.Code(err) != exit.Partly {
+		return err
+	}
+	return c.printResult(e, result, errors.Join(err, c.restoreScripts(e, x, address)))
+}
+
+// chooseAccount returns the address of the account that gets the mail. Without --to, that must be
+// the account of the backup, because its address may have passed to somebody else.
+func (c *restoreTarget) chooseAccount(e *env, x *restore.Extract) (string, error) {
+	if c.To != "" {
+		return c.To, nil
+	}
+	a, err := c.dial()
+	if err != nil {
+		return "", err
+	}
+	owner, err := callAdmin(e.ctx, a.ShowAccount, &adminpb.ShowAccountRequest{Address: x.Account})
+	if err != nil {
+		return "", err
+	}
+	if owner.Id != x.AccountID {
+		return "", exit.Errorf(exit.NotAllowed, "%s now belongs to the account %s, but this mail is that of the account %s; nothing was restored. "+
+			"Name the account that should get it with --to; altmail account list --json shows the ids", x.Account, owner.Id, x.AccountID)
+	}
+	return x.Account, nil
 }
 
 // restoreAccount restores mail of one account, into the cluster or into a file.
@@ -59,7 +85,7 @@ func (c *backupRestoreCmd) restoreAccount(e *env, src *restore.Source) (err erro
 	}
 	defer func() { err = errors.Join(err, r.Close()) }()
 	uids := mailstore.Range{First: 1, Last: 1<<32 - 1}
-	x := &restore.Extract{Account: c.Account, Snapshot: src.Snap.ID.String(), Time: src.Time()}
+	x := &restore.Extract{Account: c.Account, AccountID: acc.ID().String(), Snapshot: src.Snap.ID.String(), Time: src.Time()}
 	x.Messages = func(after mailstore.UID, fn func(*restore.Message) error, lost func(mailstore.UID)) error {
 		return r.Messages(e.ctx, acc, c.Mailbox, mailstore.Range{First: max(uids.First, after+1), Last: uids.Last}, fn, lost)
 	}

@@ -71,7 +71,7 @@ func (l *lostBox) Read(_ context.Context, want []int, fn func(int, migrate.Conte
 }
 
 // restoreDeletedMailbox restores a deleted mailbox as it was. An interrupted run can be resumed.
-func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract) error {
+func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract, address string) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
@@ -81,7 +81,7 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract) error 
 	box := x.Mailbox
 	from := &lostBox{x: x, box: box}
 	// Other mail in the account is no risk, because this mailbox is new.
-	to := &account.Sink{Admin: a, Address: x.Account, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
+	to := &account.Sink{Admin: a, Address: address, Source: from.ID(), AcceptRisk: []string{"mix-mail"}, Back: box.Name}
 	report, err := migrate.Run(e.ctx, from, to, migrate.Options{
 		Patience: 2 * time.Minute,
 		Progress: func(p migrate.Progress) { bar.showCount("restoring", p.Done, p.Total, "messages") },
@@ -99,5 +99,5 @@ func (c *restoreTarget) restoreDeletedMailbox(e *env, x *restore.Extract) error 
 		}
 	}
 	fmt.Fprintf(c.textOutput(e), "%s is back as of %s: %s, with their UIDs\n", box.Name, x.Time.Format("2006-01-02 15:04:05"), messageCount(report.Stored))
-	return c.printResult(e, describeRestore(x, x.Account, box.Name, report.Stored, report.Skipped), lostMessages(report.Skipped))
+	return c.printResult(e, describeRestore(x, address, box.Name, report.Stored, report.Skipped), lostMessages(report.Skipped))
 }

@@ -54,7 +54,7 @@ func (c *backupRestoreCmd) unlockAccount(e *env, r *restore.Reader, acc *lookup.
 
 // restoreMessages restores messages of one account into the running cluster. They get new
 // UIDs in a separate folder.
-func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) (object, error) {
+func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract, to string) (object, error) {
 	a, err := c.dial()
 	if err != nil {
 		return nil, err
@@ -64,10 +64,6 @@ func (c *restoreTarget) restoreMessages(e *env, x *restore.Extract) (object, err
 	into := strings.TrimSuffix(c.Into, "/")
 	if into == "" {
 		into = "Restored/" + x.Time.Format("2006-01-02 15.04.05")
-	}
-	to := c.To
-	if to == "" {
-		to = x.Account
 	}
 	stream := a.RestoreMessages(e.ctx)
 	send := func(q *adminpb.RestoreMessagesRequest) error { return stream.Send(q) }

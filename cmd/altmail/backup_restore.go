@@ -45,8 +45,8 @@ func (c *backupRestoreCmd) Run(e *env) (err error) {
 	case c.Account == "" && (c.Mailbox != "" || c.To != "" || c.Into != ""), c.Mailbox == "" && c.UID != 0:
 		return exit.Errorf(exit.Usage, "--mailbox, --to and --into need --account; --uid needs --mailbox")
 	}
-	if c.Back && (c.Mailbox == "" || c.UID != 0 || c.To != "" || c.Into != "") {
-		return exit.Errorf(exit.Usage, "--back needs --account and --mailbox, and cannot be used with --uid, --to or --into")
+	if c.Back && (c.Mailbox == "" || c.UID != 0 || c.Into != "") {
+		return exit.Errorf(exit.Usage, "--back needs --account and --mailbox, and cannot be used with --uid or --into")
 	}
 	if c.Out != "" && (c.Account == "" || c.Back || c.To != "" || c.Into != "") {
 		return exit.Errorf(exit.Usage, "--out needs --account; give --to, --into and --back to altmail backup load instead")

@@ -77,3 +77,40 @@ func (o *outside) extract(d *demo.Cluster, selection ...string) (load []string) 
 	o.must(os.WriteFile(file+".key", []byte(key), 0o600))
 	return []string{"backup", "load", file, "--password-file", file + ".key", "--config", d.Info.Nodes[len(d.Info.Nodes)/2].Config}
 }
+
+// addNewOwner gives an address that is held for its former owner to a new account.
+func (o *outside) addNewOwner(address, config string) {
+	o.t.Helper()
+	password := filepath.Join(o.t.TempDir(), "password")
+	o.must(os.WriteFile(password, []byte("another password\n"), 0o600))
+	o.ok("address", "release", address, "--config", config)
+	o.ok("account", "add", address, "--password-file", password, "--config", config)
+}
+
+// An address may pass to another person between the backup and the restore.
+func TestLoadIntoNewOwner(t *testing.T) {
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(1))
+	address, config := d.Info.Account.Address, d.Info.Nodes[0].Config
+	c := o.imap(d.Info.Nodes[0], d.Info.Account)
+	o.must(c.Create("Kept", nil).Wait())
+	o.must(c.Close())
+	o.pull(o.grant(d, "outside"))
+	load := o.extract(d)
+	back := append(o.extract(d, "--mailbox", "Kept"), "--back")
+	renamed := "renamed" + address
+	o.ok("account", "rename", address, renamed, "--config", config)
+	o.ok("address", "remove", address, "--config", config)
+	o.addNewOwner(address, config)
+
+	for _, args := range [][]string{load, back} {
+		said, code := o.typed("", args...)
+		if code != exit.NotAllowed || !strings.Contains(said, "--to") {
+			t.Errorf("%q: exit code %d: %s", args, code, said)
+		}
+	}
+	o.ok(append(load, "--to", renamed)...)
+	o.ok(append(back, "--to", address)...)
+}

@@ -196,15 +196,14 @@ func (c *accountImportCmd) onlyScripts(e *env, a adminpbconnect.AdminClient) err
 	return err
 }
 
-// restoreScripts restores the scripts of a whole account. In another account they stay inactive,
-// because they would act on that user's mail.
-func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract) error {
+// restoreScripts restores the scripts of a whole account. They stay inactive, because a script that
+// was removed since the backup may be a thief's, and would divert new mail.
+func (c *restoreTarget) restoreScripts(e *env, x *restore.Extract, address string) error {
 	a, err := c.dial()
 	if err != nil {
 		return err
 	}
-	address := cmp.Or(c.To, x.Account)
-	to := &scriptCopy{admin: a, address: address, suffix: " (restored)", inactive: address != x.Account}
+	to := &scriptCopy{admin: a, address: address, suffix: " (restored)", inactive: true}
 	err = to.run(e.ctx, x.Scripts)
 	for _, f := range to.findings {
 		fmt.Fprintln(e.stderr, f)

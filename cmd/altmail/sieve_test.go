@@ -45,3 +45,22 @@ func TestRestoreScripts(t *testing.T) {
 	o.hasScript(d, "", "stop;")
 	o.hasScript(d, "main (restored)", "keep;")
 }
+
+// A script that the account no longer has may be a thief's, so it comes back inactive.
+func TestRestoreActivatesNoScript(t *testing.T) {
+	t.Parallel()
+	o := newOutside(t)
+	d := o.demo("a")
+	o.must(d.Start(1))
+	address, config := d.Info.Account.Address, d.Info.Nodes[0].Config
+	o.putScript(d, "thief", "discard;")
+	o.pull(o.grant(d, "outside"))
+	o.ok("account", "close", address, "--now", "--yes", "--config", config)
+	o.addNewOwner(address, config)
+	o.ok(append(o.extract(d), "--to", address)...)
+	o.hasScript(d, "thief", "discard;")
+	text, code := o.run("sieve", "get", address, "--config", config)
+	if code == exit.Done {
+		t.Errorf("a script is active: %q", text)
+	}
+}

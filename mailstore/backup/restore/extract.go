@@ -27,9 +27,11 @@ const (
 // Extract is mail of one account, selected from a snapshot. As a file it carries
 // that mail to a node without any key of the backup; see docs/formats/backup.md.
 type Extract struct {
-	Account  string    `json:"account"`
-	Snapshot string    `json:"snapshot"`
-	Time     time.Time `json:"time"`
+	Account string `json:"account"`
+	// AccountID distinguishes the account from a later owner of its address.
+	AccountID string    `json:"account_id"`
+	Snapshot  string    `json:"snapshot"`
+	Time      time.Time `json:"time"`
 	// Mailbox is set if the extract is exactly one whole mailbox.
 	Mailbox *ExtractMailbox `json:"mailbox,omitempty"`
 	// Scripts is set if the extract is a whole account.

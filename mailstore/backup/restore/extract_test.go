@@ -12,7 +12,7 @@ import (
 	"altmail.se/altmail/mailstore"
 )
 
-const goldenExtract = `{"version":1,"account":"anna@example.se","snapshot":"b5eb","time":"2026-11-28T18:00:53Z",` +
+const goldenExtract = `{"version":1,"account":"anna@example.se","account_id":"a3828f7242c3e71d","snapshot":"b5eb","time":"2026-11-28T18:00:53Z",` +
 	`"mailbox":{"name":"Old","uid_validity":7,"uid_next":6,"highest_modseq":9,"exists":2}}
 {"uid":0,"size":6,"script":"main","active":true}
 keep;
