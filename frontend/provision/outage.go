@@ -27,8 +27,8 @@ type heartbeat struct {
 	Outages int       `json:"outages,omitempty"`
 }
 
-// ownHeartbeat is the heartbeat that this process wrote last.
-type ownHeartbeat struct {
+// knownHeartbeat is the last heartbeat that this process wrote, or read while it was fresh.
+type knownHeartbeat struct {
 	at      time.Time // as in the record
 	written time.Time // with a monotonic reading
 }
@@ -36,9 +36,9 @@ type ownHeartbeat struct {
 // measureHeartbeatAge returns how long ago a heartbeat was written. It uses the monotonic clock if
 // it can, so that a jump of the wall clock is not taken for an outage (H21).
 func (s *Service) measureHeartbeatAge(h heartbeat, now time.Time) time.Duration {
-	own := s.heartbeat.Load()
-	if own != nil && own.at.Equal(h.At) {
-		return time.Since(own.written)
+	known := s.heartbeat.Load()
+	if known != nil && known.at.Equal(h.At) {
+		return time.Since(known.written)
 	}
 	return now.Sub(h.At)
 }
@@ -70,7 +70,9 @@ func (s *Service) renewHeartbeat(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if now.Sub(last.At).Abs() < heartbeatEvery {
+	age := now.Sub(last.At)
+	if age.Abs() < heartbeatEvery {
+		s.heartbeat.Store(&knownHeartbeat{at: last.At, written: time.Now().Add(-age)})
 		return nil
 	}
 	wasOutage := false
@@ -85,7 +87,7 @@ func (s *Service) renewHeartbeat(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	s.heartbeat.Store(&ownHeartbeat{at: now, written: time.Now()})
+	s.heartbeat.Store(&knownHeartbeat{at: now, written: time.Now()})
 	if wasOutage {
 		s.Log.Warn("the cluster was out of service; each pending step and erasure is announced again", "since", last.At)
 	}

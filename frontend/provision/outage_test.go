@@ -48,6 +48,13 @@ func TestShortOutageRestartsNoWait(t *testing.T) {
 	s.expectErasureAfter(7*day - 30*time.Minute)
 }
 
+func TestClockJumpAfterRestartIsNoOutage(t *testing.T) {
+	s := newShop(t)
+	s.closeUnpaid()
+	s.restartAfter(time.Minute)
+	s.expectErasureAfter(7*day - time.Minute)
+}
+
 // The node that sweeps may outlast a loss of the majority.
 func TestOutageWithoutRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

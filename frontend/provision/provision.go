@@ -76,7 +76,7 @@ type Service struct {
 	ExportAccess func(*lookup.Account) (any, error)
 
 	changed   atomic.Bool // the directory, since the last sweep
-	heartbeat atomic.Pointer[ownHeartbeat]
+	heartbeat atomic.Pointer[knownHeartbeat]
 	archives  archives
 	summary   erasureSummary
 }
