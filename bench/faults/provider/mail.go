@@ -488,7 +488,7 @@ func (r *run) drainMaildrop(c *client.POP3) ([]string, error) {
 }
 
 // useShare lets another customer read an account's INBOX and add a message. Only the one with whom
-// it is shared may do so.
+// it is shared may do so, and not while the account is locked.
 func (r *run) useShare(owner *account) error {
 	guest := r.findAccount(owner.sharedTo)
 	if guest == nil || r.rng.IntN(4) == 0 {
@@ -497,7 +497,7 @@ func (r *run) useShare(owner *account) error {
 		r.touchAccount(guest)
 	}
 	mailbox := "Other Users/" + owner.address + "/" + inbox
-	isShared := owner.sharedTo == guest.customer && owner.isOpen()
+	isShared := owner.sharedTo == guest.customer && owner.isOpen() && !owner.locked
 	refusal := findUploadRefusal(owner)
 	if !isShared || findChangeRefusal(guest) != "" {
 		refusal = "NO ["

@@ -233,6 +233,7 @@ func (r *run) joinNodes() error {
 }
 
 func (r *run) rotateKey(*account) error {
+	r.backups.recordRotation()
 	return r.runCommand("key", "rotate")
 }
 

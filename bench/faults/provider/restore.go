@@ -23,6 +23,19 @@ type backups struct {
 	moments    []restorePoint // between two snapshots
 	incomplete []restorePoint // moments with mail that no snapshot has
 	pending    []restorePoint // moments after the last snapshot
+	// rotated is set if the root key has changed since the last snapshot. underFormerKey is then the
+	// number of pending moments before the first change.
+	rotated        bool
+	underFormerKey int
+}
+
+// recordRotation forgets the moments whose root key is in no snapshot, because it both came and
+// went between two of them. A restore refuses such a time.
+func (b *backups) recordRotation() {
+	if !b.rotated {
+		b.rotated, b.underFormerKey = true, len(b.pending)
+	}
+	b.pending = b.pending[:min(b.underFormerKey, len(b.pending))]
 }
 
 // restorePoint is a time that can be restored.
@@ -101,7 +114,7 @@ func (r *run) pullBackup(*account) error {
 			}
 		}
 	}
-	b.pending = nil
+	b.pending, b.rotated = nil, false
 	b.snapshots = append(b.snapshots, restorePoint{[]string{"--snapshot", pulled.Snapshot}, r.copyModel(), r.attached})
 	return nil
 }
