@@ -26,8 +26,11 @@ func (s *Service) recordClosure(t *lookup.Terms, by string) {
 	switch t.Closure.By {
 	case "":
 		t.Closure = lookup.Closure{By: by, Notice: rand.Text()}
-		erasure := s.readPolicy().findErasure(*t, false, s.findWaitStart())
-		t.Closure.Erasure, t.Closure.Promised = erasure, erasure
+		policy := s.readPolicy()
+		t.Closure.Erasure = policy.findErasure(*t, false, s.findWaitStart())
+		// A promise binds for good, so it must not rest on the wall clock of just any node.
+		now, _ := s.readClock()
+		t.Closure.Promised = policy.findErasure(*t, false, now)
 	case byNonPayment:
 		t.Closure.By = by
 	}

@@ -19,9 +19,6 @@ import (
 // maxReported bounds the accounts in one mail to the operator.
 const maxReported = 1000
 
-// maxClockError is how far an announcement may be dated ahead before its dates count as wrong.
-const maxClockError = 24 * time.Hour
-
 // conditions holds what an automatic step depends on, beside its account.
 type conditions struct {
 	policy    Policy
@@ -117,23 +114,15 @@ func (p Policy) findErasure(t lookup.Terms, suspended bool, announced time.Time)
 	if t.Closure.By == byNonPayment && !t.PaidUntil.IsZero() {
 		begin = findLatest(begin, findPaidEnd(t).Add(p.Schedule.CloseAfter))
 	}
-	if isPostdated(t.Closure, announced) {
-		return begin.Add(p.UndoClose)
-	}
 	return findLatest(begin.Add(p.UndoClose), t.Closure.Promised)
-}
-
-// isPostdated reports whether a close was announced by a clock that has been set back since.
-func isPostdated(c lookup.Closure, now time.Time) bool {
-	return c.Announced.Sub(now) > maxClockError
 }
 
 // isAnnounced reports whether the last announcement of a closed account's erasure still holds. A
 // restore, recovery or outage voids it, because it may have lost a payment or a reopening. So does
-// any change of the clock, the settings or the account that gives another time.
+// any change of the settings or of the account that gives another time.
 func (now conditions) isAnnounced(t lookup.Terms, suspended bool) bool {
 	c := t.Closure
-	if c.Announced.IsZero() || c.Incarnation != now.incarnation || isPostdated(c, now.waitStart) {
+	if c.Announced.IsZero() || c.Incarnation != now.incarnation {
 		return false
 	}
 	return now.policy.findErasure(t, suspended, c.Announced).Equal(c.Erasure)
@@ -225,6 +214,12 @@ func (s *Service) announceClosures(ctx context.Context, now conditions, closed [
 	return errors.Join(failures...)
 }
 
+// identifyAnnouncement returns a text that is the same for each attempt to announce a close, unless
+// the mails would now differ in more than a later time.
+func (p Policy) identifyAnnouncement(t lookup.Terms, suspended bool) string {
+	return fmt.Sprintln(t.Closure.Notice, p.UndoClose, p.Schedule.CloseAfter, p.explainKeeping(t, suspended))
+}
+
 // reportClosures sends the operator one mail about closed accounts.
 func (s *Service) reportClosures(ctx context.Context, now conditions, closed []closedAccount) error {
 	var text, id strings.Builder
@@ -241,7 +236,7 @@ func (s *Service) reportClosures(ctx context.Context, now conditions, closed []c
 		} else {
 			fmt.Fprintf(&text, ": kept, because %s\n", reason)
 		}
-		id.WriteString(t.Closure.Notice)
+		id.WriteString(now.policy.identifyAnnouncement(t, a.info.Suspended))
 	}
 	text.WriteString("\nTo stop all erasures: altmail erasure pause\nTo keep one account: altmail account reopen ADDRESS\nTo see all that is pending: altmail erasure list\n")
 	subject := fmt.Sprintf("Closed accounts and their erasure (accounts: %d)", len(closed))
@@ -255,22 +250,19 @@ func (s *Service) announceClosure(ctx context.Context, now conditions, reported 
 	defer cancel()
 	return s.Commit.ChangeAccount(ctx, reported.info.ID, func(c *commit.AccountChange) error {
 		closure := &c.Terms.Closure
-		notice := closure.Notice
-		if closure.By == "" || notice != reported.terms.Closure.Notice {
+		if closure.By == "" || closure.Notice != reported.terms.Closure.Notice {
 			return nil // the operator's mail was not about this close
 		}
+		op := deriveOp(c.Info.ID.String() + now.policy.identifyAnnouncement(c.Terms, reported.info.Suspended))
 		closure.Notice = rand.Text()
-		start := s.findWaitStart()
-		if isPostdated(*closure, start) {
-			closure.Promised = time.Time{}
-		}
-		closure.Announced, closure.Incarnation = start, now.incarnation
+		isFirst := closure.Announced.IsZero()
+		closure.Announced, closure.Incarnation = s.findWaitStart(), now.incarnation
 		closure.Erasure = now.policy.findErasure(c.Terms, reported.info.Suspended, closure.Announced)
-		if closure.Promised.IsZero() {
-			closure.Promised = closure.Erasure
+		if isFirst || closure.Promised.IsZero() {
+			closure.Promised = findLatest(closure.Promised, closure.Erasure)
 		}
 		subject, text := s.composeClosure(c.Account.Address(), c.Terms)
-		return s.deliverNotice(ctx, deriveOp(c.Info.ID.String()+notice), c.Account, subject, text, true)
+		return s.deliverNotice(ctx, op, c.Account, subject, text, true)
 	})
 }
 

@@ -287,18 +287,65 @@ func TestSweepPassesDeferredAccount(t *testing.T) {
 	s.expect(s.anna, lookup.StepClosed, 1)
 }
 
-// A user who forwards all mail sees only the forwarded notice.
-func TestErasureWaitsForForwardedNotice(t *testing.T) {
+// fullQueue is a queue that refuses mail until it has room. Like a mail group, it gives an
+// operation id the same answer every time.
+type fullQueue struct {
+	hasRoom bool
+	answers map[cluster.OpID]error
+	queued  int
+}
+
+func (q *fullQueue) queueMail(op cluster.OpID) error {
+	answer, known := q.answers[op]
+	if known {
+		return answer
+	}
+	if q.hasRoom {
+		q.queued++
+	} else {
+		answer = mailstore.ErrOverQuota
+	}
+	q.answers[op] = answer
+	return answer
+}
+
+// The operator, and a user who forwards all mail, see only the notice that passes the queue.
+func TestErasureWaitsForQueuedNotice(t *testing.T) {
+	for name, prepare := range map[string]func(*shop){
+		"forward": func(s *shop) { s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil) },
+		"contact": func(s *shop) { s.policy.Contact = "operator@far.example" },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newShop(t)
+			prepare(s)
+			q := &fullQueue{answers: map[cluster.OpID]error{}}
+			s.Relay = func(_ context.Context, op cluster.OpID, _ []byte, _ []string) error { return q.queueMail(op) }
+			s.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
+			s.close(anna, false)
+			for range 2 {
+				s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
+				s.store.Advance(8 * day)
+			}
+			q.hasRoom = true
+			s.pass(0)
+			s.expectErasureAfter(7 * day)
+			if q.queued != 1 {
+				t.Errorf("%d notices were queued, want 1", q.queued)
+			}
+		})
+	}
+}
+
+// The operator's mail said that the account is kept, and the user's mail failed.
+func TestOperatorHearsOfLaterErasure(t *testing.T) {
 	s := newShop(t)
 	s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
-	refusal := mailstore.ErrOverQuota
-	s.Relay = func(context.Context, cluster.OpID, []byte, []string) error { return refusal }
+	s.Relay = func(context.Context, cluster.OpID, []byte, []string) error { return mailstore.ErrOverQuota }
+	s.policy.UndoClose = 0
 	s.close(anna, false)
-	for range 2 {
-		s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
-		s.store.Advance(8 * day)
-	}
-	refusal = nil
+	s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)
+	s.Relay, s.policy.UndoClose = nil, 7*day
 	s.pass(0)
-	s.expectErasureAfter(7 * day)
+	s.expect(s.root, lookup.StepNone, 2)
+	s.expect(s.anna, lookup.StepClosed, 2)
 }

@@ -28,7 +28,7 @@ const noticePrefix = "Return-Path: <>\r\n"
 
 // composeNotice returns a mail from the postmaster of the provider's domain, or else of the fallback.
 func (s *Service) composeNotice(fallback, to, subject, text string) (commit.Message, error) {
-	now, _ := s.readClock()
+	now := s.findWaitStart()
 	from := "Postmaster <postmaster@" + cmp.Or(s.describeProvider().Domain, fallback) + ">"
 	return ingest.Message(sieve.Compose(from, to, strings.Join(strings.Fields(subject), " "), "Auto-Submitted: auto-generated\r\n", text, now))
 }
@@ -81,7 +81,7 @@ func (s *Service) notifyOperator(ctx context.Context, id, subject, text string) 
 	op := deriveOp(id)
 	contact := s.readPolicy().Contact
 	if contact != "" {
-		return s.Alert(ctx, op, contact, subject, text)
+		return s.queueNotice(op, func(op cluster.OpID) error { return s.Alert(ctx, op, contact, subject, text) })
 	}
 	postmaster, err := s.Lookup.Postmaster()
 	if err != nil {
@@ -110,6 +110,8 @@ func (s *Service) listNoticeTargets(ctx context.Context, a *lookup.Account, noti
 		}
 	}
 	targets := slices.Concat(forwards, redirects)
+	// No mail reaches an address without a valid domain, and the queue would refuse the others too.
+	targets = slices.DeleteFunc(targets, func(address string) bool { return lookup.RecipientDomain(address) == "" })
 	if len(targets) == 0 {
 		return nil, nil
 	}
@@ -135,13 +137,25 @@ func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.
 	if err != nil || len(targets) == 0 || s.Relay == nil {
 		return err
 	}
-	err = s.Relay(ctx, op, m.Raw, targets)
-	if errors.Is(err, mailstore.ErrBadName) { // no mail reaches such a target
-		s.Log.Warn("could not forward a notice; the account has it", "account", a.ID(), "err", err)
-		return nil
-	}
+	err = s.queueNotice(op, func(op cluster.OpID) error { return s.Relay(ctx, op, m.Raw, targets) })
 	if err != nil {
 		return fmt.Errorf("forward the notice as the postmaster's mail: %w", err)
 	}
 	return nil
+}
+
+// queueNotice calls queue with an operation id for the notice that op names. A mail group answers
+// a repeated id as before (R13), so after a refusal the next attempt gets a new one. Only this
+// process knows that id; at worst, another node queues the notice a second time.
+func (s *Service) queueNotice(op cluster.OpID, queue func(cluster.OpID) error) error {
+	attempt := op
+	replaced, ok := s.replacedOps.Load(op)
+	if ok {
+		attempt = replaced.(cluster.OpID)
+	}
+	err := queue(attempt)
+	if errors.Is(err, mailstore.ErrOverQuota) || errors.Is(err, mailstore.ErrNotPermitted) {
+		s.replacedOps.Store(op, commit.NewOp())
+	}
+	return err
 }

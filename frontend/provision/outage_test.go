@@ -101,17 +101,27 @@ func TestWaitBeginsByWallClock(t *testing.T) {
 	s.expect(s.bo, lookup.StepDeferred, 1)
 }
 
-// A date that a wrong clock has given keeps no account for good.
-func TestCorrectedClockRestartsWaits(t *testing.T) {
+// A clock that falls back for a moment must not replace a wait by one that is over.
+func TestClockFallingBackShortensNoWait(t *testing.T) {
 	s := newShop(t)
-	s.WallClock = func() time.Time { return s.store.Now().AddDate(50, 0, 0) }
+	lag := 40 * day
+	s.WallClock = func() time.Time { return s.store.Now().Add(lag) }
 	s.closeUnpaid()
 	s.setTerms(bo, TermsChange{PaidUntil: s.formatDate(-70 * day), Step: "deferred"})
+	lag = 0
 	s.pass(0)
 
+	s.store.Advance(40 * day)
+	s.expectErasureAfter(7 * day)
+	s.expect(s.bo, lookup.StepDeferred, 1)
+}
+
+// The leader announces a close, so the clock of the node that took the command decides nothing.
+func TestCloseOnNodeWithWrongClock(t *testing.T) {
+	s := newShop(t)
+	s.WallClock = func() time.Time { return s.store.Now().AddDate(1, 0, 0) }
+	s.close(anna, false)
 	s.WallClock = nil
 	s.pass(0)
 	s.expectErasureAfter(7 * day)
-	s.pass(23 * day)
-	s.expect(s.bo, lookup.StepClosed, 3)
 }

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -75,10 +76,11 @@ type Service struct {
 	// ExportAccess, if set, returns the account's app passwords and logins, for its export.
 	ExportAccess func(*lookup.Account) (any, error)
 
-	changed   atomic.Bool // the directory, since the last sweep
-	heartbeat atomic.Pointer[knownHeartbeat]
-	archives  archives
-	summary   erasureSummary
+	changed     atomic.Bool // the directory, since the last sweep
+	heartbeat   atomic.Pointer[knownHeartbeat]
+	replacedOps sync.Map // see queueNotice; emptied when a sweep has left nothing to repeat
+	archives    archives
+	summary     erasureSummary
 }
 
 // reworded replaces the text of an error and keeps its kind.

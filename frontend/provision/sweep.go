@@ -110,6 +110,9 @@ func (s *Service) Sweep(ctx context.Context) (due time.Time, err error) {
 		_, err := s.finishBroadcast(ctx, b.ID)
 		w.recordResult(time.Time{}, err)
 	}
+	if w.err == nil {
+		s.replacedOps.Clear()
+	}
 	return w.due, w.err
 }
 

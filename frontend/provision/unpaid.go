@@ -119,8 +119,8 @@ func (s *Service) advanceStep(now conditions, id mailstore.AccountID, t *lookup.
 		return time.Time{}
 	}
 	// A new mail is needed if the last one no longer holds: a restore or an outage may have lost a
-	// payment, or the settings or the clock now give another step or an earlier time.
-	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), s.findWaitStart())
+	// payment, or the settings now have another step or an earlier time.
+	_, fresh := s.readPolicy().Schedule.findNext(u.Step, findPaidEnd(*t), findLatest(now.waitStart, u.Announced))
 	switch {
 	case u.Step != lookup.StepNone && (u.Incarnation != now.incarnation || u.Next != next || fresh.Before(u.NextAt)):
 		restartStep(t)
