@@ -27,7 +27,8 @@ type scriptCopy struct {
 	admin   adminpbconnect.AdminClient
 	address string
 	suffix  string // for the name of a script that the account has with another text
-	// follow replaces such a script instead. check changes nothing. inactive activates nothing.
+	// follow replaces such a script instead. check changes nothing. inactive activates nothing, and
+	// gives each stored script the suffix, so that no other script includes it.
 	follow, check, inactive bool
 
 	here     map[string]bool
@@ -110,7 +111,7 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 	case c.check:
 		c.recordFinding(migrate.Missing, name, "it is not in the account")
 		return false, nil
-	case c.here[name] && !c.follow:
+	case c.inactive, c.here[name] && !c.follow:
 		name += c.suffix
 		if done, err := c.hasScript(ctx, name, s.Text); done || err != nil {
 			return false, err
@@ -120,10 +121,13 @@ func (c *scriptCopy) storeScript(ctx context.Context, s mailstore.Script) (same 
 	if err != nil {
 		return false, c.recordRefusal(migrate.Missing, s.Name, "it cannot be stored", err)
 	}
-	if name != s.Name {
-		c.recordFinding(migrate.Note, s.Name, "the account has another text, so it is stored as %q", name)
-	} else {
+	switch {
+	case name == s.Name:
 		c.recordFinding(migrate.Note, name, "it is stored")
+	case c.here[s.Name]:
+		c.recordFinding(migrate.Note, s.Name, "the account has another text, so it is stored as %q", name)
+	default:
+		c.recordFinding(migrate.Note, s.Name, "it is stored as %q", name)
 	}
 	for _, note := range r.Notes {
 		c.recordFinding(migrate.Note, name, "%s", note)

@@ -46,7 +46,8 @@ func TestRestoreScripts(t *testing.T) {
 	o.hasScript(d, "main (restored)", "keep;")
 }
 
-// A script that the account no longer has may be a thief's, so it comes back inactive.
+// A script that the account no longer has may be a thief's, so it comes back inactive, and under
+// a name that no script includes.
 func TestRestoreActivatesNoScript(t *testing.T) {
 	t.Parallel()
 	o := newOutside(t)
@@ -58,7 +59,7 @@ func TestRestoreActivatesNoScript(t *testing.T) {
 	o.ok("account", "close", address, "--now", "--yes", "--config", config)
 	o.addNewOwner(address, config)
 	o.ok(append(o.extract(d), "--to", address)...)
-	o.hasScript(d, "thief", "discard;")
+	o.hasScript(d, "thief (restored)", "discard;")
 	text, code := o.run("sieve", "get", address, "--config", config)
 	if code == exit.Done {
 		t.Errorf("a script is active: %q", text)
