@@ -89,7 +89,7 @@ func (p *Pickup) Run(ctx context.Context) {
 // emptySpool queues the messages of the spool. A user whose message must wait holds up no other.
 func (p *Pickup) emptySpool(ctx context.Context) error {
 	if len(p.keys.Keys) == 0 {
-		err := p.adoptCopy(ctx)
+		err := p.adoptWrappedCopy(ctx)
 		if err != nil {
 			return fmt.Errorf("read the copy of the spool's keys: %w", err)
 		}

@@ -24,9 +24,12 @@ import (
 const (
 	// keysName names the spoolKeys in the keyring.
 	keysName = "sendmail-spool"
-	// keysCopyFile is their copy in the spool, encrypted to one of the cluster's wrappingKeys. It
-	// opens the kept mail after the data directory was wiped and the node has joined again.
-	keysCopyFile = "private-keys"
+	// The spool has two copies of them, which open the kept mail after the data directory was wiped
+	// and the node has joined again. rootCopyFile is sealed under the root key, and can be written
+	// without a majority. wrappedCopyFile is encrypted to one of the cluster's wrappingKeys, and
+	// outlasts a rotation of the root key.
+	rootCopyFile    = "private-keys"
+	wrappedCopyFile = "private-keys.age"
 	// wrappingRecord names the cluster's record that holds the wrappingKeys.
 	wrappingRecord = "sendmail/wrapping-keys"
 	// maxWrappingKeys is the number of root keys for which that record has a key.
@@ -65,33 +68,61 @@ func (w *wrappingKeys) addKey(root keyring.Epoch) error {
 	return nil
 }
 
-// loadKeys takes the keys from the keyring. A new spool gets a key at once, so that it takes mail
-// without a majority. All else needs the cluster, and is left to secureKeys.
+// loadKeys takes the keys from the keyring or else from their copy under the root key, or makes the
+// first one. It needs no majority. If only the wrapped copy is left, it withdraws the published key
+// until adoptWrappedCopy has shown whether this cluster can open that.
 func (p *Pickup) loadKeys() error {
-	stored, ok := p.Ring.Get(keysName)
-	if ok {
-		err := json.Unmarshal(stored, &p.keys)
+	stored, err := p.findStoredKeys()
+	if err != nil {
+		return err
+	}
+	if stored != nil {
+		err = p.adoptKeys(stored)
 		if err != nil {
 			return err
 		}
+		return p.publishKey()
 	}
-	_, err := os.Stat(filepath.Join(p.Spool, keysCopyFile))
+	_, err = os.Stat(filepath.Join(p.Spool, wrappedCopyFile))
+	if err == nil {
+		return os.RemoveAll(filepath.Join(p.Spool, keyFile))
+	}
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if !ok {
-		err = p.makeKey()
-		if err != nil {
-			return err
-		}
+	err = p.makeKey()
+	if err != nil {
+		return err
 	}
 	return p.publishKey()
 }
 
-// adoptCopy gives a node with a new keyring the keys from the spool's copy. It makes a new key if
-// this cluster cannot open the copy.
-func (p *Pickup) adoptCopy(ctx context.Context) error {
-	sealed, err := os.ReadFile(filepath.Join(p.Spool, keysCopyFile))
+// findStoredKeys returns the JSON of the keys, or nil if the keyring neither has them nor opens
+// their copy.
+func (p *Pickup) findStoredKeys() ([]byte, error) {
+	stored, ok := p.Ring.Get(keysName)
+	if ok {
+		return stored, nil
+	}
+	sealed, err := os.ReadFile(filepath.Join(p.Spool, rootCopyFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	stored, err = p.Ring.OpenRoot(keyring.KindRecord, []byte(keysName), sealed)
+	if err != nil {
+		p.Log.Info("the keys of the spool of local mail are sealed under another root key", "spool", p.Spool, "err", err)
+		return nil, nil
+	}
+	return stored, nil
+}
+
+// adoptWrappedCopy gives a node with a new keyring the keys from the wrapped copy. It makes a new
+// key if this cluster cannot open the copy.
+func (p *Pickup) adoptWrappedCopy(ctx context.Context) error {
+	sealed, err := os.ReadFile(filepath.Join(p.Spool, wrappedCopyFile))
 	if err != nil {
 		return err
 	}
@@ -109,8 +140,12 @@ func (p *Pickup) adoptCopy(ctx context.Context) error {
 		p.Log.Warn("could not open the former keys of the spool of local mail", "spool", p.Spool, "err", err)
 		return p.makeKey()
 	}
+	return p.adoptKeys(stored)
+}
+
+func (p *Pickup) adoptKeys(stored []byte) error {
 	var keys spoolKeys
-	err = json.Unmarshal(stored, &keys)
+	err := json.Unmarshal(stored, &keys)
 	if err != nil {
 		return err
 	}
@@ -145,24 +180,24 @@ func (p *Pickup) storeKeys(keys spoolKeys) error {
 	return nil
 }
 
-// secureKeys copies the keys to the spool and then publishes the newest. It does nothing if
-// neither they nor the root key have changed since it last succeeded.
+// secureKeys writes both copies of the keys and publishes the newest. It does nothing if neither
+// they nor the root key have changed since it last succeeded.
 func (p *Pickup) secureKeys(ctx context.Context) error {
 	root := p.Ring.CurrentRoot()
 	if p.securedUnder == root {
 		return nil
 	}
+	err := p.publishKey()
+	if err != nil {
+		return err
+	}
 	wrappingKey, err := p.findWrappingKey(ctx, root)
 	if err != nil {
 		return fmt.Errorf("get the cluster's key for spools: %w", err)
 	}
-	err = p.copyKeys(wrappingKey)
+	err = p.writeWrappedCopy(wrappingKey)
 	if err != nil {
 		return fmt.Errorf("copy the keys to the spool: %w", err)
-	}
-	err = p.publishKey()
-	if err != nil {
-		return err
 	}
 	p.securedUnder = root
 	return nil
@@ -189,8 +224,7 @@ func (p *Pickup) findWrappingKey(ctx context.Context, root keyring.Epoch) (*age.
 	return age.ParseX25519Identity(key)
 }
 
-// copyKeys overwrites the former copy in place, so that no free block keeps a forgotten key (P6).
-func (p *Pickup) copyKeys(wrappingKey *age.X25519Identity) error {
+func (p *Pickup) writeWrappedCopy(wrappingKey *age.X25519Identity) error {
 	var sealed bytes.Buffer
 	w, err := age.Encrypt(&sealed, wrappingKey.Recipient())
 	if err != nil {
@@ -204,15 +238,36 @@ func (p *Pickup) copyKeys(wrappingKey *age.X25519Identity) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(filepath.Join(p.Spool, keysCopyFile), os.O_WRONLY|os.O_CREATE, 0o600)
+	return p.overwriteCopy(wrappedCopyFile, sealed.Bytes())
+}
+
+func (p *Pickup) writeRootCopy() error {
+	stored, err := json.Marshal(p.keys)
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.Truncate(int64(sealed.Len())), fillFile(f, sealed.Bytes(), 0o600), f.Close())
+	sealed, err := p.Ring.SealRoot(keyring.KindRecord, []byte(keysName), stored)
+	if err != nil {
+		return err
+	}
+	return p.overwriteCopy(rootCopyFile, sealed)
 }
 
-// publishKey offers the newest key to senders.
+// overwriteCopy writes over the former copy in place, so that no free block keeps a forgotten key (P6).
+func (p *Pickup) overwriteCopy(name string, sealed []byte) error {
+	f, err := os.OpenFile(filepath.Join(p.Spool, name), os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Truncate(int64(len(sealed))), fillFile(f, sealed, 0o600), f.Close())
+}
+
+// publishKey offers the newest key to senders, once the spool has its copy under the root key.
 func (p *Pickup) publishKey() error {
+	err := p.writeRootCopy()
+	if err != nil {
+		return fmt.Errorf("copy the keys to the spool: %w", err)
+	}
 	key, err := age.ParseX25519Identity(p.keys.Keys[0])
 	if err != nil {
 		return err

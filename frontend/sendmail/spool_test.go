@@ -108,24 +108,44 @@ func useNewRoot(t *testing.T, ring *keyring.Ring) keyring.Epoch {
 	return root
 }
 
-// A node that is wiped and joins again has the cluster's records, and none of the spool's keys. It
-// must not give the mail up while it cannot read those records.
-func TestSpoolSurvivesRejoin(t *testing.T) {
+// wipeNode returns the Pickup of a node that has joined again: it has the cluster's keys and
+// records, and none of the spool's keys.
+func wipeNode(t *testing.T, p *Pickup) *Pickup {
+	t.Helper()
+	check(t, p.Ring.Put(keysName, nil))
+	rejoined := &Pickup{Server: p.Server, Spool: p.Spool, Ring: p.Ring, EraseWithin: p.EraseWithin, Log: p.Log}
+	check(t, rejoined.Open())
+	return rejoined
+}
+
+// The cluster has no wrapping key yet if it never had a majority, or if its backup is older.
+func TestSpoolSurvivesRejoinWithoutRecord(t *testing.T) {
+	socket, p, _ := openSpool(t)
+	f := keepOne(t, socket)
+	_, err := wipeNode(t, p).readFile(f)
+	check(t, err)
+}
+
+// Until the node can read the cluster's record, it neither gives up kept mail nor takes more.
+func TestSpoolSurvivesRotationAndRejoin(t *testing.T) {
 	socket, p, stack := openSpool(t)
 	check(t, p.emptySpool(t.Context()))
 	f := keepOne(t, socket)
-	useNewRoot(t, p.Ring)
+	// This stands for a copy under a root key that the cluster has destroyed.
+	check(t, os.WriteFile(filepath.Join(p.Spool, rootCopyFile), []byte("unreadable"), 0o600))
 
-	check(t, p.Ring.Put(keysName, nil))
-	rejoined := &Pickup{Server: p.Server, Spool: p.Spool, Ring: p.Ring, EraseWithin: p.EraseWithin, Log: p.Log}
 	stack.Unavailable(true)
-	check(t, rejoined.Open())
+	rejoined := wipeNode(t, p)
 	err := rejoined.emptySpool(t.Context())
 	if !errors.Is(err, cluster.ErrUnavailable) {
 		t.Errorf("without a majority, the pickup reports %v", err)
 	}
+	kept, err := Send(t.Context(), socket, &Options{To: []string{"root"}}, nil)
+	if kept || err == nil {
+		t.Errorf("mail is kept under a key that may be lost; the error is %v", err)
+	}
 	stack.Unavailable(false)
-	check(t, rejoined.adoptCopy(t.Context()))
+	check(t, rejoined.adoptWrappedCopy(t.Context()))
 	_, err = rejoined.readFile(f)
 	check(t, err)
 }
@@ -137,7 +157,7 @@ func TestCopyFollowsRootKey(t *testing.T) {
 	stolen, err := lookup.ReadRecord[wrappingKeys](stack.Lookup, wrappingRecord)
 	check(t, err)
 	for _, opens := range []bool{true, false} {
-		sealed, err := os.ReadFile(filepath.Join(p.Spool, keysCopyFile))
+		sealed, err := os.ReadFile(filepath.Join(p.Spool, wrappedCopyFile))
 		check(t, err)
 		_, err = decryptWithKeys(slices.Collect(maps.Values(stolen)), sealed)
 		if (err == nil) != opens {
