@@ -61,6 +61,10 @@ func (c *leaderClock) observeEntryTime(entryTime uint64, live bool) {
 	if entryTime > c.estimateTime() {
 		c.seen, c.seenAt = entryTime, time.Now()
 	}
+	// A new leader may apply its predecessor's last entries only after its term has begun.
+	if entryTime > c.last {
+		c.start, c.base, c.last = time.Now(), entryTime, entryTime
+	}
 	if live && !c.current {
 		c.current = c.wallMillis() <= entryTime+uint64(maxTakeoverStep.Milliseconds())
 	}

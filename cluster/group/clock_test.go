@@ -199,6 +199,20 @@ func TestAllClocksJump(t *testing.T) {
 	}
 }
 
+// TestConfirmationDuringHandover: a new leader may begin its term before it has applied the entry
+// by which its predecessor confirmed a jump. Its stamps must not stay below that entry.
+func TestConfirmationDuringHandover(t *testing.T) {
+	before := time.Now()
+	confirmed := before.Add(30 * 24 * time.Hour)
+	c := leaderClock{wall: func() time.Time { return confirmed }}
+	c.beginLeadership(uint64(before.UnixMilli()), true)
+	c.observeEntryTime(uint64(confirmed.UnixMilli()), false)
+	stamp := time.UnixMilli(int64(c.nextTimestamp()))
+	if stamp.Before(confirmed.Truncate(time.Millisecond)) {
+		t.Errorf("the next entry is stamped %s before the last one", confirmed.Sub(stamp))
+	}
+}
+
 // TestClockAfterDowntime: entry time skips the hours in which all nodes were off.
 func TestClockAfterDowntime(t *testing.T) {
 	w := newWorld(t, 3, fastTuning())
