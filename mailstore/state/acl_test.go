@@ -71,6 +71,13 @@ func (t *twin) setACL(o *pb.SetACL) string {
 		return "OK"
 	}
 	a, _, cd := t.find(o.Account, o.Mailbox)
+	endsShare := o.Mode == pb.SetACL_SET && o.Rights == 0
+	if cd == pb.Code_NOT_PERMITTED && endsShare { // that also works in a frozen account
+		a, cd = t.accounts[o.Account], pb.Code_OK
+		if a.boxes[o.Mailbox] == nil {
+			cd = pb.Code_NO_MAILBOX
+		}
+	}
 	if cd != pb.Code_OK {
 		return cd.String()
 	}
