@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/journal"
 	"altmail.se/altmail/cluster/logstore"
@@ -180,7 +181,7 @@ func (o *Options) checkLocal() error {
 		return fmt.Errorf("group %s: bootstrap of a group that is not new", o.Group)
 	}
 	if o.FS == nil {
-		o.FS = vfs.Default
+		o.FS = disk.System
 	}
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)

@@ -6,7 +6,6 @@ import (
 	"os"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
@@ -45,7 +44,7 @@ func (s *Store) Compact() (err error) {
 		copyErr = os.Rename(s.path+compactSuffix, s.path)
 	}
 	if copyErr == nil {
-		if err := disk.SyncDir(vfs.Default, s.o.Dir); err != nil {
+		if err := disk.SyncDir(disk.System, s.o.Dir); err != nil {
 			// A crash could undo the rename, so it is unknown which file is the log.
 			return s.fail(err)
 		}

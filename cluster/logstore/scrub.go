@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 
 	"altmail.se/altmail/cluster/disk"
@@ -20,7 +19,7 @@ const condemnedName = "damaged"
 func (s *Store) markDamaged() error {
 	f, err := os.OpenFile(filepath.Join(s.o.Dir, condemnedName), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err == nil {
-		err = errors.Join(f.Close(), disk.SyncDir(vfs.Default, s.o.Dir))
+		err = errors.Join(f.Close(), disk.SyncDir(disk.System, s.o.Dir))
 	}
 	if err != nil {
 		return fmt.Errorf("could not mark the Raft log as damaged: %w", err)

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
@@ -138,7 +137,7 @@ func Open(o Options) (*Store, error) {
 		},
 	}
 	s.redo.flushed.L = &s.mu
-	if err := o.Space.Retry(func() error { return disk.MakeDir(vfs.Default, o.Dir) }); err != nil {
+	if err := o.Space.Retry(func() error { return disk.MakeDir(disk.System, o.Dir) }); err != nil {
 		return nil, err
 	}
 	if err := checkDamageMark(o.Dir); err != nil {
@@ -226,7 +225,7 @@ func (s *Store) load(fresh bool) error {
 		if err := s.writeStamp(); err != nil {
 			return err
 		}
-		if err := disk.SyncDir(vfs.Default, s.o.Dir); err != nil {
+		if err := disk.SyncDir(disk.System, s.o.Dir); err != nil {
 			return err
 		}
 	}

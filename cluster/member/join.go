@@ -1,6 +1,7 @@
 package member
 
 import (
+	"bytes"
 	"context"
 	"crypto"
 	"crypto/rand"
@@ -411,7 +412,7 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 		reply.Removed = err == nil && !listed
 	} else if grant, answer, err := m.grantJoin(ctx, &req, exporter); err != nil {
 		// Do not log fields of an unauthenticated request.
-		m.Log.Warn("refused a join request", "remote", conn.RemoteAddr(), "err", err)
+		m.joinLog.Do(func() { m.Log.Warn("refused a join request", "remote", conn.RemoteAddr(), "err", err) })
 		reply.Error = err.Error()
 		for known, wire := range wireRefusals {
 			if errors.Is(err, known) {
@@ -422,17 +423,13 @@ func (m *Manager) ServeJoin(ctx context.Context, conn net.Conn, exporter []byte)
 		reply.Grant, reply.Answer = grant, answer
 	}
 	if err := writeFrame(conn, reply); err != nil {
-		m.Log.Warn("could not answer a join request", "err", err)
+		m.joinLog.Do(func() { m.Log.Warn("could not answer a join request", "err", err) })
 	}
 }
 
-// joinsPerMinute is both the rate and the burst of join calls.
-const joinsPerMinute = 30
-
+// grantJoin has no limit of its own, because strangers could use it up. Tokens are too long to
+// guess, and the port's admission bounds the work of each network.
 func (m *Manager) grantJoin(ctx context.Context, req *joinRequest, exporter []byte) (grant, answer []byte, err error) {
-	if !m.joins.AllowN(m.now(), 1) {
-		return nil, nil, errors.New("too many join calls, try again in a minute")
-	}
 	node, err := cluster.ParseNodeID(req.Node)
 	if err != nil {
 		return nil, nil, err
@@ -558,9 +555,10 @@ func readFrame(r io.Reader, v any) error {
 	if n > maxJoinFrame {
 		return errors.New("join message too long")
 	}
-	b := make([]byte, n)
-	if _, err := io.ReadFull(r, b); err != nil {
+	// The buffer grows as the bytes arrive, because a stranger may announce any length.
+	var b bytes.Buffer
+	if _, err := io.CopyN(&b, r, int64(n)); err != nil {
 		return err
 	}
-	return json.Unmarshal(b, v)
+	return json.Unmarshal(b.Bytes(), v)
 }

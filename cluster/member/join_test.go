@@ -389,24 +389,16 @@ func TestJoinTakenID(t *testing.T) {
 	}
 }
 
-func TestJoinLimiter(t *testing.T) {
-	w, f := found(t)
-	refused := 0
-	for range 40 {
-		_, _, err := f.m.grantJoin(t.Context(), &joinRequest{Node: "x"}, nil)
-		if err == nil {
+// Requests without a token use up nothing that a joining node needs.
+func TestStrangersDoNotBlockJoins(t *testing.T) {
+	_, f := found(t)
+	for range 100 {
+		if _, _, err := f.m.grantJoin(t.Context(), &joinRequest{Node: "x"}, nil); err == nil {
 			t.Fatal("granted")
 		}
-		if strings.Contains(err.Error(), "too many") {
-			refused++
-		}
 	}
-	if refused != 10 {
-		t.Errorf("%d of 40 calls a minute refused, want 10", refused)
-	}
-	w.advance(time.Minute + time.Second)
 	if _, err := Join(t.Context(), newRing(t), f.token(t, 0), "second", joinerAddr, 1); err != nil {
-		t.Errorf("a minute later: %v", err)
+		t.Error(err)
 	}
 }
 

@@ -211,7 +211,7 @@ type Manager struct {
 	ca      *authority              // cached
 	present map[cluster.NodeID]bool // in the member store at the last step
 	pinned  map[cluster.GroupID]time.Time
-	joins   *rate.Limiter // of join calls, to prevent token guessing
+	joinLog rate.Sometimes // the lines about join calls that strangers can cause
 	removed bool
 	moves   map[cluster.NodeID]relocation
 
@@ -236,7 +236,7 @@ func New(c Config) *Manager {
 		Config: c, kick: make(chan struct{}, 1), stop: func() {}, now: c.Now, process: rand.Text(),
 		present: map[cluster.NodeID]bool{}, pinned: map[cluster.GroupID]time.Time{},
 		met: map[cluster.NodeID]uint64{}, moves: map[cluster.NodeID]relocation{},
-		joins: rate.NewLimiter(rate.Every(time.Minute/joinsPerMinute), joinsPerMinute),
+		joinLog: rate.Sometimes{First: 10, Interval: 10 * time.Second},
 	}
 	if m.now == nil {
 		m.now = time.Now

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 )
 
 // cable relays bytes between a dialer and an address. It can be cut silently, like a
@@ -245,11 +246,11 @@ func TestTooManyHandshakes(t *testing.T) {
 	w := newWorld(t)
 	a := w.start(w.config(1))
 	var conns []net.Conn
-	for range maxShakingPerIP + 10 {
+	for range readLimits().Strangers + 10 {
 		c := must[net.Conn](t)(net.Dial("tcp", a.addr))
 		conns = append(conns, c)
 	}
-	until(t, "the rest is refused", func() bool { return a.Stats().Refused >= 10 })
+	until(t, "the rest is refused", func() bool { return a.gate.Stats().Hits[admission.LimitStrangers] >= 10 })
 	for _, c := range conns {
 		c.Close()
 	}

@@ -54,11 +54,12 @@ func (t *Transport) guestConfig(g *Guest) *tls.Config {
 // serveGuest hands the connection of a guest to its protocol.
 func (t *Transport) serveGuest(g *Guest, tc *tls.Conn, raw *rawConn, ip string) {
 	defer t.discardConn(raw.Conn)
-	leave, ok := t.acquireSlot(&t.guests, maxGuests, "guest", ip)
-	if !ok {
+	defer t.guests.Add(-1)
+	if t.guests.Add(1) > maxGuests {
+		t.refused.Add(1)
+		t.log.warn("guest refused: too many at once", "from", ip)
 		return
 	}
-	defer leave()
 	t.accepted.Add(1)
 	g.Serve(t.ctx, &secureConn{Conn: tc, raw: raw}, tc.ConnectionState().PeerCertificates[0].RawSubjectPublicKeyInfo)
 }

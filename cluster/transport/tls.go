@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -137,7 +138,7 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 		return nil, fmt.Errorf("connect to node %s: %w", to, err)
 	}
 	// Before the handshake, which fails if the other node is flooded too.
-	t.shaking.reserveAddress(route{to, false}, c.RemoteAddr())
+	t.members.reserveAddress(route{to, false}, c.RemoteAddr())
 	stop := context.AfterFunc(t.ctx, func() { t.discardConn(c) })
 	defer stop()
 	raw := newRawConn(c)
@@ -165,33 +166,10 @@ func (t *Transport) dial(ctx context.Context, to cluster.NodeID, proto string) (
 	return sc, nil
 }
 
-// acquireSlot takes one slot of a connection limit until leave is called. If the limit is
-// reached, it logs that and returns ok false.
-func (t *Transport) acquireSlot(count *int, most int, kind, ip string) (leave func(), ok bool) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if *count >= most {
-		t.refused.Add(1)
-		t.log.warn(kind+" refused: too many at once", "from", ip)
-		return nil, false
-	}
-	*count++
-	return func() {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		*count--
-	}, true
-}
-
 // serveJoin hands a connection without client certificate to the join
-// handler.
+// handler. It remains a stranger, so joins have no limit that others could use up.
 func (t *Transport) serveJoin(tc *tls.Conn, raw *rawConn, ip string) {
 	defer t.discardConn(raw.Conn)
-	leave, ok := t.acquireSlot(&t.joins, maxJoins, "join", ip)
-	if !ok {
-		return
-	}
-	defer leave()
 	exporter, err := exportJoin(tc)
 	if err != nil {
 		t.log.warn("join refused", "from", ip, "err", err)
@@ -199,6 +177,7 @@ func (t *Transport) serveJoin(tc *tls.Conn, raw *rawConn, ip string) {
 	}
 	ctx, cancel := context.WithTimeout(t.ctx, joinTimeout)
 	defer cancel()
+	defer context.AfterFunc(admission.Find(raw.Conn).Context(), cancel)()
 	end, _ := ctx.Deadline()
 	if err := tc.SetDeadline(end); err != nil {
 		t.log.warn("join refused", "from", ip, "err", err)

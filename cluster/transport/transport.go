@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/crypto/pki"
 )
 
@@ -46,9 +48,9 @@ const (
 const (
 	maxConns        = 4096
 	maxConnsPerPeer = 1024
-	maxShaking      = 256 // handshakes at once from addresses of no member
-	maxShakingPerIP = 64
-	maxJoins        = 8
+	// Strangers are handshakes and joins. They get at most a sixteenth of the descriptors.
+	maxStrangers           = 1024
+	maxStrangersPerAddress = 128
 )
 
 // Resolver finds the address (host:port) of a node.
@@ -109,10 +111,10 @@ type Transport struct {
 	servers   map[*serverConn]struct{}
 	groups    map[cluster.GroupID]*raftLayer
 	peers     map[cluster.NodeID]*peer
-	joins     int
-	guests    int
 
-	shaking  handshakes
+	gate     *admission.Gate
+	members  memberAddresses
+	guests   atomic.Int64 // connections now
 	draining atomic.Bool
 	running  running // handlers
 
@@ -148,10 +150,25 @@ func New(cfg Config) (*Transport, error) {
 		groups:    make(map[cluster.GroupID]*raftLayer),
 		peers:     make(map[cluster.NodeID]*peer),
 	}
+	t.gate = admission.New(admission.Config{
+		Ports: "the cluster port", Advice: "restrict that port to nodes and backup hosts", Log: cfg.Log,
+		Limits: readLimits, IsPeer: t.members.hasAddress,
+	})
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.handlers.Store(&map[cluster.Method]cluster.Handler{cluster.MethodPing: handlePing})
 	return t, nil
 }
+
+// readLimits returns the limits of strangers. acceptConn bounds the other connections.
+func readLimits() admission.Limits {
+	return admission.Limits{
+		Connections: math.MaxInt, PerAddress: maxStrangersPerAddress,
+		Strangers: min(maxStrangers, admission.ReadDescriptorLimit()/16),
+	}
+}
+
+// Gate returns the admission of the port, for its warnings and counts.
+func (t *Transport) Gate() *admission.Gate { return t.gate }
 
 func handlePing(context.Context, cluster.NodeID, []byte) ([]byte, error) { return nil, nil }
 
@@ -199,27 +216,15 @@ func (t *Transport) Serve(ln net.Listener) error {
 	t.wg.Add(1)
 	t.mu.Unlock()
 	defer t.wg.Done()
-	delay := time.Duration(0)
+	admitted := t.gate.Listen(ln, admission.Service{Name: "cluster"})
 	for {
-		c, err := ln.Accept()
-		if err != nil {
-			if t.ctx.Err() != nil {
-				return cluster.ErrStopped
-			}
-			var ne net.Error
-			if errors.Is(err, net.ErrClosed) || !errors.As(err, &ne) {
-				return fmt.Errorf("accept: %w", err)
-			}
-			// Most likely a temporary shortage of file descriptors.
-			t.log.warn("accept failed", "err", err)
-			delay = min(max(2*delay, 5*time.Millisecond), time.Second)
-			select {
-			case <-time.After(delay):
-			case <-t.ctx.Done():
-			}
-			continue
+		c, err := admitted.Accept()
+		if err != nil && t.ctx.Err() != nil {
+			return cluster.ErrStopped
 		}
-		delay = 0
+		if err != nil {
+			return fmt.Errorf("accept: %w", err)
+		}
 		t.acceptConn(c)
 	}
 }
@@ -240,10 +245,6 @@ func (t *Transport) acceptConn(c net.Conn) {
 		return
 	}
 	raw := newRawConn(c)
-	if old := t.shaking.begin(raw, ip); old != nil {
-		t.log.warn("too many unfinished handshakes on the cluster port: restrict it to nodes and backup hosts", "from", hostOf(old.RemoteAddr()))
-		t.discardConn(old)
-	}
 	go func() {
 		defer t.wg.Done()
 		t.serveConn(raw, ip)
@@ -260,7 +261,6 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 	ctx, cancel := context.WithTimeout(t.ctx, handshakeTimeout)
 	err := tc.HandshakeContext(ctx)
 	cancel()
-	t.shaking.end(raw)
 	if err != nil {
 		t.refused.Add(1)
 		if t.ctx.Err() == nil {
@@ -274,6 +274,7 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 		t.serveJoin(tc, raw, ip)
 		return
 	}
+	admission.Find(c).RecordLogin()
 	if g := t.findGuest(state.NegotiatedProtocol); g != nil {
 		t.serveGuest(g, tc, raw, ip)
 		return
@@ -286,7 +287,7 @@ func (t *Transport) serveConn(raw *rawConn, ip string) {
 		return
 	}
 	t.accepted.Add(1)
-	t.shaking.reserveAddress(route{sc.peer, true}, c.RemoteAddr())
+	t.members.reserveAddress(route{sc.peer, true}, c.RemoteAddr())
 	t.peer(sc.peer).retryNow()
 	stop() // register took over
 	switch state.NegotiatedProtocol {
@@ -355,7 +356,7 @@ func (t *Transport) discardConn(c net.Conn) {
 // Disconnect cuts all live connections with a node, in both directions, as an
 // eviction needs. Admit decides whether it may come back.
 func (t *Transport) Disconnect(id cluster.NodeID) {
-	t.shaking.releaseAddress(id)
+	t.members.releaseAddress(id)
 	t.mu.Lock()
 	var cut []*secureConn
 	for sc := range t.conns {

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/admin/adminpb"
 	"altmail.se/altmail/frontend/admin/adminpb/adminpbconnect"
 	"altmail.se/altmail/frontend/provision/token"
@@ -84,6 +85,7 @@ func (s *Server) Remote() http.Handler {
 		w.Header().Set("Cache-Control", "no-store")
 		t, err := s.admitCall(ctx, r, &limiters)
 		if err == nil {
+			admission.FromContext(ctx).RecordLogin()
 			ctx = context.WithValue(context.WithValue(ctx, tokenKey{}, t), peerKey{}, audit.Who{Token: t.Name})
 			api.ServeHTTP(w, r.WithContext(ctx))
 			return

@@ -49,15 +49,11 @@ type Config struct {
 
 // Limits bound what clients may use. A zero value means its default.
 type Limits struct {
-	Connections           int // of the server; 20000
-	ConnectionsPerAccount int // 256
-	// ConnectionsPerIP limits unauthenticated connections from one IPv4 address or IPv6
-	// /64, so strangers cannot use up all connections. Loopback is exempt. Default: 100.
-	ConnectionsPerIP   int
-	MessagesPerCommand int   // what MESSAGELIMIT announces (RFC 9738); 0 for any number
-	Watched            int   // mailboxes a session may be notified of; 5000
-	Names              int   // of one LIST, superiors without a mailbox included; 100,000
-	MessageSize        int64 // APPEND; 64 MiB
+	ConnectionsPerAccount int   // 256
+	MessagesPerCommand    int   // what MESSAGELIMIT announces (RFC 9738); 0 for any number
+	Watched               int   // mailboxes a session may be notified of; 5000
+	Names                 int   // of one LIST, superiors without a mailbox included; 100,000
+	MessageSize           int64 // APPEND; 64 MiB
 	// AppendMemory limits the bytes of messages being received over all connections.
 	// Default: 256 MiB.
 	AppendMemory int64
@@ -84,14 +80,8 @@ func (c *Config) setDefaults() {
 	}
 }
 
-func (l *Limits) connectionLimits() session.Limits {
-	return session.Limits{Connections: l.Connections, PerAccount: l.ConnectionsPerAccount, PerIP: l.ConnectionsPerIP}
-}
-
 func (l *Limits) setDefaults() {
-	setDefault(&l.Connections, 20000)
 	setDefault(&l.ConnectionsPerAccount, 256)
-	setDefault(&l.ConnectionsPerIP, 100)
 	setDefault(&l.Watched, 5000)
 	setDefault(&l.Names, 100_000)
 	setDefault(&l.MessageSize, 64<<20)

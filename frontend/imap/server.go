@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sync/semaphore"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/membudget"
@@ -41,7 +42,7 @@ type Server struct {
 }
 
 type counters struct {
-	connections, refused, handshakeFailed        atomic.Uint64
+	connections, handshakeFailed                 atomic.Uint64
 	logins, badLogins                            atomic.Uint64
 	commands, bad, no, unavailable, errors, lost atomic.Uint64
 	panics                                       atomic.Uint64
@@ -51,15 +52,15 @@ type counters struct {
 
 // Stats holds counts since the start, except for Open and Idle.
 type Stats struct {
-	Open, Idle                            int64 // connections now
-	Connections, Refused, HandshakeFailed uint64
-	Logins, BadLogins                     uint64
-	Commands, Bad, No, Unavailable        uint64 // tagged responses
-	Errors                                uint64 // internal ones
-	Lost                                  uint64 // connections cut in the middle of a response
-	Panics                                uint64
-	AppendedOctets, SentOctets            uint64
-	Delayed                               time.Duration // imposed on accounts over their share
+	Open, Idle                     int64 // connections now
+	Connections, HandshakeFailed   uint64
+	Logins, BadLogins              uint64
+	Commands, Bad, No, Unavailable uint64 // tagged responses
+	Errors                         uint64 // internal ones
+	Lost                           uint64 // connections cut in the middle of a response
+	Panics                         uint64
+	AppendedOctets, SentOctets     uint64
+	Delayed                        time.Duration // imposed on accounts over their share
 }
 
 // New returns a server. Lookup, Commit, Feed and Auth have to be set.
@@ -77,7 +78,7 @@ func New(cfg Config) *Server {
 	}
 	s.memory = membudget.NewBudget(cfg.Limits.AppendMemory, s.log.With("service", "imap"))
 	s.cfg.Store(&cfg)
-	s.Registry = session.New(cfg.Limits.connectionLimits(), s.log)
+	s.Registry = session.New(cfg.Limits.ConnectionsPerAccount, s.log)
 	s.Logins = &session.Logins{
 		Lookup: cfg.Lookup, Auth: cfg.Auth, FakeSecret: cfg.FakeSecret, Confirm: cfg.Confirm, Throttle: cfg.Throttle,
 		MailLog: cfg.MailLog, Certificate: cfg.Certificate, Timeout: cfg.Limits.Quorum,
@@ -93,7 +94,7 @@ func New(cfg Config) *Server {
 func (s *Server) Reconfigure(cfg Config) {
 	cfg.setDefaults()
 	s.cfg.Store(&cfg)
-	s.SetLimits(cfg.Limits.connectionLimits())
+	s.SetAccountLimit(cfg.Limits.ConnectionsPerAccount)
 }
 
 func (s *Server) config() *Config { return s.cfg.Load() }
@@ -106,7 +107,7 @@ func (s *Server) Stats() Stats {
 	c := &s.stats
 	return Stats{
 		Open: c.open.Load(), Idle: c.idle.Load(),
-		Connections: c.connections.Load(), Refused: c.refused.Load(), HandshakeFailed: c.handshakeFailed.Load(),
+		Connections: c.connections.Load(), HandshakeFailed: c.handshakeFailed.Load(),
 		Logins: c.logins.Load(), BadLogins: c.badLogins.Load(),
 		Commands: c.commands.Load(), Bad: c.bad.Load(), No: c.no.Load(), Unavailable: c.unavailable.Load(),
 		Errors: c.errors.Load(), Lost: c.lost.Load(), Panics: c.panics.Load(),
@@ -131,20 +132,21 @@ func (s *Server) Serve(l net.Listener, implicitTLS bool) error {
 		}
 	}
 	refusal := func(why error) string {
-		s.stats.connections.Add(1)
-		s.stats.refused.Add(1)
 		if implicitTLS {
 			return ""
 		}
-		return "* BYE " + refusals[why] + "\r\n"
+		return FormatRefusal(why)
 	}
 	return s.Registry.Serve(l, session.Protocol{Name: "imap", Run: run, Refusal: refusal})
 }
 
+// FormatRefusal returns the line that turns a client away; see admission.Service.
+func FormatRefusal(why error) string { return "* BYE " + refusals[why] + "\r\n" }
+
 var refusals = map[error]string{
-	session.ErrShutdown: "[UNAVAILABLE] Server is shutting down, connect again",
-	session.ErrFull:     "[UNAVAILABLE] Too many connections",
-	session.ErrCrowded:  "[LIMIT] Too many connections from your address without a login",
+	session.ErrShutdown:  "[UNAVAILABLE] Server is shutting down, connect again",
+	admission.ErrFull:    "[UNAVAILABLE] Too many connections",
+	admission.ErrCrowded: "[LIMIT] Too many connections from your address without a login",
 }
 
 // endSession releases a session's resources.

@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/mailstore"
@@ -317,7 +319,11 @@ func TestKick(t *testing.T) {
 }
 
 func TestConnectionLimits(t *testing.T) {
-	k := newKit(t, func(c *Config) { c.Limits.ConnectionsPerAccount = 2; c.Limits.Connections = 4 })
+	k := newKit(t, nil)
+	k.listen = func(l net.Listener) net.Listener {
+		return admissiontest.NewGate(4, 4).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
+	}
+	k.serve(func(c *Config) { c.Limits.ConnectionsPerAccount = 2 }, false)
 	first := k.login("alice")
 	k.login("alice")
 	c := k.dial()
@@ -461,11 +467,11 @@ type testThrottle struct {
 	results []string
 }
 
-func (th *testThrottle) Try(_ context.Context, _ net.Addr, c sasl.Claim, check func(auth.Rank) error) error {
+func (th *testThrottle) Try(_ context.Context, _ net.Addr, c sasl.Claim, check auth.Check) error {
 	if th.refuse {
 		return auth.ErrThrottled
 	}
-	err := check(auth.Known)
+	_, err := check(auth.Known)
 	th.results = append(th.results, fmt.Sprintf("%s %s %t", c.User, c.Password, err == nil))
 	return err
 }

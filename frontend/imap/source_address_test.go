@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/proxyproto"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -18,7 +20,8 @@ import (
 // behind makes connections come through a proxy.
 func behind(k *kit, set func(*Config), implicitTLS bool) {
 	k.listen = func(l net.Listener) net.Listener {
-		return proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		l = proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		return admissiontest.NewGate(100, 2).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
 	}
 	k.serve(set, implicitTLS)
 }
@@ -37,11 +40,12 @@ type places struct {
 	asked []string
 }
 
-func (p *places) Try(_ context.Context, remote net.Addr, _ sasl.Claim, check func(auth.Rank) error) error {
+func (p *places) Try(_ context.Context, remote net.Addr, _ sasl.Claim, check auth.Check) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.asked = append(p.asked, remote.String())
-	return check(auth.Known)
+	_, err := check(auth.Known)
+	return err
 }
 
 // Behind a proxy it is the client's address that is throttled, counted and
@@ -76,7 +80,7 @@ func TestProxied(t *testing.T) {
 // count against the address.
 func TestConnectionsFromOnePlace(t *testing.T) {
 	k := newKit(t, nil)
-	behind(k, func(c *Config) { c.Limits.ConnectionsPerIP = 2 }, false)
+	behind(k, nil, false)
 	one, two := k.through("192.0.2.1"), k.through("192.0.2.1")
 	one.line()
 	two.line()
@@ -89,17 +93,10 @@ func TestConnectionsFromOnePlace(t *testing.T) {
 	three := k.through("192.0.2.1")
 	three.line()
 	// A session counts again after UNAUTHENTICATE, until it ends.
+	two.ok("LOGIN alice@example.org secret")
 	one.ok("UNAUTHENTICATE")
 	k.through("192.0.2.1").closed("* BYE [LIMIT]")
 	one.ok("LOGOUT")
-	two.ok("LOGOUT")
-	eventually(t, "no room", func() bool { return k.srv.Stats().Open == 2 })
+	eventually(t, "no room", func() bool { return k.srv.Stats().Open == 3 })
 	k.through("192.0.2.1").line()
-
-	// From loopback there is no such limit.
-	k.listen = nil
-	k.serve(func(c *Config) { c.Limits.ConnectionsPerIP = 1 }, false)
-	for range 3 {
-		k.dial().line()
-	}
 }

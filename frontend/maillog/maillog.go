@@ -40,10 +40,11 @@ const (
 
 // Log is a mail log. It is safe for concurrent use. A nil *Log logs nothing.
 type Log struct {
-	handler slog.Handler
-	out     batch
-	mode    atomic.Value // Addresses
-	key     [sha256.Size]byte
+	handler  slog.Handler
+	out      batch
+	mode     atomic.Value // Addresses
+	key      [sha256.Size]byte
+	refusals refusals
 }
 
 // New returns a log that writes whole lines to w. Pseudonyms are derived from secret.
@@ -118,6 +119,7 @@ func (l *Log) Pseudonym(address string) string {
 // Flush writes the collected lines now.
 func (l *Log) Flush() {
 	if l != nil {
+		l.summarizeRefusals()
 		l.out.flush()
 	}
 }

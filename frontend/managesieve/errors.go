@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/provision"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -31,8 +32,8 @@ var answers = []struct {
 }{
 	{session.ErrShutdown, response{"BYE", "TRYLATER", "Server is shutting down, connect again"}},
 	{session.ErrKicked, response{"BYE", "", "Connection ended by an operator"}},
-	{session.ErrFull, response{"BYE", "TRYLATER", "Too many connections"}},
-	{session.ErrCrowded, response{"BYE", "TRYLATER", "Too many connections from your address without a login"}},
+	{admission.ErrFull, response{"BYE", "TRYLATER", "Too many connections"}},
+	{admission.ErrCrowded, response{"BYE", "TRYLATER", "Too many connections from your address without a login"}},
 	{sasl.ErrCredentials, response{"NO", "", "Wrong user or password"}},
 	{sasl.ErrMalformed, response{"NO", "", "Malformed response"}},
 	{sasl.ErrMechanism, response{"NO", "", "No such mechanism"}},

@@ -64,9 +64,11 @@ func New(cfg Config) *Server {
 // Serve accepts connections until the listener fails, or returns session.ErrClosed after a
 // shutdown.
 func (srv *Server) Serve(l net.Listener) error {
-	refusal := func(why error) string { return errorResponse(why).line() }
-	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Counters: &srv.Counters, Run: srv.serveConn, Refusal: refusal})
+	return srv.cfg.Conns.Serve(l, session.Protocol{Name: "managesieve", Counters: &srv.Counters, Run: srv.serveConn, Refusal: FormatRefusal})
 }
+
+// FormatRefusal returns the line that turns a client away; see admission.Service.
+func FormatRefusal(why error) string { return errorResponse(why).line() }
 
 // clientSession is one connection.
 type clientSession struct {

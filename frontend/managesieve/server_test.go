@@ -18,6 +18,8 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -50,11 +52,12 @@ func (k *kit) Scram(context.Context, string) (*passwd.Verifier, sasl.Lock, sasl.
 	return nil, nil, sasl.Identity{}, sasl.ErrCredentials
 }
 
-func (k *kit) Try(_ context.Context, _ net.Addr, c sasl.Claim, check func(auth.Rank) error) error {
+func (k *kit) Try(_ context.Context, _ net.Addr, c sasl.Claim, check auth.Check) error {
 	if c.User == "guesser" {
 		return auth.ErrThrottled
 	}
-	return check(auth.Known)
+	_, err := check(auth.Known)
+	return err
 }
 
 func (k *kit) Write(line []byte) (int, error) {
@@ -71,7 +74,7 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	k.must(err)
 	log := slog.New(slog.NewTextHandler(k, &slog.HandlerOptions{Level: slog.LevelError}))
 	k.srv = New(Config{
-		Conns:  session.New(session.Limits{Connections: 4, PerAccount: 2}, log),
+		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: k, Throttle: k, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
 		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
@@ -83,6 +86,7 @@ func newKit(t testing.TB, plaintext bool, changes ...func(*Config)) *kit {
 	k.must(err)
 	k.addr = l.Addr().String()
 	done := make(chan error, 1)
+	l = admissiontest.NewGate(4, 4).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
 	go func() { done <- k.srv.Serve(l) }()
 	t.Cleanup(func() {
 		if err := errors.Join(k.srv.cfg.Conns.Shutdown(context.Background()), <-done); !errors.Is(err, session.ErrClosed) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -224,8 +225,8 @@ var refusals = []struct {
 }{
 	{session.ErrShutdown, refusal{"[SYS/TEMP] Server is shutting down, connect again", final}},
 	{session.ErrKicked, refusal{"[SYS/TEMP] Connection ended by an operator", final}},
-	{session.ErrFull, refusal{"[SYS/TEMP] Too many connections", final}},
-	{session.ErrCrowded, refusal{"[SYS/TEMP] Too many connections from your address without a login", final}},
+	{admission.ErrFull, refusal{"[SYS/TEMP] Too many connections", final}},
+	{admission.ErrCrowded, refusal{"[SYS/TEMP] Too many connections from your address without a login", final}},
 	{sasl.ErrCredentials, refusal{"[AUTH] Wrong user or password", plain}},
 	{sasl.ErrMalformed, refusal{"Malformed response", malformed}},
 	{sasl.ErrMechanism, refusal{"No such mechanism", malformed}},

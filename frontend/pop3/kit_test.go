@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/message/ingest"
 	"altmail.se/altmail/frontend/session"
 	"altmail.se/altmail/frontend/session/auth"
@@ -67,16 +69,18 @@ func newKitWith(t testing.TB, opts storetest.Options, plaintext bool, messages .
 	checker, err := auth.New(k.stack.Lookup, 1, nil, log)
 	k.must(err)
 	k.srv = New(Config{
-		Conns:  session.New(session.Limits{Connections: 4, PerAccount: 2}, log),
+		Conns:  session.New(2, log),
 		Logins: &session.Logins{Lookup: k.stack.Lookup, Auth: checker, Confirm: checker.Confirm, Counts: new(auth.LoginCounts), Timeout: time.Minute},
 		Commit: k.stack.Commit, AllowPlaintext: func() bool { return plaintext }, Logger: log,
 		TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: key}}},
 	})
+	gate := admissiontest.NewGate(4, 4)
 	done := make(chan error, 2)
 	for _, addr := range []*string{&k.plain, &k.implicit} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		k.must(err)
 		*addr = l.Addr().String()
+		l = gate.Listen(l, admission.Service{FormatRefusal: k.srv.FormatRefusal})
 		go func() { done <- k.srv.Serve(l, addr == &k.implicit) }()
 	}
 	t.Cleanup(func() {

@@ -78,8 +78,13 @@ func (srv *Server) Serve(l net.Listener, implicitTLS bool) error {
 		if implicitTLS {
 			return ""
 		}
-		return "-ERR " + srv.findRefusal(why).text + "\r\n"
+		return srv.FormatRefusal(why)
 	}})
+}
+
+// FormatRefusal returns the line that turns a client away; see admission.Service.
+func (srv *Server) FormatRefusal(why error) string {
+	return "-ERR " + srv.findRefusal(why).text + "\r\n"
 }
 
 // clientSession is one connection.

@@ -13,12 +13,14 @@ import (
 
 	"altmail.se/altmail/frontend/migrate"
 	"altmail.se/altmail/frontend/migrate/mbox"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/lookup"
 )
 
-// maxArchives bounds the archives that a node writes at a time.
-const maxArchives = 16
+// maxArchives bounds the archives that a node writes at a time. Each takes about 2 MB. It is far
+// above the number of cores, because slow clients hold a place and Service.Fair divides the time.
+const maxArchives = 128
 
 // archives holds the accounts whose archives are being written.
 type archives struct {
@@ -43,6 +45,19 @@ func (l *archives) beginArchive(id mailstore.AccountID) (end func(), err error) 
 		defer l.mu.Unlock()
 		delete(l.running, id)
 	}, nil
+}
+
+// meteredWriter charges an account for the time between two writes, but not for that within one,
+// which is the wait for the client.
+type meteredWriter struct {
+	w     io.Writer
+	meter fairshare.Meter
+}
+
+func (m *meteredWriter) Write(p []byte) (int, error) {
+	m.meter.Pay()
+	defer m.meter.Skip()
+	return m.w.Write(p)
 }
 
 // WriteArchive writes all of an account's data to w as a ZIP archive: an mbox file for each
@@ -73,7 +88,12 @@ func (s *Service) WriteArchive(ctx context.Context, a *lookup.Account, w io.Writ
 	if err != nil {
 		return err
 	}
-	z, now := zip.NewWriter(w), time.Now()
+	var budget *fairshare.Client
+	if s.Fair != nil {
+		budget = s.Fair.Join(a.ID())
+		defer budget.Leave()
+	}
+	z, now := zip.NewWriter(&meteredWriter{w, budget.Meter(ctx)}), time.Now()
 	z.RegisterCompressor(zip.Deflate, func(w io.Writer) (io.WriteCloser, error) { deflater.Reset(w); return deflater, nil })
 	x := &exporter{a: a, create: func(name string) (io.Writer, error) {
 		h := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: now}

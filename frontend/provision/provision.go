@@ -21,6 +21,7 @@ import (
 	"altmail.se/altmail/frontend/dns"
 	"altmail.se/altmail/frontend/mailauth/sign"
 	"altmail.se/altmail/frontend/session"
+	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/frontend/trace"
 	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/audit"
@@ -43,6 +44,8 @@ type Service struct {
 	Clients *session.Cluster
 	Audit   *audit.Log
 	Trace   *trace.Recorder
+	// Fair, if set, charges accounts for their archives.
+	Fair *fairshare.Scheduler
 	// NewDKIM generates a domain's DKIM keys. If it is nil, domains get none.
 	NewDKIM func(now time.Time) (*sign.Pair, error)
 	// StolenEpoch, if set, returns the epoch of the newest root key that a stolen node had, or 0.

@@ -18,7 +18,7 @@ import (
 // Throttle slows down guessing (auth.Throttle).
 type Throttle interface {
 	// Try runs check when the attempt is allowed, and records its result.
-	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check func(auth.Rank) error) error
+	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check auth.Check) error
 }
 
 // Logins logs users in.
@@ -100,16 +100,17 @@ func (l *Logins) Run(c *Conn, d Dialogue) (a *lookup.Account, err error) {
 // stepExchange passes a client message to the exchange, through the throttle if the message
 // tests a password.
 func (l *Logins) stepExchange(c *Conn, x *sasl.Exchange, msg []byte) (challenge []byte, done bool, err error) {
-	check := func(rank auth.Rank) (err error) {
+	check := func(rank auth.Rank) (id sasl.Identity, err error) {
 		// The time limit starts after the throttle's pause.
 		ctx, cancel := context.WithTimeout(c.Context, l.Timeout)
 		defer cancel()
 		challenge, done, err = x.Next(auth.WithRank(auth.WithProtocol(ctx, c.protocol), rank), msg)
-		return err
+		id, _ = x.Identity()
+		return id, err
 	}
 	claim, ok := x.Claim(msg)
 	if !ok || l.Throttle == nil {
-		err = check(auth.Known)
+		_, err = check(auth.Known)
 		return challenge, done, err
 	}
 	// A shutdown ends the pause.
@@ -159,9 +160,10 @@ func (l *Logins) admitAccount(c *Conn, d Dialogue, last lastMessage) (*lookup.Ac
 			last.at = l.Lookup.Now()
 		}
 		if err := l.Confirm(ctx, id, last.at); err != nil {
-			c.Logout()
+			c.Part()
 			return nil, err
 		}
 	}
+	c.admitted.RecordLogin()
 	return a, nil
 }

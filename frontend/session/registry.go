@@ -1,5 +1,5 @@
-// Package session keeps the client connections of IMAP, POP3 and ManageSieve: it accepts
-// them, applies their limits, logs users in, and ends them for an operator or a shutdown.
+// Package session keeps the client connections of IMAP, POP3 and ManageSieve: it takes
+// them from package admission, logs users in, and ends them for an operator or a shutdown.
 //
 // The protocols share one Registry, so a limit counts the connections of all, and a
 // changed password ends all. Cluster lists and closes the connections of all nodes.
@@ -17,16 +17,14 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
-	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/fairshare"
 	"altmail.se/altmail/mailstore"
 )
@@ -38,18 +36,7 @@ var ErrClosed = errors.New("server closed")
 var (
 	ErrShutdown = errors.New("server is shutting down")
 	ErrKicked   = errors.New("ended by an operator")
-	ErrFull     = errors.New("too many connections")
-	ErrCrowded  = errors.New("too many connections from one address without a login")
 )
-
-// Limits bound the connections of a Registry.
-type Limits struct {
-	Connections int
-	PerAccount  int
-	// PerIP limits connections without a login from one IPv4 address or IPv6 /64.
-	// Loopback is exempt.
-	PerIP int
-}
 
 // Registry holds the connections of any number of listeners.
 type Registry struct {
@@ -61,40 +48,39 @@ type Registry struct {
 	done    sync.WaitGroup
 	kicks   atomic.Uint64 // calls of Kick
 
-	mu        sync.Mutex
-	limits    Limits
-	closed    bool
-	listeners map[net.Listener]struct{}
-	conns     map[uint64]*Conn
-	places    map[netip.Addr]int // connections before login
-	accounts  map[mailstore.AccountID]int
-	lastID    uint64
+	mu         sync.Mutex
+	perAccount int // the most connections of one account
+	closed     bool
+	listeners  map[net.Listener]struct{}
+	conns      map[uint64]*Conn
+	accounts   map[mailstore.AccountID]int
+	lastID     uint64
 }
 
-// New returns an empty Registry.
-func New(limits Limits, log *slog.Logger) *Registry {
+// New returns an empty Registry that allows each account perAccount connections.
+func New(perAccount int, log *slog.Logger) *Registry {
 	r := &Registry{
-		limits: limits, log: log, closing: make(chan struct{}),
+		perAccount: perAccount, log: log, closing: make(chan struct{}),
 		listeners: map[net.Listener]struct{}{}, conns: map[uint64]*Conn{},
-		places: map[netip.Addr]int{}, accounts: map[mailstore.AccountID]int{},
+		accounts: map[mailstore.AccountID]int{},
 	}
 	r.Fair = fairshare.New(runtime.GOMAXPROCS(0), r.closing, log)
 	return r
 }
 
-// SetLimits replaces the limits. It ends no connection.
-func (r *Registry) SetLimits(limits Limits) {
+// SetAccountLimit replaces the limit of connections per account. It ends no connection.
+func (r *Registry) SetAccountLimit(perAccount int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.limits = limits
+	r.perAccount = perAccount
 }
 
 // Counters holds a protocol's counts since the start, except for Open.
 type Counters struct {
-	Open               atomic.Int64  // connections now
-	Accepted, Rejected atomic.Uint64 // connections within and over the limits
-	FailedHandshakes   atomic.Uint64
-	Logins, BadLogins  atomic.Uint64
+	Open              atomic.Int64  // connections now
+	Accepted          atomic.Uint64 // connections
+	FailedHandshakes  atomic.Uint64
+	Logins, BadLogins atomic.Uint64
 }
 
 // Protocol handles the connections of one listener.
@@ -104,8 +90,8 @@ type Protocol struct {
 	// Run serves a connection on a goroutine of its own. The Registry closes it afterwards,
 	// also after a panic. It sends no last line then, which could become part of a message.
 	Run func(*Conn)
-	// Refusal returns the last line for a connection that is refused with ErrShutdown,
-	// ErrFull or ErrCrowded, or "" for none.
+	// Refusal returns the last line for a connection that is refused with ErrShutdown, or
+	// "" for none.
 	Refusal func(why error) string
 }
 
@@ -124,40 +110,23 @@ func (r *Registry) Serve(l net.Listener, p Protocol) error {
 		delete(r.listeners, l)
 		r.mu.Unlock()
 	}()
-	wait := time.Duration(0)
 	for {
 		raw, err := l.Accept()
-		if err == nil {
-			wait = 0
-			r.startConn(raw, p)
-			continue
+		if err != nil {
+			select {
+			case <-r.closing:
+				return ErrClosed
+			default:
+				return fmt.Errorf("%s: accept: %w", p.Name, err)
+			}
 		}
-		select {
-		case <-r.closing:
-			return ErrClosed
-		default:
-		}
-		if !errors.Is(err, syscall.EMFILE) && !errors.Is(err, syscall.ENFILE) && !errors.Is(err, syscall.ECONNABORTED) {
-			return fmt.Errorf("%s: accept: %w", p.Name, err)
-		}
-		// Out of file descriptors: others have to end first.
-		wait = min(max(2*wait, 5*time.Millisecond), time.Second)
-		r.log.Warn(p.Name+": cannot accept", "err", err)
-		select {
-		case <-time.After(wait):
-		case <-r.closing:
-			return ErrClosed
-		}
+		r.startConn(raw, p)
 	}
 }
 
 func (r *Registry) startConn(raw net.Conn, p Protocol) {
-	c := &Conn{Raw: raw, r: r, protocol: p.Name, counters: cmp.Or(p.Counters, new(Counters)), born: time.Now()}
-	if a, ok := auth.Origin(raw.RemoteAddr()); ok && !a.IsLoopback() {
-		c.place = a
-	}
+	c := &Conn{Raw: raw, admitted: admission.Find(raw), r: r, protocol: p.Name, counters: cmp.Or(p.Counters, new(Counters)), born: time.Now()}
 	if why := r.add(c); why != nil {
-		c.counters.Rejected.Add(1)
 		// Best effort: do not wait for a client that is not reading.
 		if line := p.Refusal(why); line != "" && raw.SetWriteDeadline(time.Now().Add(10*time.Millisecond)) == nil {
 			if _, err := raw.Write([]byte(line)); err != nil {
@@ -181,19 +150,13 @@ func (r *Registry) startConn(raw net.Conn, p Protocol) {
 func (r *Registry) add(c *Conn) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	switch {
-	case r.closed:
+	if r.closed {
 		return ErrShutdown
-	case len(r.conns) >= r.limits.Connections:
-		return ErrFull
-	case c.place.IsValid() && r.places[c.place] >= r.limits.PerIP:
-		return ErrCrowded
 	}
 	r.lastID++
 	c.id = r.lastID
-	c.Context, c.cancel = context.WithCancel(context.Background())
+	c.Context, c.cancel = context.WithCancel(c.admitted.Context())
 	r.conns[c.id] = c
-	c.updateCounts(0, true)
 	r.done.Add(1)
 	return nil
 }
@@ -201,7 +164,7 @@ func (r *Registry) add(c *Conn) error {
 func (r *Registry) remove(c *Conn) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c.updateCounts(0, false)
+	c.setAccount(0)
 	delete(r.conns, c.id)
 }
 
@@ -289,6 +252,7 @@ type Conn struct {
 	// TLS and Idle are set by the protocol, for Sessions.
 	TLS, Idle atomic.Bool
 
+	admitted *admission.Conn
 	r        *Registry
 	protocol string
 	counters *Counters
@@ -296,32 +260,20 @@ type Conn struct {
 	born     time.Time
 	cancel   context.CancelFunc
 	kicked   atomic.Bool
-	place    netip.Addr // invalid if exempt from Limits.PerIP
 
-	// A connection counts against its place before login and against its account
-	// afterwards. Registry.mu guards both fields.
-	atPlace bool
-	account mailstore.AccountID
+	account mailstore.AccountID // 0 before login; guarded by Registry.mu
 }
 
-// updateCounts changes what the connection counts against. It is called with the lock held.
-func (c *Conn) updateCounts(account mailstore.AccountID, atPlace bool) {
-	change := func(by int) {
-		if c.account != 0 {
-			addCount(c.r.accounts, c.account, by)
-		}
-		if c.atPlace && c.place.IsValid() {
-			addCount(c.r.places, c.place, by)
+// setAccount changes the account that the connection counts against. It is called with the lock held.
+func (c *Conn) setAccount(account mailstore.AccountID) {
+	accounts := c.r.accounts
+	if c.account != 0 {
+		if accounts[c.account]--; accounts[c.account] == 0 {
+			delete(accounts, c.account)
 		}
 	}
-	change(-1)
-	c.account, c.atPlace = account, atPlace
-	change(1)
-}
-
-func addCount[K comparable](m map[K]int, k K, by int) {
-	if m[k] += by; m[k] == 0 {
-		delete(m, k)
+	if c.account = account; account != 0 {
+		accounts[account]++
 	}
 }
 
@@ -329,10 +281,10 @@ func addCount[K comparable](m map[K]int, k K, by int) {
 func (c *Conn) countAgainstAccount(a mailstore.AccountID) bool {
 	c.r.mu.Lock()
 	defer c.r.mu.Unlock()
-	if c.r.accounts[a] >= c.r.limits.PerAccount {
+	if c.r.accounts[a] >= c.r.perAccount {
 		return false
 	}
-	c.updateCounts(a, false)
+	c.setAccount(a)
 	return true
 }
 
@@ -350,17 +302,16 @@ func (c *Conn) StartTLS(cfg *tls.Config) (*tls.Conn, error) {
 
 // Logout counts the connection as one without a login again.
 func (c *Conn) Logout() {
-	c.r.mu.Lock()
-	defer c.r.mu.Unlock()
-	c.updateCounts(0, true)
+	c.Part()
+	c.admitted.RecordLogout()
 }
 
-// Part frees the connection's slots for its account and address. Call it before the last
-// response is sent, so that the client can log in again at once.
+// Part frees the connection's slot for its account. Call it before the last response is sent,
+// so that the client can log in again at once.
 func (c *Conn) Part() {
 	c.r.mu.Lock()
 	defer c.r.mu.Unlock()
-	c.updateCounts(0, false)
+	c.setAccount(0)
 }
 
 // Ending returns ErrShutdown or ErrKicked if the connection must end, or nil. Call it

@@ -7,19 +7,22 @@ import (
 	"net"
 	"testing"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/cluster/boundary"
 )
 
 func TestPanicEndsOneConnection(t *testing.T) {
-	r := New(Limits{Connections: 10, PerAccount: 10, PerIP: 10}, slog.New(slog.DiscardHandler))
+	r := New(10, slog.New(slog.DiscardHandler))
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+	gate := admissiontest.NewGate(10, 10)
 	var counters Counters
 	served := make(chan error)
 	go func() {
-		served <- r.Serve(l, Protocol{Name: "pop3", Counters: &counters, Run: func(*Conn) { panic("odd") }})
+		served <- r.Serve(gate.Listen(l, admission.Service{}), Protocol{Name: "pop3", Counters: &counters, Run: func(*Conn) { panic("odd") }})
 	}()
 	before := boundary.Count(boundary.POP3)
 	const connections = 20 // more than the limit

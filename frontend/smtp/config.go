@@ -74,7 +74,7 @@ type Deliverer interface {
 // Throttle slows down guessing (auth.Throttle).
 type Throttle interface {
 	// Try runs check when the attempt is allowed, and records its result.
-	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check func(auth.Rank) error) error
+	Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check auth.Check) error
 }
 
 // AuthorCheck applies the DMARC policy of an outside author. Both fields are required.
@@ -151,8 +151,9 @@ type Config struct {
 	// node (lookup.Reader.LocalDomain). Nil: none is.
 	LocalDomain func(domain string) (bool, error)
 
-	MaxConns      int // default 1000
-	MaxConnsPerIP int // default 50; not for LMTP
+	// MaxConnsPerAccount bounds the connections after AUTH; default 256. Package admission
+	// bounds the others.
+	MaxConnsPerAccount int
 
 	// RouteTimeout bounds each question to the Directory: default 5 s.
 	RouteTimeout time.Duration
@@ -193,8 +194,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.ServiceName, c.Hostname)
 	setDefault(&c.MaxMessage, 50<<20)
 	setDefault(&c.MaxRecipients, 500)
-	setDefault(&c.MaxConns, 1000)
-	setDefault(&c.MaxConnsPerIP, 50)
+	setDefault(&c.MaxConnsPerAccount, 256)
 	setDefault(&c.RouteTimeout, 5*time.Second)
 	setDefault(&c.CommandTimeout, 5*time.Minute)
 	setDefault(&c.DataTimeout, 3*time.Minute)

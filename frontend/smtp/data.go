@@ -42,7 +42,10 @@ func (l *link) tooSlow() {
 
 // fillData reads more of a message.
 func (l *link) fillData() error {
+	// On submission, a stranger has no reason to send data, so its chunks are charged.
+	l.admitted.SetTransfer(l.srv.config().Role == MX)
 	err := l.fillBuffer(l.dataDeadline())
+	l.admitted.SetTransfer(false)
 	switch {
 	case err == nil:
 		return nil

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/session/membudget"
 )
 
@@ -143,15 +145,14 @@ func TestMinRate(t *testing.T) {
 }
 
 func TestLimits(t *testing.T) {
-	s, addr := start(t, &world{}, MX, func(c *Config) { c.MaxConns, c.MaxConnsPerIP = 3, 2 })
+	s, addr := startOn(t, &world{}, MX, nil, func(l net.Listener) net.Listener {
+		return admissiontest.NewGate(2, 2).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
+	})
 	a, b := dial(t, addr), dial(t, addr)
 	a.want("220")
 	b.want("220")
-	dial(t, addr).want("421 4.7.0", "EOF")
+	dial(t, addr).want("421 4.3.2", "EOF")
 	a.talk("C: QUIT\nS: 221\nS: EOF")
 	eventually(t, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
 	dial(t, addr).want("220")
-	_, addr = start(t, &world{}, MX, func(c *Config) { c.MaxConns = 1 })
-	dial(t, addr).want("220")
-	dial(t, addr).want("421 4.3.2", "EOF")
 }

@@ -14,8 +14,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/membudget"
+	"altmail.se/altmail/mailstore"
 )
 
 const (
@@ -51,9 +53,11 @@ type link struct {
 	srv    *Server
 	raw    net.Conn
 	remote net.Addr
-	ip     string // key for the connection limit; "" for none
 	began  time.Time
 	origin origin
+
+	admitted *admission.Conn
+	account  mailstore.AccountID // 0 before AUTH; guarded by Server.mu
 
 	receiving atomic.Bool // from DATA or the first BDAT to the end of the transaction
 	slow      atomic.Bool // the connection was ended by tooSlow
@@ -92,8 +96,8 @@ type view struct {
 	quiet bool
 }
 
-func newLink(s *Server, nc net.Conn, ip string) *link {
-	l := &link{srv: s, raw: nc, nc: nc, remote: nc.RemoteAddr(), ip: ip, began: time.Now(), first: true}
+func newLink(s *Server, nc net.Conn) *link {
+	l := &link{srv: s, raw: nc, nc: nc, remote: nc.RemoteAddr(), admitted: admission.Find(nc), began: time.Now(), first: true}
 	l.view, l.origin = &view{l: l}, s.config().Rates.clientOrigin(l.remote)
 	return l
 }

@@ -24,7 +24,8 @@ func (s *session) logRefused(id, from, to string, answer error) {
 	if to != "" {
 		recipient = log.Address("to", to)
 	}
-	log.Line("mail refused", maillog.Remote(s.link.remote), slog.String("service", s.srv.config().Role.String()),
+	service := s.srv.config().Role.String()
+	log.Refusal("mail refused", service, s.link.remote, slog.String("service", service),
 		message, s.logUser(), log.Address("from", from), recipient, slog.String("reply", replyText(r)))
 }
 

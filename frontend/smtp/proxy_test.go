@@ -6,14 +6,17 @@ import (
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/session/proxyproto"
 )
 
 // Behind a proxy it is the client's address that is traced and counted.
 func TestProxied(t *testing.T) {
 	w := &world{}
-	_, addr := startOn(t, w, MX, func(c *Config) { c.MaxConnsPerIP = 1 }, func(l net.Listener) net.Listener {
-		return proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+	_, addr := startOn(t, w, MX, nil, func(l net.Listener) net.Listener {
+		l = proxyproto.Listen(l, proxyproto.Config{From: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}})
+		return admissiontest.NewGate(10, 1).Listen(l, admission.Service{FormatRefusal: FormatRefusal})
 	})
 	through := func(client string) *client {
 		c := dial(t, addr)

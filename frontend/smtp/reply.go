@@ -132,6 +132,8 @@ func authReply(err error) *gosmtp.SMTPError {
 		return errThrottled
 	case errors.Is(err, mailstore.ErrSuspended):
 		return errDisabled
+	case errors.Is(err, mailstore.ErrLimit):
+		return newReply(454, 4, 7, 0, "too many connections of this account")
 	}
 	return errAuthOut
 }

@@ -15,8 +15,10 @@ import (
 	gosmtp "github.com/emersion/go-smtp"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/session/membudget"
+	"altmail.se/altmail/mailstore"
 )
 
 // ErrClosed is returned by Serve after Shutdown.
@@ -38,14 +40,14 @@ type Server struct {
 	down      bool
 	listeners map[net.Listener]struct{}
 	links     map[*link]struct{}
-	perIP     map[string]int
-	empty     chan struct{} // closed when down and no link is left
+	accounts  map[mailstore.AccountID]int // links with a login
+	empty     chan struct{}               // closed when down and no link is left
 
 	wg sync.WaitGroup // accepting, handshakes, the engine
 }
 
 type counters struct {
-	accepted, rejected, handshakes atomic.Uint64
+	accepted, handshakes           atomic.Uint64
 	authOK, authFailed             atomic.Uint64
 	messages, octets               atomic.Uint64
 	refused, failed, partial       atomic.Uint64
@@ -57,7 +59,6 @@ type counters struct {
 type Stats struct {
 	Connections       int    // open now
 	Accepted          uint64 // connections
-	Rejected          uint64 // connections over a limit
 	FailedHandshakes  uint64
 	Logins, BadLogins uint64
 	Messages, Octets  uint64 // stored for one recipient at least
@@ -83,7 +84,7 @@ func New(cfg Config) (*Server, error) {
 		views:     &viewListener{views: make(chan *view), done: make(chan struct{})},
 		listeners: map[net.Listener]struct{}{},
 		links:     map[*link]struct{}{},
-		perIP:     map[string]int{},
+		accounts:  map[mailstore.AccountID]int{},
 		empty:     make(chan struct{}),
 	}
 	s.cfg.Store(&cfg)
@@ -188,62 +189,40 @@ func (s *Server) Serve(ln net.Listener) error {
 	s.wg.Add(1)
 	s.mu.Unlock()
 	defer s.wg.Done()
-	pause := 5 * time.Millisecond
 	for {
 		nc, err := ln.Accept()
-		if err == nil {
-			pause = 5 * time.Millisecond
-			s.acceptConn(nc)
-			continue
-		}
-		s.mu.Lock()
-		down := s.down
-		s.mu.Unlock()
-		if down {
-			return ErrClosed
-		}
-		var ne net.Error
-		if errors.Is(err, net.ErrClosed) || !errors.As(err, &ne) {
+		if err != nil {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if s.down {
+				return ErrClosed
+			}
 			return err
 		}
-		// Probably out of file descriptors, until other connections end.
-		s.config().Log.Warn("smtp: accept", "err", err)
-		select {
-		case <-time.After(pause):
-			pause = min(2*pause, time.Second)
-		case <-s.ctx.Done():
-			return ErrClosed
-		}
+		s.acceptConn(nc)
 	}
 }
 
-// acceptConn admits a connection within the limits.
-func (s *Server) acceptConn(nc net.Conn) {
-	ip := ""
-	if t, ok := nc.RemoteAddr().(*net.TCPAddr); ok && s.config().Role != LMTP {
-		ip = clientNetwork(t.IP)
+// FormatRefusal returns the reply that turns a client away; see admission.Service.
+func FormatRefusal(why error) string {
+	if errors.Is(why, admission.ErrCrowded) {
+		return "421 4.7.0 too many connections from your address\r\n"
 	}
-	l := newLink(s, nc, ip)
+	return "421 4.3.2 too many connections\r\n"
+}
+
+// acceptConn begins to serve a connection, unless the server is shutting down.
+func (s *Server) acceptConn(nc net.Conn) {
+	l := newLink(s, nc)
 	s.mu.Lock()
-	why := ""
-	switch {
-	case s.down:
-		why = "421 4.3.2 shutting down\r\n"
-	case len(s.links) >= s.config().MaxConns:
-		why = "421 4.3.2 too many connections\r\n"
-	case ip != "" && s.perIP[ip] >= s.config().MaxConnsPerIP:
-		why = "421 4.7.0 too many connections from your address\r\n"
-	default:
+	down := s.down
+	if !down {
 		s.links[l] = struct{}{}
-		if ip != "" {
-			s.perIP[ip]++
-		}
 		s.wg.Add(1)
 	}
 	s.mu.Unlock()
-	if why != "" {
-		s.stats.rejected.Add(1)
-		rejectConn(nc, why, s.config().Implicit)
+	if down {
+		rejectConn(nc, "421 4.3.2 shutting down\r\n", s.config().Implicit)
 		return
 	}
 	s.stats.accepted.Add(1)
@@ -262,14 +241,6 @@ func (s *Server) acceptConn(nc net.Conn) {
 	}()
 }
 
-// clientNetwork returns the range that counts as one client: an IPv4 address or an IPv6 /64.
-func clientNetwork(ip net.IP) string {
-	if ip.To4() == nil {
-		ip = ip.Mask(net.CIDRMask(64, 128))
-	}
-	return ip.String()
-}
-
 // rejectConn refuses a connection. It sends the reason if that is possible without
 // waiting.
 func rejectConn(nc net.Conn, why string, implicit bool) {
@@ -284,12 +255,32 @@ func (s *Server) removeLink(l *link) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.links, l)
-	if l.ip != "" {
-		if s.perIP[l.ip]--; s.perIP[l.ip] <= 0 {
-			delete(s.perIP, l.ip)
-		}
-	}
+	s.releaseAccount(l)
 	s.checkEmpty()
+}
+
+// countAgainstAccount counts a link against the account that has logged in, if that has room.
+func (s *Server) countAgainstAccount(l *link, id mailstore.AccountID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.releaseAccount(l)
+	if _, open := s.links[l]; !open || s.accounts[id] >= s.config().MaxConnsPerAccount {
+		return false
+	}
+	l.account = id
+	s.accounts[id]++
+	return true
+}
+
+// releaseAccount undoes countAgainstAccount. mu is held.
+func (s *Server) releaseAccount(l *link) {
+	if l.account == 0 {
+		return
+	}
+	if s.accounts[l.account]--; s.accounts[l.account] == 0 {
+		delete(s.accounts, l.account)
+	}
+	l.account = 0
 }
 
 func (s *Server) checkEmpty() {
@@ -351,7 +342,7 @@ func (s *Server) Stats() Stats {
 	s.mu.Unlock()
 	c := &s.stats
 	return Stats{
-		Connections: open, Accepted: c.accepted.Load(), Rejected: c.rejected.Load(), FailedHandshakes: c.handshakes.Load(),
+		Connections: open, Accepted: c.accepted.Load(), FailedHandshakes: c.handshakes.Load(),
 		Logins: c.authOK.Load(), BadLogins: c.authFailed.Load(),
 		Messages: c.messages.Load(), Octets: c.octets.Load(),
 		RefusedRecipients: c.refused.Load(), FailedMessages: c.failed.Load(), PartlyStored: c.partial.Load(),

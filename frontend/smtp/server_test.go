@@ -162,11 +162,6 @@ func TestHELO(t *testing.T) {
 	if raw := w.got()[0].raw; !strings.HasPrefix(raw, "Received: from old ([127.0.0.1])\r\n\tby mx.here.example with SMTP id ") {
 		t.Errorf("trace %q", raw)
 	}
-	for in, want := range map[string]string{"10.1.2.3": "10.1.2.3", "2001:db8::1:2:3:4": "2001:db8::", "::ffff:10.1.2.3": "10.1.2.3"} {
-		if got := clientNetwork(net.ParseIP(in)); got != want {
-			t.Errorf("%s: %s", in, got)
-		}
-	}
 }
 
 func TestTooManyRecipients(t *testing.T) {
@@ -490,7 +485,7 @@ func TestConfig(t *testing.T) {
 
 func TestLMTPSocket(t *testing.T) {
 	w := &world{}
-	s, _ := start(t, w, LMTP, func(c *Config) { c.MaxConnsPerIP = 1 })
+	s, _ := start(t, w, LMTP, nil)
 	path := filepath.Join(t.TempDir(), "lmtp")
 	ln, err := net.Listen("unix", path)
 	if err != nil {
@@ -498,7 +493,7 @@ func TestLMTPSocket(t *testing.T) {
 	}
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(ln) }()
-	for range 2 { // local programs are not limited by address
+	for range 2 {
 		nc, err := net.Dial("unix", path)
 		if err != nil {
 			t.Fatal(err)

@@ -17,6 +17,7 @@ import (
 	"altmail.se/altmail/frontend/session/sasl"
 	"altmail.se/altmail/frontend/smtp/forward"
 	"altmail.se/altmail/frontend/smtp/junk"
+	"altmail.se/altmail/mailstore"
 	"altmail.se/altmail/mailstore/commit"
 	"altmail.se/altmail/mailstore/lookup"
 )
@@ -185,6 +186,7 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 			return nil, false, errAuthOut
 		}
 		a.s.user = &id
+		a.s.link.admitted.RecordLogin()
 		a.s.srv.stats.authOK.Add(1)
 	}
 	return challenge, done, nil
@@ -194,19 +196,27 @@ func (a *authentication) Next(response []byte) ([]byte, bool, error) {
 // message tests a password.
 func (a *authentication) stepExchange(response []byte) (challenge []byte, done bool, err error) {
 	srv, remote := a.s.srv, a.s.link.remote
-	check := func(rank auth.Rank) (err error) {
+	check := func(rank auth.Rank) (id sasl.Identity, err error) {
 		ctx, cancel := context.WithTimeout(srv.ctx, srv.config().RouteTimeout)
 		defer cancel()
 		challenge, done, err = a.x.Next(auth.WithRank(auth.WithProtocol(ctx, "submission"), rank), response)
-		return err
+		id, _ = a.x.Identity()
+		return id, err
 	}
 	if claim, ok := a.x.Claim(response); ok && srv.config().Throttle != nil {
-		err = srv.config().Throttle.Try(srv.ctx, remote, claim, check)
+		// The pause ends with the server and with the connection.
+		ctx, cancel := context.WithCancel(srv.ctx)
+		defer cancel()
+		defer context.AfterFunc(a.s.link.admitted.Context(), cancel)()
+		err = srv.config().Throttle.Try(ctx, remote, claim, check)
 	} else {
-		err = check(auth.Known)
+		_, err = check(auth.Known)
+	}
+	id, loggedIn := a.x.Identity()
+	if loggedIn && !srv.countAgainstAccount(a.s.link, id.Account) {
+		err = mailstore.ErrLimit
 	}
 	if done || err != nil {
-		id, _ := a.x.Identity()
 		srv.config().Logins.Add("submission", remote, id, err)
 		auth.LogLogin(srv.config().MailLog, "submission", remote, a.x.User(), id, err)
 	}
@@ -545,5 +555,6 @@ func (s *session) receiveMessage(t *intake, r io.Reader) error {
 		s.srv.stats.limited.Add(1)
 		return errRate
 	}
+	l.admitted.RecordMessage()
 	return nil
 }

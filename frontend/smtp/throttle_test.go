@@ -2,11 +2,14 @@ package smtp
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
 	"net"
 	"strings"
 	"testing"
 
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/cluster/admission/admissiontest"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/session/auth"
 	"altmail.se/altmail/frontend/session/sasl"
@@ -18,12 +21,13 @@ type refuser struct {
 	got    []string
 }
 
-func (r *refuser) Try(_ context.Context, remote net.Addr, c sasl.Claim, check func(auth.Rank) error) error {
+func (r *refuser) Try(_ context.Context, remote net.Addr, c sasl.Claim, check auth.Check) error {
 	if _, ok := auth.Origin(remote); !ok || r.refuse {
 		return auth.ErrThrottled
 	}
 	r.got = append(r.got, c.User+" "+string(c.Password))
-	return check(auth.Known)
+	_, err := check(auth.Known)
+	return err
 }
 
 // The throttle sees each message that may be a guess, and its result.
@@ -60,4 +64,22 @@ S: 454 4.7.0 too many failed logins
 	if want := "[anna@here.example wrong anna@here.example wrong]"; fmt.Sprint(th.got) != want {
 		t.Errorf("%v, want %s", th.got, want)
 	}
+}
+
+// After AUTH, a connection counts against its account and no longer against its address.
+func TestConnectionsOfOneAccount(t *testing.T) {
+	gate := admissiontest.NewGate(10, 10)
+	s, addr := startOn(t, &world{}, Submission, func(c *Config) { c.MaxConnsPerAccount = 1 }, func(l net.Listener) net.Listener {
+		return gate.Listen(l, admission.Service{})
+	})
+	logIn := "S: 220\nC: EHLO x\nS: 250\nC: AUTH PLAIN " + base64.StdEncoding.EncodeToString([]byte("\x00anna\x00secret")) + "\nS: "
+	first := dial(t, addr)
+	first.talk(logIn + "235")
+	dial(t, addr).talk(logIn + "454 4.7.0 too many connections of this account\nC: MAIL FROM:<anna@here.example>\nS: 530")
+	if stats := gate.Stats(); stats.Connections != 2 || stats.Strangers != 1 {
+		t.Errorf("%+v", stats)
+	}
+	first.talk("C: QUIT\nS: 221\nS: EOF")
+	eventually(t, "link is forgotten", func() bool { return s.Stats().Connections == 1 })
+	dial(t, addr).talk(logIn + "235")
 }

@@ -2,6 +2,7 @@ package web
 
 import (
 	"cmp"
+	"net"
 	"net/http"
 	"net/netip"
 	"strings"
@@ -18,8 +19,9 @@ func (s *Server) HandleSecure(prefix string, h http.Handler) {
 		}
 		switch {
 		case secure:
+			w.Header().Set("Strict-Transport-Security", "max-age=31536000") // a year (RFC 6797)
 			h.ServeHTTP(w, r)
-		case r.Method == http.MethodGet && !isLoopback(r): // behind a proxy, a redirect could loop
+		case r.Method == http.MethodGet && !isLoopback(r) && !isUnixSocket(r): // behind a proxy, a redirect could loop
 			http.Redirect(w, r, "https://"+cmp.Or(s.cfg.Provider().MailHost, s.cfg.Host)+r.URL.EscapedPath(), http.StatusFound)
 		default:
 			http.Error(w, "This page needs HTTPS. If the address begins with https, the operator must set web.behind_proxy.", http.StatusForbidden)
@@ -32,10 +34,24 @@ func isLoopback(r *http.Request) bool {
 	return err == nil && peer.Addr().IsLoopback()
 }
 
+func isUnixSocket(r *http.Request) bool {
+	_, ok := r.Context().Value(http.LocalAddrContextKey).(*net.UnixAddr)
+	return ok
+}
+
+// isFromProxy reports whether a request comes from the web server on this host. Every local user
+// can connect to loopback, but the permissions of a socket's directory can keep them out.
+func (s *Server) isFromProxy(r *http.Request) bool {
+	if s.cfg.ProxySocket {
+		return isUnixSocket(r)
+	}
+	return isLoopback(r)
+}
+
 // findForwardedClient returns the address that a web server on this host has appended to the
 // request. The client may have written the earlier ones.
 func (s *Server) findForwardedClient(r *http.Request) (netip.Addr, bool) {
-	if !s.cfg.BehindProxy || !isLoopback(r) {
+	if !s.cfg.BehindProxy || !s.isFromProxy(r) {
 		return netip.Addr{}, false
 	}
 	all := strings.Join(r.Header.Values("X-Forwarded-For"), ",")

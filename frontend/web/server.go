@@ -4,7 +4,6 @@
 package web
 
 import (
-	"container/list"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -12,22 +11,15 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
-	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/provision"
-	"altmail.se/altmail/frontend/session/auth"
 )
 
 const (
-	// maxConns bounds the connections of a node, and maxConnsPerClient those of one IPv4 address
-	// or IPv6 /64. Loopback is exempt from the second, because a reverse proxy comes from there.
-	// On a full node a new connection replaces the oldest, so idle ones cannot keep out an authority.
-	maxConns          = 4096
-	maxConnsPerClient = 64
 	// requestTime bounds the handshake, the request and the response, each. A connection
 	// carries one request. After a warning about the certificate, w3m 0.5.3 needs over 10 s to send it.
 	requestTime = 30 * time.Second
@@ -59,6 +51,8 @@ type Config struct {
 	HasUserPage func() bool
 	// BehindProxy trusts the X-Forwarded-For and X-Forwarded-Proto of requests from loopback.
 	BehindProxy bool
+	// ProxySocket means that the proxy comes through a unix socket, so loopback is not trusted.
+	ProxySocket bool
 	Log         *slog.Logger
 }
 
@@ -68,16 +62,12 @@ type Server struct {
 	cfg  Config
 	mux  *http.ServeMux
 	http *http.Server
-
-	mu      sync.Mutex
-	conns   list.List // of net.Conn, the oldest first
-	clients map[netip.Addr]int
 }
 
 // New returns a server without listeners.
 func New(cfg Config) *Server {
 	mux := http.NewServeMux()
-	s := &Server{cfg: cfg, mux: mux, clients: map[netip.Addr]int{}}
+	s := &Server{cfg: cfg, mux: mux}
 	mux.HandleFunc("GET /{$}", s.servePage)
 	mux.HandleFunc("GET /.well-known/acme-challenge/{token}", s.serveChallenge)
 	mux.HandleFunc("GET /.well-known/mta-sts.txt", s.servePolicy)
@@ -86,14 +76,15 @@ func New(cfg Config) *Server {
 	mux.HandleFunc("GET /mail.mobileconfig", s.serveProfile)
 	s.http = &http.Server{
 		Handler: boundary.WrapHandler(mux), ReadTimeout: requestTime, WriteTimeout: requestTime, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
+		ConnContext: admission.WithConn,
+		ErrorLog:    slog.NewLogLogger(cfg.Log.Handler(), slog.LevelDebug), // strangers cause these
 	}
 	s.http.SetKeepAlivesEnabled(false)
 	return s
 }
 
 // ServePlain serves HTTP until Shutdown, after which it returns nil.
-func (s *Server) ServePlain(l net.Listener) error { return s.serve(limitListener{l, s}) }
+func (s *Server) ServePlain(l net.Listener) error { return s.serve(l) }
 
 // ServeTLS is ServePlain for HTTPS.
 func (s *Server) ServeTLS(l net.Listener) error {
@@ -108,7 +99,7 @@ func (s *Server) ServeTLS(l net.Listener) error {
 		}
 		return &tls.Config{MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{*cert}, NextProtos: []string{acmeProtocol}}, nil
 	}
-	return s.serve(tls.NewListener(limitListener{l, s}, config))
+	return s.serve(tls.NewListener(l, config))
 }
 
 func (s *Server) serve(l net.Listener) error {
@@ -126,66 +117,6 @@ func (s *Server) Shutdown(ctx context.Context) error {
 		return errors.Join(err, s.http.Close())
 	}
 	return nil
-}
-
-// limitListener closes the connections that exceed the server's limits.
-type limitListener struct {
-	net.Listener
-	s *Server
-}
-
-// Accept implements net.Listener.
-func (l limitListener) Accept() (net.Conn, error) {
-	for {
-		c, err := l.Listener.Accept()
-		if err != nil {
-			return nil, err
-		}
-		client, known := auth.Origin(c.RemoteAddr())
-		exempt := !known || c.RemoteAddr().(*net.TCPAddr).IP.IsLoopback()
-		if admitted, oldest := l.s.admitConn(c, client, exempt); admitted != nil {
-			if oldest != nil {
-				oldest.Close()
-			}
-			return admitted, nil
-		}
-		c.Close()
-	}
-}
-
-// admitConn returns the counted connection or nil, and one that the caller must close to make room.
-func (s *Server) admitConn(c net.Conn, client netip.Addr, exempt bool) (admitted, oldest net.Conn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !exempt && s.clients[client] >= maxConnsPerClient {
-		return nil, nil
-	}
-	if s.conns.Len() >= maxConns {
-		oldest = s.conns.Remove(s.conns.Front()).(net.Conn)
-	}
-	s.clients[client]++
-	counted := &countedConn{Conn: c}
-	e := s.conns.PushBack(counted)
-	counted.release = sync.OnceFunc(func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.conns.Remove(e)
-		if s.clients[client]--; s.clients[client] == 0 {
-			delete(s.clients, client)
-		}
-	})
-	return counted, oldest
-}
-
-type countedConn struct {
-	net.Conn
-	release func()
-}
-
-// Close implements net.Conn.
-func (c *countedConn) Close() error {
-	c.release()
-	return c.Conn.Close()
 }
 
 func (s *Server) writeDocument(w http.ResponseWriter, mediaType, text string) {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -16,7 +15,6 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"altmail.se/altmail/frontend/provision"
 )
@@ -78,56 +76,6 @@ func TestDocuments(t *testing.T) {
 	}
 }
 
-// addressedConn is a connection from a given address.
-type addressedConn struct {
-	net.Conn
-	from string
-}
-
-func (c addressedConn) RemoteAddr() net.Addr { return &net.TCPAddr{IP: net.ParseIP(c.from)} }
-
-// listedClients accepts one connection from each address.
-type listedClients struct {
-	net.Listener
-	from []string
-}
-
-func (l *listedClients) Accept() (net.Conn, error) {
-	if len(l.from) == 0 {
-		return nil, io.EOF
-	}
-	c, _ := net.Pipe()
-	from := l.from[0]
-	l.from = l.from[1:]
-	return addressedConn{c, from}, nil
-}
-
-func TestConnectionLimits(t *testing.T) {
-	s := newServer()
-	connect := func(from string, n int) (admitted []net.Conn) {
-		l := limitListener{&listedClients{from: strings.Fields(strings.Repeat(from+" ", n))}, s}
-		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-			admitted = append(admitted, c)
-		}
-		return admitted
-	}
-	first := connect("2001:db8::1", 2*maxConnsPerClient)
-	if len(first) != maxConnsPerClient || connect("2001:db8::2", 1) != nil || connect("192.0.2.1", 1) == nil {
-		t.Errorf("one network got %d connections, or kept out another", len(first))
-	}
-	first[0].Close()
-	first[0].Close()
-	if n := len(connect("2001:db8::2", 2)); n != 1 {
-		t.Errorf("one closed connection made room for %d", n)
-	}
-	if n := len(connect("127.0.0.1", maxConns)); n != maxConns || connect("192.0.2.2", 1) == nil {
-		t.Errorf("a reverse proxy got %d connections, or kept out another client", n)
-	}
-	if err := first[1].SetDeadline(time.Time{}); !errors.Is(err, io.ErrClosedPipe) || s.conns.Len() != maxConns || len(s.clients) != 2 {
-		t.Errorf("the oldest connection: %v; %d connections of %d clients", err, s.conns.Len(), len(s.clients))
-	}
-}
-
 // FuzzProfile: an address is refused, or it appears as text and adds no element.
 func FuzzProfile(f *testing.F) {
 	for _, seed := range []string{"anna@example.org", "</string><key>x</key>@y", "å@ö.example", "a@\x00", "a@\uffff"} {
@@ -171,6 +119,23 @@ func TestHandleSecure(t *testing.T) {
 		s.mux.ServeHTTP(w, r)
 		if got := fmt.Sprintf("%d %s%s", w.Code, seen, w.Header().Get("Location")); got != c.want {
 			t.Errorf("%+v: %s", c, got)
+		}
+		if hasHSTS := w.Header().Get("Strict-Transport-Security") == "max-age=31536000"; hasHSTS != (w.Code == http.StatusOK) {
+			t.Errorf("%+v: HSTS is %t", c, hasHSTS)
+		}
+	}
+}
+
+// With a socket for the proxy, a local user on loopback cannot choose the client's address.
+func TestProxySocket(t *testing.T) {
+	s := newServer()
+	s.cfg.BehindProxy, s.cfg.ProxySocket = true, true
+	for local, want := range map[net.Addr]bool{&net.UnixAddr{}: true, &net.TCPAddr{}: false} {
+		ctx := context.WithValue(t.Context(), http.LocalAddrContextKey, local)
+		r := httptest.NewRequestWithContext(ctx, "GET", "/", nil)
+		r.RemoteAddr, r.Header = "127.0.0.1:5", http.Header{"X-Forwarded-For": {"198.51.100.1"}}
+		if _, trusted := s.findForwardedClient(r); trusted != want {
+			t.Errorf("%T: trusted is %t", local, trusted)
 		}
 	}
 }

@@ -159,8 +159,8 @@ func parsePrefixes(list []string, whyNotAll string) ([]netip.Prefix, error) {
 type Limits struct {
 	MessageSize        Size `toml:"message_size" comment:"Largest message accepted."`
 	Recipients         int  `toml:"recipients" comment:"Recipients of one SMTP transaction."`
-	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"SMTP connections, and IMAP connections before login, from one address (a /64 of IPv6). IMAP does not count loopback."`
-	SessionsPerAccount int  `toml:"sessions_per_account" comment:"IMAP sessions of one account."`
+	ConnectionsPerIP   int  `toml:"connections_per_ip" comment:"Connections without a login from one address (a /64 of IPv6), on all mail and web ports together. A /24 or /48 gets twice as many, and a node eight times, but at least 1000 and 4000. This host has no limit of its own."`
+	SessionsPerAccount int  `toml:"sessions_per_account" comment:"Connections of one account to a node: for IMAP, POP3 and ManageSieve together, and for each submission port."`
 	MessagesPerCommand int  `toml:"messages_per_command" comment:"Most messages in one IMAP command, announced as MESSAGELIMIT (RFC 9738). altmail account mask sets it per account. 0: no limit."`
 	MemoryInFlight     Size `toml:"memory_in_flight" scope:"node" comment:"Bytes of messages being received at one time."`
 	DefaultQuota       Size `toml:"default_quota" comment:"Quota of accounts that are added without --quota. Existing accounts keep theirs. 0: no limit."`
@@ -268,7 +268,7 @@ func Default() *Config {
 		Limits: Limits{
 			SharingDomains: []string{},
 
-			MessageSize: 50 << 20, Recipients: 1000, ConnectionsPerIP: 100,
+			MessageSize: 50 << 20, Recipients: 1000, ConnectionsPerIP: 500,
 			SessionsPerAccount: 128, MemoryInFlight: 256 << 20, DefaultQuota: 10 << 30,
 		},
 		KeepAlive: KeepAlive{StillHere: Duration(12 * time.Minute), TCP: Duration(15 * time.Minute)},
@@ -336,7 +336,7 @@ func (c *Config) Check() error {
 		return fmt.Errorf("key.source: %q is not one of file, passphrase, credential, peers", c.Key.Source)
 	}
 	for _, l := range c.Listeners() {
-		if p, ok := strings.CutPrefix(l.Addr, "unix:"); ok && l.Key == "lmtp.listen" {
+		if p, ok := strings.CutPrefix(l.Addr, "unix:"); ok && (l.Key == "lmtp.listen" || l.Key == "web.plain") {
 			if !filepath.IsAbs(p) {
 				return fmt.Errorf("%s: %q: the socket's path must be absolute", l.Key, l.Addr)
 			}

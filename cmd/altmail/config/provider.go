@@ -39,9 +39,9 @@ type ACME struct {
 // Web lists the addresses of the web listener.
 type Web struct {
 	Listen []string `toml:"listen" comment:"HTTPS."`
-	Plain  []string `toml:"plain" comment:"HTTP: port 80, or a port on loopback behind another web server."`
+	Plain  []string `toml:"plain" comment:"HTTP: port 80, or behind another web server a port on loopback or unix:/path."`
 
-	BehindProxy bool `toml:"behind_proxy" comment:"A web server on this host sets X-Forwarded-For and X-Forwarded-Proto in every request that it passes on."`
+	BehindProxy bool `toml:"behind_proxy" comment:"A web server on this host sets X-Forwarded-For and X-Forwarded-Proto in every request that it passes on. If plain has a unix socket, only that is trusted, and otherwise all of loopback."`
 }
 
 // IsWebListener reports whether a key or service belongs to Web. A node starts even if another

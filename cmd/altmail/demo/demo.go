@@ -122,8 +122,7 @@ func (d *Cluster) Start(nodes int) error {
 func (d *Cluster) listSettings() map[string]string {
 	return map[string]string{
 		"provider.domain": "altmail.example", "provider.backup_within": "0s", "inbound.trusted": "127.0.0.1,::1",
-		"limits.connections_per_ip": "20000", // everything comes from one address here
-		"outbound.smarthost":        d.Smarthost, "outbound.smarthost_tls": "none",
+		"outbound.smarthost": d.Smarthost, "outbound.smarthost_tls": "none",
 		"outbound.recipients_per_day": "0", "outbound.new_recipients_per_day": "0",
 		"outbound.queue_messages": "1000000", "outbound.queue_size": "10GiB",
 	}

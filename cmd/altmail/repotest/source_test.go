@@ -153,6 +153,7 @@ var sleepers = map[string]string{
 	"mailstore/body/reclaim_test.go":           "synctest",
 	"mailstore/commit/helpers_test.go":         "polls a condition",
 	"mailstore/lookup/reader_test.go":          "synctest",
+	"cluster/admission/gate_test.go":           "synctest",
 	"mailstore/state/erase_test.go":            "polls a condition",
 }
 

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/member"
 	"altmail.se/altmail/cmd/altmail/config"
 	"altmail.se/altmail/frontend/imap"
@@ -34,6 +35,8 @@ type listener struct {
 	name  string
 	addrs []string
 	serve func(net.Listener) error
+	// refusal is admission.Service.FormatRefusal.
+	refusal func(why error) string
 	// Each is nil if another row does it for this one too.
 	shutdown func(context.Context) error
 	metrics  func(gaugeFunc, countFunc)
@@ -42,7 +45,7 @@ type listener struct {
 // addSMTPSettings completes the configuration of an SMTP server with the settings that can change.
 func (n *Node) addSMTPSettings(c smtp.Config, cfg *config.Config) (smtp.Config, error) {
 	l, in := cfg.Limits, cfg.Inbound
-	c.InsecureAuth, c.MaxMessage, c.MaxRecipients, c.MaxConnsPerIP = l.AllowPlaintext, int64(l.MessageSize), l.Recipients, l.ConnectionsPerIP
+	c.InsecureAuth, c.MaxMessage, c.MaxRecipients, c.MaxConnsPerAccount = l.AllowPlaintext, int64(l.MessageSize), l.Recipients, l.SessionsPerAccount
 	c.ServiceName = cfg.ServiceName()
 	checker, judge := n.policy.checker.Load(), n.junk.judge.Load()
 	var err error
@@ -70,10 +73,25 @@ func addIMAPSettings(c imap.Config, cfg *config.Config) imap.Config {
 	c.AllowPlaintext, c.StaleReads, c.SharingDomains = l.AllowPlaintext, cfg.StaleReads, l.SharingDomains
 	c.Limits = imap.Limits{
 		StillHere:             time.Duration(cfg.KeepAlive.StillHere),
-		ConnectionsPerAccount: l.SessionsPerAccount, ConnectionsPerIP: l.ConnectionsPerIP,
-		MessagesPerCommand: l.MessagesPerCommand, MessageSize: int64(l.MessageSize), AppendMemory: int64(l.MemoryInFlight),
+		ConnectionsPerAccount: l.SessionsPerAccount,
+		MessagesPerCommand:    l.MessagesPerCommand, MessageSize: int64(l.MessageSize), AppendMemory: int64(l.MemoryInFlight),
 	}
 	return c
+}
+
+// minStrangers is how many connections without a login a node takes at least. docs/capacity.md
+// states their memory.
+const minStrangers = 4000
+
+// readConnectionLimits returns the limits of the mail and web ports. Clients leave a quarter of the
+// file descriptors to the stores, the other nodes and outgoing mail.
+func (n *Node) readConnectionLimits() admission.Limits {
+	perAddress := n.currentConfig().Limits.ConnectionsPerIP
+	return admission.Limits{
+		Connections: admission.ReadDescriptorLimit() / 4 * 3,
+		Strangers:   max(minStrangers, 8*perAddress),
+		PerAddress:  perAddress,
+	}
 }
 
 // memberHost returns a function that recognises the host names of members. Nodes do
@@ -94,6 +112,10 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	if err := n.openCertificates(); err != nil {
 		return err
 	}
+	n.gate = admission.New(admission.Config{
+		Ports: "the mail and web ports", Log: n.log, Limits: n.readConnectionLimits,
+		Advice: "block it in the firewall, or raise limits.connections_per_ip if these are customers (altmail config set)",
+	})
 	tlsConfig := n.cert.config()
 	index, ok := n.ring.IndexKey()
 	if !ok {
@@ -102,6 +124,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	n.mailLog = maillog.New(mailLog, maillog.Addresses(n.currentConfig().Log.Addresses), index[:])
 	saslOptions := &sasl.Options{Auth: n.auth, FakeSecret: sha256.Sum256(append([]byte("altmail unknown logins"), index[:]...))}
 	n.throttle = auth.NewSharedThrottle(index[:], n.port, func() []cluster.NodeID { return n.otherMembers(cluster.Directory) })
+	n.warnings = append(n.warnings, n.gate.ListWarnings, func() []string { return n.port.Gate().ListWarnings() }, n.throttle.ListWarnings)
 	memory := membudget.NewBudget(int64(n.cfg.Limits.MemoryInFlight), n.log.With("service", "smtp"))
 	imapConfig := imap.Config{
 		Lookup: n.lookup, Commit: n.commit, Feed: n.feed, Auth: n.auth, Confirm: n.auth.Confirm, FakeSecret: saslOptions.FakeSecret,
@@ -133,7 +156,7 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 	} {
 		c := smtp.Config{
 			Role: r.role, Implicit: r.implicit, Hostname: n.cfg.Host(), Directory: smtp.NewDirectory(n.lookup, n.cfg.Host(), n.lookup.HasDomain), Deliverer: n.commit,
-			Log: n.log, TLS: tlsConfig, Memory: memory, MaxConns: 20000, Trace: n.trace,
+			Log: n.log, TLS: tlsConfig, Memory: memory, Trace: n.trace,
 			MailLog: n.mailLog, Outbound: outbound, Sieve: n.sender.sieve, Fair: n.imap.Fair,
 			Reserve: n.commit.CheckReserve, LocalDomain: n.lookup.LocalDomain, MemberHost: n.memberHost(),
 		}
@@ -160,7 +183,11 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		case smtp.LMTP:
 			n.lmtp = s
 		}
-		n.listeners = append(n.listeners, listener{r.name, r.addrs, s.Serve, s.Shutdown, smtpMetrics(r.name, s)})
+		row := listener{name: r.name, addrs: r.addrs, serve: s.Serve, shutdown: s.Shutdown, metrics: smtpMetrics(r.name, s)}
+		if !r.implicit {
+			row.refusal = smtp.FormatRefusal
+		}
+		n.listeners = append(n.listeners, row)
 	}
 	n.imap.Logins.Counts = &n.logins
 	// POP3 and ManageSieve connections are in the registry of the IMAP server, whose Shutdown ends them.
@@ -171,11 +198,11 @@ func (n *Node) openFrontends(mailLog io.Writer) error {
 		TLS: n.cert.config(), AllowPlaintext: allowPlaintext, Logger: n.log,
 	})
 	n.listeners = append(n.listeners,
-		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, n.imap.Shutdown, imapMetrics(n.imap)},
-		listener{"imaps", n.cfg.IMAPS.Listen, func(l net.Listener) error { return n.imap.Serve(l, true) }, nil, nil},
-		listener{"pop3", n.cfg.POP3.Listen, func(l net.Listener) error { return n.pop3.Serve(l, false) }, nil, sessionMetrics("POP3", &n.pop3.Counters)},
-		listener{"pop3s", n.cfg.POP3S.Listen, func(l net.Listener) error { return n.pop3.Serve(l, true) }, nil, nil},
-		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, nil, sessionMetrics("ManageSieve", &sieve.Counters)},
+		listener{"imap", n.cfg.IMAP.Listen, func(l net.Listener) error { return n.imap.Serve(l, false) }, imap.FormatRefusal, n.imap.Shutdown, imapMetrics(n.imap)},
+		listener{"imaps", n.cfg.IMAPS.Listen, func(l net.Listener) error { return n.imap.Serve(l, true) }, nil, nil, nil},
+		listener{"pop3", n.cfg.POP3.Listen, func(l net.Listener) error { return n.pop3.Serve(l, false) }, n.pop3.FormatRefusal, nil, sessionMetrics("POP3", &n.pop3.Counters)},
+		listener{"pop3s", n.cfg.POP3S.Listen, func(l net.Listener) error { return n.pop3.Serve(l, true) }, nil, nil, nil},
+		listener{"managesieve", n.cfg.ManageSieve.Listen, sieve.Serve, managesieve.FormatRefusal, nil, sessionMetrics("ManageSieve", &sieve.Counters)},
 	)
 	n.listeners = append(n.listeners, n.openWeb()...)
 	return nil
@@ -226,9 +253,11 @@ func (n *Node) serveListeners() error {
 			ports = append(ports, port)
 			servers = append(servers, func() {
 				var l net.Listener = port
-				if s.name != "lmtp" { // LMTP has only trusted clients
+				trusted := s.name == "lmtp"
+				if !trusted {
 					l = proxyproto.Listen(l, proxyproto.Config{From: proxies, Logger: n.log})
 				}
+				l = n.gate.Listen(l, admission.Service{Name: s.name, FormatRefusal: s.refusal, Trusted: trusted})
 				if s.name == "smtp" {
 					l = &sourceListener{Listener: l, sources: &n.sources, log: n.log, proxies: proxies}
 				}

@@ -32,6 +32,7 @@ type mailPort struct {
 	mu      sync.Mutex
 	changed sync.Cond
 	socket  net.Listener // nil while connections are refused
+	binds   int          // how often it was opened again
 	failure error        // of the last bind
 	closed  bool
 }
@@ -51,7 +52,7 @@ func (p *mailPort) Accept() (net.Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for !p.closed {
-		l := p.socket
+		l, binds := p.socket, p.binds
 		if l == nil {
 			p.changed.Wait()
 			continue
@@ -59,7 +60,8 @@ func (p *mailPort) Accept() (net.Conn, error) {
 		p.mu.Unlock()
 		c, err := l.Accept()
 		p.mu.Lock()
-		if err == nil || p.socket == l {
+		// An error of a socket that was closed meanwhile is none.
+		if err == nil || p.socket != nil && p.binds == binds {
 			return c, err
 		}
 	}
@@ -87,6 +89,7 @@ func (p *mailPort) setOpen(open bool) (news bool, err error) {
 	failed := p.failure != nil
 	switch {
 	case open && p.socket == nil && !p.closed:
+		p.binds++
 		p.socket, p.failure = p.bind()
 		return failed != (p.failure != nil), p.failure
 	case !open && p.socket != nil:

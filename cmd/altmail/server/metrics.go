@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/imap"
 	"altmail.se/altmail/frontend/session"
@@ -139,6 +140,8 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 			l.metrics(gauge, count)
 		}
 	}
+	admissionMetrics("clients", c.n.gate, gauge, count)
+	admissionMetrics("cluster", c.n.port.Gate(), gauge, count)
 	c.n.intakeMetrics(gauge, count)
 	c.n.junkMetrics(gauge, count)
 	c.n.operatorMetrics(gauge)
@@ -202,7 +205,6 @@ func smtpMetrics(name string, s *smtp.Server) func(gaugeFunc, countFunc) {
 		m := s.Stats()
 		gauge("altmail_smtp_connections", "Connections of mail servers and senders open.", float64(m.Connections), "listener", name)
 		count("altmail_smtp_accepted_connections_total", "Connections taken.", m.Accepted, "listener", name)
-		count("altmail_smtp_rejected_connections_total", "Connections over a limit.", m.Rejected, "listener", name)
 		count("altmail_smtp_failed_handshakes_total", "Connections that ended in the TLS handshake.", m.FailedHandshakes, "listener", name)
 		count("altmail_smtp_logins_total", "Logins.", m.Logins, "listener", name)
 		count("altmail_smtp_failed_logins_total", "Logins that were refused.", m.BadLogins, "listener", name)
@@ -216,6 +218,14 @@ func smtpMetrics(name string, s *smtp.Server) func(gaugeFunc, countFunc) {
 	}
 }
 
+func admissionMetrics(ports string, g *admission.Gate, gauge gaugeFunc, count countFunc) {
+	m := g.Stats()
+	gauge("altmail_admission_strangers", "Connections without a login.", float64(m.Strangers), "ports", ports)
+	for limit, hits := range m.Hits {
+		count("altmail_admission_limit_hits_total", "Times that a limit refused, closed or slowed down a connection.", hits, "ports", ports, "limit", admission.Limit(limit).String())
+	}
+}
+
 func imapMetrics(s *imap.Server) func(gaugeFunc, countFunc) {
 	return func(gauge gaugeFunc, count countFunc) {
 		m := s.Stats()
@@ -223,8 +233,7 @@ func imapMetrics(s *imap.Server) func(gaugeFunc, countFunc) {
 		count("altmail_imap_failed_logins_total", "IMAP logins with a wrong user name or password.", m.BadLogins)
 		count("altmail_imap_delayed_seconds_total", "Delays imposed on accounts that used more than their share of this node.", uint64(m.Delayed.Seconds()))
 		gauge("altmail_imap_sessions", "IMAP connections open.", float64(m.Open))
-		count("altmail_imap_connections_total", "IMAP connections, including the rejected ones.", m.Connections)
-		count("altmail_imap_rejected_connections_total", "IMAP connections over a limit.", m.Refused)
+		count("altmail_imap_connections_total", "IMAP connections taken.", m.Connections)
 		count("altmail_imap_failed_handshakes_total", "IMAP connections that ended in the TLS handshake.", m.HandshakeFailed)
 	}
 }
@@ -234,8 +243,7 @@ func sessionMetrics(protocol string, m *session.Counters) func(gaugeFunc, countF
 	prefix := "altmail_" + strings.ToLower(protocol)
 	return func(gauge gaugeFunc, count countFunc) {
 		gauge(prefix+"_sessions", protocol+" connections open.", float64(m.Open.Load()))
-		count(prefix+"_connections_total", protocol+" connections, including the rejected ones.", m.Accepted.Load()+m.Rejected.Load())
-		count(prefix+"_rejected_connections_total", protocol+" connections over a limit.", m.Rejected.Load())
+		count(prefix+"_connections_total", protocol+" connections taken.", m.Accepted.Load())
 		count(prefix+"_failed_handshakes_total", protocol+" connections that ended in the TLS handshake.", m.FailedHandshakes.Load())
 		count(prefix+"_logins_total", "Successful "+protocol+" logins.", m.Logins.Load())
 		count(prefix+"_failed_logins_total", protocol+" logins with a wrong user name or password.", m.BadLogins.Load())

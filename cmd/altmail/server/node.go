@@ -16,7 +16,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/cluster/boundary"
+	"altmail.se/altmail/cluster/disk"
 	"altmail.se/altmail/cluster/diskfull"
 	"altmail.se/altmail/cluster/group"
 	"altmail.se/altmail/cluster/journal"
@@ -94,7 +96,8 @@ type Node struct {
 	escrow  *escrow.Server
 	unlock  *unlock.Manager
 	clients *session.Cluster
-	// throttle is shared by all frontends.
+	// gate and throttle are shared by all frontends.
+	gate      *admission.Gate
 	throttle  *auth.Throttle
 	cert      *mailCert
 	acme      *acme.Manager
@@ -148,8 +151,8 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 
 	n.space = diskfull.NewWaiter(ctx, log, die)
-	disk := n.space.Wrap(vfs.Default)
-	n.db, err = upkeep.OpenState(disk, cfg, ring, id, machine.Options{
+	files := n.space.Wrap(disk.System)
+	n.db, err = upkeep.OpenState(files, cfg, ring, id, machine.Options{
 		CacheBytes: int64(cfg.Store.Cache), Logger: log, Fatal: die,
 	}, func() { n.damage.Add(group.AlarmDamaged, cluster.Directory) })
 	if err != nil {
@@ -167,7 +170,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 		}
 	}()
 	opened = append(opened, n.db.Close)
-	if n.journal, err = node.OpenJournal(disk, cfg.DataDir, die, log); err != nil {
+	if n.journal, err = node.OpenJournal(files, cfg.DataDir, die, log); err != nil {
 		return nil, err
 	}
 	opened = append(opened, n.journal.Close)
@@ -184,7 +187,7 @@ func openNode(ctx context.Context, end context.CancelCauseFunc, cfg *config.Conf
 	}
 	opened = append(opened, n.bodies.Close, n.port.Close)
 	if err = n.space.Retry(func() (err error) {
-		n.search, err = search.Open(cryptfs.New(vfs.Default, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version, Logger: log})
+		n.search, err = search.Open(cryptfs.New(disk.System, ring.Files()), cfg.SearchDir(), search.Options{Text: fulltext.Version, Logger: log})
 		return err
 	}); err != nil {
 		return nil, err
@@ -398,7 +401,7 @@ func (n *Node) openBodies(o body.Options) error {
 		return u, err
 	}
 	return n.space.Retry(func() (err error) {
-		n.bodies, err = body.Open(vfs.Default, n.cfg.BodyDir(), n.journal, o)
+		n.bodies, err = body.Open(disk.System, n.cfg.BodyDir(), n.journal, o)
 		return err
 	})
 }

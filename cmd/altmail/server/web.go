@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -184,7 +185,8 @@ func (n *Node) openWeb() []listener {
 	}
 	s := web.New(web.Config{
 		HasUserPage: func() bool { return n.currentConfig().Provider.UserPage }, BehindProxy: n.cfg.Web.BehindProxy,
-		Provider: n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
+		ProxySocket: slices.ContainsFunc(n.cfg.Web.Plain, func(addr string) bool { return strings.HasPrefix(addr, "unix:") }),
+		Provider:    n.describeProvider, Host: n.cfg.Host(), TLS: n.cert.config(), Challenges: n.acme, Log: n.log,
 		Ports: web.Ports{
 			IMAPS: choosePort(n.cfg.IMAPS, 993), IMAP: choosePort(n.cfg.IMAP, 143), ManageSieve: choosePort(n.cfg.ManageSieve, 4190),
 			POP3S: choosePort(n.cfg.POP3S, 995), POP3: choosePort(n.cfg.POP3, 110),
@@ -192,7 +194,7 @@ func (n *Node) openWeb() []listener {
 		},
 	})
 	n.web = s
-	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil}}
+	return []listener{{"web", n.cfg.Web.Listen, s.ServeTLS, nil, s.Shutdown, nil}, {"web.plain", n.cfg.Web.Plain, s.ServePlain, nil, nil, nil}}
 }
 
 // findStolenEpoch returns the epoch of the newest root key that a stolen node had, or 0.

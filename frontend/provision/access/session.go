@@ -58,7 +58,7 @@ func (s *Service) LogIn(ctx context.Context, name, password, code, remote string
 		return "", id, sasl.ErrCredentials
 	}
 	if u.key = id.Key; u.HasTOTP() {
-		if err := s.checkCode(ctx, u, code); err != nil {
+		if err := s.checkCode(ctx, u, code, remote); err != nil {
 			return "", id, err
 		}
 	}

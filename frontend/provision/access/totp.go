@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/base32"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,7 +23,8 @@ const (
 	stepSeconds = 30
 	secretSize  = 20
 	// An account takes maxTries wrong codes in triesTime, from all addresses together. Only
-	// somebody who has the password can use them up.
+	// somebody who has the password can use them up. The address of the last right code has as
+	// many of its own, so that such a thief cannot keep out the user.
 	maxTries  = 10
 	triesTime = time.Hour
 )
@@ -32,6 +35,9 @@ type factor struct {
 	Step   int64     `json:"step"`            // of the last code that was taken
 	Tries  int       `json:"tries,omitempty"` // wrong codes after Since
 	Since  time.Time `json:"since,omitzero"`
+	// Usual is the IP address of the last right code. Its wrong codes count in UsualTries.
+	Usual      string `json:"usual,omitempty"`
+	UsualTries int    `json:"usual_tries,omitempty"`
 }
 
 // acceptCode takes the code of this time step or a neighbor, each once (RFC 6238 section 5.2).
@@ -50,27 +56,50 @@ func (f *factor) acceptCode(code string, clusterTime time.Time) bool {
 }
 
 // checkCode commits the attempt before it answers, so parallel guesses all count.
-func (s *Service) checkCode(ctx context.Context, u *User, code string) error {
+func (s *Service) checkCode(ctx context.Context, u *User, code, remote string) error {
 	if code == "" {
 		return sasl.ErrCredentials
 	}
-	right := false
+	var right, wasLast bool
 	err := s.changeRecord(ctx, u, func(r *record) error {
 		f, now := &r.TOTP, s.Now()
 		if now.Sub(f.Since) >= triesTime {
-			f.Tries, f.Since = 0, now.UTC()
+			f.Tries, f.UsualTries, f.Since = 0, 0, now.UTC()
 		}
-		if f.Tries >= maxTries {
+		tries := &f.Tries
+		if remote == f.Usual {
+			tries = &f.UsualTries
+		}
+		if *tries >= maxTries {
 			return provision.NewError(mailstore.ErrLimit, "there were too many wrong codes; try again in an hour")
 		}
-		f.Tries++
-		right = f.Secret != "" && f.acceptCode(code, now)
+		*tries++
+		wasLast = *tries == maxTries
+		if right = f.Secret != "" && f.acceptCode(code, now); right {
+			f.Usual = remote
+		}
 		return nil
 	})
-	if err == nil && !right {
-		err = sasl.ErrCredentials
+	if err != nil || right {
+		return err
 	}
-	return err
+	if wasLast {
+		s.reportWrongCodes(ctx, u, remote)
+	}
+	return sasl.ErrCredentials
+}
+
+// reportWrongCodes warns a user that somebody else may have the password.
+func (s *Service) reportWrongCodes(ctx context.Context, u *User, remote string) {
+	id := u.Account.ID()
+	s.Log.Warn("an account has reached its limit of wrong TOTP codes; somebody may have its password", "account", id, "limit", maxTries)
+	text := fmt.Sprintf("Somebody gave your password and %d wrong codes on your account page, last from %s.\n\n"+
+		"If that was not you, change your password now, because it also opens your mail. For up to an hour, the page\n"+
+		"takes codes only from the address that you last logged in from. Your recovery code works from anywhere.\n", maxTries, remote)
+	// The sender of the codes must not be able to prevent the mail by hanging up.
+	if err := s.NotifyUser(context.WithoutCancel(ctx), id, "Wrong codes for your account", text); err != nil {
+		s.Log.Warn("could not mail a user about wrong TOTP codes", "account", id, "err", err)
+	}
 }
 
 var base32Bare = base32.StdEncoding.WithPadding(base32.NoPadding)
@@ -92,6 +121,9 @@ func (s *Service) EnableTOTP(ctx context.Context, u *User, secret, code string) 
 	f := factor{Secret: secret}
 	if raw, err := base32Bare.DecodeString(secret); err != nil || len(raw) != secretSize || !f.acceptCode(code, s.Now()) {
 		return provision.NewError(mailstore.ErrNotPermitted, "the code is wrong; check the key and the clock of your device")
+	}
+	if i := slices.IndexFunc(u.record.Sessions, u.IsCurrent); i >= 0 {
+		f.Usual = u.record.Sessions[i].Remote
 	}
 	return s.changeRecord(ctx, u, func(r *record) error {
 		if r.TOTP.Secret != "" && r.TOTP.Secret != secret {

@@ -117,7 +117,7 @@ func (a *Authenticator) checkPassword(ctx context.Context, l *lookup.Login, pw [
 		client, ok = a.cache.ClientKey(uint64(l.Account), l.Version, pw)
 		return ok
 	}
-	if rankOf(ctx)&mustQueue == 0 && known() {
+	if rankOf(ctx)&(mustQueue|appOnly) == 0 && known() {
 		return client, true, nil
 	}
 	leave, err := a.work.waitTurn(ctx)

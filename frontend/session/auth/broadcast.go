@@ -16,8 +16,9 @@ import (
 type outcome uint8
 
 const (
-	wrong outcome = 1
-	right outcome = 2
+	wrong    outcome = 1
+	right    outcome = 2
+	rightApp outcome = 3 // an app password
 )
 
 // event is the result of a login as it is sent to other nodes; see docs/formats/cluster.md.
@@ -156,7 +157,7 @@ func parseEvents(b []byte) ([]event, error) {
 		if version > 1 {
 			e.user, e.password = binary.BigEndian.Uint64(b[17:]), binary.BigEndian.Uint32(b[25:])
 		}
-		if e.how != wrong && e.how != right {
+		if e.how < wrong || e.how > rightApp {
 			return nil, fmt.Errorf("%w: outcome", errEvents)
 		}
 		// A source must be in canonical form, whichever node sent it.

@@ -193,7 +193,7 @@ func TestEvents(t *testing.T) {
 		return append([]byte{1, how}, a[:]...)
 	}
 	for _, bad := range [][]byte{
-		nil, {}, {3}, b[1:], b[:len(b)-1], append(b[:len(b):len(b)], 1), one(0, "2001:db8::"), one(3, "2001:db8::"), one(1, "2001:db8::1"),
+		nil, {}, {3}, b[1:], b[:len(b)-1], append(b[:len(b):len(b)], 1), one(0, "2001:db8::"), one(4, "2001:db8::"), one(1, "2001:db8::1"),
 		append([]byte{shareVersion}, make([]byte, (maxEvents+1)*eventSize[shareVersion])...),
 	} {
 		if got, err := parseEvents(bad); !errors.Is(err, errEvents) {

@@ -14,8 +14,8 @@ const (
 	renewKnown seconds = 24 * 60 * 60      // how often it is renewed on the other nodes
 
 	maxRecords = 50000 // of each map in history
-	// maxFailures bounds the failures kept for one source. A source that reaches it
-	// is refused for every user.
+	// A source with maxFailures is refused for all names but the known ones, which keep
+	// freeFailures each.
 	maxFailures = 64
 	// spareFailures is what each source may still use in a shared network that is
 	// over its limit.
@@ -73,11 +73,13 @@ func (w window) count(now seconds) int {
 type history struct {
 	sources  map[netip.Addr][]failure // oldest first
 	networks map[netip.Prefix]window
-	known    map[client]seconds // until when
+	// known has the clients that have shown the account's password, and until when that counts.
+	// knownApps has those that have shown an app password.
+	known, knownApps map[client]seconds
 }
 
 func newHistory() history {
-	return history{map[netip.Addr][]failure{}, map[netip.Prefix]window{}, map[client]seconds{}}
+	return history{map[netip.Addr][]failure{}, map[netip.Prefix]window{}, map[client]seconds{}, map[client]seconds{}}
 }
 
 // unexpiredFailures returns the failures that have not expired.
@@ -91,11 +93,12 @@ func unexpiredFailures(list []failure, now seconds) []failure {
 // rankClient returns how many failures count against a client, and its rank.
 func (h *history) rankClient(c client, now seconds) (failures int, rank Rank) {
 	list := unexpiredFailures(h.sources[c.source], now)
-	if len(list) >= maxFailures {
+	own, others := countFailures(list, c.user)
+	isKnown := now < h.known[c]
+	if len(list) >= maxFailures && (!isKnown || own >= freeFailures) {
 		return refuseAfter, Suspect
 	}
-	own, others := countFailures(list, c.user)
-	if now < h.known[c] {
+	if isKnown {
 		if own > 0 {
 			return own, Stranger
 		}
@@ -136,13 +139,27 @@ func countFailures(list []failure, user uint64) (own, others int) {
 	return own, others
 }
 
+// hitsCustomers reports whether the refusal of a client concerns more than a source that guesses:
+// the name has logged in from there, or a whole network is over its limit.
+func (h *history) hitsCustomers(c client, now seconds) bool {
+	return now < h.known[c] || slices.ContainsFunc(networksOf(c.source), func(n network) bool {
+		return h.networks[n.prefixOf(c.source)].count(now) >= n.limit
+	})
+}
+
+// hasFailure reports whether a client has failed with this password already.
+func (h *history) hasFailure(c client, password uint32, now seconds) bool {
+	isSame := func(f failure) bool { return f.user == c.user && f.password == password }
+	return password != 0 && slices.ContainsFunc(unexpiredFailures(h.sources[c.source], now), isSame)
+}
+
 // recordFailure counts a failure. It returns false for a password that is counted already.
 func (h *history) recordFailure(c client, password uint32, now seconds) bool {
-	list := unexpiredFailures(h.sources[c.source], now)
-	if password != 0 && slices.ContainsFunc(list, func(f failure) bool { return f.user == c.user && f.password == password }) {
+	if h.hasFailure(c, password, now) {
 		return false
 	}
-	if len(list) < maxFailures {
+	list := unexpiredFailures(h.sources[c.source], now)
+	if own, _ := countFailures(list, c.user); len(list) < maxFailures || now < h.known[c] && own < freeFailures {
 		putBounded(h.sources, c.source, append(list, failure{c.user, password, now + forget}), func(l []failure) int { return len(unexpiredFailures(l, now)) })
 	}
 	for _, n := range networksOf(c.source) {
@@ -168,11 +185,16 @@ func (h *history) recordSuccess(c client, now seconds) (changed bool) {
 			delete(h.sources, c.source)
 		}
 	}
-	if h.known[c] < now+knownFor-renewKnown {
-		putBounded(h.known, c, now+knownFor, func(until seconds) int { return int(until) })
-		changed = true
+	return markKnown(h.known, c, now) || changed
+}
+
+// markKnown records a login of a client, and reports whether that is news.
+func markKnown(known map[client]seconds, c client, now seconds) bool {
+	if known[c] >= now+knownFor-renewKnown {
+		return false
 	}
-	return changed
+	putBounded(known, c, now+knownFor, func(until seconds) int { return int(until) })
+	return true
 }
 
 // putBounded stores a value in a map of at most maxRecords entries. If the map is full, it

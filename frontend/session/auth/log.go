@@ -34,12 +34,13 @@ var reasons = []struct {
 // LogLogin writes the mail log line for an attempt that ended with err, which is
 // nil for a successful login. The user name, which the client chose, comes last.
 func LogLogin(l *maillog.Log, protocol string, remote net.Addr, name string, id sasl.Identity, err error) {
-	from, by, user := maillog.Remote(remote), slog.String("protocol", protocol), l.Address("user", name)
+	by, user := slog.String("protocol", protocol), l.Address("user", name)
 	if err == nil {
-		l.Line("login", from, by, l.Account(id.Account), user)
+		l.Line("login", maillog.Remote(remote), by, l.Account(id.Account), user)
 		return
 	}
-	l.Line("login refused", from, by, slog.String("reason", nameResult(err)), user)
+	reason := nameResult(err)
+	l.Refusal("login refused", reason, remote, by, slog.String("reason", reason), user)
 }
 
 func nameResult(err error) string {

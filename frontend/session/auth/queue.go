@@ -18,8 +18,11 @@ const (
 	Suspect              // logins from this source or its network failed recently
 )
 
-// mustQueue is added to a rank if even a cached password has to wait for its turn.
-const mustQueue Rank = 1 << 7
+// Flags that are added to a rank.
+const (
+	mustQueue Rank = 1 << 7 // even a cached password has to wait for its turn
+	appOnly   Rank = 1 << 6 // the account's password must not be checked
+)
 
 type rankKey struct{}
 
@@ -48,9 +51,12 @@ func newQueue(parallel int) queue {
 	return queue{semaphore.NewWeighted(n), semaphore.NewWeighted(n), semaphore.NewWeighted(max(n/4, 1))}
 }
 
-// waitTurn waits for the turn of the attempt in ctx.
+// waitTurn waits for the turn of the attempt in ctx. An attempt with appOnly gets none.
 func (q *queue) waitTurn(ctx context.Context) (leave func(), err error) {
 	rank := rankOf(ctx) &^ mustQueue
+	if rank&appOnly != 0 {
+		return nil, ErrThrottled
+	}
 	release := func(from int) {
 		for _, s := range q[from : rank+1] {
 			s.Release(1)

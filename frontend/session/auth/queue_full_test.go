@@ -28,14 +28,14 @@ func TestFullQueue(t *testing.T) {
 			th := NewThrottle(nil)
 			login := func(i int, password string) error {
 				claim := sasl.Claim{User: fmt.Sprint(i), Password: []byte(password)}
-				return th.Try(t.Context(), addr(fmt.Sprintf("2001:db8:0:%x::1", i%c.sources)), claim, func(r Rank) error {
+				return th.Try(t.Context(), addr(fmt.Sprintf("2001:db8:0:%x::1", i%c.sources)), claim, func(r Rank) (id sasl.Identity, _ error) {
 					ctx, cancel := context.WithTimeout(WithRank(t.Context(), r), time.Second)
 					defer cancel()
 					_, ok, err := a.checkPassword(ctx, &lookup.Login{Account: 1}, claim.Password)
 					if err == nil && !ok {
-						return sasl.ErrCredentials
+						return id, sasl.ErrCredentials
 					}
-					return err
+					return id, err
 				})
 			}
 			for i := range 200 {

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -16,6 +17,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"altmail.se/altmail/cluster"
+	"altmail.se/altmail/cluster/admission"
+	"altmail.se/altmail/crypto/passwd"
 	"altmail.se/altmail/frontend/session/sasl"
 )
 
@@ -35,6 +38,11 @@ const (
 	maxAttempts = 9
 	// maxWait bounds the pause and the wait for other attempts together.
 	maxWait = 15 * time.Second
+	// repeatPause is the pause before a refusal, and between the checks of wrong passwords that
+	// one IPv4 /24 or IPv6 /48 repeats.
+	repeatPause = 500 * time.Millisecond
+	// warnFor is how long cluster status shows a refusal.
+	warnFor seconds = 120
 )
 
 // Throttle slows down password guessing. It counts failures by source (see Origin)
@@ -47,16 +55,19 @@ type Throttle struct {
 
 	delayed, refused, repeated atomic.Uint64
 
-	mu       sync.Mutex
-	history  history
-	timeouts history // in the hashing queue of this node
-	sites    map[netip.Addr]*site
+	mu        sync.Mutex
+	history   history
+	timeouts  history // in the hashing queue of this node
+	sites     map[netip.Prefix]*site
+	warnOf    netip.Addr
+	warnUntil seconds
 }
 
-// site limits concurrent attempts from one IPv4 address or one IPv6 /48.
+// site limits the concurrent attempts of a network.
 type site struct {
-	attempts *semaphore.Weighted
-	users    int // guarded by Throttle.mu; the last one removes the site
+	attempts *semaphore.Weighted // of an IPv4 address or an IPv6 /48
+	repeats  *semaphore.Weighted // see repeatPause
+	users    int                 // guarded by Throttle.mu; the last one removes the site
 }
 
 // ThrottleStats are counts since the start, except for Places.
@@ -78,7 +89,7 @@ func (t *Throttle) Stats() ThrottleStats {
 func NewThrottle(secret []byte) *Throttle {
 	return &Throttle{
 		key: sha256.Sum256(append([]byte("altmail failed logins"), secret...)), start: time.Now(),
-		history: newHistory(), timeouts: newHistory(), sites: map[netip.Addr]*site{},
+		history: newHistory(), timeouts: newHistory(), sites: map[netip.Prefix]*site{},
 	}
 }
 
@@ -91,45 +102,76 @@ func NewSharedThrottle(secret []byte, peers cluster.Peers, others func() []clust
 	return t
 }
 
+// Check verifies a claim at a rank (see WithRank), and returns who has logged in.
+type Check func(Rank) (sasl.Identity, error)
+
 // Try runs check, which verifies the claim, when remote may make an attempt. It
 // records the result and returns the error of check, ErrThrottled, or the error of
 // ctx. After a wrong password it returns once the other nodes have counted it.
-func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check func(Rank) error) error {
+func (t *Throttle) Try(ctx context.Context, remote net.Addr, claim sasl.Claim, check Check) error {
 	source, ok := Origin(remote)
 	if !ok {
-		return check(Known)
+		_, err := check(Known)
+		return err
 	}
 	e := event{client: client{source, t.keyedHash(0, []byte(strings.ToLower(claim.User)))}}
-	attempts, leave := t.siteSemaphore(source)
-	defer leave()
-	part := t.attemptWeight()
-	rank, err := t.admitAttempt(ctx, e.client, attempts, part)
-	if err != nil {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		t.refused.Add(1)
-		return ErrThrottled
+	if claim.Password != nil {
+		e.password = max(uint32(t.keyedHash(e.user, claim.Password)), 1)
 	}
-	defer attempts.Release(part)
-	err = check(rank)
+	if t.isKnownApp(e.client, claim) {
+		_, err := check(Known | appOnly)
+		return err
+	}
+	rank, done, err := t.admitAttempt(ctx, e)
+	if errors.Is(err, ErrThrottled) {
+		t.recordRefusal(e.client)
+		return cmp.Or(pause(ctx, repeatPause), err)
+	}
+	if err != nil {
+		return cmp.Or(ctx.Err(), err)
+	}
+	defer done()
+	id, err := check(rank)
 	switch {
 	case err == nil:
-		e.how = right
+		e.how, e.password = right, 0
+		if id.App != "" {
+			e.how = rightApp
+		}
 		t.recordEverywhere(e)
 	case errors.Is(err, errBusy) && rank&mustQueue == 0:
 		t.timedOut(source)
 	case errors.Is(err, sasl.ErrCredentials):
 		e.how = wrong
-		if claim.Password != nil {
-			e.password = max(uint32(t.keyedHash(e.user, claim.Password)), 1)
-		}
 		if !t.recordEverywhere(e) {
 			t.repeated.Add(1)
 			return errRepeated
 		}
 	}
 	return err
+}
+
+// isKnownApp reports whether a client that would have to wait may be a device that has logged in
+// with an app password before. Those are too long to guess, so they can be checked at once.
+func (t *Throttle) isKnownApp(c client, claim sasl.Claim) bool {
+	t.mu.Lock()
+	failures, _ := t.history.rankClient(c, t.now())
+	isKnown := t.now() < t.history.knownApps[c]
+	t.mu.Unlock()
+	if failures <= freeFailures || !isKnown {
+		return false
+	}
+	_, ok := passwd.ParseAppPassword(string(claim.Password))
+	return ok
+}
+
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 // keyedHash returns a keyed hash. It is truncated, so a key prefix is not open to length
@@ -142,24 +184,21 @@ func (t *Throttle) keyedHash(scope uint64, text []byte) uint64 {
 	return binary.BigEndian.Uint64(sum[:])
 }
 
-// siteSemaphore returns the semaphore of the source's site, valid until leave is called.
-func (t *Throttle) siteSemaphore(source netip.Addr) (attempts *semaphore.Weighted, leave func()) {
-	if source.Is6() {
-		source = netip.PrefixFrom(source, 48).Masked().Addr()
-	}
+// enterSite returns the semaphores of a network, valid until leave is called.
+func (t *Throttle) enterSite(network netip.Prefix) (s *site, leave func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	s := t.sites[source]
+	s = t.sites[network]
 	if s == nil {
-		s = &site{attempts: semaphore.NewWeighted(maxAttempts)}
-		t.sites[source] = s
+		s = &site{attempts: semaphore.NewWeighted(maxAttempts), repeats: semaphore.NewWeighted(1)}
+		t.sites[network] = s
 	}
 	s.users++
-	return s.attempts, func() {
+	return s, func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		if s.users--; s.users == 0 {
-			delete(t.sites, source)
+			delete(t.sites, network)
 		}
 	}
 }
@@ -172,32 +211,88 @@ func (t *Throttle) attemptWeight() int64 {
 	return min(int64(len(t.share.others()))+1, maxAttempts)
 }
 
-// admitAttempt pauses and then acquires part of attempts. The pause comes first so that
-// it does not hold up other users at the same site.
-func (t *Throttle) admitAttempt(ctx context.Context, c client, attempts *semaphore.Weighted, part int64) (Rank, error) {
-	failures, _ := t.rankClient(c)
-	if failures >= refuseAfter {
-		return 0, ErrThrottled
-	}
+// admitAttempt pauses and then takes a turn of the client's site until done is called. The pause
+// comes first so that it does not hold up other users at the same site.
+func (t *Throttle) admitAttempt(ctx context.Context, e event) (rank Rank, done func(), err error) {
 	ctx, cancel := context.WithTimeout(ctx, maxWait)
 	defer cancel()
+	if err := t.delayAttempt(ctx, e); err != nil {
+		return 0, nil, err
+	}
+	network := netip.PrefixFrom(e.source, 32)
+	if e.source.Is6() {
+		network = admission.FindSite(e.source)
+	}
+	s, leave := t.enterSite(network)
+	part := t.attemptWeight()
+	if err := s.attempts.Acquire(ctx, part); err != nil {
+		leave()
+		return 0, nil, fmt.Errorf("%w: %w", errBusy, err)
+	}
+	done = func() {
+		s.attempts.Release(part)
+		leave()
+	}
+	failures, rank := t.rankClient(e.client)
+	if failures >= refuseAfter { // other attempts failed meanwhile
+		done()
+		return 0, nil, ErrThrottled
+	}
+	return rank, done, nil
+}
+
+// delayAttempt pauses for as long as the earlier failures demand, or returns ErrThrottled.
+func (t *Throttle) delayAttempt(ctx context.Context, e event) error {
+	failures, _ := t.rankClient(e.client)
+	if failures >= refuseAfter {
+		return ErrThrottled
+	}
 	if failures > freeFailures {
 		t.delayed.Add(1)
-		select {
-		case <-time.After(min(100*time.Millisecond<<(failures-freeFailures), maxPause)):
-		case <-ctx.Done():
-			return 0, ctx.Err()
+		if err := pause(ctx, min(100*time.Millisecond<<(failures-freeFailures), maxPause)); err != nil {
+			return err
 		}
 	}
-	if err := attempts.Acquire(ctx, part); err != nil {
-		return 0, err
+	t.mu.Lock()
+	isRepeated := t.history.hasFailure(e.client, e.password, t.now())
+	t.mu.Unlock()
+	if !isRepeated {
+		return nil
 	}
-	failures, rank := t.rankClient(c)
-	if failures >= refuseAfter { // other attempts failed meanwhile
-		attempts.Release(part)
-		return 0, ErrThrottled
+	// A repeated password is no new failure, but it must be checked: it may have become right.
+	s, leave := t.enterSite(admission.FindSite(e.source))
+	defer leave()
+	if s.repeats.Acquire(ctx, 1) != nil {
+		return ErrThrottled
 	}
-	return rank, nil
+	defer s.repeats.Release(1)
+	if pause(ctx, repeatPause) != nil {
+		return ErrThrottled
+	}
+	return nil
+}
+
+// recordRefusal counts a refused attempt. A single address that guesses is no news, so only a
+// refusal that may keep out customers becomes a warning.
+func (t *Throttle) recordRefusal(c client) {
+	t.refused.Add(1)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.now()
+	if t.history.hitsCustomers(c, now) {
+		t.warnOf, t.warnUntil = c.source, now+warnFor
+	}
+}
+
+// ListWarnings returns the lines of cluster status about refused logins.
+func (t *Throttle) ListWarnings() []string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.now() >= t.warnUntil {
+		return nil
+	}
+	return []string{fmt.Sprintf("a network or a customer's address (such as %s) has reached its limit of failed logins, and is refused for up to 15 minutes; "+
+		"look for reason=wrong-password in the log", t.warnOf)}
 }
 
 func (t *Throttle) now() seconds { return seconds(time.Since(t.start) / time.Second) }
@@ -226,8 +321,12 @@ func (t *Throttle) timedOut(source netip.Addr) {
 func (t *Throttle) recordLocally(e event) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e.how == right {
+	switch e.how {
+	case right:
 		return t.history.recordSuccess(e.client, t.now())
+	case rightApp:
+		// An app password proves nothing about the account's password, so it clears no failure.
+		return markKnown(t.history.knownApps, e.client, t.now())
 	}
 	return t.history.recordFailure(e.client, e.password, t.now())
 }

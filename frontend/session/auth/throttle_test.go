@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,8 @@ import (
 
 func addr(ip string) net.Addr { return &net.TCPAddr{IP: net.ParseIP(ip), Port: 1} }
 
+const appPassword = "aaaa-bbbb-cccc-dddd-eeee-ffff"
+
 // attempt logs in as user; the right password is "right", and "" stands for a wrong
 // SCRAM proof. It returns the time spent before the check.
 func attempt(t *testing.T, th *Throttle, from, user, password string) (waited time.Duration, rank Rank, err error) {
@@ -26,12 +29,17 @@ func attempt(t *testing.T, th *Throttle, from, user, password string) (waited ti
 		claim.Password = []byte(password)
 	}
 	begin := time.Now()
-	err = th.Try(t.Context(), addr(from), claim, func(r Rank) error {
+	err = th.Try(t.Context(), addr(from), claim, func(r Rank) (sasl.Identity, error) {
 		waited, rank = time.Since(begin), r
-		if password == "right" {
-			return nil
+		switch {
+		case password == appPassword:
+			return sasl.Identity{App: "phone"}, nil
+		case r&appOnly != 0:
+			return sasl.Identity{}, ErrThrottled
+		case password == "right":
+			return sasl.Identity{}, nil
 		}
-		return sasl.ErrCredentials
+		return sasl.Identity{}, sasl.ErrCredentials
 	})
 	return waited, rank, err
 }
@@ -123,6 +131,83 @@ func TestOldPasswordDoesNotLockOffice(t *testing.T) {
 	}
 }
 
+// The holder of an app password gets no more guesses at the account's password than a stranger,
+// at any node and from any number of sources. The device keeps working meanwhile.
+func TestAppPasswordResetsNothing(t *testing.T) {
+	for sources, want := range map[int]int{1: refuseAfter, 200: 90} {
+		synctest.Test(t, func(t *testing.T) {
+			_, ths := newFabric(3)
+			from := func(i int) string { return fmt.Sprintf("2001:db8:0:%x::1", i%sources) }
+			for i := range sources {
+				if _, _, err := attempt(t, ths[0], from(i), "anna", appPassword); err != nil {
+					t.Fatal(err)
+				}
+			}
+			guesses := 0
+			for i := range 200 {
+				if checked(t, ths[i%3], from(i), "anna", fmt.Sprint(i)) {
+					guesses++
+				}
+				if waited, _, err := attempt(t, ths[(i+1)%3], from(i), "anna", appPassword); waited != 0 || err != nil {
+					t.Fatalf("after %d guesses, the device waited %s: %v", i, waited, err)
+				}
+			}
+			if guesses != want {
+				t.Errorf("%d guesses from %d sources were checked, want %d", guesses, sources, want)
+			}
+			time.Sleep(shareWait)
+		})
+	}
+}
+
+// A stranger behind a shared address cannot use up the attempts of the customers there.
+func TestStrangerAtOfficeSparesKnownUsers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		th := NewThrottle(nil)
+		prompt(t, th, office, "anna", Stranger)
+		prompt(t, th, office, "bo", Stranger)
+		for i := range 2 * maxFailures {
+			checked(t, th, office, fmt.Sprint("victim", i%4), "")
+		}
+		if checked(t, th, office, "victim0", "") || len(th.ListWarnings()) != 0 {
+			t.Fatalf("the stranger is not refused, or is worth a warning: %q", th.ListWarnings())
+		}
+		prompt(t, th, office, "anna", Known)
+		for i := range refuseAfter {
+			if checked(t, th, office, "bo", fmt.Sprint(i)) != (i < freeFailures) {
+				t.Fatalf("guess %d at a known user", i)
+			}
+		}
+		prompt(t, th, office, "anna", Known)
+		if w := th.ListWarnings(); len(w) != 1 || !strings.Contains(w[0], office) {
+			t.Errorf("a refused customer causes the warnings %q", w)
+		}
+	})
+}
+
+// Repeating a wrong password is no new failure, but it costs a hash each time.
+func TestRepeatedPasswordsArePaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const clients, seconds = 20, 10
+		th, end := NewThrottle(nil), time.Now().Add(seconds*time.Second)
+		var checks atomic.Int64
+		var wg sync.WaitGroup
+		for i := range clients {
+			wg.Go(func() {
+				for n := 0; n < 1000 && time.Now().Before(end); n++ {
+					if checked(t, th, fmt.Sprint("192.0.2.", i), "anna", "old") && time.Now().Before(end) {
+						checks.Add(1)
+					}
+				}
+			})
+		}
+		wg.Wait()
+		if n := checks.Load(); n > clients+2*seconds {
+			t.Errorf("%d checks in %d s", n, seconds)
+		}
+	})
+}
+
 // Each way to spread guesses has a bound, also when they are made at the same time.
 func TestGuessesAreBounded(t *testing.T) {
 	same := func(int) string { return office }
@@ -151,14 +236,14 @@ func TestGuessesAreBounded(t *testing.T) {
 			var wg sync.WaitGroup
 			for i := range 500 {
 				wg.Go(func() {
-					err := ths[i%3].Try(t.Context(), addr(c.from(i)), c.claim(i), func(r Rank) error {
+					err := ths[i%3].Try(t.Context(), addr(c.from(i)), c.claim(i), func(r Rank) (sasl.Identity, error) {
 						if r&mustQueue == 0 {
 							made.Add(1)
 						}
 						time.Sleep(100 * time.Millisecond)
-						return c.result
+						return sasl.Identity{}, c.result
 					})
-					if !errors.Is(err, c.result) && !errors.Is(err, ErrThrottled) {
+					if !errors.Is(err, c.result) && !errors.Is(err, ErrThrottled) && !errors.Is(err, errBusy) {
 						t.Error(err)
 					}
 				})

@@ -59,8 +59,8 @@ func TestReclaimSuspended(t *testing.T) {
 // reclaimingThrottle lets the operator act between the check of the password and the change.
 type reclaimingThrottle struct{ *site }
 
-func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check func(auth.Rank) error) error {
-	err := check(auth.Known)
+func (r reclaimingThrottle) Try(ctx context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
+	_, err := check(auth.Known)
 	_, _, reclaimErr := r.rules.ReclaimAccount(ctx, anna)
 	return errors.Join(err, reclaimErr)
 }

@@ -113,6 +113,7 @@ type browser struct {
 	*site
 	cookie string
 	header http.Header
+	remote string // "" for the usual address
 	// The last answer.
 	status int
 	path   string
@@ -139,6 +140,7 @@ func (b *browser) post(path string, fields ...string) *browser {
 func (b *browser) send(method, target string, form url.Values) *browser {
 	r, w := httptest.NewRequest(method, "https://example.org"+target, strings.NewReader(form.Encode())), httptest.NewRecorder()
 	maps.Copy(r.Header, b.header)
+	r.RemoteAddr = cmp.Or(b.remote, r.RemoteAddr)
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	if b.cookie != "" {
 		r.AddCookie(&http.Cookie{Name: cookieName, Value: b.cookie})
@@ -198,6 +200,7 @@ func (b *browser) makeCode() string {
 
 type noThrottle struct{}
 
-func (noThrottle) Try(_ context.Context, _ net.Addr, _ sasl.Claim, check func(auth.Rank) error) error {
-	return check(auth.Known)
+func (noThrottle) Try(_ context.Context, _ net.Addr, _ sasl.Claim, check auth.Check) error {
+	_, err := check(auth.Known)
+	return err
 }

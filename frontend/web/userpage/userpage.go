@@ -19,6 +19,7 @@ import (
 	lru "github.com/hashicorp/golang-lru/v2"
 	"golang.org/x/time/rate"
 
+	"altmail.se/altmail/cluster/admission"
 	"altmail.se/altmail/frontend/maillog"
 	"altmail.se/altmail/frontend/provision/access"
 	"altmail.se/altmail/frontend/session"
@@ -42,6 +43,8 @@ const (
 	requestBurst      = 200
 	requestsPerSecond = 2
 	maxLimiters       = 10_000
+	// largeFormCost is for how many requests a form above maxForm counts. It bounds their memory.
+	largeFormCost = 10
 )
 
 // Config holds the dependencies of the page.
@@ -129,11 +132,7 @@ func (s *server) serveRequest(w http.ResponseWriter, r *http.Request, p *page, a
 	addr, _ := netip.ParseAddrPort(r.RemoteAddr)
 	q := &request{server: s, ctx: ctx, w: w, r: r, remote: net.TCPAddrFromAddrPort(addr), Page: p}
 	q.extendDeadline(requestTime + 10*time.Second)
-	// The form is read before the session, so a slow request cannot outlast a revocation.
-	err := q.readForm(a)
-	if err == nil && !p.public {
-		err = q.resumeSession()
-	}
+	err := q.readRequest(a)
 	switch {
 	case errors.Is(err, access.ErrNoSession):
 		target := Path + "login"
@@ -158,11 +157,24 @@ func (q *request) extendDeadline(d time.Duration) {
 	}
 }
 
-func (q *request) readForm(a *action) error {
+// readRequest reads the form and the session. The session comes last, so that a slow request
+// cannot outlast a revocation. A large form needs a session before it is read, too.
+func (q *request) readRequest(a *action) error {
 	limit := int64(maxForm)
-	if _, err := q.r.Cookie(cookieName); err == nil && a != nil && a.large {
+	if a != nil && a.large && (q.r.ContentLength < 0 || q.r.ContentLength > maxForm) {
+		if err := q.resumeSession(largeFormCost); err != nil {
+			return err
+		}
 		limit += lookup.MaxScriptSize
 	}
+	if err := q.readForm(limit); err != nil || q.Page.public {
+		return err
+	}
+	q.User = nil
+	return q.resumeSession(1)
+}
+
+func (q *request) readForm(limit int64) error {
 	q.r.Body = http.MaxBytesReader(q.w, q.r.Body, limit)
 	// ParseMultipartForm hides the error of ParseForm. Within the limit it writes no file.
 	if q.r.ParseForm() != nil {
@@ -174,7 +186,8 @@ func (q *request) readForm(a *action) error {
 	return nil
 }
 
-func (q *request) resumeSession() error {
+// resumeSession finds the user of the cookie, and charges the account for so many requests.
+func (q *request) resumeSession(cost int) error {
 	c, err := q.r.Cookie(cookieName)
 	if err != nil {
 		return access.ErrNoSession
@@ -184,20 +197,23 @@ func (q *request) resumeSession() error {
 	if err != nil {
 		return err
 	}
-	if err := q.admitRequest(u.Account.ID()); err != nil {
+	if err := q.chargeRequests(u.Account.ID(), cost); err != nil {
 		return err
 	}
+	admission.FromContext(q.ctx).RecordLogin()
 	q.User = u
 	return u.Account.Sync(q.ctx)
 }
 
 // admitRequest charges a request to the account whose secret it has shown.
-func (s *server) admitRequest(id mailstore.AccountID) error {
+func (s *server) admitRequest(id mailstore.AccountID) error { return s.chargeRequests(id, 1) }
+
+func (s *server) chargeRequests(id mailstore.AccountID, n int) error {
 	limiter := rate.NewLimiter(requestsPerSecond, requestBurst)
 	if old, ok, _ := s.limiters.PeekOrAdd(id, limiter); ok {
 		limiter = old
 	}
-	if !limiter.Allow() {
+	if !limiter.AllowN(time.Now(), n) {
 		return errTooFast
 	}
 	return nil
@@ -250,13 +266,16 @@ func (q *request) redirectTo(path string) {
 
 // throttleGuess runs check, which tests a secret, as an attempt to log in.
 func (q *request) throttleGuess(name, guess string, check func(context.Context) error) error {
-	return q.Throttle.Try(q.ctx, q.remote, sasl.Claim{User: name, Password: []byte(guess)}, func(rank auth.Rank) error {
-		return check(auth.WithRank(q.ctx, rank))
+	return q.Throttle.Try(q.ctx, q.remote, sasl.Claim{User: name, Password: []byte(guess)}, func(rank auth.Rank) (sasl.Identity, error) {
+		return sasl.Identity{}, check(auth.WithRank(q.ctx, rank))
 	})
 }
 
 // recordLogin logs and counts an attempt, like those of the mail protocols.
 func (q *request) recordLogin(name string, id sasl.Identity, err error) {
+	if err == nil {
+		admission.FromContext(q.ctx).RecordLogin()
+	}
 	q.Counts.Add(protocol, q.remote, id, err)
 	auth.LogLogin(q.MailLog, protocol, q.remote, name, id, err)
 }
