@@ -117,18 +117,20 @@ func (r *Resolver) lookup(ctx context.Context, name string, kind uint16) (answer
 }
 
 func (r *Resolver) askServers(q question) (answer, error) {
-	if _, ok := wire.IsDomainName(q.name + "."); !ok || len(q.name) > 253 {
+	name, ok := escapeName(q.name)
+	if !ok {
 		return answer{missing: true}, nil
 	}
+	asked := question{name, q.kind}
 	err := errors.New("DNS is switched off")
 	for range rounds {
 		for _, server := range r.servers {
 			var reply *wire.Msg
-			if reply, err = exchange(server, q); err != nil {
+			if reply, err = exchange(server, asked); err != nil {
 				continue
 			}
 			var a answer
-			if a, err = extractAnswer(q, reply, time.Now()); err != nil {
+			if a, err = extractAnswer(asked, reply, time.Now()); err != nil {
 				continue
 			}
 			a.secure = reply.AuthenticatedData && server.Addr().IsLoopback()
@@ -137,6 +139,20 @@ func (r *Resolver) askServers(q question) (answer, error) {
 		}
 	}
 	return answer{}, err
+}
+
+// escapeName returns a name as miekg/dns writes it in a reply, with escapes for characters such as
+// the apostrophe. ok is false for a name that cannot exist.
+func escapeName(name string) (escaped string, ok bool) {
+	if _, ok := wire.IsDomainName(name + "."); !ok || len(name) > 253 {
+		return "", false
+	}
+	var packed [256]byte
+	if _, err := wire.PackDomainName(name+".", packed[:], 0, nil, false); err != nil {
+		return "", false
+	}
+	escaped, _, err := wire.UnpackDomainName(packed[:], 0)
+	return strings.TrimSuffix(escaped, "."), err == nil
 }
 
 func exchange(server netip.AddrPort, q question) (*wire.Msg, error) {
