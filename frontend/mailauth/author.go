@@ -91,7 +91,7 @@ func judgeMalformed(ctx context.Context, resolver *dns.Resolver, from []byte) (d
 	for i, name := range domains {
 		wg.Go(func() {
 			found := discoverPolicy(ctx, resolver, name)
-			found.evaluateDMARC(ctx, resolver, &results[i])
+			found.evaluateDMARC(&results[i])
 		})
 	}
 	wg.Wait()

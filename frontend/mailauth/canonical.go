@@ -14,12 +14,18 @@ import (
 
 var crlf = []byte("\r\n")
 
+// fieldSpace is the white space in a header field, which may be folded.
+const fieldSpace = " \t\r\n"
+
 // signedMessage is a message split for signing or verification. It is safe for concurrent use.
 type signedMessage struct {
 	fields     [][]byte
 	signatures []int // indexes of the first DKIM-Signature fields
 	// bodyHashes holds the hashes of the body's forms; the key is true for relaxed.
 	bodyHashes map[bool][]func() []byte
+
+	indexOnce sync.Once
+	index     map[string][]int // see findFields
 }
 
 // splitMessage splits a message. received is Envelope.ReceivedBody.
@@ -87,7 +93,7 @@ func hashBody(body []byte, relaxed bool) []byte {
 	} else if len(body) > 0 {
 		w := bufio.NewWriter(h) // a hash returns no error
 		for line := range bytes.SplitSeq(body, crlf) {
-			writeRelaxed(w, bytes.TrimRight(line, " \t"), " \t")
+			writeRelaxed(w, bytes.TrimRight(line, " \t"), false)
 			w.Write(crlf)
 		}
 		w.Flush()
@@ -95,37 +101,47 @@ func hashBody(body []byte, relaxed bool) []byte {
 	return h.Sum(nil)
 }
 
-// writeRelaxed writes text with one space for each run of the characters in space.
-func writeRelaxed(w *bufio.Writer, text []byte, space string) {
-	for {
-		i := bytes.IndexAny(text, space)
-		if i < 0 {
-			w.Write(text)
-			return
+// writeRelaxed writes text with one space for each run of spaces and tabs. With unfold, CR and LF
+// belong to a run too. Its cost does not depend on the number of runs, which the sender chooses.
+func writeRelaxed(w *bufio.Writer, text []byte, unfold bool) {
+	inRun := false
+	for part := range slices.Chunk(text, w.Size()) {
+		if w.Available() < len(part) {
+			w.Flush()
 		}
-		w.Write(text[:i])
-		w.WriteByte(' ')
-		text = bytes.TrimLeft(text[i:], space)
+		out := w.AvailableBuffer()
+		for _, c := range part {
+			isSpace := c <= ' ' && (c == ' ' || c == '\t' || unfold && (c == '\r' || c == '\n'))
+			if !isSpace {
+				out = append(out, c)
+			} else if !inRun {
+				out = append(out, ' ')
+			}
+			inRun = isSpace
+		}
+		w.Write(out)
 	}
+}
+
+// findFields returns the indexes of the fields with a lower-case name from the last one upwards, as
+// they are signed (RFC 6376 section 5.4.2). All signatures share one pass over the header.
+func (m *signedMessage) findFields(name string) []int {
+	m.indexOnce.Do(func() {
+		m.index = map[string][]int{}
+		for i, field := range slices.Backward(m.fields) {
+			name, _, ok := bytes.Cut(field, []byte(":"))
+			// Some other letters have an ASCII letter as their lower case.
+			if ok && !bytes.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII }) {
+				key := string(bytes.ToLower(bytes.TrimRight(name, fieldSpace)))
+				m.index[key] = append(m.index[key], i)
+			}
+		}
+	})
+	return m.index[name]
 }
 
 // hashHeader returns the digest that the signature in field i signs (RFC 6376 section 3.7).
 func (m *signedMessage) hashHeader(i int, tag map[string]string) []byte {
-	const space = " \t\r\n"
-	names := splitList(tag["h"])
-	// Fields of one name are signed from the last one upwards (section 5.4.2).
-	wanted, found := map[string]int{}, map[string][][]byte{}
-	for _, name := range names {
-		wanted[name]++
-	}
-	for j, field := range slices.Backward(m.fields) {
-		name, _, ok := bytes.Cut(field, []byte(":"))
-		// Some other letters have an ASCII letter as their lower case.
-		ok = ok && !bytes.ContainsFunc(name, func(r rune) bool { return r > unicode.MaxASCII })
-		if key := string(bytes.ToLower(bytes.TrimRight(name, space))); ok && j != i && len(found[key]) < wanted[key] {
-			found[key] = append(found[key], field)
-		}
-	}
 	relaxed, _, _ := parseCanonicalization(tag["c"])
 	h := sha256.New()
 	w := bufio.NewWriter(h) // a hash returns no error
@@ -135,15 +151,21 @@ func (m *signedMessage) hashHeader(i int, tag map[string]string) []byte {
 			return
 		}
 		name, value, _ := bytes.Cut(field, []byte(":"))
-		w.Write(bytes.ToLower(bytes.TrimRight(name, space)))
+		w.Write(bytes.ToLower(bytes.TrimRight(name, fieldSpace)))
 		w.WriteByte(':')
-		writeRelaxed(w, bytes.Trim(value, space), space)
+		writeRelaxed(w, bytes.Trim(value, fieldSpace), true)
 	}
-	for _, name := range names {
-		if fields := found[name]; len(fields) > 0 {
-			write(fields[0])
+	used := map[string]int{}
+	for _, name := range splitList(tag["h"]) {
+		rest := m.findFields(name)[used[name]:]
+		if len(rest) > 0 && rest[0] == i { // a signature does not sign itself
+			rest = rest[1:]
+			used[name]++
+		}
+		if len(rest) > 0 {
+			write(m.fields[rest[0]])
 			w.Write(crlf)
-			found[name] = fields[1:]
+			used[name]++
 		}
 	}
 	write(removeSignatureValue(m.fields[i]))

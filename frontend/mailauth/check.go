@@ -125,23 +125,27 @@ func (c *Checker) runChecks(ctx context.Context, e Envelope, raw []byte) Result 
 	}
 	subject := message.Lookup(raw, "Subject")
 	r.report = bytes.Contains(bytes.ToLower(subject[:min(len(subject), 32)]), []byte("report domain:"))
+	m := splitMessage(raw, e.ReceivedBody)
+	local, domain := splitSender(e)
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
 	defer cancel()
 	// No check waits for another one. A forger could otherwise use up the time with a slow
 	// name server of his own, and turn a DMARC failure into a temporary error.
 	var wg boundary.Group
 	defer wg.Wait() // after a panic, too, no check may still use raw
-	wg.Go(func() { r.SPF = c.checkSPF(ctx, e) })
+	r.SPF = SPF{Domain: domain, Helo: e.From == ""}
+	wg.Go(func() { r.SPF.Status = c.checkSPF(ctx, e, local, domain) })
 	wg.Go(func() { r.ReverseDNS = c.checkReverseDNS(ctx, e.Client) })
-	r.DKIM = c.startDKIM(ctx, &wg, splitMessage(raw, e.ReceivedBody))
+	r.DKIM = c.startDKIM(ctx, &wg, m)
 	if r.From == "" {
 		r.From, r.DMARC = judgeMalformed(ctx, c.cfg.DNS, malformed)
 		wg.Wait()
 		return r
 	}
 	found := discoverPolicy(ctx, c.cfg.DNS, r.From)
+	found.compareDomains(ctx, c.cfg.DNS, &r)
 	wg.Wait()
-	found.evaluateDMARC(ctx, c.cfg.DNS, &r)
+	found.evaluateDMARC(&r)
 	return r
 }
 

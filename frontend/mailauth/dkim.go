@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"encoding/asn1"
 	"encoding/base64"
+	"math/bits"
 	"slices"
 	"strconv"
 	"strings"
@@ -22,7 +23,12 @@ const (
 	maxSignature  = 32 << 10 // bytes of a field
 	maxSigned     = 512      // names in h=
 	maxKeyRecord  = 3 << 10  // holds an RSA key of 16,384 bits
-	maxKeys       = 4        // at one selector
+	maxRecords    = 32       // that are read at one selector
+	maxKeys       = 4        // that are tried at one selector
+	// maxKeyCost is the sum of estimateCost for one signature. With the usual exponent, it allows
+	// four RSA keys of 4,096 bits (RFC 8301 section 3.2), or one of 8,192. Each signature has its
+	// own sum, so that none can spend that of another.
+	maxKeyCost = 2000
 )
 
 const (
@@ -30,14 +36,19 @@ const (
 	clockDrift = 5 * time.Minute // allowed after a signature has expired
 )
 
-// startDKIM starts the verification of the first signatures. The results are complete when wg is done.
+// startDKIM starts the verification of the first signatures. The results have their names at once,
+// and are complete when wg is done.
 func (c *Checker) startDKIM(ctx context.Context, wg *boundary.Group, m *signedMessage) []Signature {
 	results := make([]Signature, len(m.signatures))
 	for n, i := range m.signatures {
-		wg.Go(func() {
-			s := &results[n]
-			s.Status, s.Reason = c.verifySignature(ctx, m, i, s)
-		})
+		s := &results[n]
+		if len(m.fields[i]) > maxSignature {
+			s.Status, s.Reason = Ignored, "signature too long"
+			continue
+		}
+		tag, repeated := m.parseSignature(i)
+		s.setNames(tag)
+		wg.Go(func() { s.Status, s.Reason = c.verifySignature(ctx, m, i, tag, repeated, s) })
 	}
 	return results
 }
@@ -54,6 +65,14 @@ func (r *Result) HasAuthorSignature(raw []byte) bool {
 		}
 	}
 	return false
+}
+
+// MayBeSigned reports whether a signature is valid, or names a parent or child of the From domain,
+// or that domain itself, and could not be checked. Any sender can cause a DNS failure elsewhere.
+func (r *Result) MayBeSigned() bool {
+	return slices.ContainsFunc(r.DKIM, func(s Signature) bool {
+		return s.Status == Pass || s.Status == TempError && (isWithin(s.Domain, r.From) || isWithin(r.From, s.Domain))
+	})
 }
 
 // IsSigned reports whether a valid signature covers the fields with a lower-case name.
@@ -80,13 +99,8 @@ func parseTags(list string) (tags map[string]string, repeated bool) {
 // splitList returns the words of a tag's value, in lower case.
 func splitList(value string) []string { return strings.Split(strings.ToLower(value), ":") }
 
-// verifySignature checks the signature in field i (RFC 6376 section 6.1) and writes its names
-// and its key to s.
-func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, s *Signature) (_ Status, reason string) {
-	if len(m.fields[i]) > maxSignature {
-		return Ignored, "signature too long"
-	}
-	tag, repeated := m.parseSignature(i)
+// setNames sets the fields that identify a signature from its tags.
+func (s *Signature) setNames(tag map[string]string) {
 	s.Domain, s.Selector = cleanDomain(tag["d"]), cleanSelector(tag["s"])
 	s.Identity = s.Domain
 	if id := tag["i"]; id != "" {
@@ -95,6 +109,11 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 	if b := tag["b"]; len(b) >= 8 && strings.Trim(b[:8], base64Letters) == "" {
 		s.Prefix = b[:8]
 	}
+}
+
+// verifySignature checks the signature in field i (RFC 6376 section 6.1) and writes its key to s.
+// tag and repeated come from parseSignature.
+func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, tag map[string]string, repeated bool, s *Signature) (_ Status, reason string) {
 	names, signature := splitList(tag["h"]), decodeBase64(tag["b"])
 	keyType, hash, _ := strings.Cut(strings.ToLower(tag["a"]), "-")
 	_, _, known := parseCanonicalization(tag["c"])
@@ -122,10 +141,17 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 	}
 	// Wildcards and careless rotations put other records beside the key.
 	var keys []crypto.PublicKey
-	for _, record := range records {
-		if key := parseKey(record, keyType, s.Identity != s.Domain); key != nil && len(keys) < maxKeys {
+	testing := false
+	for _, record := range records[:min(len(records), maxRecords)] {
+		key, isTest := parseKey(record, keyType, s.Identity != s.Domain)
+		if key != nil && isTest {
+			testing = true
+		} else if key != nil && len(keys) < maxKeys {
 			keys = append(keys, key)
 		}
+	}
+	if keys == nil && testing { // RFC 6376 section 3.6.1
+		return Ignored, "key in test mode"
 	}
 	if keys == nil {
 		return PermError, "no usable key"
@@ -134,13 +160,31 @@ func (c *Checker) verifySignature(ctx context.Context, m *signedMessage, i int, 
 		return Fail, "body changed"
 	}
 	digest := m.hashHeader(i, tag)
+	cost := 0
 	for _, key := range keys {
+		if public, ok := key.(*rsa.PublicKey); ok && public.Size() != len(signature) {
+			continue // RFC 8017 section 8.2.2
+		}
+		if cost += estimateCost(key); cost > maxKeyCost {
+			return Ignored, "key too large"
+		}
 		if verifyDigest(key, digest, signature) {
 			s.key, s.signed = key, names
 			return Pass, ""
 		}
 	}
 	return Fail, "header changed or wrong key"
+}
+
+// estimateCost returns the work of one verification, in multiplications of 1,024 bits. RSA needs
+// one for each bit of the exponent, one more for each bit that is set, and some to prepare the key.
+func estimateCost(key crypto.PublicKey) int {
+	public, ok := key.(*rsa.PublicKey)
+	if !ok {
+		return 100 // Ed25519
+	}
+	size, exponent := (public.N.BitLen()+1023)/1024, uint(public.E)
+	return size * size * (bits.Len(exponent) + bits.OnesCount(exponent) + 12)
 }
 
 // cleanSelector returns a selector in lower-case ASCII form, or "" if it is malformed. Selectors
@@ -158,9 +202,10 @@ var zoneQuoting = strings.NewReplacer(`"`, "", `\010`, "", `\013`, "", `\009`, "
 
 // parseKey returns the key in a record (RFC 6376 section 3.6.1), or nil if it cannot verify a
 // mail signature with SHA-256 and that key type. subdomain is set if i= lies below d=.
-func parseKey(record, keyType string, subdomain bool) crypto.PublicKey {
+// testing reports the flag t=y.
+func parseKey(record, keyType string, subdomain bool) (_ crypto.PublicKey, testing bool) {
 	if len(record) > maxKeyRecord {
-		return nil
+		return nil, false
 	}
 	tag, _ := parseTags(zoneQuoting.Replace(record))
 	allows := func(name string, words ...string) bool {
@@ -168,8 +213,9 @@ func parseKey(record, keyType string, subdomain bool) crypto.PublicKey {
 	}
 	if !allows("v", "dkim1") || !allows("k", keyType) || !allows("h", "sha256") || !allows("s", "email", "*") ||
 		subdomain && slices.Contains(splitList(tag["t"]), "s") {
-		return nil
+		return nil, false
 	}
+	testing = slices.Contains(splitList(tag["t"]), "y")
 	// Both key types are published bare and as a SubjectPublicKeyInfo (RFC 6376 erratum 3017).
 	der := decodeBase64(tag["p"])
 	var info struct {
@@ -180,12 +226,12 @@ func parseKey(record, keyType string, subdomain bool) crypto.PublicKey {
 		der = info.Key.Bytes
 	}
 	if keyType == "ed25519" && tag["k"] != "" && len(der) == ed25519.PublicKeySize {
-		return ed25519.PublicKey(der)
+		return ed25519.PublicKey(der), testing
 	}
 	if key, err := x509.ParsePKCS1PublicKey(der); keyType == "rsa" && err == nil && key.N.BitLen() >= minRSABits {
-		return key
+		return key, testing
 	}
-	return nil
+	return nil, false
 }
 
 // verifyDigest verifies the signature of a SHA-256 digest (RFC 6376 section 3.3, RFC 8463 section 3).

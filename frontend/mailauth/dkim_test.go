@@ -50,7 +50,7 @@ func TestDKIMTolerance(t *testing.T) {
 	}
 	for _, record := range []string{
 		"p=" + p[:50] + `\009` + p[50:90] + `\013\010 ` + p[90:], "p=" + strings.TrimRight(p, "="), "p=" + b64(x509.MarshalPKCS1PublicKey(&key.PublicKey)),
-		" p = " + p + " ; k = RSA ; v = DKIM1 ;; ", "g=*; x; h=sha1 : sha256; s=*; t=y; p=" + p, `v=DKIM1\\; p=` + p[:50] + `\" \"` + p[50:],
+		" p = " + p + " ; k = RSA ; v = DKIM1 ;; ", "g=*; x; h=sha1 : sha256; s=*; t=x; p=" + p, `v=DKIM1\\; p=` + p[:50] + `\" \"` + p[50:],
 	} {
 		check(Pass, usual, record)
 	}

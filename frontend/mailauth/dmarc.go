@@ -1,11 +1,13 @@
 package mailauth
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"strings"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 
@@ -84,6 +86,8 @@ type discovery struct {
 	org    string  // empty after a DNS failure
 	record *Record // nil if there is none, or after a DNS failure
 	action Action
+	// related holds the results of compareOrganisation.
+	related map[string]Status
 }
 
 // discoverPolicy finds the policy for an author domain: its own, else that of its organisation,
@@ -110,20 +114,16 @@ func discoverPolicy(ctx context.Context, resolver *dns.Resolver, domain string) 
 	return d
 }
 
-// checkAlignment returns Pass if a check authenticates the author domain, TempError if it might
-// have done so without a DNS failure, and otherwise Fail.
-func (d *discovery) checkAlignment(ctx context.Context, resolver *dns.Resolver, status Status, domain string, strict bool) Status {
+// compareOrganisation returns Pass if a domain belongs to the author's organisation, TempError if
+// DNS leaves that open, and otherwise Fail.
+func (d *discovery) compareOrganisation(ctx context.Context, resolver *dns.Resolver, domain string) Status {
 	switch {
-	case status != Pass && status != TempError:
-		return Fail
 	case domain == d.domain:
-		return status
-	case strict:
-		return Fail
+		return Pass
 	case d.org == "" && lastLabels(domain, 2) == lastLabels(d.domain, 2):
 		return TempError
-	case d.org == "" || !isWithin(domain, d.org):
-		return Fail // without a query, so a forger's name server has no influence
+	case d.org == "" || !isWithin(domain, d.org) || d.isSetApart(ctx, resolver, domain):
+		return Fail // without a query to the domain, so a forger's name server has no influence
 	}
 	switch org, _, err := walkDNSTree(ctx, resolver, domain); {
 	case err != nil:
@@ -131,22 +131,81 @@ func (d *discovery) checkAlignment(ctx context.Context, resolver *dns.Resolver, 
 	case org != d.org:
 		return Fail
 	}
-	return status
+	return Pass
+}
+
+// isSetApart reports whether a parent of a domain below d.org gives it to another organisation.
+// It asks from the top, because the lower name servers may be a forger's.
+func (d *discovery) isSetApart(ctx context.Context, resolver *dns.Resolver, domain string) bool {
+	if domain != d.org && d.record != nil && d.record.Domain == d.org && d.record.psd == "y" {
+		return true
+	}
+	for n := countLabels(d.org) + 1; n < countLabels(domain) && n <= maxLabels; n++ {
+		r, err := recordOf(ctx, resolver, lastLabels(domain, n))
+		if err != nil {
+			return false // the tree walk meets the same failure, or ends below it
+		}
+		if r != nil && (r.psd == "y" || r.psd == "n") {
+			return true
+		}
+	}
+	return false
+}
+
+// compareDomains fills d.related for the domains of SPF and DKIM. It reads only their names, so
+// it need not wait for a check that the sender can delay until the time is over.
+func (d *discovery) compareDomains(ctx context.Context, resolver *dns.Resolver, r *Result) {
+	var domains []string
+	add := func(domain string, strict bool) {
+		if !strict && domain != "" && domain != d.domain && !slices.Contains(domains, domain) {
+			domains = append(domains, domain)
+		}
+	}
+	add(r.SPF.Domain, d.record != nil && d.record.StrictSPF)
+	for i := range r.DKIM {
+		add(r.DKIM[i].Domain, d.record != nil && d.record.StrictDKIM)
+	}
+	results := make([]Status, len(domains))
+	var wg boundary.Group
+	for i, domain := range domains {
+		wg.Go(func() { results[i] = d.compareOrganisation(ctx, resolver, domain) })
+	}
+	wg.Wait()
+	d.related = map[string]Status{}
+	for i, domain := range domains {
+		d.related[domain] = results[i]
+	}
+}
+
+// checkAlignment returns Pass if a check authenticates the author domain, TempError if it might
+// have done so without a DNS failure, and otherwise Fail.
+func (d *discovery) checkAlignment(status Status, domain string, strict bool) Status {
+	switch {
+	case status != Pass && status != TempError:
+		return Fail
+	case domain == d.domain:
+		return status
+	case strict:
+		return Fail
+	case d.related[domain] == Pass:
+		return status
+	}
+	return cmp.Or(d.related[domain], Fail)
 }
 
 // evaluateDMARC sets the DMARC result from those of SPF and DKIM (RFC 9989 section 5.3).
-func (d *discovery) evaluateDMARC(ctx context.Context, resolver *dns.Resolver, r *Result) {
+func (d *discovery) evaluateDMARC(r *Result) {
 	var record Record
 	if d.record != nil {
 		record = *d.record
 	}
 	out := &r.DMARC
-	status := d.checkAlignment(ctx, resolver, r.SPF.Status, r.SPF.Domain, record.StrictSPF)
+	status := d.checkAlignment(r.SPF.Status, r.SPF.Domain, record.StrictSPF)
 	out.SPFAligned = status == Pass
 	unsure := status == TempError
 	for i := range r.DKIM {
 		s := &r.DKIM[i]
-		status := d.checkAlignment(ctx, resolver, s.Status, s.Domain, record.StrictDKIM)
+		status := d.checkAlignment(s.Status, s.Domain, record.StrictDKIM)
 		unsure, s.aligned = unsure || status == TempError, status == Pass
 		out.DKIMAligned = out.DKIMAligned || s.aligned
 	}
@@ -193,7 +252,7 @@ func Destinations(ctx context.Context, resolver *dns.Resolver, domain string) (r
 	hostOf := func(address string) string { return address[strings.IndexByte(address, '@')+1:] }
 	for _, address := range record.ReportTo {
 		host, addresses := hostOf(address), []string{address}
-		if same := d.checkAlignment(ctx, resolver, Pass, host, false); same != Pass {
+		if same := d.compareOrganisation(ctx, resolver, host); same != Pass {
 			consent, lookupErr := recordsAt(ctx, resolver, domain+"._report._dmarc."+host)
 			if len(consent) == 0 {
 				if err = errors.Join(err, lookupErr); same == TempError {

@@ -118,7 +118,7 @@ func TestReverseDNS(t *testing.T) {
 
 func TestDKIM(t *testing.T) {
 	c, server := checker(t, txt("s._domainkey.a.example", keyText)+txt("s._domainkey.a.example", "v=spf1 -all")+
-		txt("s._domainkey.strict.example", keyText+"; t=y:s")+txt("s._domainkey.revoked.example", "v=DKIM1; p="))
+		txt("s._domainkey.strict.example", keyText+"; t=x:s")+txt("s._domainkey.revoked.example", "v=DKIM1; p="))
 	server.Fail("down.example", true)
 	plain := mailFrom("a.example")
 	by := func(domain, identity string) string {

@@ -23,8 +23,9 @@ func (c *Checker) DisownsAuthor(ctx context.Context, raw []byte) bool {
 		defer wg.Wait() // after a panic, too, no check may still use raw
 		r.DKIM = c.startDKIM(ctx, &wg, splitMessage(raw, nil))
 		found := discoverPolicy(ctx, c.cfg.DNS, from)
+		found.compareDomains(ctx, c.cfg.DNS, &r)
 		wg.Wait()
-		found.evaluateDMARC(ctx, c.cfg.DNS, &r)
+		found.evaluateDMARC(&r)
 	}
 	return r.DMARC.Disposition == Quarantine || r.DMARC.Disposition == Reject
 }

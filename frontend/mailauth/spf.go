@@ -4,19 +4,34 @@ import (
 	"context"
 	"errors"
 	"net"
+	"net/netip"
+	"regexp"
 	"strings"
+	"sync"
+	"time"
 
 	"blitiri.com.ar/go/spf"
 
+	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
 )
 
-// maxSPFRecord bounds a record, because the library parses macros in quadratic time.
-const maxSPFRecord = 8 << 10
+// Bounds on the answers of one evaluation. The library bounds the queries (RFC 7208 section 4.6.4).
+const (
+	maxSPFRecord = 8 << 10 // bytes
+	maxSPFTerm   = 512     // bytes; the library parses macros in quadratic time
+	maxAddresses = 256     // of one host and family
+)
 
-// checkSPF checks the MAIL FROM identity (RFC 7208 section 2.4).
-func (c *Checker) checkSPF(ctx context.Context, e Envelope) (r SPF) {
-	local, domain := "postmaster", e.Helo
+// standIn replaces the sender's local part and greeting in a control evaluation.
+const standIn = "unknown"
+
+// senderMacro matches the macros whose value the sender chooses freely (RFC 7208 section 7.2).
+var senderMacro = regexp.MustCompile(`%\{[slhSLH]`)
+
+// splitSender returns the MAIL FROM identity (RFC 7208 section 2.4). A malformed domain is empty.
+func splitSender(e Envelope) (local, domain string) {
+	local, domain = "postmaster", e.Helo
 	if at := strings.LastIndexByte(e.From, '@'); at >= 0 {
 		domain = e.From[at+1:]
 		// The library would take the text after the first "@" for the domain.
@@ -24,20 +39,59 @@ func (c *Checker) checkSPF(ctx context.Context, e Envelope) (r SPF) {
 			local = e.From[:at]
 		}
 	}
-	r = SPF{Status: None, Domain: cleanDomain(domain), Helo: e.From == ""}
-	if strings.Contains(r.Domain, ".") { // RFC 7208 section 4.3
-		// The error only explains the result, and accompanies a pass as well.
-		result, _ := spf.CheckHostWithSender(e.Client.AsSlice(), cleanDomain(e.Helo), local+"@"+r.Domain,
-			spf.WithContext(ctx), spf.WithResolver(spfResolver{c.cfg.DNS, e.Client.Is6()}))
-		r.Status = Status(result)
-	}
-	return r
+	return local, cleanDomain(domain)
 }
 
-// spfResolver gives the SPF library the answers and errors of package net.
+// checkSPF checks an identity from splitSender.
+//
+// With "ptr" or a macro, a record lets the sender choose names that are looked up, and so make the
+// evaluation fail or use up its time. Such an evaluation has a control, which uses nothing that the
+// sender chose. The result is temporary only if the control does not refuse the client either.
+func (c *Checker) checkSPF(ctx context.Context, e Envelope, local, domain string) Status {
+	if !strings.Contains(domain, ".") { // RFC 7208 section 4.3
+		return None
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var wg boundary.Group
+	control, failed := TempError, make(chan struct{})
+	runControl := func() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-failed:
+		case <-time.After(c.cfg.Timeout / 4): // the usual message causes no further query
+		}
+		control = evaluateSPF(ctx, &spfResolver{dns: c.cfg.DNS, client: e.Client}, standIn, standIn+"@"+domain)
+	}
+	resolver := &spfResolver{dns: c.cfg.DNS, client: e.Client, startControl: sync.OnceFunc(func() { wg.Go(runControl) })}
+	status := evaluateSPF(ctx, resolver, cleanDomain(e.Helo), local+"@"+domain)
+	if status != TempError {
+		cancel()
+		wg.Wait()
+		return status
+	}
+	close(failed)
+	wg.Wait()
+	if control == Pass && resolver.hasMacro {
+		return TempError // the domain may allow the stand-in, and not the sender
+	}
+	return control
+}
+
+func evaluateSPF(ctx context.Context, r *spfResolver, helo, sender string) Status {
+	// The error only explains the result, and accompanies a pass as well.
+	result, _ := spf.CheckHostWithSender(r.client.AsSlice(), helo, sender, spf.WithContext(ctx), spf.WithResolver(r))
+	return Status(result)
+}
+
+// spfResolver gives the SPF library the answers and errors of package net, for one evaluation.
 type spfResolver struct {
-	dns  *dns.Resolver
-	ipv6 bool // the client's family
+	dns    *dns.Resolver
+	client netip.Addr
+	// startControl is called before the sender can influence a lookup. It is nil in the control.
+	startControl func()
+	hasMacro     bool // a record has matched senderMacro
 }
 
 func netError(err error) error {
@@ -47,17 +101,33 @@ func netError(err error) error {
 	return &net.DNSError{Err: err.Error(), IsNotFound: !lookupFailed(err), IsTemporary: lookupFailed(err)}
 }
 
-func (r spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {
+func (r *spfResolver) LookupTXT(ctx context.Context, name string) ([]string, error) {
 	txt, _, err := r.dns.TXT(ctx, name)
 	for _, record := range txt {
-		if len(record) > maxSPFRecord && strings.EqualFold(record[:6], "v=spf1") {
-			return nil, errors.New("the SPF record is too long")
+		if len(record) < 6 || !strings.EqualFold(record[:6], "v=spf1") {
+			continue
+		}
+		if isTooLong(record) {
+			return nil, errors.New("the SPF record or one of its terms is too long")
+		}
+		if r.startControl != nil && senderMacro.MatchString(record) {
+			r.hasMacro = true
+			r.startControl()
 		}
 	}
 	return txt, netError(err)
 }
 
-func (r spfResolver) LookupMX(ctx context.Context, name string) (out []*net.MX, err error) {
+func isTooLong(record string) bool {
+	for term := range strings.SplitSeq(record, " ") {
+		if len(term) > maxSPFTerm {
+			return true
+		}
+	}
+	return len(record) > maxSPFRecord
+}
+
+func (r *spfResolver) LookupMX(ctx context.Context, name string) (out []*net.MX, err error) {
 	hosts, _, err := r.dns.MX(ctx, name)
 	for _, mx := range hosts {
 		out = append(out, &net.MX{Host: mx.Host, Pref: mx.Preference})
@@ -66,12 +136,13 @@ func (r spfResolver) LookupMX(ctx context.Context, name string) (out []*net.MX, 
 }
 
 // LookupIPAddr returns IPv4 addresses for every client, because "exists" needs them.
-func (r spfResolver) LookupIPAddr(ctx context.Context, host string) (out []net.IPAddr, err error) {
+func (r *spfResolver) LookupIPAddr(ctx context.Context, host string) (out []net.IPAddr, err error) {
 	addrs, _, err := r.dns.Family(ctx, host, false)
-	if r.ipv6 && err == nil {
+	addrs = addrs[:min(len(addrs), maxAddresses)]
+	if r.client.Is6() && err == nil {
 		v4 := addrs
 		addrs, _, err = r.dns.Family(ctx, host, true)
-		addrs = append(addrs, v4...)
+		addrs = append(addrs[:min(len(addrs), maxAddresses)], v4...)
 	}
 	for _, addr := range addrs {
 		out = append(out, net.IPAddr{IP: addr.AsSlice()})
@@ -79,7 +150,11 @@ func (r spfResolver) LookupIPAddr(ctx context.Context, host string) (out []net.I
 	return out, netError(err)
 }
 
-func (r spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
+func (r *spfResolver) LookupAddr(ctx context.Context, addr string) ([]string, error) {
+	if r.startControl == nil {
+		return nil, netError(errors.New("the control does not ask the client's reverse zone"))
+	}
+	r.startControl()
 	names, _, err := r.dns.PTR(ctx, addr)
 	return names, netError(err)
 }

@@ -299,10 +299,7 @@ func (j *Judge) runFilters(ctx context.Context, m *Message, stranger bool) (all 
 func (j *Judge) addRecipientChecks(ctx context.Context, m *Message, v *Verdict, f finding, listed string, stranger bool) error {
 	auth := m.Auth
 	unnamed := auth.ReverseDNS.Status == mailauth.Fail || auth.ReverseDNS.Status == mailauth.PermError
-	// A signature that could not be checked might have authenticated the message.
-	unproven := !v.Forwarder && !auth.Authenticated && !slices.ContainsFunc(auth.DKIM, func(s mailauth.Signature) bool {
-		return s.Status == mailauth.Pass || s.Status == mailauth.TempError
-	})
+	unproven := !v.Forwarder && !auth.Authenticated && !auth.MayBeSigned()
 	forged := j.cfg.Builtin && !v.Forwarder && auth.IsDisowned()
 	doubtful := j.cfg.Builtin && unproven && unnamed && auth.SPF.Status == mailauth.Fail
 	suspicious := j.grey != nil && stranger && (f.suspicious || f.Action == Junk || listed != "" || forged ||

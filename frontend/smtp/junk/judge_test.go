@@ -121,6 +121,15 @@ func TestBuiltin(t *testing.T) {
 	}
 }
 
+func TestUncheckedSignatureCountsOnlyForAuthor(t *testing.T) {
+	w := newWorld(t)
+	auth := mailauth.Result{From: "example.net", SPF: spfFails, ReverseDNS: nameless}
+	auth.DKIM = []mailauth.Signature{{Status: mailauth.TempError, Domain: "mail.example.net"}}
+	w.expect("the author's", w.judge(nil), letter("x@example.net", auth, w.anna), Outcome{})
+	auth.DKIM[0].Domain = "silent.example"
+	w.expect("a stranger's", w.judge(nil), letter("x@example.net", auth, w.anna), Outcome{Junk, BySPF}, BySPF)
+}
+
 func TestTrustedForwarders(t *testing.T) {
 	w := newWorld(t)
 	j := w.judge(func(c *Config) {
