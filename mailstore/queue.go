@@ -50,6 +50,22 @@ func (h Hold) String() string {
 	return [Holds]string{"", "operator", "daily limit", "suspected theft", "restored", "attempts without a result", "suspected spam", "suspended account"}[h]
 }
 
+// DailyLimit is a set of an account's daily sending limits. The values are stored.
+type DailyLimit uint8
+
+// The daily limits.
+const (
+	LimitRecipients    DailyLimit = 1
+	LimitNewRecipients DailyLimit = 2
+
+	AllLimits = LimitRecipients | LimitNewRecipients
+)
+
+// String returns the names of the settings.
+func (l DailyLimit) String() string {
+	return [AllLimits + 1]string{"", "recipients_per_day", "new_recipients_per_day", "recipients_per_day and new_recipients_per_day"}[l]
+}
+
 // SendStatus is the state of one recipient of an entry. The values are stored.
 type SendStatus uint8
 
@@ -79,9 +95,10 @@ type Schedule struct {
 	// Passes counts the consecutive times that a node left the entry to the others.
 	Passes  uint32
 	Hold    Hold
-	Urgent  bool // the operator asked for an attempt, even if the destination is down
-	Noticed bool // the sender has got the delay notice
-	Done    bool // no recipient is pending
+	Limit   DailyLimit // that held the entry when it was queued, or 0
+	Urgent  bool       // the operator asked for an attempt, even if the destination is down
+	Noticed bool       // the sender has got the delay notice
+	Done    bool       // no recipient is pending
 	// Attempts counts the attempts and is the number of the last one.
 	Attempts uint32
 	// Sending is true until the last attempt has a result, and Claimed if that attempt
@@ -99,8 +116,8 @@ type Envelope struct {
 	From string `json:"from"` // "" is the null sender, which gets no notices
 	// Forwarded is the local address that the message was forwarded from, or "".
 	Forwarded string `json:"forwarded,omitempty"`
-	// Report marks a message of the cluster itself. Its recipients and its failures do
-	// not count against the account.
+	// Report marks a message of the cluster itself. Its failures do not count against the
+	// account, and its recipients only if it is a warning to the account's targets.
 	Report bool `json:"report,omitempty"`
 	// Sole is set if the account kept no copy of a forwarded message. If sending fails,
 	// the account gets the message instead of a notice.

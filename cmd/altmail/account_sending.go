@@ -56,6 +56,12 @@ func (c *accountSendingCmd) Run(e *env) error {
 		{"queued", formatCount(r.QueuedEntries, "entry", "entries") + ", " + humanize.IBytes(r.QueuedBytes)},
 		{"recipients today", fmt.Sprintf("%d (%d new, %d nonexistent or refusing spam)", r.Recipients, r.NewRecipients, r.UnknownRecipients)},
 	}
+	if r.IndirectRecipients > 0 {
+		rows = append(rows, []string{"replies and copies today", fmt.Sprint(r.IndirectRecipients)})
+	}
+	if r.LimitReached != "" {
+		rows = append(rows, []string{"limit reached", r.LimitReached})
+	}
 	if r.ForwardingStopped {
 		rows = append(rows, []string{"forwarding", "to some target " + forwardingStopped})
 	}

@@ -24,6 +24,7 @@ func (s *Server) ShowSending(ctx context.Context, r *connect.Request[adminpb.Sho
 	return connect.NewResponse(&adminpb.Sending{
 		DelaySeconds: uint32(st.Delay / time.Second), Frozen: holdReasons[st.Frozen], QueuedEntries: uint32(st.Entries), QueuedBytes: st.Bytes,
 		Recipients: uint32(st.Recipients), NewRecipients: uint32(st.New), UnknownRecipients: uint32(st.Refused), ForwardingStopped: st.ForwardingOff,
+		IndirectRecipients: uint32(st.Indirect), LimitReached: st.Exceeded.String(),
 	}), nil
 }
 

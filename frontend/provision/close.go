@@ -86,7 +86,7 @@ func (s *Service) EraseAccount(ctx context.Context, address string) (Closed, err
 // without a change.
 func (s *Service) endAccount(ctx context.Context, address string, out *Closed, end func(context.Context, mailstore.AccountID) error) error {
 	err := s.changeAndDisconnect(ctx, address, func(ctx context.Context, id mailstore.AccountID) error {
-		err := s.refuseIfQueued(ctx, id, address)
+		err := s.refuseIfOwnMailQueued(ctx, id, address)
 		if err != nil {
 			return err
 		}
@@ -176,6 +176,21 @@ func (s *Service) ReopenAccount(ctx context.Context, address string) error {
 		return newError(err, "the account that had %s is erased; only a backup has its mail", address)
 	}
 	return err
+}
+
+// refuseIfOwnMailQueued is refuseIfQueued without the provider's warnings. They are not the user's
+// mail, and the one that a close causes must not fail its repetition (H26).
+func (s *Service) refuseIfOwnMailQueued(ctx context.Context, id mailstore.AccountID, address string) error {
+	refusal := s.refuseIfQueued(ctx, id, address)
+	if !errors.Is(refusal, mailstore.ErrNotPermitted) {
+		return refusal
+	}
+	return s.Lookup.Queue(ctx, lookup.QueueFilter{Account: id}, func(e *lookup.Entry) error {
+		if e.Report && e.Forwarded != "" {
+			return nil
+		}
+		return refusal
+	})
 }
 
 // refuseIfQueued returns an error if erasing an account would lose mail that it has sent.

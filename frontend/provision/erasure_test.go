@@ -319,7 +319,9 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 			s := newShop(t)
 			prepare(s)
 			q := &fullQueue{answers: map[cluster.OpID]error{}}
-			s.Relay = func(_ context.Context, op cluster.OpID, _ []byte, _ []string) error { return q.queueMail(op) }
+			s.Relay = func(_ context.Context, op cluster.OpID, _ *lookup.Account, _ []byte, _ []string) error {
+				return q.queueMail(op)
+			}
 			s.Alert = func(_ context.Context, op cluster.OpID, _, _, _ string) error { return q.queueMail(op) }
 			s.close(anna, false)
 			for range 2 {
@@ -340,7 +342,9 @@ func TestErasureWaitsForQueuedNotice(t *testing.T) {
 func TestOperatorHearsOfLaterErasure(t *testing.T) {
 	s := newShop(t)
 	s.is(s.SetForward(s.ctx, anna, []string{"anna@far.example"}), nil)
-	s.Relay = func(context.Context, cluster.OpID, []byte, []string) error { return mailstore.ErrOverQuota }
+	s.Relay = func(context.Context, cluster.OpID, *lookup.Account, []byte, []string) error {
+		return mailstore.ErrOverQuota
+	}
 	s.policy.UndoClose = 0
 	s.close(anna, false)
 	s.is(dropValue(s.Sweep(s.ctx)), mailstore.ErrOverQuota)

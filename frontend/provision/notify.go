@@ -46,8 +46,8 @@ func (s *Service) NotifyUser(ctx context.Context, id mailstore.AccountID, subjec
 }
 
 // checkPostmaster returns an error unless the default postmaster can read and send mail, as this
-// node knows it. Notices to the operator and to forwarding targets go through that account, and one
-// that is held there announces nothing (H28).
+// node knows it. Notices to the operator go through that account, and one that is held there announces
+// nothing (H28). It is also the sender of notices to forwarding targets.
 func (s *Service) checkPostmaster(ctx context.Context) error {
 	postmaster, err := s.Lookup.Postmaster()
 	if errors.Is(err, mailstore.ErrNoAddress) {
@@ -137,9 +137,9 @@ func (s *Service) deliverNotice(ctx context.Context, op cluster.OpID, a *lookup.
 	if err != nil || len(targets) == 0 || s.Relay == nil {
 		return err
 	}
-	err = s.queueNotice(op, func(op cluster.OpID) error { return s.Relay(ctx, op, m.Raw, targets) })
+	err = s.queueNotice(op, func(op cluster.OpID) error { return s.Relay(ctx, op, a, m.Raw, targets) })
 	if err != nil {
-		return fmt.Errorf("forward the notice as the postmaster's mail: %w", err)
+		return fmt.Errorf("forward the notice: %w", err)
 	}
 	return nil
 }

@@ -70,8 +70,9 @@ type Service struct {
 	Clock func() (now time.Time, incarnation string)
 	// WallClock, if set, returns this node's time, which is ahead of Clock after a long outage.
 	WallClock func() time.Time
-	// Relay, if set, signs a notice and queues it for outside addresses, once for each op.
-	Relay func(ctx context.Context, op cluster.OpID, raw []byte, to []string) error
+	// Relay, if set, signs a warning and queues it for an account's outside targets, once for each op.
+	// No limit stops it, so it is not for notices that a user can cause at will.
+	Relay func(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error
 	// ListRedirects, if set, returns where an account's Sieve script would redirect a notice.
 	ListRedirects func(context.Context, *lookup.Account, *commit.Message) ([]string, error)
 	// Alert mails the operator at Policy.Contact, once for each op. It is needed if there is one.

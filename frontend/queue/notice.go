@@ -112,8 +112,9 @@ but it is not sent until your provider releases it.
 
 If you have not just sent a message, change your password now.`},
 	mailstore.HoldLimit: {"Your outgoing mail is on hold", `Your account has reached its daily limit of recipients at other providers. Each
-recipient of a message counts. Further messages of today are kept, but they are
-not sent until your provider releases them.
+recipient of a message counts, and so does each new address that you forward to.
+Further messages of today are kept, but they are not sent until your provider
+releases them.
 
 If you did not send this much mail, change your password now.`},
 	mailstore.HoldStolen: {"Sending from your account is stopped", `Your account has written to unusually many addresses that are new, do not exist or
@@ -133,11 +134,25 @@ func (r *Runner) Alert(ctx context.Context, id mailstore.AccountID, q commit.Que
 	if q.Hold == mailstore.NotHeld {
 		r.config().Log.Warn("an account's forwarding to a target is switched off after repeated refusals; altmail address forward resumes it", "account", id)
 	} else {
-		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String())
+		r.config().Log.Warn("an account's outgoing mail is held; see altmail queue list", "account", id, "reason", q.Hold.String(),
+			"limit", r.nameExceeded(ctx, id))
 	}
 	if err := r.alertUser(ctx, id, alerts[q.Hold]); err != nil {
 		r.config().Log.Error("could not notify a user of held mail", "account", id, "err", err)
 	}
+}
+
+// nameExceeded returns the names of the daily limits that an account has reached, for the log.
+func (r *Runner) nameExceeded(ctx context.Context, id mailstore.AccountID) string {
+	a, err := r.config().Lookup.Open(ctx, id)
+	if err != nil {
+		return "unknown: " + err.Error()
+	}
+	sending, err := a.Sending(time.UnixMilli(int64(r.config().Lookup.Time(a.Group()))))
+	if err != nil {
+		return "unknown: " + err.Error()
+	}
+	return sending.Exceeded.String()
 }
 
 func (r *Runner) alertUser(ctx context.Context, id mailstore.AccountID, text [2]string) error {

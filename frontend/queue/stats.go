@@ -21,6 +21,7 @@ type counters struct {
 type Stats struct {
 	Entries  int                  // unfinished, in the whole cluster
 	Held     [mailstore.Holds]int // entries by hold; index 0 counts those not held
+	Limits   mailstore.DailyLimit // that hold the entries with HoldLimit
 	Oldest   time.Duration        // the longest wait of an entry that is not held
 	Deferred time.Duration        // the same among entries that were tried
 	Down     int                  // destinations that this node has paused
@@ -46,6 +47,9 @@ func (r *Runner) Stats() Stats {
 			continue
 		}
 		s.Entries++
+		if it.Hold == mailstore.HoldLimit {
+			s.Limits |= it.Limit
+		}
 		if s.Held[it.Hold]++; it.Hold == mailstore.NotHeld {
 			wait := now.Sub(r.toLocalTime(it.group, it.Since()))
 			if s.Oldest = max(s.Oldest, wait); it.Attempts > 0 {

@@ -54,6 +54,7 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 		if s.user != nil && s.user.Account != to[n].Account {
 			to[n].Sender = s.user.Account
 		}
+		to[n].Submitted = s.user != nil && s.user.Account == to[n].Account
 	}
 	var err error
 	results := s.attachFilters(tx, m, id, to, named)
@@ -87,6 +88,9 @@ func (s *session) deliver(op cluster.OpID, m *commit.Message, tx *transaction) [
 	for n := range to {
 		if n < len(results) && results[n] == nil {
 			s.traceSubmitted(tx, id, &to[n])
+		}
+		if out := s.srv.config().Outbound; out != nil {
+			out.Runner.Alert(s.srv.ctx, to[n].Account, to[n].Queued)
 		}
 		if f := to[n].Forward; f != nil && f.Err != nil {
 			s.logNotForwarded(id, f.Account, f.Err.Error())

@@ -96,6 +96,9 @@ func (s *session) routeRecipient(ctx context.Context, tx *transaction, r *rcpt, 
 	if r.owner, err = out.Lookup.Open(ctx, r.Account); err == nil {
 		r.forwards, err = r.owner.Forwards(r.Address)
 	}
+	if err == nil && len(r.forwards) > 0 {
+		r.byOperator, err = r.owner.IsForwardedByOperator(r.Address)
+	}
 	// The sender's SPF record does not name this cluster, so a copy gets a return path of
 	// ours. A bounce stays a bounce.
 	if err == nil && len(r.forwards) > 0 && tx.from != "" {
@@ -168,9 +171,13 @@ func (tx *transaction) queueEnvelope(m *commit.Message, from string, to []mailst
 func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, rcpts []*rcpt) *commit.Outgoing {
 	var first *rcpt
 	var to []mailstore.Addressee
+	cause := commit.CauseOperator
 	for _, r := range rcpts {
 		if r.junk != "" {
 			continue // the receiver would blame this cluster for the junk
+		}
+		if len(r.forwards) > 0 && !r.byOperator {
+			cause = commit.CauseIncoming
 		}
 		for _, target := range r.forwards {
 			if to = append(to, mailstore.Addressee{Address: quoteAddress(target)}); first == nil {
@@ -211,7 +218,9 @@ func (s *session) forwardedCopy(tx *transaction, m *commit.Message, id string, r
 		// The target may still accept the copy, and the account hears of it otherwise.
 		cfg.Log.Error("smtp: could not rewrite the author of a forwarded message", "id", id, "err", err)
 	}
-	return cfg.Outbound.Runner.Outgoing(first.Account, e)
+	out := cfg.Outbound.Runner.Outgoing(first.Account, e)
+	out.Cause = cause
+	return out
 }
 
 func quoteAddress(address string) string {

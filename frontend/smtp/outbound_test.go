@@ -224,6 +224,52 @@ func TestForwarding(t *testing.T) {
 	p.inbox(p.anna, 3)
 }
 
+// The account's own mail counts for each target, and the operator's targets never count.
+func TestForwardingLimits(t *testing.T) {
+	const anna = "anna@here.example"
+	for name, x := range map[string]struct {
+		role       Role
+		byOperator bool
+		targets    []string
+		held       int
+	}{
+		"lasting":      {MX, false, []string{"a@example.net"}, 0},
+		"too many":     {MX, false, []string{"a@example.net", "b@example.net"}, 3},
+		"own mail":     {Submission, false, []string{"a@example.net"}, 2},
+		"the operator": {Submission, true, []string{"a@example.net", "b@example.net"}, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newProvider(t)
+			p.limits = commit.SendLimits{Recipients: 1}
+			p.s.Advance(p.s.Now().Truncate(24 * time.Hour).Add(25 * time.Hour).Sub(p.s.Now()))
+			p.must(p.s.Commit.SetForward(t.Context(), anna, x.targets))
+			if !x.byOperator {
+				p.must(p.s.Commit.SetOwnForward(t.Context(), p.anna.ID(), anna, x.targets))
+			}
+			from := map[Role]string{MX: "x@example.com", Submission: anna}[x.role]
+			c := p.connect(x.role)
+			for range 3 {
+				c.talk(dialogue("<"+from+">", "<"+anna+">", "From: "+from, "250"))
+			}
+			entries, _ := p.queue(3)
+			held := 0
+			for _, e := range entries {
+				if e.Hold == mailstore.HoldLimit && e.Limit == mailstore.LimitRecipients {
+					held++
+				}
+			}
+			if held != x.held {
+				t.Errorf("%d entries are held, want %d", held, x.held)
+			}
+			if x.held == 0 {
+				p.inbox(p.anna, 3)
+			} else {
+				p.inbox(p.anna, 4) // with one alert
+			}
+		})
+	}
+}
+
 // The return path of a forwarded copy passes SPF, which would prove a forged local From.
 func TestForgedLocalFromIsNotForwarded(t *testing.T) {
 	p := newProvider(t)

@@ -88,12 +88,13 @@ type rcpt struct {
 	address string // as given, for Delivered-To
 	Recipient
 
-	outside  bool     // it goes through the queue, as a rule to another provider
-	original string   // ORCPT
-	notify   []string // NOTIFY
-	owner    *lookup.Account
-	forwards []string      // outside addresses that get a copy
-	prepaid  time.Duration // for the account's script
+	outside    bool     // it goes through the queue, as a rule to another provider
+	original   string   // ORCPT
+	notify     []string // NOTIFY
+	owner      *lookup.Account
+	forwards   []string      // outside addresses that get a copy
+	byOperator bool          // the operator chose forwards
+	prepaid    time.Duration // for the account's script
 
 	returnPath string // the envelope sender of these copies
 

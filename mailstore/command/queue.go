@@ -63,6 +63,9 @@ func checkEnqueue(c *pb.Enqueue) error {
 	if c.Spam && c.Forward {
 		return invalidError("forwarded spam")
 	}
+	if c.Cause < 0 || c.Cause > pb.Enqueue_EXEMPT || !c.Forward && c.Cause != 0 {
+		return invalidError("cause")
+	}
 	last := ""
 	for _, e := range c.Entries {
 		if string(e.GetId()) <= last {

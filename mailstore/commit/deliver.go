@@ -37,7 +37,8 @@ type part struct {
 	to      []int     // index in the call's recipients, as in deliver.To
 	extra   []*sealed // the bodies that filters have added
 	// forward is set if the command is the Enqueue of a forwarded copy.
-	forward *Outgoing
+	forward   *Outgoing
+	forwarder int // the index of its recipient
 
 	result *commandpb.Result
 	err    error
@@ -103,7 +104,7 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 		if w.deliverPart(ctx, first, s); first.err != nil {
 			return q, first.err
 		}
-		q = Queued{Hold: mailstore.Hold(first.result.Hold), Alert: first.result.Alert}
+		q = newQueued(first.result)
 		stored = append(stored, first.group)
 	}
 	if len(parts) == 1 {
@@ -116,7 +117,22 @@ func (w *Writer) queueAndDeliver(ctx context.Context, op cluster.OpID, m *Messag
 		wg.Wait()
 	}
 	w.resolveOutcomes(caller, parts, s, stored, errs)
+	for _, p := range parts {
+		p.recordAlerts(to)
+	}
 	return q, nil
+}
+
+// recordAlerts sets Recipient.Queued. A part that was handed off has no result, and so no alert.
+func (p *part) recordAlerts(to []Recipient) {
+	if p.forward != nil && p.result.GetAlert() {
+		to[p.forwarder].Queued = newQueued(p.result)
+	}
+	for n, stored := range p.result.GetStored() {
+		if n < len(p.to) && stored.AlertHold != 0 {
+			to[p.to[n]].Queued = Queued{Hold: mailstore.Hold(stored.AlertHold), Alert: true}
+		}
+	}
 }
 
 func failAll(errs []error, err error) []error {

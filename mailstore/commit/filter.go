@@ -220,6 +220,7 @@ func (f *FilterRun) encodeOutcome(o *Outcome) (*commandpb.Filtered, error) {
 		}
 		s, err := f.sealOnce(e.Message)
 		if err == nil && e.Send != nil {
+			e.Send.submitted = f.r.Submitted
 			effect.Send, err = f.writer.sealQueueEntries(f.Account, f.op, s, f.s, e.Send)
 		}
 		if err == nil && e.Copy != nil {

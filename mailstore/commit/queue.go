@@ -38,14 +38,46 @@ type Outgoing struct {
 	Pass bool
 	// Spam holds the message, and counts its recipients as refused. It is only for Send.
 	Spam bool
+	// Cause matters only for a message that is forwarded or automatic.
+	Cause Cause
 	// Note tells the trace why the message is sent. It quotes nothing of the message.
 	Note string
 	// Err is set by Deliver and Send if a Recipient.Forward was not queued.
 	Err error
 
-	entries  []mailstore.EntryID
-	filtered bool // it is an Effect of the recipient's Outcome
-	untraced bool
+	entries   []mailstore.EntryID
+	filtered  bool // it is an Effect of the recipient's Outcome
+	untraced  bool
+	submitted bool // Recipient.Submitted
+}
+
+// Cause says how the recipients of a message that the account did not write count towards its limits.
+type Cause uint8
+
+// The causes.
+const (
+	// CauseIncoming is for targets that the user chose: those of forwards, redirects and notifications.
+	CauseIncoming = Cause(commandpb.Enqueue_INCOMING)
+	// CauseReply is for a vacation reply, which is left out above a limit.
+	CauseReply = Cause(commandpb.Enqueue_REPLY)
+	// CauseWarning is for the provider's warning to such targets. They count, but neither a limit
+	// nor the account's state stops it (H28). A user must not be able to cause it at will.
+	CauseWarning = Cause(commandpb.Enqueue_WARNING)
+	// CauseOperator is for targets that the operator chose. They do not count.
+	CauseOperator = Cause(commandpb.Enqueue_EXEMPT)
+)
+
+// findCause returns the cause of the Enqueue command.
+func (out *Outgoing) findCause() commandpb.Enqueue_Cause {
+	switch {
+	case out.Cause != CauseIncoming:
+		return commandpb.Enqueue_Cause(out.Cause)
+	case out.Report:
+		return commandpb.Enqueue_EXEMPT
+	case out.submitted:
+		return commandpb.Enqueue_SUBMITTED
+	}
+	return commandpb.Enqueue_INCOMING
 }
 
 // Queued describes an accepted message.
@@ -53,6 +85,10 @@ type Queued struct {
 	Hold mailstore.Hold
 	// Alert is set for the message that is spam, first exceeds a limit or freezes the account.
 	Alert bool
+}
+
+func newQueued(res *commandpb.Result) Queued {
+	return Queued{Hold: mailstore.Hold(res.GetHold()), Alert: res.GetAlert()}
 }
 
 // Send queues a message for the outside and then delivers it to local recipients, as
@@ -109,7 +145,7 @@ func (w *Writer) enqueuePart(ctx context.Context, op cluster.OpID, s *sealed, ou
 	if err := w.needLevel(ctx, a.Group(), level); err != nil {
 		return nil, err
 	}
-	if n == 0 { // a recipient that forwards was checked as a recipient
+	if n == 0 && out.Cause != CauseWarning { // a recipient that forwards was checked as a recipient
 		if err := a.CheckWritable(); err != nil && !out.Report {
 			return nil, err
 		}
@@ -150,7 +186,7 @@ func (w *Writer) sealQueueEntries(a *lookup.Account, op cluster.OpID, s, first *
 		Account: uint64(a.ID()), Body: s.ref.ID[:], BodySize: s.ref.Size, Size: uint32(len(s.m.Raw)),
 		Limits: &commandpb.Enqueue_Limits{Recipients: l.Recipients, NewRecipients: l.NewRecipients, Entries: l.Entries, Bytes: l.Bytes},
 		Node:   out.Node[:], Pass: out.Pass, Forward: out.Forwarded != "" || out.Report || out.Automatic, Automatic: out.Automatic,
-		Spam: out.Spam,
+		Spam: out.Spam, Cause: out.findCause(),
 	}
 	now, envelope := w.stateTime(g), out.Envelope
 	var recipients [][]mailstore.Addressee
@@ -183,12 +219,13 @@ func (w *Writer) forwardParts(ctx context.Context, op cluster.OpID, s *sealed, t
 		if out == nil || out.filtered || errs[i] != nil {
 			continue
 		}
+		out.submitted = to[i].Submitted
 		p, err := w.enqueuePart(ctx, op, s, out, uint32(i+1))
 		if errors.Is(err, cluster.ErrUnavailable) {
 			return nil, err
 		}
 		if out.Err = err; err == nil {
-			p.forward = out
+			p.forward, p.forwarder = out, i
 			parts = append(parts, p)
 		}
 	}
@@ -321,7 +358,7 @@ func (w *Writer) Finish(ctx context.Context, op cluster.OpID, e *lookup.Entry, f
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
 	res, err := w.proposeWithBodies(ctx, g, op, cmd, bodies)
-	return Queued{Hold: mailstore.Hold(res.GetHold()), Alert: res.GetAlert()}, noEntry(err)
+	return newQueued(res), noEntry(err)
 }
 
 // QueueAction is an operator's change to queue entries.
@@ -404,7 +441,7 @@ func (w *Writer) SetForward(ctx context.Context, address string, targets []strin
 }
 
 // SetOwnForward is SetForward, but returns mailstore.ErrNoAddress unless the address belongs to
-// the given account. 0 stands for any.
+// the given account. 0 stands for the operator, whose targets do not count towards the sending limits.
 func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, address string, targets []string) error {
 	ctx, cancel := w.withDefaultTimeout(ctx)
 	defer cancel()
@@ -426,7 +463,9 @@ func (w *Writer) SetOwnForward(ctx context.Context, id mailstore.AccountID, addr
 		clean[i] = shown
 	}
 	slices.Sort(clean)
-	owner, err := w.changeRules(ctx, id, address, func(r *rowseal.AddressRules) { r.Forward = slices.Compact(slices.Clone(clean)) })
+	owner, err := w.changeRules(ctx, id, address, func(r *rowseal.AddressRules) {
+		r.Forward, r.ByOperator = slices.Compact(slices.Clone(clean)), id == 0 && len(clean) > 0
+	})
 	if err != nil {
 		return err
 	}

@@ -52,6 +52,11 @@ type Recipient struct {
 	Forward *Outgoing
 	// Filter, if not nil, may replace the copy described above by other actions.
 	Filter Filter
+	// Submitted is set if the account itself submits the message. Each copy that it sends on then
+	// counts like its own mail.
+	Submitted bool
+	// Queued is set by Deliver and Send if mail that the account sends on has an alert.
+	Queued Queued
 
 	// For the trace: the envelope recipients, whether the message was judged as junk, and a
 	// remark that quotes nothing of the message.

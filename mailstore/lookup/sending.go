@@ -25,6 +25,9 @@ type Sending struct {
 	// Recipients, New and Refused count today's recipients (UTC): all of them, the addresses
 	// that are not in the history, and those that did not exist or refused mail as spam.
 	Recipients, New, Refused int
+	// Indirect counts today's vacation replies, and forwarded copies that are not free.
+	Indirect int
+	Exceeded mailstore.DailyLimit // the limits that have held or stopped mail today
 	// ForwardingOff is set if some target has refused too many forwarded messages in a row.
 	ForwardingOff bool
 }
@@ -40,6 +43,7 @@ func (a *Account) Sending(now time.Time) (Sending, error) {
 	}
 	if int64(row.Day) >= day(now) {
 		s.Recipients, s.New, s.Refused = int(row.Recipients), int(row.New), int(row.Refused)
+		s.Indirect, s.Exceeded = int(row.Indirect), row.Exceeded|row.RepliesStopped
 	}
 	return s, err
 }
@@ -89,6 +93,12 @@ func (a *Account) addressRules(address string) (none rowseal.AddressRules, err e
 func (a *Account) Forwards(address string) ([]string, error) {
 	r, err := a.addressRules(address)
 	return r.Forward, err
+}
+
+// IsForwardedByOperator reports whether the operator chose the result of Forwards.
+func (a *Account) IsForwardedByOperator(address string) (bool, error) {
+	r, err := a.addressRules(address)
+	return r.ByOperator, err
 }
 
 // Senders returns the other accounts that may send as one of the account's addresses,

@@ -46,6 +46,8 @@ func AddressSetting(a mailstore.AccountID) string {
 type AddressRules struct {
 	Forward []string              `json:"forward,omitempty"` // outside addresses that get a copy
 	Senders []mailstore.AccountID `json:"senders,omitempty"` // other accounts that may send as it
+	// ByOperator is set if the operator chose Forward, which the sending limits then ignore.
+	ByOperator bool `json:"by_operator,omitempty"`
 }
 
 // SealAddressRules seals the rules of an account's addresses, by address in lower case.

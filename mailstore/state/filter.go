@@ -45,10 +45,12 @@ type filtering struct {
 	use *memoryUse
 	// boxes lists the mailboxes that have the message.
 	boxes []mailstore.MailboxID
+	out   *pb.Stored
+	held  bool // the queue holds a redirect
 }
 
-func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To) error {
-	f := &filtering{Mail: m, t: t, a: a, to: to}
+func (m *Mail) deliverFiltered(t *machine.Tx, a *hotAccount, to *pb.Deliver_To, out *pb.Stored) error {
+	f := &filtering{Mail: m, t: t, a: a, to: to, out: out}
 	if err := f.applyOutcome(); err != nil {
 		return err
 	}
@@ -83,16 +85,17 @@ func (f *filtering) applyOutcome() error {
 }
 
 // applyEffect sends or stores a further message. A redirect that is not sent must not lose the
-// message.
+// message, nor one that is held, because the operator may delete it.
 func (f *filtering) applyEffect(e *pb.Filtered_Effect) error {
 	redirect := e.Send != nil && !e.Send.Automatic
 	done, err := f.enqueueEffect(e, redirect)
 	if err == nil && !done {
 		err = f.traceSkipped(e)
 	}
+	if err == nil && (!done || f.held) && redirect && len(f.boxes) == 0 {
+		err = f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
+	}
 	switch {
-	case err == nil && !done && redirect && len(f.boxes) == 0:
-		return f.storeCopy(&pb.Filtered_Copy{Mailbox: f.to.Mailbox, Flags: f.to.Message.Flags, Keywords: f.to.Message.Keywords}, true)
 	case err != nil || !done:
 		return err
 	case e.Copy != nil:
@@ -116,8 +119,8 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if e.Send == nil {
 		return true, nil
 	}
-	// The sending limits ignore redirects, and a script can take the target from the
-	// message. So a new target counts like a reply.
+	// A script can take the target from the message. So a new target counts like a reply,
+	// also for an account without sending limits.
 	var target *pb.Filtered_Mark
 	counted := true
 	if to := e.Send.Entries; redirect && len(to) > 0 && len(to[0].Recipients) > 0 {
@@ -131,8 +134,13 @@ func (f *filtering) enqueueEffect(e *pb.Filtered_Effect, redirect bool) (bool, e
 	if counted && f.use.sent >= MaxAutomatic {
 		return false, nil
 	}
-	if res, err := f.enqueue(f.t, e.Send); err != nil || res.Code != pb.Code_OK {
+	res, err := f.enqueue(f.t, e.Send)
+	if err != nil || res.Code != pb.Code_OK {
 		return false, err
+	}
+	f.held = f.held || redirect && mailstore.Hold(res.Hold) != mailstore.NotHeld
+	if res.Alert {
+		f.out.AlertHold = res.Hold
 	}
 	if counted {
 		f.use.sent++

@@ -83,9 +83,11 @@ func (r *Reader) Lesson(after uint64) (l mailstore.Lesson, found bool, err error
 	return l, found, machine.CloseIter(it, err)
 }
 
-// Known reports whether an entry of the queue or its history names a recipient.
+// Known reports whether an entry of the queue or its history names a recipient of the account's own mail.
 func (r *Reader) Known(a mailstore.AccountID, recipient mailstore.Hash) (bool, error) {
-	return r.Get(r.HashKey(nil, tabKnown, a, recipient[:]), func([]byte) error { return nil })
+	var k knownRow
+	_, err := r.Get(r.HashKey(nil, tabKnown, a, recipient[:]), k.decode)
+	return k.entries > 0, err
 }
 
 // checkLessons checks rule 20.

@@ -67,10 +67,12 @@ func (m *Mail) putEntry(t *machine.Tx, e *entry) error {
 }
 
 func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
-	a, cd, err := m.activeAccount(t, c.Account)
-	if err != nil || cd != pb.Code_OK {
+	_, cd, err := m.activeAccount(t, c.Account)
+	// A suspended account still gets its warnings (H28).
+	if err != nil || cd != pb.Code_OK && (cd != pb.Code_NOT_PERMITTED || c.Cause != pb.Enqueue_WARNING) {
 		return machine.Code(cd), err
 	}
+	account := mailstore.AccountID(c.Account)
 	for _, e := range c.Entries {
 		for _, tab := range []byte{tabQueue, tabSent} {
 			// A handoff may repeat the command after its operation id has expired.
@@ -79,7 +81,7 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 			}
 		}
 	}
-	s, err := m.senderRow(t, a.ID)
+	s, err := m.senderRow(t, account)
 	if err != nil {
 		return nil, err
 	}
@@ -87,21 +89,28 @@ func (m *Mail) enqueue(t *machine.Tx, c *pb.Enqueue) (*pb.Result, error) {
 	if len(rows) == 0 {
 		return machine.Code(pb.Code_NOT_PERMITTED), nil
 	}
-	if !s.chargeQuota(c, len(rows)) {
+	if !s.hasRoom(c, len(rows)) {
 		return machine.Code(pb.Code_OVER_QUOTA), nil
 	}
-	res := &pb.Result{}
-	schedule := mailstore.Schedule{Account: a.ID, Created: m.EntryTime(), Due: m.EntryTime(), Node: cluster.NodeID(c.Node), Hold: s.Frozen}
+	res, err := m.applyLimits(t, s, c, rows)
+	if err != nil {
+		return nil, err
+	}
+	if res.Code != pb.Code_OK {
+		return res, s.put(t)
+	}
+	s.Entries += uint32(len(rows))
+	s.Bytes += uint64(len(rows)) * uint64(c.Size)
+	schedule := mailstore.Schedule{
+		Account: account, Created: m.EntryTime(), Due: m.EntryTime(), Node: cluster.NodeID(c.Node),
+		Hold: mailstore.Hold(res.Hold), Limit: mailstore.DailyLimit(res.Limit),
+	}
 	if c.Pass {
 		schedule.Passes = 1
 	}
-	if !c.Forward { // strangers must not use up the account's limits
+	if !c.Forward {
 		schedule.Due += uint64(s.Delay) * 1000
-		if schedule.Hold, res.Alert, err = m.applyLimits(t, s, c); err != nil {
-			return nil, err
-		}
 	}
-	res.Hold = uint32(schedule.Hold)
 	if err := m.traceEntries(t, c, schedule.Hold, mailstore.NotSkipped); err != nil {
 		return nil, err
 	}
@@ -124,11 +133,12 @@ func (s *sender) buildRows(c *pb.Enqueue) (rows []EntryRow) {
 	for _, e := range c.Entries {
 		row := EntryRow{
 			Schedule: mailstore.Schedule{ID: mailstore.EntryID(e.Id)}, Forward: c.Forward,
-			Body: cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}, Size: c.Size, Key: e.Key, Envelope: e.Envelope,
+			Targets: c.Forward && c.Cause != pb.Enqueue_REPLY && c.Cause != pb.Enqueue_EXEMPT,
+			Body:    cluster.BodyRef{ID: mailstore.BodyID(c.Body), Size: c.BodySize}, Size: c.Size, Key: e.Key, Envelope: e.Envelope,
 		}
 		for _, h := range e.Recipients {
 			to := EntryRecipient{Hash: mailstore.Hash(h)}
-			if c.Forward && !c.Automatic && s.ForwardingOff(&to.Hash) {
+			if c.Forward && !c.Automatic && c.Cause != pb.Enqueue_WARNING && s.ForwardingOff(&to.Hash) {
 				to.Status = mailstore.Failed
 			}
 			row.Recipients = append(row.Recipients, to)
@@ -352,11 +362,15 @@ func (m *Mail) purgeSent(t *machine.Tx, limit int) (n int, err error) {
 			return false, err
 		}
 		n++
+		forget := func(k *knownRow) { k.entries-- }
+		if e.Targets {
+			forget = func(k *knownRow) { k.forwards-- }
+		}
 		for _, to := range e.Recipients {
-			if e.Forward {
+			if e.Forward && !e.Targets {
 				break
 			}
-			if err := m.changeKnown(t, e.Account, to.Hash, func(k *knownRow) { k.entries-- }); err != nil {
+			if err := m.changeKnown(t, e.Account, to.Hash, forget); err != nil {
 				return false, err
 			}
 		}

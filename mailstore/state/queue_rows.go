@@ -13,6 +13,7 @@ import (
 type EntryRow struct {
 	mailstore.Schedule
 	Forward bool // the account did not write the message
+	Targets bool // with Forward: the user chose the recipients, so they count
 
 	Body       cluster.BodyRef // zero in the history
 	Size       uint32          // bytes of the message
@@ -42,8 +43,8 @@ func (e *EntryRow) encode(b []byte) []byte {
 		b = machine.PutUint(append(b, releasedVersion), e.Released)
 	}
 	b = machine.PutUint(machine.PutUint(machine.PutUint(b, uint64(e.Account)), e.Created), e.Due)
-	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold))
-	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Sending, e.Claimed} {
+	b = append(machine.PutUint(append(b, e.Node[:]...), uint64(e.Passes)), byte(e.Hold), byte(e.Limit))
+	for _, flag := range [...]bool{e.Urgent, e.Noticed, e.Done, e.Forward, e.Targets, e.Sending, e.Claimed} {
 		b = machine.PutBool(b, flag)
 	}
 	b = machine.PutUint(machine.PutUint(b, uint64(e.Attempts)), uint64(e.Lost))
@@ -67,8 +68,8 @@ func (e *EntryRow) decode(v []byte) error {
 		}
 	}
 	e.Account, e.Created, e.Due = mailstore.AccountID(d.Uint()), d.Uint(), d.Uint()
-	e.Node, e.Passes, e.Hold = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d)
-	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Sending, &e.Claimed} {
+	e.Node, e.Passes, e.Hold, e.Limit = cluster.NodeID(d.Hash()), d.Uint32(), decodeHold(&d), decodeLimit(&d)
+	for _, flag := range [...]*bool{&e.Urgent, &e.Noticed, &e.Done, &e.Forward, &e.Targets, &e.Sending, &e.Claimed} {
 		*flag = d.Bool()
 	}
 	e.Attempts, e.Lost = d.Uint32(), d.Uint32()
@@ -95,6 +96,14 @@ func decodeHold(d *machine.Decoder) mailstore.Hold {
 	return h
 }
 
+func decodeLimit(d *machine.Decoder) mailstore.DailyLimit {
+	l := mailstore.DailyLimit(d.Byte())
+	if l > mailstore.AllLimits {
+		d.Fail()
+	}
+	return l
+}
+
 // SenderRow holds an account's settings and counters of sending. An account that
 // never sent has no row, which equals the zero value.
 type SenderRow struct {
@@ -102,14 +111,25 @@ type SenderRow struct {
 	Frozen  mailstore.Hold // the hold that new entries get
 	Entries uint32         // in the queue
 	Bytes   uint64         // the sum of their sizes
-	// Day is the UTC day, counted from the Unix epoch, of the next four counters. The last
-	// three count each address once.
-	Day                                uint32
-	Recipients, Distinct, New, Refused uint32
+	Day     uint32         // the UTC day of DayCounts, counted from the Unix epoch
+	DayCounts
 	// FailedForwards counts forwarded messages that failed since the last success. From
 	// command.LevelRefusals on, Targets counts them instead.
 	FailedForwards uint32
 	Targets        []Target // the one that failed last is last
+}
+
+// DayCounts is what an account has sent on one day.
+type DayCounts struct {
+	// The last three count each address once.
+	Recipients, Distinct, New, Refused uint32
+	// FreeTargets counts the targets that get any number of forwarded copies.
+	FreeTargets uint32
+	// Indirect counts the copies for other targets, and vacation replies. NewReplies counts the
+	// replies to unknown addresses. Strangers cause these, so they hold none of the account's own mail.
+	Indirect, NewReplies uint32
+	// The limits that have held mail, and those that have stopped a reply.
+	Exceeded, RepliesStopped mailstore.DailyLimit
 }
 
 // Target is an address that has refused the last messages that were forwarded to it.
@@ -125,12 +145,12 @@ func (s *SenderRow) ForwardingOff(h *mailstore.Hash) bool {
 		slices.ContainsFunc(s.Targets, func(t Target) bool { return t.Failures >= maxFailedForwards && (h == nil || t.Hash == *h) })
 }
 
-func (s *SenderRow) counters() [7]*uint32 {
-	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards}
+func (s *SenderRow) counters() [10]*uint32 {
+	return [...]*uint32{&s.Delay, &s.Entries, &s.Day, &s.Recipients, &s.New, &s.Refused, &s.FailedForwards, &s.FreeTargets, &s.Indirect, &s.NewReplies}
 }
 
 func (s *SenderRow) encode(b []byte) []byte {
-	b = machine.PutUint(append(b, machine.RowVersion, byte(s.Frozen)), s.Bytes)
+	b = machine.PutUint(append(b, machine.RowVersion, byte(s.Frozen), byte(s.Exceeded), byte(s.RepliesStopped)), s.Bytes)
 	for _, n := range s.counters() {
 		b = machine.PutUint(b, uint64(*n))
 	}
@@ -145,7 +165,7 @@ func (s *SenderRow) encode(b []byte) []byte {
 
 func (s *SenderRow) decode(v []byte) error {
 	d := machine.Decode(v)
-	s.Frozen, s.Bytes = decodeHold(&d), d.Uint()
+	s.Frozen, s.Exceeded, s.RepliesStopped, s.Bytes = decodeHold(&d), decodeLimit(&d), decodeLimit(&d), d.Uint()
 	for _, n := range s.counters() {
 		*n = d.Uint32()
 	}
@@ -160,16 +180,28 @@ func (s *SenderRow) decode(v []byte) error {
 	return d.Done("sender")
 }
 
-// knownRow describes an address that an account has written to.
+// knownRow describes an address that an account has written or forwarded to.
 type knownRow struct {
-	entries uint64 // in the queue and the history that name it
+	entries uint64 // in the queue and the history that name it, without Forward
 	day     uint32 // the last on which it counted in SenderRow.Distinct, or 0
 	refused bool   // on that day, it also counted in SenderRow.Refused
+
+	forwards  uint64 // as entries, with Targets
+	targetDay uint32 // the day of the next two fields, or 0
+	// It was one of the FreeTargets, or was new and came above a limit.
+	free, late bool
 }
 
+func (k *knownRow) isUnused() bool { return k.entries == 0 && k.forwards == 0 }
+
 func (k *knownRow) encode(b []byte) []byte {
-	if b = machine.PutUint(b, k.entries); k.day != 0 {
+	hasTarget := k.forwards > 0 || k.targetDay != 0
+	if b = machine.PutUint(b, k.entries); k.day != 0 || hasTarget {
 		b = machine.PutBool(machine.PutUint(b, uint64(k.day)), k.refused)
+	}
+	if hasTarget {
+		b = machine.PutUint(machine.PutUint(b, k.forwards), uint64(k.targetDay))
+		b = machine.PutBool(machine.PutBool(b, k.free), k.late)
 	}
 	return b
 }
@@ -177,7 +209,12 @@ func (k *knownRow) encode(b []byte) []byte {
 func (k *knownRow) decode(v []byte) error {
 	d := machine.Decoder{Rest: v}
 	if k.entries = d.Uint(); len(d.Rest) > 0 {
-		if k.day, k.refused = d.Uint32(), d.Bool(); k.day == 0 {
+		if k.day, k.refused = d.Uint32(), d.Bool(); k.day == 0 && len(d.Rest) == 0 {
+			d.Fail()
+		}
+	}
+	if len(d.Rest) > 0 {
+		if k.forwards, k.targetDay, k.free, k.late = d.Uint(), d.Uint32(), d.Bool(), d.Bool(); k.forwards == 0 && k.targetDay == 0 {
 			d.Fail()
 		}
 	}
@@ -245,13 +282,20 @@ func (r *Reader) historyExpired() (old bool, err error) {
 // checkQueue checks rule 18, and adds the entries' references to bodies.
 func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) error {
 	senders := map[mailstore.AccountID]SenderRow{}
-	known := map[string]uint64{}
+	known := map[string]knownRow{}
 	for _, history := range []bool{false, true} {
 		if err := r.Queue(history, mailstore.EntryID{}, func(e *EntryRow) (bool, error) {
 			c.Want(18, e.Done == history && e.hasPending() != history && (len(e.Key) == 0) == history, "entry %s is in the wrong table", e.ID)
 			for _, to := range e.Recipients {
-				if !e.Forward {
-					known[string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])]++
+				key := string(c.HashKey(nil, tabKnown, e.Account, to.Hash[:])[machine.PrefixLen+1:])
+				k := known[key]
+				if e.Targets {
+					k.forwards++
+				} else if !e.Forward {
+					k.entries++
+				}
+				if !k.isUnused() {
+					known[key] = k
 				}
 			}
 			if !history {
@@ -282,7 +326,8 @@ func (c *checker) checkQueue(r *Reader, bodies map[mailstore.BodyID]uint64) erro
 	err := c.Scan(c.TableKey(nil, tabKnown), func(k, v []byte) error {
 		var row knownRow
 		err := row.decode(v)
-		c.Want(18, row.entries == known[string(k)], "a known recipient has the wrong count")
+		want := known[string(k)]
+		c.Want(18, row.entries == want.entries && row.forwards == want.forwards, "a known recipient has the wrong count")
 		delete(known, string(k))
 		return err
 	})

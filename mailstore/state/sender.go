@@ -18,6 +18,9 @@ const (
 	// maxFailedForwards is the number of consecutive refusals that ends forwarding to a target.
 	maxFailedForwards = 10
 	maxTargets        = 32 // in a SenderRow
+	// maxFreeTargets is the number of a day's targets that get any number of forwarded copies.
+	maxFreeTargets = 10
+	warningReserve = 100 // entries above the queue quota
 )
 
 // sender is a row with the hash that it has in the batch.
@@ -44,7 +47,7 @@ func (m *Mail) senderRow(t *machine.Tx, a mailstore.AccountID) (*sender, error) 
 	return s, err
 }
 
-func (s *sender) resetCounters() { s.Recipients, s.Distinct, s.New, s.Refused = 0, 0, 0, 0 }
+func (s *sender) resetCounters() { s.DayCounts = DayCounts{} }
 
 func (s *sender) put(t *machine.Tx) (err error) {
 	t.Value = s.encode(t.Value[:0])
@@ -59,7 +62,7 @@ func (m *Mail) changeKnown(t *machine.Tx, a mailstore.AccountID, h mailstore.Has
 	if _, err := t.Get(key, func(v []byte) error { old = t.Hash(key, v); return k.decode(v) }); err != nil {
 		return err
 	}
-	if change(&k); k.entries == 0 {
+	if change(&k); k.isUnused() {
 		return t.Delete(key, old)
 	}
 	_, err := t.Put(key, old, k.encode(nil))
@@ -76,58 +79,21 @@ func (s *sender) countAddress(k *knownRow, refused bool) {
 	}
 }
 
-// chargeQuota charges the n entries of a message to the account's queue quota, if they fit.
-func (s *sender) chargeQuota(c *pb.Enqueue, n int) bool {
+// hasRoom reports whether the n entries of a message fit into the account's queue quota.
+func (s *sender) hasRoom(c *pb.Enqueue, n int) bool {
 	maxEntries, maxBytes := uint64(c.Limits.GetEntries()), c.Limits.GetBytes()
+	entries := uint64(s.Entries) + uint64(n)
+	if c.Cause == pb.Enqueue_WARNING {
+		// A user who keeps the queue full must not put off the next step.
+		return maxEntries == 0 || entries <= maxEntries+warningReserve
+	}
 	if c.Forward {
 		// Forwarded mail must leave room for the account's own.
 		maxEntries, maxBytes = maxEntries-maxEntries/2, maxBytes-maxBytes/2
 	}
-	entries, bytes := uint64(s.Entries)+uint64(n), s.Bytes+uint64(n)*uint64(c.Size)
 	// The entries share one body, so a message is charged in full but refused only if
 	// its first entry does not fit.
-	if maxEntries > 0 && entries > maxEntries || maxBytes > 0 && s.Bytes+uint64(c.Size) > maxBytes {
-		return false
-	}
-	s.Entries, s.Bytes = uint32(entries), bytes
-	return true
-}
-
-// applyLimits counts the recipients of a message that the account wrote. It returns the
-// message's hold, and whether the user must be told of it. The caller writes s.
-func (m *Mail) applyLimits(t *machine.Tx, s *sender, c *pb.Enqueue) (hold mailstore.Hold, alert bool, err error) {
-	wasOver := s.isOverLimit(c.Limits)
-	for _, e := range c.Entries {
-		for _, h := range e.Recipients {
-			if err := m.changeKnown(t, s.account, mailstore.Hash(h), func(k *knownRow) {
-				s.Recipients = saturatingAdd(s.Recipients, 1)
-				if k.entries++; k.entries == 1 {
-					s.New = saturatingAdd(s.New, 1)
-				}
-				if m.hasRefusals() {
-					s.countAddress(k, c.Spam)
-				}
-			}); err != nil {
-				return 0, false, err
-			}
-		}
-	}
-	switch limit := c.Limits.GetNewRecipients(); {
-	case s.Frozen != mailstore.NotHeld:
-		return s.Frozen, false, nil
-	case limit > 0 && (uint64(s.New) > 2*uint64(limit) || c.Spam && m.isOftenRefused(s)):
-		return mailstore.HoldStolen, true, m.freezeSender(t, s, mailstore.HoldStolen)
-	case c.Spam:
-		return mailstore.HoldSpam, true, nil
-	case s.isOverLimit(c.Limits):
-		return mailstore.HoldLimit, !wasOver, nil
-	}
-	return mailstore.NotHeld, false, nil
-}
-
-// isOverLimit reports whether the account has exceeded a daily limit.
-func (s *sender) isOverLimit(l *pb.Enqueue_Limits) bool {
-	return l.GetRecipients() > 0 && s.Recipients > l.Recipients || l.GetNewRecipients() > 0 && s.New > l.NewRecipients
+	return (maxEntries == 0 || entries <= maxEntries) && (maxBytes == 0 || s.Bytes+uint64(c.Size) <= maxBytes)
 }
 
 func (m *Mail) isOftenRefused(s *sender) bool {
@@ -155,20 +121,6 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, unknown uint32, decided []*
 	switch {
 	case !e.Forward:
 		s.Refused = saturatingAdd(s.Refused, unknown)
-		for _, r := range decided {
-			if !r.Refused {
-				continue
-			}
-			if err := m.changeKnown(t, e.Account, e.Recipients[r.Index].Hash, func(k *knownRow) { s.countAddress(k, true) }); err != nil {
-				return nil, err
-			}
-		}
-		if s.Frozen == mailstore.NotHeld && m.isOftenRefused(s) {
-			res.Alert, res.Hold = true, uint32(mailstore.HoldStolen)
-			if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
-				return nil, err
-			}
-		}
 	case m.hasRefusals():
 		for _, r := range decided {
 			res.Alert = s.countForward(e.Recipients[r.Index].Hash, r) || res.Alert
@@ -180,7 +132,38 @@ func (m *Mail) countResults(t *machine.Tx, e *entry, unknown uint32, decided []*
 		s.FailedForwards++
 		res.Alert = s.ForwardingOff(nil)
 	}
+	if e.Forward && !e.Targets {
+		return res, s.put(t)
+	}
+	before := s.Refused
+	if err := m.countRefusals(t, s, e, decided); err != nil {
+		return nil, err
+	}
+	if s.Frozen == mailstore.NotHeld && (!e.Forward || s.Refused > before) && m.isOftenRefused(s) {
+		res.Alert, res.Hold = true, uint32(mailstore.HoldStolen)
+		if err := m.freezeSender(t, s, mailstore.HoldStolen); err != nil {
+			return nil, err
+		}
+	}
 	return res, s.put(t)
+}
+
+// countRefusals counts the refused addresses among the decided recipients. The caller writes s.
+func (m *Mail) countRefusals(t *machine.Tx, s *sender, e *entry, decided []*pb.Finish_Recipient) error {
+	count := func(k *knownRow) {
+		if !e.Targets || k.day != 0 { // see countTarget
+			s.countAddress(k, true)
+		}
+	}
+	for _, r := range decided {
+		if !r.Refused {
+			continue
+		}
+		if err := m.changeKnown(t, e.Account, e.Recipients[r.Index].Hash, count); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func isDelivered(r *pb.Finish_Recipient) bool {

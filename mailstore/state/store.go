@@ -62,7 +62,7 @@ func (m *Mail) deliverTo(t *machine.Tx, to *pb.Deliver_To, out *pb.Stored) error
 		return nil
 	}
 	if to.Filtered != nil {
-		return m.deliverFiltered(t, a, to)
+		return m.deliverFiltered(t, a, to, out)
 	}
 	seq := m.nextModSeq(a)
 	uid, err := m.addMessage(t, a, b, to.Message, seq)

@@ -54,13 +54,10 @@ func (n *Node) maySweepAccounts() bool {
 	return n.leadsDirectory() && !n.brake.HasNotes()
 }
 
-// relayNotice queues a notice to a user as mail of the default postmaster, outside the sending limits.
-func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, raw []byte, to []string) error {
+// relayNotice queues a warning for an account's targets. The default postmaster is its sender, but it
+// counts against the account and waits in its queue, so that it delays nobody else.
+func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, a *lookup.Account, raw []byte, to []string) error {
 	from, err := n.reportFrom()
-	if err != nil {
-		return err
-	}
-	t, err := n.lookup.Postmaster()
 	if err != nil {
 		return err
 	}
@@ -73,10 +70,12 @@ func (n *Node) relayNotice(ctx context.Context, op cluster.OpID, raw []byte, to 
 	if err != nil {
 		return err
 	}
-	e := mailstore.Envelope{From: from, Report: true, EightBit: facts.EightBit, UTF8: facts.UTF8}
+	e := mailstore.Envelope{From: from, Report: true, Forwarded: a.Address(), EightBit: facts.EightBit, UTF8: facts.UTF8}
 	for _, address := range to {
 		e.To = append(e.To, mailstore.Addressee{Address: address})
 	}
-	_, _, err = n.commit.Send(ctx, op, &m, n.sender.runner.Outgoing(t.Account, e), nil)
+	out := n.sender.runner.Outgoing(a.ID(), e)
+	out.Cause, out.Note = commit.CauseWarning, "as a warning of the provider"
+	_, _, err = n.commit.Send(ctx, op, &m, out, nil)
 	return err
 }

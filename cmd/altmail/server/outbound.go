@@ -177,7 +177,11 @@ func (n *Node) senderWarnings() (out []string) {
 func (n *Node) queueProblems() (out []string) {
 	s := n.sender.runner.Stats()
 	for reason, entries := range s.Held {
-		if why := mailstore.Hold(reason); entries > 0 && why != mailstore.NotHeld {
+		if hold := mailstore.Hold(reason); entries > 0 && hold != mailstore.NotHeld {
+			why := hold.String()
+			if hold == mailstore.HoldLimit {
+				why += ": " + s.Limits.String()
+			}
 			out = append(out, fmt.Sprintf("held entries in the outbound queue: %d (%s); review them with altmail queue list, then release or delete them", entries, why))
 		}
 	}

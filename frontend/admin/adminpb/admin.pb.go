@@ -3108,8 +3108,11 @@ type Sending struct {
 	NewRecipients     uint32 `protobuf:"varint,6,opt,name=new_recipients,json=newRecipients,proto3" json:"new_recipients,omitempty"`
 	UnknownRecipients uint32 `protobuf:"varint,7,opt,name=unknown_recipients,json=unknownRecipients,proto3" json:"unknown_recipients,omitempty"`
 	ForwardingStopped bool   `protobuf:"varint,8,opt,name=forwarding_stopped,json=forwardingStopped,proto3" json:"forwarding_stopped,omitempty"` // after repeated failures
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// Today's vacation replies, and forwarded copies beyond the free targets.
+	IndirectRecipients uint32 `protobuf:"varint,9,opt,name=indirect_recipients,json=indirectRecipients,proto3" json:"indirect_recipients,omitempty"`
+	LimitReached       string `protobuf:"bytes,10,opt,name=limit_reached,json=limitReached,proto3" json:"limit_reached,omitempty"` // the settings that have held or stopped mail today
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *Sending) Reset() {
@@ -3196,6 +3199,20 @@ func (x *Sending) GetForwardingStopped() bool {
 		return x.ForwardingStopped
 	}
 	return false
+}
+
+func (x *Sending) GetIndirectRecipients() uint32 {
+	if x != nil {
+		return x.IndirectRecipients
+	}
+	return 0
+}
+
+func (x *Sending) GetLimitReached() string {
+	if x != nil {
+		return x.LimitReached
+	}
+	return ""
 }
 
 type ShowForwardRequest struct {
@@ -13980,7 +13997,7 @@ const file_admin_proto_rawDesc = "" +
 	"\rdelay_seconds\x18\x02 \x01(\rH\x00R\fdelaySeconds\x88\x01\x01\x12\x16\n" +
 	"\x06freeze\x18\x03 \x01(\bR\x06freeze\x12\x16\n" +
 	"\x06resume\x18\x04 \x01(\bR\x06resumeB\x10\n" +
-	"\x0e_delay_seconds\"\xb5\x02\n" +
+	"\x0e_delay_seconds\"\x8b\x03\n" +
 	"\aSending\x12#\n" +
 	"\rdelay_seconds\x18\x01 \x01(\rR\fdelaySeconds\x12\x16\n" +
 	"\x06frozen\x18\x02 \x01(\tR\x06frozen\x12%\n" +
@@ -13991,7 +14008,10 @@ const file_admin_proto_rawDesc = "" +
 	"recipients\x12%\n" +
 	"\x0enew_recipients\x18\x06 \x01(\rR\rnewRecipients\x12-\n" +
 	"\x12unknown_recipients\x18\a \x01(\rR\x11unknownRecipients\x12-\n" +
-	"\x12forwarding_stopped\x18\b \x01(\bR\x11forwardingStopped\".\n" +
+	"\x12forwarding_stopped\x18\b \x01(\bR\x11forwardingStopped\x12/\n" +
+	"\x13indirect_recipients\x18\t \x01(\rR\x12indirectRecipients\x12#\n" +
+	"\rlimit_reached\x18\n" +
+	" \x01(\tR\flimitReached\".\n" +
 	"\x12ShowForwardRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\"G\n" +
 	"\x11SetForwardRequest\x12\x18\n" +

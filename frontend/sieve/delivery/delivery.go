@@ -474,6 +474,9 @@ func (f *Filter) signAutomatic(a *lookup.Account, mail *sieve.Mail) (commit.Effe
 	m, err := ingest.Message(slices.Concat(signatures, mail.Raw))
 	e.Automatic, e.RequireTLS = true, f.Message.RequireTLS
 	effect.Message, effect.Send = &m, f.Runner.cfg.Outgoing(a.ID(), e)
+	if mail.Vacation {
+		effect.Send.Cause = commit.CauseReply
+	}
 	if mail.Copy != nil {
 		effect.Copy = new(copyOf(mail.Copy, &m))
 	}

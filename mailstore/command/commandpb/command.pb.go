@@ -269,6 +269,63 @@ func (SetACL_Mode) EnumDescriptor() ([]byte, []int) {
 	return file_command_proto_rawDescGZIP(), []int{35, 0}
 }
 
+// Cause says how the recipients of a message with forward count towards the
+// daily limits.
+type Enqueue_Cause int32
+
+const (
+	Enqueue_INCOMING  Enqueue_Cause = 0 // mail from others, for targets that the user chose
+	Enqueue_SUBMITTED Enqueue_Cause = 1 // the account's own mail, for such targets
+	Enqueue_REPLY     Enqueue_Cause = 2 // a vacation reply, which is refused above a limit
+	Enqueue_WARNING   Enqueue_Cause = 3 // the provider's warning, which counts but is never held
+	Enqueue_EXEMPT    Enqueue_Cause = 4 // the operator or the cluster chose the recipients
+)
+
+// Enum value maps for Enqueue_Cause.
+var (
+	Enqueue_Cause_name = map[int32]string{
+		0: "INCOMING",
+		1: "SUBMITTED",
+		2: "REPLY",
+		3: "WARNING",
+		4: "EXEMPT",
+	}
+	Enqueue_Cause_value = map[string]int32{
+		"INCOMING":  0,
+		"SUBMITTED": 1,
+		"REPLY":     2,
+		"WARNING":   3,
+		"EXEMPT":    4,
+	}
+)
+
+func (x Enqueue_Cause) Enum() *Enqueue_Cause {
+	p := new(Enqueue_Cause)
+	*p = x
+	return p
+}
+
+func (x Enqueue_Cause) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Enqueue_Cause) Descriptor() protoreflect.EnumDescriptor {
+	return file_command_proto_enumTypes[4].Descriptor()
+}
+
+func (Enqueue_Cause) Type() protoreflect.EnumType {
+	return &file_command_proto_enumTypes[4]
+}
+
+func (x Enqueue_Cause) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Enqueue_Cause.Descriptor instead.
+func (Enqueue_Cause) EnumDescriptor() ([]byte, []int) {
+	return file_command_proto_rawDescGZIP(), []int{39, 0}
+}
+
 type ChangeQueue_Action int32
 
 const (
@@ -308,11 +365,11 @@ func (x ChangeQueue_Action) String() string {
 }
 
 func (ChangeQueue_Action) Descriptor() protoreflect.EnumDescriptor {
-	return file_command_proto_enumTypes[4].Descriptor()
+	return file_command_proto_enumTypes[5].Descriptor()
 }
 
 func (ChangeQueue_Action) Type() protoreflect.EnumType {
-	return &file_command_proto_enumTypes[4]
+	return &file_command_proto_enumTypes[5]
 }
 
 func (x ChangeQueue_Action) Number() protoreflect.EnumNumber {
@@ -360,11 +417,11 @@ func (x ChangeScript_Action) String() string {
 }
 
 func (ChangeScript_Action) Descriptor() protoreflect.EnumDescriptor {
-	return file_command_proto_enumTypes[5].Descriptor()
+	return file_command_proto_enumTypes[6].Descriptor()
 }
 
 func (ChangeScript_Action) Type() protoreflect.EnumType {
-	return &file_command_proto_enumTypes[5]
+	return &file_command_proto_enumTypes[6]
 }
 
 func (x ChangeScript_Action) Number() protoreflect.EnumNumber {
@@ -415,11 +472,11 @@ func (x Reseal_What) String() string {
 }
 
 func (Reseal_What) Descriptor() protoreflect.EnumDescriptor {
-	return file_command_proto_enumTypes[6].Descriptor()
+	return file_command_proto_enumTypes[7].Descriptor()
 }
 
 func (Reseal_What) Type() protoreflect.EnumType {
-	return &file_command_proto_enumTypes[6]
+	return &file_command_proto_enumTypes[7]
 }
 
 func (x Reseal_What) Number() protoreflect.EnumNumber {
@@ -4143,7 +4200,8 @@ type Enqueue struct {
 	Automatic bool `protobuf:"varint,10,opt,name=automatic,proto3" json:"automatic,omitempty"`
 	// Level 5, not with forward: a filter takes the message for spam. It is held,
 	// and its recipients count as refused.
-	Spam          bool `protobuf:"varint,11,opt,name=spam,proto3" json:"spam,omitempty"`
+	Spam          bool          `protobuf:"varint,11,opt,name=spam,proto3" json:"spam,omitempty"`
+	Cause         Enqueue_Cause `protobuf:"varint,12,opt,name=cause,proto3,enum=altmail.command.v1.Enqueue_Cause" json:"cause,omitempty"` // only with forward
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4253,6 +4311,13 @@ func (x *Enqueue) GetSpam() bool {
 		return x.Spam
 	}
 	return false
+}
+
+func (x *Enqueue) GetCause() Enqueue_Cause {
+	if x != nil {
+		return x.Cause
+	}
+	return Enqueue_INCOMING
 }
 
 // Begin starts an attempt on an entry that is due and not held. It ends the
@@ -6698,6 +6763,7 @@ type Result struct {
 	Results       []*Result `protobuf:"bytes,15,rep,name=results,proto3" json:"results,omitempty"`    // Batch: one for each command
 	Restored      uint32    `protobuf:"varint,16,opt,name=restored,proto3" json:"restored,omitempty"` // Undelete: messages
 	Created       uint32    `protobuf:"varint,17,opt,name=created,proto3" json:"created,omitempty"`   // Undelete: mailboxes
+	Limit         uint32    `protobuf:"varint,18,opt,name=limit,proto3" json:"limit,omitempty"`       // Enqueue: the mailstore.DailyLimit that holds the message
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6851,13 +6917,21 @@ func (x *Result) GetCreated() uint32 {
 	return 0
 }
 
+func (x *Result) GetLimit() uint32 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
 type Stored struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=altmail.command.v1.Code" json:"code,omitempty"`
 	UidValidity   uint32                 `protobuf:"varint,2,opt,name=uid_validity,json=uidValidity,proto3" json:"uid_validity,omitempty"`
 	Uid           uint32                 `protobuf:"varint,3,opt,name=uid,proto3" json:"uid,omitempty"`
 	Mailbox       uint32                 `protobuf:"varint,4,opt,name=mailbox,proto3" json:"mailbox,omitempty"`
-	Source        uint32                 `protobuf:"varint,5,opt,name=source,proto3" json:"source,omitempty"` // Copy: the UID it was copied from
+	Source        uint32                 `protobuf:"varint,5,opt,name=source,proto3" json:"source,omitempty"`                        // Copy: the UID it was copied from
+	AlertHold     uint32                 `protobuf:"varint,6,opt,name=alert_hold,json=alertHold,proto3" json:"alert_hold,omitempty"` // Deliver: the hold of the last effect with an alert
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6923,6 +6997,13 @@ func (x *Stored) GetMailbox() uint32 {
 func (x *Stored) GetSource() uint32 {
 	if x != nil {
 		return x.Source
+	}
+	return 0
+}
+
+func (x *Stored) GetAlertHold() uint32 {
+	if x != nil {
+		return x.AlertHold
 	}
 	return 0
 }
@@ -8363,7 +8444,7 @@ const file_command_proto_rawDesc = "" +
 	"\aold_key\x18\x02 \x01(\fR\x06oldKey\x12\x1f\n" +
 	"\vwrapped_key\x18\x03 \x01(\fR\n" +
 	"wrappedKey\x12\x18\n" +
-	"\asummary\x18\x04 \x01(\fR\asummary\"\xd3\x04\n" +
+	"\asummary\x18\x04 \x01(\fR\asummary\"\xd6\x05\n" +
 	"\aEnqueue\x12\x18\n" +
 	"\aaccount\x18\x01 \x01(\x06R\aaccount\x12\x12\n" +
 	"\x04body\x18\x02 \x01(\fR\x04body\x12\x1b\n" +
@@ -8376,7 +8457,8 @@ const file_command_proto_rawDesc = "" +
 	"\aforward\x18\t \x01(\bR\aforward\x12\x1c\n" +
 	"\tautomatic\x18\n" +
 	" \x01(\bR\tautomatic\x12\x12\n" +
-	"\x04spam\x18\v \x01(\bR\x04spam\x1a{\n" +
+	"\x04spam\x18\v \x01(\bR\x04spam\x127\n" +
+	"\x05cause\x18\f \x01(\x0e2!.altmail.command.v1.Enqueue.CauseR\x05cause\x1a{\n" +
 	"\x05Entry\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x1a\n" +
 	"\benvelope\x18\x02 \x01(\fR\benvelope\x12\x10\n" +
@@ -8391,7 +8473,14 @@ const file_command_proto_rawDesc = "" +
 	"recipients\x12%\n" +
 	"\x0enew_recipients\x18\x02 \x01(\rR\rnewRecipients\x12\x18\n" +
 	"\aentries\x18\x03 \x01(\rR\aentries\x12\x14\n" +
-	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"?\n" +
+	"\x05bytes\x18\x04 \x01(\x04R\x05bytes\"H\n" +
+	"\x05Cause\x12\f\n" +
+	"\bINCOMING\x10\x00\x12\r\n" +
+	"\tSUBMITTED\x10\x01\x12\t\n" +
+	"\x05REPLY\x10\x02\x12\v\n" +
+	"\aWARNING\x10\x03\x12\n" +
+	"\n" +
+	"\x06EXEMPT\x10\x04\"?\n" +
 	"\x05Begin\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\fR\x04node\x12\x12\n" +
@@ -8620,7 +8709,7 @@ const file_command_proto_rawDesc = "" +
 	"\x05TOKEN\x10\x03\x12\v\n" +
 	"\aSETTING\x10\x04\" \n" +
 	"\bDropRoot\x12\x14\n" +
-	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xbe\x04\n" +
+	"\x05epoch\x18\x01 \x01(\rR\x05epoch\"\xd4\x04\n" +
 	"\x06Result\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12\x16\n" +
 	"\x06modseq\x18\x02 \x01(\x04R\x06modseq\x122\n" +
@@ -8639,13 +8728,16 @@ const file_command_proto_rawDesc = "" +
 	"\x05alert\x18\x0e \x01(\bR\x05alert\x124\n" +
 	"\aresults\x18\x0f \x03(\v2\x1a.altmail.command.v1.ResultR\aresults\x12\x1a\n" +
 	"\brestored\x18\x10 \x01(\rR\brestored\x12\x18\n" +
-	"\acreated\x18\x11 \x01(\rR\acreated\"\x9d\x01\n" +
+	"\acreated\x18\x11 \x01(\rR\acreated\x12\x14\n" +
+	"\x05limit\x18\x12 \x01(\rR\x05limit\"\xbc\x01\n" +
 	"\x06Stored\x12,\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x18.altmail.command.v1.CodeR\x04code\x12!\n" +
 	"\fuid_validity\x18\x02 \x01(\rR\vuidValidity\x12\x10\n" +
 	"\x03uid\x18\x03 \x01(\rR\x03uid\x12\x18\n" +
 	"\amailbox\x18\x04 \x01(\rR\amailbox\x12\x16\n" +
-	"\x06source\x18\x05 \x01(\rR\x06source\"\x1b\n" +
+	"\x06source\x18\x05 \x01(\rR\x06source\x12\x1d\n" +
+	"\n" +
+	"alert_hold\x18\x06 \x01(\rR\talertHold\"\x1b\n" +
 	"\aChanged\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid*l\n" +
 	"\rAccountStatus\x12\x1a\n" +
@@ -8691,251 +8783,253 @@ func file_command_proto_rawDescGZIP() []byte {
 	return file_command_proto_rawDescData
 }
 
-var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 7)
+var file_command_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
 var file_command_proto_msgTypes = make([]protoimpl.MessageInfo, 97)
 var file_command_proto_goTypes = []any{
 	(AccountStatus)(0),            // 0: altmail.command.v1.AccountStatus
 	(Code)(0),                     // 1: altmail.command.v1.Code
 	(StoreFlags_Mode)(0),          // 2: altmail.command.v1.StoreFlags.Mode
 	(SetACL_Mode)(0),              // 3: altmail.command.v1.SetACL.Mode
-	(ChangeQueue_Action)(0),       // 4: altmail.command.v1.ChangeQueue.Action
-	(ChangeScript_Action)(0),      // 5: altmail.command.v1.ChangeScript.Action
-	(Reseal_What)(0),              // 6: altmail.command.v1.Reseal.What
-	(*Command)(nil),               // 7: altmail.command.v1.Command
-	(*Actor)(nil),                 // 8: altmail.command.v1.Actor
-	(*Name)(nil),                  // 9: altmail.command.v1.Name
-	(*Keyword)(nil),               // 10: altmail.command.v1.Keyword
-	(*Content)(nil),               // 11: altmail.command.v1.Content
-	(*Placed)(nil),                // 12: altmail.command.v1.Placed
-	(*UIDRange)(nil),              // 13: altmail.command.v1.UIDRange
-	(*OpenAccount)(nil),           // 14: altmail.command.v1.OpenAccount
-	(*UpdateAccount)(nil),         // 15: altmail.command.v1.UpdateAccount
-	(*CloseAccount)(nil),          // 16: altmail.command.v1.CloseAccount
-	(*Deliver)(nil),               // 17: altmail.command.v1.Deliver
-	(*Filtered)(nil),              // 18: altmail.command.v1.Filtered
-	(*Append)(nil),                // 19: altmail.command.v1.Append
-	(*Batch)(nil),                 // 20: altmail.command.v1.Batch
-	(*StoreFlags)(nil),            // 21: altmail.command.v1.StoreFlags
-	(*Expunge)(nil),               // 22: altmail.command.v1.Expunge
-	(*Copy)(nil),                  // 23: altmail.command.v1.Copy
-	(*CreateMailbox)(nil),         // 24: altmail.command.v1.CreateMailbox
-	(*DeleteMailbox)(nil),         // 25: altmail.command.v1.DeleteMailbox
-	(*RenameMailboxes)(nil),       // 26: altmail.command.v1.RenameMailboxes
-	(*Subscribe)(nil),             // 27: altmail.command.v1.Subscribe
-	(*TouchRecent)(nil),           // 28: altmail.command.v1.TouchRecent
-	(*Purge)(nil),                 // 29: altmail.command.v1.Purge
-	(*SetUndelete)(nil),           // 30: altmail.command.v1.SetUndelete
-	(*Undelete)(nil),              // 31: altmail.command.v1.Undelete
-	(*PurgeDeleted)(nil),          // 32: altmail.command.v1.PurgeDeleted
-	(*DropContents)(nil),          // 33: altmail.command.v1.DropContents
-	(*OpenHandoff)(nil),           // 34: altmail.command.v1.OpenHandoff
-	(*CloseHandoff)(nil),          // 35: altmail.command.v1.CloseHandoff
-	(*BodyLost)(nil),              // 36: altmail.command.v1.BodyLost
-	(*SetOffload)(nil),            // 37: altmail.command.v1.SetOffload
-	(*Offload)(nil),               // 38: altmail.command.v1.Offload
-	(*Recall)(nil),                // 39: altmail.command.v1.Recall
-	(*Jump)(nil),                  // 40: altmail.command.v1.Jump
-	(*SetMetadata)(nil),           // 41: altmail.command.v1.SetMetadata
-	(*SetACL)(nil),                // 42: altmail.command.v1.SetACL
-	(*BeginImport)(nil),           // 43: altmail.command.v1.BeginImport
-	(*AdoptMailbox)(nil),          // 44: altmail.command.v1.AdoptMailbox
-	(*ResealMail)(nil),            // 45: altmail.command.v1.ResealMail
-	(*Enqueue)(nil),               // 46: altmail.command.v1.Enqueue
-	(*Begin)(nil),                 // 47: altmail.command.v1.Begin
-	(*Claim)(nil),                 // 48: altmail.command.v1.Claim
-	(*Finish)(nil),                // 49: altmail.command.v1.Finish
-	(*ChangeQueue)(nil),           // 50: altmail.command.v1.ChangeQueue
-	(*SetSending)(nil),            // 51: altmail.command.v1.SetSending
-	(*AddTrace)(nil),              // 52: altmail.command.v1.AddTrace
-	(*ExpireTrace)(nil),           // 53: altmail.command.v1.ExpireTrace
-	(*PutScript)(nil),             // 54: altmail.command.v1.PutScript
-	(*ChangeScript)(nil),          // 55: altmail.command.v1.ChangeScript
-	(*SetLevel)(nil),              // 56: altmail.command.v1.SetLevel
-	(*PutNode)(nil),               // 57: altmail.command.v1.PutNode
-	(*RemoveNode)(nil),            // 58: altmail.command.v1.RemoveNode
-	(*PutToken)(nil),              // 59: altmail.command.v1.PutToken
-	(*UseToken)(nil),              // 60: altmail.command.v1.UseToken
-	(*PutDomain)(nil),             // 61: altmail.command.v1.PutDomain
-	(*RemoveDomain)(nil),          // 62: altmail.command.v1.RemoveDomain
-	(*AddAccount)(nil),            // 63: altmail.command.v1.AddAccount
-	(*Credential)(nil),            // 64: altmail.command.v1.Credential
-	(*SetAccountStatus)(nil),      // 65: altmail.command.v1.SetAccountStatus
-	(*SetQuota)(nil),              // 66: altmail.command.v1.SetQuota
-	(*SetCredential)(nil),         // 67: altmail.command.v1.SetCredential
-	(*RemoveCredential)(nil),      // 68: altmail.command.v1.RemoveCredential
-	(*AddAddress)(nil),            // 69: altmail.command.v1.AddAddress
-	(*RemoveAddress)(nil),         // 70: altmail.command.v1.RemoveAddress
-	(*ChangeAccount)(nil),         // 71: altmail.command.v1.ChangeAccount
-	(*ReleaseHold)(nil),           // 72: altmail.command.v1.ReleaseHold
-	(*PutRecord)(nil),             // 73: altmail.command.v1.PutRecord
-	(*ShredAccount)(nil),          // 74: altmail.command.v1.ShredAccount
-	(*PutGroup)(nil),              // 75: altmail.command.v1.PutGroup
-	(*PutShare)(nil),              // 76: altmail.command.v1.PutShare
-	(*RemoveShare)(nil),           // 77: altmail.command.v1.RemoveShare
-	(*PutSetting)(nil),            // 78: altmail.command.v1.PutSetting
-	(*Audit)(nil),                 // 79: altmail.command.v1.Audit
-	(*KeepAudit)(nil),             // 80: altmail.command.v1.KeepAudit
-	(*BeginRoot)(nil),             // 81: altmail.command.v1.BeginRoot
-	(*UseRoot)(nil),               // 82: altmail.command.v1.UseRoot
-	(*Reseal)(nil),                // 83: altmail.command.v1.Reseal
-	(*DropRoot)(nil),              // 84: altmail.command.v1.DropRoot
-	(*Result)(nil),                // 85: altmail.command.v1.Result
-	(*Stored)(nil),                // 86: altmail.command.v1.Stored
-	(*Changed)(nil),               // 87: altmail.command.v1.Changed
-	(*Actor_Need)(nil),            // 88: altmail.command.v1.Actor.Need
-	(*Deliver_To)(nil),            // 89: altmail.command.v1.Deliver.To
-	(*Filtered_Mark)(nil),         // 90: altmail.command.v1.Filtered.Mark
-	(*Filtered_Copy)(nil),         // 91: altmail.command.v1.Filtered.Copy
-	(*Filtered_Effect)(nil),       // 92: altmail.command.v1.Filtered.Effect
-	(*RenameMailboxes_Item)(nil),  // 93: altmail.command.v1.RenameMailboxes.Item
-	(*OpenHandoff_Item)(nil),      // 94: altmail.command.v1.OpenHandoff.Item
-	(*Offload_Item)(nil),          // 95: altmail.command.v1.Offload.Item
-	(*SetMetadata_Entry)(nil),     // 96: altmail.command.v1.SetMetadata.Entry
-	(*ResealMail_Item)(nil),       // 97: altmail.command.v1.ResealMail.Item
-	(*Enqueue_Entry)(nil),         // 98: altmail.command.v1.Enqueue.Entry
-	(*Enqueue_Limits)(nil),        // 99: altmail.command.v1.Enqueue.Limits
-	(*Finish_Recipient)(nil),      // 100: altmail.command.v1.Finish.Recipient
-	(*AddTrace_Event)(nil),        // 101: altmail.command.v1.AddTrace.Event
-	(*ChangeAccount_Setting)(nil), // 102: altmail.command.v1.ChangeAccount.Setting
-	(*Reseal_Item)(nil),           // 103: altmail.command.v1.Reseal.Item
+	(Enqueue_Cause)(0),            // 4: altmail.command.v1.Enqueue.Cause
+	(ChangeQueue_Action)(0),       // 5: altmail.command.v1.ChangeQueue.Action
+	(ChangeScript_Action)(0),      // 6: altmail.command.v1.ChangeScript.Action
+	(Reseal_What)(0),              // 7: altmail.command.v1.Reseal.What
+	(*Command)(nil),               // 8: altmail.command.v1.Command
+	(*Actor)(nil),                 // 9: altmail.command.v1.Actor
+	(*Name)(nil),                  // 10: altmail.command.v1.Name
+	(*Keyword)(nil),               // 11: altmail.command.v1.Keyword
+	(*Content)(nil),               // 12: altmail.command.v1.Content
+	(*Placed)(nil),                // 13: altmail.command.v1.Placed
+	(*UIDRange)(nil),              // 14: altmail.command.v1.UIDRange
+	(*OpenAccount)(nil),           // 15: altmail.command.v1.OpenAccount
+	(*UpdateAccount)(nil),         // 16: altmail.command.v1.UpdateAccount
+	(*CloseAccount)(nil),          // 17: altmail.command.v1.CloseAccount
+	(*Deliver)(nil),               // 18: altmail.command.v1.Deliver
+	(*Filtered)(nil),              // 19: altmail.command.v1.Filtered
+	(*Append)(nil),                // 20: altmail.command.v1.Append
+	(*Batch)(nil),                 // 21: altmail.command.v1.Batch
+	(*StoreFlags)(nil),            // 22: altmail.command.v1.StoreFlags
+	(*Expunge)(nil),               // 23: altmail.command.v1.Expunge
+	(*Copy)(nil),                  // 24: altmail.command.v1.Copy
+	(*CreateMailbox)(nil),         // 25: altmail.command.v1.CreateMailbox
+	(*DeleteMailbox)(nil),         // 26: altmail.command.v1.DeleteMailbox
+	(*RenameMailboxes)(nil),       // 27: altmail.command.v1.RenameMailboxes
+	(*Subscribe)(nil),             // 28: altmail.command.v1.Subscribe
+	(*TouchRecent)(nil),           // 29: altmail.command.v1.TouchRecent
+	(*Purge)(nil),                 // 30: altmail.command.v1.Purge
+	(*SetUndelete)(nil),           // 31: altmail.command.v1.SetUndelete
+	(*Undelete)(nil),              // 32: altmail.command.v1.Undelete
+	(*PurgeDeleted)(nil),          // 33: altmail.command.v1.PurgeDeleted
+	(*DropContents)(nil),          // 34: altmail.command.v1.DropContents
+	(*OpenHandoff)(nil),           // 35: altmail.command.v1.OpenHandoff
+	(*CloseHandoff)(nil),          // 36: altmail.command.v1.CloseHandoff
+	(*BodyLost)(nil),              // 37: altmail.command.v1.BodyLost
+	(*SetOffload)(nil),            // 38: altmail.command.v1.SetOffload
+	(*Offload)(nil),               // 39: altmail.command.v1.Offload
+	(*Recall)(nil),                // 40: altmail.command.v1.Recall
+	(*Jump)(nil),                  // 41: altmail.command.v1.Jump
+	(*SetMetadata)(nil),           // 42: altmail.command.v1.SetMetadata
+	(*SetACL)(nil),                // 43: altmail.command.v1.SetACL
+	(*BeginImport)(nil),           // 44: altmail.command.v1.BeginImport
+	(*AdoptMailbox)(nil),          // 45: altmail.command.v1.AdoptMailbox
+	(*ResealMail)(nil),            // 46: altmail.command.v1.ResealMail
+	(*Enqueue)(nil),               // 47: altmail.command.v1.Enqueue
+	(*Begin)(nil),                 // 48: altmail.command.v1.Begin
+	(*Claim)(nil),                 // 49: altmail.command.v1.Claim
+	(*Finish)(nil),                // 50: altmail.command.v1.Finish
+	(*ChangeQueue)(nil),           // 51: altmail.command.v1.ChangeQueue
+	(*SetSending)(nil),            // 52: altmail.command.v1.SetSending
+	(*AddTrace)(nil),              // 53: altmail.command.v1.AddTrace
+	(*ExpireTrace)(nil),           // 54: altmail.command.v1.ExpireTrace
+	(*PutScript)(nil),             // 55: altmail.command.v1.PutScript
+	(*ChangeScript)(nil),          // 56: altmail.command.v1.ChangeScript
+	(*SetLevel)(nil),              // 57: altmail.command.v1.SetLevel
+	(*PutNode)(nil),               // 58: altmail.command.v1.PutNode
+	(*RemoveNode)(nil),            // 59: altmail.command.v1.RemoveNode
+	(*PutToken)(nil),              // 60: altmail.command.v1.PutToken
+	(*UseToken)(nil),              // 61: altmail.command.v1.UseToken
+	(*PutDomain)(nil),             // 62: altmail.command.v1.PutDomain
+	(*RemoveDomain)(nil),          // 63: altmail.command.v1.RemoveDomain
+	(*AddAccount)(nil),            // 64: altmail.command.v1.AddAccount
+	(*Credential)(nil),            // 65: altmail.command.v1.Credential
+	(*SetAccountStatus)(nil),      // 66: altmail.command.v1.SetAccountStatus
+	(*SetQuota)(nil),              // 67: altmail.command.v1.SetQuota
+	(*SetCredential)(nil),         // 68: altmail.command.v1.SetCredential
+	(*RemoveCredential)(nil),      // 69: altmail.command.v1.RemoveCredential
+	(*AddAddress)(nil),            // 70: altmail.command.v1.AddAddress
+	(*RemoveAddress)(nil),         // 71: altmail.command.v1.RemoveAddress
+	(*ChangeAccount)(nil),         // 72: altmail.command.v1.ChangeAccount
+	(*ReleaseHold)(nil),           // 73: altmail.command.v1.ReleaseHold
+	(*PutRecord)(nil),             // 74: altmail.command.v1.PutRecord
+	(*ShredAccount)(nil),          // 75: altmail.command.v1.ShredAccount
+	(*PutGroup)(nil),              // 76: altmail.command.v1.PutGroup
+	(*PutShare)(nil),              // 77: altmail.command.v1.PutShare
+	(*RemoveShare)(nil),           // 78: altmail.command.v1.RemoveShare
+	(*PutSetting)(nil),            // 79: altmail.command.v1.PutSetting
+	(*Audit)(nil),                 // 80: altmail.command.v1.Audit
+	(*KeepAudit)(nil),             // 81: altmail.command.v1.KeepAudit
+	(*BeginRoot)(nil),             // 82: altmail.command.v1.BeginRoot
+	(*UseRoot)(nil),               // 83: altmail.command.v1.UseRoot
+	(*Reseal)(nil),                // 84: altmail.command.v1.Reseal
+	(*DropRoot)(nil),              // 85: altmail.command.v1.DropRoot
+	(*Result)(nil),                // 86: altmail.command.v1.Result
+	(*Stored)(nil),                // 87: altmail.command.v1.Stored
+	(*Changed)(nil),               // 88: altmail.command.v1.Changed
+	(*Actor_Need)(nil),            // 89: altmail.command.v1.Actor.Need
+	(*Deliver_To)(nil),            // 90: altmail.command.v1.Deliver.To
+	(*Filtered_Mark)(nil),         // 91: altmail.command.v1.Filtered.Mark
+	(*Filtered_Copy)(nil),         // 92: altmail.command.v1.Filtered.Copy
+	(*Filtered_Effect)(nil),       // 93: altmail.command.v1.Filtered.Effect
+	(*RenameMailboxes_Item)(nil),  // 94: altmail.command.v1.RenameMailboxes.Item
+	(*OpenHandoff_Item)(nil),      // 95: altmail.command.v1.OpenHandoff.Item
+	(*Offload_Item)(nil),          // 96: altmail.command.v1.Offload.Item
+	(*SetMetadata_Entry)(nil),     // 97: altmail.command.v1.SetMetadata.Entry
+	(*ResealMail_Item)(nil),       // 98: altmail.command.v1.ResealMail.Item
+	(*Enqueue_Entry)(nil),         // 99: altmail.command.v1.Enqueue.Entry
+	(*Enqueue_Limits)(nil),        // 100: altmail.command.v1.Enqueue.Limits
+	(*Finish_Recipient)(nil),      // 101: altmail.command.v1.Finish.Recipient
+	(*AddTrace_Event)(nil),        // 102: altmail.command.v1.AddTrace.Event
+	(*ChangeAccount_Setting)(nil), // 103: altmail.command.v1.ChangeAccount.Setting
+	(*Reseal_Item)(nil),           // 104: altmail.command.v1.Reseal.Item
 }
 var file_command_proto_depIdxs = []int32{
-	8,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
-	14,  // 1: altmail.command.v1.Command.open_account:type_name -> altmail.command.v1.OpenAccount
-	15,  // 2: altmail.command.v1.Command.update_account:type_name -> altmail.command.v1.UpdateAccount
-	16,  // 3: altmail.command.v1.Command.close_account:type_name -> altmail.command.v1.CloseAccount
-	17,  // 4: altmail.command.v1.Command.deliver:type_name -> altmail.command.v1.Deliver
-	19,  // 5: altmail.command.v1.Command.append:type_name -> altmail.command.v1.Append
-	21,  // 6: altmail.command.v1.Command.store_flags:type_name -> altmail.command.v1.StoreFlags
-	22,  // 7: altmail.command.v1.Command.expunge:type_name -> altmail.command.v1.Expunge
-	23,  // 8: altmail.command.v1.Command.copy:type_name -> altmail.command.v1.Copy
-	24,  // 9: altmail.command.v1.Command.create_mailbox:type_name -> altmail.command.v1.CreateMailbox
-	25,  // 10: altmail.command.v1.Command.delete_mailbox:type_name -> altmail.command.v1.DeleteMailbox
-	26,  // 11: altmail.command.v1.Command.rename_mailboxes:type_name -> altmail.command.v1.RenameMailboxes
-	27,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
-	28,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
-	29,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
-	34,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
-	35,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
-	36,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
-	40,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
-	41,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
-	42,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
-	43,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
-	44,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
-	45,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
-	46,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
-	47,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
-	48,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
-	49,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
-	50,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
-	51,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
-	52,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
-	53,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
-	56,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
-	54,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
-	55,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
-	20,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
-	30,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
-	31,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
-	32,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
-	37,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
-	38,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
-	39,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
-	33,  // 42: altmail.command.v1.Command.drop_contents:type_name -> altmail.command.v1.DropContents
-	57,  // 43: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
-	58,  // 44: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
-	59,  // 45: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
-	60,  // 46: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
-	61,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
-	62,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
-	63,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
-	65,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
-	67,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
-	68,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
-	69,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
-	70,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
-	75,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
-	78,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
-	74,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
-	66,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
-	76,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
-	77,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
-	79,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
-	80,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
-	81,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
-	82,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
-	83,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
-	84,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
-	73,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
-	71,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
-	72,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
-	88,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
-	11,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
-	10,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
-	24,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
-	89,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
-	90,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
-	11,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
-	91,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
-	92,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
-	12,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
-	7,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
-	13,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
+	9,   // 0: altmail.command.v1.Command.as:type_name -> altmail.command.v1.Actor
+	15,  // 1: altmail.command.v1.Command.open_account:type_name -> altmail.command.v1.OpenAccount
+	16,  // 2: altmail.command.v1.Command.update_account:type_name -> altmail.command.v1.UpdateAccount
+	17,  // 3: altmail.command.v1.Command.close_account:type_name -> altmail.command.v1.CloseAccount
+	18,  // 4: altmail.command.v1.Command.deliver:type_name -> altmail.command.v1.Deliver
+	20,  // 5: altmail.command.v1.Command.append:type_name -> altmail.command.v1.Append
+	22,  // 6: altmail.command.v1.Command.store_flags:type_name -> altmail.command.v1.StoreFlags
+	23,  // 7: altmail.command.v1.Command.expunge:type_name -> altmail.command.v1.Expunge
+	24,  // 8: altmail.command.v1.Command.copy:type_name -> altmail.command.v1.Copy
+	25,  // 9: altmail.command.v1.Command.create_mailbox:type_name -> altmail.command.v1.CreateMailbox
+	26,  // 10: altmail.command.v1.Command.delete_mailbox:type_name -> altmail.command.v1.DeleteMailbox
+	27,  // 11: altmail.command.v1.Command.rename_mailboxes:type_name -> altmail.command.v1.RenameMailboxes
+	28,  // 12: altmail.command.v1.Command.subscribe:type_name -> altmail.command.v1.Subscribe
+	29,  // 13: altmail.command.v1.Command.touch_recent:type_name -> altmail.command.v1.TouchRecent
+	30,  // 14: altmail.command.v1.Command.purge:type_name -> altmail.command.v1.Purge
+	35,  // 15: altmail.command.v1.Command.open_handoff:type_name -> altmail.command.v1.OpenHandoff
+	36,  // 16: altmail.command.v1.Command.close_handoff:type_name -> altmail.command.v1.CloseHandoff
+	37,  // 17: altmail.command.v1.Command.body_lost:type_name -> altmail.command.v1.BodyLost
+	41,  // 18: altmail.command.v1.Command.jump:type_name -> altmail.command.v1.Jump
+	42,  // 19: altmail.command.v1.Command.set_metadata:type_name -> altmail.command.v1.SetMetadata
+	43,  // 20: altmail.command.v1.Command.set_acl:type_name -> altmail.command.v1.SetACL
+	44,  // 21: altmail.command.v1.Command.begin_import:type_name -> altmail.command.v1.BeginImport
+	45,  // 22: altmail.command.v1.Command.adopt_mailbox:type_name -> altmail.command.v1.AdoptMailbox
+	46,  // 23: altmail.command.v1.Command.reseal_mail:type_name -> altmail.command.v1.ResealMail
+	47,  // 24: altmail.command.v1.Command.enqueue:type_name -> altmail.command.v1.Enqueue
+	48,  // 25: altmail.command.v1.Command.begin:type_name -> altmail.command.v1.Begin
+	49,  // 26: altmail.command.v1.Command.claim:type_name -> altmail.command.v1.Claim
+	50,  // 27: altmail.command.v1.Command.finish:type_name -> altmail.command.v1.Finish
+	51,  // 28: altmail.command.v1.Command.change_queue:type_name -> altmail.command.v1.ChangeQueue
+	52,  // 29: altmail.command.v1.Command.set_sending:type_name -> altmail.command.v1.SetSending
+	53,  // 30: altmail.command.v1.Command.add_trace:type_name -> altmail.command.v1.AddTrace
+	54,  // 31: altmail.command.v1.Command.expire_trace:type_name -> altmail.command.v1.ExpireTrace
+	57,  // 32: altmail.command.v1.Command.set_level:type_name -> altmail.command.v1.SetLevel
+	55,  // 33: altmail.command.v1.Command.put_script:type_name -> altmail.command.v1.PutScript
+	56,  // 34: altmail.command.v1.Command.change_script:type_name -> altmail.command.v1.ChangeScript
+	21,  // 35: altmail.command.v1.Command.batch:type_name -> altmail.command.v1.Batch
+	31,  // 36: altmail.command.v1.Command.set_undelete:type_name -> altmail.command.v1.SetUndelete
+	32,  // 37: altmail.command.v1.Command.undelete:type_name -> altmail.command.v1.Undelete
+	33,  // 38: altmail.command.v1.Command.purge_deleted:type_name -> altmail.command.v1.PurgeDeleted
+	38,  // 39: altmail.command.v1.Command.set_offload:type_name -> altmail.command.v1.SetOffload
+	39,  // 40: altmail.command.v1.Command.offload:type_name -> altmail.command.v1.Offload
+	40,  // 41: altmail.command.v1.Command.recall:type_name -> altmail.command.v1.Recall
+	34,  // 42: altmail.command.v1.Command.drop_contents:type_name -> altmail.command.v1.DropContents
+	58,  // 43: altmail.command.v1.Command.put_node:type_name -> altmail.command.v1.PutNode
+	59,  // 44: altmail.command.v1.Command.remove_node:type_name -> altmail.command.v1.RemoveNode
+	60,  // 45: altmail.command.v1.Command.put_token:type_name -> altmail.command.v1.PutToken
+	61,  // 46: altmail.command.v1.Command.use_token:type_name -> altmail.command.v1.UseToken
+	62,  // 47: altmail.command.v1.Command.put_domain:type_name -> altmail.command.v1.PutDomain
+	63,  // 48: altmail.command.v1.Command.remove_domain:type_name -> altmail.command.v1.RemoveDomain
+	64,  // 49: altmail.command.v1.Command.add_account:type_name -> altmail.command.v1.AddAccount
+	66,  // 50: altmail.command.v1.Command.set_account_status:type_name -> altmail.command.v1.SetAccountStatus
+	68,  // 51: altmail.command.v1.Command.set_credential:type_name -> altmail.command.v1.SetCredential
+	69,  // 52: altmail.command.v1.Command.remove_credential:type_name -> altmail.command.v1.RemoveCredential
+	70,  // 53: altmail.command.v1.Command.add_address:type_name -> altmail.command.v1.AddAddress
+	71,  // 54: altmail.command.v1.Command.remove_address:type_name -> altmail.command.v1.RemoveAddress
+	76,  // 55: altmail.command.v1.Command.put_group:type_name -> altmail.command.v1.PutGroup
+	79,  // 56: altmail.command.v1.Command.put_setting:type_name -> altmail.command.v1.PutSetting
+	75,  // 57: altmail.command.v1.Command.shred_account:type_name -> altmail.command.v1.ShredAccount
+	67,  // 58: altmail.command.v1.Command.set_quota:type_name -> altmail.command.v1.SetQuota
+	77,  // 59: altmail.command.v1.Command.put_share:type_name -> altmail.command.v1.PutShare
+	78,  // 60: altmail.command.v1.Command.remove_share:type_name -> altmail.command.v1.RemoveShare
+	80,  // 61: altmail.command.v1.Command.audit:type_name -> altmail.command.v1.Audit
+	81,  // 62: altmail.command.v1.Command.keep_audit:type_name -> altmail.command.v1.KeepAudit
+	82,  // 63: altmail.command.v1.Command.begin_root:type_name -> altmail.command.v1.BeginRoot
+	83,  // 64: altmail.command.v1.Command.use_root:type_name -> altmail.command.v1.UseRoot
+	84,  // 65: altmail.command.v1.Command.reseal:type_name -> altmail.command.v1.Reseal
+	85,  // 66: altmail.command.v1.Command.drop_root:type_name -> altmail.command.v1.DropRoot
+	74,  // 67: altmail.command.v1.Command.put_record:type_name -> altmail.command.v1.PutRecord
+	72,  // 68: altmail.command.v1.Command.change_account:type_name -> altmail.command.v1.ChangeAccount
+	73,  // 69: altmail.command.v1.Command.release_hold:type_name -> altmail.command.v1.ReleaseHold
+	89,  // 70: altmail.command.v1.Actor.needs:type_name -> altmail.command.v1.Actor.Need
+	12,  // 71: altmail.command.v1.Placed.content:type_name -> altmail.command.v1.Content
+	11,  // 72: altmail.command.v1.Placed.keywords:type_name -> altmail.command.v1.Keyword
+	25,  // 73: altmail.command.v1.OpenAccount.mailboxes:type_name -> altmail.command.v1.CreateMailbox
+	90,  // 74: altmail.command.v1.Deliver.to:type_name -> altmail.command.v1.Deliver.To
+	91,  // 75: altmail.command.v1.Filtered.checks:type_name -> altmail.command.v1.Filtered.Mark
+	12,  // 76: altmail.command.v1.Filtered.contents:type_name -> altmail.command.v1.Content
+	92,  // 77: altmail.command.v1.Filtered.copies:type_name -> altmail.command.v1.Filtered.Copy
+	93,  // 78: altmail.command.v1.Filtered.effects:type_name -> altmail.command.v1.Filtered.Effect
+	13,  // 79: altmail.command.v1.Append.messages:type_name -> altmail.command.v1.Placed
+	8,   // 80: altmail.command.v1.Batch.commands:type_name -> altmail.command.v1.Command
+	14,  // 81: altmail.command.v1.StoreFlags.uids:type_name -> altmail.command.v1.UIDRange
 	2,   // 82: altmail.command.v1.StoreFlags.mode:type_name -> altmail.command.v1.StoreFlags.Mode
-	10,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
-	13,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
-	13,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
-	9,   // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
-	93,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
-	9,   // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
-	24,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
-	94,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
-	95,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
-	96,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
+	11,  // 83: altmail.command.v1.StoreFlags.keywords:type_name -> altmail.command.v1.Keyword
+	14,  // 84: altmail.command.v1.Expunge.uids:type_name -> altmail.command.v1.UIDRange
+	14,  // 85: altmail.command.v1.Copy.uids:type_name -> altmail.command.v1.UIDRange
+	10,  // 86: altmail.command.v1.CreateMailbox.name:type_name -> altmail.command.v1.Name
+	94,  // 87: altmail.command.v1.RenameMailboxes.items:type_name -> altmail.command.v1.RenameMailboxes.Item
+	10,  // 88: altmail.command.v1.Subscribe.name:type_name -> altmail.command.v1.Name
+	25,  // 89: altmail.command.v1.Undelete.create:type_name -> altmail.command.v1.CreateMailbox
+	95,  // 90: altmail.command.v1.OpenHandoff.items:type_name -> altmail.command.v1.OpenHandoff.Item
+	96,  // 91: altmail.command.v1.Offload.items:type_name -> altmail.command.v1.Offload.Item
+	97,  // 92: altmail.command.v1.SetMetadata.entries:type_name -> altmail.command.v1.SetMetadata.Entry
 	3,   // 93: altmail.command.v1.SetACL.mode:type_name -> altmail.command.v1.SetACL.Mode
-	97,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
-	98,  // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
-	99,  // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
-	100, // 97: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
-	12,  // 98: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
-	4,   // 99: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
-	101, // 100: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
-	5,   // 101: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
-	9,   // 102: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
-	9,   // 103: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
-	64,  // 104: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
-	73,  // 105: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
-	0,   // 106: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
-	0,   // 107: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
-	64,  // 108: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
-	9,   // 109: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
-	73,  // 110: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
-	9,   // 111: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
-	102, // 112: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
-	7,   // 113: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
-	103, // 114: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
-	1,   // 115: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
-	86,  // 116: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
-	87,  // 117: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
-	13,  // 118: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
-	85,  // 119: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
-	1,   // 120: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
-	12,  // 121: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
-	18,  // 122: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
-	101, // 123: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
-	24,  // 124: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
-	10,  // 125: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
-	90,  // 126: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
-	46,  // 127: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
-	91,  // 128: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
-	9,   // 129: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
-	6,   // 130: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
-	131, // [131:131] is the sub-list for method output_type
-	131, // [131:131] is the sub-list for method input_type
-	131, // [131:131] is the sub-list for extension type_name
-	131, // [131:131] is the sub-list for extension extendee
-	0,   // [0:131] is the sub-list for field type_name
+	98,  // 94: altmail.command.v1.ResealMail.items:type_name -> altmail.command.v1.ResealMail.Item
+	99,  // 95: altmail.command.v1.Enqueue.entries:type_name -> altmail.command.v1.Enqueue.Entry
+	100, // 96: altmail.command.v1.Enqueue.limits:type_name -> altmail.command.v1.Enqueue.Limits
+	4,   // 97: altmail.command.v1.Enqueue.cause:type_name -> altmail.command.v1.Enqueue.Cause
+	101, // 98: altmail.command.v1.Finish.recipients:type_name -> altmail.command.v1.Finish.Recipient
+	13,  // 99: altmail.command.v1.Finish.notice:type_name -> altmail.command.v1.Placed
+	5,   // 100: altmail.command.v1.ChangeQueue.action:type_name -> altmail.command.v1.ChangeQueue.Action
+	102, // 101: altmail.command.v1.AddTrace.events:type_name -> altmail.command.v1.AddTrace.Event
+	6,   // 102: altmail.command.v1.ChangeScript.action:type_name -> altmail.command.v1.ChangeScript.Action
+	10,  // 103: altmail.command.v1.PutDomain.domain:type_name -> altmail.command.v1.Name
+	10,  // 104: altmail.command.v1.AddAccount.address:type_name -> altmail.command.v1.Name
+	65,  // 105: altmail.command.v1.AddAccount.credential:type_name -> altmail.command.v1.Credential
+	74,  // 106: altmail.command.v1.AddAccount.record:type_name -> altmail.command.v1.PutRecord
+	0,   // 107: altmail.command.v1.SetAccountStatus.status:type_name -> altmail.command.v1.AccountStatus
+	0,   // 108: altmail.command.v1.SetAccountStatus.from:type_name -> altmail.command.v1.AccountStatus
+	65,  // 109: altmail.command.v1.SetCredential.credential:type_name -> altmail.command.v1.Credential
+	10,  // 110: altmail.command.v1.AddAddress.address:type_name -> altmail.command.v1.Name
+	74,  // 111: altmail.command.v1.ChangeAccount.records:type_name -> altmail.command.v1.PutRecord
+	10,  // 112: altmail.command.v1.ChangeAccount.add:type_name -> altmail.command.v1.Name
+	103, // 113: altmail.command.v1.ChangeAccount.settings:type_name -> altmail.command.v1.ChangeAccount.Setting
+	8,   // 114: altmail.command.v1.Audit.command:type_name -> altmail.command.v1.Command
+	104, // 115: altmail.command.v1.Reseal.items:type_name -> altmail.command.v1.Reseal.Item
+	1,   // 116: altmail.command.v1.Result.code:type_name -> altmail.command.v1.Code
+	87,  // 117: altmail.command.v1.Result.stored:type_name -> altmail.command.v1.Stored
+	88,  // 118: altmail.command.v1.Result.changed:type_name -> altmail.command.v1.Changed
+	14,  // 119: altmail.command.v1.Result.expunged:type_name -> altmail.command.v1.UIDRange
+	86,  // 120: altmail.command.v1.Result.results:type_name -> altmail.command.v1.Result
+	1,   // 121: altmail.command.v1.Stored.code:type_name -> altmail.command.v1.Code
+	13,  // 122: altmail.command.v1.Deliver.To.message:type_name -> altmail.command.v1.Placed
+	19,  // 123: altmail.command.v1.Deliver.To.filtered:type_name -> altmail.command.v1.Filtered
+	102, // 124: altmail.command.v1.Deliver.To.sender_trace:type_name -> altmail.command.v1.AddTrace.Event
+	25,  // 125: altmail.command.v1.Filtered.Copy.create:type_name -> altmail.command.v1.CreateMailbox
+	11,  // 126: altmail.command.v1.Filtered.Copy.keywords:type_name -> altmail.command.v1.Keyword
+	91,  // 127: altmail.command.v1.Filtered.Effect.once:type_name -> altmail.command.v1.Filtered.Mark
+	47,  // 128: altmail.command.v1.Filtered.Effect.send:type_name -> altmail.command.v1.Enqueue
+	92,  // 129: altmail.command.v1.Filtered.Effect.copy:type_name -> altmail.command.v1.Filtered.Copy
+	10,  // 130: altmail.command.v1.RenameMailboxes.Item.name:type_name -> altmail.command.v1.Name
+	7,   // 131: altmail.command.v1.Reseal.Item.what:type_name -> altmail.command.v1.Reseal.What
+	132, // [132:132] is the sub-list for method output_type
+	132, // [132:132] is the sub-list for method input_type
+	132, // [132:132] is the sub-list for extension type_name
+	132, // [132:132] is the sub-list for extension extendee
+	0,   // [0:132] is the sub-list for field type_name
 }
 
 func init() { file_command_proto_init() }
@@ -9030,7 +9124,7 @@ func file_command_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_command_proto_rawDesc), len(file_command_proto_rawDesc)),
-			NumEnums:      7,
+			NumEnums:      8,
 			NumMessages:   97,
 			NumExtensions: 0,
 			NumServices:   0,

@@ -1,0 +1,123 @@
+package commit_test
+
+import (
+	"testing"
+	"time"
+
+	"altmail.se/altmail/mailstore"
+	"altmail.se/altmail/mailstore/command"
+	"altmail.se/altmail/mailstore/commit"
+	"altmail.se/altmail/mailstore/lookup"
+)
+
+func newLimitTest(t *testing.T, recipients, newRecipients uint32) *queueTest {
+	q := newDayTest(t, command.LevelAccounts)
+	q.limits = commit.SendLimits{Recipients: recipients, NewRecipients: newRecipients}
+	return q
+}
+
+// expectEntries checks the number of entries that may leave, and of those that are held.
+func (q *queueTest) expectEntries(wantFree, wantHeld int) {
+	q.Helper()
+	free, held := 0, 0
+	for _, e := range q.entries(lookup.QueueFilter{}) {
+		if e.Hold == mailstore.NotHeld {
+			free++
+		} else {
+			held++
+		}
+	}
+	if free != wantFree || held != wantHeld {
+		q.Fatalf("%d entries may leave and %d are held, want %d and %d", free, held, wantFree, wantHeld)
+	}
+}
+
+func (q *queueTest) readSending() lookup.Sending {
+	q.Helper()
+	s, err := q.a.Sending(q.s.Now())
+	q.is(err, nil)
+	return s
+}
+
+func TestNewTargetsCountAsNewRecipients(t *testing.T) {
+	q, to := newLimitTest(t, 100, 3), strangers(7)
+	q.is(q.forward(to[:3]...), nil)
+	for range 5 { // a repetition neither passes nor counts again
+		q.is(q.forward(to[3]), nil)
+	}
+	q.is(q.forward(to[0]), nil)
+	q.expectEntries(2, 5)
+	q.is(q.forward(to[4:]...), nil)
+	q.expectEntries(0, 8)
+	q.inbox(8)
+	if s := q.readSending(); s.Frozen != mailstore.HoldStolen || s.New != 7 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestHeldMailMakesNoTargetFree(t *testing.T) {
+	q, to := newLimitTest(t, 100, 3), strangers(4)
+	q.send(to...)
+	q.is(q.forward(to[3]), nil)
+	q.expectEntries(0, 2)
+}
+
+func TestLastingForwardHasNoLimit(t *testing.T) {
+	q, to := newLimitTest(t, 12, 10), strangers(commit.MaxForwards)
+	for range 5 {
+		q.is(q.forward(to...), nil)
+	}
+	q.send("bo@example.com") // the eleventh new recipient
+	q.is(q.forward(to...), nil)
+	q.expectEntries(6, 1)
+	q.change(commit.QueueDrop, 7)
+	q.s.Advance(24 * time.Hour)
+	q.is(q.forward(to...), nil)
+	q.expectEntries(1, 0)
+	if s := q.readSending(); s.Recipients != 0 {
+		t.Errorf("%+v", s)
+	}
+	if known, err := q.a.WroteTo(to[0]); known || err != nil {
+		t.Errorf("the junk filter takes a target for a correspondent: %v", err)
+	}
+}
+
+func TestKnownTargetsAreLimited(t *testing.T) {
+	q, to := newLimitTest(t, 30, 30), strangers(20)
+	q.send(to...)
+	q.change(commit.QueueDrop, 1)
+	q.s.Advance(24 * time.Hour)
+	for range 5 {
+		q.is(q.forward(to[:10]...), nil)
+		q.is(q.forward(to[10:]...), nil)
+	}
+	q.expectEntries(5+3, 2)
+	// Strangers may have sent all that.
+	if got := q.send(to[0]); got.Hold != mailstore.NotHeld {
+		t.Errorf("the account's own mail: %+v", got)
+	}
+}
+
+func TestTargetIsNewAgainAfterHistory(t *testing.T) {
+	q := newLimitTest(t, 10, 10)
+	q.is(q.forward("bo@example.net"), nil)
+	q.change(commit.QueueDrop, 1)
+	q.s.Advance(15 * 24 * time.Hour)
+	q.send("cia@example.net")
+	q.s.Commit.NewDriver().Step(ctx)
+	q.is(q.forward("bo@example.net"), nil)
+	if s := q.readSending(); s.New != 2 {
+		t.Errorf("%+v", s)
+	}
+}
+
+func TestRefusedTargetsFreeze(t *testing.T) {
+	for limit, want := range map[uint32]mailstore.Hold{200: mailstore.HoldStolen, 0: mailstore.NotHeld} {
+		q, to := newLimitTest(t, 0, limit), strangers(20)
+		q.is(q.forward(to...), nil)
+		q.decideAll(mailstore.Failed, to...)
+		if s := q.readSending(); s.Frozen != want {
+			t.Errorf("limit %d: %+v", limit, s)
+		}
+	}
+}
