@@ -1,6 +1,7 @@
 package mailauth
 
 import (
+	"context"
 	"crypto/rsa"
 	"crypto/x509"
 	"encoding/base64"
@@ -160,5 +161,17 @@ func TestKeyInTestModeCountsAsUnsigned(t *testing.T) {
 		if r := c.Check(t.Context(), Envelope{Client: client}, []byte(raw)); r.DKIM[0].Status != Ignored || r.DMARC.Status != Fail {
 			t.Errorf("dkim=%s dmarc=%s", r.DKIM[0].Status, r.DMARC.Status)
 		}
+	}
+}
+
+// In turn, the queries for a deep subdomain would multiply the delay of the author's name server.
+func TestDeepWalkAsksAtOnce(t *testing.T) {
+	const domain = "a.b.c.d.e.f.bank.example"
+	c, server := checker(t, "")
+	server.FailType("_dmarc."+domain, "TXT", dnstest.Silence)
+	ctx, cancel := context.WithTimeout(t.Context(), shortTimeout)
+	defer cancel()
+	if _, _, err := walkDNSTree(ctx, c.cfg.DNS, domain); err == nil || server.Queries() < 8 {
+		t.Errorf("got %v after %d queries", err, server.Queries())
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 
 	"altmail.se/altmail/cluster/boundary"
 	"altmail.se/altmail/frontend/dns"
@@ -14,6 +15,10 @@ import (
 // maxLabels is the length of the longest parent domain that a tree walk asks for. A walk
 // therefore takes at most eight queries (RFC 9989 section 4.10).
 const maxLabels = 7
+
+// maxSerialLabels is the length of the longest domain whose tree walk asks for one name at a time.
+// With a longer one, a sender could add up the delays of the author's name server.
+const maxSerialLabels = 3
 
 // recordsAt returns the DMARC records at a DNS name.
 func recordsAt(ctx context.Context, resolver *dns.Resolver, name string) (records []*Record, err error) {
@@ -59,19 +64,31 @@ func isWithin(domain, parent string) bool { return lastLabels(domain, countLabel
 // walkDNSTree returns a domain's organisational domain and the records from the domain upwards
 // (RFC 9989 section 4.10.2). After an error it returns the records found so far.
 func walkDNSTree(ctx context.Context, resolver *dns.Resolver, domain string) (org string, records []*Record, err error) {
+	var wg boundary.Group
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var lookups []func() (*Record, error)
+	labels := countLabels(domain)
+	for n := labels; n > 0; n = min(n-1, maxLabels) {
+		lookup := sync.OnceValues(func() (*Record, error) { return recordOf(ctx, resolver, lastLabels(domain, n)) })
+		if labels > maxSerialLabels {
+			wg.Go(func() { _, _ = lookup() }) // the loop below reads the result
+		}
+		lookups = append(lookups, lookup)
+	}
 	org = domain
-	for n := countLabels(domain); n > 0; n = min(n-1, maxLabels) {
-		name := lastLabels(domain, n)
-		r, err := recordOf(ctx, resolver, name)
+	for _, lookup := range lookups {
+		r, err := lookup()
 		if err != nil {
 			return "", records, err
 		}
 		if r == nil {
 			continue
 		}
-		org, records = name, append(records, r)
+		org, records = r.Domain, append(records, r)
 		if r.psd == "y" {
-			org = lastLabels(domain, n+1)
+			org = lastLabels(domain, countLabels(r.Domain)+1)
 		}
 		if r.psd == "y" || r.psd == "n" {
 			break
